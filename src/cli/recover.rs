@@ -27,6 +27,7 @@ impl From<RecoverError> for Failure {
             | RecoverError::NeverStarted(_) => Code::InvalidInput,
             RecoverError::Directory(_)
             | RecoverError::Unreadable(_)
+            | RecoverError::Disagreement(..)
             | RecoverError::NoState(_)
             | RecoverError::UnknownLog { .. }
             | RecoverError::Write(_)

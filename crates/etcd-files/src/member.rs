@@ -10,7 +10,7 @@ use lograft_kv::{MIN_RECENT_HISTORY_BYTES, Store};
 use lograft_node::Limits;
 use lograft_os::{HostOs, Os, ReadFile};
 use lograft_proto::etcd::etcdserverpb::AlarmType;
-use lograft_types::{EntryId, Identity, Term};
+use lograft_types::{EntryId, Identity, Revision, Term};
 
 use super::bolt::reader::Database;
 use super::roster::Roster;
@@ -34,6 +34,8 @@ pub struct MemberData {
     pub members: Vec<Member>,
     /// The last entry of the log.
     pub last: EntryId,
+    /// The last revision that this member knows to be committed.
+    pub committed_revision: Revision,
     /// The number of entries that the database lacked.
     pub replayed: usize,
     /// The state after the last entry.
@@ -90,11 +92,15 @@ pub(super) fn replay(
     wal: Wal,
     limits: &Limits,
 ) -> Result<MemberData, EtcdError> {
-    let Log { identity, last, tail, member_changes } = wal.finish()?;
+    let Log { identity, last, commit, tail, member_changes } = wal.finish()?;
     assert_eq!(state.index + tail.len() as u64, last.index.get(), "the log should continue the database");
 
+    let mut committed_revision = state.data.revision;
     for entry in &tail {
         state.replay(entry)?;
+        if entry.index <= commit {
+            committed_revision = state.data.revision;
+        }
     }
     if state.alarms.iter().any(|(alarm, _)| *alarm == AlarmType::Corrupt as i32) {
         return Err(corrupt("etcd has raised the alarm CORRUPT"));
@@ -104,7 +110,16 @@ pub(super) fn replay(
     let is_unused = last.term == INITIAL_TERM && roster.index == last.index.get();
     let members = roster.after(&member_changes, &state)?;
     let (store, warnings) = convert(state, last.index, limits)?;
-    Ok(MemberData { identity, members, last, replayed: tail.len(), store, warnings, is_unused })
+    Ok(MemberData {
+        identity,
+        members,
+        last,
+        committed_revision,
+        replayed: tail.len(),
+        store,
+        warnings,
+        is_unused,
+    })
 }
 
 /// Returns when a file was last written, because etcd records no times; 0 on a simulated disk, which has none. With

@@ -80,6 +80,8 @@ pub(super) struct Log {
     pub(super) identity: Identity,
     /// The last entry of `tail`, or else the last one that the database includes.
     pub(super) last: EntryId,
+    /// The index of the last entry that the member knew to be committed.
+    pub(super) commit: u64,
     /// The entries that the database lacks, without gaps.
     pub(super) tail: Vec<Entry>,
     /// All changes of the members, applied or not.
@@ -224,6 +226,7 @@ impl Wal {
         Ok(Log {
             identity: Identity { cluster: ClusterId::new(cluster), node: NodeId::new(node) },
             last: EntryId::new(Term::new(term), LogIndex::new(index)),
+            commit: self.hard_state.commit,
             tail: self.tail,
             member_changes: self.member_changes,
         })

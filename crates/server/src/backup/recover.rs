@@ -4,6 +4,7 @@
 //! still have been acknowledged. It is written as a [restore](super::restore) writes a backup, so the cluster id is new,
 //! old members are refused, and the first start raises the revision above all that the old cluster has used.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,7 @@ use lograft_storage::{Directory, DirectoryError, HostOs, LOCK_FILE, LogError, Me
 use lograft_types::{ClusterId, EntryId, InitialMember, LogIndex, Member, Membership, level};
 
 use super::restore::{Backup, RestoreError, write_directory};
+use crate::fingerprint::{Contents, Verdict};
 use crate::server::new_meta;
 
 /// The subdirectory in which the new files are written before they replace the original ones.
@@ -46,6 +48,12 @@ pub enum RecoverError {
     /// The directories have different cluster ids.
     #[error("{0} and {1} belong to different clusters")]
     OtherCluster(PathBuf, PathBuf),
+    /// The most advanced state differs from another one, and no majority of the directories confirms it.
+    #[error(
+        "{0} and {1} have different data for the same writes, and no majority of the directories confirms the first: \
+         add another member's directory, or leave out the corrupt one"
+    )]
+    Disagreement(PathBuf, PathBuf),
     /// The directory has neither a snapshot nor the first entry.
     #[error(
         "{0} has neither an intact snapshot nor the start of the log: use another survivor, or restore a backup"
@@ -75,6 +83,8 @@ struct Survivor {
     repair: Repair<HostOs>,
     /// Whether its state has differed from a majority's, and was not rebuilt.
     has_diverged: bool,
+    /// A directory whose state differs from this one's, and is not outvoted.
+    contradicted_by: Option<PathBuf>,
 }
 
 impl Survivor {
@@ -100,7 +110,12 @@ impl Survivor {
             meta,
             repair,
             has_diverged: Incidents::load(&HostOs, dir).is_open(IncidentKind::Divergence),
+            contradicted_by: None,
         })
+    }
+
+    fn is_trusted(&self) -> bool {
+        !self.has_diverged && self.contradicted_by.is_none()
     }
 
     /// Fills the first gap from `other`. Returns whether less is missing now.
@@ -110,7 +125,10 @@ impl Survivor {
         if self.repair.accept(&offer) {
             return Ok(true);
         }
-        let Some(file) = offer.snapshot.filter(|_| !other.has_diverged) else { return Ok(false) };
+        if !other.is_trusted() {
+            return Ok(false);
+        }
+        let Some(file) = offer.snapshot else { return Ok(false) };
         self.repair.use_snapshot(snapshot::open_at(
             &HostOs,
             other.directory.path(),
@@ -119,6 +137,36 @@ impl Survivor {
         )?);
         Ok(true)
     }
+}
+
+/// Compares the states that the survivors' own files yield, and marks those that are contradicted. A state that is
+/// known to have diverged takes no part.
+fn compare_states(survivors: &mut [Survivor]) -> Result<(), RepairError> {
+    let mut compared: Vec<_> = survivors.iter_mut().filter(|survivor| !survivor.has_diverged).collect();
+    if compared.len() < 2 {
+        return Ok(());
+    }
+    // Only one state is in memory at a time. The oldest come first, so that later ones are hashed at their revisions.
+    compared.sort_by_key(|survivor| {
+        let first_gap = survivor.repair.missing().next().map_or(u64::MAX, |gap| gap.start().get());
+        (first_gap, survivor.repair.last().term, survivor.repair.last().index)
+    });
+
+    let mut revisions = BTreeSet::new();
+    let mut fingerprints = Vec::new();
+    for Survivor { repair, .. } in &compared {
+        let committed = repair.replay(repair.committed().index)?.0.revision();
+        let (store, last) = repair.replay(repair.last().index)?;
+        revisions.extend([committed, store.revision()]);
+        fingerprints.push(Contents::from_lograft(store, committed).fingerprint(last, &revisions));
+    }
+
+    for (position, fingerprint) in fingerprints.iter().enumerate() {
+        if let Verdict::ContradictedBy(rival) = fingerprint.judge(&fingerprints) {
+            compared[position].contradicted_by = Some(compared[rival].directory.path().to_owned());
+        }
+    }
+    Ok(())
 }
 
 /// A planned recovery. It keeps the chosen directory locked.
@@ -142,7 +190,8 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Picks the most advanced of `dirs` as Raft would (§5.4.1), and fills its gaps from the others. Changes nothing.
+    /// Picks the most advanced of `dirs` as Raft would (§5.4.1), checks its state against the others, and fills its
+    /// gaps from them. Changes nothing.
     ///
     /// # Errors
     /// See [`RecoverError`].
@@ -154,16 +203,25 @@ impl Recovery {
         if let Some(mut all) =
             dirs.iter().map(|dir| Self::after_takeover(dir)).collect::<Result<Option<Vec<_>>, _>>()?
         {
-            return Ok(all.swap_remove(0));
+            let first = all.swap_remove(0);
+            if let Some(other) = all.iter().find(|other| other.store.state_hash() != first.store.state_hash())
+            {
+                return Err(RecoverError::Disagreement(first.source().to_owned(), other.source().to_owned()));
+            }
+            return Ok(first);
         }
         let mut others = dirs.iter().rev().map(|dir| Survivor::open(dir)).collect::<Result<Vec<_>, _>>()?;
+        compare_states(&mut others)?;
         others.sort_by_key(|survivor| {
-            (survivor.repair.last().term, survivor.repair.last().index, !survivor.has_diverged)
+            (survivor.repair.last().term, survivor.repair.last().index, survivor.is_trusted())
         });
         let mut chosen = others.pop().expect("at least one directory should be given");
         let dir = chosen.directory.path().to_owned();
         if let Some(other) = others.iter().find(|other| other.meta.cluster_id != chosen.meta.cluster_id) {
             return Err(RecoverError::OtherCluster(dir, other.directory.path().to_owned()));
+        }
+        if let Some(other) = chosen.contradicted_by {
+            return Err(RecoverError::Disagreement(dir, other));
         }
         while others.iter().try_fold(false, |took, other| chosen.take_from(other).map(|now| took || now))? {}
         let (store, last) = chosen.repair.replay(chosen.repair.last().index)?;

@@ -112,7 +112,7 @@ impl RepairApi for RepairService {
         }
         let mut response = offer_to_wire(offer).map_err(|error| Status::internal(error.to_string()))?;
         if let Source::Agreement(own) = &self.source {
-            response.agreement = Some(own.candidate.state.clone());
+            response.agreement = Some(own.respond(request.get_ref()).await);
         }
         Ok(Response::new(response))
     }

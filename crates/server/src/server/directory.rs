@@ -200,7 +200,7 @@ pub(super) async fn become_member(
     };
     // The other members may still need the state that this node has chosen.
     let agreement =
-        is_restored.then(|| Agreement::open(directory.path(), &new, true, Vec::new())).transpose()?;
+        is_restored.then(|| Agreement::open(directory.path(), &new, None, Vec::new())).transpose()?;
     let routes = bootstrap_peer_router(service, agreement.as_ref().map(Agreement::server));
     lifecycle.enter_with_peers(Phase::Joining, &waiting_for(&names), routes);
     systemd::ready(&lifecycle.status().borrow());

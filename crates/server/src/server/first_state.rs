@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use lograft_actor::snapshot_files::load_threads;
+use lograft_actor::tasks::blocking;
 use lograft_config::ServerConfig;
 use lograft_storage::{Directory, HostOs, Meta, snapshot};
 use lograft_types::Member;
@@ -13,6 +15,7 @@ use super::directory::restored_with;
 use super::lifecycle::{Lifecycle, Phase};
 use super::routes::agreement_peer_router;
 use super::{StartError, systemd};
+use crate::fingerprint::Contents;
 use crate::peer::Dialer;
 use crate::peer::repair::agreement::{Agreement, Round};
 
@@ -28,12 +31,19 @@ pub(super) async fn settle(
     let own = directory.meta().expect("an initialized data directory should have metadata").clone();
     let (dir, advice) =
         (directory.path(), "Restore the same URL with the same flags for every member, and start them");
-    let meta = Stage::open(config, lifecycle, Phase::Agreeing)
-        .await?
-        .agree(dir, own.clone(), dir, advice)
-        .await?
-        .unwrap_or(own);
+    let mut stage = Stage::open(config, lifecycle, Phase::Agreeing).await?;
+    let contents = load_restored(dir, &own).await?;
+    let meta = stage.agree(dir, own.clone(), contents, dir, advice).await?.unwrap_or(own);
     Ok(directory.update(Meta { is_provisional: false, ..meta })?)
+}
+
+async fn load_restored(dir: &Path, meta: &Meta) -> Result<Contents, StartError> {
+    let index = meta.restored_from.map(|id| id.index).unwrap_or_default();
+    let file = snapshot::open_at(&HostOs, dir, index, meta.cluster_id)?;
+    let store = blocking(move || lograft_node::load(&file, load_threads())).await?;
+    // A backup has only committed entries.
+    let committed = store.revision();
+    Ok(Contents::from_lograft(store, committed))
 }
 
 /// A node in one of the phases that choose its first state.
@@ -60,23 +70,22 @@ impl<'a> Stage<'a> {
         &mut self,
         dir: &Path,
         meta: Meta,
+        contents: Contents,
         copy_dir: &Path,
         advice: &str,
     ) -> Result<Option<Meta>, StartError> {
         let moved = if meta.continues_etcd { Vec::new() } else { restored_with(self.config, &meta)? };
-        let own = Agreement::open(dir, &meta, false, moved)?;
+        let own = Agreement::open(dir, &meta, Some(contents), moved)?;
         self.lifecycle.enter_with_peers(
             self.phase,
             "asking the other members",
             agreement_peer_router(own.server()),
         );
-        let (dialer, mut asked) = (
-            Dialer::new(self.lifecycle.tls.peers.clone(), Some(meta.cluster_id)),
-            own.candidate.membership.clone(),
-        );
+        let dialer = Dialer::new(self.lifecycle.tls.peers.clone(), Some(meta.cluster_id));
+        let mut question = own.first_question();
         let mut reminder = Instant::now() + 10 * PAUSE;
         let copied = loop {
-            let (text, reasons) = match own.round(&dialer, &mut asked).await {
+            let (text, reasons) = match own.round(&dialer, &mut question).await {
                 Round::Conflict(why) => return Err(StartError::Disagreement(why)),
                 Round::Chosen(chosen) if chosen.equals(&own.candidate) => break None,
                 Round::Chosen(chosen) => {
@@ -87,7 +96,7 @@ impl<'a> Stage<'a> {
                     ("fetching the latest state from another member".to_owned(), status.message().to_owned())
                 }
                 Round::Waiting(missing) if missing.is_empty() => {
-                    ("the members have changed".to_owned(), String::new())
+                    ("comparing the members' data".to_owned(), String::new())
                 }
                 Round::Waiting(missing) => {
                     let names: Vec<_> = missing.keys().map(String::as_str).collect();

@@ -28,6 +28,7 @@ use super::first_state::Stage;
 use super::lifecycle::{Lifecycle, Phase};
 use super::{StartError, new_meta};
 use crate::backup::restore::{Backup, write_directory};
+use crate::fingerprint::Contents;
 
 const KEPT_DIR: &str = "snap.etcd";
 const STAGING_DIR: &str = "takeover.tmp";
@@ -133,12 +134,13 @@ async fn choose(
     let (own_dir, copy_dir) = (staging.join("own"), staging.join("copy"));
     let mut stage = Stage::open(config, lifecycle, Phase::TakingOver).await?;
     let (settings, target) = (config.clone(), own_dir.clone());
-    let meta = blocking(move || convert(&settings, &target)).await.map_err(|why| refusal(config, why))?;
+    let (meta, contents) =
+        blocking(move || convert(&settings, &target)).await.map_err(|why| refusal(config, why))?;
     let mut copy = Directory::open_for_restore(&copy_dir)?;
     let advice = "Lograft cannot join a running etcd cluster: stop etcd on every member, and start Lograft there. \
                   Until then, etcd can still use this data directory. If a member has lost its data, remove it in \
                   etcd first";
-    match stage.agree(&own_dir, meta, &copy_dir, advice).await {
+    match stage.agree(&own_dir, meta, contents, &copy_dir, advice).await {
         Ok(Some(meta)) => Ok(copy.initialize(meta).map(|()| copy_dir)?),
         Ok(None) => Ok(own_dir),
         Err(StartError::Disagreement(why)) => Err(refusal(config, why)),
@@ -147,15 +149,15 @@ async fn choose(
 }
 
 /// Writes a data directory with this member's own state.
-fn convert(config: &ServerConfig, target: &Path) -> Result<Meta, String> {
+fn convert(config: &ServerConfig, target: &Path) -> Result<(Meta, Contents), String> {
     let read = member::read(
         &config.data_dir.join(ETCD_SNAP_DIR),
         &wal_dir(config),
         &config.limits,
         &mut progress("reading etcd's database"),
     );
-    let MemberData { identity, mut members, last, replayed, store, warnings, .. } =
-        read.map_err(|error| match error {
+    let MemberData { identity, mut members, last, committed_revision, replayed, store, warnings, .. } = read
+        .map_err(|error| match error {
             EtcdError::Io(error) => error.to_string(),
             EtcdError::Corrupt(why) => why,
             EtcdError::TooLarge(what) => format!("it exceeds Lograft's limits: {what}"),
@@ -178,7 +180,8 @@ fn convert(config: &ServerConfig, target: &Path) -> Result<Meta, String> {
         meta,
         progress("writing the snapshot"),
     );
-    written.map(|report| report.meta).map_err(|error| error.to_string())
+    let report = written.map_err(|error| error.to_string())?;
+    Ok((report.meta, Contents::from_etcd(store, committed_revision)))
 }
 
 fn convert_members(

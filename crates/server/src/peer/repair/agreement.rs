@@ -1,66 +1,80 @@
 //! How members agree on one first state, after they have converted etcd's files or restored a backup that was growing.
 //!
-//! Each offers its own snapshot, and asks all others. They choose the most advanced log, as an election would
-//! (Raft §5.4.1), so the state has every committed entry. A majority would suffice for that. But a member that is not
-//! heard from may still run etcd, and serve stale data under the same cluster id.
+//! Each offers its own snapshot, and asks all others in rounds, until their answers allow a [`decision`]. This module
+//! has the messages, and leaves all timing to its caller.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
+mod decision;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use lograft_actor::sanitize::sanitize;
 use lograft_actor::snapshot_files::SnapshotFiles;
+use lograft_actor::tasks::blocking;
 use lograft_net::wording;
 use lograft_node::{Envelope, Offer, SnapshotInfo};
 use lograft_proto::v1;
 use lograft_proto::v1::repair_server::RepairServer;
 use lograft_storage::snapshot::{self, SnapshotError};
 use lograft_storage::{HostOs, Meta};
-use lograft_types::{ConfiguredMember, Identity, Membership, NodeId};
+use lograft_types::{ConfiguredMember, Identity, Membership, NodeId, Revision};
 use tonic::Status;
+use tracing::warn;
 
 use super::fetch::{connect, download, in_time};
 use super::{RepairService, Source};
+use crate::fingerprint::{Contents, Fingerprint, Verdict};
 use crate::peer::Dialer;
 use crate::peer::service::refused;
 use crate::peer::wire::repair::offer_from_wire;
 use crate::tls::Certificate;
+use decision::{Answer, Cause, Decision, decide, foremost};
+
+/// The most revisions that are hashed for one request. A round needs at most two for each member.
+const MAX_HASHED_REVISIONS: usize = 64;
 
 /// A state with which the cluster could start.
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
-    /// The member that offers it.
-    from: NodeId,
     pub(crate) snapshot: SnapshotInfo,
     pub(crate) membership: Membership,
-    pub(super) state: v1::Agreement,
+    answer: Answer,
 }
 
 impl Candidate {
-    fn log(&self) -> impl Ord + use<> {
-        (self.snapshot.last.term, self.snapshot.last.index)
+    fn member(&self) -> &ConfiguredMember {
+        self.membership.member(self.answer.from).expect("a candidate should list its own member")
     }
 
-    fn member(&self) -> &ConfiguredMember {
-        self.membership.member(self.from).expect("a candidate should list its own member")
+    fn describe(&self) -> String {
+        format!("{} (revision {})", self.member().name, self.answer.fingerprint.revision)
     }
 
     pub(crate) fn equals(&self, other: &Self) -> bool {
-        (self.snapshot.last, &self.state.state_hash, &self.membership)
-            == (other.snapshot.last, &other.state.state_hash, &other.membership)
+        self.snapshot.last == other.snapshot.last
+            && self.answer.state_hash == other.answer.state_hash
+            && self.membership == other.membership
     }
+}
+
+/// Whom a round asks, and for the hashes at which revisions. Both follow from the answers of the previous round.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Question {
+    membership: Membership,
+    revisions: BTreeSet<Revision>,
 }
 
 /// The outcome of one round of requests.
 #[derive(Debug)]
 pub(crate) enum Round {
     /// All members have answered, and this is the state to start with.
-    Chosen(Candidate),
-    /// These members have not answered, each for its reason.
+    Chosen(Box<Candidate>),
+    /// These members have not answered, each for its reason. Empty if only the question has changed.
     Waiting(BTreeMap<String, String>),
-    /// The members' data cannot come from one history, for this reason.
+    /// The members' states contradict each other, for this reason.
     Conflict(String),
 }
 
@@ -71,43 +85,42 @@ pub(crate) struct Agreement {
     files: SnapshotFiles,
     /// Names and peer URLs that override those in the snapshot.
     moved: Vec<(String, String)>,
+    /// `None` once this node has chosen its state.
+    contents: Option<Arc<Contents>>,
     pub(crate) candidate: Candidate,
 }
 
 impl Agreement {
-    /// Offers the snapshot with which `dir` was made.
+    /// Offers the snapshot with which `dir` was made. Without its `contents`, offers it as chosen.
     pub(crate) fn open(
         dir: &Path,
         meta: &Meta,
-        is_chosen: bool,
+        contents: Option<Contents>,
         moved: Vec<(String, String)>,
     ) -> Result<Arc<Self>, SnapshotError> {
-        let file = snapshot::open_at(
-            &HostOs,
-            dir,
-            meta.restored_from.map(|id| id.index).unwrap_or_default(),
-            meta.cluster_id,
-        )?;
+        let index = meta.restored_from.map(|id| id.index).unwrap_or_default();
+        let file = snapshot::open_at(&HostOs, dir, index, meta.cluster_id)?;
         let header = file.header();
-        let candidate = Candidate {
+        let answer = Answer {
             from: meta.node_id,
-            snapshot: SnapshotInfo {
-                id: file.id(),
+            is_chosen: contents.is_none(),
+            state_hash: header.state_hash,
+            fingerprint: Fingerprint {
                 last: header.last,
-                keys: header.keys,
-                size_bytes: file.size_bytes(),
+                revision: header.revision,
+                ..Fingerprint::default()
             },
+        };
+        let candidate = Candidate {
+            snapshot: SnapshotInfo::from(&file),
             membership: header.configuration.clone(),
-            state: v1::Agreement {
-                revision: header.revision.get(),
-                state_hash: header.state_hash.to_be_bytes().to_vec().into(),
-                is_chosen,
-            },
+            answer,
         };
         Ok(Arc::new(Self {
             identity: meta.identity(),
             files: SnapshotFiles::new(dir, meta.cluster_id),
             moved,
+            contents: contents.map(Arc::new),
             candidate,
         }))
     }
@@ -143,54 +156,93 @@ impl Agreement {
         })
     }
 
-    /// Asks the members of `asked`, and replaces that with the most advanced configuration among the answers.
-    pub(crate) async fn round(&self, dialer: &Dialer, asked: &mut Membership) -> Round {
-        let peers = asked.members.iter().filter(|member| member.id != self.identity.node);
-        let answers: Vec<_> = peers.clone().map(|peer| in_time(self.ask(dialer, peer))).collect();
-        let (mut all, mut missing) = (vec![self.candidate.clone()], BTreeMap::new());
-        for (answer, peer) in join_all(answers).await.into_iter().zip(peers) {
-            match answer {
-                Ok(candidate) => all.push(candidate),
-                Err(status) if status.code() == tonic::Code::Unimplemented => drop(
-                    missing.insert(peer.name.clone(), "it has no restored or converted data yet".to_owned()),
-                ),
+    /// Returns the answer for an authenticated peer.
+    pub(super) async fn respond(&self, request: &v1::FetchRequest) -> v1::Agreement {
+        let revisions =
+            request.hashed_revisions.iter().take(MAX_HASHED_REVISIONS).copied().map(Revision::new).collect();
+        answer_to_wire(&self.own_answer(revisions).await)
+    }
+
+    async fn own_answer(&self, revisions: BTreeSet<Revision>) -> Answer {
+        let mut answer = self.candidate.answer.clone();
+        if let Some(contents) = self.contents.clone() {
+            let last = self.candidate.snapshot.last;
+            answer.fingerprint = blocking(move || contents.fingerprint(last, &revisions)).await;
+        }
+        answer
+    }
+
+    pub(crate) fn first_question(&self) -> Question {
+        Question { membership: self.candidate.membership.clone(), revisions: BTreeSet::new() }
+    }
+
+    /// Asks all members once, and updates the question for the next round.
+    pub(crate) async fn round(&self, dialer: &Dialer, question: &mut Question) -> Round {
+        let own =
+            Candidate { answer: self.own_answer(question.revisions.clone()).await, ..self.candidate.clone() };
+        let mut candidates = BTreeMap::from([(self.identity.node, own)]);
+        let mut missing = BTreeSet::new();
+        let mut reasons = BTreeMap::new();
+        let peers: Vec<_> =
+            question.membership.members.iter().filter(|member| member.id != self.identity.node).collect();
+        let requests: Vec<_> =
+            peers.iter().map(|peer| in_time(self.ask(dialer, peer, &question.revisions))).collect();
+        for (response, peer) in join_all(requests).await.into_iter().zip(peers) {
+            match response {
+                Ok(candidate) => {
+                    candidates.insert(peer.id, candidate);
+                }
                 Err(status) => {
-                    drop(missing.insert(peer.name.clone(), sanitize(&wording::status_message(&status), 200)))
+                    missing.insert(peer.id);
+                    reasons.insert(peer.name.clone(), explain_failure(&status));
                 }
             }
         }
-        let best = all
-            .iter()
-            .max_by_key(|candidate| (candidate.state.is_chosen, candidate.log(), Reverse(candidate.from)))
-            .unwrap_or(&self.candidate);
-        let contents = |candidate: &Candidate| (candidate.state.revision, candidate.snapshot.keys);
-        let conflicts = |other: &&Candidate| {
-            other.log() > best.log() || other.log() == best.log() && contents(other) != contents(best)
+
+        let answers: Vec<_> = candidates.values().map(|candidate| candidate.answer.clone()).collect();
+        let next = Question {
+            membership: candidates[&foremost(&answers).from].membership.clone(),
+            revisions: shared_revisions(&answers),
         };
-        if let Some(other) = all.iter().find(conflicts) {
-            let [one, other] = [best, other].map(|candidate| {
-                format!("{} (revision {})", candidate.member().name, candidate.state.revision)
-            });
-            let cause =
-                "they were restored from different snapshots, or one has changed since the others agreed";
-            return Round::Conflict(format!("{one} and {other} have different data: {cause}"));
+        if next != *question {
+            *question = next;
+            return Round::Waiting(reasons);
         }
-        let is_settled = std::mem::replace(asked, best.membership.clone()) == *asked;
-        if is_settled && missing.is_empty() { Round::Chosen(best.clone()) } else { Round::Waiting(missing) }
+
+        match decide(&answers, &missing) {
+            Decision::Choose(id) => {
+                log_outvoted(&candidates);
+                Round::Chosen(Box::new(candidates[&id].clone()))
+            }
+            Decision::Wait => Round::Waiting(reasons),
+            Decision::Conflict(one, other, cause) => {
+                Round::Conflict(explain_conflict(&candidates[&one], &candidates[&other], cause))
+            }
+        }
     }
 
-    async fn ask(&self, dialer: &Dialer, peer: &ConfiguredMember) -> Result<Candidate, Status> {
-        let mut response =
-            connect(dialer, &peer.name, self.url(peer)).await?.fetch(self.request(peer)).await?.into_inner();
+    async fn ask(
+        &self,
+        dialer: &Dialer,
+        peer: &ConfiguredMember,
+        revisions: &BTreeSet<Revision>,
+    ) -> Result<Candidate, Status> {
+        let hashed_revisions = revisions.iter().map(|revision| revision.get()).collect();
+        let request = v1::FetchRequest { hashed_revisions, ..self.request(peer) };
+        let mut client = connect(dialer, &peer.name, self.url(peer)).await?;
+        let mut response = client.fetch(request).await?.into_inner();
+
         let state = response.agreement.take();
         let Offer { snapshot, membership, .. } =
             offer_from_wire(response).map_err(|refusal| refused(&refusal))?;
-        let lists_both = [peer.id, self.identity.node].iter().all(|id| membership.member(*id).is_some());
-        let (snapshot, state) = snapshot
-            .zip(state)
-            .filter(|_| lists_both)
-            .ok_or_else(|| Status::unavailable("it belongs to a running Lograft cluster"))?;
-        Ok(Candidate { from: peer.id, snapshot, membership, state })
+        let (Some(snapshot), Some(state)) = (snapshot, state) else {
+            return Err(Status::unavailable("it belongs to a running Lograft cluster"));
+        };
+        if membership.member(peer.id).is_none() || membership.member(self.identity.node).is_none() {
+            return Err(Status::unavailable("it has a different list of members"));
+        }
+        let answer = answer_from_wire(peer.id, &snapshot, &state)?;
+        Ok(Candidate { snapshot, membership, answer })
     }
 
     /// Copies another member's snapshot into `dir`.
@@ -225,4 +277,83 @@ impl Agreement {
         let moved = self.moved.iter().find(|(name, _)| *name == member.name).map(|(_, url)| url);
         moved.or(member.peer_urls.first()).map_or("", String::as_str)
     }
+}
+
+fn shared_revisions(answers: &[Answer]) -> BTreeSet<Revision> {
+    let mut revisions = BTreeSet::new();
+    for one in answers {
+        revisions
+            .extend(answers.iter().filter_map(|other| one.fingerprint.shared_revision(&other.fingerprint)));
+    }
+    revisions
+}
+
+fn log_outvoted(candidates: &BTreeMap<NodeId, Candidate>) {
+    let all: Vec<_> = candidates.values().map(|candidate| candidate.answer.fingerprint.clone()).collect();
+    // Without all contents, it is unknown which side of a difference the majority is on.
+    if all.iter().any(|state| state.content_hash.is_none()) {
+        return;
+    }
+    for candidate in candidates.values() {
+        if candidate.answer.fingerprint.judge(&all) != Verdict::Trusted {
+            warn!(
+                member = candidate.member().name,
+                "replacing a member's data, which differs from the majority's"
+            );
+        }
+    }
+}
+
+fn explain_failure(status: &Status) -> String {
+    if status.code() == tonic::Code::Unimplemented {
+        return "it has no restored or converted data yet".to_owned();
+    }
+    sanitize(&wording::status_message(status), 200)
+}
+
+fn explain_conflict(one: &Candidate, other: &Candidate, cause: Cause) -> String {
+    let cause = match cause {
+        Cause::OtherHistory => {
+            "they were restored from different snapshots, or one has changed since the others agreed"
+        }
+        Cause::Corruption => {
+            "one is corrupt, and no majority confirms the first, which has the latest writes"
+        }
+    };
+    format!("{} and {} have different data: {cause}", one.describe(), other.describe())
+}
+
+fn answer_to_wire(Answer { is_chosen, state_hash, fingerprint, .. }: &Answer) -> v1::Agreement {
+    let encode = |hash: u128| Bytes::copy_from_slice(&hash.to_be_bytes());
+    let key_hashes = fingerprint
+        .key_hashes
+        .iter()
+        .map(|(revision, hash)| v1::KeysHash { revision: revision.get(), hash: encode(*hash) });
+    v1::Agreement {
+        revision: fingerprint.revision.get(),
+        state_hash: encode(*state_hash),
+        is_chosen: *is_chosen,
+        content_hash: fingerprint.content_hash.map(encode).unwrap_or_default(),
+        committed_revision: fingerprint.committed.get(),
+        key_hashes: key_hashes.collect(),
+    }
+}
+
+fn answer_from_wire(from: NodeId, snapshot: &SnapshotInfo, state: &v1::Agreement) -> Result<Answer, Status> {
+    let decode = |hash: &[u8]| {
+        hash.try_into().map(u128::from_be_bytes).map_err(|_| Status::unavailable("a hash is malformed"))
+    };
+    let mut fingerprint = Fingerprint {
+        last: snapshot.last,
+        revision: Revision::new(state.revision),
+        committed: Revision::new(state.committed_revision),
+        ..Fingerprint::default()
+    };
+    if !state.content_hash.is_empty() {
+        fingerprint.content_hash = Some(decode(&state.content_hash)?);
+    }
+    for keys in &state.key_hashes {
+        fingerprint.key_hashes.insert(Revision::new(keys.revision), decode(&keys.hash)?);
+    }
+    Ok(Answer { from, is_chosen: state.is_chosen, state_hash: decode(&state.state_hash)?, fingerprint })
 }

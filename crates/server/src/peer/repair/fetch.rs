@@ -155,6 +155,7 @@ impl Fetcher {
             added_index: self.meta.added_index.get(),
             first_index: range.start().get(),
             last_index: range.end().get(),
+            hashed_revisions: Vec::new(),
         }
     }
 
@@ -204,7 +205,7 @@ pub(super) async fn download(
     request: v1::FetchRequest,
     dir: PathBuf,
 ) -> Result<SnapshotFile<HostOs>, Status> {
-    let mut chunks = in_time(client.fetch_snapshot(request)).await?.into_inner();
+    let mut chunks = in_time(client.fetch_snapshot(request.clone())).await?.into_inner();
     let ended = || failed("the snapshot is incomplete");
     let mut chunk = in_time(chunks.message()).await?.ok_or_else(ended)?;
     let info =
