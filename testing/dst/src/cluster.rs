@@ -1,6 +1,6 @@
 //! A simulated cluster: starts and stops nodes as an operator would, and checks invariants on their status.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::pin::pin;
@@ -80,6 +80,10 @@ pub struct Node {
     pub peer_port: u16,
     /// The feature level that the node's binary supports at its next start.
     pub feature_level: u32,
+    /// The data directory for the node's next start, on its own disk.
+    pub data_dir: PathBuf,
+    /// The directory of etcd's log, if the node starts as `lograft etcd`.
+    pub etcd_wal_dir: Option<PathBuf>,
     pub(crate) address: IpAddr,
     running: Option<Running>,
     starts_at: Option<Duration>,
@@ -113,6 +117,8 @@ struct Seen {
     leaders: BTreeMap<(ClusterId, Term), NodeId>,
     hashes: BTreeMap<(ClusterId, LogIndex), u128>,
     statuses: BTreeMap<String, Status>,
+    /// The names of the nodes whose files were corrupted.
+    corrupted: BTreeSet<String>,
     verdict: Verdict,
 }
 
@@ -128,6 +134,7 @@ impl Seen {
         }
         if let Some(incident) =
             status.incidents.all().iter().find(|incident| !incident.detail.contains(DISK_STOPPED))
+            && !self.corrupted.contains(&status.name)
         {
             self.verdict
                 .violate(format!("{} reports corruption, but there is none: {incident:?}", status.name));
@@ -186,6 +193,9 @@ async fn serve(
         ActorEnd::Removed(index) => End::GoneForGood(format!("removed by entry {index}")),
         ActorEnd::Halted(reason @ (HaltReason::Outdated { .. } | HaltReason::Displaced(_))) => {
             End::GoneForGood(reason.to_string())
+        }
+        ActorEnd::Corrupt(reason) if locked(&seen).corrupted.contains(&name) => {
+            End::Failed(reason.to_string())
         }
         // The node lost power in this very step.
         ActorEnd::Halted(reason) | ActorEnd::Corrupt(reason) if reason.to_string().contains(DISK_STOPPED) => {
@@ -277,6 +287,8 @@ impl Cluster {
         // A node that is added after an upgrade runs the new version.
         let feature_level = self.nodes.last().map_or(level::CURRENT, |node| node.feature_level);
         self.nodes.push(Node {
+            data_dir: data_dir(&name),
+            etcd_wal_dir: None,
             name,
             machine,
             flags,
@@ -392,6 +404,8 @@ impl Cluster {
         config.max_connections = Some(1000);
         config.limits = self.limits;
         config.feature_level = self.nodes[node].feature_level;
+        config.etcd_wal_dir.clone_from(&self.nodes[node].etcd_wal_dir);
+        config.is_etcd = config.etcd_wal_dir.is_some();
         config
     }
 
@@ -447,7 +461,7 @@ impl Cluster {
 
     /// The data directory of a node.
     pub fn data_dir(&self, node: usize) -> PathBuf {
-        data_dir(&self.nodes[node].name)
+        self.nodes[node].data_dir.clone()
     }
 
     /// A node's last polled status, if it is serving.
@@ -465,6 +479,11 @@ impl Cluster {
     /// Requires every node that is observed at applied index `index` to have this state hash.
     pub fn expect_state(&self, cluster: ClusterId, index: LogIndex, hash: u128) {
         locked(&self.seen).hashes.insert((cluster, index), hash);
+    }
+
+    /// Allows a node to report corruption from now on.
+    pub fn expect_corruption(&self, node: usize) {
+        locked(&self.seen).corrupted.insert(self.nodes[node].name.clone());
     }
 
     /// Advances the simulation by one millisecond, and starts the nodes that are due.

@@ -71,6 +71,10 @@ pub enum Fault {
     LargeValue,
     /// A member that was down catches up.
     CatchUp,
+    /// A stopped member has a wrong value, which no checksum reveals.
+    WrongValue,
+    /// A bit flips in a file of a stopped member.
+    BitFlip,
 }
 
 impl Fault {
@@ -247,6 +251,26 @@ impl Cluster {
     /// Cuts a node's power after `changes` more disk operations, unless a repair comes first.
     pub fn cut_power_after(&mut self, node: usize, changes: u64) {
         self.simulation.disk(&self.data_dir(node)).stop_after(changes);
+    }
+
+    /// Starts `nodes`, and runs for a while. Most lose power within their next `max_changes` disk operations.
+    ///
+    /// # Errors
+    /// Fails if an invariant was violated.
+    pub fn start_with_power_cuts(
+        &mut self,
+        nodes: &[usize],
+        max_changes: u64,
+        chance: &mut Chance,
+    ) -> Result<(), Violation> {
+        for &node in nodes {
+            let changes = chance.below(max_changes);
+            if chance.percent(60) && self.faults.is_chosen(Fault::CutStart, &self.nodes[node].name) {
+                self.cut_power_after(node, changes);
+            }
+            self.start(node);
+        }
+        self.run_for(Duration::from_millis(chance.below(2 * AWAY_MS)))
     }
 
     /// Cuts all links between a node and the others.

@@ -9,7 +9,8 @@
 //! - `network`, `disk`, `threads`, `interpose`: the simulated operating system
 //! - [`cluster`]: starting and stopping nodes, and cluster-wide invariants
 //! - [`faults`]: fault injection
-//! - the workloads: [`lifecycle`], [`keys`], [`locks`], [`auth`], [`certificates`], [`liveness`], [`backup`]
+//! - the workloads: [`lifecycle`], [`keys`], [`locks`], [`auth`], [`certificates`], [`liveness`], [`backup`],
+//!   [`takeover`], [`recovery`]
 //! - [`play`]: running one seed, and minimizing a failure
 //! - [`cost`]: a load without faults, whose instructions are counted
 //!
@@ -31,7 +32,9 @@ pub mod liveness;
 pub mod locks;
 pub mod network;
 pub mod play;
+pub mod recovery;
 pub mod simulation;
+pub mod takeover;
 mod threads;
 pub mod trace;
 

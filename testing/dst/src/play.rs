@@ -17,7 +17,7 @@ use crate::cluster::{Cluster, NETWORK, ONE_MACHINE};
 use crate::faults::Fault;
 use crate::network::Profile;
 use crate::trace::{Lines, Trace};
-use crate::{Violation, auth, backup, certificates, keys, lifecycle, liveness, locks};
+use crate::{Violation, auth, backup, certificates, keys, lifecycle, liveness, locks, recovery, takeover};
 
 /// Real time after which a seed counts as hung. A seed normally takes seconds.
 const SEED_TIMEOUT: Duration = Duration::from_secs(600);
@@ -41,11 +41,17 @@ pub enum Workload {
     Stability,
     /// Uploads of the continuous backup fail, and are restored all the same
     Backup,
+    /// Members take over from etcd, which has left different logs and a corrupt database
+    Takeover,
+    /// A cluster is lost, and recovered from the directories of a majority
+    Recover,
+    /// Members start with corrupt files, and repair them
+    Repair,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 11] = [
         Self::Lifecycle,
         Self::Keys,
         Self::Locks,
@@ -54,6 +60,9 @@ impl Workload {
         Self::Failover,
         Self::Stability,
         Self::Backup,
+        Self::Takeover,
+        Self::Recover,
+        Self::Repair,
     ];
 
     /// The workload's name on the command line.
@@ -67,6 +76,9 @@ impl Workload {
             Self::Failover => "failover",
             Self::Stability => "stability",
             Self::Backup => "backup",
+            Self::Takeover => "takeover",
+            Self::Recover => "recover",
+            Self::Repair => "repair",
         }
     }
 
@@ -81,6 +93,9 @@ impl Workload {
             Self::Failover => liveness::failover(cluster, chance),
             Self::Stability => liveness::stability(cluster, chance),
             Self::Backup => backup::run(cluster, chance),
+            Self::Takeover => takeover::run(cluster, chance),
+            Self::Recover => recovery::recover(cluster, chance),
+            Self::Repair => recovery::repair(cluster, chance),
         }
     }
 }

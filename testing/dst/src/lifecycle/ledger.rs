@@ -27,11 +27,11 @@ struct Promises {
 
 impl Ledger {
     /// Creates the ledger of a cluster that starts with `keys`.
-    pub(super) fn with(keys: BTreeSet<String>) -> Self {
+    pub(crate) fn with(keys: BTreeSet<String>) -> Self {
         Self(Arc::new(Mutex::new(Promises { keys, ..Promises::default() })))
     }
 
-    pub(super) fn acknowledged(&self) -> BTreeSet<String> {
+    pub(crate) fn acknowledged(&self) -> BTreeSet<String> {
         locked(&self.0).keys.clone()
     }
 

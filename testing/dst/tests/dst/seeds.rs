@@ -46,6 +46,21 @@ fn a_backup_survives_failed_and_partial_uploads() {
 }
 
 #[test]
+fn a_takeover_keeps_committed_writes_and_spreads_no_corruption() {
+    pass("takeover");
+}
+
+#[test]
+fn a_majority_of_the_directories_recovers_all_acknowledged_writes() {
+    pass("recover");
+}
+
+#[test]
+fn a_repair_survives_power_cuts() {
+    pass("repair");
+}
+
+#[test]
 fn certificates_rotate_and_invalid_ones_are_rejected() {
     pass("certificates");
 }
