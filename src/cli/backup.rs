@@ -151,6 +151,12 @@ fn read_stopped(dirs: &[PathBuf]) -> Result<Recovery, Failure> {
         let dir = state.source().display();
         return Err(failed(format!("{dir} is corrupt: use another member, or run `lograft recover` first")));
     }
+    if let Some((dir, doubt)) = state.doubts.first() {
+        return Err(failed(format!(
+            "{}: {doubt}; leave it out, or run `lograft recover` first",
+            dir.display()
+        )));
+    }
     if state.absent.len() >= dirs.len() {
         let absent = state.absent.join(", ");
         print_stderr(&format!("warning: {absent} may have later writes, unless they stopped earlier"));

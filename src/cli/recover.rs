@@ -71,7 +71,7 @@ pub(super) fn force_new_cluster(dir: &Path) -> Result<(), Failure> {
     }
     let recovery = recovery?;
     let report = describe(&recovery).trim_end().replace('\n', " ");
-    if !recovery.lost.is_empty() || recovery.has_diverged {
+    if !recovery.lost.is_empty() || !recovery.doubts.is_empty() || recovery.has_diverged {
         return Err(Failure::new(
             Code::Error,
             format!("{report} To accept that, run `lograft recover {}`", shown(dir)),
@@ -90,7 +90,7 @@ pub(super) fn force_new_cluster(dir: &Path) -> Result<(), Failure> {
 
 /// Says what the new cluster would hold, and what it might lack.
 fn describe(recovery: &Recovery) -> String {
-    let Recovery { meta, store, last, unconfirmed, lost, absent, has_diverged, .. } = recovery;
+    let Recovery { meta, store, last, unconfirmed, lost, doubts, absent, has_diverged, .. } = recovery;
     let (dir, revision) = (shown(recovery.source()), store.revision());
     let time = if store.time_ms() == 0 {
         String::new()
@@ -107,12 +107,15 @@ fn describe(recovery: &Recovery) -> String {
         let entries = name_entries(std::slice::from_ref(lost));
         lines.push(format!("The writes after revision {revision} are lost: {entries} cannot be applied, because the first is corrupt."));
     }
+    for (dir, doubt) in doubts {
+        lines.push(format!("Writes that only {} had may be missing: {doubt}.", shown(dir)));
+    }
     if !absent.is_empty() {
         lines.push(format!(
             "Writes after revision {revision} may be missing: they may have reached only {}.",
             absent.join(", ")
         ));
-    } else if lost.is_empty() {
+    } else if lost.is_empty() && doubts.is_empty() {
         lines.push(
             "No acknowledged write is missing, if these are the members' latest directories.".to_owned(),
         );

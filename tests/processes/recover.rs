@@ -4,6 +4,7 @@ use std::fs;
 
 use lograft_harness::process::{Cluster, Node, run};
 
+use super::corruption::find;
 use super::repair::{assert_intact, corrupt_entry, filled};
 
 fn recover<'a>(nodes: impl IntoIterator<Item = &'a Node>, flags: &[&'a str]) -> (i32, String) {
@@ -89,4 +90,24 @@ async fn an_entry_without_any_copy_keeps_the_cluster_down_until_an_operator_acce
     assert_says(recover(&cluster.nodes[..1], &["--yes"]), 0, "are lost: entr");
     cluster.nodes[0].start();
     assert_eq!(cluster.nodes[0].contents("k").await.into_keys().collect::<Vec<_>>(), ["k0", "k1"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_log_whose_end_is_unknown_is_recovered_as_far_as_it_is_intact() {
+    let mut cluster = filled(1).await;
+    let node = &mut cluster.nodes[0];
+    node.terminate();
+    let summary = node.data_dir.join("log.summary");
+    let stale = fs::read(&summary).unwrap();
+    node.start();
+    node.eventually_sets("later", "kept").await;
+    node.eventually_sets("last", "Truncated").await;
+    node.kill();
+    fs::write(summary, stale).unwrap();
+    let (path, offset) = find(node, "Truncated");
+    fs::File::options().write(true).open(path).unwrap().set_len(offset).unwrap();
+
+    assert_says(recover([&*node], &["--yes"]), 0, "whose end is lost");
+    node.start();
+    node.eventually_gets("later", |value| value == Some("kept")).await;
 }

@@ -94,6 +94,21 @@ impl<O: Os> Repair<O> {
         added_index: LogIndex,
     ) -> Result<Self, RepairError> {
         let salvage = Salvage::read(&os, dir, identity)?;
+        Self::with_salvage(os, dir, identity, members, added_index, salvage)
+    }
+
+    /// Like [`Self::open`], with a log that the caller has read.
+    ///
+    /// # Errors
+    /// Fails if a newer version wrote a snapshot, or on an I/O error.
+    pub fn with_salvage(
+        os: O,
+        dir: &Path,
+        identity: Identity,
+        members: &[Member],
+        added_index: LogIndex,
+        salvage: Salvage,
+    ) -> Result<Self, RepairError> {
         let first = Membership::first(members);
         let initial = if added_index == LogIndex::ZERO { Some(first.clone()) } else { None };
 
@@ -179,6 +194,15 @@ impl<O: Os> Repair<O> {
     pub fn committed(&self) -> EntryId {
         let summary = &self.salvage.summary;
         summary.id_at(summary.committed).unwrap_or_default().max(self.base())
+    }
+
+    /// The last entry before the first missing one.
+    pub fn last_intact(&self) -> EntryId {
+        let mut last = self.base();
+        while let Some(entry) = self.salvage.entries.get(&last.index.next()) {
+            last = entry.id;
+        }
+        last
     }
 
     /// The ranges of the entries that the node needs and lacks, in order.

@@ -23,6 +23,7 @@ use crate::summary::{Copies, Position, Summary, summary_path};
 
 mod reconcile;
 
+pub use reconcile::Doubt;
 use reconcile::{End, Fact, reconcile};
 
 /// What the first segment of a [rewritten](crate::Log::rewrite) log has in place of the previous segment's checksum.
@@ -56,6 +57,25 @@ impl Salvage {
     /// [`LogError::Corrupt`] if the vote or the entries' ids are unknown, because the summary is lost or older than lost
     /// records, or if a newer version wrote a record. Any I/O error other than unreadable data.
     pub fn read<O: Os>(os: &O, dir: &Path, identity: Identity) -> Result<Self, LogError> {
+        match Self::read_proven(os, dir, identity)? {
+            (salvage, None) => Ok(salvage),
+            (salvage, Some(doubt)) => {
+                Err(corrupt(summary_path(dir), 0, salvage.summary.last_index, &doubt.to_string()))
+            }
+        }
+    }
+
+    /// Reads what the files in `dir` prove, and also returns why the log may have held more. With such a doubt, the
+    /// result can start a new cluster, but its node must never vote again.
+    ///
+    /// # Errors
+    /// [`LogError::Corrupt`] if the summary is lost, or a newer version wrote a record. Any I/O error other than
+    /// unreadable data.
+    pub fn read_proven<O: Os>(
+        os: &O,
+        dir: &Path,
+        identity: Identity,
+    ) -> Result<(Self, Option<Doubt>), LogError> {
         let copies = Copies::read(dir, identity, |path| os.open(path))?;
         let Some(stored) = copies.newest() else {
             let reason = "both copies of the log's summary are lost, so the term and the vote are unknown";
@@ -73,8 +93,14 @@ impl Salvage {
         }
 
         let (facts, end) = facts_after(stored.end, &records, &segments);
-        let mut summary = reconcile(stored, &facts, classify_end(end, &segments))
-            .map_err(|doubt| corrupt(summary_path(dir), 0, stored.last_index, &doubt.to_string()))?;
+        let mut summary = stored.clone();
+        let mut doubt = reconcile(&mut summary, &facts, classify_end(end, &segments)).err();
+        // If an old summary and an old segment have come back, a log that was in use looks like an unfinished rewrite.
+        let later = records.iter().filter(|found| found.start >= stored.end);
+        let mut rewritten = later.skip_while(|found| !found.begins_unfinished_rewrite(&segments));
+        if rewritten.any(|found| found.adds_to(&summary)) {
+            doubt = Some(Doubt::Contradiction);
+        }
         summary.end = end;
 
         let mut entries = BTreeMap::new();
@@ -88,7 +114,7 @@ impl Salvage {
             }
         }
         let corrupt_segment = first_gap(&records, end).map(|gap| segment_path(dir, gap.segment));
-        Ok(Self { summary, entries, corrupt_segment })
+        Ok((Self { summary, entries, corrupt_segment }, doubt))
     }
 
     /// Drops the entry at `first`, which must be above 0, and all later ones.
@@ -131,6 +157,15 @@ impl Found<'_> {
         let Some(start) = self.segment_start() else { return false };
         let older = segments.range(..self.start.segment).next_back();
         start.prev_segment_crc == REWRITE_CRC && older.is_some_and(|(id, _)| *id < start.prev_segment)
+    }
+
+    /// Whether the record is more than a copy of something that `summary` covers.
+    fn adds_to(&self, summary: &Summary) -> bool {
+        match self.record.kind {
+            RecordKind::Entry(_) => self.record.id().index > summary.last_index,
+            RecordKind::HardState | RecordKind::Reset => true,
+            RecordKind::SyncMarker | RecordKind::SegmentStart | RecordKind::SegmentEnd => false,
+        }
     }
 
     /// Appends what the record shows. A malformed record counts as lost.
@@ -238,14 +273,14 @@ fn find_records<'a>(
     Ok(())
 }
 
-/// Reads a segment, with zeros for the pages that cannot be read.
+/// Reads a segment, with ones for the pages that cannot be read. Zeros would look like unused space.
 fn read_around_bad_sectors<O: Os>(os: &O, path: &Path) -> std::io::Result<Bytes> {
     let file = os.open(path)?;
     let mut bytes = vec![0; file.size_bytes()?.min(MAX_SEGMENT_BYTES) as usize];
     if file.read_at(0, &mut bytes).is_err() {
         for (page, offset) in bytes.chunks_mut(PAGE_BYTES).zip((0..).step_by(PAGE_BYTES)) {
             match file.read_at(offset, page) {
-                Err(error) if is_unreadable(&error) => page.fill(0),
+                Err(error) if is_unreadable(&error) => page.fill(0xff),
                 read => read?,
             }
         }

@@ -15,7 +15,9 @@ use lograft_node::{Repair, RepairError};
 use lograft_os::Os as _;
 use lograft_service::Encoded;
 use lograft_storage::incidents::{IncidentKind, Incidents};
-use lograft_storage::{Directory, DirectoryError, HostOs, LOCK_FILE, LogError, MemberState, Meta, snapshot};
+use lograft_storage::{
+    Directory, DirectoryError, Doubt, HostOs, LOCK_FILE, LogError, MemberState, Meta, Salvage, snapshot,
+};
 use lograft_types::{ClusterId, EntryId, InitialMember, LogIndex, Member, Membership, level};
 
 use super::restore::{Backup, RestoreError, write_directory};
@@ -85,6 +87,8 @@ struct Survivor {
     has_diverged: bool,
     /// A directory whose state differs from this one's, and is not outvoted.
     contradicted_by: Option<PathBuf>,
+    /// Why its log may have held more entries.
+    doubt: Option<Doubt>,
 }
 
 impl Survivor {
@@ -94,23 +98,22 @@ impl Survivor {
         if !meta.has_log {
             return Err(RecoverError::NeverStarted(dir.to_owned()));
         }
+        let (salvage, doubt) = match Salvage::read_proven(&HostOs, dir, meta.identity()) {
+            Err(LogError::Corrupt { file, reason, .. }) => {
+                return Err(RecoverError::UnknownLog { file, reason });
+            }
+            read => read.map_err(RepairError::from)?,
+        };
         let repair =
-            Repair::open(HostOs, dir, meta.identity(), &meta.members, meta.added_index).map_err(|error| {
-                match error {
-                    RepairError::Log(LogError::Corrupt { file, reason, .. }) => {
-                        RecoverError::UnknownLog { file, reason }
-                    }
-                    error @ (RepairError::Log(_)
-                    | RepairError::Snapshot(_)
-                    | RepairError::UnknownCommand(..)) => error.into(),
-                }
-            })?;
+            Repair::with_salvage(HostOs, dir, meta.identity(), &meta.members, meta.added_index, salvage)?;
         Ok(Self {
             directory,
             meta,
             repair,
             has_diverged: Incidents::load(&HostOs, dir).is_open(IncidentKind::Divergence),
             contradicted_by: None,
+            // The new cluster needs no vote of the old one.
+            doubt: doubt.filter(|doubt| *doubt != Doubt::Vote),
         })
     }
 
@@ -147,9 +150,9 @@ fn compare_states(survivors: &mut [Survivor]) -> Result<(), RepairError> {
         return Ok(());
     }
     // Only one state is in memory at a time. The oldest come first, so that later ones are hashed at their revisions.
-    compared.sort_by_key(|survivor| {
-        let first_gap = survivor.repair.missing().next().map_or(u64::MAX, |gap| gap.start().get());
-        (first_gap, survivor.repair.last().term, survivor.repair.last().index)
+    compared.sort_by_cached_key(|survivor| {
+        let last = survivor.repair.last_intact();
+        (last.term, last.index)
     });
 
     let mut revisions = BTreeSet::new();
@@ -183,6 +186,8 @@ pub struct Recovery {
     pub unconfirmed: RangeInclusive<LogIndex>,
     /// The entries that a survivor has held, but that cannot be applied; empty if there are none.
     pub lost: RangeInclusive<LogIndex>,
+    /// The directories whose logs may have held more entries than they show, each with the reason.
+    pub doubts: Vec<(PathBuf, Doubt)>,
     /// The names of the members whose directories were not given, and which may have later entries.
     pub absent: Vec<String>,
     /// Whether the state is known to differ from that of the former majority.
@@ -224,6 +229,14 @@ impl Recovery {
             return Err(RecoverError::Disagreement(dir, other));
         }
         while others.iter().try_fold(false, |took, other| chosen.take_from(other).map(|now| took || now))? {}
+        // A disputed snapshot might fill the gap, so the entries are not simply lost.
+        for other in &others {
+            if let Some(rival) = other.contradicted_by.as_ref().filter(|rival| **rival != dir)
+                && chosen.repair.missing().next().is_some()
+            {
+                return Err(RecoverError::Disagreement(other.directory.path().to_owned(), rival.clone()));
+            }
+        }
         let (store, last) = chosen.repair.replay(chosen.repair.last().index)?;
         if last == EntryId::ORIGIN {
             return Err(RecoverError::NoState(dir));
@@ -234,7 +247,10 @@ impl Recovery {
             all().map(|survivor| survivor.repair.last()).max_by_key(|id| (id.term, id.index)).unwrap_or(last);
         let members = chosen.repair.members();
         let absent = members.iter().filter(|member| all().all(|survivor| survivor.meta.node_id != member.id));
+        let doubts =
+            all().filter_map(|survivor| Some((survivor.directory.path().to_owned(), survivor.doubt?)));
         Ok(Self {
+            doubts: doubts.collect(),
             absent: absent.map(|member| member.name.clone()).collect(),
             meta: only_member(&chosen.meta, &members),
             directory: chosen.directory,
@@ -262,6 +278,7 @@ impl Recovery {
             last,
             unconfirmed: last.index.next()..=last.index,
             lost: last.index.next()..=last.index,
+            doubts: Vec::new(),
             has_diverged: false,
             directory,
         }))

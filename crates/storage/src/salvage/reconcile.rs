@@ -53,17 +53,21 @@ pub(super) enum End {
 
 /// Why it is unknown what the log has held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Doubt {
+pub enum Doubt {
+    /// The entries are known, but a later vote may be lost.
     #[error("the log's summary is older than records that are lost, so the term and the vote are unknown")]
     Vote,
+    /// Lost records may have added or replaced entries.
     #[error(
         "the log's summary is older than records that are lost, so it is unknown which entries they held"
     )]
     Entries,
+    /// The log may have been longer.
     #[error(
         "the log's summary is older than the log, whose end is lost, so the last entry and the vote are unknown"
     )]
     End,
+    /// The summary and the records do not belong to one log.
     #[error("the log's summary contradicts the records after it")]
     Contradiction,
 }
@@ -77,9 +81,9 @@ enum Vote {
     Unknown,
 }
 
-/// Brings `stored` up to date with the `facts` after its end. See the [module](self).
-pub(super) fn reconcile(stored: &Summary, facts: &[Fact], end: End) -> Result<Summary, Doubt> {
-    let mut summary = stored.clone();
+/// Brings `summary` up to date with the `facts` after its end, as far as they are proof. See the [module](self).
+pub(super) fn reconcile(summary: &mut Summary, facts: &[Fact], end: End) -> Result<(), Doubt> {
+    let stored = summary.clone();
     let mut vote = Vote::Known;
     let mut is_outdated = false;
     let mut has_missed_a_flush = false;
@@ -100,7 +104,7 @@ pub(super) fn reconcile(stored: &Summary, facts: &[Fact], end: End) -> Result<Su
             }
             Fact::Entry(id) | Fact::Last(id) | Fact::Reset(id) if is_in_gap => {
                 let shown_entries = u64::from(fact == Fact::Entry(id));
-                let lost_entries = bridge_gap(&mut summary, id)?.saturating_sub(shown_entries);
+                let lost_entries = bridge_gap(summary, id)?.saturating_sub(shown_entries);
                 if lost_entries == 0 && vote != Vote::Known {
                     vote = Vote::Unknown;
                 }
@@ -122,14 +126,18 @@ pub(super) fn reconcile(stored: &Summary, facts: &[Fact], end: End) -> Result<Su
     if is_in_gap {
         return Err(Doubt::Entries);
     }
+    let is_end_unknown = match end {
+        End::Clean => false,
+        End::Broken => has_missed_a_flush,
+        End::Lost => !facts.is_empty(),
+    };
+    if is_end_unknown {
+        return Err(Doubt::End);
+    }
     if vote == Vote::Unknown || (vote == Vote::BeforeLostEntries && is_outdated) {
         return Err(Doubt::Vote);
     }
-    match end {
-        End::Lost if !facts.is_empty() => Err(Doubt::End),
-        End::Broken if has_missed_a_flush => Err(Doubt::End),
-        End::Clean | End::Broken | End::Lost => Ok(summary),
-    }
+    Ok(())
 }
 
 /// Extends `summary` over a gap, to the entry `last`. Returns the number of entries that this adds.

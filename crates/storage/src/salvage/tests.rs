@@ -88,6 +88,10 @@ fn a_summary_of_an_earlier_term_and_any_broken_record_cost_no_vote_and_no_id() {
         let os = original.kill();
         os.flip_bit(&segment_path(dir(), end.segment), 8 * offset);
         let Ok(Salvage { summary, .. }) = Salvage::read(&os, dir(), IDENTITY) else {
+            let (proven, doubt) = Salvage::read_proven(&os, dir(), IDENTITY).unwrap();
+            assert!(
+                doubt.is_some() && live[..68].iter().all(|entry| proven.entries[&entry.id.index] == *entry)
+            );
             refused += 1;
             continue;
         };
@@ -95,6 +99,21 @@ fn a_summary_of_an_earlier_term_and_any_broken_record_cost_no_vote_and_no_id() {
         assert!(live.iter().all(|entry| summary.id_at(entry.id.index) == Some(entry.id)), "at {offset}");
     }
     assert!((1..100).contains(&refused), "{refused}");
+}
+
+#[test]
+fn files_from_before_a_rewrite_hide_no_later_vote() {
+    let (os, _) = sample();
+    let paths = [summary_path(dir()), segment_path(dir(), 1), segment_path(dir(), 2)];
+    let old = paths.map(|path| (os.contents(&path).unwrap(), path));
+    Log::rewrite(&os, dir(), IDENTITY, SMALL, &salvage(&os), EntryId::ORIGIN).unwrap();
+    let (mut log, _) = open(&os);
+    log.append_write(&write(1, Some(hard_state(6, 2)), Vec::new())).unwrap();
+    log.flush().unwrap();
+    for (contents, path) in old {
+        os.put(&path, contents);
+    }
+    assert_eq!(Salvage::read_proven(&os, dir(), IDENTITY).unwrap().1, Some(Doubt::Contradiction));
 }
 
 #[test]

@@ -58,8 +58,9 @@ fn records_bring_a_summary_up_to_date_and_nothing_is_guessed() {
         (vec![last(11, 2)], Clean, Err(Doubt::Contradiction)),
     ];
     for (facts, end, expected) in cases {
-        let found = reconcile(&stored, &facts, end);
-        let found = found.map(|summary| (summary.hard_state, summary.id_at(summary.last_index).unwrap()));
+        let mut summary = stored.clone();
+        let found = reconcile(&mut summary, &facts, end);
+        let found = found.map(|()| (summary.hard_state, summary.id_at(summary.last_index).unwrap()));
         assert_eq!(found, expected, "{facts:?}, {end:?}");
     }
 }
