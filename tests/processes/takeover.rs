@@ -124,6 +124,17 @@ async fn a_corrupt_log_a_running_etcd_and_another_name_are_refused() {
 }
 
 #[tokio::test]
+async fn a_node_with_an_empty_directory_leaves_the_log_of_an_etcd_alone() {
+    let etcd = unpack();
+    let segment = etcd.nodes[0].data_dir.join(SEGMENT);
+    let mut cluster = Cluster::new(1);
+    cluster.nodes[0].add_flags(&[("wal-dir", segment.parent().unwrap().to_str().unwrap())]);
+    cluster.nodes[0].start_as_etcd();
+    cluster.ready().await;
+    assert!(segment.exists());
+}
+
+#[tokio::test]
 async fn a_lone_survivor_is_taken_over_once_and_backed_up_for_etcd() {
     let mut cluster = unpack();
     let node = &mut cluster.nodes[0];

@@ -388,7 +388,7 @@ async fn members_directory(
         return Err(error);
     }
     if config.is_etcd {
-        takeover::block_etcd(config, &directory)?;
+        takeover::block_etcd(config, &directory);
     }
     Ok(directory)
 }
