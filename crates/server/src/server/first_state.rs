@@ -21,6 +21,8 @@ use crate::peer::repair::agreement::{Agreement, Round};
 
 const PAUSE: Duration = Duration::from_millis(100);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a node keeps answering after it has found a conflict, so that the others report it too, and do not wait.
+const CONFLICT_LINGER: Duration = Duration::from_secs(2);
 
 /// Replaces a [provisional](Meta::is_provisional) state by the newest one that any member has restored.
 pub(super) async fn settle(
@@ -86,7 +88,10 @@ impl<'a> Stage<'a> {
         let mut reminder = Instant::now() + 10 * PAUSE;
         let copied = loop {
             let (text, reasons) = match own.round(&dialer, &mut question).await {
-                Round::Conflict(why) => return Err(StartError::Disagreement(why)),
+                Round::Conflict(why) => {
+                    sleep(CONFLICT_LINGER).await;
+                    return Err(StartError::Disagreement(why));
+                }
                 Round::Chosen(chosen) if chosen.equals(&own.candidate) => break None,
                 Round::Chosen(chosen) => {
                     snapshot::remove_leftovers(&HostOs, copy_dir)?;

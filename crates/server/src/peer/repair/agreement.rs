@@ -105,6 +105,7 @@ impl Agreement {
             from: meta.node_id,
             is_chosen: contents.is_none(),
             state_hash: header.state_hash,
+            keys: header.keys,
             fingerprint: Fingerprint {
                 last: header.last,
                 revision: header.revision,
@@ -202,7 +203,8 @@ impl Agreement {
         let answers: Vec<_> = candidates.values().map(|candidate| candidate.answer.clone()).collect();
         let next = Question {
             membership: candidates[&foremost(&answers).from].membership.clone(),
-            revisions: shared_revisions(&answers),
+            // Each revision costs a scan of the history, and a missing member can be awaited for hours.
+            revisions: if missing.is_empty() { shared_revisions(&answers) } else { BTreeSet::new() },
         };
         if next != *question {
             *question = next;
@@ -355,5 +357,11 @@ fn answer_from_wire(from: NodeId, snapshot: &SnapshotInfo, state: &v1::Agreement
     for keys in &state.key_hashes {
         fingerprint.key_hashes.insert(Revision::new(keys.revision), decode(&keys.hash)?);
     }
-    Ok(Answer { from, is_chosen: state.is_chosen, state_hash: decode(&state.state_hash)?, fingerprint })
+    Ok(Answer {
+        keys: snapshot.keys,
+        from,
+        is_chosen: state.is_chosen,
+        state_hash: decode(&state.state_hash)?,
+        fingerprint,
+    })
 }

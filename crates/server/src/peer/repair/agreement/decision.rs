@@ -35,6 +35,7 @@ pub(super) struct Answer {
     pub(super) is_chosen: bool,
     /// Unlike the fingerprint, it covers all of the state, and may differ between healthy members of etcd.
     pub(super) state_hash: u128,
+    pub(super) keys: u64,
     pub(super) fingerprint: Fingerprint,
 }
 
@@ -96,7 +97,11 @@ fn has_other_history(other: &Answer, foremost: &Answer) -> bool {
     if other.is_chosen {
         other.fingerprint.last != foremost.fingerprint.last || other.state_hash != foremost.state_hash
     } else if other.fingerprint.last == foremost.fingerprint.last {
-        other.fingerprint.revision != foremost.fingerprint.revision
+        // The number of keys is all that release 0.2 reports about its contents.
+        let is_comparable =
+            other.fingerprint.content_hash.is_some() && foremost.fingerprint.content_hash.is_some();
+        let has_other_keys = !foremost.is_chosen && !is_comparable && other.keys != foremost.keys;
+        has_other_keys || other.fingerprint.revision != foremost.fingerprint.revision
     } else {
         other.fingerprint.log() > foremost.fingerprint.log()
     }

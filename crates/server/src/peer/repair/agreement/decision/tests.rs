@@ -22,7 +22,8 @@ fn answer(from: NodeId, text: &str) -> Answer {
         fingerprint.key_hashes.clear();
     }
     let state_hash = hash(count) + u128::from(flags == "other-password");
-    Answer { from, is_chosen: flags == "chosen", state_hash, fingerprint }
+    let keys = writes.matches(char::is_alphabetic).count() as u64;
+    Answer { from, is_chosen: flags == "chosen", state_hash, keys, fingerprint }
 }
 
 #[test]
@@ -59,6 +60,8 @@ fn each_case_is_decided_alike_by_all_members() {
         ("abc chosen, aXc chosen, ab", "OtherHistory"),
         ("abc other-password, abc, abc 0.2", "1"),
         ("aXc, abc, abc 0.2", "Corruption"),
+        ("a-c 0.2, abc, abc", "OtherHistory"),
+        ("a-c, abc, abc", "2"),
     ];
     for (members, expected) in cases {
         let mut answers = Vec::new();
