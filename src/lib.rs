@@ -11,7 +11,7 @@ pub use lograft_client as client;
 pub use lograft_config as config;
 pub use lograft_net as net;
 pub use lograft_proto as proto;
-pub use lograft_server::{backup, server};
+pub use lograft_server::{offline, server};
 
 pub mod cli;
 #[cfg(any(test, fuzzing))]

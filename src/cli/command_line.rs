@@ -1,7 +1,7 @@
 //! The clap definitions of the subcommands and their arguments.
 
-mod backup;
 mod bench;
+mod disaster_recovery;
 mod doctor;
 mod overview;
 #[cfg(test)]
@@ -20,16 +20,16 @@ use clap::{
 };
 use clap_complete::Shell;
 
-use backup::{BACKUP_NOTES, RECOVER_NOTES, RESTORE_NOTES, VERIFY_NOTES};
 use bench::BENCH_NOTES;
+use disaster_recovery::{BACKUP_NOTES, RECOVER_NOTES, RESTORE_NOTES, VERIFY_NOTES};
 use doctor::DOCTOR_NOTES;
 
-pub use backup::{BackupArgs, BackupFormat, RecoverArgs, RestoreArgs, VerifyArgs};
 pub use bench::BenchArgs;
+pub use disaster_recovery::{BackupArgs, BackupFormat, RecoverArgs, RestoreArgs, VerifyArgs};
 pub use doctor::DoctorArgs;
 
 use super::args::{ClientArgs, EXIT_CODES, Endpoints, Format, MoveLeaderArgs, StatusArgs};
-use super::backups::{BACKUPS_NOTES, BackupsArgs};
+use super::continuous_backup::{BACKUPS_NOTES, BackupsArgs};
 use super::upgrade::{UPGRADE_NOTES, UpgradeArgs};
 
 use super::auth::{AUTH_NOTES, AuthCommand, RoleCommand, TokenCommand, UserCommand};

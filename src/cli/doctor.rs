@@ -24,7 +24,7 @@ use super::{output, render};
 use lograft_client::HttpUrl;
 use lograft_diagnosis::{self as diagnosis, Finding, Grade, Inquiry, SLOW_FLUSH};
 use lograft_proto::v1;
-use lograft_server::backup::verify::{VerifyError, verify};
+use lograft_server::offline::verify::{VerifyError, verify};
 use lograft_server::server::in_memory_warning;
 
 /// The status of the node at each address.

@@ -57,7 +57,7 @@ pub struct ImportArgs {
     /// File to import ("-" for stdin), or the URL of a continuous backup
     pub file: PathBuf,
     #[command(flatten)]
-    pub point: super::backups::PointArgs,
+    pub point: super::continuous_backup::PointArgs,
     /// Import only keys with this prefix; for a nested or an env file, prepend it to each name
     #[arg(long)]
     pub prefix: Option<OsString>,

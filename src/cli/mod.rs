@@ -17,14 +17,13 @@
 
 pub mod args;
 pub mod auth;
-mod backup;
-pub mod backups;
 mod bench;
 pub mod cert;
 mod cluster;
 pub mod color;
 pub mod command_line;
 mod confirm;
+pub mod continuous_backup;
 pub mod del;
 pub mod docs;
 mod doctor;
@@ -54,6 +53,7 @@ mod recover;
 pub mod render;
 mod serve;
 mod signals;
+mod snapshots;
 pub mod subcommands;
 pub mod top;
 pub mod txn;
@@ -113,12 +113,12 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Member(subcommand) => member::member(&subcommand),
         CliCommand::Upgrade(args) => upgrade::run(&args),
         CliCommand::Bench(args) => bench::run(&args),
-        CliCommand::Snapshot(args) => backup::snapshot(&args),
-        CliCommand::Backup(args) => backup::backup(&args),
-        CliCommand::Backups(args) => backups::list(&args),
-        CliCommand::Restore(args) => backup::restore(&args),
+        CliCommand::Snapshot(args) => snapshots::snapshot(&args),
+        CliCommand::Backup(args) => snapshots::backup(&args),
+        CliCommand::Backups(args) => continuous_backup::list(&args),
+        CliCommand::Restore(args) => snapshots::restore(&args),
         CliCommand::Recover(args) => recover::run(&args),
-        CliCommand::Verify(args) => backup::verify(&args),
+        CliCommand::Verify(args) => snapshots::verify(&args),
         CliCommand::Auth(subcommand) => auth::auth(&subcommand),
         CliCommand::Role(subcommand) => auth::role(&subcommand),
         CliCommand::User(subcommand) => auth::user(&subcommand),

@@ -3,16 +3,16 @@
 use std::path::Path;
 
 use lograft_os::clock::date;
-use lograft_server::backup::recover::{RecoverError, Recovery};
+use lograft_server::offline::recover::{RecoverError, Recovery};
 use lograft_server::server::name_entries;
 use lograft_storage::{Directory, DirectoryError};
 
 use super::args::check_symlinks;
-use super::backup::bar;
 use super::command_line::RecoverArgs;
 use super::confirm::confirm;
 use super::exit::{Code, Failure};
 use super::output::{self, quoted};
+use super::snapshots::bar;
 use super::subcommands::run_to_completion;
 
 impl From<RecoverError> for Failure {

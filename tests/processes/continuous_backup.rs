@@ -6,13 +6,13 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
-use lograft_backup::{Catalog, Goal, OnMismatch, bucket};
+use lograft_continuous_backup::{Catalog, Goal, OnMismatch, bucket};
 use lograft_harness::cluster::set_request;
 use lograft_harness::process::{Cluster, Node, run};
 use lograft_harness::{pause, until};
 use lograft_kv::{KeyRange, Store};
 use lograft_types::Revision;
-use lograft_types::backup::BackupUrl;
+use lograft_types::uploads::BackupUrl;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -55,7 +55,7 @@ fn restore(url: &str, node: &Node) {
 
 async fn replayed(url: &str, goal: Goal) -> Store {
     let all = Catalog::all(&bucket::open(&BackupUrl::parse(url).unwrap(), None).unwrap(), "").await.unwrap();
-    lograft_backup::restore(&all, goal, OnMismatch::Fail, &mut |_, _| {}).await.unwrap().store
+    lograft_continuous_backup::restore(&all, goal, OnMismatch::Fail, &mut |_, _| {}).await.unwrap().store
 }
 
 /// Writes through an outage of the target and kills of leaders, destroys the cluster, and compares its backup with a model.

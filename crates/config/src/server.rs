@@ -7,7 +7,7 @@ use humantime::format_duration;
 
 use lograft_node::limits::Limits;
 use lograft_storage::Directory;
-use lograft_types::backup::BackupUrl;
+use lograft_types::uploads::BackupUrl;
 
 use super::HttpUrl;
 use super::cluster::{ADVERTISE_PEER, InitialCluster, initial_cluster, peer_url};

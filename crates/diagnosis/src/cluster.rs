@@ -271,7 +271,7 @@ impl<'a> Cluster<'a> {
         findings
             .extend(self.check_feature_level(status).or_else(|| self.check_follower(member, status, leader)));
         findings.extend(Self::check_host(&member.name, status));
-        findings.extend(super::backup::finding(status, self.statuses()));
+        findings.extend(super::uploads::finding(status, self.statuses()));
         findings.extend(self.check_progress(member, status));
         findings.into_iter().map(|finding| finding.for_member(&member.name)).collect()
     }

@@ -11,10 +11,10 @@
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "this crate is internal to the lograft binary")]
 
-mod backup;
 mod cluster;
 mod incidents;
 mod upgrade;
+mod uploads;
 mod write_blockers;
 
 use std::cmp::Reverse;
@@ -24,9 +24,9 @@ use std::time::Duration;
 use lograft_proto::v1;
 use serde::Serialize;
 
-pub use backup::{is_backup_behind, newest_backed_up};
 use cluster::{Cluster, ProbeFailure, failure, node_id};
 pub use upgrade::{MemberVersion, Upgrade, UpgradeState};
+pub use uploads::{is_backup_behind, newest_backed_up};
 
 /// The p99 flush latency above which a disk is reported as slow. Slow flushes delay every write, and may cause a
 /// leader change.

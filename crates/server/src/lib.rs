@@ -4,11 +4,11 @@
 
 #![forbid(unsafe_code)]
 
-pub mod backup;
 mod fingerprint;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod offline;
 pub mod peer;
 mod port;
 #[cfg(any(test, fuzzing, feature = "testing"))]

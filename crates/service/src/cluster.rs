@@ -16,7 +16,7 @@ use lograft_node::{ClientRequest, Header, MemberStatus, RequestError, ResponseBo
 use lograft_os::cgroup;
 use lograft_os::clock::system_time;
 use lograft_os::file_system::{self, Usage};
-use lograft_types::backup::BackupStatus;
+use lograft_types::uploads::BackupStatus;
 use lograft_types::{ClusterId, LogIndex, MemberChange, Membership, NodeId, Reason};
 use tokio::time::{Instant, timeout, timeout_at};
 

@@ -8,7 +8,7 @@ use lograft_kv::HistoryStatus;
 use lograft_node::Consistency;
 use lograft_os::clock::unix_time_ms;
 use lograft_os::process;
-use lograft_types::backup::BackupStatus;
+use lograft_types::uploads::BackupStatus;
 use prometheus::GaugeVec;
 
 use crate::authorizer::{Freshness, Permission};

@@ -8,7 +8,6 @@
 
 #![forbid(unsafe_code)]
 
-pub mod backup;
 pub mod file;
 pub mod level;
 pub mod lock_key;
@@ -17,6 +16,7 @@ mod membership;
 mod names;
 mod reason;
 pub mod token;
+pub mod uploads;
 mod url;
 
 use std::fmt;

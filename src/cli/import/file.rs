@@ -12,7 +12,7 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use lograft_actor::snapshot_files::load_threads;
 use lograft_kv::{KeyRange, Store};
-use lograft_server::backup::archive::Unpacked;
+use lograft_server::offline::archive::Unpacked;
 use lograft_storage::HostOs;
 use lograft_storage::snapshot::SnapshotFile;
 use lograft_types::LeaseId;

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use lograft_backup::bucket::{self, Bucket, Pending};
-use lograft_backup::{Catalog, Gap, Goal, OnMismatch, restore};
+use lograft_continuous_backup::bucket::{self, Bucket, Pending};
+use lograft_continuous_backup::{Catalog, Gap, Goal, OnMismatch, restore};
 use lograft_fuzzing::chance::Chance;
 use lograft_kv::KeyRange;
 use lograft_types::Revision;

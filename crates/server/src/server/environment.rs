@@ -13,7 +13,7 @@ use lograft_node::{Header, MemberStatus};
 use lograft_proto::v1;
 use lograft_proto::v1::write_blocker::Reason;
 use lograft_service::{Environment, PortStatus, Service};
-use lograft_types::backup::BackupStatus;
+use lograft_types::uploads::BackupStatus;
 use tokio::sync::watch;
 use tonic::Status;
 

@@ -27,8 +27,8 @@ use tracing::{info, warn};
 use super::first_state::Stage;
 use super::lifecycle::{Lifecycle, Origin, Phase};
 use super::{StartError, new_meta};
-use crate::backup::restore::{Backup, write_directory};
 use crate::fingerprint::Contents;
+use crate::offline::restore::{Backup, write_directory};
 
 const KEPT_DIR: &str = "snap.etcd";
 const STAGING_DIR: &str = "takeover.tmp";

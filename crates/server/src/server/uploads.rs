@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use lograft_actor::NodeHandle;
-use lograft_backup::{Uploader, bucket};
 use lograft_config::ServerConfig;
+use lograft_continuous_backup::{Uploader, bucket};
 use lograft_storage::{HostOs, LogReader, Meta};
-use lograft_types::backup::BackupStatus;
+use lograft_types::uploads::BackupStatus;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 

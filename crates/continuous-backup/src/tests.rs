@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use lograft_kv::{Command, Store, with_time};
-use lograft_types::backup::BackupUrl;
+use lograft_types::uploads::BackupUrl;
 use lograft_types::{ClusterId, Entry, EntryId, EntryKind, LogIndex, Revision, Term};
 
 use super::*;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use lograft_types::backup::BackupUrl;
+use lograft_types::uploads::BackupUrl;
 
 /// An operation in progress. It does its work on another thread.
 pub type Pending<T> = BoxFuture<'static, io::Result<T>>;

@@ -22,7 +22,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use lograft_backup::{Goal, State};
+use lograft_continuous_backup::{Goal, State};
 use lograft_etcd_files::{self as etcd, EtcdError, EtcdFacts, IMPORT_ENTRY};
 use lograft_kv::Store;
 use lograft_storage::snapshot::{
@@ -31,8 +31,8 @@ use lograft_storage::snapshot::{
 use lograft_storage::{Directory, DirectoryError, HostOs, MemberState, Meta};
 use lograft_types::{ClusterId, EntryId, LogIndex, Membership, MembershipError, Revision};
 
-use crate::backup::receiver::parent_of;
-use crate::backup::source::{STDIN, Source, SourceError};
+use crate::offline::receiver::parent_of;
+use crate::offline::source::{STDIN, Source, SourceError};
 use crate::server::new_meta;
 use lograft_actor::snapshot_files::{drive, load_threads};
 use lograft_config::{ConfigError, ServerConfig};

@@ -17,7 +17,7 @@ use lograft_node::{ClientRequest, Event, ResponseBody, RoleName};
 use lograft_os::clock::unix_time_ms;
 use lograft_storage::snapshot::SnapshotHeader;
 use lograft_storage::{HostOs, LogReader, ReadError};
-use lograft_types::backup::BackupStatus;
+use lograft_types::uploads::BackupStatus;
 use lograft_types::{ClusterId, Entry, EntryKind, LogIndex};
 use tokio::sync::watch;
 use tokio::task::JoinSet;

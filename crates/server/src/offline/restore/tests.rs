@@ -9,7 +9,7 @@ use lograft_storage::{Log, LogOptions};
 use lograft_types::{HardState, LogIndex};
 
 use super::*;
-use crate::backup::verify::verify;
+use crate::offline::verify::verify;
 use crate::scripted_node::{CLUSTER, snapshot_file, write_snapshot};
 use crate::server::{StartError, open_directory};
 use lograft_config::{Layers, StoredIdentity};

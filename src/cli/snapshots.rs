@@ -11,19 +11,19 @@ use indicatif::ProgressBar;
 use lograft_client::v1;
 use lograft_config::ServerConfig;
 use lograft_etcd_files::{EtcdError, EtcdFacts};
-use lograft_server::backup::archive::ArchiveError;
-use lograft_server::backup::receiver::{BackupError, IncomingBackup, PartSequence};
-use lograft_server::backup::recover::Recovery;
-use lograft_server::backup::restore::{self, RestoreError};
-use lograft_server::backup::source::{STDIN, SourceError};
-use lograft_server::backup::verify::{FileFacts, VerifyError, verify_with_progress};
+use lograft_server::offline::archive::ArchiveError;
+use lograft_server::offline::receiver::{BackupError, IncomingBackup, PartSequence};
+use lograft_server::offline::recover::Recovery;
+use lograft_server::offline::restore::{self, RestoreError};
+use lograft_server::offline::source::{STDIN, SourceError};
+use lograft_server::offline::verify::{FileFacts, VerifyError, verify_with_progress};
 
 use crate::cli::args::{ClientArgs, check_symlinks};
 use crate::cli::command_line::{BackupArgs, BackupFormat, RestoreArgs, VerifyArgs};
 
 use super::exit::{Code, Failure, print_stderr};
 use super::subcommands::{raw_client, run};
-use super::{backups, output, serve};
+use super::{continuous_backup, output, serve};
 use lograft_storage::{Directory, DirectoryError};
 
 impl From<BackupError> for Failure {
@@ -83,7 +83,7 @@ pub(super) fn snapshot(args: &ClientArgs) -> Result<(), Failure> {
 
 /// Takes a backup.
 pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
-    if super::backups::as_url(&args.file).is_some() {
+    if super::continuous_backup::as_url(&args.file).is_some() {
         let why = "this command writes a file: for a URL, see `serve --backup-url` and `lograft backups`";
         return Err(Failure::new(Code::BadArguments, why));
     }
@@ -201,7 +201,7 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     refuse_terminal(&args.file)?;
     check_symlinks(&args.file)?;
     check_symlinks(&config.data_dir)?;
-    if backups::as_url(&args.file).is_some() {
+    if continuous_backup::as_url(&args.file).is_some() {
         // Fail before the slow replay.
         Directory::check_for_restore(&config.data_dir).map_err(RestoreError::from)?;
     }
@@ -243,8 +243,8 @@ fn warn_about_import(facts: &EtcdFacts) {
 /// Verifies running nodes, a data directory or a backup.
 pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
     let Some(path) = &args.path else { return scrub::verify_nodes(&args.nodes) };
-    if let Some(url) = backups::as_url(path) {
-        return backups::verify(url, args.series.as_deref(), args.nodes.client.write_out);
+    if let Some(url) = continuous_backup::as_url(path) {
+        return continuous_backup::verify(url, args.series.as_deref(), args.nodes.client.write_out);
     }
     refuse_terminal(path)?;
     check_symlinks(path)?;

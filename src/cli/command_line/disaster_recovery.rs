@@ -92,7 +92,7 @@ pub struct RestoreArgs {
     #[arg(value_name = "FILE|URL")]
     pub file: PathBuf,
     #[command(flatten)]
-    pub point: crate::cli::backups::PointArgs,
+    pub point: crate::cli::continuous_backup::PointArgs,
     /// Output format
     #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
     #[arg(env = unless_empty("LOGRAFT_WRITE_OUT"))]

@@ -22,7 +22,7 @@ use lograft_storage::snapshot::{
 use lograft_storage::{Directory, DirectoryError, HostOs, Meta, RecordKind, Summary};
 use lograft_types::{EntryId, LogIndex};
 
-use crate::backup::source::{Source, SourceError};
+use crate::offline::source::{Source, SourceError};
 use crate::server::{StartError, check_backup, check_member_state};
 use lograft_actor::snapshot_files::load_threads;
 

@@ -4,17 +4,17 @@ use std::path::Path;
 
 use clap::Args;
 use indicatif::HumanBytes;
-use lograft_backup::{Catalog, Error, Gap, Goal, OnMismatch, Point, State, bucket, format_time};
+use lograft_continuous_backup::{Catalog, Error, Gap, Goal, OnMismatch, Point, State, bucket, format_time};
 use lograft_os::clock::unix_time_ms;
 use lograft_types::Revision;
-use lograft_types::backup::BackupUrl;
+use lograft_types::uploads::BackupUrl;
 use serde_json::{Value, json};
 
 use super::args::{Format, parse_revision, unless_empty};
-use super::backup::bar;
 use super::exit::{Code, Failure, print_stderr};
 use super::output;
 use super::render::{line, table};
+use super::snapshots::bar;
 use super::subcommands::run_to_completion;
 
 pub const BACKUPS_NOTES: &str = "\
@@ -117,7 +117,8 @@ impl PointArgs {
         let on_mismatch = if self.accept_hash_mismatch { OnMismatch::Accept } else { OnMismatch::Fail };
         let state = run_to_completion(async {
             let all = catalogs(url, self.series.as_deref()).await?;
-            Ok(lograft_backup::restore(&all, self.goal(), on_mismatch, &mut progress("replay")).await?)
+            Ok(lograft_continuous_backup::restore(&all, self.goal(), on_mismatch, &mut progress("replay"))
+                .await?)
         })?;
         state.warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
         print_stderr(&format!("using the state of {}, from the series {}", state.point(), state.series));
@@ -137,7 +138,7 @@ pub(super) fn verify(url: &str, series: Option<&str>, format: Format) -> Result<
     let mut all = Vec::new();
     run_to_completion(async {
         for catalog in catalogs(url, series).await? {
-            let problems = lograft_backup::verify(&catalog, &mut progress("verify")).await?;
+            let problems = lograft_continuous_backup::verify(&catalog, &mut progress("verify")).await?;
             all.push((catalog, Some(problems)));
         }
         Ok(())
