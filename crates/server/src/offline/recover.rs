@@ -232,7 +232,8 @@ impl Recovery {
         // A disputed snapshot might fill the gap, so the entries are not simply lost.
         for other in &others {
             if let Some(rival) = other.contradicted_by.as_ref().filter(|rival| **rival != dir)
-                && chosen.repair.missing().next().is_some()
+                && let Some(gap) = chosen.repair.missing().next()
+                && other.repair.offer(gap).snapshot.is_some()
             {
                 return Err(RecoverError::Disagreement(other.directory.path().to_owned(), rival.clone()));
             }

@@ -85,7 +85,8 @@ pub(super) async fn take_over(config: &ServerConfig, lifecycle: &mut Lifecycle) 
 /// Keeps etcd from starting with a member's directory, or with a log that it has written earlier.
 pub(super) fn block_etcd(config: &ServerConfig, directory: &Directory) {
     // Release 0.2 left the log in place. Without a takeover, `--wal-dir` may belong to an etcd that is still needed.
-    let has_taken_over = directory.meta().map(Origin::of) == Some(Origin::Etcd);
+    let has_taken_over = directory.meta().map(Origin::of) == Some(Origin::Etcd)
+        || HostOs.exists(&config.data_dir.join(KEPT_DIR));
     if has_taken_over && let Err(error) = retire_logs(config) {
         warn!(%error, "etcd's outdated log is still in place: delete it");
     }
