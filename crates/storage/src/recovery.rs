@@ -26,6 +26,7 @@ use super::reader::{Index, Slot};
 use super::record::{
     ALIGNMENT, Record, RecordKind, RecordRead, START_PAYLOAD_BYTES, SegmentStart, record_size_bytes,
 };
+use super::salvage::Salvage;
 use super::segment::{
     FIRST_RECORD, HeaderDefect, MAX_SEGMENT_BYTES, SEGMENT_FORMAT, SegmentHeader, segment_id, segment_path,
 };
@@ -197,12 +198,18 @@ pub(super) fn examine<O: Os>(
             reason,
         ));
     }
-    if let Some(Tail { header, offset, cut: Some(_), .. }) = found.tail
-        && found.summaries.newest().is_none()
-    {
-        let reason =
-            "the last record is broken, and without the log's summary it may or may not be a torn write";
-        return Err(corrupt(segment_path(dir, header.id), offset, found.state.last().index, reason));
+    if let Some(Tail { header, offset, cut: Some(_), .. }) = found.tail {
+        let Some(summary) = found.summaries.newest() else {
+            let reason =
+                "the last record is broken, and without the log's summary it may or may not be a torn write";
+            return Err(corrupt(segment_path(dir, header.id), offset, found.state.last().index, reason));
+        };
+        // A summary that has missed a flush does not prove that the broken record was never durable.
+        if summary.hard_state != found.state.hard_state
+            || summary.last_term() != Some(found.state.last().term)
+        {
+            Salvage::read(os, dir, identity)?;
+        }
     }
     found.recorded_committed = found.state.committed;
     fit::fit(&mut found, dir, snapshot)?;

@@ -105,7 +105,8 @@ pub(super) fn reconcile(summary: &mut Summary, facts: &[Fact], end: End) -> Resu
             Fact::Entry(id) | Fact::Last(id) | Fact::Reset(id) if is_in_gap => {
                 let shown_entries = u64::from(fact == Fact::Entry(id));
                 let lost_entries = bridge_gap(summary, id)?.saturating_sub(shown_entries);
-                if lost_entries == 0 && vote != Vote::Known {
+                // A reset skips entries that the log has never held, so they do not account for the gap.
+                if (lost_entries == 0 || fact == Fact::Reset(id)) && vote != Vote::Known {
                     vote = Vote::Unknown;
                 }
                 is_in_gap = false;

@@ -102,6 +102,24 @@ fn a_summary_of_an_earlier_term_and_any_broken_record_cost_no_vote_and_no_id() {
 }
 
 #[test]
+fn a_broken_tail_is_no_torn_write_if_the_summary_has_missed_a_vote() {
+    let (os, _) = sample();
+    let (mut log, _) = open(&os);
+    let stale = os.contents(&summary_path(dir())).unwrap();
+    log.append_write(&write(1, Some(hard_state(6, 2)), Vec::new())).unwrap();
+    log.flush().unwrap();
+    log.append_write(&write(2, None, entries(71..=72, 6))).unwrap();
+    log.flush().unwrap();
+    os.put(&summary_path(dir()), stale);
+    let path = segment_path(dir(), 2);
+    let offset = os.contents(&path).unwrap().windows(4).position(|window| window == b"72@6").unwrap();
+    os.overwrite(&path, offset as u64, b"x");
+
+    let error = try_open(&os.kill()).map(drop).unwrap_err();
+    assert!(error.to_string().contains(&Doubt::End.to_string()), "{error}");
+}
+
+#[test]
 fn files_from_before_a_rewrite_hide_no_later_vote() {
     let (os, _) = sample();
     let paths = [summary_path(dir()), segment_path(dir(), 1), segment_path(dir(), 2)];

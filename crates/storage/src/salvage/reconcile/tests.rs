@@ -38,6 +38,7 @@ fn records_bring_a_summary_up_to_date_and_nothing_is_guessed() {
         (vec![Gap, last(11, 2)], Clean, old_vote(11)),
         (vec![Gap, vote(3, 5), last(10, 2), entry(11, 3)], Clean, new_vote(11, 3)),
         (vec![Gap, last(10, 2)], Clean, Err(Doubt::Vote)),
+        (vec![Gap, Fact::Reset(id(40, 2))], Clean, Err(Doubt::Vote)),
         (vec![Gap, entry(11, 2), Gap, entry(15, 2)], Clean, Err(Doubt::Vote)),
         (vec![Gap, entry(12, 2), entry(13, 3)], Clean, Err(Doubt::Vote)),
         (vec![vote(3, 0), entry(11, 3), Gap, entry(14, 3)], Clean, Err(Doubt::Vote)),
