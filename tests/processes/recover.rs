@@ -111,3 +111,24 @@ async fn a_log_whose_end_is_unknown_is_recovered_as_far_as_it_is_intact() {
     node.start();
     node.eventually_gets("later", |value| value == Some("kept")).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn intact_entries_after_unknown_ones_are_reported_as_lost() {
+    let mut cluster = filled(1).await;
+    let node = &mut cluster.nodes[0];
+    node.terminate();
+    let summary = node.data_dir.join("log.summary");
+    let stale = fs::read(&summary).unwrap();
+    node.start();
+    node.eventually_sets("later", "Zeroed").await;
+    node.eventually_sets("last", "intact").await;
+    node.terminate();
+    fs::write(summary, stale).unwrap();
+    let (path, start) = find(node, "Quince-2");
+    let (_, end) = find(node, "Zeroed");
+    let mut segment = fs::read(&path).unwrap();
+    segment[start as usize + 64..=end as usize].fill(0);
+    fs::write(path, segment).unwrap();
+
+    assert_says(recover([&*node], &["--yes"]), 0, "are lost: entries");
+}

@@ -36,6 +36,8 @@ pub struct Salvage {
     pub summary: Summary,
     /// The intact entries, by index.
     pub entries: BTreeMap<LogIndex, Entry>,
+    /// The most advanced intact entry. After [`Doubt::Entries`], it may lie beyond the summary.
+    pub newest_intact: EntryId,
     /// The first segment in which durable records are lost.
     pub(crate) corrupt_segment: Option<PathBuf>,
 }
@@ -114,7 +116,10 @@ impl Salvage {
             }
         }
         let corrupt_segment = first_gap(&records, end).map(|gap| segment_path(dir, gap.segment));
-        Ok((Self { summary, entries, corrupt_segment }, doubt))
+        let intact = records.iter().filter(|found| matches!(found.record.kind, RecordKind::Entry(_)));
+        let newest_intact = intact.map(|found| found.record.id()).max_by_key(|id| (id.term, id.index));
+        let newest_intact = newest_intact.unwrap_or(EntryId::ORIGIN);
+        Ok((Self { summary, entries, newest_intact, corrupt_segment }, doubt))
     }
 
     /// Drops the entry at `first`, which must be above 0, and all later ones.

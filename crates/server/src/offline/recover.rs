@@ -4,6 +4,7 @@
 //! still have been acknowledged. It is written as a [restore](super::restore) writes a backup, so the cluster id is new,
 //! old members are refused, and the first start raises the revision above all that the old cluster has used.
 
+use std::cmp::max_by_key;
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::RangeInclusive;
@@ -89,6 +90,8 @@ struct Survivor {
     contradicted_by: Option<PathBuf>,
     /// Why its log may have held more entries.
     doubt: Option<Doubt>,
+    /// The most advanced entry that its log is known to have held.
+    newest: EntryId,
 }
 
 impl Survivor {
@@ -104,9 +107,15 @@ impl Survivor {
             }
             read => read.map_err(RepairError::from)?,
         };
+        let newest_intact = salvage.newest_intact;
         let repair =
             Repair::with_salvage(HostOs, dir, meta.identity(), &meta.members, meta.added_index, salvage)?;
+        let mut newest = repair.last();
+        if doubt == Some(Doubt::Entries) {
+            newest = max_by_key(newest, newest_intact, |id| (id.term, id.index));
+        }
         Ok(Self {
+            newest,
             directory,
             meta,
             repair,
@@ -245,7 +254,7 @@ impl Recovery {
         let all = || others.iter().chain([&chosen]);
         let committed = all().map(|survivor| survivor.repair.committed().index).max().unwrap_or_default();
         let newest =
-            all().map(|survivor| survivor.repair.last()).max_by_key(|id| (id.term, id.index)).unwrap_or(last);
+            all().map(|survivor| survivor.newest).max_by_key(|id| (id.term, id.index)).unwrap_or(last);
         let members = chosen.repair.members();
         let absent = members.iter().filter(|member| all().all(|survivor| survivor.meta.node_id != member.id));
         let doubts =
