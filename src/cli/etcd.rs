@@ -8,7 +8,7 @@ use lograft_types::ETCD_VERSION;
 use tracing::{info, warn};
 
 use super::exit::Failure;
-use super::{logging, node, output, recover, serve};
+use super::{logging, node, output, serve};
 
 /// Selects this subcommand if the program is called `etcd`, and keeps clap from interpreting etcd's flags.
 pub(super) fn route(mut arguments: Vec<OsString>) -> Vec<OsString> {
@@ -45,12 +45,7 @@ pub(super) fn run(flags: &[String], colored: bool) -> Result<(), Failure> {
         warn!(settings = ignored.join(", "), "these settings of etcd have no effect in Lograft");
     }
     warnings.iter().for_each(|warning| warn!("{warning}"));
-    serve::log_failure(config.log_format, || {
-        if config.force_new_cluster {
-            recover::force_new_cluster(&config.data_dir)?;
-        }
-        Ok(node::run_node(config)?)
-    })
+    serve::log_failure(config.log_format, || Ok(node::run_node(config)?))
 }
 
 fn help() -> String {

@@ -218,7 +218,7 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let restored = restored.map_err(|error| restore_failure(&args.file, error))?;
     restored.etcd.iter().for_each(warn_about_import);
     if restored.etcd.is_none()
-        && let Some(warning) = super::upgrade::new_cluster_warning(restored.feature_level)
+        && let Some(warning) = lograft_types::level::new_cluster_warning(restored.feature_level)
     {
         super::exit::print_stderr(&format!("warning: {warning}"));
     }

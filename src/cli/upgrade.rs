@@ -98,17 +98,6 @@ async fn wait_for_members(client: &RawClient, feature_level: u64) {
     }
 }
 
-/// Warns that a new cluster will not stay at `feature_level`, the level of the state that it starts from.
-pub(super) fn new_cluster_warning(feature_level: u32) -> Option<String> {
-    if feature_level >= level::CURRENT {
-        return None;
-    }
-    let previous = level::program_name(level::release(level::PREVIOUS));
-    Some(format!(
-        "the new cluster cannot be rolled back to {previous}, unless it first starts with that release"
-    ))
-}
-
 fn render(format: Format, upgrade: &Upgrade) -> String {
     let members = match format {
         Format::Json => return line(upgrade),

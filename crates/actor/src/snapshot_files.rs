@@ -44,11 +44,15 @@ impl SnapshotFiles {
     ///
     /// # Errors
     /// Fails if the directory is unreadable, or a snapshot was written by a newer version of Lograft.
-    pub fn open(&self, members: &[Member]) -> Result<StartState, SnapshotError> {
+    pub fn open(
+        &self,
+        members: &[Member],
+        progress: &(dyn Fn(u64, u64) + Sync),
+    ) -> Result<StartState, SnapshotError> {
         snapshot::remove_leftovers(&HostOs, &self.dir)?;
         let begun = Instant::now();
         let newest = snapshot::open_newest(&HostOs, &self.dir, self.cluster, |file| {
-            lograft_node::load(file, load_threads())
+            lograft_node::load_with_progress(file, load_threads(), progress)
         })?;
         let Newest { found, refused } = newest;
         for error in refused {
@@ -301,17 +305,17 @@ mod tests {
         let files = SnapshotFiles::new(dir.path(), CLUSTER);
         let older = snapshot_file(dir.path(), 3, 1);
         let newest = snapshot_file(dir.path(), 5, 1);
-        assert_eq!(files.open(&[]).unwrap().last(), newest.header().last);
+        assert_eq!(files.open(&[], &|_, _| {}).unwrap().last(), newest.header().last);
 
         add_line(dir.path(), &newest, b"{\"forgotten\":1}\n");
         assert_eq!(
-            files.open(&[]).unwrap().last(),
+            files.open(&[], &|_, _| {}).unwrap().last(),
             older.header().last,
             "a misplaced line makes the snapshot corrupt"
         );
 
         add_line(dir.path(), &newest, b"{\"quota\":7}\n");
-        let error = files.open(&[]).unwrap_err();
+        let error = files.open(&[], &|_, _| {}).unwrap_err();
         assert!(matches!(error, SnapshotError::Newer { .. }), "{error}");
         assert!(error.to_string().contains("use a newer lograft"), "{error}");
     }

@@ -106,7 +106,7 @@ pub use request::{
     ResponseBody, Status,
 };
 pub use snapshot_file::{
-    SnapshotInfo, load, rehash, snapshot_level, snapshot_lines, snapshot_writer, verify,
+    SnapshotInfo, load, load_with_progress, rehash, snapshot_level, snapshot_lines, snapshot_writer, verify,
 };
 pub use snapshots::{RETAINED_SNAPSHOTS, SnapshotOrder, Transfer};
 pub use stale_directory::DiskWatermark;

@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use lograft_kv::{BlockCheck, LineError, Store, StoreBlock, StoreCheck, StoreLines};
 use lograft_storage::Os;
@@ -44,7 +45,19 @@ pub fn snapshot_lines(mut lines: StoreLines) -> Lines {
 /// # Errors
 /// Fails if the snapshot is unreadable or corrupt, or was written by a newer version.
 pub fn load<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<Store, SnapshotError> {
-    let blocks = read_blocks(file, threads, WITH_PAIRS)?;
+    load_with_progress(file, threads, &|_, _| {})
+}
+
+/// Like [`load`], but calls `progress` with the number of blocks read and their total.
+///
+/// # Errors
+/// Fails like [`load`].
+pub fn load_with_progress<O: Os>(
+    file: &SnapshotFile<O>,
+    threads: usize,
+    progress: &(dyn Fn(u64, u64) + Sync),
+) -> Result<Store, SnapshotError> {
+    let blocks = read_blocks(file, threads, WITH_PAIRS, progress)?;
     let header = file.header();
     let store = Store::assemble(blocks, header.last.index, header.revision);
     let store = store.map_err(|error| file.corrupt(error.to_string()))?;
@@ -58,7 +71,7 @@ pub fn load<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<Store, Snap
 /// Fails if the snapshot is unreadable or corrupt, or was written by a newer version.
 pub fn verify<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<(), SnapshotError> {
     let mut sums = StoreCheck::default();
-    for block in read_blocks(file, threads, WITHOUT_PAIRS)? {
+    for block in read_blocks(file, threads, WITHOUT_PAIRS, &|_, _| {})? {
         sums.add(block).map_err(|error| file.corrupt(error.to_string()))?;
     }
     check_sums(file, sums)
@@ -147,9 +160,14 @@ fn read_blocks<O: Os, T: Send>(
     file: &SnapshotFile<O>,
     threads: usize,
     parser: Parser<T>,
+    progress: &(dyn Fn(u64, u64) + Sync),
 ) -> Result<Vec<T>, SnapshotError> {
-    let read = |number: usize| parse(file, number, &file.read_block(number)?, parser);
     let blocks = file.blocks();
+    let begun = AtomicU64::new(0);
+    let read = |number: usize| {
+        progress(begun.fetch_add(1, Ordering::Relaxed), blocks as u64);
+        parse(file, number, &file.read_block(number)?, parser)
+    };
     if threads <= 1 || blocks == 1 {
         return (0..blocks).map(read).collect();
     }

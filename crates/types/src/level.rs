@@ -34,6 +34,17 @@ pub fn program_name(release: Option<&str>) -> String {
     }
 }
 
+/// Warns that a new cluster will not stay at `feature_level`, the level of the state that it starts from.
+pub fn new_cluster_warning(feature_level: u32) -> Option<String> {
+    if feature_level >= CURRENT {
+        return None;
+    }
+    let previous = program_name(release(PREVIOUS));
+    Some(format!(
+        "the new cluster cannot be rolled back to {previous}, unless it first starts with that release"
+    ))
+}
+
 /// A change that the release before it does not understand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {

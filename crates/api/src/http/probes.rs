@@ -191,7 +191,9 @@ pub(super) async fn probe(call: Call, parts: Parts, query: Query, _: Bytes) -> H
 async fn run(check: Check, mut call: Call) -> Result<(), String> {
     call.context.shorten_timeout(READY_WITHIN);
     match check {
-        Check::Alive | Check::SerializableRead => local_status(&call).await.map(drop),
+        // Only an actor that hangs needs a restart. After its end, the process exits or repairs the node.
+        Check::Alive => in_time(call.service().handle().status()).await.map(drop),
+        Check::SerializableRead => local_status(&call).await.map(drop),
         Check::LinearizableRead => {
             call.service().ready(&call.context).await.map_err(|error| error.to_string())
         }
@@ -202,10 +204,12 @@ async fn run(check: Check, mut call: Call) -> Result<(), String> {
 }
 
 async fn local_status(call: &Call) -> Result<Status, String> {
-    match tokio::time::timeout(LIVE_WITHIN, call.service().handle().status()).await {
-        Ok(status) => status.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("the node did not answer within {} ms", LIVE_WITHIN.as_millis())),
-    }
+    in_time(call.service().handle().status()).await?.map_err(|error| error.to_string())
+}
+
+async fn in_time<T>(response: impl Future<Output = T>) -> Result<T, String> {
+    let response = tokio::time::timeout(LIVE_WITHIN, response).await;
+    response.map_err(|_| format!("the node did not answer within {} ms", LIVE_WITHIN.as_millis()))
 }
 
 /// Answers `/readyz?verbose`, which also lists the node's findings.

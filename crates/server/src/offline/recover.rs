@@ -14,6 +14,7 @@ use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_kv::Store;
 use lograft_node::{Repair, RepairError};
 use lograft_os::Os as _;
+use lograft_os::clock::date;
 use lograft_service::Encoded;
 use lograft_storage::incidents::{IncidentKind, Incidents};
 use lograft_storage::{
@@ -23,7 +24,7 @@ use lograft_types::{ClusterId, EntryId, InitialMember, LogIndex, Member, Members
 
 use super::restore::{Backup, RestoreError, write_directory};
 use crate::fingerprint::{Contents, Verdict};
-use crate::server::new_meta;
+use crate::server::{name_entries, new_meta};
 
 /// The subdirectory in which the new files are written before they replace the original ones.
 const STAGING_DIR: &str = "recovery.tmp";
@@ -65,6 +66,14 @@ pub enum RecoverError {
     /// The directory has never had a log.
     #[error("no member has run with {0} yet, so there is nothing to recover: start it with `lograft serve`")]
     NeverStarted(PathBuf),
+    /// Writes would be lost or wrong, and no operator is there to confirm that.
+    #[error("{report} To accept that, run `lograft recover {dir}`")]
+    Unconfirmed {
+        /// What the new cluster would lack.
+        report: String,
+        /// The data directory.
+        dir: PathBuf,
+    },
     /// The new directory cannot be written.
     #[error(transparent)]
     Write(#[from] RestoreError),
@@ -278,7 +287,9 @@ impl Recovery {
         let Some(old) = directory.meta().filter(|meta| meta.continues_etcd && !meta.has_log) else {
             return Ok(None);
         };
-        let state = SnapshotFiles::new(dir, old.cluster_id).open(&old.members).map_err(RepairError::from)?;
+        let state = SnapshotFiles::new(dir, old.cluster_id)
+            .open(&old.members, &|_, _| {})
+            .map_err(RepairError::from)?;
         let last = state.files.first().ok_or_else(|| RecoverError::NoState(dir.to_owned()))?.last;
         let others = old.members.iter().filter(|member| member.id != old.node_id);
         Ok(Some(Self {
@@ -313,6 +324,53 @@ impl Recovery {
         Encoded::snapshot(&header, &self.store)
     }
 
+    /// Describes what the new cluster would hold, and what it might lack.
+    pub fn describe(&self) -> String {
+        let Self { meta, store, last, unconfirmed, lost, doubts, absent, has_diverged, .. } = self;
+        let dir = self.source().display();
+        let revision = store.revision();
+        let time = if store.time_ms() == 0 {
+            String::new()
+        } else {
+            format!(", written {}", date(store.time_ms() / 1000))
+        };
+        let mut lines = vec![format!(
+            "{dir}: member {}, index {}, keys {}, last revision {revision}{time}",
+            meta.name,
+            last.index,
+            store.len()
+        )];
+        if !lost.is_empty() {
+            let entries = name_entries(std::slice::from_ref(lost));
+            lines.push(format!("The writes after revision {revision} are lost: {entries} cannot be applied, because the first is corrupt."));
+        }
+        for (dir, doubt) in doubts {
+            lines.push(format!("Writes that only {} had may be missing: {doubt}.", dir.display()));
+        }
+        if !absent.is_empty() {
+            lines.push(format!(
+                "Writes after revision {revision} may be missing: they may have reached only {}.",
+                absent.join(", ")
+            ));
+        } else if lost.is_empty() && doubts.is_empty() {
+            lines.push(
+                "No acknowledged write is missing, if these are the members' latest directories.".to_owned(),
+            );
+        }
+        if !unconfirmed.is_empty() {
+            let entries = name_entries(std::slice::from_ref(unconfirmed));
+            lines.push(format!("The state includes {entries}, which may never have been acknowledged."));
+        }
+        if *has_diverged {
+            lines
+                .push("This member's state has differed from the majority's, so values may be wrong. Consider leaving it out.".to_owned());
+        }
+        if let Some(warning) = level::new_cluster_warning(store.feature_level()) {
+            lines.push(format!("Note that {warning}."));
+        }
+        lines.join("\n") + "\n"
+    }
+
     /// The chosen directory.
     pub fn source(&self) -> &Path {
         self.directory.path()
@@ -344,6 +402,27 @@ impl Recovery {
         replace_files(dir, &staging, &kept).map_err(failed)?;
         Ok(kept)
     }
+}
+
+/// Drops the other members, if there are any, for etcd's `--force-new-cluster`.
+pub(crate) fn force_new_cluster(dir: &Path, progress: impl FnMut(u64, u64)) -> Result<(), RecoverError> {
+    let recovery = match Recovery::plan(&[dir.to_owned()]) {
+        Err(RecoverError::NeverStarted(_)) => return Ok(()),
+        planned => planned?,
+    };
+    let report = recovery.describe().trim_end().replace('\n', " ");
+    if !recovery.lost.is_empty() || !recovery.doubts.is_empty() || recovery.has_diverged {
+        return Err(RecoverError::Unconfirmed { report, dir: dir.to_owned() });
+    }
+    if !recovery.absent.is_empty() {
+        let originals = recovery.write(None, progress)?;
+        tracing::warn!(
+            report,
+            originals = %originals.display(),
+            "this node is now the only member; remove --force-new-cluster before you add others"
+        );
+    }
+    Ok(())
 }
 
 /// The metadata of a new cluster whose only member has the name and the address of the old member, so that the node

@@ -384,14 +384,18 @@ pub(super) async fn in_background<T: Send + 'static>(
 }
 
 /// Opens the directory, loads the newest snapshot, and recovers and flushes the log.
-pub(super) fn open(options: LogOptions, directory: &mut Directory) -> Result<OpenDirectory, StartError> {
+pub(super) fn open(
+    options: LogOptions,
+    directory: &mut Directory,
+    progress: &(dyn Fn(u64, u64) + Sync),
+) -> Result<OpenDirectory, StartError> {
     let meta = directory.meta().expect("an initialized data directory should have metadata");
     let identity = meta.identity();
     directory.check_log()?;
     let files = SnapshotFiles::new(directory.path(), identity.cluster);
     // Read the log from disk in the background while the CPU loads the snapshot.
     let fresh = Log::refresh(HostOs, directory.path());
-    let mut start_state = files.open(&meta.members)?;
+    let mut start_state = files.open(&meta.members, progress)?;
     start_state.membership = start_state.membership.with_initial_members(&meta.initial_members);
     let (log, recovered) = fresh?.open(identity, options, start_state.last())?;
     directory.log_begun()?;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use lograft_storage::snapshot::SnapshotError;
 use lograft_storage::{DirectoryError, LogError};
 
+use crate::offline::recover::RecoverError;
 use crate::peer::join::JoinRefusal;
 use lograft_config::ConfigError;
 
@@ -38,6 +39,9 @@ pub enum StartError {
         /// What is wrong or uncertain.
         why: String,
     },
+    /// `--force-new-cluster` has failed.
+    #[error("nothing was recovered: {0}")]
+    Recovery(Box<RecoverError>),
     /// The members of a restored cluster have incompatible states.
     #[error("{0}. Restore all members again, into empty directories")]
     Disagreement(String),

@@ -51,7 +51,7 @@ async fn load_restored(dir: &Path, meta: &Meta) -> Result<Contents, StartError> 
 /// A node in one of the phases that choose its first state.
 pub(super) struct Stage<'a> {
     config: &'a ServerConfig,
-    lifecycle: &'a mut Lifecycle,
+    pub(super) lifecycle: &'a mut Lifecycle,
     phase: Phase,
 }
 

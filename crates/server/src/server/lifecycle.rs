@@ -10,6 +10,7 @@
 //! returns data. In every other phase, liveness probes succeed, and all other requests of clients fail with the node's
 //! status, which names the phase and its progress.
 
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use lograft_config::ServerConfig;
@@ -17,7 +18,7 @@ use lograft_service::{Error, Reason};
 use lograft_storage::{MemberState, Meta};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tracing::debug;
+use tracing::{debug, info};
 
 use super::StartError;
 use super::ports::{GRACE, Ports, PortsTls};
@@ -28,6 +29,9 @@ use crate::port::{Audience, Grace, Routes};
 ///
 /// 500 ms is half the default timeout of a Kubernetes probe.
 const READING_DELAY: Duration = Duration::from_millis(500);
+
+/// How often the progress of a long step is logged.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -114,7 +118,7 @@ pub(super) struct Lifecycle {
     status: watch::Sender<String>,
     /// Read once, because a key can come from a pipe.
     pub(super) tls: PortsTls,
-    /// `None` until the data directory is locked. A second process for one node is told about the lock, not the port.
+    /// `None` until the data directory is locked. A second process for one node then fails on the lock, not the port.
     ports: Option<Ports>,
     /// Since when the node has been in phases that only read its files.
     reading_since: Option<Instant>,
@@ -166,7 +170,7 @@ impl Lifecycle {
         let ports = self.ports();
         let mut clients = ports.port(Audience::Clients, routes.clone(), GRACE);
         let observers = ports.port(Audience::Observers, routes, GRACE);
-        // What a node tells its peers is true for one phase only, so their connections end with it.
+        // What a node sends to its peers is true for one phase only, so their connections end with it.
         let peers = ports.port(Audience::Peers, peers, Grace(Duration::ZERO));
         let mut delay = Duration::ZERO;
         if let Some(since) = reading_since {
@@ -208,6 +212,22 @@ impl Lifecycle {
         let status = format!("{}: {progress}", self.phase.activity());
         self.status.send_replace(status.clone());
         status
+    }
+
+    /// Returns a function that reports how much of `step` is done, from any thread. It takes a part and the total.
+    pub(super) fn progress(&self, step: &str) -> impl Fn(u64, u64) + Send + Sync + use<> {
+        let status = self.status.clone();
+        let step = format!("{}: {step}", self.phase.activity());
+        let logged = Mutex::new(Instant::now());
+        move |done, total| {
+            let percent = (100 * done / total.max(1)).min(100);
+            status.send_replace(format!("{step} ({percent} %)"));
+            let mut logged = logged.lock().unwrap_or_else(PoisonError::into_inner);
+            if logged.elapsed() >= PROGRESS_INTERVAL {
+                *logged = Instant::now();
+                info!(percent, "{step}");
+            }
+        }
     }
 
     /// The phase and its progress, as in "bootstrapping: waiting for n2".

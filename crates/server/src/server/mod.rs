@@ -42,6 +42,7 @@ use meta_writer::MetaWriter;
 use ports::{GRACE, Ports, PortsTls};
 use routes::peer_router;
 
+use crate::offline::recover::force_new_cluster;
 use crate::peer::repair::{RepairService, Source};
 use crate::peer::{Dialer, Gate, Listed, LocalHandshakeInfo, Neighbours, RaftService, Supervisor};
 use crate::port::Audience;
@@ -158,6 +159,8 @@ impl Server {
             background.spawn(renewal);
         }
         let directory = members_directory(&config, &mut lifecycle).await?;
+        // A restart after corruption must keep the members that were added meanwhile.
+        config.force_new_cluster = false;
         let incidents = incidents
             .map_or_else(|| Incidents::load(&HostOs, directory.path()), |kept| kept.borrow().clone());
         let (directory, OpenDirectory { files, start_state, log, recovered, .. }) =
@@ -367,6 +370,9 @@ async fn members_directory(
     config: &ServerConfig,
     lifecycle: &mut Lifecycle,
 ) -> Result<Directory, StartError> {
+    if config.force_new_cluster && Directory::is_initialized(&config.data_dir) {
+        drop_other_members(config, lifecycle).await?;
+    }
     if config.is_etcd {
         takeover::take_over(config, lifecycle).await?;
     }
@@ -391,6 +397,18 @@ async fn members_directory(
         takeover::block_etcd(config, &directory);
     }
     Ok(directory)
+}
+
+async fn drop_other_members(config: &ServerConfig, lifecycle: &mut Lifecycle) -> Result<(), StartError> {
+    let directory = Directory::open_for_inspection(&config.data_dir)?;
+    lifecycle.bind(config).await?;
+    lifecycle.enter(Phase::Opening, "replaying the log for --force-new-cluster");
+    drop(directory);
+
+    let dir = config.data_dir.clone();
+    let progress = lifecycle.progress("writing the new cluster's snapshot");
+    let recovered = blocking(move || force_new_cluster(&dir, progress)).await;
+    recovered.map_err(|error| StartError::Recovery(Box::new(error)))
 }
 
 fn open_audit(config: &ServerConfig) -> Result<Option<Arc<AuditLog>>, StartError> {

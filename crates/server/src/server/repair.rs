@@ -70,9 +70,7 @@ pub(super) async fn open_repaired(
     if incidents.expected.is_some() {
         startup.repair(incidents.expected, "this node's state has differed from the majority's").await?;
     }
-    let options = log_options(config);
-    let load = move |directory: &mut Directory| open(options, directory);
-    let (mut directory, mut opened) = in_background(directory, load).await;
+    let (mut directory, mut opened) = startup.load(directory).await;
     if let Err(StartError::Log(error)) = &opened
         && let Some(corruption) = error.corruption()
     {
@@ -81,7 +79,7 @@ pub(super) async fn open_repaired(
         incidents.detected(kind, corruption.clone(), unix_time_ms());
         save(&incidents, directory.path());
         startup.repair(None, &corruption).await?;
-        (directory, opened) = in_background(directory, load).await;
+        (directory, opened) = startup.load(directory).await;
     }
     let mut opened = opened?;
     if let Some(error) = &opened.skipped {
@@ -123,6 +121,12 @@ struct Startup<'a> {
 }
 
 impl Startup<'_> {
+    async fn load(&mut self, directory: Directory) -> (Directory, Result<OpenDirectory, StartError>) {
+        let options = log_options(self.config);
+        let progress = self.lifecycle.progress(LOADING);
+        in_background(directory, move |directory| open(options, directory, &progress)).await
+    }
+
     async fn repair(&mut self, expected: Option<IndexedHash>, corruption: &str) -> Result<(), StartError> {
         let (meta, path) = (&self.meta, self.files.dir().to_owned());
         let failed = |source| StartError::Repair {

@@ -34,9 +34,6 @@ const KEPT_DIR: &str = "snap.etcd";
 const STAGING_DIR: &str = "takeover.tmp";
 const READY_DIR: &str = "takeover.ready";
 
-/// Progress is logged whenever this much more has been read or written.
-const PROGRESS_BYTES: u64 = 256 << 20;
-
 /// Takes over etcd's files, if the data directory has any. This can wait for other members indefinitely.
 pub(super) async fn take_over(config: &ServerConfig, lifecycle: &mut Lifecycle) -> Result<(), StartError> {
     let dir = &config.data_dir;
@@ -137,9 +134,13 @@ async fn choose(
 ) -> Result<PathBuf, StartError> {
     let (own_dir, copy_dir) = (staging.join("own"), staging.join("copy"));
     let mut stage = Stage::open(config, lifecycle, Phase::TakingOver).await?;
-    let (settings, target) = (config.clone(), own_dir.clone());
-    let (meta, contents) =
-        blocking(move || convert(&settings, &target)).await.map_err(|why| refusal(config, why))?;
+    let settings = config.clone();
+    let target = own_dir.clone();
+    let reading = stage.lifecycle.progress("reading etcd's database");
+    let writing = stage.lifecycle.progress("writing the snapshot");
+    let (meta, contents) = blocking(move || convert(&settings, &target, reading, writing))
+        .await
+        .map_err(|why| refusal(config, why))?;
     let mut copy = Directory::open_for_restore(&copy_dir)?;
     let advice = "Lograft cannot join a running etcd cluster: stop etcd on every member, and start Lograft there. \
                   Until then, etcd can still use this data directory. If a member has lost its data, remove it in \
@@ -152,14 +153,15 @@ async fn choose(
     }
 }
 
-/// Writes a data directory with this member's own state.
-fn convert(config: &ServerConfig, target: &Path) -> Result<(Meta, Contents), String> {
-    let read = member::read(
-        &config.data_dir.join(ETCD_SNAP_DIR),
-        &wal_dir(config),
-        &config.limits,
-        &mut progress("reading etcd's database"),
-    );
+/// Writes a data directory with this member's own state. `reading` and `writing` receive the progress.
+fn convert(
+    config: &ServerConfig,
+    target: &Path,
+    mut reading: impl FnMut(u64, u64),
+    writing: impl FnMut(u64, u64),
+) -> Result<(Meta, Contents), String> {
+    let read =
+        member::read(&config.data_dir.join(ETCD_SNAP_DIR), &wal_dir(config), &config.limits, &mut reading);
     let MemberData { identity, mut members, last, committed_revision, replayed, store, warnings, .. } = read
         .map_err(|error| match error {
             EtcdError::Io(error) => error.to_string(),
@@ -178,12 +180,7 @@ fn convert(config: &ServerConfig, target: &Path) -> Result<(Meta, Contents), Str
         continues_etcd: true,
         ..new_meta(&config.name)
     };
-    let written = write_directory(
-        target,
-        Backup::from_store(&store, last, None),
-        meta,
-        progress("writing the snapshot"),
-    );
+    let written = write_directory(target, Backup::from_store(&store, last, None), meta, writing);
     let report = written.map_err(|error| error.to_string())?;
     Ok((report.meta, Contents::from_etcd(store, committed_revision)))
 }
@@ -225,16 +222,6 @@ fn convert_members(
     match members.iter().find(|member| !names.insert(&member.name)) {
         Some(Member { name, .. }) => Err(format!("two members are named {name}: rename one in etcd")),
         None => Ok(members),
-    }
-}
-
-fn progress(step: &'static str) -> impl FnMut(u64, u64) {
-    let mut logged = 0;
-    move |done_bytes, total_bytes| {
-        if done_bytes >= logged + PROGRESS_BYTES {
-            logged = done_bytes;
-            info!(done_bytes, total_bytes, "{step}");
-        }
     }
 }
 

@@ -69,3 +69,11 @@ async fn a_repaired_node_loads_its_files_again_before_it_serves() {
     lifecycle.enter(Phase::Repairing, "");
     lifecycle.enter_serving();
 }
+
+#[tokio::test]
+async fn a_long_step_reports_how_much_is_done() {
+    let (mut lifecycle, address) = bound().await;
+    lifecycle.enter(Phase::Loading, "begun");
+    lifecycle.progress("reading")(3, 12);
+    assert!(get(address, "/readyz").await.contains("loading: reading (25 %)"));
+}
