@@ -138,7 +138,8 @@ differences! {
             "It is encoded from memory, which competes with other requests.";
         WRITER_METADATA: "A user who may write a key may also compare and read its revisions, version and lease.",
             "Conditional writes need them.";
-        BOOTSTRAP: "A new cluster serves once all initial members have started, not a majority of them.",
+        BOOTSTRAP: "A majority bootstraps a cluster only after the other members were silent for 5 s. Those can \
+            join only while the cluster has a quorum.",
             "A member that has lost its disk must not be taken for a new one.";
         NEW_VOTER: "A member that is added as a voter is listed as one, but votes only once it has \
             caught up. Its name must be unique, and its peer URL spelled as it was added, with the cluster's scheme.",

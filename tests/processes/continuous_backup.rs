@@ -350,3 +350,14 @@ fn the_backups_of_all_versions_can_be_replayed() {
         assert!(outcome.0 == 0 && !outcome.1.contains("chunks 0"), "{outcome:?}");
     }
 }
+
+#[tokio::test]
+async fn two_of_three_restored_members_serve_under_etcds_flags() {
+    let target = tempfile::tempdir().unwrap();
+    let url = url_of(target.path());
+    backed_up(&start(1, &url, &[]).await.nodes[0], "k", "restored").await;
+    let mut cluster = Cluster::new(3);
+    cluster.nodes.iter().for_each(|node| restore(&url, node));
+    super::majority::start_third_member_late(&mut cluster).await;
+    assert_eq!(cluster.nodes[2].get("k").await.unwrap().as_deref(), Some("restored"));
+}

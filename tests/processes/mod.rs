@@ -25,6 +25,7 @@ mod import_export;
 mod incidents;
 mod kill;
 mod lock;
+mod majority;
 mod member_commands;
 mod members;
 mod memory;

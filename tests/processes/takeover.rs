@@ -12,9 +12,13 @@ use lograft_proto::etcd::etcdserverpb::watch_request::RequestUnion;
 const SEGMENT: &str = "member/wal/0000000000000000-0000000000000000.wal";
 
 fn unpack() -> Cluster {
+    unpack_from("members.tar.gz")
+}
+
+pub(super) fn unpack_from(archive: &str) -> Cluster {
     let cluster = Cluster::new(3);
     let mut tar = Command::new("tar");
-    tar.args(["xzf", "tests/fixtures/etcd-3.5.30/members.tar.gz", "-C"])
+    tar.args(["xzf", &format!("tests/fixtures/etcd-3.5.30/{archive}"), "-C"])
         .arg(cluster.nodes[0].data_dir.parent().unwrap());
     assert!(tar.status().unwrap().success());
     cluster

@@ -197,7 +197,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "STATE",
         kind: Kind::Text,
         default: Some("new"),
-        help: "Startup mode for a new data directory. new: bootstrap a cluster once all initial members confirm that it does not exist yet, or join it if it does. existing: never bootstrap, and only join a cluster to which this node was added (`lograft member add`)",
+        help: "Startup mode for a new data directory. new: bootstrap a cluster once all initial members (under `lograft etcd`, a majority) confirm that it does not exist yet, or join it if it does. existing: never bootstrap, and only join a cluster to which this node was added (`lograft member add`)",
     },
     Setting {
         group: TLS,

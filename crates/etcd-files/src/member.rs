@@ -23,7 +23,7 @@ use super::{EtcdError, convert, corrupt};
 const MAX_FILE_BYTES: u64 = 1 << 30;
 
 /// The term of the entries that list the initial members. Every leader has a later one, and begins it with an entry.
-const INITIAL_TERM: Term = Term::new(1);
+pub const INITIAL_TERM: Term = Term::new(1);
 
 /// What an etcd member has stored.
 #[derive(Debug)]
@@ -42,9 +42,6 @@ pub struct MemberData {
     pub store: Store,
     /// What the operator should know before using the state, one sentence each.
     pub warnings: Vec<String>,
-    /// Whether the directory comes from `etcdutl snapshot restore`, and has received nothing from a leader since. The
-    /// other members may have run without this one.
-    pub is_unused: bool,
 }
 
 /// Reads a member's files. `progress` receives the bytes read of the database, and their approximate total.
@@ -106,20 +103,9 @@ pub(super) fn replay(
         return Err(corrupt("etcd has raised the alarm CORRUPT"));
     }
 
-    // Unlike a bootstrap, a restore ends the initial entries with a Raft snapshot.
-    let is_unused = last.term == INITIAL_TERM && roster.index == last.index.get();
     let members = roster.after(&member_changes, &state)?;
     let (store, warnings) = convert(state, last.index, limits)?;
-    Ok(MemberData {
-        identity,
-        members,
-        last,
-        committed_revision,
-        replayed: tail.len(),
-        store,
-        warnings,
-        is_unused,
-    })
+    Ok(MemberData { identity, members, last, committed_revision, replayed: tail.len(), store, warnings })
 }
 
 /// Returns when a file was last written, because etcd records no times; 0 on a simulated disk, which has none. With

@@ -309,6 +309,7 @@ impl Node {
         self.lag_monitor.tick(self.applier.commit(), self.applied(), self.pending.now_ms());
         self.time_out_requests(effects);
         self.release_answered_writes(effects);
+        self.pin_late_members(effects);
         self.promote_learners(effects);
         self.finalize_if_due(effects);
         self.update_cluster_state(effects);

@@ -147,6 +147,12 @@ pub enum Refusal {
         /// This node's name.
         name: String,
     },
+    /// Two majorities of the same initial members have each bootstrapped a cluster.
+    #[error(
+        "refused: these nodes belong to two clusters that were bootstrapped with the same settings, and have \
+         different data. Choose one (docs/guide/troubleshooting.md, \"A cluster was bootstrapped twice\")"
+    )]
+    OtherBootstrap,
     /// The message claims to come from the receiving node itself, or from the invalid node ID 0.
     #[error(
         "refused: the sender id {0} is this node's own id, or is invalid: is another process running with a copy \

@@ -4,7 +4,8 @@
 //! the final configuration has been applied: from then on, nothing depends on the removed members.
 //!
 //! The leader appends the first configuration of a cluster only once it knows every member's data directory ID
-//! (incarnation) and feature level. Until then, the members cannot change.
+//! (incarnation) and feature level. Until then, the members cannot change. Only after a bootstrap by a majority does it
+//! leave the others unpinned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -398,9 +399,10 @@ impl Reconfiguration {
 }
 
 /// Builds the first configuration from the initial members' handshakes. `None` until the ID of every member's data
-/// directory is known.
+/// directory is known, unless the member was absent from the bootstrap.
 fn first_membership(view: ClusterView<'_>, index: LogIndex) -> Option<Membership> {
     let mut membership = Membership { index, lineage: lineage(view), ..view.latest().clone() };
+    let has_met_majority = 2 * membership.initial_members().len() > membership.members.len();
     for member in &mut membership.members {
         if member.id == view.id() {
             (member.incarnation, member.feature_level) = (view.config.incarnation, view.config.feature_level);
@@ -412,12 +414,33 @@ fn first_membership(view: ClusterView<'_>, index: LogIndex) -> Option<Membership
             }
             // No handshake is needed: the ID of this member's data directory was recorded during bootstrap.
             None if member.incarnation != 0 => {}
+            None if has_met_majority => {}
             None => return None,
         }
     }
-    let lowest = membership.members.iter().map(|member| member.feature_level).min();
+    let lowest =
+        membership.members.iter().map(|member| member.feature_level).filter(|level| *level != 0).min();
     membership.feature_level = lowest.unwrap_or_default();
     Some(membership)
+}
+
+/// Pins the late members that run without having joined, because they bootstrapped just before the first configuration.
+pub(crate) fn late_pins(view: ClusterView<'_>) -> Vec<MemberChange> {
+    let latest = view.latest();
+    let mut pins = Vec::new();
+    for member in latest.members.iter().filter(|member| latest.is_late(member.id)) {
+        let incarnation = match view.peers.handshake_info(member.id) {
+            _ if member.id == view.id() => view.config.incarnation,
+            Some(announced) => announced.incarnation,
+            None => continue,
+        };
+        pins.push(MemberChange::Pin {
+            name: member.name.clone(),
+            incarnation,
+            feature_level: view.level_of(member),
+        });
+    }
+    pins
 }
 
 /// The member with this name or id.

@@ -52,13 +52,15 @@ pub enum Feature {
     ClientUrls,
     /// Under `lograft etcd`, `member/snap` and `member/wal` are directories with stubs.
     EtcdStubs,
+    /// Under `lograft etcd`, a majority of the initial members bootstraps a cluster.
+    MajorityBootstrap,
 }
 
 impl Feature {
     /// The level that enables the feature.
     pub const fn level(self) -> u32 {
         match self {
-            Self::ClientUrls | Self::EtcdStubs => 2,
+            Self::ClientUrls | Self::EtcdStubs | Self::MajorityBootstrap => 2,
         }
     }
 

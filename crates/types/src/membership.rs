@@ -207,6 +207,13 @@ impl Membership {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
+    /// Whether this is an initial member without which the cluster was bootstrapped, and which has not joined since.
+    pub fn is_late(&self, id: NodeId) -> bool {
+        let is_missing =
+            |member: &ConfiguredMember| member.added_index == LogIndex::ZERO && member.incarnation == 0;
+        self.index > LogIndex::ZERO && self.member(id).is_some_and(is_missing)
+    }
+
     /// The member with this name or, if there is none, with this id.
     pub fn find(&self, name_or_id: &str) -> Option<&ConfiguredMember> {
         // A member that is being removed may share its name with its replacement: take the newer one.

@@ -119,12 +119,17 @@ struct Seen {
     statuses: BTreeMap<String, Status>,
     /// The names of the nodes whose files were corrupted.
     corrupted: BTreeSet<String>,
+    /// The names of the nodes that form a second cluster with the same id.
+    second_cluster: BTreeSet<String>,
     verdict: Verdict,
 }
 
 impl Seen {
     fn note(&mut self, status: Status) {
-        let (cluster, term, node) = (status.header.cluster, status.header.term, status.header.node);
+        let (mut cluster, term, node) = (status.header.cluster, status.header.term, status.header.node);
+        if self.second_cluster.contains(&status.name) {
+            cluster = ClusterId::new(!cluster.get());
+        }
         if status.role == RoleName::Leader {
             let leader = *self.leaders.entry((cluster, term)).or_insert(node);
             if leader != node {
@@ -479,6 +484,11 @@ impl Cluster {
     /// Requires every node that is observed at applied index `index` to have this state hash.
     pub fn expect_state(&self, cluster: ClusterId, index: LogIndex, hash: u128) {
         locked(&self.seen).hashes.insert((cluster, index), hash);
+    }
+
+    /// Checks the invariants of `nodes` apart from those of the others, although all have one cluster id.
+    pub fn expect_other_cluster(&self, nodes: &[usize]) {
+        locked(&self.seen).second_cluster = nodes.iter().map(|node| self.nodes[*node].name.clone()).collect();
     }
 
     /// Allows a node to report corruption from now on.

@@ -10,7 +10,7 @@
 //! - [`cluster`]: starting and stopping nodes, and cluster-wide invariants
 //! - [`faults`]: fault injection
 //! - the workloads: [`lifecycle`], [`keys`], [`locks`], [`auth`], [`certificates`], [`liveness`], [`backup`],
-//!   [`takeover`], [`recovery`]
+//!   [`majority`], [`takeover`], [`recovery`]
 //! - [`play`]: running one seed, and minimizing a failure
 //! - [`cost`]: a load without faults, whose instructions are counted
 //!
@@ -30,6 +30,7 @@ pub mod keys;
 pub mod lifecycle;
 pub mod liveness;
 pub mod locks;
+pub mod majority;
 pub mod network;
 pub mod play;
 pub mod recovery;

@@ -17,7 +17,9 @@ use crate::cluster::{Cluster, NETWORK, ONE_MACHINE};
 use crate::faults::Fault;
 use crate::network::Profile;
 use crate::trace::{Lines, Trace};
-use crate::{Violation, auth, backup, certificates, keys, lifecycle, liveness, locks, recovery, takeover};
+use crate::{
+    Violation, auth, backup, certificates, keys, lifecycle, liveness, locks, majority, recovery, takeover,
+};
 
 /// Real time after which a seed counts as hung. A seed normally takes seconds.
 const SEED_TIMEOUT: Duration = Duration::from_secs(600);
@@ -47,11 +49,13 @@ pub enum Workload {
     Recover,
     /// Members start with corrupt files, and repair them
     Repair,
+    /// A majority bootstraps a new or restored cluster, and the others start later
+    Majority,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Lifecycle,
         Self::Keys,
         Self::Locks,
@@ -63,6 +67,7 @@ impl Workload {
         Self::Takeover,
         Self::Recover,
         Self::Repair,
+        Self::Majority,
     ];
 
     /// The workload's name on the command line.
@@ -79,6 +84,7 @@ impl Workload {
             Self::Takeover => "takeover",
             Self::Recover => "recover",
             Self::Repair => "repair",
+            Self::Majority => "majority",
         }
     }
 
@@ -96,6 +102,7 @@ impl Workload {
             Self::Takeover => takeover::run(cluster, chance),
             Self::Recover => recovery::recover(cluster, chance),
             Self::Repair => recovery::repair(cluster, chance),
+            Self::Majority => majority::run(cluster, chance),
         }
     }
 }

@@ -4,7 +4,7 @@
 //! The cluster must serve every committed write, and no corrupt value. Only if the corrupt member alone has the most
 //! advanced log, it must refuse instead, and leave etcd's files usable.
 
-mod files;
+pub(crate) mod files;
 
 use std::path::PathBuf;
 use std::time::Duration;

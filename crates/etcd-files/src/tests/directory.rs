@@ -34,11 +34,15 @@ fn read_member(os: &MemOs) -> Result<MemberData, EtcdError> {
 }
 
 #[test]
-fn only_a_restored_directory_that_never_had_a_leader_is_unused() {
+fn a_directory_has_the_initial_term_until_it_has_had_a_leader() {
     for (name, is_unused) in
-        [("restored", true), ("campaigned", true), ("led", false), ("bootstrapped", false)]
+        [("restored", true), ("campaigned", true), ("led", false), ("bootstrapped", true)]
     {
-        assert_eq!(read_member(&unpack(name)).unwrap().is_unused, is_unused, "{name}");
+        assert_eq!(
+            read_member(&unpack(name)).unwrap().last.term == member::INITIAL_TERM,
+            is_unused,
+            "{name}"
+        );
     }
 }
 

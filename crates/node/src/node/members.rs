@@ -52,6 +52,20 @@ impl Node {
         }
     }
 
+    /// Called every tick: see [`reconfiguration::late_pins`]. The voters stay the same, so no disk is probed.
+    pub(super) fn pin_late_members(&mut self, effects: &mut Effects) {
+        if !self.raft.takes_changes() {
+            return;
+        }
+        let pins = reconfiguration::late_pins(view!(self));
+        if !pins.is_empty()
+            && let Ok(Plan::Change(next)) = self.plan(&pins)
+            && self.credit.admit_configuration(&next) == Admission::Now
+        {
+            self.configure(next, effects);
+        }
+    }
+
     /// Called every tick: finalizes an upgrade once all members have run this release for long enough.
     pub(super) fn finalize_if_due(&mut self, effects: &mut Effects) {
         self.finalize_timer.tick(view!(self));

@@ -248,8 +248,7 @@ impl Backup {
     pub(crate) fn from_store(store: &Store, last: EntryId, cluster: Option<ClusterId>) -> Self {
         let state_hash = store.state_hash();
         Self {
-            // No Lograft snapshot exists whose checksum could identify the state, so the state hash does.
-            id: SnapshotId { index: last.index, crc32c: crc32c::crc32c(&state_hash.to_le_bytes()) },
+            id: state_id(last, state_hash),
             cluster,
             last,
             revision: store.revision(),
@@ -261,6 +260,11 @@ impl Backup {
             etcd: None,
         }
     }
+}
+
+/// Identifies a state for which no Lograft snapshot exists whose checksum could do so.
+pub(crate) fn state_id(last: EntryId, state_hash: u128) -> SnapshotId {
+    SnapshotId { index: last.index, crc32c: crc32c::crc32c(&state_hash.to_le_bytes()) }
 }
 
 /// Rejects a backup file that is inside the data directory, either directly or through symbolic links. A restore

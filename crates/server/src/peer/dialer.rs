@@ -8,12 +8,13 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use lograft_types::ClusterId;
 use tokio::time::{sleep, timeout};
+use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Error};
 
 use super::preface;
 use crate::tls::Tls;
 use lograft_config::HttpUrl;
-use lograft_net::{self as net, Duplex, Resolver, Stream};
+use lograft_net::{self as net, Duplex, Resolver, Stream, wording};
 
 /// How long a peer may take to accept a TCP connection, once its name is resolved.
 ///
@@ -35,6 +36,35 @@ const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// 1 h: the same limit as for client connections.
 const MAX_AGE: Duration = Duration::from_secs(60 * 60);
+
+/// Why a peer has not answered a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NoAnswer {
+    pub(crate) why: String,
+    /// Whether nothing at all was received from its address.
+    pub(crate) is_silent: bool,
+}
+
+impl From<Error> for NoAnswer {
+    /// Converts a failure to connect. Of those, only a rejected TLS handshake shows that a peer runs.
+    fn from(error: Error) -> Self {
+        let mut causes = wording::causes(&error).filter_map(|cause| cause.downcast_ref::<io::Error>());
+        let is_silent = causes.all(|cause| cause.kind() != io::ErrorKind::InvalidData);
+        Self { why: wording::root_cause(&error), is_silent }
+    }
+}
+
+impl From<Status> for NoAnswer {
+    fn from(status: Status) -> Self {
+        wording::status_message(&status).into()
+    }
+}
+
+impl From<String> for NoAnswer {
+    fn from(why: String) -> Self {
+        Self { why, is_silent: false }
+    }
+}
 
 /// Connects to other nodes. DNS, TCP and the handshake each have a timeout, so callers need none. Clones share the DNS
 /// cache.
@@ -157,7 +187,12 @@ impl Dialer {
         match timeout(TLS_TIMEOUT, tls.connect(stream, member, &format!("https://{authority}"), self.cluster))
             .await
         {
-            Ok(stream) => Ok(Box::new(stream?)),
+            Ok(Ok(stream)) => Ok(Box::new(stream)),
+            // Not an error of the connection: see `NoAnswer::from`.
+            Ok(Err(error)) if error.kind() == io::ErrorKind::Other => {
+                Err(io::Error::new(io::ErrorKind::InvalidData, error))
+            }
+            Ok(Err(error)) => Err(error),
             Err(_) => Err(io::Error::other(format!("TLS handshake timed out after {TLS_TIMEOUT:?}"))),
         }
     }
@@ -165,7 +200,6 @@ impl Dialer {
 
 #[cfg(test)]
 mod tests {
-    use lograft_net::wording;
     use std::net::SocketAddr;
     use std::rc::Rc;
 

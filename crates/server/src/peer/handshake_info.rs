@@ -5,23 +5,41 @@
 //! URL at which a peer last reached this node, which is known to work.
 
 use lograft_node::HandshakeInfo;
+use lograft_storage::Meta;
 use lograft_types::MAX_URL_BYTES;
 use tokio::sync::watch;
 
 use lograft_config::HttpUrl;
+
+use super::majority::Pins;
 
 /// This node's handshake information, shared by all clones.
 #[derive(Clone, Debug)]
 pub struct LocalHandshakeInfo {
     fixed: HandshakeInfo,
     reached_at: watch::Sender<Option<String>>,
+    /// The data directories that this node knew when it became a member.
+    pub(super) first_pins: Pins,
+    /// The checksum of the state that this node was restored with.
+    pub(super) restored_crc32c: Option<u32>,
 }
 
 impl LocalHandshakeInfo {
     /// Creates the information that this node advertises in peer handshakes. `fixed` holds the fields that never change
     /// while the process runs. `reached_at` is the URL at which a peer last reached the node in an earlier run.
     pub fn new(fixed: HandshakeInfo, reached_at: Option<String>) -> Self {
-        Self { fixed, reached_at: watch::Sender::new(reached_at) }
+        Self {
+            fixed,
+            reached_at: watch::Sender::new(reached_at),
+            first_pins: Pins::default(),
+            restored_crc32c: None,
+        }
+    }
+
+    /// Adds what tells this node's cluster from others with the same id.
+    pub(crate) fn with_origin(self, meta: &Meta) -> Self {
+        let restored_crc32c = meta.restored_from.map(|id| id.crc32c);
+        Self { first_pins: Pins::new(&meta.initial_members), restored_crc32c, ..self }
     }
 
     /// Returns the fields that are constant for the life of the process.

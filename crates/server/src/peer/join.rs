@@ -7,7 +7,8 @@
 //!
 //! - If the cluster exists and expects a node of this name, the node joins.
 //! - If the cluster exists and does not expect this directory, the node refuses to start.
-//! - The node bootstraps the cluster only if all other initial members agree.
+//! - The node bootstraps the cluster only if all other initial members agree. Under `lograft etcd`, a majority
+//!   suffices if the others are absent: see the module `majority`.
 //!
 //! While it waits, the node answers join requests from other new nodes. Each data directory has a unique id, its
 //! *incarnation*, which is durable before the first request. The initial members exchange their incarnations and
@@ -31,6 +32,7 @@ use lograft_actor::sanitize::sanitize;
 use lograft_net::REDIAL_INTERVAL;
 use lograft_proto::v1;
 use lograft_proto::v1::join_response::Answer;
+use lograft_types::level::Feature;
 use lograft_types::{
     ClusterId, ConfiguredMember, Identity, InitialMember, LogIndex, MAX_NAME_BYTES, Member, Membership,
     NodeId,
@@ -40,6 +42,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::peer::Dialer;
+use crate::peer::majority::{Absence, Attendance};
 use crate::peer::wire::PROTOCOL;
 use request::ask;
 
@@ -80,6 +83,7 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 /// same backup.
 const NOT_RESTORED: &str =
     "that member was not restored from this backup: stop it and restore the same backup on it";
+const OTHER_STATE: &str = "that member was restored with other data: restore the same backup on all members";
 
 /// A node that starts with a new data directory, and the members that it contacts to join or bootstrap a cluster.
 #[derive(Clone, Debug)]
@@ -101,9 +105,11 @@ pub struct JoiningNode {
     pub has_lasting_address: bool,
     /// Whether the peer address is reachable only from this machine.
     pub is_local: bool,
-    /// Whether the node was restored from a backup. If so, a refusal from a surviving node of the old cluster is not
-    /// final: this node keeps retrying.
-    pub is_restored: bool,
+    /// The checksum of the node's state, if it was restored from a backup. A refusal from a surviving node of the old
+    /// cluster is then not final: this node keeps retrying.
+    pub restored_crc32c: Option<u32>,
+    /// Whether the node bootstraps only with all initial members, and not with a majority.
+    pub waits_for_all: bool,
     /// Opens connections to the other members.
     pub dialer: Dialer,
 }
@@ -115,6 +121,8 @@ pub enum JoinResult {
     Bootstrap(BTreeMap<String, InitialMemberInfo>),
     /// The node was admitted to an existing cluster.
     Joined(JoinedMember),
+    /// The cluster was restored without this restored node, which must drop its state and ask again.
+    Late,
 }
 
 /// The information that initial members exchange during bootstrap.
@@ -178,8 +186,20 @@ enum JoinAnswer {
     Joined(JoinedMember),
     /// The join was refused. Holds the reason, and the id of the existing member that has this node's name (0 if none).
     Refused(String, NodeId),
-    /// The member gave no response or an inconclusive one, so the request is retried. Holds the reason.
+    /// See [`JoinResult::Late`].
+    Late,
+    /// The member gave an inconclusive response, so the request is retried. Holds the reason.
     Nothing(String),
+    /// Nothing was received from the member's address. Holds the reason.
+    Silent(String),
+}
+
+/// The answers of a round that has neither admitted nor refused the node.
+struct Tally {
+    initial_members: BTreeMap<String, InitialMemberInfo>,
+    /// The members that have not agreed to a bootstrap, each with the reason in brackets.
+    missing: Vec<String>,
+    attendance: Attendance,
 }
 
 impl Caller {
@@ -215,36 +235,25 @@ impl JoiningNode {
         };
         let (mut reminders, mut may_be_known, mut listening_since) = (0, false, begun);
         let (mut questions, mut last_caller) = (0, None);
+        let mut absence = Absence::default();
         loop {
-            let mut missing = Vec::new();
-            let mut initial_members = BTreeMap::new();
-            let mut written = BTreeMap::new();
             let answers = self.ask_all().await;
-            may_be_known |= answers.iter().any(|(_, answer)| matches!(answer, JoinAnswer::Nothing(_)));
+            may_be_known |= answers
+                .iter()
+                .any(|(_, answer)| matches!(answer, JoinAnswer::Nothing(_) | JoinAnswer::Silent(_)));
             if let Some(outcome) = decisive_result(&answers) {
                 return outcome.map_err(|refused| JoinRefusal { may_be_known, ..refused });
             }
-            for (member, answer) in answers {
-                match answer {
-                    JoinAnswer::MayBootstrap { own, known } if self.bootstrap_cluster.is_some() => {
-                        initial_members.insert(member, own);
-                        written.extend(known);
-                    }
-                    JoinAnswer::MayBootstrap { .. } => {
-                        missing.push(format!("{member} (has not joined a cluster either)"))
-                    }
-                    JoinAnswer::Joined(_) | JoinAnswer::Refused(..) => {
-                        unreachable!(
-                            "a join response that admits or refuses this node must have been handled earlier"
-                        )
-                    }
-                    JoinAnswer::Nothing(why) => missing.push(format!("{member} ({why})")),
-                }
-            }
+            let Tally { initial_members, missing, attendance } = self.tally(answers);
+            absence.record(attendance);
             if *awaited.borrow() != missing {
                 awaited.send_replace(missing.clone());
             }
             if let Ok(caller) = callers.try_recv() {
+                if !initial_members.contains_key(&caller.name) {
+                    // A member runs, although this node cannot reach it.
+                    absence.reset();
+                }
                 last_caller = Some((caller.name.clone(), caller.cluster));
                 if let Some(outcome) = self.ask_caller(caller).await {
                     return outcome;
@@ -255,8 +264,9 @@ impl JoiningNode {
                 }
             }
             let waited = begun.elapsed();
-            if missing.is_empty() && self.bootstrap_cluster.is_some() && listening_since.elapsed() >= listens
-            {
+            let has_quorum =
+                missing.is_empty() || (absence.is_confirmed() && self.accepts_majority(&initial_members));
+            if has_quorum && self.bootstrap_cluster.is_some() && listening_since.elapsed() >= listens {
                 // Warn only if this node was dialed from a different cluster. Being dialed from its own cluster is
                 // normal, because another initial member may have finished bootstrapping first.
                 if let Some((caller, cluster)) = last_caller
@@ -270,9 +280,12 @@ impl JoiningNode {
                          this node, empty its data directory, and check that it can reach the member that dialed"
                     );
                 }
-                // If another member has already bootstrapped, the data directory ids that it persisted override the ids
-                // just reported, because a member's directory may have been replaced since that bootstrap.
-                initial_members.extend(written);
+                if !missing.is_empty() {
+                    warn!(
+                        absent = missing.join(", "),
+                        "bootstrapping with a majority of the initial members"
+                    );
+                }
                 return Ok(JoinResult::Bootstrap(initial_members));
             }
             if !missing.is_empty() && waited >= REMINDER_INTERVAL * reminders {
@@ -286,6 +299,43 @@ impl JoiningNode {
             }
             tokio::time::sleep(PAUSE).await;
         }
+    }
+
+    fn tally(&self, answers: Vec<(String, JoinAnswer)>) -> Tally {
+        let mut attendance = Attendance { members: self.others.len() + 1, ready: 1, silent: 0 };
+        let mut missing = Vec::new();
+        let mut initial_members = BTreeMap::new();
+        let mut written = BTreeMap::new();
+        for (member, answer) in answers {
+            match answer {
+                JoinAnswer::MayBootstrap { own, known } if self.bootstrap_cluster.is_some() => {
+                    attendance.ready += 1;
+                    initial_members.insert(member, own);
+                    written.extend(known);
+                }
+                JoinAnswer::MayBootstrap { .. } => {
+                    missing.push(format!("{member} (has not joined a cluster either)"))
+                }
+                JoinAnswer::Nothing(why) => missing.push(format!("{member} ({why})")),
+                JoinAnswer::Silent(why) => {
+                    attendance.silent += 1;
+                    missing.push(format!("{member} ({why})"));
+                }
+                JoinAnswer::Joined(_) | JoinAnswer::Refused(..) | JoinAnswer::Late => {
+                    unreachable!("a decisive answer should have ended the join")
+                }
+            }
+        }
+        // If another member has already bootstrapped, the data directory ids that it persisted override the ids just
+        // reported, because a member's directory may have been replaced since that bootstrap.
+        initial_members.extend(written);
+        Tally { initial_members, missing, attendance }
+    }
+
+    /// Whether this node may bootstrap with `others` alone.
+    fn accepts_majority(&self, others: &BTreeMap<String, InitialMemberInfo>) -> bool {
+        let lowest = others.values().map(|other| other.feature_level).fold(self.feature_level, u32::min);
+        !self.waits_for_all && Feature::MajorityBootstrap.is_enabled_at(lowest)
     }
 
     /// Sends a join request to a peer that expects a member at this address. Returns `None` if this node is not that
@@ -327,7 +377,9 @@ impl JoiningNode {
                     JoinAnswer::Joined(_)
                     | JoinAnswer::Refused(..)
                     | JoinAnswer::MayBootstrap { .. }
-                    | JoinAnswer::Nothing(_),
+                    | JoinAnswer::Late
+                    | JoinAnswer::Nothing(_)
+                    | JoinAnswer::Silent(_),
                 )
                 | None => {}
             }
@@ -366,8 +418,13 @@ impl JoiningNode {
                 ))
             }
             Ok(response) => self.interpret_response(response),
-            Err(why) => JoinAnswer::Nothing(why),
+            Err(failure) if failure.is_silent => JoinAnswer::Silent(failure.why),
+            Err(failure) => JoinAnswer::Nothing(failure.why),
         }
+    }
+
+    fn is_restored(&self) -> bool {
+        self.restored_crc32c.is_some()
     }
 
     fn request(&self) -> v1::JoinRequest {
@@ -377,7 +434,7 @@ impl JoiningNode {
             cluster_id: self.bootstrap_cluster.map_or(0, ClusterId::get),
             feature_level: self.feature_level,
             peer_urls: Vec::new(),
-            is_restored: self.is_restored,
+            is_restored: self.is_restored(),
             protocol: PROTOCOL,
             url: self.url.clone(),
         }
@@ -387,7 +444,7 @@ impl JoiningNode {
         let cluster = ClusterId::new(response.cluster_id);
         match response.answer() {
             Answer::New if self.bootstrap_cluster.is_some() && self.bootstrap_cluster != Some(cluster) => {
-                let why = match (self.is_restored, response.is_restored) {
+                let why = match (self.is_restored(), response.is_restored) {
                     (true, false) => NOT_RESTORED,
                     (false, true) => {
                         "that member was restored from a backup: stop this node and restore the same backup here"
@@ -401,6 +458,15 @@ impl JoiningNode {
                 };
                 JoinAnswer::Nothing(why.to_owned())
             }
+            // Two majorities can choose different states for one cluster id.
+            Answer::New | Answer::MayBootstrap
+                if self
+                    .restored_crc32c
+                    .zip(response.restored_crc32c)
+                    .is_some_and(|(own, other)| own != other) =>
+            {
+                JoinAnswer::Nothing(OTHER_STATE.to_owned())
+            }
             Answer::New | Answer::MayBootstrap => {
                 let own = InitialMemberInfo {
                     incarnation: response.incarnation,
@@ -411,10 +477,15 @@ impl JoiningNode {
                     .map(|membership| initial_member_infos(&membership));
                 JoinAnswer::MayBootstrap { own, known: known.unwrap_or_default() }
             }
+            Answer::Refused
+                if response.is_late && self.is_restored() && self.bootstrap_cluster == Some(cluster) =>
+            {
+                JoinAnswer::Late
+            }
             // A node restored from a backup does not treat a refusal as final, and keeps retrying. The refusing cluster
             // may come from an earlier restore of the same backup, which gives it the same cluster id. The operator may
             // want both clusters to keep running.
-            Answer::Refused if self.is_restored => JoinAnswer::Nothing(response.reason),
+            Answer::Refused if self.is_restored() => JoinAnswer::Nothing(response.reason),
             Answer::Refused => JoinAnswer::Refused(response.reason, NodeId::new(response.node_id)),
             Answer::Joined => match Membership::decode(&response.membership) {
                 Ok(membership) => {
@@ -458,6 +529,7 @@ fn decisive_result(answers: &[(String, JoinAnswer)]) -> Option<Result<JoinResult
             let (member, reason) = (member.clone(), reason.clone());
             Some(Err(JoinRefusal { member, reason, may_be_known: false }))
         }
+        JoinAnswer::Late => Some(Ok(JoinResult::Late)),
         _ => None,
     })
 }

@@ -14,6 +14,7 @@ mod handshake_info;
 pub mod join;
 mod link;
 mod liveness;
+pub(crate) mod majority;
 mod neighbours;
 mod preface;
 mod receiver;

@@ -22,6 +22,7 @@ use tracing::{debug, info, warn};
 use super::auth::{Listed, PeerAuth, Registry, UNNAMED};
 use super::dialer::Dialer;
 use super::handshake_info::LocalHandshakeInfo;
+use super::majority::Pins;
 use super::receiver::Receiver;
 use super::wire;
 use crate::peer::join::{Caller, JoinVerdict, JoiningNode, evaluate_join, join_response};
@@ -209,7 +210,8 @@ impl RaftService {
                 others: Vec::new(),
                 has_lasting_address: true,
                 is_local: false,
-                is_restored: false,
+                restored_crc32c: None,
+                waits_for_all: true,
                 dialer: dialer.clone(),
             };
             if let Some(Err(why)) = joining_node.ask_caller(caller).await {
@@ -299,6 +301,10 @@ impl Raft for RaftService {
             return Err(self.refuse(peer, &refusal).await);
         }
         self.admit(wire::envelope!(hello)).await?;
+        let nodes = [peer, self.actor.identity().node];
+        if self.handshake_info.first_pins.contradict(&Pins::from_wire(&hello.first_pins), nodes) {
+            return Err(self.refuse(peer, &Refusal::OtherBootstrap).await);
+        }
         let watermark = wire::watermark_from_wire(hello.watermark);
         if let Err(refusal) = auth.check(peer).await {
             if ![0, self.handshake_info.fixed().incarnation].contains(&watermark.incarnation) {
@@ -365,13 +371,17 @@ impl Raft for RaftService {
             JoinVerdict::MayBootstrap => {
                 let answer = Answer::MayBootstrap.into();
                 let (cluster_id, membership) = (cluster.get(), encoded(&committed)?);
-                let response = v1::JoinResponse { answer, cluster_id, membership, ..join_response() };
+                let restored_crc32c = self.handshake_info.restored_crc32c;
+                let response =
+                    v1::JoinResponse { answer, cluster_id, membership, restored_crc32c, ..join_response() };
                 return Ok(Response::new(response));
             }
             JoinVerdict::Refused(reason) => {
                 let answer = Answer::Refused.into();
                 let (cluster_id, node_id) = (cluster.get(), joining.map_or(0, |member| member.id.get()));
-                let response = v1::JoinResponse { answer, reason, cluster_id, node_id, ..join_response() };
+                let is_late = newest.is_late(NodeId::new(node_id));
+                let response =
+                    v1::JoinResponse { answer, reason, cluster_id, node_id, is_late, ..join_response() };
                 return Ok(Response::new(response));
             }
             JoinVerdict::Known if asks.peer_urls.is_empty() => committed,
@@ -585,6 +595,7 @@ pub(super) fn refused(refusal: &Refusal) -> Status {
         | Refusal::Removed { .. }
         | Refusal::OtherDirectory { .. }
         | Refusal::StaleIncarnation { .. }
+        | Refusal::OtherBootstrap
         | Refusal::DuplicateProcess { .. }
         | Refusal::TooOld { .. }
         | Refusal::OtherProtocol { .. }

@@ -82,6 +82,7 @@ pub(super) fn handshake_to_wire(
         run_id: handshake_info.run_id,
         watermark: Some(watermark_to_wire(watermark)),
         is_search: false,
+        first_pins: Vec::new(),
         url: String::new(),
         has_peer_tls: handshake_info.has_peer_tls,
         protocol: PROTOCOL,

@@ -9,6 +9,7 @@ use lograft_node::StartState;
 use lograft_storage::snapshot::{self, SnapshotError, SnapshotFile};
 use lograft_storage::{Directory, FORMAT_VERSION, HostOs, Log, LogOptions, MemberState, Meta, RecoveredLog};
 use lograft_types::file::check_symlinks;
+use lograft_types::level::Feature;
 use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId};
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
@@ -167,8 +168,18 @@ pub(super) async fn become_member(
 ) -> Result<(), StartError> {
     let new = directory.meta().expect("an initialized data directory should have metadata").clone();
     let is_restored = new.member_state == MemberState::Restored;
+    let is_late = is_late(&new);
+    if is_late {
+        snapshot::remove_all(&HostOs, directory.path())?;
+    }
+    // The other members may still need the state that this node has chosen.
+    let agreement =
+        is_restored.then(|| Agreement::open(directory.path(), &new, None, Vec::new())).transpose()?;
+    let is_used = agreement.as_ref().is_some_and(|own| own.is_used(&own.candidate));
+    let restored_crc32c = new.restored_from.map(|id| id.crc32c);
     let bootstrap_cluster = match config.may_bootstrap() {
         _ if is_restored => Some(new.cluster_id),
+        _ if is_late => None,
         true => Some(config.bootstrap_identity(0)?.identity.cluster),
         false => None,
     };
@@ -178,12 +189,13 @@ pub(super) async fn become_member(
         incarnation: new.incarnation,
         feature_level: config.feature_level,
         bootstrap_cluster,
-        others: if is_restored { restored_with(config, &new)? } else { config.others() },
+        others: if is_restored || is_late { restored_with(config, &new)? } else { config.others() },
         // A node with a fixed address waits to be dialed by an existing cluster before it bootstraps. A restored node
         // skips that wait, because members of the cluster that it replaces may still dial its address.
         has_lasting_address: !is_restored && config.listen_peer_urls.iter().any(|url| url.port() != 0),
         is_local: config.listen_peer_urls.iter().all(HttpUrl::is_loopback),
-        is_restored,
+        restored_crc32c,
+        waits_for_all: is_used || !accepts_majority(config),
         dialer: Dialer::new(lifecycle.tls.peers.clone(), None),
     };
     let (callers, mut called) = mpsc::channel(MAX_CALLERS);
@@ -193,14 +205,11 @@ pub(super) async fn become_member(
         bootstrap_cluster,
         incarnation: new.incarnation,
         feature_level: config.feature_level,
-        is_restored,
+        restored_crc32c,
         others: joining_node.others.clone(),
         callers,
         ignored: Default::default(),
     };
-    // The other members may still need the state that this node has chosen.
-    let agreement =
-        is_restored.then(|| Agreement::open(directory.path(), &new, None, Vec::new())).transpose()?;
     let routes = bootstrap_peer_router(service, agreement.as_ref().map(Agreement::server));
     lifecycle.enter_with_peers(Phase::Joining, &waiting_for(&names), routes);
     systemd::ready(&lifecycle.status().borrow());
@@ -215,6 +224,29 @@ pub(super) async fn become_member(
     };
     directory.update(member_meta(config, new, outcome, directory.path())?)?;
     Ok(())
+}
+
+/// Whether the node may bootstrap with a [majority](crate::peer::majority) of the initial members.
+pub(super) fn accepts_majority(config: &ServerConfig) -> bool {
+    config.is_etcd && Feature::MajorityBootstrap.is_enabled_at(config.feature_level)
+}
+
+/// Returns the metadata of a restored member without which the cluster has started. Nothing proves that the others were
+/// restored with the same state, so it joins like an empty node, and receives the leader's.
+pub(super) fn late_member_meta(restored: Meta) -> Meta {
+    warn!("the cluster has started without this member: replacing the restored data with the cluster's");
+    Meta {
+        cluster_id: ClusterId::new(0),
+        node_id: NodeId::new(0),
+        member_state: MemberState::Joining,
+        restored_from: None,
+        ..restored
+    }
+}
+
+/// Whether `meta` comes from [`late_member_meta`].
+pub(super) fn is_late(meta: &Meta) -> bool {
+    meta.member_state == MemberState::Joining && !meta.members.is_empty()
 }
 
 /// Describes the members that have not responded yet. Each has the reason in brackets if it is known.
@@ -237,10 +269,11 @@ fn member_meta(
     let is_restored = new.member_state == MemberState::Restored;
     Ok(match outcome {
         JoinResult::Bootstrap(others) => initial_member_meta(config, new, &others)?,
+        JoinResult::Late => late_member_meta(new),
         // The other nodes restored from the same backup have already bootstrapped the cluster, and recorded this node
         // as an initial member. So start as an initial member, not as one that joined later.
         JoinResult::Joined(joined) if is_restored && joined.identity == new.identity() => {
-            initial_member_meta(config, new, &BTreeMap::new())?
+            Meta { member_state: MemberState::Member, initial_members: joined.initial_members, ..new }
         }
         JoinResult::Joined(_) if is_restored => {
             let why = "this directory was restored from a backup, but the restored cluster already exists: a \
@@ -292,7 +325,7 @@ pub(super) fn restored_with(
              flags that were passed to the restore"
         )));
     }
-    let others = meta.members.iter().filter(|member| member.id != meta.node_id);
+    let others = meta.members.iter().filter(|member| member.name != meta.name);
     let url = |member: &Member| listed.get(&member.name).or(member.peer_urls.first()).cloned();
     Ok(others.filter_map(|member| Some((member.name.clone(), url(member)?))).collect())
 }

@@ -11,12 +11,13 @@ use lograft_types::Member;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use super::directory::restored_with;
-use super::lifecycle::{Lifecycle, Phase};
+use super::directory::{accepts_majority, late_member_meta, restored_with};
+use super::lifecycle::{Lifecycle, Origin, Phase};
 use super::routes::agreement_peer_router;
 use super::{StartError, systemd};
 use crate::fingerprint::Contents;
 use crate::peer::Dialer;
+use crate::peer::majority::Absence;
 use crate::peer::repair::agreement::{Agreement, Round};
 
 const PAUSE: Duration = Duration::from_millis(100);
@@ -66,8 +67,8 @@ impl<'a> Stage<'a> {
         Ok(Self { config, lifecycle, phase })
     }
 
-    /// Offers the snapshot in `dir` until all members have answered. If another member's snapshot is
-    /// chosen, copies it to `copy_dir`, and returns the metadata for it.
+    /// Offers the snapshot in `dir` until the members have agreed. Returns new metadata unless that snapshot is
+    /// chosen. Another member's is copied to `copy_dir`.
     pub(super) async fn agree(
         &mut self,
         dir: &Path,
@@ -76,7 +77,10 @@ impl<'a> Stage<'a> {
         copy_dir: &Path,
         advice: &str,
     ) -> Result<Option<Meta>, StartError> {
-        let moved = if meta.continues_etcd { Vec::new() } else { restored_with(self.config, &meta)? };
+        let moved = match Origin::of(&meta) {
+            Origin::Etcd => Vec::new(),
+            Origin::Backup | Origin::Empty => restored_with(self.config, &meta)?,
+        };
         let own = Agreement::open(dir, &meta, Some(contents), moved)?;
         self.lifecycle.enter_with_peers(
             self.phase,
@@ -85,9 +89,11 @@ impl<'a> Stage<'a> {
         );
         let dialer = Dialer::new(self.lifecycle.tls.peers.clone(), Some(meta.cluster_id));
         let mut question = own.first_question();
+        let mut absence = accepts_majority(self.config).then(Absence::default);
         let mut reminder = Instant::now() + 10 * PAUSE;
         let copied = loop {
-            let (text, reasons) = match own.round(&dialer, &mut question).await {
+            let (text, reasons) = match own.round(&dialer, &mut question, absence.as_mut()).await {
+                Round::Late => return Ok(Some(late_member_meta(meta))),
                 Round::Conflict(why) => {
                     sleep(CONFLICT_LINGER).await;
                     return Err(StartError::Disagreement(why));
@@ -95,10 +101,10 @@ impl<'a> Stage<'a> {
                 Round::Chosen(chosen) if chosen.equals(&own.candidate) => break None,
                 Round::Chosen(chosen) => {
                     snapshot::remove_leftovers(&HostOs, copy_dir)?;
-                    let Err(status) = own.download(&dialer, &chosen, copy_dir).await else {
+                    let Err(failure) = own.download(&dialer, &chosen, copy_dir).await else {
                         break Some(chosen);
                     };
-                    ("fetching the latest state from another member".to_owned(), status.message().to_owned())
+                    ("fetching the latest state from another member".to_owned(), failure.why)
                 }
                 Round::Waiting(missing) if missing.is_empty() => {
                     ("comparing the members' data".to_owned(), String::new())
@@ -118,12 +124,13 @@ impl<'a> Stage<'a> {
         };
         self.lifecycle.enter(self.phase, "storing the chosen state");
         Ok(copied.map(|chosen| {
+            let restored_from = Some(chosen.state_id());
             let members = chosen.membership.members.into_iter().map(|member| Member {
                 id: member.id,
                 name: member.name,
                 peer_urls: member.peer_urls,
             });
-            Meta { members: members.collect(), restored_from: Some(chosen.snapshot.id), ..meta }
+            Meta { members: members.collect(), restored_from, ..meta }
         }))
     }
 }

@@ -90,7 +90,7 @@ impl Phase {
 
 /// Where the first state of a data directory came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(crate) enum Origin {
     /// The node began without data.
     Empty,
     /// A backup was restored as a new cluster.
@@ -100,7 +100,7 @@ pub(super) enum Origin {
 }
 
 impl Origin {
-    pub(super) fn of(meta: &Meta) -> Self {
+    pub(crate) fn of(meta: &Meta) -> Self {
         if meta.continues_etcd {
             Self::Etcd
         } else if meta.restored_from.is_some() {

@@ -37,7 +37,7 @@ use tracing::{info, warn};
 
 use address::OwnAddress;
 use directory::{OpenDirectory, become_member, in_background};
-use lifecycle::{Lifecycle, Origin, Phase};
+use lifecycle::{Lifecycle, Phase};
 use meta_writer::MetaWriter;
 use ports::{GRACE, Ports, PortsTls};
 use routes::peer_router;
@@ -61,6 +61,7 @@ use lograft_service::{Service, ServiceConfig, Timing};
 pub use directory::{bootstrap_directory, in_memory_warning, open_directory};
 pub(crate) use directory::{check_backup, check_member_state, new_meta};
 pub use error::StartError;
+pub(crate) use lifecycle::Origin;
 pub use repair::name_entries;
 
 /// If shutdown takes longer than two election timeouts plus this time, the server warns that the disk is delaying it.
@@ -175,7 +176,8 @@ impl Server {
 
         let (node, own_address) = (node_config(&config, meta), OwnAddress::from_config(&config, meta));
         let handshake_info =
-            LocalHandshakeInfo::new(handshake_info(&node, &own_address), address::reached_at(meta));
+            LocalHandshakeInfo::new(handshake_info(&node, &own_address), address::reached_at(meta))
+                .with_origin(meta);
         let reached_at = handshake_info.reached_at();
         let disk = OpenedDisk { files: files.clone(), start_state, recovered, log, reader: reader.clone() };
         let (actor, handle, peer_handle, peer_queues) =
@@ -385,13 +387,15 @@ async fn members_directory(
     if directory.meta().map(Phase::next_for) == Some(Phase::Agreeing) {
         first_state::settle(config, lifecycle, &mut directory).await?;
     }
-    if directory.meta().map(Phase::next_for) == Some(Phase::Joining)
-        && let Err(error) = become_member(config, &mut directory, lifecycle).await
-    {
-        if matches!(&error, StartError::NotAwaited(refused) if !refused.may_be_known) {
-            directory.abandon();
+    // A late member asks twice: with its restored state, and without.
+    while directory.meta().map(Phase::next_for) == Some(Phase::Joining) {
+        if let Err(error) = become_member(config, &mut directory, lifecycle).await {
+            let is_unknown = matches!(&error, StartError::NotAwaited(refused) if !refused.may_be_known);
+            if is_unknown && !directory.meta().is_some_and(directory::is_late) {
+                directory.abandon();
+            }
+            return Err(error);
         }
-        return Err(error);
     }
     if config.is_etcd {
         takeover::block_etcd(config, &directory);

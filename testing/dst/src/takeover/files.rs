@@ -7,11 +7,15 @@ use std::process::Command;
 use lograft_proto::etcd::etcdserverpb::PutRequest;
 use prost::Message;
 
-const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/etcd-3.5.30/members.tar.gz");
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/etcd-3.5.30");
 /// The rest of the fixture's database is unused.
 const DATABASE_BYTES: usize = 64 << 10;
 
 pub(super) const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
+
+pub(crate) const SNAPSHOT: &[u8] = include_bytes!("../../../../tests/fixtures/etcd-3.5.30/keys.db");
+/// A lease in [`SNAPSHOT`] that has a key.
+pub(crate) const RESTORED_LEASE: u64 = 7;
 
 const METADATA: i64 = 1;
 const ENTRY: i64 = 2;
@@ -60,9 +64,23 @@ pub(super) struct Put {
 }
 
 fn unpack(path: &str) -> Vec<u8> {
-    let output = Command::new("tar").args(["xzOf", FIXTURE, path]).output().expect("tar runs");
-    assert!(output.status.success(), "cannot unpack {path} from {FIXTURE}");
+    unpack_from("members.tar.gz", path)
+}
+
+fn unpack_from(archive: &str, path: &str) -> Vec<u8> {
+    let output = Command::new("tar")
+        .args(["xzOf", &format!("{FIXTURES}/{archive}"), path])
+        .output()
+        .expect("tar runs");
+    assert!(output.status.success(), "cannot unpack {path} from {archive}");
     output.stdout
+}
+
+/// The files in `member` after `etcdutl` has restored [`SNAPSHOT`] for the member `name`.
+pub(crate) fn restored(name: &str) -> [(String, Vec<u8>); 3] {
+    ["snap/db", "snap/0000000000000001-0000000000000003.snap", &format!("wal/{SEGMENT}")].map(|path| {
+        (path.to_owned(), unpack_from("restored-members.tar.gz", &format!("{name}/member/{path}")))
+    })
 }
 
 /// A database without authentication. Its values have no uppercase letters.

@@ -56,6 +56,11 @@ fn a_majority_of_the_directories_recovers_all_acknowledged_writes() {
 }
 
 #[test]
+fn a_majority_bootstraps_and_the_others_join_it() {
+    pass("majority");
+}
+
+#[test]
 fn a_repair_survives_power_cuts() {
     pass("repair");
 }

@@ -397,7 +397,7 @@ async fn a_bootstrapping_node_responds_only_to_its_initial_members() {
         bootstrap_cluster: Some(IDENTITY.cluster),
         incarnation: 1,
         feature_level: 1,
-        is_restored: false,
+        restored_crc32c: None,
         others: ["n2", "n3"].map(|name| (name.to_owned(), String::new())).into(),
         callers,
         ignored: Arc::default(),
@@ -489,7 +489,8 @@ async fn a_callers_response_counts_only_for_the_cluster_that_both_certificates_f
             others: Vec::new(),
             has_lasting_address: true,
             is_local: true,
-            is_restored: false,
+            restored_crc32c: None,
+            waits_for_all: true,
             dialer: Dialer::new(Some(tls(port.dir.path(), identity)), None),
         };
         let peer_urls = vec![format!("https://{}", port.address)];

@@ -35,8 +35,8 @@ pub struct JoiningNodeService {
     pub incarnation: u64,
     /// The highest feature level that the node supports.
     pub feature_level: u32,
-    /// Whether the node was restored from a backup.
-    pub is_restored: bool,
+    /// The checksum of the node's state, if it was restored from a backup.
+    pub restored_crc32c: Option<u32>,
     /// The names and peer URLs of the other initial members.
     pub others: Vec<(String, String)>,
     /// Queues peers that dialed this address, so that the node can send them a join request.
@@ -100,7 +100,8 @@ impl Raft for JoiningNodeService {
             cluster_id: self.bootstrap_cluster.map_or(0, ClusterId::get),
             incarnation: self.incarnation,
             feature_level: self.feature_level,
-            is_restored: self.is_restored,
+            is_restored: self.restored_crc32c.is_some(),
+            restored_crc32c: self.restored_crc32c,
             name: self.name.clone(),
             ..join_response()
         }))
@@ -222,11 +223,13 @@ pub(crate) fn evaluate_join(
             "that member belongs to cluster {cluster}, which expects {name} to join with an empty directory, not a restored backup: \
              start {name} with an empty data directory"
         )),
-        // Feature level 0 marks a probe from a node that has already bootstrapped its own cluster. Never admit it.
-        JoinVerdict::Awaited if asks.feature_level == 0 => JoinVerdict::Refused(format!(
-            "cluster {cluster} expects {name} to join with an empty directory after `lograft member replace` or `add`: move \
+        // Feature level 0 and new URLs come from a node that has already bootstrapped a cluster. Never admit it.
+        JoinVerdict::Awaited if asks.feature_level == 0 || !asks.peer_urls.is_empty() => {
+            JoinVerdict::Refused(format!(
+                "cluster {cluster} expects {name} to join with an empty directory after `lograft member replace` or `add`: move \
              this data directory away and restart the node"
-        )),
+            ))
+        }
         // A release supports its own feature level and the one before it.
         JoinVerdict::Awaited if !matches!(asks.feature_level.checked_sub(needed), Some(0 | 1)) => {
             let age = if asks.feature_level < needed { "old" } else { "new" };

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use lograft_actor::sanitize::sanitize;
-use lograft_net::wording;
 use lograft_proto::v1;
 use lograft_proto::v1::join_response::Answer;
 use lograft_proto::v1::raft_client::RaftClient;
@@ -11,6 +10,7 @@ use lograft_types::{MAX_NAME_BYTES, Membership, level};
 use tonic::{Request, Response};
 
 use crate::peer::Dialer;
+use crate::peer::dialer::NoAnswer;
 use crate::peer::wire::{PROTOCOL, check_protocol};
 
 /// The timeout of a join request, not counting the time to connect. The member may have to contact its leader and
@@ -62,7 +62,7 @@ pub(crate) async fn members(
     url: &str,
     question: v1::JoinRequest,
 ) -> Result<Membership, String> {
-    let response = ask(dialer, member, url, question).await?;
+    let response = ask(dialer, member, url, question).await.map_err(|failure| failure.why)?;
     if response.answer() != Answer::Joined {
         return Err(response.reason);
     }
@@ -75,15 +75,14 @@ pub(super) async fn ask(
     member: &str,
     url: &str,
     question: v1::JoinRequest,
-) -> Result<v1::JoinResponse, String> {
+) -> Result<v1::JoinResponse, NoAnswer> {
     let answer = async {
-        let channel = dialer.connect(member, url).await;
-        let mut client = RaftClient::new(channel.map_err(|error| wording::root_cause(&error))?);
+        let mut client = RaftClient::new(dialer.connect(member, url).await?);
         let mut request = Request::new(question);
         request.set_timeout(JOIN_TIMEOUT);
         let response = tokio::time::timeout(JOIN_TIMEOUT, client.join(request)).await;
         let response = response.map_err(|_| "the join request timed out".to_owned())?;
-        response.map(Response::into_inner).map_err(|status| wording::status_message(&status))
+        response.map(Response::into_inner).map_err(NoAnswer::from)
     };
     // Sanitize the peer's strings: they reach the log, stderr, systemd and clients.
     match answer.await {
@@ -94,7 +93,7 @@ pub(super) async fn ask(
                 Ok(v1::JoinResponse { name: String::new(), reason: refusal.to_string(), ..response })
             }
             Answer::Unspecified | Answer::New | Answer::MayBootstrap | Answer::Joined => {
-                Err(refusal.to_string())
+                Err(refusal.to_string().into())
             }
         },
         Ok(response) => Ok(v1::JoinResponse {
@@ -102,7 +101,7 @@ pub(super) async fn ask(
             reason: sanitize(&response.reason, MAX_REASON_BYTES),
             ..response
         }),
-        Err(why) => Err(sanitize(&why, MAX_REASON_BYTES)),
+        Err(failure) => Err(NoAnswer { why: sanitize(&failure.why, MAX_REASON_BYTES), ..failure }),
     }
 }
 

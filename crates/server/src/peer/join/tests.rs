@@ -98,7 +98,8 @@ fn joining_node(bootstrap_cluster: Option<ClusterId>) -> JoiningNode {
         others: Vec::new(),
         has_lasting_address: false,
         is_local: false,
-        is_restored: false,
+        restored_crc32c: None,
+        waits_for_all: true,
         dialer: Dialer::default(),
     }
 }
@@ -157,7 +158,7 @@ fn a_joining_node_distinguishes_the_join_responses() {
 
 #[test]
 fn a_node_that_has_not_restored_the_backup_is_distinguished_from_one_with_other_settings() {
-    let restored = JoiningNode { is_restored: true, ..joining_node(Some(CLUSTER)) };
+    let restored = JoiningNode { restored_crc32c: Some(1), ..joining_node(Some(CLUSTER)) };
     let empty = joining_node(Some(ClusterId::new(77)));
     let new = |cluster: u64, is_restored| v1::JoinResponse {
         answer: Answer::New.into(),
@@ -229,7 +230,7 @@ async fn an_initial_member_at_the_address_of_another_is_not_mistaken_for_it() {
         bootstrap_cluster,
         incarnation: 12,
         feature_level: 8,
-        is_restored: false,
+        restored_crc32c: None,
         others: Vec::new(),
         callers,
         ignored: Arc::default(),
@@ -268,7 +269,8 @@ async fn inconclusive_callers_delay_the_bootstrap_but_cannot_block_it() {
         others: Vec::new(),
         has_lasting_address: true,
         is_local: true,
-        is_restored: false,
+        restored_crc32c: None,
+        waits_for_all: true,
         dialer: Dialer::new(None, None),
     };
     let (calls, mut callers) = mpsc::channel(MAX_CALLERS);
@@ -307,7 +309,7 @@ async fn a_new_node_neither_joins_nor_bootstraps_with_a_peer_of_another_protocol
         bootstrap_cluster: Some(CLUSTER),
         incarnation: 12,
         feature_level: level::CURRENT,
-        is_restored: false,
+        restored_crc32c: None,
         others: Vec::new(),
         callers: mpsc::channel(1).0,
         ignored: Arc::default(),
@@ -315,4 +317,21 @@ async fn a_new_node_neither_joins_nor_bootstraps_with_a_peer_of_another_protocol
     let request = v1::JoinRequest { protocol: 0, ..asks("n2", 99, CLUSTER.get()) };
     let status = service.join(Request::new(request)).await.unwrap_err();
     assert!(status.message().contains("`lograft restore`"), "{status}");
+}
+
+#[test]
+fn members_with_one_cluster_id_and_different_restored_states_do_not_bootstrap_together() {
+    let node = JoiningNode { restored_crc32c: Some(1), ..joining_node(Some(CLUSTER)) };
+    for answer in [Answer::New, Answer::MayBootstrap] {
+        // Release 0.2 sends no checksum.
+        for (restored_crc32c, agrees) in [(Some(1), true), (None, true), (Some(2), false)] {
+            let response = v1::JoinResponse {
+                answer: answer.into(),
+                cluster_id: CLUSTER.get(),
+                restored_crc32c,
+                ..join_response()
+            };
+            assert_eq!(matches!(node.interpret_response(response), JoinAnswer::MayBootstrap { .. }), agrees);
+        }
+    }
 }

@@ -14,11 +14,11 @@ use futures_util::future::join_all;
 use lograft_actor::sanitize::sanitize;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::tasks::blocking;
-use lograft_net::wording;
+use lograft_etcd_files::member::INITIAL_TERM;
 use lograft_node::{Envelope, Offer, SnapshotInfo};
 use lograft_proto::v1;
 use lograft_proto::v1::repair_server::RepairServer;
-use lograft_storage::snapshot::{self, SnapshotError};
+use lograft_storage::snapshot::{self, SnapshotError, SnapshotId};
 use lograft_storage::{HostOs, Meta};
 use lograft_types::{ConfiguredMember, Identity, Membership, NodeId, Revision};
 use tonic::Status;
@@ -27,14 +27,21 @@ use tracing::warn;
 use super::fetch::{connect, download, in_time};
 use super::{RepairService, Source};
 use crate::fingerprint::{Contents, Fingerprint, Verdict};
+use crate::offline::restore::state_id;
 use crate::peer::Dialer;
+use crate::peer::dialer::NoAnswer;
+use crate::peer::majority::{Absence, Attendance};
 use crate::peer::service::refused;
 use crate::peer::wire::repair::offer_from_wire;
+use crate::server::Origin;
 use crate::tls::Certificate;
 use decision::{Answer, Cause, Decision, decide, foremost};
 
 /// The most revisions that are hashed for one request. A round needs at most two for each member.
 const MAX_HASHED_REVISIONS: usize = 64;
+
+const RESTORED_WITHOUT: &str =
+    "its cluster was restored without this member: to join it, start this node with an empty data directory";
 
 /// A state with which the cluster could start.
 #[derive(Clone, Debug)]
@@ -51,6 +58,11 @@ impl Candidate {
 
     fn describe(&self) -> String {
         format!("{} (revision {})", self.member().name, self.answer.fingerprint.revision)
+    }
+
+    /// Identifies the state, wherever it was converted.
+    pub(crate) fn state_id(&self) -> SnapshotId {
+        state_id(self.snapshot.last, self.answer.state_hash)
     }
 
     pub(crate) fn equals(&self, other: &Self) -> bool {
@@ -70,12 +82,21 @@ pub(crate) struct Question {
 /// The outcome of one round of requests.
 #[derive(Debug)]
 pub(crate) enum Round {
-    /// All members have answered, and this is the state to start with.
+    /// This is the state to start with.
     Chosen(Box<Candidate>),
+    /// The cluster has started without this node.
+    Late,
     /// These members have not answered, each for its reason. Empty if only the question has changed.
     Waiting(BTreeMap<String, String>),
     /// The members' states contradict each other, for this reason.
     Conflict(String),
+}
+
+/// A member's response.
+enum Reply {
+    Offers(Box<Candidate>),
+    /// It has started without this node.
+    Runs,
 }
 
 /// This node's side of the exchange.
@@ -83,6 +104,7 @@ pub(crate) enum Round {
 pub(crate) struct Agreement {
     identity: Identity,
     files: SnapshotFiles,
+    origin: Origin,
     /// Names and peer URLs that override those in the snapshot.
     moved: Vec<(String, String)>,
     /// `None` once this node has chosen its state.
@@ -119,6 +141,7 @@ impl Agreement {
         };
         Ok(Arc::new(Self {
             identity: meta.identity(),
+            origin: Origin::of(meta),
             files: SnapshotFiles::new(dir, meta.cluster_id),
             moved,
             contents: contents.map(Arc::new),
@@ -177,26 +200,46 @@ impl Agreement {
         Question { membership: self.candidate.membership.clone(), revisions: BTreeSet::new() }
     }
 
-    /// Asks all members once, and updates the question for the next round.
-    pub(crate) async fn round(&self, dialer: &Dialer, question: &mut Question) -> Round {
+    /// Whether etcd has run with this state. Any other member may then have later writes, or still serve clients.
+    pub(crate) fn is_used(&self, candidate: &Candidate) -> bool {
+        self.origin == Origin::Etcd && candidate.snapshot.last.term > INITIAL_TERM
+    }
+
+    /// Asks all members once, and updates the question for the next round. Without `absence`, waits for all members.
+    pub(crate) async fn round(
+        &self,
+        dialer: &Dialer,
+        question: &mut Question,
+        absence: Option<&mut Absence>,
+    ) -> Round {
         let own =
             Candidate { answer: self.own_answer(question.revisions.clone()).await, ..self.candidate.clone() };
         let mut candidates = BTreeMap::from([(self.identity.node, own)]);
         let mut missing = BTreeSet::new();
         let mut reasons = BTreeMap::new();
+        let mut silent = 0;
         let peers: Vec<_> =
             question.membership.members.iter().filter(|member| member.id != self.identity.node).collect();
-        let requests: Vec<_> =
-            peers.iter().map(|peer| in_time(self.ask(dialer, peer, &question.revisions))).collect();
+        let requests: Vec<_> = peers.iter().map(|peer| self.ask(dialer, peer, &question.revisions)).collect();
         for (response, peer) in join_all(requests).await.into_iter().zip(peers) {
             match response {
-                Ok(candidate) => {
-                    candidates.insert(peer.id, candidate);
+                Ok(Reply::Offers(candidate)) => {
+                    candidates.insert(peer.id, *candidate);
                 }
-                Err(status) => {
+                Ok(Reply::Runs) => return Round::Late,
+                Err(failure) => {
+                    silent += usize::from(failure.is_silent);
                     missing.insert(peer.id);
-                    reasons.insert(peer.name.clone(), explain_failure(&status));
+                    reasons.insert(peer.name.clone(), sanitize(&failure.why, 200));
                 }
+            }
+        }
+
+        if let Some(absence) = absence {
+            let ready = candidates.values().filter(|candidate| !self.is_used(candidate)).count();
+            absence.record(Attendance { members: candidates.len() + missing.len(), ready, silent });
+            if absence.is_confirmed() {
+                missing.clear();
             }
         }
 
@@ -228,23 +271,29 @@ impl Agreement {
         dialer: &Dialer,
         peer: &ConfiguredMember,
         revisions: &BTreeSet<Revision>,
-    ) -> Result<Candidate, Status> {
+    ) -> Result<Reply, NoAnswer> {
         let hashed_revisions = revisions.iter().map(|revision| revision.get()).collect();
         let request = v1::FetchRequest { hashed_revisions, ..self.request(peer) };
         let mut client = connect(dialer, &peer.name, self.url(peer)).await?;
-        let mut response = client.fetch(request).await?.into_inner();
+        let mut response = in_time(client.fetch(request)).await.map_err(explain_failure)?.into_inner();
 
         let state = response.agreement.take();
         let Offer { snapshot, membership, .. } =
             offer_from_wire(response).map_err(|refusal| refused(&refusal))?;
+        if membership.is_late(self.identity.node) {
+            if self.is_used(&self.candidate) {
+                return Err(RESTORED_WITHOUT.to_owned().into());
+            }
+            return Ok(Reply::Runs);
+        }
         let (Some(snapshot), Some(state)) = (snapshot, state) else {
-            return Err(Status::unavailable("it belongs to a running Lograft cluster"));
+            return Err("it belongs to a running Lograft cluster".to_owned().into());
         };
         if membership.member(peer.id).is_none() || membership.member(self.identity.node).is_none() {
-            return Err(Status::unavailable("it has a different list of members"));
+            return Err("it has a different list of members".to_owned().into());
         }
         let answer = answer_from_wire(peer.id, &snapshot, &state)?;
-        Ok(Candidate { snapshot, membership, answer })
+        Ok(Reply::Offers(Box::new(Candidate { snapshot, membership, answer })))
     }
 
     /// Copies another member's snapshot into `dir`.
@@ -253,14 +302,14 @@ impl Agreement {
         dialer: &Dialer,
         chosen: &Candidate,
         dir: &Path,
-    ) -> Result<(), Status> {
+    ) -> Result<(), NoAnswer> {
         let peer = chosen.member();
-        let client = in_time(connect(dialer, &peer.name, self.url(peer))).await?;
+        let client = connect(dialer, &peer.name, self.url(peer)).await?;
         let file = download(&peer.name, client, self.request(peer), dir.to_owned()).await?;
         if file.id() == chosen.snapshot.id {
             Ok(())
         } else {
-            Err(Status::aborted("the snapshot has changed"))
+            Err("the snapshot has changed".to_owned().into())
         }
     }
 
@@ -306,11 +355,11 @@ fn log_outvoted(candidates: &BTreeMap<NodeId, Candidate>) {
     }
 }
 
-fn explain_failure(status: &Status) -> String {
+fn explain_failure(status: Status) -> NoAnswer {
     if status.code() == tonic::Code::Unimplemented {
-        return "it has no restored or converted data yet".to_owned();
+        return "it has no restored or converted data yet".to_owned().into();
     }
-    sanitize(&wording::status_message(status), 200)
+    status.into()
 }
 
 fn explain_conflict(one: &Candidate, other: &Candidate, cause: Cause) -> String {

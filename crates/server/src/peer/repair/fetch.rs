@@ -14,7 +14,7 @@ use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
 use lograft_actor::tasks::blocking;
 use lograft_net::wording;
 use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
-use lograft_node::{Envelope, NoOffer, Offer, Repair, RepairError, RepairRounds, RepairStep, Round};
+use lograft_node::{Envelope, NoOffer, Offer, Refusal, Repair, RepairError, RepairRounds, RepairStep, Round};
 use lograft_proto::v1;
 use lograft_proto::v1::repair_client::RepairClient;
 use lograft_storage::snapshot::{Progress, SnapshotError, SnapshotFile, SnapshotReceiver};
@@ -26,7 +26,9 @@ use tonic::Status;
 use tonic::transport::Channel;
 use tracing::warn;
 
+use crate::peer::dialer::NoAnswer;
 use crate::peer::link::keep_alive;
+use crate::peer::majority::Pins;
 use crate::peer::service::refused;
 use crate::peer::wire::repair::{offer_from_wire, snapshot_from_wire};
 use crate::peer::{Dialer, wire};
@@ -186,15 +188,24 @@ impl Fetcher {
         url: String,
         range: &RangeInclusive<LogIndex>,
     ) -> Result<(RepairClient<Channel>, Offer), Status> {
-        let mut client = connect(&self.dialer, &peer.name, &url).await?;
+        let mut client =
+            connect(&self.dialer, &peer.name, &url).await.map_err(|failure| failed(failure.why))?;
         let offer = offer_from_wire(client.fetch(self.request(peer, range)).await?.into_inner());
-        Ok((client, offer.map_err(|refusal| refused(&refusal))?))
+        let offer = offer.map_err(|refusal| refused(&refusal))?;
+        let pins = Pins::new(&offer.membership.initial_members());
+        if Pins::new(&self.meta.initial_members).contradict(&pins, [peer.id, self.meta.node_id]) {
+            return Err(refused(&Refusal::OtherBootstrap));
+        }
+        Ok((client, offer))
     }
 }
 
-pub(super) async fn connect(dialer: &Dialer, peer: &str, url: &str) -> Result<RepairClient<Channel>, Status> {
-    let channel = dialer.connect_once(peer, url, keep_alive(SILENCE)).await;
-    let channel = channel.map_err(|error| Status::unavailable(wording::root_cause(&error)))?;
+pub(super) async fn connect(
+    dialer: &Dialer,
+    peer: &str,
+    url: &str,
+) -> Result<RepairClient<Channel>, NoAnswer> {
+    let channel = dialer.connect_once(peer, url, keep_alive(SILENCE)).await?;
     Ok(RepairClient::new(channel).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES))
 }
 

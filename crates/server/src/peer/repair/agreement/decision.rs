@@ -18,7 +18,7 @@
 //! - The order of the answers does not affect the choice, so all members make the same one.
 //!
 //! A majority would suffice for the first. But a missing member may still run etcd, and serve stale data under the same
-//! cluster id.
+//! cluster id. So the caller leaves out absent members only if all states were restored, and never used.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -1,0 +1,121 @@
+//! Bootstrap by a majority of the initial members, as in etcd.
+//!
+//! The others must be [absent](Absence). They stay voters without a pinned data directory, and join when they start.
+//!
+//! An absent member may hold an earlier cluster with the same ids, if a member of both majorities has lost its directory.
+//! Their logs must never mix. That member has another incarnation in each cluster, which tells them apart: see [`Pins`].
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use lograft_proto::v1;
+use lograft_types::{InitialMember, NodeId};
+use tokio::time::Instant;
+
+/// How long a majority waits for the other initial members. Members that are started together are rarely further apart.
+const ABSENCE: Duration = Duration::from_secs(5);
+
+/// Measures for how long a majority has been ready, while the other members were silent.
+///
+/// A member that responds in any way is not absent: it may be loading an existing cluster's data, or run etcd.
+#[derive(Debug, Default)]
+pub(crate) struct Absence {
+    since: Option<Instant>,
+}
+
+/// The outcome of one round of requests, in numbers of members.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Attendance {
+    pub(super) members: usize,
+    /// Includes this node.
+    pub(super) ready: usize,
+    pub(super) silent: usize,
+}
+
+impl Absence {
+    pub(super) fn record(&mut self, Attendance { members, ready, silent }: Attendance) {
+        assert!(ready + silent <= members, "a member counts twice");
+        if 2 * ready > members && ready + silent == members {
+            self.since.get_or_insert_with(Instant::now);
+        } else {
+            self.reset();
+        }
+    }
+
+    pub(super) fn reset(&mut self) {
+        self.since = None;
+    }
+
+    /// Whether the majority may continue without the others.
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.since.is_some_and(|since| since.elapsed() >= ABSENCE)
+    }
+}
+
+/// The incarnations that a node knows, including its own.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Pins(BTreeMap<NodeId, u64>);
+
+impl Pins {
+    pub(crate) fn new(members: &[InitialMember]) -> Self {
+        Self(members.iter().map(|member| (member.id, member.incarnation)).collect())
+    }
+
+    pub(super) fn from_wire(pins: &[v1::MemberPin]) -> Self {
+        Self(pins.iter().map(|pin| (NodeId::new(pin.node_id), pin.incarnation)).collect())
+    }
+
+    pub(super) fn to_wire(&self) -> Vec<v1::MemberPin> {
+        self.0.iter().map(|(id, &incarnation)| v1::MemberPin { node_id: id.get(), incarnation }).collect()
+    }
+
+    /// Whether the two `nodes`, which have these pins and the `other` ones, come from different bootstraps.
+    ///
+    /// If one has pinned the other, that pin decides instead. Two members of one cluster disagree about a third if that
+    /// lost its directory during the bootstrap.
+    pub(super) fn contradict(&self, other: &Self, nodes: [NodeId; 2]) -> bool {
+        if nodes.iter().any(|id| self.0.contains_key(id) && other.0.contains_key(id)) {
+            return false;
+        }
+        self.0.iter().any(|(id, own)| other.0.get(id).is_some_and(|other| other != own))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_majority_continues_only_after_all_others_were_silent_throughout() {
+        let cases = [(3, 2, 1, true), (5, 3, 2, true), (3, 1, 2, false), (4, 2, 2, false), (5, 3, 1, false)];
+        for (members, ready, silent, expected) in cases {
+            let attendance = Attendance { members, ready, silent };
+            let mut absence = Absence::default();
+            absence.record(attendance);
+            assert!(!absence.is_confirmed());
+            tokio::time::advance(ABSENCE).await;
+            absence.record(attendance);
+            assert_eq!(absence.is_confirmed(), expected, "{attendance:?}");
+
+            absence.record(Attendance { silent: 0, ..attendance });
+            absence.record(attendance);
+            assert!(!absence.is_confirmed());
+        }
+    }
+
+    #[test]
+    fn nodes_that_have_not_pinned_each_other_must_agree_on_all_others() {
+        // One letter for the directory of each member. The first and the last member meet.
+        let pins = |text: &str| {
+            let all = (1..).map(NodeId::new).zip(text.bytes().map(u64::from));
+            Pins(all.filter(|(_, letter)| *letter != u64::from(b'-')).collect())
+        };
+        let nodes = [1, 3].map(NodeId::new);
+        for (first, last, expected) in
+            [("ab-", "-Xc", true), ("ab-", "-bc", false), ("ab-", "aXc", false), ("ab-", "---", false)]
+        {
+            assert_eq!(pins(first).contradict(&pins(last), nodes), expected, "{first}, {last}");
+            assert_eq!(pins(last).contradict(&pins(first), nodes), expected, "{last}, {first}");
+        }
+    }
+}
