@@ -46,7 +46,7 @@ pub(crate) struct NoAnswer {
 }
 
 impl From<Error> for NoAnswer {
-    /// Converts a failure to connect. Of those, only a rejected TLS handshake shows that a peer runs.
+    /// Converts a failure to connect. Of those, only a problem with TLS leaves open that a peer runs.
     fn from(error: Error) -> Self {
         let mut causes = wording::causes(&error).filter_map(|cause| cause.downcast_ref::<io::Error>());
         let is_silent = causes.all(|cause| cause.kind() != io::ErrorKind::InvalidData);
@@ -164,7 +164,7 @@ impl Dialer {
     async fn open(self, member: String, authority: String, is_tls: bool) -> io::Result<Box<dyn Duplex>> {
         if is_tls && self.tls.is_none() {
             let why = "the peer URL is https://, but peer TLS is not configured: set --peer-cert-file";
-            return Err(io::Error::other(why));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         let target = self.resolver.resolve(&authority).await?;
         target

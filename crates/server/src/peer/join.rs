@@ -264,8 +264,10 @@ impl JoiningNode {
                 }
             }
             let waited = begun.elapsed();
-            let has_quorum =
-                missing.is_empty() || (absence.is_confirmed() && self.accepts_majority(&initial_members));
+            // A member that has bootstrapped with this node needs it for its quorum, whatever the others do now.
+            let is_pinned = initial_members.contains_key(&self.name);
+            let has_majority = is_pinned || absence.is_confirmed();
+            let has_quorum = missing.is_empty() || (has_majority && self.accepts_majority(&initial_members));
             if has_quorum && self.bootstrap_cluster.is_some() && listening_since.elapsed() >= listens {
                 // Warn only if this node was dialed from a different cluster. Being dialed from its own cluster is
                 // normal, because another initial member may have finished bootstrapping first.

@@ -71,10 +71,10 @@ impl Pins {
 
     /// Whether the two `nodes`, which have these pins and the `other` ones, come from different bootstraps.
     ///
-    /// If one has pinned the other, that pin decides instead. Two members of one cluster disagree about a third if that
-    /// lost its directory during the bootstrap.
+    /// Nodes that have pinned each other never do. They can still disagree about a third member, if that lost its
+    /// directory during the bootstrap.
     pub(super) fn contradict(&self, other: &Self, nodes: [NodeId; 2]) -> bool {
-        if nodes.iter().any(|id| self.0.contains_key(id) && other.0.contains_key(id)) {
+        if nodes.iter().all(|id| self.0.contains_key(id) && self.0.get(id) == other.0.get(id)) {
             return false;
         }
         self.0.iter().any(|(id, own)| other.0.get(id).is_some_and(|other| other != own))
@@ -111,9 +111,14 @@ mod tests {
             Pins(all.filter(|(_, letter)| *letter != u64::from(b'-')).collect())
         };
         let nodes = [1, 3].map(NodeId::new);
-        for (first, last, expected) in
-            [("ab-", "-Xc", true), ("ab-", "-bc", false), ("ab-", "aXc", false), ("ab-", "---", false)]
-        {
+        for (first, last, expected) in [
+            ("ab-", "-Xc", true),
+            ("ab-", "-bc", false),
+            ("abc", "aXc", false),
+            ("abc", "-Xc", true),
+            ("abc", "-XY", true),
+            ("ab-", "---", false),
+        ] {
             assert_eq!(pins(first).contradict(&pins(last), nodes), expected, "{first}, {last}");
             assert_eq!(pins(last).contradict(&pins(first), nodes), expected, "{last}, {first}");
         }

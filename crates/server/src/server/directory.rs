@@ -169,9 +169,6 @@ pub(super) async fn become_member(
     let new = directory.meta().expect("an initialized data directory should have metadata").clone();
     let is_restored = new.member_state == MemberState::Restored;
     let is_late = is_late(&new);
-    if is_late {
-        snapshot::remove_all(&HostOs, directory.path())?;
-    }
     // The other members may still need the state that this node has chosen.
     let agreement =
         is_restored.then(|| Agreement::open(directory.path(), &new, None, Vec::new())).transpose()?;
@@ -222,6 +219,9 @@ pub(super) async fn become_member(
             Ok(()) = missing.changed() => lifecycle.report(&waiting_for(&missing.borrow())),
         };
     };
+    if is_late {
+        snapshot::remove_all(&HostOs, directory.path())?;
+    }
     directory.update(member_meta(config, new, outcome, directory.path())?)?;
     Ok(())
 }

@@ -241,6 +241,11 @@ impl Agreement {
             if absence.is_confirmed() {
                 missing.clear();
             }
+            // The choice of a majority is final, even if this node has restored a later state.
+            let chosen = candidates.values().filter(|candidate| candidate.answer.is_chosen).count();
+            if 2 * chosen > question.membership.members.len() && ready == candidates.len() {
+                candidates.retain(|_, candidate| candidate.answer.is_chosen);
+            }
         }
 
         let answers: Vec<_> = candidates.values().map(|candidate| candidate.answer.clone()).collect();
