@@ -1,5 +1,7 @@
 //! TLS: loading certificate and key files, and the client side of the handshake.
 
+mod self_signed;
+
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,6 +13,8 @@ use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, RootCertStore};
+
+pub use self_signed::{ServerVerifier, is_itself_trusted};
 
 /// The phrase in every error about an expired certificate. Diagnostics match on it.
 pub const EXPIRED: &str = "certificate has expired";

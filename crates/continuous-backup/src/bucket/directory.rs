@@ -23,14 +23,16 @@ impl Directory {
     /// The thread is detached, so that a mount that hangs cannot keep the node from stopping.
     fn run<T: Send + 'static>(
         &self,
+        operation: &'static str,
         path: &str,
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Pending<T> {
         let (path, (done, result)) = (self.root.join(path), oneshot::channel());
         Box::pin(async move {
             thread::Builder::new().name("lograft-backup".to_owned()).spawn(move || {
-                let named =
-                    |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+                let named = |error: io::Error| {
+                    io::Error::new(error.kind(), format!("cannot {operation} {}: {error}", path.display()))
+                };
                 drop(done.send(work(&path).map_err(named)));
             })?;
             result.await.map_err(io::Error::other)?
@@ -41,7 +43,7 @@ impl Directory {
 impl Bucket for Directory {
     fn put(&self, path: String, data: Bytes) -> Pending<()> {
         let data_dir = self.data_dir.clone();
-        self.run(&path, move |path| {
+        self.run("write", &path, move |path| {
             let dir = path.parent().expect("an object should be in a directory");
             if !dir.is_dir() {
                 HostOs.make_dir(dir)?;
@@ -55,19 +57,19 @@ impl Bucket for Directory {
     }
 
     fn get(&self, path: String) -> Pending<Bytes> {
-        self.run(&path, |path| fs::read(path).map(Bytes::from))
+        self.run("read", &path, |path| fs::read(path).map(Bytes::from))
     }
 
     fn delete(&self, path: String) -> Pending<()> {
-        self.run(&path, |path| unless_missing(fs::remove_file(path)).map(drop))
+        self.run("delete", &path, |path| unless_missing(fs::remove_file(path)).map(drop))
     }
 
     fn list(&self, dir: String, after: String) -> Pending<Vec<(String, u64)>> {
-        self.run(&dir, move |dir| files(dir, &after))
+        self.run("list", &dir, move |dir| files(dir, &after))
     }
 
     fn directories(&self) -> Pending<Vec<String>> {
-        self.run("", |root| HostOs.list(root))
+        self.run("list", "", |root| HostOs.list(root))
     }
 }
 

@@ -1,34 +1,22 @@
-//! A bucket in S3. `object_store` speaks the protocol and renews credentials; this module supplies the HTTP client.
+//! A bucket in S3. `object_store` speaks the protocol and renews credentials.
+
+mod http;
 
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 use std::{env, fs, io};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use http_body_util::BodyExt;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::{self, Client};
-use hyper_util::rt::TokioExecutor;
-use lograft_net::{tls, wording};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse,
-    HttpService,
-};
+use lograft_net::wording;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential, Checksum};
 use object_store::path::Path;
-use object_store::{ClientOptions, CredentialProvider, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{CredentialProvider, ObjectStore, ObjectStoreExt, RetryConfig};
 use tokio::runtime::{Builder, Runtime};
-use tokio::time::timeout;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use super::{Bucket, Pending};
-
-/// A request fails if the server is silent for this long, plus the time for its body at [`MIN_BYTES_PER_SECOND`].
-const SILENCE: Duration = Duration::from_secs(10);
-const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
+use http::{Http, SILENCE};
 
 /// Signing and encrypting megabytes would delay the node's own thread.
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
@@ -51,6 +39,11 @@ impl S3 {
         let retry = RetryConfig { max_retries: 2, retry_timeout: SILENCE, ..RetryConfig::default() };
         // Some servers lack the call that deletes several objects.
         let mut builder = AmazonS3Builder::new().with_disable_bulk_delete(true);
+        // Object Lock requires a checksum. The variable is that of AWS's own tools, for servers that refuse one.
+        let policy = variable("AWS_REQUEST_CHECKSUM_CALCULATION").unwrap_or_default();
+        if !policy.eq_ignore_ascii_case("when_required") {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
         for name in env::vars_os()
             .filter_map(|(name, _)| name.into_string().ok())
             .filter(|name| name.starts_with("AWS_"))
@@ -76,34 +69,41 @@ impl S3 {
             .with_retry(retry)
             .with_http_connector(Http::new()?)
             .build()
-            .map_err(explain)?;
+            .map_err(|error| explain("use the AWS_* variables", error))?;
         Ok(Self { client, prefix: Path::parse(prefix).map_err(io::Error::other)? })
     }
 
-    fn run<T: Send + 'static, F>(&self, path: &str, work: impl FnOnce(AmazonS3, Path) -> F) -> Pending<T>
+    fn run<T: Send + 'static, F>(
+        &self,
+        operation: &str,
+        path: &str,
+        work: impl FnOnce(AmazonS3, Path) -> F,
+    ) -> Pending<T>
     where
         F: Future<Output = object_store::Result<T>> + Send + 'static,
     {
-        let work = work(self.client.clone(), self.prefix.parts().chain(Path::from(path).parts()).collect());
-        Box::pin(async { RUNTIME.spawn(work).await?.map_err(explain) })
+        let path: Path = self.prefix.parts().chain(Path::from(path).parts()).collect();
+        let operation = format!("{operation} /{path}");
+        let work = work(self.client.clone(), path);
+        Box::pin(async move { RUNTIME.spawn(work).await?.map_err(|error| explain(&operation, error)) })
     }
 }
 
 impl Bucket for S3 {
     fn put(&self, path: String, data: Bytes) -> Pending<()> {
-        self.run(&path, |client, path| async move { client.put(&path, data.into()).await.map(drop) })
+        self.run("put", &path, |client, path| async move { client.put(&path, data.into()).await.map(drop) })
     }
 
     fn get(&self, path: String) -> Pending<Bytes> {
-        self.run(&path, |client, path| async move { client.get(&path).await?.bytes().await })
+        self.run("get", &path, |client, path| async move { client.get(&path).await?.bytes().await })
     }
 
     fn delete(&self, path: String) -> Pending<()> {
-        self.run(&path, |client, path| async move { client.delete(&path).await })
+        self.run("delete", &path, |client, path| async move { client.delete(&path).await })
     }
 
     fn list(&self, dir: String, after: String) -> Pending<Vec<(String, u64)>> {
-        self.run(&dir, |client, dir| async move {
+        self.run("list", &dir, |client, dir| async move {
             let offset = dir.parts().chain([after.into()]).collect();
             let objects: Vec<_> = client.list_with_offset(Some(&dir), &offset).try_collect().await?;
             let inside = format!("{dir}/");
@@ -117,7 +117,7 @@ impl Bucket for S3 {
     }
 
     fn directories(&self) -> Pending<Vec<String>> {
-        self.run("", |client, root| async move {
+        self.run("list", "", |client, root| async move {
             let dirs = client.list_with_delimiter(Some(&root)).await?.common_prefixes;
             Ok(dirs.iter().filter_map(Path::filename).map(str::to_owned).collect())
         })
@@ -125,7 +125,7 @@ impl Bucket for S3 {
 }
 
 /// Reduces an error of the library to its cause, and says what to check.
-fn explain(error: object_store::Error) -> io::Error {
+fn explain(operation: &str, error: object_store::Error) -> io::Error {
     const KEYS: &str = "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
     const HINTS: &[(&str, &str)] = &[
         (
@@ -135,6 +135,8 @@ fn explain(error: object_store::Error) -> io::Error {
         ("NoSuchBucket", "create the bucket"),
         ("AccessKey", KEYS),
         ("SignatureDoesNotMatch", KEYS),
+        ("invalid peer certificate", "AWS_CA_BUNDLE must hold the server's certificate, or that of its CA"),
+        ("through the proxy", "check HTTPS_PROXY and NO_PROXY"),
         ("HTTP error", "check AWS_ENDPOINT_URL and AWS_REGION"),
     ];
     let (text, cause) = (error.to_string(), wording::root_cause(&error));
@@ -144,7 +146,12 @@ fn explain(error: object_store::Error) -> io::Error {
         .map_or(String::new(), |(_, hint)| format!("; {hint}"));
     let cause =
         cause.trim_start_matches("Server returned non-2xx status code: ").trim_end_matches([':', ' ']);
-    io::Error::new(io::Error::from(error).kind(), format!("S3: {cause}{hint}"))
+    let kind = match error {
+        object_store::Error::NotFound { .. } if !text.contains("NoSuchBucket") => io::ErrorKind::NotFound,
+        object_store::Error::PermissionDenied { .. } => io::ErrorKind::PermissionDenied,
+        _ => io::ErrorKind::Other,
+    };
+    io::Error::new(kind, format!("S3: cannot {operation}: {cause}{hint}"))
 }
 
 /// Values from files of secrets often end with a newline, and templates leave unused variables empty.
@@ -205,67 +212,5 @@ impl CredentialProvider for Profile {
             store: "S3",
             source: format!("{}: {error}", self.path.display()).into(),
         })
-    }
-}
-
-#[derive(Clone, Debug)]
-struct Http(Client<HttpsConnector<legacy::connect::HttpConnector>, HttpRequestBody>);
-
-impl Http {
-    fn new() -> io::Result<Self> {
-        let roots = match variable("AWS_CA_BUNDLE") {
-            Some(path) => Arc::new(tls::load_ca_roots(path.as_ref()).map_err(io::Error::other)?),
-            // An http:// endpoint needs none.
-            None => tls::system_roots().unwrap_or_else(|_| Arc::new(RootCertStore::empty())),
-        };
-        let config = ClientConfig::builder_with_provider(tls::provider())
-            .with_safe_default_protocol_versions()
-            .map_err(io::Error::other)?;
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(config.with_root_certificates(roots).with_no_client_auth());
-        Ok(Self(
-            Client::builder(TokioExecutor::new()).build(connector.https_or_http().enable_http1().build()),
-        ))
-    }
-
-    async fn send(
-        &self,
-        request: HttpRequest,
-    ) -> Result<HttpResponse, Box<dyn std::error::Error + Send + Sync>> {
-        let sending = Duration::from_secs(request.body().content_length() as u64 / MIN_BYTES_PER_SECOND);
-        let (head, mut body) = timeout(SILENCE + sending, self.0.request(request)).await??.into_parts();
-        let mut data = Vec::new();
-        while let Some(frame) = timeout(SILENCE, body.frame()).await? {
-            data.extend_from_slice(&frame?.into_data().unwrap_or_default());
-        }
-        // The text of an error can quote the access key and the session token, so only its code is passed on.
-        if !head.status.is_success() {
-            let text = String::from_utf8_lossy(&data);
-            data = text
-                .split_once("<Code>")
-                .unwrap_or_default()
-                .1
-                .bytes()
-                .take(64)
-                .take_while(u8::is_ascii_alphanumeric)
-                .collect();
-        }
-        Ok(HttpResponse::from_parts(head, data.into()))
-    }
-}
-
-#[async_trait]
-impl HttpService for Http {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        // Every request of a backup may be repeated.
-        self.send(request).await.map_err(|error| {
-            HttpError::new_boxed(HttpErrorKind::Request, wording::root_cause(&*error).into())
-        })
-    }
-}
-
-impl HttpConnector for Http {
-    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(self.clone()))
     }
 }
