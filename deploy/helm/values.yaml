@@ -35,6 +35,8 @@ backup:
   retention: 7d
   # Name of a secret with the AWS_* variables.
   secretName: ""
+  # Name of a secret whose entry `key` is a file from `lograft backup-key`. It encrypts the backup.
+  keySecretName: ""
 
 # A service account, such as one that is bound to an IAM role for the backup.
 serviceAccountName: ""

@@ -19,6 +19,11 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $labels.instance }} cannot keep the backup up to date"
+      - alert: LograftBackupUnchecked
+        expr: time() - max by (job) (lograft_backup_checked_timestamp_seconds and lograft_backup_enabled == 1) > 36 * 3600
+        for: 1h
+        annotations:
+          summary: "The backup has not passed its daily check, and may not be restorable"
       - alert: LograftBackupNotConfigured
         expr: lograft_backup_enabled == 0 and on (job) lograft_backup_enabled == 1
         for: 15m

@@ -102,3 +102,17 @@ tests:
         exp_alerts:
           - exp_labels: {instance: stuck}
             exp_annotations: {summary: "stuck cannot keep the backup up to date"}
+  - interval: 5m
+    input_series:
+      - {series: 'lograft_backup_enabled{job="stale"}', values: "1x460"}
+      - {series: 'lograft_backup_checked_timestamp_seconds{job="stale"}', values: "60x460"}
+      - {series: 'lograft_backup_enabled{job="checked"}', values: "1x460"}
+      - {series: 'lograft_backup_checked_timestamp_seconds{job="checked"}', values: "60x288 86460x172"}
+      - {series: 'lograft_backup_enabled{job="none"}', values: "0x460"}
+      - {series: 'lograft_backup_checked_timestamp_seconds{job="none"}', values: "0x460"}
+    alert_rule_test:
+      - eval_time: 38h
+        alertname: LograftBackupUnchecked
+        exp_alerts:
+          - exp_labels: {job: stale}
+            exp_annotations: {summary: "The backup has not passed its daily check, and may not be restorable"}

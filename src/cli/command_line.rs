@@ -29,6 +29,7 @@ pub use disaster_recovery::{BackupArgs, BackupFormat, RecoverArgs, RestoreArgs, 
 pub use doctor::DoctorArgs;
 
 use super::args::{ClientArgs, EXIT_CODES, Endpoints, Format, MoveLeaderArgs, StatusArgs};
+use super::backup_key::{BACKUP_KEY_NOTES, BackupKeyArgs};
 use super::continuous_backup::{BACKUPS_NOTES, BackupsArgs};
 use super::upgrade::{UPGRADE_NOTES, UpgradeArgs};
 
@@ -243,6 +244,9 @@ pub enum CliCommand {
     /// Show which times a continuous backup can restore
     #[command(after_help = format!("{BACKUPS_NOTES}\n\n{EXIT_CODES}"))]
     Backups(BackupsArgs),
+    /// Generate a key that encrypts backups
+    #[command(after_help = format!("{BACKUP_KEY_NOTES}\n\n{EXIT_CODES}"))]
+    BackupKey(BackupKeyArgs),
     /// Create a data directory for a new cluster from a backup
     #[command(after_help = format!("{RESTORE_NOTES}\n\n{EXIT_CODES}"))]
     Restore(RestoreArgs),

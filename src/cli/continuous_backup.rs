@@ -4,6 +4,7 @@ use std::path::Path;
 
 use clap::Args;
 use indicatif::HumanBytes;
+use lograft_continuous_backup::keys::Keys;
 use lograft_continuous_backup::{Catalog, Error, Gap, Goal, OnMismatch, Point, State, bucket, format_time};
 use lograft_os::clock::unix_time_ms;
 use lograft_types::Revision;
@@ -60,7 +61,7 @@ fn parse_time(text: &str) -> Result<u64, &'static str> {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let code = match error {
-            Error::NotFound(_) => Code::InvalidInput,
+            Error::NotFound(_) | Error::Key(_) => Code::InvalidInput,
             Error::Bucket(_) | Error::Corrupt(_) | Error::Node(_) => Code::Error,
         };
         Self::new(code, error.to_string())
@@ -72,9 +73,10 @@ pub(super) fn as_url(argument: &Path) -> Option<&str> {
     argument.to_str().filter(|text| text.split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/')))
 }
 
-async fn catalogs(url: &str, series: Option<&str>) -> Result<Vec<Catalog>, Failure> {
+async fn catalogs(url: &str, keys: &Keys, series: Option<&str>) -> Result<Vec<Catalog>, Failure> {
     let url = BackupUrl::parse(url).map_err(|why| Failure::new(Code::BadArguments, why))?;
-    Ok(Catalog::all(&bucket::open(&url, None).map_err(Error::from)?, series.unwrap_or_default()).await?)
+    Ok(Catalog::all(&bucket::open(&url, None).map_err(Error::from)?, keys, series.unwrap_or_default())
+        .await?)
 }
 
 /// Shows a progress bar until the result is dropped.
@@ -95,7 +97,7 @@ impl PointArgs {
     }
 
     /// Returns the selected state if `source` is a URL.
-    pub(super) fn replay(&self, source: &Path) -> Result<Option<State>, Failure> {
+    pub(super) fn replay(&self, source: &Path, keys: &Keys) -> Result<Option<State>, Failure> {
         let Some(url) = as_url(source) else {
             if self.goal() == Goal::Latest
                 && self.series.is_none()
@@ -116,7 +118,7 @@ impl PointArgs {
         }
         let on_mismatch = if self.accept_hash_mismatch { OnMismatch::Accept } else { OnMismatch::Fail };
         let state = run_to_completion(async {
-            let all = catalogs(url, self.series.as_deref()).await?;
+            let all = catalogs(url, keys, self.series.as_deref()).await?;
             Ok(lograft_continuous_backup::restore(&all, self.goal(), on_mismatch, &mut progress("replay"))
                 .await?)
         })?;
@@ -127,17 +129,17 @@ impl PointArgs {
 }
 
 pub(super) fn list(args: &BackupsArgs) -> Result<(), Failure> {
-    let all = run_to_completion(catalogs(&args.url, None))?;
+    let all = run_to_completion(catalogs(&args.url, &Keys::default(), None))?;
     output::print(&render(
         args.write_out,
         &all.into_iter().map(|catalog| (catalog, None)).collect::<Vec<_>>(),
     ))
 }
 
-pub(super) fn verify(url: &str, series: Option<&str>, format: Format) -> Result<(), Failure> {
+pub(super) fn verify(url: &str, keys: &Keys, series: Option<&str>, format: Format) -> Result<(), Failure> {
     let mut all = Vec::new();
     run_to_completion(async {
-        for catalog in catalogs(url, series).await? {
+        for catalog in catalogs(url, keys, series).await? {
             let problems = lograft_continuous_backup::verify(&catalog, &mut progress("verify")).await?;
             all.push((catalog, Some(problems)));
         }
@@ -179,6 +181,17 @@ fn lines((catalog, problems): &Listed) -> Vec<String> {
         lines.extend(span.gap.map(|gap| format!("gap: {}", cause(gap))));
     }
     lines.extend(lines.is_empty().then(|| "no complete snapshot".to_owned()));
+    let periods = catalog.key_periods();
+    for (keys, until) in &periods {
+        if !keys.is_empty() {
+            lines.push(format!("encrypted with the key {keys}, up to {until}"));
+        } else if periods.len() > 1 {
+            lines.push(format!("NOT ENCRYPTED up to {until}"));
+        }
+    }
+    if let Some(checked_ms) = catalog.checked_ms() {
+        lines.push(format!("last checked by the cluster at {}", format_time(checked_ms)));
+    }
     lines.extend(problems.iter().flatten().map(|problem| format!("CORRUPT: {problem}")));
     lines.extend(
         problems
@@ -202,6 +215,10 @@ fn document((catalog, problems): &Listed) -> Value {
         .spans()
         .into_iter()
         .map(|span| json!({"from": point(span.from), "to": point(span.to), "gap": span.gap.map(cause)}));
+    let keys = catalog
+        .key_periods()
+        .into_iter()
+        .map(|(keys, until)| json!({"ids": keys.names(), "to": point(until)}));
     json!({
         "series": catalog.series.to_string(),
         "cluster_id": catalog.series.cluster.to_string(),
@@ -209,6 +226,8 @@ fn document((catalog, problems): &Listed) -> Value {
         "snapshots": catalog.counts().0,
         "chunks": catalog.counts().1,
         "spans": spans.collect::<Value>(),
+        "keys": keys.collect::<Value>(),
+        "checked": catalog.checked_ms().map(format_time),
         "problems": problems,
     })
 }

@@ -64,6 +64,7 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         CliCommand::Log(_)
         | CliCommand::Verify(_)
         | CliCommand::Backups(_)
+        | CliCommand::BackupKey(_)
         | CliCommand::Recover(_)
         | CliCommand::Cert(_)
         | CliCommand::Doctor(_) => "log",

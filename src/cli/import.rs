@@ -58,6 +58,8 @@ pub struct ImportArgs {
     pub file: PathBuf,
     #[command(flatten)]
     pub point: super::continuous_backup::PointArgs,
+    #[command(flatten)]
+    pub keys: super::backup_key::KeyFileArgs,
     /// Import only keys with this prefix; for a nested or an env file, prepend it to each name
     #[arg(long)]
     pub prefix: Option<OsString>,
@@ -87,7 +89,8 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
         return Err(Failure::new(Code::BadArguments, "--prune needs a prefix that is not empty"));
     }
     let client = client(&args.client)?;
-    let contents = match args.point.replay(&args.file)? {
+    let keys = args.keys.load()?;
+    let contents = match args.point.replay(&args.file, &keys)? {
         Some(state) => {
             let mut contents = Contents {
                 name: args.file.display().to_string(),
@@ -97,7 +100,7 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
             contents.add_store(&state.store);
             contents
         }
-        None => Contents::read(&args.file, args.format, prefix, args.lossy, args.prune)?,
+        None => Contents::read(&args.file, &keys, args.format, prefix, args.lossy, args.prune)?,
     };
     super::hint::missing_slash(&contents.prefix);
     check_selection(&contents, args.prune)?;

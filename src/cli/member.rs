@@ -149,8 +149,9 @@ pub fn member(subcommand: &MemberCommand) -> Result<(), Failure> {
             let client = raw_client(&args.client)?;
             let urls = vec![args.url.clone()];
             let changes = vec![add(args.name.clone(), urls, args.no_auto_promote)];
-            let changed = run(async { Ok(client.member_change(changes).await?) }, INTERRUPTED)?;
-            print_with_command(&args.client, changed, &args.name, AddKind::New)
+            let added = async { Ok((client.member_change(changes).await?, backup_flags(&client).await)) };
+            let (changed, flags) = run(added, INTERRUPTED)?;
+            print_with_command(&args.client, changed, &args.name, AddKind::New, flags)
         }
         MemberCommand::Replace(args) => replace(args),
         MemberCommand::Promote(args) => {
@@ -229,10 +230,12 @@ fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
         let remove = v1::MemberChange { change: Some(Change::Remove(remove)) };
         let no_auto_promote = args.no_auto_promote || old.no_auto_promote;
         let changes = vec![remove, add(old.name.clone(), urls, no_auto_promote)];
-        Ok((client.member_change(changes).await?, old.name))
+        // Ask first, because the endpoint may be the member that is replaced.
+        let flags = backup_flags(&client).await;
+        Ok((client.member_change(changes).await?, old.name, flags))
     };
-    let (changed, name) = run(replaced, INTERRUPTED)?;
-    print_with_command(&args.client, changed, &name, AddKind::Replacement)
+    let (changed, name, flags) = run(replaced, INTERRUPTED)?;
+    print_with_command(&args.client, changed, &name, AddKind::Replacement, flags)
 }
 
 /// The member with this name or id.
@@ -248,13 +251,41 @@ async fn find(client: &RawClient, named: &str) -> Result<v1::Member, Failure> {
     })
 }
 
+/// The flags that give a new member the backup settings of the others.
+async fn backup_flags(client: &RawClient) -> Vec<String> {
+    let status = match client.status_with_others().await {
+        Ok(status) => status,
+        Err(error) => {
+            print_stderr(&format!(
+                "cannot read the members' backup settings ({error}): add any to the printed command"
+            ));
+            return Vec::new();
+        }
+    };
+    let members: Vec<_> =
+        status.others.iter().filter_map(|other| other.status.as_ref()).chain([&status]).collect();
+    let Some((_, backup)) = lograft_diagnosis::usual_backup(&members) else { return Vec::new() };
+    if backup.url.starts_with("s3://") {
+        print_stderr("the new member also needs the AWS_* variables of the others");
+    }
+    if !backup.key_file.is_empty() {
+        print_stderr("the new member also needs a copy of the backup's key file");
+    }
+    lograft_diagnosis::backup_flags(backup)
+        .into_iter()
+        .flat_map(|(flag, value)| [flag.to_owned(), value])
+        .collect()
+}
+
 fn print_with_command(
     args: &ClientArgs,
     changed: v1::MemberChangeResponse,
     name: &str,
     kind: AddKind,
+    backup_flags: Vec<String>,
 ) -> Result<(), Failure> {
-    let words = start_command(&changed.members, name, kind)?;
+    let mut words = start_command(&changed.members, name, kind)?;
+    words.extend(backup_flags);
     if let Some(hint) = tls_hint(&words) {
         print_stderr(&hint);
     }

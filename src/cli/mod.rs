@@ -17,6 +17,7 @@
 
 pub mod args;
 pub mod auth;
+mod backup_key;
 mod bench;
 pub mod cert;
 mod cluster;
@@ -115,6 +116,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Bench(args) => bench::run(&args),
         CliCommand::Snapshot(args) => snapshots::snapshot(&args),
         CliCommand::Backup(args) => snapshots::backup(&args),
+        CliCommand::BackupKey(args) => backup_key::generate(&args),
         CliCommand::Backups(args) => continuous_backup::list(&args),
         CliCommand::Restore(args) => snapshots::restore(&args),
         CliCommand::Recover(args) => recover::run(&args),

@@ -463,8 +463,14 @@ fn status_line(endpoint: &str, answer: &v1::StatusResponse) -> String {
 fn backup(answer: &v1::StatusResponse) -> Option<String> {
     let backup = answer.backup.as_ref()?;
     let unknown = if backup.uploading { "no upload yet" } else { "by the leader" };
-    let newest = lograft_diagnosis::newest_backed_up(answer).unwrap_or_else(|| unknown.to_owned());
-    Some(if lograft_diagnosis::is_backup_behind(backup) { format!("BEHIND: {newest}") } else { newest })
+    let mut text = lograft_diagnosis::newest_backed_up(answer).unwrap_or_else(|| unknown.to_owned());
+    if let Some(check) = lograft_diagnosis::last_backup_check(answer) {
+        text += &format!(", {check}");
+    }
+    if lograft_diagnosis::is_backup_behind(backup) {
+        return Some(format!("BEHIND: {text}"));
+    }
+    Some(if backup.check_error.is_empty() { text } else { format!("FAILING: {text}") })
 }
 
 /// The members that a leader has found to have lost data.

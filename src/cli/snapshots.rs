@@ -3,13 +3,14 @@
 mod render;
 mod scrub;
 
-use std::io::{IsTerminal, Write};
+use std::io::{IsTerminal, Stdout, Write};
 use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
 
 use lograft_client::v1;
 use lograft_config::ServerConfig;
+use lograft_continuous_backup::keys::{KeyError, Keys, Sealed};
 use lograft_etcd_files::{EtcdError, EtcdFacts};
 use lograft_server::offline::archive::ArchiveError;
 use lograft_server::offline::receiver::{BackupError, IncomingBackup, PartSequence};
@@ -23,7 +24,7 @@ use crate::cli::command_line::{BackupArgs, BackupFormat, RestoreArgs, VerifyArgs
 
 use super::exit::{Code, Failure, print_stderr};
 use super::subcommands::{raw_client, run};
-use super::{continuous_backup, output, serve};
+use super::{backup_key, continuous_backup, output, serve};
 use lograft_storage::{Directory, DirectoryError};
 
 impl From<BackupError> for Failure {
@@ -48,6 +49,7 @@ impl From<RestoreError> for Failure {
                 Self::new(source_code(source), format!("nothing was restored: {error}"))
             }
             RestoreError::Unreadable(_)
+            | RestoreError::KeyFile(_)
             | RestoreError::Etcd(EtcdError::Io(_))
             | RestoreError::Inside { .. }
             | RestoreError::Directory(
@@ -67,8 +69,17 @@ impl From<RestoreError> for Failure {
 const fn source_code(error: &SourceError) -> Code {
     match error {
         SourceError::Unreadable { .. }
-        | SourceError::Archive { source: ArchiveError::Unsupported(_), .. } => Code::InvalidInput,
-        SourceError::Archive { source: ArchiveError::Truncated | ArchiveError::Corrupt(_), .. }
+        | SourceError::Archive {
+            source:
+                ArchiveError::Unsupported(_)
+                | ArchiveError::Key(KeyError::Missing | KeyError::Wrong | KeyError::Passphrase),
+            ..
+        } => Code::InvalidInput,
+        SourceError::Archive {
+            source:
+                ArchiveError::Truncated | ArchiveError::Corrupt(_) | ArchiveError::Key(KeyError::Corrupt(_)),
+            ..
+        }
         | SourceError::Spool { .. } => Code::Error,
     }
 }
@@ -88,8 +99,9 @@ pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
         return Err(Failure::new(Code::BadArguments, why));
     }
     let etcd_format = args.format == BackupFormat::Etcd;
+    let keys = args.keys.load()?;
     // Create the output file first, so that the node does not write a snapshot in vain if this fails.
-    let (mut target, bar) = (Target::open(&args.file)?, bar("backup"));
+    let (mut target, bar) = (Target::open(&args.file, &keys)?, bar("backup"));
     let mut add = |offset: u64, data: &[u8], size_bytes| {
         bar.set_length(size_bytes);
         bar.set_position(offset + data.len() as u64);
@@ -123,7 +135,11 @@ pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
     };
     bar.set_prefix("verify");
     let report = match target {
-        Target::Stdout(arrived) => arrived.finish().map(|()| String::new())?,
+        Target::Stdout(arrived, stdout) => {
+            arrived.finish()?;
+            stdout.finish().map_err(stdout_failure)?;
+            String::new()
+        }
         Target::File(incoming) if etcd_format => {
             let size_bytes = incoming.bytes();
             incoming.finish_etcd()?;
@@ -134,6 +150,9 @@ pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
         }
     };
     bar.finish_and_clear();
+    if !keys.ids().is_empty() {
+        print_stderr(&format!("the backup is encrypted with the key {}", keys.ids()));
+    }
     if etcd_format {
         print_stderr(
             "note: give `etcdutl snapshot restore` an --initial-cluster-token that this cluster has never had: \
@@ -167,32 +186,35 @@ fn read_stopped(dirs: &[PathBuf]) -> Result<Recovery, Failure> {
 /// Where a backup goes.
 enum Target {
     File(IncomingBackup),
-    Stdout(PartSequence),
+    Stdout(PartSequence, Sealed<Stdout>),
 }
 
 impl Target {
-    fn open(file: &Path) -> Result<Self, Failure> {
+    fn open(file: &Path, keys: &Keys) -> Result<Self, Failure> {
         if file.as_os_str() != "-" {
             check_symlinks(file)?;
-            return Ok(Self::File(IncomingBackup::create(file)?));
+            return Ok(Self::File(IncomingBackup::create(file, keys.clone())?));
         }
         if std::io::stdout().is_terminal() {
             let message = "refusing to write a backup to a terminal: specify a file or redirect stdout";
             return Err(Failure::new(Code::InvalidInput, message));
         }
-        Ok(Self::Stdout(PartSequence::default()))
+        Ok(Self::Stdout(PartSequence::default(), keys.seal(std::io::stdout()).map_err(stdout_failure)?))
     }
 
     fn add(&mut self, offset: u64, data: &[u8], size_bytes: u64) -> Result<(), Failure> {
         match self {
-            Self::File(incoming) => return Ok(incoming.add(offset, data, size_bytes)?),
-            Self::Stdout(arrived) => arrived.add(offset, data.len(), size_bytes)?,
+            Self::File(incoming) => Ok(incoming.add(offset, data, size_bytes)?),
+            Self::Stdout(arrived, stdout) => {
+                arrived.add(offset, data.len(), size_bytes)?;
+                stdout.write_all(data).map_err(stdout_failure)
+            }
         }
-        let mut stdout = std::io::stdout().lock();
-        stdout.write_all(data).and_then(|()| stdout.flush()).map_err(|error| {
-            Failure::new(Code::Error, format!("the backup is incomplete: cannot write to stdout: {error}"))
-        })
     }
+}
+
+fn stdout_failure(error: impl std::fmt::Display) -> Failure {
+    Failure::new(Code::Error, format!("the backup is incomplete: cannot write to stdout: {error}"))
 }
 
 /// Makes a data directory from a backup.
@@ -205,7 +227,9 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         // Fail before the slow replay.
         Directory::check_for_restore(&config.data_dir).map_err(RestoreError::from)?;
     }
-    let (replayed, bar) = (args.point.replay(&args.file)?, bar("restore"));
+    let keys = backup_key::load(config.backup_key_file.as_deref())?;
+    let replayed = args.point.replay(&args.file, &keys)?;
+    let bar = bar("restore");
     let progress = |done, total| {
         bar.set_length(total);
         bar.set_position(done);
@@ -243,13 +267,14 @@ fn warn_about_import(facts: &EtcdFacts) {
 /// Verifies running nodes, a data directory or a backup.
 pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
     let Some(path) = &args.path else { return scrub::verify_nodes(&args.nodes) };
+    let keys = args.keys.load()?;
     if let Some(url) = continuous_backup::as_url(path) {
-        return continuous_backup::verify(url, args.series.as_deref(), args.nodes.client.write_out);
+        return continuous_backup::verify(url, &keys, args.series.as_deref(), args.nodes.client.write_out);
     }
     refuse_terminal(path)?;
     check_symlinks(path)?;
     let bar = bar("verify");
-    let findings = verify_with_progress(path, |done, total| {
+    let findings = verify_with_progress(path, &keys, |done, total| {
         bar.set_length(total);
         bar.set_position(done);
     });

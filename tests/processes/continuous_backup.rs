@@ -1,11 +1,15 @@
 //! Continuous backups of real processes, to a directory and to an S3 server.
 
+mod encryption;
+mod operators;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
+use lograft_continuous_backup::keys::Keys;
 use lograft_continuous_backup::{Catalog, Goal, OnMismatch, bucket};
 use lograft_harness::cluster::set_request;
 use lograft_harness::process::{Cluster, Node, run};
@@ -54,18 +58,37 @@ fn restore(url: &str, node: &Node) {
 }
 
 async fn replayed(url: &str, goal: Goal) -> Store {
-    let all = Catalog::all(&bucket::open(&BackupUrl::parse(url).unwrap(), None).unwrap(), "").await.unwrap();
+    replayed_from(url, "", &Keys::default(), goal).await
+}
+
+async fn replayed_from(url: &str, series: &str, keys: &Keys, goal: Goal) -> Store {
+    let all = Catalog::all(&bucket::open(&BackupUrl::parse(url).unwrap(), None).unwrap(), keys, series)
+        .await
+        .unwrap();
     lograft_continuous_backup::restore(&all, goal, OnMismatch::Fail, &mut |_, _| {}).await.unwrap().store
 }
 
-/// Writes through an outage of the target and kills of leaders, destroys the cluster, and compares its backup with a model.
-async fn survive(url: &str, outage: Duration, set_available: impl Fn(bool)) {
-    let mut cluster = start(3, url, &[]).await;
+async fn backup_status(node: &Node) -> lograft_proto::v1::BackupStatus {
+    node.eventually_status().await.backup.unwrap()
+}
+
+/// Returns the latest value of `k` in a series.
+async fn latest_value(url: &str, series: &str) -> String {
+    let store = replayed_from(url, series, &Keys::default(), Goal::Latest).await;
+    String::from_utf8(store.get(b"k").unwrap().value().to_vec()).unwrap()
+}
+
+/// Writes through an outage of the target, kills of leaders and a rotation of the key. Then destroys the cluster, and
+/// compares its backup with a model.
+async fn survive(url: &str, outage: Duration, set_available: impl Fn(bool)) -> encryption::KeyFile {
+    let key_file = encryption::KeyFile::new();
+    let old_key = key_file.text();
+    let mut cluster = start(3, url, &[key_file.flag()]).await;
     until("the first snapshot is uploaded", async || series(url).is_array()).await;
     let (client, mut writes) = (cluster.lograft(), BTreeMap::new());
     let write = async {
         for number in 0.. {
-            let mut set = set_request(&format!("k{}", number % 50), &number.to_string());
+            let mut set = set_request(&format!("Secret{}", number % 50), &format!("Secret{number}"));
             set.request_id = number.to_string();
             let header = loop {
                 pause().await;
@@ -79,6 +102,9 @@ async fn survive(url: &str, outage: Duration, set_available: impl Fn(bool)) {
     let disturb = async {
         for (is_available, duration) in [(false, outage), (true, PROMISE + PROMISE / 5)] {
             set_available(is_available);
+            if is_available {
+                key_file.add();
+            }
             for _ in 0..2 {
                 let leader = cluster.leader().await;
                 cluster.nodes[leader].kill();
@@ -95,7 +121,10 @@ async fn survive(url: &str, outage: Duration, set_available: impl Fn(bool)) {
     cluster.nodes.iter_mut().for_each(Node::kill);
     drop(cluster);
 
-    let latest = replayed(url, Goal::Latest).await.revision().get();
+    encryption::assert_unreadable(url).await;
+    let keys = Keys::parse(&key_file.text()).unwrap();
+    let new_key = Keys::parse(&key_file.text()[old_key.len()..]).unwrap();
+    let latest = replayed_from(url, "", &new_key, Goal::Latest).await.revision().get();
     let lost = writes.range(latest + 1..).next().map_or(Duration::ZERO, |(_, (.., at))| destroyed - *at);
     assert!(lost < PROMISE && latest > 20, "the backup ends at revision {latest}, {lost:?} too early");
     for revision in (0..20).map(|_| rand::random_range(2..latest)) {
@@ -103,14 +132,15 @@ async fn survive(url: &str, outage: Duration, set_available: impl Fn(bool)) {
             .range(..=revision)
             .map(|(_, (key, value, _))| (key.as_bytes(), value.as_bytes()))
             .collect();
-        let store = replayed(url, Goal::Revision(Revision::new(revision))).await;
+        let store = replayed_from(url, "", &keys, Goal::Revision(Revision::new(revision))).await;
         assert!(
             store.range(&KeyRange::default()).map(|(key, stored)| (key, stored.value())).eq(model),
             "{revision}"
         );
     }
-    assert_eq!(run(&["verify", url]).0, 0);
+    assert_eq!(key_file.run(&["verify", url]).0, 0);
     println!("summary: backup: {latest} revisions restored; the last {lost:.1?} of writes were lost");
+    key_file
 }
 
 #[tokio::test]
@@ -133,7 +163,9 @@ async fn an_s3_bucket_outlives_its_cluster() {
         let action = if is_available { "start-server" } else { "stop-server" };
         assert!(Command::new("scripts/s3-test").arg(action).status().unwrap().success());
     };
-    survive(&env::var("S3_TEST_URL").unwrap(), Duration::from_secs(60), set_available).await;
+    let url = env::var("S3_TEST_URL").unwrap();
+    let key_file = survive(&url, Duration::from_secs(60), set_available).await;
+    encryption::assert_age_decrypts(&url, &key_file).await;
 }
 
 #[tokio::test]
@@ -153,10 +185,11 @@ async fn members_that_restore_a_growing_backup_start_with_the_same_state() {
     }
     new.converge().await;
     new.nodes[0].eventually_sets("k", "restored").await;
-    until("the new cluster's series is the latest", async || {
-        replayed(url, Goal::Latest).await.get(b"k").unwrap().value() == b"restored"
-    })
-    .await;
+    let leader = &new.nodes[new.leader().await];
+    backed_up(leader, "other", "key").await;
+    assert_eq!(latest_value(url, &backup_status(leader).await.series).await, "restored");
+    let (code, _, errors) = run(&["import", url, "--endpoints", &leader.endpoint()]);
+    assert_eq!((code, errors.matches("--series").count()), (3, 2), "{errors}");
     assert_eq!((series(url).as_array().unwrap().len(), run(&["verify", url]).0), (2, 0));
 }
 
@@ -246,6 +279,7 @@ async fn a_cluster_on_older_disks_leaves_the_backup_alone() {
     let mut cluster = start(1, url, &[("backup-retention", "2s")]).await;
     let (node, copy) = (&mut cluster.nodes[0], dir.path().join("copy"));
     backed_up(node, "k", "old").await;
+    let first = backup_status(node).await.series;
     node.terminate();
     assert!(Command::new("cp").arg("-a").args([&node.data_dir, &copy]).status().unwrap().success());
     node.start();
@@ -259,7 +293,7 @@ async fn a_cluster_on_older_disks_leaves_the_backup_alone() {
         node.eventually_sets("k", "other").await;
     }
     node.terminate();
-    assert_eq!(replayed(url, Goal::Latest).await.get(b"k").unwrap().value(), b"lost");
+    assert_eq!(latest_value(url, &first).await, "lost");
 }
 
 #[tokio::test]
@@ -269,6 +303,7 @@ async fn older_disks_are_noticed_if_both_histories_end_with_the_same_election() 
     let mut cluster = start(1, url, &[]).await;
     let (node, copy) = (&mut cluster.nodes[0], dir.path().join("copy"));
     backed_up(node, "k", "old").await;
+    let first = backup_status(node).await.series;
     node.terminate();
     assert!(Command::new("cp").arg("-a").args([&node.data_dir, &copy]).status().unwrap().success());
     node.start();
@@ -284,7 +319,7 @@ async fn older_disks_are_noticed_if_both_histories_end_with_the_same_election() 
         node.eventually_sets("k", "other").await;
         node.terminate();
     }
-    assert_eq!(replayed(url, Goal::Latest).await.get(b"k").unwrap().value(), b"lost");
+    assert_eq!(latest_value(url, &first).await, "lost");
 }
 
 #[tokio::test]
@@ -316,7 +351,7 @@ async fn an_error_of_the_server_is_reported_without_the_credentials_that_it_quot
         let token = headers["x-amz-security-token"].to_str().unwrap();
         (
             axum::http::StatusCode::FORBIDDEN,
-            format!("<Error><Code>Length{}</Code>{token}</Error>", token.len()),
+            format!("<Error><Code>Length{}</Code><Message>bad {token}</Message>{token}</Error>", token.len()),
         )
     };
     tokio::spawn(axum::serve(listener, axum::Router::new().fallback(echo)).into_future());
@@ -331,6 +366,7 @@ async fn an_error_of_the_server_is_reported_without_the_credentials_that_it_quot
         let error = async || node.eventually_status().await.backup.unwrap().error;
         until("the error is reported", async || error().await.contains(&format!("Length{}", token.len())))
             .await;
+        assert!(error().await.contains("cannot list") && error().await.contains("bad [redacted]"));
         assert!(!error().await.contains("SECRET") && node.logged("SECRET").is_empty());
     }
     assert_eq!(node.metric("lograft_backup_failing").await, 1.0);

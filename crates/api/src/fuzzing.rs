@@ -276,7 +276,7 @@ fn can_be_made(change: &MemberChange) {
         MemberChange::Add { name, peer_urls, .. } => (name, peer_urls.as_slice()),
         MemberChange::Update { member, peer_urls } => (member, peer_urls.as_slice()),
         MemberChange::Promote { member } | MemberChange::Remove { member } => (member, &[][..]),
-        MemberChange::FinalizeUpgrade => return,
+        MemberChange::FinalizeUpgrade | MemberChange::Fork { .. } => return,
         MemberChange::Name { .. } | MemberChange::Pin { .. } => panic!("only peers pin"),
     };
     assert!((1..=MAX_NAME_BYTES).contains(&member.len()) && !member.contains(char::is_control));

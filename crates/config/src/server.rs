@@ -63,6 +63,8 @@ pub struct ServerConfig {
     pub audit_log_required: bool,
     /// Where the continuous backup goes. `None` disables it.
     pub backup_url: Option<BackupUrl>,
+    /// The file with the keys of encrypted backups.
+    pub backup_key_file: Option<PathBuf>,
     /// For how long every point of that backup stays restorable.
     pub backup_retention: Duration,
     /// Whether to disable auth for the whole cluster, to recover from lost operator credentials.
@@ -239,6 +241,7 @@ impl ServerConfig {
                 .map(BackupUrl::parse)
                 .transpose()
                 .map_err(|why| layers.invalid("backup-url", why))?,
+            backup_key_file: file(layers, "backup-key-file"),
             backup_retention: Duration::from_millis(layers.milliseconds(
                 "backup-retention",
                 Duration::from_secs(1)..=Duration::from_hours(100 * 8766),

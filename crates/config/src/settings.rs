@@ -385,11 +385,19 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         group: BACKUP,
+        name: "backup-key-file",
+        value_name: "FILE",
+        kind: Kind::Text,
+        default: None,
+        help: "Keys that encrypt and decrypt the backup, from `lograft backup-key` or `age-keygen`. A running node rereads the file",
+    },
+    Setting {
+        group: BACKUP,
         name: "backup-retention",
         value_name: "DURATION",
         kind: Kind::Duration,
         default: Some("7d"),
-        help: "For how long every point in time stays restorable",
+        help: "For how long every point in time stays restorable. The longest setting of any member applies",
     },
     Setting {
         group: BACKUP,

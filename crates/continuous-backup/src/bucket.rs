@@ -16,16 +16,27 @@ use lograft_types::uploads::BackupUrl;
 /// An operation in progress. It does its work on another thread.
 pub type Pending<T> = BoxFuture<'static, io::Result<T>>;
 
+/// An object in a listing.
+#[derive(Clone, Debug)]
+pub struct Listed {
+    /// Its name in the directory.
+    pub name: String,
+    /// Its size.
+    pub size_bytes: u64,
+    /// When it was stored by the target's clock, in milliseconds since the Unix epoch. A copy may have a later date.
+    pub stored_ms: u64,
+}
+
 /// A store of objects, whose paths are relative to the backup's URL.
 pub trait Bucket: Debug + Send + Sync {
     /// Stores an object durably. After an error, it may exist all the same.
     fn put(&self, path: String, data: Bytes) -> Pending<()>;
     /// Reads an object. Fails with [`io::ErrorKind::NotFound`] if there is none.
     fn get(&self, path: String) -> Pending<Bytes>;
-    /// Removes an object, if it exists.
+    /// Removes an object, if it exists. Fails with [`io::ErrorKind::PermissionDenied`] if the target forbids that.
     fn delete(&self, path: String) -> Pending<()>;
-    /// Returns the name and size of each object in `dir` whose name is greater than `after`, in any order.
-    fn list(&self, dir: String, after: String) -> Pending<Vec<(String, u64)>>;
+    /// Returns the objects in `dir` whose names are greater than `after`, in any order.
+    fn list(&self, dir: String, after: String) -> Pending<Vec<Listed>>;
     /// Returns the names of the top directories.
     fn directories(&self) -> Pending<Vec<String>>;
 }

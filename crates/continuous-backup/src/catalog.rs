@@ -3,11 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
+use lograft_os::clock::unix_time_ms;
 use lograft_types::LogIndex;
 
 use crate::Error;
 use crate::bucket::Bucket;
-use crate::object::{CHUNKS, Label, MANIFESTS, Object, PARTS, Point, Series};
+use crate::keys::{KeyIds, Keys};
+use crate::object::{CHECKS, CHUNKS, Label, MANIFESTS, Object, PARTS, Point, Series};
 
 /// The objects of a series, each kind in the order of their indexes.
 #[derive(Debug)]
@@ -17,6 +19,7 @@ pub struct Catalog {
     pub(crate) manifests: Vec<Object>,
     pub(crate) parts: Vec<Object>,
     pub(crate) chunks: Vec<Object>,
+    checks: Vec<Object>,
 }
 
 /// A period in which every point can be restored.
@@ -44,10 +47,10 @@ impl Catalog {
     ///
     /// # Errors
     /// Fails if the bucket does, or has no such series.
-    pub async fn all(bucket: &Arc<dyn Bucket>, wanted: &str) -> Result<Vec<Self>, Error> {
+    pub async fn all(bucket: &Arc<dyn Bucket>, keys: &Keys, wanted: &str) -> Result<Vec<Self>, Error> {
         let mut all = Vec::new();
         for dir in bucket.directories().await? {
-            if let Some(series) = Series::parse(bucket, &dir).filter(|_| dir.starts_with(wanted)) {
+            if let Some(series) = Series::parse(bucket, keys, &dir).filter(|_| dir.starts_with(wanted)) {
                 all.push(Self::list(series, LogIndex::ZERO).await?);
             }
         }
@@ -64,12 +67,74 @@ impl Catalog {
     /// Lists the objects from an index on. Manifests come first, because all that they refer to was uploaded earlier.
     pub(crate) async fn list(series: Series, from: LogIndex) -> io::Result<Self> {
         let manifests = series.list(MANIFESTS, from).await?;
-        Ok(Self {
-            manifests,
-            parts: series.list(PARTS, from).await?,
-            chunks: series.list(CHUNKS, from).await?,
-            series,
-        })
+        Self::with_manifests(series, manifests, from).await
+    }
+
+    /// Lists the objects from the newest snapshot on.
+    pub(crate) async fn latest(series: Series) -> io::Result<Self> {
+        Self::since_snapshot(series, None).await
+    }
+
+    /// Lists the objects from the newest snapshot before an index on; all if there is none.
+    pub(crate) async fn since_snapshot(series: Series, before: Option<LogIndex>) -> io::Result<Self> {
+        let mut manifests = series.list(MANIFESTS, LogIndex::ZERO).await?;
+        let is_early = |index: &LogIndex| before.is_none_or(|before| *index < before);
+        let from = manifests.iter().map(Object::index).rfind(is_early).unwrap_or_default();
+        manifests.retain(|manifest| manifest.index() >= from);
+        Self::with_manifests(series, manifests, from).await
+    }
+
+    async fn with_manifests(series: Series, manifests: Vec<Object>, from: LogIndex) -> io::Result<Self> {
+        let (parts, chunks, checks) = tokio::try_join!(
+            series.list(PARTS, from),
+            series.list(CHUNKS, from),
+            series.list(CHECKS, LogIndex::new(1)),
+        )?;
+        Ok(Self { series, manifests, parts, chunks, checks })
+    }
+
+    /// When the cluster last found the latest state to be restorable, in milliseconds since the Unix epoch.
+    pub fn checked_ms(&self) -> Option<u64> {
+        // Not the latest time, which a fast clock may have written.
+        let now_ms = unix_time_ms();
+        self.checks
+            .iter()
+            .map(|check| check.label.point().time_ms)
+            .min_by_key(|time_ms| time_ms.abs_diff(now_ms))
+    }
+
+    /// Each set of keys that objects are encrypted for, with the last point that it was used for.
+    pub fn key_periods(&self) -> Vec<(KeyIds, Point)> {
+        let mut periods: Vec<(KeyIds, Point)> = Vec::new();
+        for object in self.manifests.iter().chain(&self.chunks) {
+            let point = object.label.point();
+            match periods.iter_mut().find(|(keys, _)| *keys == object.keys) {
+                Some((_, last)) if last.index < point.index => *last = point,
+                Some(_) => {}
+                None => periods.push((object.keys, point)),
+            }
+        }
+        periods.sort_by_key(|(_, last)| last.index);
+        periods
+    }
+
+    /// Checks that this node may continue the series: it has a key for the newest encrypted object, if there is one.
+    pub(crate) fn check_keys(&self) -> Result<(), Error> {
+        let objects = self.parts.iter().chain(&self.chunks).chain(&self.manifests);
+        let newest = objects
+            .filter(|object| !object.keys.is_empty())
+            .max_by_key(|object| (object.index(), object.stored_ms));
+        newest.map_or(Ok(()), |newest| self.series.check_keys(newest))
+    }
+
+    /// The first point that was uploaded, and has not expired.
+    pub(crate) fn start(&self) -> Point {
+        self.manifests.first().map(|first| first.label.point()).unwrap_or_default()
+    }
+
+    /// The chunks that have entries after `index`.
+    pub(crate) fn chunks_after(&self, index: LogIndex) -> &[Object] {
+        &self.chunks[self.chunks.partition_point(|chunk| chunk.index() <= index)..]
     }
 
     /// The total size of the objects.
@@ -103,7 +168,7 @@ impl Catalog {
         for manifest in &self.manifests {
             let from = manifest.label.point();
             if spans.last().is_none_or(|last| last.to.index < from.index) && self.parts_of(manifest).is_ok() {
-                let to = self.chain(from.index, &[]).last().map_or(from, |chunk| chunk.label.point());
+                let to = self.chain(from.index).last().map_or(from, |chunk| chunk.label.point());
                 spans.push(Span { from, to, gap: self.gap_after(to.index) });
             }
         }
@@ -120,36 +185,44 @@ impl Catalog {
             .min_by_key(|object| object.index())?;
         Some(match next.label {
             Label::Manifest { restart_after: Some(end), .. } if end <= index => Gap::Recorded,
-            Label::Manifest { .. } | Label::Chunk { .. } | Label::Part { .. } => Gap::Missing,
+            Label::Manifest { .. } | Label::Chunk { .. } | Label::Part { .. } | Label::Check { .. } => {
+                Gap::Missing
+            }
         })
     }
 
-    /// The chunks that lead from `index` as far as possible, without those that are `corrupt`. They may overlap.
-    pub(crate) fn chain(&self, mut index: LogIndex, corrupt: &[Object]) -> Vec<Object> {
-        let later = &self.chunks[self.chunks.partition_point(|chunk| chunk.index() <= index)..];
-        let continues = |chunk: &&Object| {
-            let continues = matches!(chunk.label, Label::Chunk { end, after } if (after..end.index).contains(&index))
-                && !corrupt.contains(chunk);
-            index = if continues { chunk.index() } else { index };
-            continues
-        };
-        later.iter().filter(continues).copied().collect()
+    /// The chunks that lead from `index` as far as possible. They may overlap.
+    pub(crate) fn chain(&self, mut index: LogIndex) -> Vec<Object> {
+        let mut chain = Vec::new();
+        for chunk in self.chunks_after(index) {
+            if chunk.after() <= index {
+                index = chunk.index();
+                chain.push(*chunk);
+            }
+        }
+        chain
     }
 
     /// The parts of a snapshot, in order.
     pub(crate) fn parts_of(&self, manifest: &Object) -> Result<Vec<Object>, Error> {
-        let Label::Manifest { at, upload, parts, .. } = manifest.label else {
-            unreachable!("only a manifest has parts")
-        };
-        let candidates = &self.parts[self.parts.partition_point(|part| part.index() < at.index)..];
-        let part = |number| {
-            let label = Label::Part { index: at.index, upload, number };
-            candidates
-                .iter()
-                .find(|part| part.label == label)
-                .copied()
-                .ok_or_else(|| Error::Corrupt(format!("{}/{label}-* is missing", self.series)))
-        };
-        (0..parts).map(part).collect()
+        find_parts(&self.series, &self.parts, manifest)
     }
+}
+
+/// Finds the parts of a snapshot among those that are `listed`.
+pub(crate) fn find_parts(
+    series: &Series,
+    listed: &[Object],
+    manifest: &Object,
+) -> Result<Vec<Object>, Error> {
+    let Label::Manifest { at, upload, parts, .. } = manifest.label else {
+        unreachable!("only a manifest has parts")
+    };
+    let candidates = &listed[listed.partition_point(|part| part.index() < at.index)..];
+    let part = |number| {
+        let label = Label::Part { index: at.index, upload, number };
+        let found = candidates.iter().find(|part| part.label == label);
+        found.copied().ok_or_else(|| Error::Corrupt(format!("{series}/{label}-* is missing")))
+    };
+    (0..parts).map(part).collect()
 }

@@ -1,49 +1,228 @@
-//! Removes what no point in the retention window needs.
+//! Removes what no point in the retention window needs: everything before the newest intact snapshot that is older.
+//!
+//! No single member decides that. The snapshot must be old enough by the clock and the setting of every member that
+//! answers, a majority must answer, and the target's own dates must agree.
 
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use lograft_actor::tasks::blocking;
+use lograft_os::clock::unix_time_ms;
 use lograft_types::LogIndex;
+use lograft_types::uploads::BackupTask::Expiry as TASK;
+use tokio::time::sleep;
+use tracing::info;
 
-use crate::Error;
-use crate::catalog::Catalog;
-use crate::object::{CHUNKS, Label, MANIFESTS, PARTS, Series, sort_key};
+use crate::bucket::Listed;
+use crate::catalog::find_parts;
+use crate::check::pace;
+use crate::object::{CHECKS, CHUNKS, Label, MANIFESTS, Object, PARTS, Series, sort_key};
+use crate::report::{Backoff, Reporter};
+use crate::{Error, unless_corrupt};
 
 const CONCURRENT_DELETES: usize = 8;
 
-/// Removes everything before the newest snapshot that is at least as old as `since_ms`, if that snapshot is intact.
-/// Does nothing if its index is `done`. Returns that index.
-pub(crate) async fn expire(series: Series, since_ms: u64, done: LogIndex) -> Result<LogIndex, Error> {
-    let manifests = series.list(MANIFESTS, LogIndex::ZERO).await?;
-    let parts = series.list(PARTS, LogIndex::ZERO).await?;
-    let catalog = Catalog { manifests, parts, chunks: Vec::new(), series: series.clone() };
-    let old = catalog.manifests.iter().take_while(|manifest| manifest.label.point().time_ms <= since_ms);
-    let base = old.filter(|manifest| catalog.parts_of(manifest).is_ok()).last();
-    let Some(base) = base.copied().filter(|base| base.index() != done) else { return Ok(done) };
-    for object in [vec![base], catalog.parts_of(&base)?].concat() {
-        series.read(object, |_, _| Ok(())).await?;
-    }
-    for (dir, end) in [(MANIFESTS, base.index()), (PARTS, base.index()), (CHUNKS, base.index().next())] {
-        let names = series.bucket.list(format!("{series}/{dir}"), sort_key(LogIndex::ZERO)).await?;
-        let is_expired = move |path: &String| {
-            Label::parse(path).is_some_and(|(label, _, rest)| {
-                label.point().index < end && (rest.is_empty() || is_temporary(rest))
-            })
-        };
-        let expired: Vec<_> = blocking(move || {
-            names.into_iter().map(|(name, _)| format!("{dir}/{name}")).filter(is_expired).collect()
-        })
-        .await;
-        stream::iter(expired)
-            .map(|path| series.bucket.delete(format!("{series}/{path}")))
-            .buffer_unordered(CONCURRENT_DELETES)
-            .try_collect::<()>()
-            .await?;
-    }
-    Ok(base.index())
+/// The pause between two runs, unless a quarter of the retention is shorter.
+const PERIOD: Duration = Duration::from_secs(600);
+/// The longest pause after failures, and between the attempts on a target that forbids deletion.
+const LONGEST_PAUSE: Duration = Duration::from_hours(6);
+
+/// A member's clock and its `--backup-retention`.
+#[derive(Clone, Copy, Debug)]
+pub struct Retention {
+    /// In milliseconds since the Unix epoch.
+    pub clock_ms: u64,
+    /// In milliseconds.
+    pub retention_ms: u64,
 }
 
-/// Whether a name has the suffix of a file that a crash has left in a directory.
-fn is_temporary(suffix: &str) -> bool {
-    let random = suffix.strip_prefix('.').and_then(|rest| rest.strip_suffix(".tmp"));
-    random.is_some_and(|random| random.len() == 8 && u32::from_str_radix(random, 16).is_ok())
+/// Asks the other members of the cluster.
+pub trait Members: Debug + Send + Sync {
+    /// Returns an item for each other voter: `None` unless it answers, and has a backup.
+    fn retentions(&self) -> BoxFuture<'_, Vec<Option<Retention>>>;
+}
+
+/// Returns the slowest clock and the longest retention, if a majority has answered.
+fn agree(own: Retention, others: &[Option<Retention>]) -> Option<Retention> {
+    let mut agreed = own;
+    let mut answers = 1;
+    for other in others.iter().flatten() {
+        agreed.clock_ms = agreed.clock_ms.min(other.clock_ms);
+        agreed.retention_ms = agreed.retention_ms.max(other.retention_ms);
+        answers += 1;
+    }
+    (2 * answers > others.len() + 1).then_some(agreed)
+}
+
+#[derive(Debug)]
+pub(crate) struct Expiry {
+    series: Series,
+    reporter: Reporter,
+    /// Whether a snapshot was intact, by the checksum of its manifest. None is downloaded twice.
+    verdicts: BTreeMap<u64, bool>,
+    /// The snapshot before which everything was removed.
+    done: Option<Object>,
+}
+
+impl Expiry {
+    pub(crate) const fn new(series: Series, reporter: Reporter) -> Self {
+        Self { series, reporter, verdicts: BTreeMap::new(), done: None }
+    }
+
+    pub(crate) async fn run(mut self, retention: Duration, members: Arc<dyn Members>) {
+        let period = PERIOD.min(retention / 4);
+        let first_backoff = Backoff::new(period / 20, LONGEST_PAUSE);
+        let mut backoff = first_backoff.clone();
+        loop {
+            let own = Retention { clock_ms: unix_time_ms(), retention_ms: retention.as_millis() as u64 };
+            let Some(agreed) = agree(own, &members.retentions().await) else {
+                sleep(period).await;
+                continue;
+            };
+            let expired = self.expire(agreed).await;
+            self.reporter.record(TASK, &expired);
+            match expired {
+                Ok(Deletion::Allowed) => {
+                    backoff = first_backoff.clone();
+                    sleep(period).await;
+                }
+                Ok(Deletion::Forbidden) => sleep(LONGEST_PAUSE.min(retention)).await,
+                Err(_) => sleep(backoff.next()).await,
+            }
+        }
+    }
+
+    pub(crate) async fn expire(
+        &mut self,
+        Retention { clock_ms, retention_ms }: Retention,
+    ) -> Result<Deletion, Error> {
+        let mut old = self.series.list(MANIFESTS, LogIndex::ZERO).await?;
+        self.verdicts.retain(|checksum, _| old.iter().any(|manifest| manifest.checksum == *checksum));
+        keep_until(&mut old, clock_ms.saturating_sub(retention_ms));
+        if old.is_empty() || old.last() == self.done.as_ref() {
+            return Ok(Deletion::Allowed);
+        }
+        keep_until(&mut old, self.target_time_ms().await?.saturating_sub(retention_ms));
+
+        let parts = self.series.list(PARTS, LogIndex::ZERO).await?;
+        while let Some(base) = old.pop() {
+            let is_old = base.label.point().time_ms <= clock_ms.saturating_sub(retention_ms);
+            if Some(base) == self.done {
+                break;
+            }
+            if is_old && self.is_intact(&base, &parts).await? {
+                return self.remove_before(base, old).await;
+            }
+        }
+        Ok(Deletion::Allowed)
+    }
+
+    /// Returns the time by the target's clock, or an earlier one.
+    async fn target_time_ms(&self) -> Result<u64, Error> {
+        // A target that is full must still expire, so the newest date that it has will do.
+        let probe = self.series.put_check(LogIndex::ZERO, unix_time_ms()).await;
+        let checks = self.series.list(CHECKS, LogIndex::ZERO).await?;
+        let Ok(probe) = probe else { return Ok(checks.last().map_or(0, |check| check.stored_ms)) };
+        // If it stays, it expires like the others.
+        let _ = self.series.bucket.delete(self.series.path(&probe)).await;
+        Ok(checks.iter().find(|check| check.checksum == probe.checksum).map_or(0, |probe| probe.stored_ms))
+    }
+
+    async fn is_intact(&mut self, manifest: &Object, parts: &[Object]) -> Result<bool, Error> {
+        let Ok(parts) = find_parts(&self.series, parts, manifest) else { return Ok(false) };
+        if let Some(verdict) = self.verdicts.get(&manifest.checksum) {
+            return Ok(*verdict);
+        }
+        let mut is_intact = true;
+        for object in parts.iter().chain([manifest]) {
+            let fetched = self.reporter.retry(TASK, || self.series.fetch(*object)).await;
+            if unless_corrupt(fetched)?.is_none() {
+                self.reporter
+                    .incident(format!("{} is corrupt, so older objects are kept", self.series.path(object)));
+                is_intact = false;
+                break;
+            }
+            pace(object).await;
+        }
+        self.verdicts.insert(manifest.checksum, is_intact);
+        Ok(is_intact)
+    }
+
+    /// `earlier` are the snapshots before `base`. Some may have its index, as after a change of the keys.
+    async fn remove_before(&mut self, base: Object, earlier: Vec<Object>) -> Result<Deletion, Error> {
+        let is_expired = move |object: Object| match object.label {
+            Label::Chunk { end, .. } => end.index <= base.index(),
+            Label::Check { .. } => object.stored_ms < base.stored_ms,
+            Label::Manifest { .. } | Label::Part { .. } if object.index() == base.index() => {
+                let upload = object.label.upload();
+                upload != base.label.upload() && earlier.iter().any(|other| other.label.upload() == upload)
+            }
+            Label::Manifest { .. } | Label::Part { .. } => object.index() < base.index(),
+        };
+        let series = &self.series;
+        for dir in [MANIFESTS, PARTS, CHUNKS, CHECKS] {
+            let mut listed = series.bucket.list(format!("{series}/{dir}"), sort_key(LogIndex::ZERO)).await?;
+            let is_expired = is_expired.clone();
+            let expired = blocking(move || {
+                listed.retain(|file| Object::parse(dir, &as_completed(file)).is_some_and(&is_expired));
+                listed
+            });
+            let deletes = stream::iter(expired.await)
+                .map(|file| series.bucket.delete(format!("{series}/{dir}/{}", file.name)));
+            match deletes.buffer_unordered(CONCURRENT_DELETES).try_collect::<()>().await {
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                    info!(%error, "the backup's target forbids deletion, so nothing expires");
+                    self.reporter.update(|status| status.forbids_deletion = true);
+                    return Ok(Deletion::Forbidden);
+                }
+                deleted => deleted?,
+            }
+        }
+        self.reporter.update(|status| status.forbids_deletion = false);
+        self.done = Some(base);
+        Ok(Deletion::Allowed)
+    }
+}
+
+/// What a run has found out about the target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Deletion {
+    Allowed,
+    Forbidden,
+}
+
+/// Drops the first snapshot that was stored after `time_ms`, and all later ones.
+fn keep_until(manifests: &mut Vec<Object>, time_ms: u64) {
+    let count = manifests.iter().take_while(|manifest| manifest.stored_ms <= time_ms).count();
+    manifests.truncate(count);
+}
+
+/// Gives a temporary file that a crash has left in a directory the name that it would have had.
+fn as_completed(file: &Listed) -> Listed {
+    match file.name.strip_suffix(".tmp").and_then(|name| name.rsplit_once('.')) {
+        Some((name, random)) if random.len() == 8 && u32::from_str_radix(random, 16).is_ok() => {
+            Listed { name: name.to_owned(), ..*file }
+        }
+        Some(_) | None => file.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_majority_must_answer_and_the_most_cautious_member_decides() {
+        let member = |clock_ms, retention_ms| Retention { clock_ms, retention_ms };
+        let agreed = |others: &[_]| agree(member(900, 1), others).map(|all| (all.clock_ms, all.retention_ms));
+        assert_eq!(agreed(&[]), Some((900, 1)));
+        assert_eq!(agreed(&[None]), None);
+        assert_eq!(agreed(&[None, None]), None);
+        assert_eq!(agreed(&[Some(member(100, 7)), None]), Some((100, 7)));
+    }
 }

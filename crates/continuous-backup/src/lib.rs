@@ -6,31 +6,42 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | [`bucket`] | stores objects in a directory or in S3 |
-//! | `object` | encodes and names them |
-//! | `catalog` | tells from their names which points can be restored |
-//! | `upload`, `expiry` | write and remove them, in a running node |
-//! | `replay` | restores and verifies |
+//! | `object`, `link`, [`keys`] | encode and name them, chain them, and encrypt them |
+//! | `catalog` | derives from their names which points can be restored |
+//! | `upload`, `check`, `expiry` | write, reread and remove them, in a running node |
+//! | `restore`, `moment`, `replay` | choose a series and an entry, and rebuild the state |
 //!
 //! # Invariants
 //! - An object's name includes its checksum, so no upload changes an object. Two uploaders need no coordination: both
 //!   write only what is committed, and a replay skips the overlap.
-//! - Each bootstrap or restore of a cluster begins a [`Series`] of its own, and no node touches another series.
+//! - Each bootstrap or restore of a cluster begins a [`Series`] of its own, and no node touches another series. A
+//!   cluster that finds a clone's entries in its series leaves it, and begins another.
+//! - No plaintext follows an encrypted object.
 //! - A snapshot counts once its manifest exists. That is written last, and removed first.
 
 #![forbid(unsafe_code)]
 
 pub mod bucket;
 mod catalog;
+mod check;
 mod expiry;
+pub mod keys;
+mod link;
+mod moment;
 mod object;
 mod replay;
+mod report;
+mod restore;
 #[cfg(test)]
 mod tests;
 mod upload;
 
 pub use catalog::{Catalog, Gap, Span};
+pub use expiry::{Members, Retention};
 pub use object::{Point, Series, format_time};
-pub use replay::{Goal, OnMismatch, Progress, State, restore, verify};
+pub use replay::{OnMismatch, State};
+pub use report::Reporter;
+pub use restore::{Goal, Progress, restore, verify};
 pub use upload::Uploader;
 
 /// Why a backup cannot be written or read.
@@ -42,6 +53,9 @@ pub enum Error {
     /// An object is missing or corrupt.
     #[error("{0}")]
     Corrupt(String),
+    /// A key is missing or wrong.
+    #[error("{0}")]
+    Key(String),
     /// The backup does not have what was asked for.
     #[error("{0}")]
     NotFound(String),

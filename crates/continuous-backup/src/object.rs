@@ -14,7 +14,9 @@ use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
 use crate::Error;
-use crate::bucket::Bucket;
+use crate::bucket::{Bucket, Listed};
+use crate::keys::{KeyIds, Keys};
+use crate::link::Link;
 
 const FORMAT: u32 = 1;
 
@@ -26,6 +28,7 @@ const MAX_OBJECT_BYTES: u64 = 1 << 30;
 pub(crate) const CHUNKS: &str = "log";
 pub(crate) const MANIFESTS: &str = "snapshots";
 pub(crate) const PARTS: &str = "parts";
+pub(crate) const CHECKS: &str = "checks";
 
 /// A state in a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,6 +63,8 @@ pub(crate) enum Label {
     Manifest { at: Point, upload: u64, parts: u64, restart_after: Option<LogIndex> },
     /// Lines of a snapshot. `upload` is a random number that tells two uploads of one snapshot apart.
     Part { index: LogIndex, upload: u64, number: u64 },
+    /// Records that the state at an index was found to be restorable. With the index 0, it only asks the target for its date.
+    Check { index: LogIndex, time_ms: u64 },
 }
 
 impl Label {
@@ -67,11 +72,20 @@ impl Label {
         match self {
             Self::Chunk { end: point, .. } | Self::Manifest { at: point, .. } => point,
             Self::Part { index, .. } => Point { index, ..Point::default() },
+            Self::Check { index, time_ms } => Point { index, time_ms, ..Point::default() },
+        }
+    }
+
+    /// The upload of a snapshot that the object belongs to.
+    pub(crate) const fn upload(self) -> Option<u64> {
+        match self {
+            Self::Manifest { upload, .. } | Self::Part { upload, .. } => Some(upload),
+            Self::Chunk { .. } | Self::Check { .. } => None,
         }
     }
 
     /// Parses a path within a series. Also returns the checksum, and whatever follows the name.
-    pub(crate) fn parse(path: &str) -> Option<(Self, u64, &str)> {
+    fn parse(path: &str) -> Option<(Self, u64, &str)> {
         let (stem, rest) = path.split_once(".lz4")?;
         let (text, checksum) = stem.rsplit_once('-').filter(|(_, checksum)| checksum.len() == 16)?;
         let (dir, numbers) = text.split_once('/')?;
@@ -92,6 +106,7 @@ impl Label {
                 restart_after: (restart > 0).then_some(LogIndex::new(restart)),
             },
             (PARTS, &[upload, number]) => Self::Part { index, upload, number },
+            (CHECKS, &[time_ms]) => Self::Check { index, time_ms },
             _ => return None,
         };
         (label.to_string() == text).then_some((label, u64::from_str_radix(checksum, 16).ok()?, rest))
@@ -110,6 +125,7 @@ impl fmt::Display for Label {
                 restart_after.unwrap_or_default()
             ),
             Self::Part { upload, number, .. } => write!(f, "{PARTS}/{index}-{upload}-{number}"),
+            Self::Check { .. } => write!(f, "{CHECKS}/{index}-{time_ms}"),
         }
     }
 }
@@ -125,9 +141,24 @@ pub(crate) struct Object {
     /// The XXH3-64 of the stored bytes, seeded with that of the series and the label. A renamed object does not match.
     pub(crate) checksum: u64,
     pub(crate) size_bytes: u64,
+    pub(crate) keys: KeyIds,
+    /// See [`Listed::stored_ms`].
+    pub(crate) stored_ms: u64,
 }
 
 impl Object {
+    pub(crate) fn parse(dir: &str, listed: &Listed) -> Option<Self> {
+        let path = format!("{dir}/{}", listed.name);
+        let (label, checksum, suffix) = Label::parse(&path)?;
+        let keys = KeyIds::from_suffix(suffix)?;
+        Some(Self { label, checksum, keys, size_bytes: listed.size_bytes, stored_ms: listed.stored_ms })
+    }
+
+    /// The index before the object's entries. Only a chunk has any.
+    pub(crate) fn after(&self) -> LogIndex {
+        if let Label::Chunk { after, .. } = self.label { after } else { self.index() }
+    }
+
     pub(crate) fn index(&self) -> LogIndex {
         self.label.point().index
     }
@@ -144,10 +175,10 @@ pub(crate) struct Head {
     /// The feature level of that state, if the uploader knew it. The replay takes the level from the entries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) feature_level: Option<u32>,
-    /// The cluster from whose backup this one was restored, if the uploader knew it.
+    /// The link before a chunk's first entry, or after a snapshot's last one. Release 0.2 writes none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) replaces: Option<ClusterId>,
-    /// In a manifest: the XXH3-64 of the last command as a chunk has it, if the uploader knew it.
+    pub(crate) link: Option<Link>,
+    /// Unless the object has commands: the XXH3-64 of the last one before its end, if the uploader knew it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) entry_hash: Option<u64>,
 }
@@ -159,7 +190,7 @@ impl Head {
             term: term.get(),
             state_hash: None,
             feature_level: None,
-            replaces: None,
+            link: None,
             entry_hash: None,
         }
     }
@@ -178,6 +209,7 @@ impl Head {
 #[derive(Clone, Debug)]
 pub struct Series {
     pub(crate) bucket: Arc<dyn Bucket>,
+    pub(crate) keys: Keys,
     /// The cluster's id.
     pub cluster: ClusterId,
     /// See [`Membership::lineage`](lograft_types::Membership::lineage).
@@ -191,10 +223,11 @@ impl fmt::Display for Series {
 }
 
 impl Series {
-    pub(crate) fn parse(bucket: &Arc<dyn Bucket>, dir: &str) -> Option<Self> {
+    pub(crate) fn parse(bucket: &Arc<dyn Bucket>, keys: &Keys, dir: &str) -> Option<Self> {
         let (cluster, lineage) = dir.split_once('-')?;
         let series = Self {
             bucket: Arc::clone(bucket),
+            keys: keys.clone(),
             cluster: ClusterId::new(cluster.parse().ok()?),
             lineage: u64::from_str_radix(lineage, 16).ok()?,
         };
@@ -202,39 +235,73 @@ impl Series {
     }
 
     pub(crate) fn path(&self, object: &Object) -> String {
-        format!("{self}/{}-{:016x}.lz4", object.label, object.checksum)
+        format!("{self}/{}-{:016x}.lz4{}", object.label, object.checksum, object.keys.suffix())
     }
 
     fn checksum(&self, label: Label, stored: &[u8]) -> u64 {
         XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(format!("{self}/{label}").as_bytes()), stored)
     }
 
-    /// Lists the objects of one kind from an index on, in the order of their indexes.
-    pub(crate) async fn list(&self, dir: &str, from: LogIndex) -> io::Result<Vec<Object>> {
-        let (mut names, dir) =
-            (self.bucket.list(format!("{self}/{dir}"), sort_key(from)).await?, dir.to_owned());
-        let parse = move |(name, size_bytes)| match Label::parse(&format!("{dir}/{name}"))? {
-            (label, checksum, "") => Some(Object { label, checksum, size_bytes }),
-            _ => None,
+    /// Lists the objects of one kind from an index on, in the order of their indexes, and then of their dates.
+    pub(crate) async fn list(&self, dir: &'static str, from: LogIndex) -> io::Result<Vec<Object>> {
+        let listed = self.bucket.list(format!("{self}/{dir}"), sort_key(from)).await?;
+        let parse = move || {
+            let mut objects: Vec<_> = listed.iter().filter_map(|listed| Object::parse(dir, listed)).collect();
+            objects.sort_unstable_by_key(|object| (object.index(), object.stored_ms, object.checksum));
+            objects
         };
-        Ok(blocking(move || {
-            names.sort_unstable();
-            names.into_iter().filter_map(parse).collect()
-        })
-        .await)
+        Ok(blocking(parse).await)
     }
 
-    /// Compresses an object. Returns its path and its bytes.
-    pub(crate) fn encode(&self, label: Label, head: &Head, body: &[u8]) -> (String, Bytes) {
+    /// Compresses and encrypts an object. It has no date yet.
+    pub(crate) fn encode(&self, label: Label, head: &Head, body: &[u8]) -> (Object, Bytes) {
         let encode = || -> io::Result<_> {
-            let mut frame = FrameEncoder::new(Vec::new());
+            let mut frame = FrameEncoder::new(self.keys.seal(Vec::new())?);
             serde_json::to_writer(&mut frame, head)?;
             frame.write_all(b"\n")?;
             frame.write_all(body)?;
-            Ok(frame.finish()?)
+            frame.finish()?.finish()
         };
         let stored = encode().expect("writing to memory should not fail");
-        (self.path(&Object { label, checksum: self.checksum(label, &stored), size_bytes: 0 }), stored.into())
+        let object = Object {
+            label,
+            checksum: self.checksum(label, &stored),
+            size_bytes: stored.len() as u64,
+            keys: self.keys.ids(),
+            stored_ms: 0,
+        };
+        (object, stored.into())
+    }
+
+    /// Stores a [`Label::Check`].
+    pub(crate) async fn put_check(&self, index: LogIndex, time_ms: u64) -> Result<Object, Error> {
+        let series = self.clone();
+        let label = Label::Check { index, time_ms };
+        let (object, data) = blocking(move || series.encode(label, &Head::new(Term::new(1)), &[])).await;
+        self.bucket.put(self.path(&object), data).await?;
+        Ok(object)
+    }
+
+    /// Checks that one of the keys decrypts an object.
+    pub(crate) fn check_keys(&self, object: &Object) -> Result<(), Error> {
+        self.keys.check(object.keys).map_err(|why| Error::Key(format!("cannot use the series {self}: {why}")))
+    }
+
+    /// Reads an object's stored bytes, and checks them. This needs no key.
+    pub(crate) async fn fetch(&self, object: Object) -> Result<Bytes, Error> {
+        let path = self.path(&object);
+        let stored = match self.bucket.get(path.clone()).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Err(Error::Corrupt(format!("{path} is missing")));
+            }
+            stored => stored?,
+        };
+        let series = self.clone();
+        let check = move || (series.checksum(object.label, &stored) == object.checksum).then_some(stored);
+        let checked = blocking(check).await;
+        checked.ok_or_else(|| {
+            Error::Corrupt(format!("cannot use {path}: it is corrupt: its checksum does not match"))
+        })
     }
 
     /// Reads and checks an object, and parses its body on another thread.
@@ -243,38 +310,49 @@ impl Series {
         object: Object,
         parse: fn(Label, Bytes) -> Result<T, String>,
     ) -> Result<(Head, T), Error> {
-        let (series, path) = (self.clone(), self.path(&object));
-        let stored = match self.bucket.get(path.clone()).await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(Error::Corrupt(format!("{path} is missing")));
-            }
-            stored => stored?,
-        };
-        let decode = move || {
-            if series.checksum(object.label, &stored) != object.checksum {
-                return Err("it is corrupt: its checksum does not match".to_owned());
-            }
-            let mut contents = Vec::new();
-            FrameDecoder::new(&stored[..])
-                .take(MAX_OBJECT_BYTES)
-                .read_to_end(&mut contents)
-                .map_err(|error| error.to_string())?;
-            let mut body = Bytes::from(contents);
-            let head = take_line(&mut body).and_then(|line| serde_json::from_slice::<Head>(&line).ok());
-            let head = head
-                .filter(|head| head.format == FORMAT && (1..MAX_COUNTER).contains(&head.term))
-                .ok_or("a newer version has written it")?;
+        self.check_keys(&object)?;
+        let stored = self.fetch(object).await?;
+        let keys = self.keys.clone();
+        let decode = move || -> Result<_, String> {
+            let (head, body) = if object.keys.is_empty() {
+                unpack(&stored[..])?
+            } else {
+                unpack(keys.open(&stored[..]).map_err(|error| error.to_string())?)?
+            };
             Ok((head, parse(object.label, body)?))
         };
-        blocking(decode).await.map_err(|why| Error::Corrupt(format!("cannot use {path}: {why}")))
+        blocking(decode)
+            .await
+            .map_err(|why| Error::Corrupt(format!("cannot use {}: {why}", self.path(&object))))
     }
+
+    pub(crate) async fn read_head(&self, object: Object) -> Result<Head, Error> {
+        Ok(self.read(object, |_, _| Ok(())).await?.0)
+    }
+}
+
+fn unpack(compressed: impl Read) -> Result<(Head, Bytes), String> {
+    let mut contents = Vec::new();
+    let read = FrameDecoder::new(compressed).take(MAX_OBJECT_BYTES).read_to_end(&mut contents);
+    read.map_err(|error| error.to_string())?;
+
+    let mut body = Bytes::from(contents);
+    match take_line(&mut body).and_then(|line| serde_json::from_slice::<Head>(&line).ok()) {
+        Some(head) if head.format == FORMAT && (1..MAX_COUNTER).contains(&head.term) => Ok((head, body)),
+        Some(_) | None => Err("a newer version has written it".to_owned()),
+    }
+}
+
+/// An entry's command; empty if it has none.
+pub(crate) fn command(entry: &Entry) -> &[u8] {
+    if entry.kind == EntryKind::Normal { &entry.payload } else { &[] }
 }
 
 /// Encodes each entry as a line with its term and length, and a line with its command. Only commands change the state.
 pub(crate) fn encode_entries(entries: &[Entry]) -> Vec<u8> {
     let mut body = Vec::with_capacity(entries.iter().map(|entry| entry.payload.len() + 16).sum());
     for entry in entries {
-        let command: &[u8] = if entry.kind == EntryKind::Normal { &entry.payload } else { &[] };
+        let command = command(entry);
         writeln!(body, "{} {}", entry.id.term, command.len()).expect("writing to memory should not fail");
         body.extend_from_slice(command);
         body.push(b'\n');

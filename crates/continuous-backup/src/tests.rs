@@ -1,12 +1,19 @@
 //! Replay and expiry, on series that are built by hand. Entry N sets a key at revision N + 1 and at N seconds.
 
+use std::fs::File;
 use std::path::Path;
+use std::sync::LazyLock;
+use std::time::{Duration, UNIX_EPOCH};
 
 use lograft_kv::{Command, Store, with_time};
 use lograft_types::uploads::BackupUrl;
 use lograft_types::{ClusterId, Entry, EntryId, EntryKind, LogIndex, Revision, Term};
 
 use super::*;
+use crate::check::Checker;
+use crate::expiry::Expiry;
+use crate::keys::Keys;
+use crate::link::Link;
 use crate::object::{Head, Label, encode_entries};
 
 const TERM: Term = Term::new(1);
@@ -34,21 +41,34 @@ fn point(index: u64) -> Point {
     Point { index: LogIndex::new(index), revision: Revision::new(index + 1), time_ms: index * 1000 }
 }
 
+fn link(index: u64) -> Link {
+    static FIRST: LazyLock<Link> = LazyLock::new(Link::begin);
+    FIRST.extend(&(1..=index).map(entry).collect::<Vec<_>>())
+}
+
+fn reporter() -> Reporter {
+    Reporter::new(Default::default()).0
+}
+
 fn series(dir: &Path, cluster: u64) -> Series {
     Series {
         bucket: bucket::open(&BackupUrl::Directory(dir.into()), None).unwrap(),
         cluster: ClusterId::new(cluster),
         lineage: 1,
+        keys: Keys::default(),
     }
 }
 
 impl Series {
-    /// Each cluster with an even id has replaced the one before it.
     async fn add(&self, label: Label, hash_at: u64, body: &[u8]) -> String {
-        let replaces = self.cluster.get().is_multiple_of(2).then(|| ClusterId::new(self.cluster.get() - 1));
-        let mut head = Head::with_state(TERM, &store(hash_at));
-        head.replaces = replaces;
-        let (path, data) = self.encode(label, &head, body);
+        self.add_with(label, Head::with_state(TERM, &store(hash_at)), body).await
+    }
+
+    async fn add_with(&self, label: Label, mut head: Head, body: &[u8]) -> String {
+        let linked = if let Label::Chunk { after, .. } = label { after } else { label.point().index };
+        head.link = Some(link(linked.get()));
+        let (object, data) = self.encode(label, &head, body);
+        let path = self.path(&object);
         self.bucket.put(path.clone(), data).await.unwrap();
         path
     }
@@ -82,12 +102,22 @@ impl Series {
 
     /// Returns the index of the restored state.
     async fn restored(&self, goal: Goal) -> Result<u64, String> {
-        let state =
-            restore(&Catalog::all(&self.bucket, "").await.unwrap(), goal, OnMismatch::Fail, &mut |_, _| {})
-                .await
-                .map_err(|error| error.to_string())?;
+        let state = restore(
+            &Catalog::all(&self.bucket, &self.keys, "").await.unwrap(),
+            goal,
+            OnMismatch::Fail,
+            &mut |_, _| {},
+        )
+        .await
+        .map_err(|error| error.to_string())?;
         assert_eq!(state.store, store(state.last.index.get()));
         Ok(state.last.index.get())
+    }
+
+    async fn check(&self) -> Result<(), String> {
+        let checker =
+            Checker { series: self.clone(), reporter: reporter(), needs_snapshot: Default::default() };
+        checker.check(&Catalog::latest(self.clone()).await.unwrap()).await.map_err(|error| error.to_string())
     }
 
     async fn problems(&self) -> usize {
@@ -114,7 +144,7 @@ async fn every_point_outside_a_gap_is_restored_from_overlapping_chunks() {
         let expected = matches!(index, 2..15 | 20..).then_some(index.min(25));
         assert_eq!(series.restored(Goal::Time(index * 1000 + 500)).await.ok(), expected);
     }
-    let spans = Catalog::all(&series.bucket, "").await.unwrap()[0].spans();
+    let spans = Catalog::all(&series.bucket, &series.keys, "").await.unwrap()[0].spans();
     assert_eq!(
         spans,
         [
@@ -152,7 +182,7 @@ async fn a_hash_mismatch_can_be_accepted_but_a_missing_chunk_cannot() {
     let dir = tempfile::tempdir().unwrap();
     let series = series(dir.path(), 1);
     let accept = async || {
-        let all = Catalog::all(&series.bucket, "").await.unwrap();
+        let all = Catalog::all(&series.bucket, &series.keys, "").await.unwrap();
         restore(&all, Goal::Latest, OnMismatch::Accept, &mut |_, _| {}).await
     };
     series.snapshot(1, None).await;
@@ -183,7 +213,15 @@ async fn a_hash_mismatch_can_be_accepted_but_a_missing_chunk_cannot() {
 async fn expiry_keeps_the_window_the_last_intact_snapshot_and_foreign_objects() {
     let dir = tempfile::tempdir().unwrap();
     let (own, other) = (series(dir.path(), 1), series(dir.path(), 3));
-    let expire = |since_s: u64| expiry::expire(own.clone(), since_s * 1000, LogIndex::ZERO);
+    let expire = async |since_s: u64| {
+        for manifest in own.list(object::MANIFESTS, LogIndex::ZERO).await.unwrap() {
+            let date = UNIX_EPOCH + Duration::from_millis(manifest.label.point().time_ms);
+            File::open(dir.path().join(own.path(&manifest))).unwrap().set_modified(date).unwrap();
+        }
+        Expiry::new(own.clone(), reporter())
+            .expire(Retention { clock_ms: since_s * 1000, retention_ms: 0 })
+            .await
+    };
     for index in [10, 20, 30] {
         own.snapshot(index, None).await;
         own.chunk(index, index + 10).await;
@@ -194,27 +232,97 @@ async fn expiry_keeps_the_window_the_last_intact_snapshot_and_foreign_objects() 
         own.corrupt(path).await;
     }
     own.corrupt(own.snapshot(30, None).await).await;
+    let fast_clocks = Retention { clock_ms: u64::MAX, retention_ms: 3_600_000 };
+    Expiry::new(own.clone(), reporter()).expire(fast_clocks).await.unwrap();
+    assert!(dir.path().join(&old).exists(), "the target's dates contradict the clocks");
     expire(29).await.unwrap();
-    expire(1000).await.unwrap_err();
+    expire(1000).await.unwrap();
     assert_eq!(own.restored(Goal::Time(29_000)).await, Ok(29));
     assert!(own.restored(Goal::Time(19_000)).await.is_err() && !dir.path().join(old).exists());
     let kept = [own.snapshot(30, None).await, other.snapshot(1, None).await];
     expire(1000).await.unwrap();
-    assert_eq!(Catalog::all(&own.bucket, "1-").await.unwrap()[0].counts(), (1, 1));
+    assert_eq!(Catalog::all(&own.bucket, &own.keys, "1-").await.unwrap()[0].counts(), (1, 1));
     assert!(foreign.iter().chain(&kept).all(|path| dir.path().join(path).exists()));
 }
 
 #[tokio::test]
-async fn only_a_restored_cluster_supersedes_one_that_has_ended() {
+async fn a_later_series_never_supersedes_a_quiet_one() {
     let dir = tempfile::tempdir().unwrap();
-    let [old, restored, unrelated] = [1, 2, 3].map(|cluster| series(dir.path(), cluster));
-    old.snapshot(5, None).await;
-    restored.snapshot(10, None).await;
-    assert_eq!((old.restored(Goal::Latest).await, old.restored(Goal::Time(5000)).await), (Ok(10), Ok(5)));
-    assert!(old.restored(Goal::Time(7000)).await.unwrap_err().contains("--series"), "it may have expired");
-    let went_on = old.chunk(5, 11).await;
-    assert!(old.restored(Goal::Latest).await.unwrap_err().contains("--series"));
-    old.bucket.delete(went_on).await.unwrap();
-    unrelated.snapshot(20, None).await;
-    assert!(old.restored(Goal::Latest).await.unwrap_err().contains("--series"));
+    let [quiet, rehearsal] = [1, 2].map(|cluster| series(dir.path(), cluster));
+    quiet.snapshot(3, None).await;
+    quiet.chunk(3, 5).await;
+    rehearsal.snapshot(10, None).await;
+    for goal in [Goal::Latest, Goal::Time(7000), Goal::Time(11_000), Goal::Revision(point(10).revision)] {
+        assert_eq!(quiet.restored(goal).await.unwrap_err().matches("--series").count(), 2, "{goal:?}");
+    }
+    assert_eq!(quiet.restored(Goal::Time(4000)).await, Ok(4));
+
+    Series { lineage: 2, ..quiet.clone() }.snapshot(9, None).await;
+    assert!(quiet.restored(Goal::Time(4000)).await.unwrap_err().contains("--series"), "it may be a clone's");
+}
+
+#[tokio::test]
+async fn nothing_after_a_fork_is_restored_even_without_state_hashes() {
+    for last in [7, 9, 11] {
+        let dir = tempfile::tempdir().unwrap();
+        let series = series(dir.path(), 1);
+        series.snapshot(1, None).await;
+        for (after, last) in [(1, 5), (5, 9), (9, 12)] {
+            series.chunk(after, last).await;
+        }
+        assert_eq!(series.check().await, Ok(()));
+        let mut entries: Vec<_> = (6..=last).map(entry).collect();
+        entries[0].payload = entry(5).payload;
+        series
+            .add_with(
+                Label::Chunk { end: point(last), after: LogIndex::new(5) },
+                Head::new(TERM),
+                &encode_entries(&entries),
+            )
+            .await;
+
+        for goal in [Goal::Latest, Goal::Revision(point(6).revision), Goal::Time(6500)] {
+            let error = series.restored(goal).await.unwrap_err();
+            assert!(error.contains("cloned") && error.ends_with("--revision 6"), "{error}");
+        }
+        assert_eq!(series.restored(Goal::Revision(point(5).revision)).await, Ok(5));
+        assert!(series.check().await.unwrap_err().contains("does not continue"));
+    }
+}
+
+#[tokio::test]
+async fn the_check_notices_each_object_that_is_corrupt_or_missing() {
+    let dir = tempfile::tempdir().unwrap();
+    let series = series(dir.path(), 1);
+    for victim in 0..2 {
+        let paths = [series.snapshot(1, None).await, series.chunk(1, 5).await, series.chunk(5, 9).await];
+        assert_eq!(series.check().await, Ok(()));
+        series.corrupt(paths[victim].clone()).await;
+        assert!(series.check().await.unwrap_err().contains(&paths[victim]));
+        series.bucket.delete(paths[victim].clone()).await.unwrap();
+        assert!(series.check().await.unwrap_err().contains("missing"));
+    }
+}
+
+#[tokio::test]
+async fn any_key_of_a_file_decrypts_and_a_wrong_key_is_no_corruption() {
+    let dir = tempfile::tempdir().unwrap();
+    let plain = series(dir.path(), 1);
+    let texts = [(); 2].map(|()| Keys::generate());
+    let with = |text: &str| Series { keys: Keys::parse(text).unwrap(), ..plain.clone() };
+    let [old, both, new] = [with(&texts[0]), with(&texts.concat()), with(&texts[1])];
+    old.snapshot(1, None).await;
+    both.chunk(1, 5).await;
+    assert_eq!(old.restored(Goal::Latest).await, Ok(5));
+    for (series, expected) in [(&plain, "key is missing"), (&new, "wrong key")] {
+        let error = series.restored(Goal::Latest).await.unwrap_err();
+        assert!(error.contains(expected) && !error.contains("corrupt"), "{error}");
+    }
+    both.snapshot(5, None).await;
+    assert_eq!(new.restored(Goal::Latest).await, Ok(5));
+    assert_eq!(both.problems().await, 0);
+
+    let error = Keys::parse(&texts[0].replace("KEY-1", "KEY-1Q")).unwrap_err();
+    assert!(error.contains("line 2") && !error.contains("AGE-SECRET"), "{error}");
+    Keys::parse("# nothing").unwrap_err();
 }

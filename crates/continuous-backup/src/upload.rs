@@ -4,37 +4,54 @@
 //! so the write path does nothing for a backup and never waits for one. If the log no longer has them, it starts again
 //! from a snapshot. A member without a leader uploads the entries that it has applied: there may never be another leader.
 
+mod chunks;
+mod cursor;
+mod probe;
 mod snapshot;
 
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lograft_actor::tasks::blocking;
+use lograft_actor::tasks::{blocking, raise};
 use lograft_actor::{NodeHandle, RequestOptions};
-use lograft_kv::{Command, time_of};
-use lograft_node::{ClientRequest, Event, ResponseBody, RoleName};
+use lograft_kv::Store;
+use lograft_node::{ClientRequest, ResponseBody, RoleName, Status};
 use lograft_os::clock::unix_time_ms;
 use lograft_storage::snapshot::SnapshotHeader;
-use lograft_storage::{HostOs, LogReader, ReadError};
-use lograft_types::uploads::BackupStatus;
-use lograft_types::{ClusterId, Entry, EntryKind, LogIndex};
+use lograft_storage::{HostOs, LogReader};
+use lograft_types::level::Feature;
+use lograft_types::uploads::{BackupStatus, BackupTask};
+use lograft_types::{LogIndex, MemberChange};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tracing::warn;
-use twox_hash::XxHash3_64;
 
+use crate::Error;
 use crate::bucket::Bucket;
 use crate::catalog::Catalog;
-use crate::expiry::expire;
-use crate::object::{Head, Label, MANIFESTS, OBJECT_BYTES, Point, Series, decode_entries, encode_entries};
-use crate::{Error, unless_corrupt};
+use crate::check::Checker;
+use crate::expiry::{Expiry, Members};
+use crate::keys::Keys;
+use crate::object::{Head, Object, Point, Series};
+use crate::report::{Backoff, Reporter};
+use cursor::{Cursor, End, Verdicts};
+use snapshot::Start;
 
 /// The pause between two rounds. Of ten seconds, it leaves enough for an election and the next leader's first round.
 const PAUSE: Duration = Duration::from_secs(2);
-/// How long entries that record only the passing of time may wait, and how often the bucket is checked.
-const IDLE_PERIOD: Duration = Duration::from_secs(600);
+/// The pause after failed rounds. It still lets a write reach a target within ten seconds of its return.
+const RETRY: Backoff = Backoff::new(PAUSE, Duration::from_secs(8));
+/// A leader without writes lists the bucket at most this often.
+const IDLE_LISTING: Duration = Duration::from_secs(10);
+/// A listing is followed by a rest that is this many times as long, up to [`LONGEST_REST`].
+const REST_FACTOR: u32 = 50;
+const LONGEST_REST: Duration = Duration::from_secs(60);
+/// The longest pause after failed uploads of a snapshot.
+const LONGEST_SNAPSHOT_PAUSE: Duration = Duration::from_secs(1800);
 /// A snapshot is due after this long, or after a quarter of the retention, because only a snapshot lets anything expire.
 const SNAPSHOT_PERIOD: Duration = Duration::from_hours(24);
 /// A snapshot is also due after this many chunks, which a new leader must list and a restore must fetch.
@@ -54,347 +71,360 @@ pub struct Uploader {
     pub bucket: Arc<dyn Bucket>,
     /// For how long every point stays restorable.
     pub retention: Duration,
-    /// The cluster from whose backup this one was restored.
-    pub replaces: Option<ClusterId>,
+    /// The file with the keys, which is reread in each round.
+    pub key_file: Option<PathBuf>,
+    /// The other members.
+    pub members: Arc<dyn Members>,
     /// Receives the progress.
-    pub status: watch::Sender<BackupStatus>,
+    pub reporter: Reporter,
 }
 
-/// The end of the backup, and how much follows its last snapshot.
-#[derive(Debug, Default)]
-struct Cursor {
-    /// Has the index 0 if there is no snapshot.
-    end: Point,
-    snapshot_ms: u64,
-    snapshot_bytes: u64,
-    chunks: u64,
-    chunk_bytes: u64,
+/// What a node does for the backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Duty {
+    /// It uploads, checks and expires.
+    Leader,
+    /// It has no leader, and only appends entries.
+    Stranded,
+    /// It only probes the target.
+    Follower,
 }
 
-/// The state of one period in which this node uploads.
-#[derive(Debug, Default)]
+/// The state of one period with the same duty, series and keys.
+#[derive(Debug)]
 struct Shift {
-    /// `None` if the bucket must be asked.
+    duty: Duty,
+    series: Series,
+    /// `None` while the series has no snapshot.
     cursor: Option<Cursor>,
-    snapshot: Job<Point>,
-    expiry: Job<LogIndex>,
-}
-
-/// Recurring work that runs beside the uploads of entries.
-#[derive(Debug, Default)]
-struct Job<T> {
-    task: JoinSet<Result<T, Error>>,
-    /// The result of the last run that succeeded.
-    result: T,
-    error: Option<String>,
-    ended: Option<Instant>,
-}
-
-impl<T: 'static> Job<T> {
-    fn has_just_ended(&mut self) -> bool {
-        let Some(ended) = self.task.try_join_next() else { return false };
-        let ended = ended
-            .expect("a job should not panic")
-            .inspect_err(|error| warn!(%error, "cannot maintain the backup"));
-        self.error = ended.map(|result| self.result = result).err().map(|error| error.to_string());
-        self.ended = Some(Instant::now());
-        true
-    }
-
-    fn has_rested(&self, pause: Duration) -> bool {
-        let pause = if self.error.is_some() { pause / 20 } else { pause };
-        self.task.is_empty() && self.ended.is_none_or(|ended| ended.elapsed() >= pause)
-    }
+    verdicts: Verdicts,
+    /// When the bucket was last listed, and the rest after that. `None` if it must be asked now.
+    listed: Option<(Instant, Duration)>,
+    /// Whether an object was lost or corrupt, and no snapshot has followed.
+    needs_snapshot: Arc<AtomicBool>,
+    /// The upload of a snapshot beside the entries.
+    snapshot: JoinSet<()>,
+    last_snapshot: Option<Instant>,
+    /// The expiry, or the probe.
+    maintenance: JoinSet<()>,
+    check: JoinSet<()>,
 }
 
 impl Uploader {
     /// Uploads until the node has stopped. Once `stopping` changes, it does a last round.
-    pub async fn run(self, mut stopping: watch::Receiver<()>) {
-        let (mut shift, mut was_leaderless, mut is_last, mut failures) =
-            (Shift::default(), false, false, 0_u64);
+    pub async fn run(self, mut keys: Keys, mut stopping: watch::Receiver<()>) {
+        let mut shift = None;
+        let mut backoff = RETRY;
+        let mut had_leader = true;
+        let mut is_last = false;
         while let Ok(node) = self.node.status().await {
-            let leads = node.role == RoleName::Leader;
-            let is_stranded = std::mem::replace(&mut was_leaderless, node.leader.is_none()) && was_leaderless;
-            if leads || is_stranded || is_last && was_leaderless {
-                let begun_ms = unix_time_ms();
-                self.status.send_modify(|status| _ = status.current_at_ms.get_or_insert(begun_ms));
-                let error = self.round(&mut shift, leads).await.err().map(|error| error.to_string());
-                failures = if error.is_some() { failures + 1 } else { 0 };
-                if failures.is_power_of_two() {
-                    warn!(error, failures, "cannot update the backup; retrying");
-                }
-                self.status.send_modify(|status| {
-                    status.current_at_ms = error.is_none().then_some(begun_ms).or(status.current_at_ms);
-                    status.error = error
-                        .or_else(|| shift.snapshot.error.clone())
-                        .or_else(|| shift.expiry.error.clone())
-                        .unwrap_or_default();
-                });
-            } else {
-                shift = Shift::default();
-                self.status.send_modify(|status| {
-                    *status = BackupStatus { url: status.url.clone(), ..BackupStatus::default() }
-                });
-            }
+            let duty = match node.leader {
+                _ if node.role == RoleName::Leader => Duty::Leader,
+                // An ordinary election is over by the next round.
+                None if !had_leader || is_last => Duty::Stranded,
+                Some(_) | None => Duty::Follower,
+            };
+            had_leader = node.leader.is_some();
+            self.reload(&mut keys).await;
+
+            let result = self.round(&mut shift, duty, &node, &keys).await;
+            self.reporter.record(BackupTask::Upload, &result);
             if is_last {
                 return;
             }
-            is_last = timeout(PAUSE, stopping.changed()).await.is_ok();
+            if result.is_ok() {
+                backoff = RETRY;
+            }
+            let pause = if result.is_err() && duty == Duty::Leader { backoff.next() } else { PAUSE };
+            is_last = timeout(pause, stopping.changed()).await.is_ok();
+        }
+    }
+
+    /// Keeps the keys if the file has become unusable.
+    async fn reload(&self, keys: &mut Keys) {
+        let Some(path) = self.key_file.clone() else { return };
+        let loaded = blocking(move || Keys::load(Some(&path)).map_err(Error::Key)).await;
+        self.reporter.record(BackupTask::KeyFile, &loaded);
+        if let Ok(loaded) = loaded {
+            self.reporter.update(|status| status.key_ids = loaded.ids().names());
+            *keys = loaded;
+        }
+    }
+
+    async fn round(
+        &self,
+        current: &mut Option<Shift>,
+        duty: Duty,
+        node: &Status,
+        keys: &Keys,
+    ) -> Result<(), Error> {
+        let members = self.node.request(ClientRequest::Members, RequestOptions::default()).await;
+        let lineage = match members.map(|response| response.body) {
+            Ok(ResponseBody::Members(membership)) if membership.lineage != 0 => membership.lineage,
+            Err(error) if duty == Duty::Leader => return Err(Error::node(error)),
+            // The cluster has only just begun.
+            Ok(_) | Err(_) => return Ok(()),
+        };
+        current.take_if(|shift| {
+            shift.duty != duty || shift.series.lineage != lineage || shift.series.keys.ids() != keys.ids()
+        });
+        let series = Series {
+            bucket: Arc::clone(&self.bucket),
+            keys: keys.clone(),
+            cluster: node.header.cluster,
+            lineage,
+        };
+        let shift = current.get_or_insert_with(|| self.begin_shift(duty, series));
+        for tasks in [&mut shift.maintenance, &mut shift.check] {
+            if let Some(ended) = tasks.try_join_next() {
+                raise(ended);
+            }
+        }
+        if duty == Duty::Follower {
+            return Ok(());
+        }
+
+        let begun_ms = unix_time_ms();
+        let result = self.catch_up(shift).await;
+        match result {
+            Ok(()) => self.reporter.update(|status| status.current_at_ms = Some(begun_ms)),
+            // An upload that has failed may have left an object.
+            Err(_) => shift.listed = None,
+        }
+        result
+    }
+
+    fn begin_shift(&self, duty: Duty, series: Series) -> Shift {
+        self.reporter.update(|status| {
+            *status = BackupStatus {
+                current_at_ms: (duty != Duty::Follower)
+                    .then(|| status.current_at_ms.unwrap_or_else(unix_time_ms)),
+                series: series.to_string(),
+                ..status.lasting()
+            };
+        });
+        let mut maintenance = JoinSet::new();
+        if duty == Duty::Follower {
+            maintenance.spawn(probe::run(self.clone(), series.clone()).boxed());
+        }
+        Shift {
+            duty,
+            series,
+            cursor: None,
+            verdicts: Verdicts::new(),
+            listed: None,
+            needs_snapshot: Arc::default(),
+            snapshot: JoinSet::new(),
+            last_snapshot: None,
+            maintenance,
+            check: JoinSet::new(),
         }
     }
 
     /// Brings the backup up to the node's current state.
-    async fn round(&self, shift: &mut Shift, leads: bool) -> Result<(), Error> {
-        // Asking the bucket again also reveals objects that were lost.
-        if shift.snapshot.has_just_ended() | shift.expiry.has_just_ended() {
-            shift.cursor = None;
-        }
-        let exported = self
-            .node
-            .request(ClientRequest::Export, RequestOptions::default())
-            .await
-            .map(|response| response.body);
-        let (header, store) = match exported {
-            Ok(ResponseBody::Exported(state)) if state.0.configuration.lineage != 0 => *state,
+    async fn catch_up(&self, shift: &mut Shift) -> Result<(), Error> {
+        let leads = shift.duty == Duty::Leader;
+        let exported = self.node.request(ClientRequest::Export, RequestOptions::default()).await;
+        let (header, store) = match exported.map(|response| response.body) {
+            Ok(ResponseBody::Exported(state)) if state.0.configuration.lineage == shift.series.lineage => {
+                *state
+            }
             Err(error) if leads => return Err(Error::node(error)),
-            // The cluster has only just begun.
             Ok(_) | Err(_) => return Ok(()),
         };
-        let series = Series {
-            bucket: Arc::clone(&self.bucket),
-            cluster: header.cluster,
-            lineage: header.configuration.lineage,
-        };
-        let mut cursor = match shift.cursor.take() {
-            Some(cursor) => cursor,
-            None => self.find_end(&series, leads).await?,
-        };
-        // The expiry comes first, because it may free the space for the uploads.
-        let pause = IDLE_PERIOD.min(self.retention / 4);
-        if leads && shift.expiry.has_rested(pause) {
-            let since_ms = unix_time_ms().saturating_sub(self.retention.as_millis() as u64);
-            shift.expiry.task.spawn(expire(series.clone(), since_ms, shift.expiry.result).boxed());
+        if self.key_file.is_some()
+            && !Feature::BackupEncryption.is_enabled_at(header.configuration.feature_level)
+        {
+            return Err(Error::Key(
+                "the previous release cannot read an encrypted backup: run `lograft upgrade --finalize`, or remove \
+                 --backup-key-file".to_owned(),
+            ));
         }
 
-        self.publish(cursor.end);
+        if let Some(ended) = shift.snapshot.try_join_next() {
+            raise(ended);
+            shift.listed = None;
+        }
+        let is_idle = shift.cursor.as_ref().is_some_and(|cursor| cursor.end.revision == header.revision);
+        let least_rest = if is_idle { IDLE_LISTING.min(self.retention) } else { Duration::ZERO };
+        if shift.listed.is_none_or(|(listed, rest)| listed.elapsed() >= rest.max(least_rest)) {
+            self.examine(shift, &header).await?;
+        }
+
+        let may_wait = !self.is_snapshot_due(shift);
         let head = Head::with_state(header.last.term, &store);
-        if cursor.end.index == LogIndex::ZERO
-            || !self.send_entries(&series, &mut cursor, &header, head).await?
-        {
-            if leads {
-                // A first snapshot records a gap too, because an interrupted one may precede it.
-                let restart_after = Some(cursor.end.index.max(LogIndex::new(1)));
-                if cursor.end.index > LogIndex::ZERO {
-                    warn!(after = %cursor.end, "the backup has a gap, because the log was compacted; uploading a snapshot");
-                }
-                self.publish(snapshot::upload(self, &series, header, store, restart_after).await?);
-            }
-            return Ok(());
+        let is_continued = self.send_entries(shift, &header, head, may_wait).await?;
+        if leads && !is_continued {
+            self.restart(shift, header, store).await?;
+        } else if self.is_snapshot_due(shift) {
+            self.start_snapshot(shift, header, store);
         }
-        let may_retry = shift.snapshot.error.is_none() || shift.snapshot.has_rested(pause);
-        if leads
-            && shift.snapshot.task.is_empty()
-            && may_retry
-            && cursor.end.index == header.last.index
-            && self.needs_snapshot(&cursor)
-        {
-            let uploader = self.clone();
-            shift.snapshot.task.spawn(
-                async move { snapshot::upload(&uploader, &series, header, store, None).await }.boxed(),
-            );
-        }
-        shift.cursor = Some(cursor);
         Ok(())
     }
 
-    fn needs_snapshot(&self, cursor: &Cursor) -> bool {
-        cursor.chunks >= MAX_CHUNKS
+    /// Lists what a restore of the latest state needs. Also returns how long to rest before the next listing.
+    async fn list(&self, series: &Series) -> Result<(Catalog, Duration), Error> {
+        let begun = Instant::now();
+        let catalog = Catalog::latest(series.clone()).await?;
+        self.reporter.update(|status| status.checked_ms = catalog.checked_ms().unwrap_or(0));
+        catalog.check_keys()?;
+        Ok((catalog, LONGEST_REST.min(REST_FACTOR * begun.elapsed())))
+    }
+
+    /// Asks the bucket where the series ends, which also reveals objects that are foreign or were lost.
+    async fn examine(&self, shift: &mut Shift, header: &SnapshotHeader) -> Result<(), Error> {
+        let (catalog, rest) = self.list(&shift.series).await?;
+        let checked_ms = catalog.checked_ms();
+        let uploaded = catalog.end().index.max(shift.end().index);
+        let base = shift.cursor.as_ref().map(|cursor| cursor.manifest.index());
+        if shift.duty == Duty::Stranded && uploaded > header.last.index {
+            // Another member is ahead, and this one cannot compare its entries.
+            shift.cursor = None;
+            shift.listed = Some((Instant::now(), rest.max(IDLE_LISTING)));
+            return Ok(());
+        }
+
+        shift.cursor = match self.find_end(catalog, &mut shift.verdicts).await? {
+            End::Nothing => None,
+            End::Own(cursor) => Some(cursor),
+            End::Foreign(object) => return Err(self.leave_series(shift, &object, header).await),
+        };
+        shift.listed = Some((Instant::now(), rest));
+        self.publish(shift.end());
+        if shift.duty != Duty::Leader {
+            return Ok(());
+        }
+
+        let end = shift.end().index;
+        let is_damaged = end < uploaded || shift.cursor.as_ref().map(|cursor| cursor.manifest.index()) < base;
+        if is_damaged && !shift.needs_snapshot.load(Ordering::Relaxed) {
+            shift.needs_snapshot.store(true, Ordering::Relaxed);
+            self.reporter.incident(format!(
+                "the backup had to start again from a snapshot: objects up to index {uploaded} were missing or corrupt"
+            ));
+        }
+        // Only now is the series known to be this cluster's.
+        if shift.maintenance.is_empty() {
+            let expiry = Expiry::new(shift.series.clone(), self.reporter.clone());
+            shift.maintenance.spawn(expiry.run(self.retention, Arc::clone(&self.members)).boxed());
+        }
+        if shift.check.is_empty() && shift.cursor.as_ref().is_some_and(|cursor| cursor.has_current_keys) {
+            let needs_snapshot = Arc::clone(&shift.needs_snapshot);
+            let checker =
+                Checker { series: shift.series.clone(), reporter: self.reporter.clone(), needs_snapshot };
+            shift.check.spawn(checker.run(self.retention, checked_ms).boxed());
+        }
+        Ok(())
+    }
+
+    /// Has the cluster begin a new series, because another one writes this one. Returns why this round uploads nothing.
+    async fn leave_series(&self, shift: &mut Shift, foreign: &Object, header: &SnapshotHeader) -> Error {
+        let why = format!(
+            "the series {} has entries up to index {} that this cluster lacks, as after a machine was cloned or started from \
+             an older disk",
+            shift.series,
+            foreign.index()
+        );
+        for tasks in [&mut shift.snapshot, &mut shift.maintenance, &mut shift.check] {
+            tasks.shutdown().await;
+        }
+        if shift.duty == Duty::Leader {
+            // The clone of a running machine has the same random numbers.
+            let new = (rand::random::<u64>() ^ header.state_hash as u64).max(1);
+            let request =
+                ClientRequest::ChangeMembers(vec![MemberChange::Fork { old: shift.series.lineage, new }]);
+            match self.node.request(request, RequestOptions::default()).await {
+                Ok(_) => self.reporter.incident(format!("the backup continues in a new series: {why}")),
+                Err(error) => return Error::Node(format!("{why}; cannot begin a new series: {error}")),
+            }
+        }
+        Error::Node(why)
+    }
+
+    /// Uploads a snapshot that no entries lead to.
+    async fn restart(&self, shift: &mut Shift, header: SnapshotHeader, store: Store) -> Result<(), Error> {
+        if shift.cursor.is_some() {
+            warn!(after = %shift.end(), "the backup has a gap, because the log was compacted; uploading a snapshot");
+        }
+        shift.snapshot.shutdown().await;
+        // A first snapshot records a gap too, because an interrupted one may precede it.
+        let start = Start::AfterGap(shift.end().index.max(LogIndex::new(1)));
+        self.publish(snapshot::upload(self, &shift.series, header, store, start).await?);
+        self.reporter.succeeded(BackupTask::Snapshot);
+        shift.needs_snapshot.store(false, Ordering::Relaxed);
+        shift.last_snapshot = Some(Instant::now());
+        shift.listed = None;
+        Ok(())
+    }
+
+    fn start_snapshot(&self, shift: &mut Shift, header: SnapshotHeader, store: Store) {
+        let Some(cursor) = shift.cursor.as_ref().filter(|cursor| cursor.end.index == header.last.index)
+        else {
+            return;
+        };
+        let start = Start::AfterChunks(cursor.end, cursor.link);
+        let uploader = self.clone();
+        let series = shift.series.clone();
+        let needs_snapshot = Arc::clone(&shift.needs_snapshot);
+        // Damage that is found later may lie after this snapshot.
+        let is_repair = needs_snapshot.load(Ordering::Relaxed);
+        // Each failure doubles the time from one attempt to the next.
+        let pause = match shift.last_snapshot {
+            Some(last) if self.reporter.is_failing(BackupTask::Snapshot) => {
+                (2 * last.elapsed()).min(LONGEST_SNAPSHOT_PAUSE)
+            }
+            Some(_) | None => PAUSE,
+        };
+        let upload = async move {
+            let uploaded = snapshot::upload(&uploader, &series, header, store, start).await;
+            uploader.reporter.record(BackupTask::Snapshot, &uploaded);
+            if uploaded.is_err() {
+                tokio::time::sleep(pause).await;
+            } else if is_repair {
+                needs_snapshot.store(false, Ordering::Relaxed);
+            }
+        };
+        shift.snapshot.spawn(upload.boxed());
+        shift.last_snapshot = Some(Instant::now());
+    }
+
+    fn is_snapshot_due(&self, shift: &Shift) -> bool {
+        let Some(cursor) = &shift.cursor else { return false };
+        if shift.duty != Duty::Leader || !shift.snapshot.is_empty() {
+            return false;
+        }
+        // Even an idle cluster renews its snapshot, so that a lifecycle rule of the bucket never removes the only one.
+        let period = if cursor.chunks > 0 {
+            SNAPSHOT_PERIOD.min(self.retention / 4)
+        } else {
+            SNAPSHOT_PERIOD.max(self.retention)
+        };
+        // The wall clock counts only until this node has a time of its own.
+        let snapshot_age =
+            shift.last_snapshot.map_or_else(|| age(cursor.manifest.stored_ms), |last| last.elapsed());
+
+        snapshot_age >= period
+            || cursor.chunks >= MAX_CHUNKS
             || cursor.chunk_bytes >= GROWTH_FACTOR * cursor.snapshot_bytes.max(MIN_SNAPSHOT_BYTES)
-            || cursor.chunks > 0 && age(cursor.snapshot_ms) >= SNAPSHOT_PERIOD.min(self.retention / 4)
+            || !cursor.has_current_keys
+            || shift.needs_snapshot.load(Ordering::Relaxed)
+            || self.reporter.is_failing(BackupTask::Snapshot)
     }
 
     fn publish(&self, end: Point) {
-        self.status
-            .send_modify(|status| (status.newest_write_ms, status.revision) = (end.time_ms, end.revision));
-    }
-
-    /// Finds the last point that can be restored from the newest intact snapshot.
-    async fn find_end(&self, series: &Series, leads: bool) -> Result<Cursor, Error> {
-        for manifest in series.list(MANIFESTS, LogIndex::ZERO).await?.into_iter().rev() {
-            let cursor = self.find_end_from(series, manifest.index(), leads).await?;
-            if cursor.end.index > LogIndex::ZERO {
-                return Ok(cursor);
-            }
-            warn!(index = %manifest.index(), "a snapshot in the backup is incomplete or corrupt; skipping it");
-        }
-        Ok(Cursor::default())
-    }
-
-    async fn find_end_from(&self, series: &Series, first: LogIndex, leads: bool) -> Result<Cursor, Error> {
-        let catalog = Catalog::list(series.clone(), first).await?;
-        // One snapshot may have been uploaded again, in place of a corrupt copy.
-        let mut intact = None;
-        for manifest in &catalog.manifests {
-            if let Ok(parts) = catalog.parts_of(manifest)
-                && let Some((head, ())) = unless_corrupt(series.read(*manifest, |_, _| Ok(())).await)?
-            {
-                intact = Some((
-                    manifest.label.point(),
-                    head.entry_hash,
-                    parts.iter().map(|part| part.size_bytes).sum(),
-                ));
-            }
-        }
-        let Some((start, entry_hash, snapshot_bytes)) = intact else { return Ok(Cursor::default()) };
-        // Only the last upload can have been interrupted.
-        let mut corrupt = Vec::new();
-        let (chain, last) = 'find: loop {
-            let chain = catalog.chain(start.index, &corrupt);
-            for chunk in chain.iter().rev() {
-                let Some((_, entries)) = unless_corrupt(series.read(*chunk, decode_entries).await)? else {
-                    corrupt.push(*chunk);
-                    continue 'find;
-                };
-                if let Some(entry) = entries.into_iter().rfind(is_command) {
-                    break 'find (chain, Some((entry.id.index, hash(entry))));
-                }
-            }
-            break (chain, entry_hash.map(|hash| (start.index, hash)));
-        };
-        let end = chain.last().map_or(start, |chunk| chunk.label.point());
-        if leads {
-            self.check_same_history(end.index, last).await?;
-        }
-        let chunk_bytes = chain.iter().map(|chunk| chunk.size_bytes).sum();
-
-        Ok(Cursor {
-            end,
-            snapshot_ms: start.time_ms,
-            snapshot_bytes,
-            chunks: chain.len() as u64,
-            chunk_bytes,
-        })
-    }
-
-    /// Fails if the backup ends with an entry that this cluster has not committed.
-    async fn check_same_history(&self, end: LogIndex, last: Option<(LogIndex, u64)>) -> Result<(), Error> {
-        let is_ahead =
-            async || self.node.status().await.map(|status| end > status.commit_index).map_err(Error::node);
-        // Only a new leader needs this. The last upload of a cluster that is shutting down has no majority.
-        if is_ahead().await? {
-            self.node
-                .request(ClientRequest::Barrier, RequestOptions::default())
-                .await
-                .map_err(Error::node)?;
-        }
-        let differs = match last {
-            Some((index, theirs)) => self.entry_hash(index).await.is_some_and(|own| own != theirs),
-            None => false,
-        };
-        if is_ahead().await? || differs {
-            let why =
-                "the backup has entries that this cluster lacks, as after a start from copies of older disks";
-            return Err(Error::node(format!("{why}: restore it, or choose another --backup-url")));
-        }
-        Ok(())
-    }
-
-    /// The hash of the last command up to a committed `index`, if it is in this node's log. Other entries, such as the
-    /// first one of a leader, can be the same in different histories.
-    async fn entry_hash(&self, index: LogIndex) -> Option<u64> {
-        self.node.status().await.ok().filter(|status| index <= status.persisted_index)?;
-        let log = self.log.clone();
-        let indexes = std::iter::successors(Some(index), |index| index.prev());
-        blocking(move || {
-            indexes
-                .take_while(|index| *index > LogIndex::ZERO)
-                .map_while(|index| log.read(index, index, 0).ok()?.pop())
-                .find(is_command)
-                .map(hash)
-        })
-        .await
-    }
-
-    /// Uploads the entries up to the state with `header`. Returns false if the log no longer has them.
-    async fn send_entries(
-        &self,
-        series: &Series,
-        cursor: &mut Cursor,
-        header: &SnapshotHeader,
-        last_head: Head,
-    ) -> Result<bool, Error> {
-        // Beyond the durable entries, the disk may still hold replaced ones.
-        let begun = Instant::now();
-        while self.node.status().await.map_err(Error::node)?.persisted_index < header.last.index {
-            if begun.elapsed() > PAUSE {
-                return Err(Error::node("this node's disk is behind"));
-            }
-            sleep(PAUSE / 40).await;
-        }
-        while cursor.end.index < header.last.index {
-            let (log, own, from, header) = (self.log.clone(), series.clone(), cursor.end, header.clone());
-            let may_wait =
-                age(from.time_ms) < IDLE_PERIOD.min(self.retention / 4) && !self.needs_snapshot(cursor);
-            let encoded = blocking(move || {
-                let entries = log.read(from.index.next(), header.last.index, OBJECT_BYTES)?;
-                let last = entries.last().expect("a read should return an entry").id;
-                let is_current = last == header.last;
-                if is_current && may_wait && entries.iter().all(is_housekeeping) {
-                    return Ok(None);
-                }
-                let time_ms =
-                    entries.iter().rev().find_map(|entry| time_of(&entry.payload)).unwrap_or(from.time_ms);
-                let end = Point {
-                    index: last.index,
-                    revision: if is_current { header.revision } else { from.revision },
-                    time_ms,
-                };
-                let head = if is_current { last_head } else { Head::new(last.term) };
-                Ok(Some((
-                    end,
-                    own.encode(Label::Chunk { end, after: from.index }, &head, &encode_entries(&entries)),
-                )))
-            });
-            let (end, (path, data)) = match encoded.await {
-                Ok(Some(chunk)) => chunk,
-                Ok(None) => break,
-                Err(ReadError::Gone { .. }) => return Ok(false),
-                Err(error) => {
-                    if let ReadError::Corrupt { index, .. } = error {
-                        self.node
-                            .report_corruption(Event::EntryCorrupt { index, reason: error.to_string() })
-                            .await
-                            .map_err(Error::node)?;
-                    }
-                    return Err(Error::node(error));
-                }
-            };
-            cursor.chunk_bytes += data.len() as u64;
-            self.bucket.put(path, data).await?;
-            (cursor.end, cursor.chunks) = (end, cursor.chunks + 1);
-            self.publish(end);
-        }
-        Ok(true)
+        self.reporter.update(|status| {
+            status.newest_write_ms = end.time_ms;
+            status.revision = end.revision;
+        });
     }
 }
 
-/// Whether an entry is one that a leader appends even without writes.
-fn is_housekeeping(entry: &Entry) -> bool {
-    entry.kind != EntryKind::Normal
-        || matches!(
-            Command::decode(&entry.payload),
-            Ok(Command::Checkpoint(_) | Command::Publish(_) | Command::CompactTombstones { .. })
-        )
-}
-
-fn is_command(entry: &Entry) -> bool {
-    entry.kind == EntryKind::Normal
+impl Shift {
+    fn end(&self) -> Point {
+        self.cursor.as_ref().map(|cursor| cursor.end).unwrap_or_default()
+    }
 }
 
 fn age(time_ms: u64) -> Duration {
     Duration::from_millis(unix_time_ms().abs_diff(time_ms))
-}
-
-fn hash(entry: Entry) -> u64 {
-    XxHash3_64::oneshot(&encode_entries(&[entry]))
 }

@@ -161,6 +161,8 @@ impl<'a> Cluster<'a> {
         findings.extend(self.check_trusted_cas("clients", "--trusted-ca-file"));
         findings.extend(self.check_trusted_cas("peers", "--peer-trusted-ca-file"));
         findings.extend(Upgrade::new(self).finding());
+        let running: Vec<_> = members.iter().filter_map(|member| self.member_status(member.id)).collect();
+        findings.extend(super::uploads::findings(&running));
         findings
     }
 
@@ -271,7 +273,6 @@ impl<'a> Cluster<'a> {
         findings
             .extend(self.check_feature_level(status).or_else(|| self.check_follower(member, status, leader)));
         findings.extend(Self::check_host(&member.name, status));
-        findings.extend(super::uploads::finding(status, self.statuses()));
         findings.extend(self.check_progress(member, status));
         findings.into_iter().map(|finding| finding.for_member(&member.name)).collect()
     }

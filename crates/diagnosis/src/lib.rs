@@ -26,7 +26,7 @@ use serde::Serialize;
 
 use cluster::{Cluster, ProbeFailure, failure, node_id};
 pub use upgrade::{MemberVersion, Upgrade, UpgradeState};
-pub use uploads::{is_backup_behind, newest_backed_up};
+pub use uploads::{backup_flags, is_backup_behind, last_backup_check, newest_backed_up, usual_backup};
 
 /// The p99 flush latency above which a disk is reported as slow. Slow flushes delay every write, and may cause a
 /// leader change.

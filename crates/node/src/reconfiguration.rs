@@ -298,6 +298,13 @@ impl Reconfiguration {
                 let before = std::mem::replace(&mut member.peer_urls, peer_urls.clone());
                 Ok(before != *peer_urls)
             }
+            MemberChange::Fork { old, new } => {
+                if next.lineage != *old {
+                    return Ok(false);
+                }
+                next.lineage = *new;
+                Ok(true)
+            }
             MemberChange::FinalizeUpgrade => {
                 if next.feature_level >= view.config.feature_level {
                     return Ok(false);

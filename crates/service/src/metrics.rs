@@ -128,8 +128,10 @@ impl Service {
             help,
             backup(|status| status.newest_write_ms / 1000),
         );
-        let help = "Whether this node's last attempt to upload to the backup, or to expire it, has failed.";
-        gauge("lograft_backup_failing", help, backup(|status| (!status.error.is_empty()).into()));
+        let help = "Whether this node's last attempt to upload, check or expire the backup has failed.";
+        gauge("lograft_backup_failing", help, backup(|status| (!status.errors.is_empty()).into()));
+        let help = "When the cluster last found its backup restorable, in Unix time; 0 if never.";
+        gauge("lograft_backup_checked_timestamp_seconds", help, backup(|status| status.checked_ms / 1000));
         let denials = |parts: &Parts| parts.audit.denials();
         counter("lograft_denials_total", "Requests denied by authentication or authorization.", denials);
         let failures = |parts: &Parts| parts.audit.failures();

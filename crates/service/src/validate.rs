@@ -150,7 +150,7 @@ pub(crate) fn member_changes(changes: &mut [MemberChange]) -> Result<(), Error> 
             member(old).and_then(|()| normalize(old, peer_urls))
         }
         MemberChange::Promote { member: old } | MemberChange::Remove { member: old } => member(old),
-        MemberChange::FinalizeUpgrade => Ok(()),
+        MemberChange::FinalizeUpgrade | MemberChange::Fork { .. } => Ok(()),
         MemberChange::Name { .. } | MemberChange::Pin { .. } => {
             Err(Error::invalid("only the leader may bind a member to its data directory"))
         }

@@ -54,13 +54,15 @@ pub enum Feature {
     EtcdStubs,
     /// Under `lograft etcd`, a majority of the initial members bootstraps a cluster.
     MajorityBootstrap,
+    /// The continuous backup can be encrypted.
+    BackupEncryption,
 }
 
 impl Feature {
     /// The level that enables the feature.
     pub const fn level(self) -> u32 {
         match self {
-            Self::ClientUrls | Self::EtcdStubs | Self::MajorityBootstrap => 2,
+            Self::ClientUrls | Self::EtcdStubs | Self::MajorityBootstrap | Self::BackupEncryption => 2,
         }
     }
 

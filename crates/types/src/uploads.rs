@@ -1,5 +1,6 @@
 //! The location and the status of a continuous backup.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -55,22 +56,77 @@ impl fmt::Display for BackupUrl {
     }
 }
 
+/// For how long an incident of the backup is reported.
+const INCIDENT_MS: u64 = 24 * 3600 * 1000;
+
+/// A part of the work for a backup, which can fail by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BackupTask {
+    /// Brings the backup up to date.
+    Upload,
+    /// Uploads a snapshot beside the entries.
+    Snapshot,
+    /// Removes old objects.
+    Expiry,
+    /// Rereads what the latest restore needs.
+    Check,
+    /// Looks for the newest objects, on a member that does not upload.
+    Probe,
+    /// Rereads the key file.
+    KeyFile,
+}
+
 /// What a node knows of its cluster's continuous backup. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupStatus {
     /// The configured URL.
     pub url: String,
+    /// The node's `--backup-retention`.
+    pub retention_ms: u64,
+    /// The node's `--backup-log-bytes`.
+    pub log_bytes: u64,
+    /// The node's `--backup-key-file`; empty if it has none.
+    pub key_file: String,
+    /// A short hash for each key in that file, in order.
+    pub key_ids: Vec<String>,
+    /// The name of the cluster's series; empty if unknown.
+    pub series: String,
     /// When this node last found nothing to be missing, or began to upload; `None` while another member uploads.
     pub current_at_ms: Option<u64>,
     /// The time of the newest entry in the backup; 0 if unknown.
     pub newest_write_ms: u64,
     /// The newest revision in the backup; 0 if unknown.
     pub revision: Revision,
-    /// Why the last attempt to upload or to expire has failed; empty if it succeeded.
-    pub error: String,
+    /// When the cluster last found the latest state to be restorable; 0 if never, or if unknown.
+    pub checked_ms: u64,
+    /// Whether the target has refused to delete expired objects.
+    pub forbids_deletion: bool,
+    /// Why the last attempt of a task has failed.
+    pub errors: BTreeMap<BackupTask, String>,
+    /// When and why the backup last had to start again.
+    pub incident: Option<(u64, String)>,
 }
 
 impl BackupStatus {
+    /// Returns what stays true when the node's role changes.
+    #[must_use]
+    pub fn lasting(&self) -> Self {
+        let mut lasting = Self { newest_write_ms: 0, revision: Revision::default(), ..self.clone() };
+        lasting.errors.retain(|task, _| *task == BackupTask::KeyFile);
+        lasting
+    }
+
+    /// The error of the first of `tasks` that is failing; empty if none is.
+    pub fn error(&self, tasks: &[BackupTask]) -> String {
+        tasks.iter().find_map(|task| self.errors.get(task)).cloned().unwrap_or_default()
+    }
+
+    /// The incident of the last day, if any.
+    pub fn recent_incident(&self, now_ms: u64) -> Option<&str> {
+        let (time_ms, text) = self.incident.as_ref()?;
+        (now_ms.abs_diff(*time_ms) < INCIDENT_MS).then_some(text)
+    }
+
     /// For how long writes may have been waiting for their upload.
     pub fn lag_ms(&self, now_ms: u64) -> u64 {
         self.current_at_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms))

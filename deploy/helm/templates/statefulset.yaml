@@ -88,6 +88,9 @@ spec:
             - {name: LOGRAFT_BACKUP_URL, value: {{ quote .Values.backup.url }}}
             - {name: LOGRAFT_BACKUP_RETENTION, value: {{ quote .Values.backup.retention }}}
             {{- end }}
+            {{- if .Values.backup.keySecretName }}
+            - {name: LOGRAFT_BACKUP_KEY_FILE, value: /backup-key/key}
+            {{- end }}
             {{- range $setting, $value := omit $settings "allowed-host" }}
             - name: LOGRAFT_{{ $setting | upper | replace "-" "_" }}
               {{- /* Helm parses numbers as floats, and would print large ones with an exponent. */}}
@@ -112,6 +115,9 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/lograft}
+            {{- if .Values.backup.keySecretName }}
+            - {name: backup-key, mountPath: /backup-key, readOnly: true}
+            {{- end }}
             {{- if .Values.tls.secretName }}
             - {name: certs, mountPath: /certs/ca.crt, subPath: ca.crt, readOnly: true}
             - {name: certs, mountPath: /certs/node.crt, subPathExpr: $(LOGRAFT_NAME).crt, readOnly: true}
@@ -120,10 +126,16 @@ spec:
             - {name: certs, mountPath: /certs/clients.crt, subPath: clients.crt, readOnly: true}
             {{- end }}
             {{- end }}
-      {{- if .Values.tls.secretName }}
+      {{- if or .Values.tls.secretName .Values.backup.keySecretName }}
       volumes:
+        {{- with .Values.tls.secretName }}
         - name: certs
-          secret: {secretName: {{ .Values.tls.secretName }}, defaultMode: 0440}
+          secret: {secretName: {{ . }}, defaultMode: 0440}
+        {{- end }}
+        {{- with .Values.backup.keySecretName }}
+        - name: backup-key
+          secret: {secretName: {{ . }}, defaultMode: 0440}
+        {{- end }}
       {{- end }}
   volumeClaimTemplates:
     - metadata:

@@ -6,6 +6,7 @@ use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 use super::{ClientArgs, Format, config_file_flag, flag, given_settings};
 use crate::cli::args::{StatusArgs, unless_empty};
+use crate::cli::backup_key::KeyFileArgs;
 use lograft_config::{SETTINGS, Setting};
 
 pub(super) const BACKUP_NOTES: &str = "\
@@ -75,6 +76,8 @@ pub struct BackupArgs {
     #[arg(long, value_name = "DIR", value_parser = crate::cli::args::data_dir(), conflicts_with = "serializable")]
     pub data_dir: Vec<PathBuf>,
     #[command(flatten)]
+    pub keys: KeyFileArgs,
+    #[command(flatten)]
     pub client: ClientArgs,
 }
 
@@ -123,6 +126,8 @@ pub struct VerifyArgs {
     #[arg(long, value_name = "NAME", requires = "path")]
     pub series: Option<String>,
     #[command(flatten)]
+    pub keys: KeyFileArgs,
+    #[command(flatten)]
     pub nodes: StatusArgs,
 }
 
@@ -133,7 +138,7 @@ pub struct RestoreSettings {
 }
 
 /// The settings listed in the help of `restore`. The others are accepted too, so a node's flags can be reused as is.
-const SHOWN: [&str; 4] = ["name", "data-dir", "initial-cluster", "initial-cluster-token"];
+const SHOWN: [&str; 5] = ["name", "data-dir", "initial-cluster", "initial-cluster-token", "backup-key-file"];
 
 impl FromArgMatches for RestoreSettings {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {

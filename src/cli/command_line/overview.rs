@@ -35,6 +35,7 @@ Operate:
   member, move-leader        Add, remove or replace members; transfer leadership
   upgrade                    Show the next step of an upgrade, or finalize it
   backup, backups, snapshot  Save a backup; list a continuous one; make a node write a snapshot
+  backup-key                 Generate a key that encrypts backups
   verify, restore, recover   Check data; start again from a backup, or from a survivor
   auth, user, role, token    Manage authentication and permissions
   cert                       Generate TLS certificates

@@ -11,6 +11,8 @@ use std::path::Path;
 use bytes::Bytes;
 use clap::ValueEnum;
 use lograft_actor::snapshot_files::load_threads;
+use lograft_continuous_backup::format_time;
+use lograft_continuous_backup::keys::Keys;
 use lograft_kv::{KeyRange, Store};
 use lograft_server::offline::archive::Unpacked;
 use lograft_storage::HostOs;
@@ -20,7 +22,7 @@ use lograft_types::file::check_symlinks;
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::{env, json, nested, quote_key, yaml};
-use crate::cli::exit::{Code, Failure};
+use crate::cli::exit::{Code, Failure, print_stderr};
 
 /// The values of `--format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -98,6 +100,7 @@ impl Contents {
     /// Reads the keys with a prefix from a file, or from stdin if `path` is "-".
     pub(super) fn read(
         path: &Path,
+        keys: &Keys,
         format: Option<ImportFormat>,
         prefix: Option<&[u8]>,
         is_lossy: bool,
@@ -110,9 +113,9 @@ impl Contents {
         let mut contents =
             Self { name, is_lossy, prunes, prefix: prefix.unwrap_or_default().to_vec(), ..Self::default() };
         let unreadable = |contents: &Self, error: io::Error| contents.failure(error.into());
-        let input = open(path).map_err(|error| unreadable(&contents, error))?;
+        let input = open(path, keys).map_err(|error| unreadable(&contents, error))?;
         if format.map_or_else(|| is_backup(&input.head), |format| format == ImportFormat::Backup) {
-            match path.filter(|path| path.is_file() && !input.is_gzip) {
+            match path.filter(|path| path.is_file() && !input.is_packed) {
                 Some(path) => contents.read_backup(path)?,
                 None => {
                     let copy = seekable(input.into_reader()).map_err(|error| unreadable(&contents, error))?;
@@ -193,6 +196,11 @@ impl Contents {
         let store = SnapshotFile::open_as(&HostOs, path, Path::new(&self.name), None)
             .and_then(|file| lograft_node::load(&file, load_threads()))
             .map_err(|error| Failure::new(Code::InvalidInput, format!("nothing was imported: {error}")))?;
+        print_stderr(&format!(
+            "using the state of {} (revision {})",
+            format_time(store.time_ms()),
+            store.revision()
+        ));
         self.add_store(&store);
         Ok(())
     }
@@ -212,13 +220,15 @@ impl Contents {
 }
 
 /// Opens a file or stdin.
-fn open(path: Option<&Path>) -> io::Result<Unpacked> {
+fn open(path: Option<&Path>, keys: &Keys) -> io::Result<Unpacked> {
     match path {
-        Some(path) => check_symlinks(path).and_then(|()| File::open(path)).and_then(Unpacked::new),
+        Some(path) => {
+            check_symlinks(path).and_then(|()| File::open(path)).and_then(|file| Unpacked::new(file, keys))
+        }
         None if io::stdin().is_terminal() => {
             Err(io::Error::other("it is a terminal; specify a file or redirect stdin"))
         }
-        None => Unpacked::new(io::stdin()),
+        None => Unpacked::new(io::stdin(), keys),
     }
 }
 

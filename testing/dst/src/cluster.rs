@@ -15,6 +15,7 @@ use lograft_kv::Command;
 use lograft_mem_os::MemOs;
 use lograft_node::{ClientRequest, HaltReason, Limits, RoleName, Status};
 use lograft_server::server::{Server, StartError};
+use lograft_storage::Directory;
 use lograft_types::{ClusterId, LogIndex, NodeId, Term, level};
 use tokio::sync::oneshot;
 
@@ -165,6 +166,7 @@ fn dns_name(node: &str) -> String {
 
 /// Runs a server from startup to exit.
 async fn serve(
+    name: String,
     config: ServerConfig,
     history_limit_bytes: Option<u64>,
     stopped: oneshot::Receiver<()>,
@@ -174,7 +176,7 @@ async fn serve(
         // Dropping the sender also requests a shutdown.
         let _ = stopped.await;
     });
-    let (name, feature_level) = (config.name.clone(), config.feature_level);
+    let feature_level = config.feature_level;
     let server = tokio::select! {
         biased;
         () = &mut stop => return End::Stopped,
@@ -189,7 +191,7 @@ async fn serve(
             }
         },
     };
-    tokio::spawn(look(server.handle().clone(), feature_level, Arc::clone(&seen)));
+    tokio::spawn(look(name.clone(), server.handle().clone(), feature_level, Arc::clone(&seen)));
     if let Some(limit_bytes) = history_limit_bytes {
         tokio::spawn(limit_history(server.handle().clone(), limit_bytes));
     }
@@ -221,7 +223,7 @@ async fn limit_history(node: NodeHandle, limit_bytes: u64) {
 }
 
 /// Polls a node's status while it runs, and checks invariants.
-async fn look(node: NodeHandle, feature_level: u32, seen: Arc<Mutex<Seen>>) {
+async fn look(name: String, node: NodeHandle, feature_level: u32, seen: Arc<Mutex<Seen>>) {
     while let Ok(status) = node.status().await {
         if status.feature_level > feature_level {
             let what = format!(
@@ -230,7 +232,8 @@ async fn look(node: NodeHandle, feature_level: u32, seen: Arc<Mutex<Seen>>) {
             );
             locked(&seen).verdict.violate(what);
         }
-        locked(&seen).note(status);
+        // A clone reports the name of its original.
+        locked(&seen).note(Status { name: name.clone(), ..status });
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -305,6 +308,23 @@ impl Cluster {
             starts_at: None,
         });
         self.nodes.len() - 1
+    }
+
+    /// Adds a node with the member name, the flags and a copy of the files of `original`. It does not run yet.
+    pub fn clone_node(&mut self, original: usize) -> usize {
+        let clone = self.add_node();
+        let mut flags = self.nodes[original].flags.clone();
+        flags.remove("initial-cluster");
+        flags.insert("name", self.nodes[original].name.clone());
+        self.nodes[clone].flags = flags;
+
+        let [from, to] = [original, clone].map(|node| self.data_dir(node));
+        for name in Directory::data_files(&from).expect("the disk works") {
+            let contents = self.simulation.disk(&from).contents(&from.join(&name)).expect("the file exists");
+            self.simulation.disk(&to).put(&to.join(name), contents);
+        }
+        self.expect_other_cluster(&[clone]);
+        clone
     }
 
     /// The indexes of all nodes.
@@ -422,7 +442,13 @@ impl Cluster {
             return;
         }
         let (stop, stopped) = oneshot::channel();
-        let process = serve(self.config(node), self.history_limit_bytes, stopped, Arc::clone(&self.seen));
+        let process = serve(
+            self.nodes[node].name.clone(),
+            self.config(node),
+            self.history_limit_bytes,
+            stopped,
+            Arc::clone(&self.seen),
+        );
         let node = &mut self.nodes[node];
         tracing::info!(node = node.name, "starting");
         node.starts_at = None;

@@ -75,6 +75,12 @@ pub enum Fault {
     WrongValue,
     /// A bit flips in a file of a stopped member.
     BitFlip,
+    /// A leader's wall clock is wrong for some seconds.
+    ClockJump,
+    /// A copy of a cluster's only machine runs with the same backup.
+    Clone,
+    /// An object vanishes from the backup.
+    LostObject,
 }
 
 impl Fault {

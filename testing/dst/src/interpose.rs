@@ -26,10 +26,12 @@ thread_local! {
 pub(crate) struct Clock {
     /// The clock's rate: milliseconds counted per simulated second.
     pub(crate) speed_permille: u32,
+    /// The error of the wall clock, in seconds. The monotonic clock has none.
+    pub(crate) error_s: i64,
 }
 
 impl Clock {
-    const TRUE: Self = Self { speed_permille: 1000 };
+    pub(crate) const TRUE: Self = Self { speed_permille: 1000, error_s: 0 };
 
     /// The clock of the machine that is currently running.
     pub(crate) fn current() -> Self {
@@ -75,7 +77,11 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::time
         return c_int::try_from(result).unwrap_or(-1);
     };
     let now = EPOCH + elapsed * CLOCK.get().speed_permille / 1000;
-    let now = libc::timespec { tv_sec: now.as_secs() as libc::time_t, tv_nsec: now.subsec_nanos().into() };
+    let error_s = if clock == libc::CLOCK_REALTIME { CLOCK.get().error_s } else { 0 };
+    let now = libc::timespec {
+        tv_sec: now.as_secs() as libc::time_t + error_s,
+        tv_nsec: now.subsec_nanos().into(),
+    };
     // SAFETY: the caller guarantees that `time` points to a writable `timespec`.
     unsafe { time.write(now) };
     0

@@ -196,8 +196,10 @@ impl Simulation {
     /// Adds a machine that is powered on and has no process.
     pub fn add_machine(&mut self, name: &str, address: IpAddr) -> MachineId {
         self.network.power_on(address);
-        let clock =
-            Clock { speed_permille: self.chance.pick(&[1000 - DRIFT_PERMILLE, 1000, 1000 + DRIFT_PERMILLE]) };
+        let clock = Clock {
+            speed_permille: self.chance.pick(&[1000 - DRIFT_PERMILLE, 1000, 1000 + DRIFT_PERMILLE]),
+            error_s: 0,
+        };
         let (paused_until, slow_until) = (Duration::ZERO, Duration::ZERO);
         let machine =
             Machine { name: name.to_owned(), address, process: None, paused_until, slow_until, clock };
@@ -262,6 +264,11 @@ impl Simulation {
     /// Replaces the disk at `data`, whose process must have exited. Returns the old disk.
     pub fn replace_disk(&mut self, data: &Path, by: MemOs) -> MemOs {
         self.world.disks.replace(data, by)
+    }
+
+    /// Sets a machine's wall clock this many seconds ahead of the true time.
+    pub fn set_clock_error(&mut self, machine: MachineId, error_s: i64) {
+        self.machines[machine.0].clock.error_s = error_s;
     }
 
     /// The disk at `data`.

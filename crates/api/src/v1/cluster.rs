@@ -7,6 +7,7 @@ use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use lograft_node::{MemberStatus, WriteBlocker};
 use lograft_proto::v1;
 use lograft_service::{BackupOptions, Error, Incident, Members, NodeStatus, PortStatus, Reply};
+use lograft_types::uploads::{BackupStatus, BackupTask};
 use lograft_types::{ConfiguredMember, LogIndex, MemberChange, Membership, NodeId};
 
 use super::header;
@@ -231,14 +232,28 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
             .unwrap_or(u64::MAX),
         others: Vec::new(),
         incidents: node.incidents.all().iter().map(incident).collect(),
-        backup: backup.map(|backup| v1::BackupStatus {
-            uploading: backup.current_at_ms.is_some(),
-            newest_write_ms: backup.newest_write_ms,
-            revision: backup.revision.get(),
-            lag_ms: backup.lag_ms(lograft_os::clock::unix_time_ms()),
-            url: backup.url,
-            error: backup.error,
-        }),
+        backup: backup.map(backup_status),
+    }
+}
+
+fn backup_status(backup: BackupStatus) -> v1::BackupStatus {
+    let now_ms = lograft_os::clock::unix_time_ms();
+    v1::BackupStatus {
+        uploading: backup.current_at_ms.is_some(),
+        newest_write_ms: backup.newest_write_ms,
+        revision: backup.revision.get(),
+        lag_ms: backup.lag_ms(now_ms),
+        error: backup.error(&[BackupTask::Upload, BackupTask::Snapshot, BackupTask::Expiry]),
+        check_error: backup.error(&[BackupTask::Check, BackupTask::Probe, BackupTask::KeyFile]),
+        incident: backup.recent_incident(now_ms).unwrap_or_default().to_owned(),
+        checked_ms: backup.checked_ms,
+        forbids_deletion: backup.forbids_deletion,
+        retention_ms: backup.retention_ms,
+        log_bytes: backup.log_bytes,
+        url: backup.url,
+        series: backup.series,
+        key_file: backup.key_file,
+        key_ids: backup.key_ids,
     }
 }
 

@@ -11,6 +11,14 @@ impl RawClient {
         self.read(STATUS, &v1::StatusRequest::default()).await
     }
 
+    /// Like [`Self::status`], but the node also reports the status that it fetched from the other members.
+    ///
+    /// # Errors
+    /// See [`Self::status`].
+    pub async fn status_with_others(&self) -> Result<v1::StatusResponse, Error> {
+        self.read(STATUS, &v1::StatusRequest { others: true }).await
+    }
+
     /// Returns the busiest keys, prefixes, users and clients of the last minutes.
     ///
     /// # Errors

@@ -2,13 +2,14 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 use std::{fs, io, thread};
 
 use bytes::Bytes;
 use lograft_os::{HostOs, Os};
 use tokio::sync::oneshot;
 
-use super::{Bucket, Pending};
+use super::{Bucket, Listed, Pending};
 
 /// On the disk of the data directory, this much stays free, in addition to that directory's size.
 const RESERVE_BYTES: u64 = 256 << 20;
@@ -64,7 +65,7 @@ impl Bucket for Directory {
         self.run("delete", &path, |path| unless_missing(fs::remove_file(path)).map(drop))
     }
 
-    fn list(&self, dir: String, after: String) -> Pending<Vec<(String, u64)>> {
+    fn list(&self, dir: String, after: String) -> Pending<Vec<Listed>> {
         self.run("list", &dir, move |dir| files(dir, &after))
     }
 
@@ -73,17 +74,20 @@ impl Bucket for Directory {
     }
 }
 
-fn files(dir: &Path, after: &str) -> io::Result<Vec<(String, u64)>> {
+fn files(dir: &Path, after: &str) -> io::Result<Vec<Listed>> {
     let mut files = Vec::new();
     for name in unless_missing(HostOs.list(dir))?.into_iter().flatten().filter(|name| **name > *after) {
-        let file = unless_missing(fs::metadata(dir.join(&name)))?.filter(fs::Metadata::is_file);
-        files.extend(file.map(|file| (name, file.len())));
+        if let Some(file) = unless_missing(fs::metadata(dir.join(&name)))?.filter(fs::Metadata::is_file) {
+            let stored_ms =
+                file.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+            files.push(Listed { name, size_bytes: file.len(), stored_ms });
+        }
     }
     Ok(files)
 }
 
 fn check_space(dir: &Path, data_dir: &Path) -> io::Result<()> {
-    let data_bytes: u64 = files(data_dir, "")?.iter().map(|(_, bytes)| bytes).sum();
+    let data_bytes: u64 = files(data_dir, "")?.iter().map(|file| file.size_bytes).sum();
     if fs::metadata(dir)?.dev() == fs::metadata(data_dir)?.dev()
         && HostOs.free_bytes(dir)? < data_bytes + RESERVE_BYTES
     {

@@ -15,7 +15,7 @@ use object_store::path::Path;
 use object_store::{CredentialProvider, ObjectStore, ObjectStoreExt, RetryConfig};
 use tokio::runtime::{Builder, Runtime};
 
-use super::{Bucket, Pending};
+use super::{Bucket, Listed, Pending};
 use http::{Http, SILENCE};
 
 /// Signing and encrypting megabytes would delay the node's own thread.
@@ -102,17 +102,19 @@ impl Bucket for S3 {
         self.run("delete", &path, |client, path| async move { client.delete(&path).await })
     }
 
-    fn list(&self, dir: String, after: String) -> Pending<Vec<(String, u64)>> {
+    fn list(&self, dir: String, after: String) -> Pending<Vec<Listed>> {
         self.run("list", &dir, |client, dir| async move {
             let offset = dir.parts().chain([after.into()]).collect();
             let objects: Vec<_> = client.list_with_offset(Some(&dir), &offset).try_collect().await?;
             let inside = format!("{dir}/");
-            Ok(objects
-                .iter()
-                .filter_map(|object| {
-                    Some((object.location.as_ref().strip_prefix(&inside)?.to_owned(), object.size))
-                })
-                .collect())
+            let mut listed = Vec::new();
+            for object in objects {
+                if let Some(name) = object.location.as_ref().strip_prefix(&inside) {
+                    let stored_ms = object.last_modified.timestamp_millis().try_into().unwrap_or(0);
+                    listed.push(Listed { name: name.to_owned(), size_bytes: object.size, stored_ms });
+                }
+            }
+            Ok(listed)
         })
     }
 

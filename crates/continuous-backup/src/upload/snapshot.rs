@@ -13,11 +13,21 @@ use tracing::info;
 
 use super::{PAUSE, Uploader};
 use crate::Error;
-use crate::object::{Head, Label, OBJECT_BYTES, Point, Series};
+use crate::link::Link;
+use crate::object::{Head, Label, MANIFESTS, OBJECT_BYTES, Object, Point, Series};
 
 /// The rate limit, before compression. It leaves most of a core to the requests.
 const BYTES_PER_SECOND: u64 = 64 << 20;
 const ATTEMPTS: usize = 3;
+
+/// What precedes a snapshot in its series.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Start {
+    /// Objects that end with the same state, and with this link.
+    AfterChunks(Point, Link),
+    /// The entries after this index were never uploaded.
+    AfterGap(LogIndex),
+}
 
 /// Uploads `store`, and checks it against its hash on the way.
 pub(super) async fn upload(
@@ -25,16 +35,17 @@ pub(super) async fn upload(
     series: &Series,
     header: SnapshotHeader,
     store: Store,
-    restart_after: Option<LogIndex>,
+    start: Start,
 ) -> Result<Point, Error> {
-    let time_ms =
-        Some(store.time_ms().min(unix_time_ms())).filter(|time_ms| *time_ms > 0).unwrap_or_else(unix_time_ms);
-    let (at, upload) = (
-        Point { index: header.last.index, revision: header.revision, time_ms },
-        rand::random::<u32>().into(),
-    );
+    let (time_ms, link, restart_after) = match start {
+        Start::AfterChunks(end, link) => (end.time_ms, link, None),
+        Start::AfterGap(index) if store.time_ms() == 0 => (unix_time_ms(), Link::begin(), Some(index)),
+        Start::AfterGap(index) => (store.time_ms().min(unix_time_ms()), Link::begin(), Some(index)),
+    };
+    let at = Point { index: header.last.index, revision: header.revision, time_ms };
+    let upload = rand::random::<u32>().into();
     let mut head = Head::with_state(header.last.term, &store);
-    head.replaces = uploader.replaces;
+    head.link = Some(link);
     head.entry_hash = uploader.entry_hash(at.index).await;
     let mut paths = Vec::new();
     if let Err(error) = upload_parts(uploader, series, &header, store, upload, &mut paths).await {
@@ -46,6 +57,9 @@ pub(super) async fn upload(
     }
     let label = Label::Manifest { at, upload, parts: paths.len() as u64, restart_after };
     put(series, series.encode(label, &head, &[])).await?;
+    if series.list(MANIFESTS, at.index).await?.iter().all(|manifest| manifest.label != label) {
+        return Err(Error::Corrupt("the target has accepted a snapshot, but does not list it".to_owned()));
+    }
     info!(%series, %at, keys = header.keys, "uploaded a snapshot to the backup");
     Ok(at)
 }
@@ -79,7 +93,7 @@ async fn upload_parts(
         .await;
         match part {
             Some(Ok(part)) => {
-                paths.push(part.0.clone());
+                paths.push(series.path(&part.0));
                 put(series, part).await?;
                 sleep(pace.pause_after(OBJECT_BYTES as u64)).await;
             }
@@ -96,7 +110,8 @@ async fn upload_parts(
     Ok(())
 }
 
-async fn put(series: &Series, (path, data): (String, Bytes)) -> Result<(), Error> {
+async fn put(series: &Series, (object, data): (Object, Bytes)) -> Result<(), Error> {
+    let path = series.path(&object);
     for _ in 1..ATTEMPTS {
         if series.bucket.put(path.clone(), data.clone()).await.is_ok() {
             return Ok(());

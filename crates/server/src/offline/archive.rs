@@ -1,9 +1,10 @@
-//! Recognizes the formats in which backup jobs store files. gzip is decompressed; the others are named, so that an
-//! operator does not take an intact backup for a corrupt one.
+//! Recognizes the formats in which backup jobs store files. age is decrypted, and gzip decompressed. The others
+//! are named, so that an operator does not take an intact backup for a corrupt one.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 
 use flate2::bufread::GzDecoder;
+use lograft_continuous_backup::keys::{self, KeyError, Keys};
 
 /// How many bytes are read to recognize a format: one header of tar.
 const HEAD_BYTES: u64 = 512;
@@ -16,6 +17,9 @@ pub enum ArchiveError {
     /// The file has a known format that must be unpacked first. The text names it, and says how.
     #[error("it is {0}")]
     Unsupported(&'static str),
+    /// The file cannot be decrypted.
+    #[error(transparent)]
+    Key(KeyError),
     /// The gzip stream ends early.
     #[error("the gzip data is truncated: the file is incomplete")]
     Truncated,
@@ -30,8 +34,8 @@ pub struct Unpacked {
     pub head: Vec<u8>,
     /// The bytes after `head`.
     pub rest: Box<dyn Read>,
-    /// Whether the file is compressed.
-    pub is_gzip: bool,
+    /// Whether the file is compressed or encrypted.
+    pub is_packed: bool,
 }
 
 impl Unpacked {
@@ -39,18 +43,33 @@ impl Unpacked {
     ///
     /// # Errors
     /// Fails if `reader` does, or with an [`ArchiveError`]. Reading `rest` fails in the same ways.
-    pub fn new(mut reader: impl Read + 'static) -> io::Result<Self> {
-        let head = read_head(&mut reader)?;
-        let unpacked = if head.starts_with(&GZIP_MAGIC) {
-            let mut rest = Gunzip(Some(GzDecoder::new(BufReader::new(io::Cursor::new(head).chain(reader)))));
-            Self { head: read_head(&mut rest)?, rest: Box::new(rest), is_gzip: true }
-        } else {
-            Self { head, rest: Box::new(reader), is_gzip: false }
-        };
+    pub fn new(reader: impl Read + 'static, keys: &Keys) -> io::Result<Self> {
+        // Jobs apply the two in either order.
+        let unpacked = Self::from_reader(reader, false)?.decrypt(keys)?.decompress()?.decrypt(keys)?;
         match describe(&unpacked.head) {
             Some(format) => Err(io::Error::other(ArchiveError::Unsupported(format))),
             None => Ok(unpacked),
         }
+    }
+
+    fn from_reader(mut reader: impl Read + 'static, is_packed: bool) -> io::Result<Self> {
+        Ok(Self { head: read_head(&mut reader)?, rest: Box::new(reader), is_packed })
+    }
+
+    fn decompress(self) -> io::Result<Self> {
+        if !self.head.starts_with(&GZIP_MAGIC) {
+            return Ok(self);
+        }
+        Self::from_reader(Gunzip(Some(GzDecoder::new(BufReader::new(self.into_reader())))), true)
+    }
+
+    fn decrypt(self, keys: &Keys) -> io::Result<Self> {
+        if !self.head.starts_with(keys::MAGIC) {
+            return Ok(self);
+        }
+        let reader =
+            keys.open(self.into_reader()).map_err(|error| io::Error::other(ArchiveError::Key(error)))?;
+        Self::from_reader(Decrypted(reader), true)
     }
 
     /// Returns a reader of all the contents.
@@ -104,6 +123,20 @@ const fn is_session_key_packet(head: &[u8]) -> bool {
     matches!(head, [0x84 | 0xc1, _, 3 | 6, ..] | [0x85 | 0xc1, _, _, 3 | 6, ..] | [0x8c | 0xc3, _, 4..=6, ..])
 }
 
+/// Reports the faults of encrypted data as [`ArchiveError`]s.
+struct Decrypted<R>(R);
+
+impl<R: Read> Read for Decrypted<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).map_err(|error| match error.kind() {
+            ErrorKind::UnexpectedEof | ErrorKind::InvalidData => {
+                io::Error::other(ArchiveError::Key(KeyError::Corrupt(error.to_string())))
+            }
+            _ => error,
+        })
+    }
+}
+
 /// Decompresses all members of a gzip stream, and reports its faults as [`ArchiveError`]s.
 struct Gunzip<R>(Option<GzDecoder<R>>);
 
@@ -150,7 +183,9 @@ mod tests {
         encoder.write_all(b"data").unwrap();
         let member = encoder.finish().unwrap();
         let read = |parts: &[&[u8]]| {
-            io::read_to_string(Unpacked::new(io::Cursor::new(parts.concat()))?.into_reader())
+            io::read_to_string(
+                Unpacked::new(io::Cursor::new(parts.concat()), &Keys::default())?.into_reader(),
+            )
         };
         assert_eq!(read(&[&member, &member, &[0; 20_000]]).unwrap(), "datadata");
         read(&[&member, &[0; 512], b"something else"]).unwrap_err();

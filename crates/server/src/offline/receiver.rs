@@ -11,12 +11,15 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use lograft_continuous_backup::keys::{Keys, Sealed};
 use lograft_os::{Os, ReadFile};
 use lograft_storage::HostOs;
 use lograft_storage::snapshot::{SnapshotError, SnapshotFile};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use lograft_actor::snapshot_files::load_threads;
+
+use super::source::Source;
 
 /// The suffix of the temporary file's name.
 const TEMPORARY_SUFFIX: &str = ".lograft-tmp";
@@ -127,6 +130,9 @@ pub struct IncomingBackup {
     path: PathBuf,
     temporary: PathBuf,
     file: File,
+    keys: Keys,
+    /// Writes to `file`, until the backup is finished.
+    writer: Option<Sealed<File>>,
     arrived: PartSequence,
     is_finished: bool,
 }
@@ -136,7 +142,7 @@ impl IncomingBackup {
     ///
     /// # Errors
     /// Fails if `path` is not a file name, already exists or is in use, or on an I/O error. No file is left behind.
-    pub fn create(path: &Path) -> Result<Self, BackupError> {
+    pub fn create(path: &Path, keys: Keys) -> Result<Self, BackupError> {
         // A slash at the end names a directory.
         let name = path.file_name().filter(|_| !path.as_os_str().as_bytes().ends_with(b"/"));
         let Some(name) = name else { return Err(BackupError::NoName { path: path.to_owned() }) };
@@ -163,8 +169,11 @@ impl IncomingBackup {
         // Check again: another process may have renamed this temporary file to `path` before the lock was acquired.
         refuse_existing(path)?;
         let arrived = PartSequence::default();
-        let incoming = Self { path: path.to_owned(), temporary, file, arrived, is_finished: false };
+        let mut incoming =
+            Self { path: path.to_owned(), temporary, file, keys, writer: None, arrived, is_finished: false };
         incoming.file.set_len(0).map_err(io_error("write", &incoming.temporary))?;
+        let writer = incoming.file.try_clone().and_then(|file| incoming.keys.seal(file));
+        incoming.writer = Some(writer.map_err(io_error("write", &incoming.temporary))?);
         Ok(incoming)
     }
 
@@ -187,7 +196,8 @@ impl IncomingBackup {
                 return Err(BackupError::NoSpace { path: self.path.clone(), size_bytes, free_bytes });
             }
         }
-        self.file.write_all(bytes).map_err(io_error("write", &self.temporary))
+        let writer = self.writer.as_mut().expect("the backup should not be finished");
+        writer.write_all(bytes).map_err(io_error("write", &self.temporary))
     }
 
     /// Reads the whole file back from the disk, verifies it, and durably renames it to its final name.
@@ -215,10 +225,14 @@ impl IncomingBackup {
 
     fn install<T>(mut self, verify: impl FnOnce(&Path) -> Result<T, BackupError>) -> Result<T, BackupError> {
         self.arrived.finish()?;
+        let writer = self.writer.take().expect("the backup should not be finished");
+        writer.finish().map_err(io_error("write", &self.temporary))?;
         self.file.sync_all().map_err(io_error("sync", &self.temporary))?;
         let cached = HostOs.open(&self.temporary).map_err(io_error("open", &self.temporary))?;
         cached.sync_and_drop_cache().map_err(io_error("sync", &self.temporary))?;
-        let file = verify(&self.temporary)?;
+        let source = Source::new(&self.temporary, &self.keys)
+            .map_err(|error| BackupError::Broken { reason: error.to_string() })?;
+        let file = verify(&source.path)?;
         rename_without_replacing(&self.temporary, &self.path)?;
         self.is_finished = true;
         let dir = parent_of(&self.path);

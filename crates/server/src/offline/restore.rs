@@ -22,6 +22,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use lograft_continuous_backup::keys::Keys;
 use lograft_continuous_backup::{Goal, State};
 use lograft_etcd_files::{self as etcd, EtcdError, EtcdFacts, IMPORT_ENTRY};
 use lograft_kv::Store;
@@ -61,6 +62,9 @@ pub enum RestoreError {
     /// The backup cannot be read, unpacked or copied to a temporary file.
     #[error(transparent)]
     Source(#[from] SourceError),
+    /// The key file cannot be used.
+    #[error("{0}")]
+    KeyFile(String),
     /// The cluster settings are invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -115,7 +119,8 @@ pub fn restore(
     refuse_inside(file, &config.data_dir)?;
     // Fail early, before the slow verification of the backup. The check is repeated once the directory is locked.
     Directory::check_for_restore(&config.data_dir)?;
-    let source = Source::new(file)?;
+    let keys = Keys::load(config.backup_key_file.as_deref()).map_err(RestoreError::KeyFile)?;
+    let source = Source::new(file, &keys)?;
     let backup = if etcd::is_snapshot(&source.path) {
         let (store, facts) = etcd::import(&source.path, &config.limits, &mut progress)?;
         Backup { etcd: Some(facts), ..Backup::from_store(&store, IMPORT_ENTRY, None) }

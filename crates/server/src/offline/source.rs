@@ -1,6 +1,6 @@
-//! The source of a backup: a file, stdin, or a named pipe, each of which may be compressed with gzip.
+//! The source of a backup: a file, stdin, or a named pipe, each of which may be compressed or encrypted.
 //!
-//! A snapshot is read from its end first, so piped or compressed input is spooled to a temporary file. That file is
+//! A snapshot is read from its end first, so any but a plain file is spooled to a temporary file. That file is
 //! unlinked at once, so it disappears however the process exits.
 
 use std::fs::{self, File, OpenOptions};
@@ -9,9 +9,11 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use lograft_continuous_backup::keys::Keys;
 use lograft_os::{Os, ReadFile};
 use lograft_storage::HostOs;
 use lograft_storage::snapshot::{SnapshotError, SnapshotFile, has_snapshot_prefix};
+use rustix::fs::{MemfdFlags, memfd_create};
 
 use crate::offline::archive::{ArchiveError, Unpacked};
 
@@ -67,15 +69,15 @@ pub(crate) struct Source {
 impl Source {
     /// Resolves `file`. A compressed file, a named pipe, or stdin if `file` is `-`, is read to its end into a temporary
     /// file.
-    pub(crate) fn new(file: &Path) -> Result<Self, SourceError> {
+    pub(crate) fn new(file: &Path, keys: &Keys) -> Result<Self, SourceError> {
         let from_stdin = file.as_os_str() == STDIN;
         let name = if from_stdin { PathBuf::from("stdin") } else { file.to_owned() };
         let is_pipe = from_stdin || fs::metadata(file).is_ok_and(|found| found.file_type().is_fifo());
         let unpacked = match (from_stdin, is_pipe) {
-            (true, _) => Unpacked::new(io::stdin()),
-            (false, true) => File::open(file).and_then(Unpacked::new),
+            (true, _) => Unpacked::new(io::stdin(), keys),
+            (false, true) => File::open(file).and_then(|pipe| Unpacked::new(pipe, keys)),
             (false, false) => {
-                HostOs.open(file).and_then(|file| Unpacked::new(Sequential { file, offset: 0 }))
+                HostOs.open(file).and_then(|file| Unpacked::new(Sequential { file, offset: 0 }, keys))
             }
         };
         let unpacked = unpacked.map_err(|error| match error.downcast() {
@@ -83,7 +85,7 @@ impl Source {
             Err(source) => SourceError::Unreadable { name: name.clone(), source },
         })?;
         let has_snapshot_prefix = has_snapshot_prefix(&unpacked.head);
-        if !is_pipe && !unpacked.is_gzip {
+        if !is_pipe && !unpacked.is_packed {
             return Ok(Self { path: file.to_owned(), name, has_snapshot_prefix, _spool: None });
         }
         let dir = std::env::temp_dir();
@@ -122,8 +124,14 @@ impl<F: ReadFile> io::Read for Sequential<F> {
 /// Copies all input to an unlinked temporary file in `dir`.
 fn spool(dir: &Path, from: &mut impl io::Read) -> io::Result<File> {
     let path = dir.join(format!("lograft-backup-{:016x}", rand::random::<u64>()));
-    let mut file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-    fs::remove_file(&path)?;
+    let mut file = match OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path) {
+        Ok(file) => fs::remove_file(&path).map(|()| file)?,
+        // A container may have no directory for temporary files.
+        Err(_) if std::env::var_os("TMPDIR").is_none() => {
+            File::from(memfd_create("backup", MemfdFlags::CLOEXEC)?)
+        }
+        Err(error) => return Err(error),
+    };
     io::copy(from, &mut file)?;
     Ok(file)
 }

@@ -13,6 +13,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use lograft_continuous_backup::keys::Keys;
 use lograft_etcd_files::{self as etcd, EtcdError, EtcdFacts};
 use lograft_node::Limits;
 use lograft_storage::inspect::{InspectedRecord, Problem, records};
@@ -181,7 +182,7 @@ impl LogFindings {
 /// # Errors
 /// Fails if `path` is unreadable, in use, or not a data directory or snapshot. Corruption is a finding, not an error.
 pub fn verify(path: &Path) -> Result<Findings, VerifyError> {
-    verify_with_progress(path, |_, _| {})
+    verify_with_progress(path, &Keys::default(), |_, _| {})
 }
 
 /// Like [`verify`]. For each pass over a snapshot of etcd, calls `progress` with the bytes read and their total.
@@ -190,12 +191,13 @@ pub fn verify(path: &Path) -> Result<Findings, VerifyError> {
 /// See [`verify`].
 pub fn verify_with_progress(
     path: &Path,
+    keys: &Keys,
     mut progress: impl FnMut(u64, u64),
 ) -> Result<Findings, VerifyError> {
     if path.is_dir() {
         return directory(path);
     }
-    let source = Source::new(path)?;
+    let source = Source::new(path, keys)?;
     if etcd::is_snapshot(&source.path) {
         let result = match etcd::import(&source.path, &Limits::default(), &mut progress) {
             Err(EtcdError::Io(error)) => return Err(VerifyError::Io { path: source.name, source: error }),

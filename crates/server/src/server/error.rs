@@ -39,6 +39,9 @@ pub enum StartError {
         /// What is wrong or uncertain.
         why: String,
     },
+    /// The file with the keys of the backup cannot be used.
+    #[error("{0}")]
+    BackupKey(String),
     /// `--force-new-cluster` has failed.
     #[error("nothing was recovered: {0}")]
     Recovery(Box<RecoverError>),

@@ -187,8 +187,13 @@ impl Server {
         let dialer = Dialer::new(tls.peers.clone(), Some(meta.cluster_id));
         let neighbours = Neighbours::new(dialer.clone());
         let (exposure, startup_warnings) = (exposure(&config, &tls), startup_warnings(&config));
-        let uploads =
-            uploads::Uploads::start(&config, meta, handle.clone(), reader.clone(), &mut background)?;
+        let uploads = uploads::Uploads::start(
+            &config,
+            neighbours.clone(),
+            handle.clone(),
+            reader.clone(),
+            &mut background,
+        )?;
         let service = Service::new(ServiceConfig {
             handle: handle.clone(),
             files: files.clone(),

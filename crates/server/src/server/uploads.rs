@@ -1,17 +1,22 @@
 //! Starts and stops the task of the continuous backup.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join_all};
 use lograft_actor::NodeHandle;
 use lograft_config::ServerConfig;
-use lograft_continuous_backup::{Uploader, bucket};
-use lograft_storage::{HostOs, LogReader, Meta};
+use lograft_continuous_backup::keys::Keys;
+use lograft_continuous_backup::{Members, Reporter, Retention, Uploader, bucket};
+use lograft_proto::v1;
+use lograft_storage::{HostOs, LogReader};
 use lograft_types::uploads::BackupStatus;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::StartError;
+use crate::peer::Neighbours;
 
 /// How long a shutdown waits for the last upload.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,24 +31,29 @@ pub(super) struct Uploads {
 impl Uploads {
     pub(super) fn start(
         config: &ServerConfig,
-        meta: &Meta,
+        neighbours: Neighbours,
         node: NodeHandle,
         log: LogReader<HostOs>,
         tasks: &mut JoinSet<()>,
     ) -> Result<Self, StartError> {
         let Some(url) = &config.backup_url else { return Ok(Self::default()) };
         let bucket = bucket::open(url, Some(&config.data_dir)).map_err(StartError::BackupUrl)?;
-        let status = watch::Sender::new(BackupStatus { url: url.to_string(), ..BackupStatus::default() });
-        let uploads = Self { status: Some(status.subscribe()), ..Self::default() };
-        let uploader = Uploader {
-            node,
-            log,
-            bucket,
-            retention: config.backup_retention,
-            replaces: meta.replaces,
-            status,
-        };
-        tasks.spawn(uploader.run(uploads.stop.subscribe()).boxed());
+        let key_file = config.backup_key_file.clone();
+        let keys = Keys::load(key_file.as_deref()).map_err(StartError::BackupKey)?;
+        let (reporter, status) = Reporter::new(BackupStatus {
+            url: url.to_string(),
+            retention_ms: config.backup_retention.as_millis() as u64,
+            log_bytes: config.limits.min_log_bytes,
+            key_file: key_file.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
+            key_ids: keys.ids().names(),
+            ..BackupStatus::default()
+        });
+
+        let uploads = Self { status: Some(status), ..Self::default() };
+        let members = Arc::new(Voters { node: node.clone(), neighbours });
+        let uploader =
+            Uploader { node, log, bucket, retention: config.backup_retention, key_file, members, reporter };
+        tasks.spawn(uploader.run(keys, uploads.stop.subscribe()).boxed());
         Ok(uploads)
     }
 
@@ -52,4 +62,34 @@ impl Uploads {
         self.stop.send_replace(());
         drop(tokio::time::timeout(FINISH_TIMEOUT, self.stop.closed()).await);
     }
+}
+
+#[derive(Debug)]
+struct Voters {
+    node: NodeHandle,
+    neighbours: Neighbours,
+}
+
+impl Members for Voters {
+    fn retentions(&self) -> BoxFuture<'_, Vec<Option<Retention>>> {
+        Box::pin(async {
+            let Ok(own) = self.node.status().await else { return vec![None] };
+            let mut requests = Vec::new();
+            for member in own.members {
+                if member.id != own.header.node && !member.learner {
+                    requests.push(self.neighbours.clone().fetch(
+                        own.header,
+                        member,
+                        v1::MemberStatusRequest::default(),
+                    ));
+                }
+            }
+            join_all(requests).await.into_iter().map(|status| retention(status.ok()?)).collect()
+        })
+    }
+}
+
+fn retention(status: v1::StatusResponse) -> Option<Retention> {
+    let retention_ms = status.backup?.retention_ms;
+    (retention_ms > 0).then_some(Retention { clock_ms: status.clock_ms, retention_ms })
 }

@@ -60,6 +60,7 @@ impl AuditEvent {
             MemberChange::Promote { member } => Some(format!("promote {member}")),
             MemberChange::Remove { member } => Some(format!("remove {member}")),
             MemberChange::Update { member, .. } => Some(format!("update {member}")),
+            MemberChange::Fork { .. } => None,
             MemberChange::FinalizeUpgrade => Some("finalize upgrade".to_owned()),
             // Not audited: this change records the id of a member's data directory, and only the leader issues it,
             // never a client.

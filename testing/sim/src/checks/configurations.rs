@@ -78,6 +78,7 @@ impl Configurations {
                 MemberChange::Name { .. }
                 | MemberChange::Promote { .. }
                 | MemberChange::Update { .. }
+                | MemberChange::Fork { .. }
                 | MemberChange::FinalizeUpgrade => {}
             }
         }
@@ -177,6 +178,7 @@ fn contains(configuration: &Membership, changes: &[MemberChange], since: LogInde
         MemberChange::Pin { name, incarnation, .. } => {
             configuration.find(name).is_some_and(|member| member.incarnation == *incarnation)
         }
+        MemberChange::Fork { old, .. } => configuration.lineage != *old,
         MemberChange::FinalizeUpgrade => configuration.feature_level == lograft_types::level::CURRENT,
         MemberChange::Name { member, name } => {
             configuration.find(name).is_some_and(|named| named.id == *member)

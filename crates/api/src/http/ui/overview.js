@@ -136,7 +136,9 @@ function memberCard({ name, status, error, role }, sample) {
   ]);
   const newest = status.backup?.newest_write_ms;
   const backup = newest ? h("p.soft", { title: status.backup.url }, "Newest backed-up write: ", time(newest)) : null;
-  return h("section.card.member", { "data-key": name }, head, numbers, backup);
+  const checked = status.backup?.checked_ms;
+  const check = newest ? h("p.soft", {}, "Last good check of the backup: ", checked ? time(checked) : "none yet") : null;
+  return h("section.card.member", { "data-key": name }, head, numbers, backup, check);
 }
 
 function eventList(events) {

@@ -24,7 +24,7 @@ impl Bench {
     }
 
     fn receive(&self, bytes: &[u8]) -> Result<SnapshotFile<HostOs>, BackupError> {
-        let mut incoming = IncomingBackup::create(&self.path())?;
+        let mut incoming = IncomingBackup::create(&self.path(), Keys::default())?;
         for (number, part) in bytes.chunks(100).enumerate() {
             incoming.add(100 * number as u64, part, bytes.len() as u64)?;
         }
@@ -52,8 +52,8 @@ fn a_complete_backup_is_renamed_and_leaves_no_temporary_file() {
 #[test]
 fn an_existing_file_is_never_replaced() {
     let bench = Bench::new();
-    let incoming = IncomingBackup::create(&bench.path()).unwrap();
-    assert!(matches!(IncomingBackup::create(&bench.path()), Err(BackupError::InUse { .. })));
+    let incoming = IncomingBackup::create(&bench.path(), Keys::default()).unwrap();
+    assert!(matches!(IncomingBackup::create(&bench.path(), Keys::default()), Err(BackupError::InUse { .. })));
     fs::write(bench.path(), "precious").unwrap();
     assert!(matches!(bench.receive(&bench.sent), Err(BackupError::Exists { .. })));
     // The target file may also appear while the backup is being received.
@@ -79,7 +79,7 @@ fn an_incomplete_backup_is_refused_and_leaves_no_file() {
         &[(0, 0, size)],
     ];
     for parts in parts {
-        let mut incoming = IncomingBackup::create(&bench.path()).unwrap();
+        let mut incoming = IncomingBackup::create(&bench.path(), Keys::default()).unwrap();
         let added = parts
             .iter()
             .try_for_each(|(offset, bytes, size)| incoming.add(*offset, &bench.sent[..*bytes], *size));
@@ -87,7 +87,7 @@ fn an_incomplete_backup_is_refused_and_leaves_no_file() {
         assert!(matches!(result, Err(BackupError::Broken { .. })), "{parts:?}: {result:?}");
         assert!(bench.names().is_empty());
     }
-    let mut incoming = IncomingBackup::create(&bench.path()).unwrap();
+    let mut incoming = IncomingBackup::create(&bench.path(), Keys::default()).unwrap();
     let absurd = incoming.add(0, b"x", u64::MAX).unwrap_err();
     assert!(matches!(absurd, BackupError::NoSpace { .. }), "{absurd}");
 }
@@ -114,7 +114,11 @@ fn the_temporary_file_of_a_killed_process_is_replaced() {
 #[test]
 fn an_unwritable_path_is_reported() {
     let bench = Bench::new();
-    let missing = IncomingBackup::create(&bench.dir.path().join("no/b.db")).unwrap_err().to_string();
+    let missing =
+        IncomingBackup::create(&bench.dir.path().join("no/b.db"), Keys::default()).unwrap_err().to_string();
     assert!(missing.starts_with("cannot create ") && missing.contains("No such file"), "{missing}");
-    assert!(matches!(IncomingBackup::create(Path::new("/")), Err(BackupError::NoName { .. })));
+    assert!(matches!(
+        IncomingBackup::create(Path::new("/"), Keys::default()),
+        Err(BackupError::NoName { .. })
+    ));
 }

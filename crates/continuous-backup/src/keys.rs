@@ -1,0 +1,248 @@
+//! The keys of encrypted backups, in the [age](https://age-encryption.org/v1) format.
+//!
+//! Data is encrypted for every key of a file. So any one of them decrypts it, their order has no meaning, and the members
+//! of a cluster can receive a new key one at a time.
+
+#![expect(deprecated, reason = "the age tool of most distributions has no post-quantum keys")]
+
+use std::fmt;
+use std::io::{self, Read, Write};
+use std::path::Path;
+use std::sync::Arc;
+
+use age::secrecy::ExposeSecret;
+use age::stream::{StreamReader, StreamWriter};
+use age::x25519::{Identity, Recipient};
+use age::{DecryptError, Decryptor, Encryptor};
+use twox_hash::XxHash3_64;
+
+/// The most keys in a file. The name of an object lists their ids.
+pub const MAX_KEYS: usize = 8;
+
+/// The first bytes of encrypted data.
+pub const MAGIC: &[u8] = b"age-encryption.org/";
+
+/// The keys of a key file; none by default.
+#[derive(Clone, Default)]
+pub struct Keys {
+    keys: Arc<[(Identity, Recipient)]>,
+    ids: KeyIds,
+}
+
+/// A set of keys, each as a short hash of its public half. Empty for plaintext.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyIds([u32; MAX_KEYS]);
+
+/// Why encrypted data cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum KeyError {
+    /// There is no key file.
+    #[error("it is encrypted with age, and the key is missing: pass --backup-key-file")]
+    Missing,
+    /// The file has other keys.
+    #[error("wrong key: it is encrypted, but with none of the keys in --backup-key-file")]
+    Wrong,
+    /// The data has a passphrase instead of a key.
+    #[error("it is encrypted with a passphrase: decrypt it first, with `age -d`")]
+    Passphrase,
+    /// The data was changed.
+    #[error("the encrypted data is corrupt or truncated: {0}")]
+    Corrupt(String),
+}
+
+impl Keys {
+    /// Reads a key file, as `age-keygen` writes it. Without a path, there are no keys.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable, or has no key, too many, or anything else. The message never quotes it.
+    pub fn load(path: Option<&Path>) -> Result<Self, String> {
+        let Some(path) = path else { return Ok(Self::default()) };
+        if path.to_string_lossy().contains("AGE-SECRET-KEY-") {
+            return Err("--backup-key-file takes the path of a file, and not the key itself".to_owned());
+        }
+        let text = lograft_types::file::read_to_string(path).map_err(|error| error.to_string());
+        text.and_then(|text| Self::parse(&text))
+            .map_err(|why| format!("cannot use --backup-key-file {}: {why}", path.display()))
+    }
+
+    /// Parses the text of a key file.
+    ///
+    /// # Errors
+    /// See [`Self::load`].
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let mut keys = Vec::new();
+        for (line, number) in text.lines().map(str::trim).zip(1..) {
+            if line.is_empty() || line.starts_with('#') {
+                continue;
+            }
+            let Ok(identity) = line.parse::<Identity>() else {
+                return Err(format!(
+                    "line {number} is not a secret X25519 key of age: `lograft backup-key` generates one"
+                ));
+            };
+            let recipient = identity.to_public();
+            keys.push((identity, recipient));
+        }
+        let Some(ids) = KeyIds::new(keys.iter().map(|(_, recipient)| id(recipient)).collect()) else {
+            return Err(format!("it has {} keys, and must have 1 to {MAX_KEYS}", keys.len()));
+        };
+        Ok(Self { keys: keys.into(), ids })
+    }
+
+    /// Returns the text of a key file with one new key.
+    pub fn generate() -> String {
+        let identity = Identity::generate();
+        format!("# id: {:08x}\n{}\n", id(&identity.to_public()), identity.to_string().expose_secret())
+    }
+
+    /// Identifies the keys without revealing them.
+    pub const fn ids(&self) -> KeyIds {
+        self.ids
+    }
+
+    /// Returns a writer that encrypts for all keys. Without any, it passes the data on.
+    ///
+    /// # Errors
+    /// Fails if `output` does.
+    pub fn seal<W: Write>(&self, output: W) -> io::Result<Sealed<W>> {
+        if self.keys.is_empty() {
+            return Ok(Sealed::Plain(output));
+        }
+        let recipients = self.keys.iter().map(|(_, recipient)| recipient as &dyn age::Recipient);
+        let encryptor = Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
+        Ok(Sealed::Encrypted(Box::new(encryptor.wrap_output(output)?)))
+    }
+
+    /// Returns a reader that decrypts `input`. It fails if the data is corrupt or truncated.
+    ///
+    /// # Errors
+    /// See [`KeyError`].
+    pub fn open<R: Read>(&self, input: R) -> Result<StreamReader<R>, KeyError> {
+        let decryptor = Decryptor::new(input).map_err(|error| KeyError::Corrupt(error.to_string()))?;
+        if decryptor.is_scrypt() {
+            return Err(KeyError::Passphrase);
+        }
+        let identities = self.keys.iter().map(|(identity, _)| identity as &dyn age::Identity);
+        decryptor.decrypt(identities).map_err(|error| match error {
+            DecryptError::NoMatchingKeys => self.mismatch(),
+            error => KeyError::Corrupt(error.to_string()),
+        })
+    }
+
+    /// Checks that data for the keys `needed` can be opened.
+    pub(crate) fn check(&self, needed: KeyIds) -> Result<(), String> {
+        if needed.is_empty() || needed.iter().any(|id| self.ids.0.contains(&id)) {
+            return Ok(());
+        }
+        Err(format!("{} (it needs the key {needed})", self.mismatch()))
+    }
+
+    fn mismatch(&self) -> KeyError {
+        if self.keys.is_empty() { KeyError::Missing } else { KeyError::Wrong }
+    }
+}
+
+impl fmt::Debug for Keys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.ids.fmt(f)
+    }
+}
+
+/// Never 0, which marks an unused place in [`KeyIds`].
+fn id(recipient: &Recipient) -> u32 {
+    (XxHash3_64::oneshot(recipient.to_string().as_bytes()) as u32).max(1)
+}
+
+impl KeyIds {
+    fn new(mut ids: Vec<u32>) -> Option<Self> {
+        ids.sort_unstable();
+        ids.dedup();
+        let mut set = Self::default();
+        set.0.get_mut(..ids.len())?.copy_from_slice(&ids);
+        (!set.is_empty()).then_some(set)
+    }
+
+    fn iter(self) -> impl Iterator<Item = u32> {
+        self.0.into_iter().filter(|id| *id != 0)
+    }
+
+    /// Whether there is no key.
+    pub fn is_empty(self) -> bool {
+        self == Self::default()
+    }
+
+    /// The ids, each as eight hexadecimal digits.
+    pub fn names(self) -> Vec<String> {
+        self.iter().map(|id| format!("{id:08x}")).collect()
+    }
+
+    pub(crate) fn includes(self, other: Self) -> bool {
+        other.iter().all(|id| self.0.contains(&id))
+    }
+
+    /// The end of an object's name.
+    pub(crate) fn suffix(self) -> String {
+        if self.is_empty() { String::new() } else { format!(".{}.age", self.names().join(".")) }
+    }
+
+    pub(crate) fn from_suffix(suffix: &str) -> Option<Self> {
+        if suffix.is_empty() {
+            return Some(Self::default());
+        }
+        let names = suffix.strip_prefix('.')?.strip_suffix(".age")?.split('.');
+        let ids = Self::new(names.map(|name| u32::from_str_radix(name, 16).ok()).collect::<Option<_>>()?)?;
+        (ids.suffix() == suffix).then_some(ids)
+    }
+}
+
+impl fmt::Display for KeyIds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.names().join(" or "))
+    }
+}
+
+/// See [`Keys::seal`]. The output is incomplete until [`Self::finish`].
+pub enum Sealed<W: Write> {
+    /// There are no keys.
+    Plain(W),
+    /// There are keys.
+    Encrypted(Box<StreamWriter<W>>),
+}
+
+impl<W: Write> Sealed<W> {
+    /// Writes the end of the data.
+    ///
+    /// # Errors
+    /// Fails if the output does.
+    pub fn finish(self) -> io::Result<W> {
+        let mut output = match self {
+            Self::Plain(output) => output,
+            Self::Encrypted(writer) => writer.finish()?,
+        };
+        output.flush()?;
+        Ok(output)
+    }
+
+    fn writer(&mut self) -> &mut dyn Write {
+        match self {
+            Self::Plain(output) => output,
+            Self::Encrypted(writer) => writer,
+        }
+    }
+}
+
+impl<W: Write> Write for Sealed<W> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        self.writer().write(data)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.writer().flush()
+    }
+}
+
+impl<W: Write> fmt::Debug for Sealed<W> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sealed").finish_non_exhaustive()
+    }
+}
