@@ -54,7 +54,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
     let (name, cluster, originals) = (&recovery.meta.name, recovery.meta.cluster_id, shown(&originals?));
     output::print(&format!(
         "{name} is now the only member of the new cluster {cluster}. The original files are in {originals}.\n\
-         Start it with `lograft serve --name {name} --data-dir {target}` and its other usual flags.\n\
+         Start it with `lograft serve --name {name} --data-dir {target}` and its other usual flags, or with its usual `etcd` command.\n\
          Then add members with `lograft member add`, each with an empty data directory.\n"
     ))
 }

@@ -54,3 +54,22 @@ async fn serve_a_used_directory_and_a_member_that_responds_all_keep_a_majority_w
         assert!(node.http("GET", "/readyz", "").await.1.contains("waiting for n3"));
     }
 }
+
+#[tokio::test]
+async fn neither_an_old_directory_nor_an_empty_one_undoes_or_blocks_a_restore() {
+    let old = unpack_from("members.tar.gz");
+    let restore = async |has_old_directory| {
+        let mut cluster = unpack_from("restored-members.tar.gz");
+        std::fs::remove_dir_all(&cluster.nodes[2].data_dir).unwrap();
+        if has_old_directory {
+            std::fs::rename(&old.nodes[2].data_dir, &cluster.nodes[2].data_dir).unwrap();
+        }
+        cluster.nodes.iter_mut().for_each(Node::start_as_etcd);
+        cluster.nodes[0].eventually_sets("new", "written").await;
+        assert_eq!(cluster.nodes[0].status().await.unwrap().keys, 158 + 1);
+        cluster
+    };
+    let (with_old, with_empty) = tokio::join!(restore(true), restore(false));
+    with_old.nodes[2].eventually_logs("has data from before that").await;
+    with_empty.nodes[2].eventually_gets("new", |value| value == Some("written")).await;
+}

@@ -409,7 +409,7 @@ impl Reconfiguration {
 /// directory is known, unless the member was absent from the bootstrap.
 fn first_membership(view: ClusterView<'_>, index: LogIndex) -> Option<Membership> {
     let mut membership = Membership { index, lineage: lineage(view), ..view.latest().clone() };
-    let has_met_majority = 2 * membership.initial_members().len() > membership.members.len();
+    let has_met_majority = membership.has_pinned_majority();
     for member in &mut membership.members {
         if member.id == view.id() {
             (member.incarnation, member.feature_level) = (view.config.incarnation, view.config.feature_level);

@@ -215,6 +215,11 @@ impl Membership {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
+    /// Whether the data directory IDs of a majority of the members are known.
+    pub fn has_pinned_majority(&self) -> bool {
+        2 * self.initial_members().len() > self.members.len()
+    }
+
     /// Whether this is an initial member without which the cluster was bootstrapped, and which has not joined since.
     pub fn is_late(&self, id: NodeId) -> bool {
         let is_missing =

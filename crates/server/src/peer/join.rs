@@ -250,7 +250,7 @@ impl JoiningNode {
                 awaited.send_replace(missing.clone());
             }
             if let Ok(caller) = callers.try_recv() {
-                if !initial_members.contains_key(&caller.name) {
+                if !self.is_restored() && !initial_members.contains_key(&caller.name) {
                     // A member runs, although this node cannot reach it.
                     absence.reset();
                 }
@@ -304,7 +304,7 @@ impl JoiningNode {
     }
 
     fn tally(&self, answers: Vec<(String, JoinAnswer)>) -> Tally {
-        let mut attendance = Attendance { members: self.others.len() + 1, ready: 1, silent: 0 };
+        let mut attendance = Attendance { members: self.others.len() + 1, ready: 1, absent: 0 };
         let mut missing = Vec::new();
         let mut initial_members = BTreeMap::new();
         let mut written = BTreeMap::new();
@@ -320,13 +320,16 @@ impl JoiningNode {
                 }
                 JoinAnswer::Nothing(why) => missing.push(format!("{member} ({why})")),
                 JoinAnswer::Silent(why) => {
-                    attendance.silent += 1;
+                    attendance.absent += 1;
                     missing.push(format!("{member} ({why})"));
                 }
                 JoinAnswer::Joined(_) | JoinAnswer::Refused(..) | JoinAnswer::Late => {
                     unreachable!("a decisive answer should have ended the join")
                 }
             }
+        }
+        if self.is_restored() {
+            attendance.absent = missing.len();
         }
         // If another member has already bootstrapped, the data directory ids that it persisted override the ids just
         // reported, because a member's directory may have been replaced since that bootstrap.

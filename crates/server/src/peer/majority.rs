@@ -15,9 +15,10 @@ use tokio::time::Instant;
 /// How long a majority waits for the other initial members. Members that are started together are rarely further apart.
 const ABSENCE: Duration = Duration::from_secs(5);
 
-/// Measures for how long a majority has been ready, while the other members were silent.
+/// Measures for how long a majority has been ready, while the other members were absent.
 ///
-/// A member that responds in any way is not absent: it may be loading an existing cluster's data, or run etcd.
+/// For a majority without data, only a silent member is absent: any other may be loading an existing cluster's data, or
+/// run etcd. A majority that an operator has restored replaces whatever the others have.
 #[derive(Debug, Default)]
 pub(crate) struct Absence {
     since: Option<Instant>,
@@ -29,13 +30,13 @@ pub(super) struct Attendance {
     pub(super) members: usize,
     /// Includes this node.
     pub(super) ready: usize,
-    pub(super) silent: usize,
+    pub(super) absent: usize,
 }
 
 impl Absence {
-    pub(super) fn record(&mut self, Attendance { members, ready, silent }: Attendance) {
-        assert!(ready + silent <= members, "a member counts twice");
-        if 2 * ready > members && ready + silent == members {
+    pub(super) fn record(&mut self, Attendance { members, ready, absent }: Attendance) {
+        assert!(ready + absent <= members, "a member counts twice");
+        if 2 * ready > members && ready + absent == members {
             self.since.get_or_insert_with(Instant::now);
         } else {
             self.reset();
@@ -88,8 +89,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_majority_continues_only_after_all_others_were_silent_throughout() {
         let cases = [(3, 2, 1, true), (5, 3, 2, true), (3, 1, 2, false), (4, 2, 2, false), (5, 3, 1, false)];
-        for (members, ready, silent, expected) in cases {
-            let attendance = Attendance { members, ready, silent };
+        for (members, ready, absent, expected) in cases {
+            let attendance = Attendance { members, ready, absent };
             let mut absence = Absence::default();
             absence.record(attendance);
             assert!(!absence.is_confirmed());
@@ -97,7 +98,7 @@ mod tests {
             absence.record(attendance);
             assert_eq!(absence.is_confirmed(), expected, "{attendance:?}");
 
-            absence.record(Attendance { silent: 0, ..attendance });
+            absence.record(Attendance { absent: 0, ..attendance });
             absence.record(attendance);
             assert!(!absence.is_confirmed());
         }

@@ -376,6 +376,14 @@ impl Raft for RaftService {
                     v1::JoinResponse { answer, cluster_id, membership, restored_crc32c, ..join_response() };
                 return Ok(Response::new(response));
             }
+            // A late member can join as soon as the majority has committed its first configuration.
+            JoinVerdict::Refused(_)
+                if newest.index == LogIndex::ZERO
+                    && newest.has_pinned_majority()
+                    && joining.is_some_and(|member| member.incarnation == 0) =>
+            {
+                return Err(lags());
+            }
             JoinVerdict::Refused(reason) => {
                 let answer = Answer::Refused.into();
                 let (cluster_id, node_id) = (cluster.get(), joining.map_or(0, |member| member.id.get()));

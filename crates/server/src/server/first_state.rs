@@ -25,6 +25,11 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a node keeps answering after it has found a conflict, so that the others report it too, and do not wait.
 const CONFLICT_LINGER: Duration = Duration::from_secs(2);
 
+const MAJORITY_ADVICE: &str =
+    "A majority of restored members continues without the others after a few seconds";
+const SUPERSEDED: &str = "the other members were restored from a snapshot, and this one has data from before that: move its \
+                          data directory away, and restore the same snapshot here";
+
 /// Replaces a [provisional](Meta::is_provisional) state by the newest one that any member has restored.
 pub(super) async fn settle(
     config: &ServerConfig,
@@ -90,10 +95,12 @@ impl<'a> Stage<'a> {
         let dialer = Dialer::new(self.lifecycle.tls.peers.clone(), Some(meta.cluster_id));
         let mut question = own.first_question();
         let mut absence = accepts_majority(self.config).then(Absence::default);
+        let advice = if absence.is_some() && !own.is_used(&own.candidate) { MAJORITY_ADVICE } else { advice };
         let mut reminder = Instant::now() + 10 * PAUSE;
         let copied = loop {
             let (text, reasons) = match own.round(&dialer, &mut question, absence.as_mut()).await {
                 Round::Late => return Ok(Some(late_member_meta(meta))),
+                Round::Superseded => (SUPERSEDED.to_owned(), String::new()),
                 Round::Conflict(why) => {
                     sleep(CONFLICT_LINGER).await;
                     return Err(StartError::Disagreement(why));

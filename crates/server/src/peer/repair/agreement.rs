@@ -40,9 +40,6 @@ use decision::{Answer, Cause, Decision, decide, foremost};
 /// The most revisions that are hashed for one request. A round needs at most two for each member.
 const MAX_HASHED_REVISIONS: usize = 64;
 
-const RESTORED_WITHOUT: &str =
-    "its cluster was restored without this member: to join it, start this node with an empty data directory";
-
 /// A state with which the cluster could start.
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
@@ -86,6 +83,8 @@ pub(crate) enum Round {
     Chosen(Box<Candidate>),
     /// The cluster has started without this node.
     Late,
+    /// The others were restored, and this node has data from before that.
+    Superseded,
     /// These members have not answered, each for its reason. Empty if only the question has changed.
     Waiting(BTreeMap<String, String>),
     /// The members' states contradict each other, for this reason.
@@ -217,7 +216,6 @@ impl Agreement {
         let mut candidates = BTreeMap::from([(self.identity.node, own)]);
         let mut missing = BTreeSet::new();
         let mut reasons = BTreeMap::new();
-        let mut silent = 0;
         let peers: Vec<_> =
             question.membership.members.iter().filter(|member| member.id != self.identity.node).collect();
         let requests: Vec<_> = peers.iter().map(|peer| self.ask(dialer, peer, &question.revisions)).collect();
@@ -226,24 +224,37 @@ impl Agreement {
                 Ok(Reply::Offers(candidate)) => {
                     candidates.insert(peer.id, *candidate);
                 }
+                Ok(Reply::Runs) if self.is_used(&self.candidate) => return Round::Superseded,
                 Ok(Reply::Runs) => return Round::Late,
                 Err(failure) => {
-                    silent += usize::from(failure.is_silent);
                     missing.insert(peer.id);
                     reasons.insert(peer.name.clone(), sanitize(&failure.why, 200));
                 }
             }
         }
 
+        // A restore starts the log again, so a used directory only seems to be ahead of a restored majority. Had it followed
+        // that restore, it could have committed nothing without them.
+        let members = candidates.len() + missing.len();
+        let ready = candidates.values().filter(|candidate| !self.is_used(candidate)).count();
+        if 2 * ready >= members {
+            if self.is_used(&self.candidate) {
+                return Round::Superseded;
+            }
+            for (id, used) in candidates.extract_if(.., |_, candidate| self.is_used(candidate)) {
+                missing.insert(id);
+                reasons.insert(used.member().name.clone(), "it was not restored".to_owned());
+            }
+        }
+
         if let Some(absence) = absence {
-            let ready = candidates.values().filter(|candidate| !self.is_used(candidate)).count();
-            absence.record(Attendance { members: candidates.len() + missing.len(), ready, silent });
-            if absence.is_confirmed() {
+            absence.record(Attendance { members, ready, absent: members - ready });
+            let chosen = candidates.values().filter(|candidate| candidate.answer.is_chosen).count();
+            if absence.is_confirmed() || (2 * ready > members && chosen > 0) {
                 missing.clear();
             }
             // The choice of a majority is final, even if this node has restored a later state.
-            let chosen = candidates.values().filter(|candidate| candidate.answer.is_chosen).count();
-            if 2 * chosen > question.membership.members.len() && ready == candidates.len() {
+            if 2 * chosen > members && ready == candidates.len() {
                 candidates.retain(|_, candidate| candidate.answer.is_chosen);
             }
         }
@@ -286,9 +297,6 @@ impl Agreement {
         let Offer { snapshot, membership, .. } =
             offer_from_wire(response).map_err(|refusal| refused(&refusal))?;
         if membership.is_late(self.identity.node) {
-            if self.is_used(&self.candidate) {
-                return Err(RESTORED_WITHOUT.to_owned().into());
-            }
             return Ok(Reply::Runs);
         }
         let (Some(snapshot), Some(state)) = (snapshot, state) else {
