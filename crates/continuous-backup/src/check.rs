@@ -108,7 +108,8 @@ impl Checker {
             if chunk.after() > index {
                 continue;
             }
-            match self.reporter.retry(TASK, || self.series.read(*chunk, decode_entries)).await {
+            match self.reporter.reread(TASK, &self.series, || self.series.read(*chunk, decode_entries)).await
+            {
                 Ok((head, entries)) => {
                     let Ok((entered, later)) = link::enter(link, index, &head, &entries) else {
                         let path = self.series.path(chunk);
@@ -134,7 +135,7 @@ impl Checker {
     }
 
     async fn check_snapshot(&self, catalog: &Catalog, manifest: &Object) -> Result<Option<Link>, Error> {
-        let head = self.reporter.retry(TASK, || self.series.read_head(*manifest)).await?;
+        let head = self.reporter.reread(TASK, &self.series, || self.series.read_head(*manifest)).await?;
         let mismatch =
             || Error::Corrupt(format!("{} does not match its state hash", self.series.path(manifest)));
         let mut sums = StoreCheck::default();
@@ -143,7 +144,7 @@ impl Checker {
                 self.series
                     .read(part, |_, lines| BlockCheck::parse(&lines).map_err(|error| error.to_string()))
             };
-            let (_, block) = self.reporter.retry(TASK, read).await?;
+            let (_, block) = self.reporter.reread(TASK, &self.series, read).await?;
             sums.add(block).map_err(|_| mismatch())?;
             pace(&part).await;
         }

@@ -15,11 +15,11 @@ use lograft_actor::tasks::blocking;
 use lograft_os::clock::unix_time_ms;
 use lograft_types::LogIndex;
 use lograft_types::uploads::BackupTask::Expiry as TASK;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use crate::bucket::Listed;
-use crate::catalog::find_parts;
+use crate::catalog::{Catalog, find_parts};
 use crate::check::pace;
 use crate::object::{CHECKS, CHUNKS, Label, MANIFESTS, Object, PARTS, Series, sort_key};
 use crate::report::{Backoff, Reporter};
@@ -67,11 +67,13 @@ pub(crate) struct Expiry {
     verdicts: BTreeMap<u64, bool>,
     /// The snapshot before which everything was removed.
     done: Option<Object>,
+    /// The newest date of a target that takes no writes, and when that was read.
+    last_date: Option<(u64, Instant)>,
 }
 
 impl Expiry {
     pub(crate) const fn new(series: Series, reporter: Reporter) -> Self {
-        Self { series, reporter, verdicts: BTreeMap::new(), done: None }
+        Self { series, reporter, verdicts: BTreeMap::new(), done: None, last_date: None }
     }
 
     pub(crate) async fn run(mut self, retention: Duration, members: Arc<dyn Members>) {
@@ -81,6 +83,7 @@ impl Expiry {
         loop {
             let own = Retention { clock_ms: unix_time_ms(), retention_ms: retention.as_millis() as u64 };
             let Some(agreed) = agree(own, &members.retentions().await) else {
+                info!("nothing expires from the backup until a majority reports its --backup-retention");
                 sleep(period).await;
                 continue;
             };
@@ -123,11 +126,17 @@ impl Expiry {
     }
 
     /// Returns the time by the target's clock, or an earlier one.
-    async fn target_time_ms(&self) -> Result<u64, Error> {
-        // A target that is full must still expire, so the newest date that it has will do.
-        let probe = self.series.put_check(LogIndex::ZERO, unix_time_ms()).await;
+    async fn target_time_ms(&mut self) -> Result<u64, Error> {
+        let Ok(probe) = self.series.put_check(LogIndex::ZERO, unix_time_ms()).await else {
+            // A target that is full must still expire.
+            let catalog = Catalog::latest(self.series.clone()).await?;
+            let newest_ms =
+                catalog.chunks.last().or(catalog.manifests.last()).map_or(0, |object| object.stored_ms);
+            let (date_ms, read) = self.last_date.get_or_insert((newest_ms, Instant::now()));
+            return Ok(date_ms.saturating_add(read.elapsed().as_millis() as u64));
+        };
+        self.last_date = None;
         let checks = self.series.list(CHECKS, LogIndex::ZERO).await?;
-        let Ok(probe) = probe else { return Ok(checks.last().map_or(0, |check| check.stored_ms)) };
         // If it stays, it expires like the others.
         let _ = self.series.bucket.delete(self.series.path(&probe)).await;
         Ok(checks.iter().find(|check| check.checksum == probe.checksum).map_or(0, |probe| probe.stored_ms))
@@ -140,7 +149,7 @@ impl Expiry {
         }
         let mut is_intact = true;
         for object in parts.iter().chain([manifest]) {
-            let fetched = self.reporter.retry(TASK, || self.series.fetch(*object)).await;
+            let fetched = self.reporter.reread(TASK, &self.series, || self.series.fetch(*object)).await;
             if unless_corrupt(fetched)?.is_none() {
                 self.reporter
                     .incident(format!("{} is corrupt, so older objects are kept", self.series.path(object)));

@@ -136,7 +136,7 @@ fn bounds(stamps: &[Stamp], time_ms: u64) -> (usize, usize) {
     let mut highest_ms = 0;
     for (position, stamp) in stamps.iter().enumerate() {
         let may_be_slow = stamp.time_ms.saturating_add(LEADER_SKEW_MS) < highest_ms;
-        if stamp.time_ms <= time_ms && (!may_be_slow || stamp.latest_ms <= time_ms) {
+        if stamp.time_ms <= time_ms && (!may_be_slow || stamp.latest_ms.max(highest_ms) <= time_ms) {
             before = position + 1;
         }
         if !stamp.is_postdated() {

@@ -1,17 +1,22 @@
 //! How the tasks of a backup report their state, and pace their retries.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use lograft_types::LogIndex;
 use lograft_types::uploads::{BackupStatus, BackupTask};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::Error;
+use crate::object::{MANIFESTS, Series};
 
 /// The pause after a failure of the bucket during background work.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
+/// About two minutes.
+const MAX_REREADS: u32 = 6;
 
 /// A pause that doubles with each failure.
 #[derive(Clone, Debug)]
@@ -88,13 +93,41 @@ impl Reporter {
     where
         F: Future<Output = Result<T, Error>>,
     {
+        let was_failing = self.is_failing(task);
         let mut backoff = RETRY;
         loop {
-            match operation().await {
-                Err(Error::Bucket(error)) => self.failed(task, &error),
-                result => return result,
-            }
+            let result = operation().await;
+            let Err(Error::Bucket(error)) = result else {
+                if !was_failing {
+                    self.succeeded(task);
+                }
+                return result;
+            };
+            self.failed(task, &error);
             sleep(backoff.next()).await;
         }
+    }
+
+    /// Like [`Self::retry`], but an object counts as corrupt if it stays unreadable while the bucket can be listed.
+    pub(crate) async fn reread<T, F>(
+        &self,
+        task: BackupTask,
+        series: &Series,
+        read: impl Fn() -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let failures = AtomicU32::new(0);
+        let attempt = || async {
+            let error = match read().await {
+                Err(Error::Bucket(error)) => error,
+                result => return result,
+            };
+            series.list(MANIFESTS, LogIndex::ZERO).await?;
+            let earlier = failures.fetch_add(1, Ordering::Relaxed);
+            Err(if earlier < MAX_REREADS { Error::Bucket(error) } else { Error::Corrupt(error.to_string()) })
+        };
+        self.retry(task, attempt).await
     }
 }

@@ -5,7 +5,7 @@ use lograft_types::{LogIndex, Revision};
 use crate::Error;
 use crate::catalog::{Catalog, Gap};
 use crate::moment::{self, Moment};
-use crate::object::{Object, Point, format_time};
+use crate::object::{Object, format_time};
 use crate::replay::{OnMismatch, ReplayError, State, Stop};
 
 /// Receives the bytes that were read, and their approximate total.
@@ -22,16 +22,6 @@ pub enum Goal {
     Revision(Revision),
 }
 
-impl Goal {
-    fn includes(self, point: Point) -> bool {
-        match self {
-            Self::Latest => true,
-            Self::Time(time_ms) => point.time_ms <= time_ms,
-            Self::Revision(revision) => point.revision <= revision,
-        }
-    }
-}
-
 /// Rebuilds the state at `goal`.
 ///
 /// # Errors
@@ -43,7 +33,7 @@ pub async fn restore(
     on_mismatch: OnMismatch,
     progress: Progress<'_>,
 ) -> Result<State, Error> {
-    let catalog = choose(all, goal)?;
+    let catalog = choose(all)?;
     // An exact state from an older snapshot is better than a doubtful one from the newest.
     let mut restore = Restore { catalog, on_mismatch: OnMismatch::Fail, progress };
     let mut restored = restore.at_goal(goal).await;
@@ -51,34 +41,23 @@ pub async fn restore(
         restore.on_mismatch = on_mismatch;
         restored = restore.at_goal(goal).await;
     }
-
-    let mut state = restored?;
-    for other in all.iter().filter(|other| !std::ptr::eq(*other, catalog)) {
-        state.warnings.push(format!("passing over the series {}, which begins later", other.series));
-    }
-    Ok(state)
+    restored
 }
 
-/// Returns the only series that can have `goal`.
+/// Returns the only series.
 ///
-/// The end of a series never excludes it: its cluster may just have been quiet, while a rehearsal wrote a later one.
-fn choose(all: &[Catalog], goal: Goal) -> Result<&Catalog, Error> {
+/// No series is excluded by its times. Its cluster may have been quiet while a rehearsal wrote another, and its earlier
+/// points may have expired.
+fn choose(all: &[Catalog]) -> Result<&Catalog, Error> {
     if let [only] = all {
         return Ok(only);
     }
-    let begun: Vec<_> = all.iter().filter(|catalog| goal.includes(catalog.start())).collect();
-    if let [only] = begun[..] {
-        // After its end, the goal may lie in the expired part of another series.
-        let is_within = !goal.includes(only.end()) || goal == Goal::Revision(only.end().revision);
-        // After a fork, either series may be that of the clone.
-        let is_forked = all.iter().filter(|other| other.series.cluster == only.series.cluster).count() > 1;
-        if is_within && !is_forked {
-            return Ok(only);
-        }
-    }
     let choice = |one: &Catalog| format!("--series {} has {} to {}", one.series, one.start(), one.end());
     let choices: Vec<_> = all.iter().map(choice).collect();
-    Err(Error::NotFound(format!("several clusters have backups here; choose one: {}", choices.join("; "))))
+    Err(Error::NotFound(format!(
+        "several clusters, or clones of one, have backups here; choose one: {}",
+        choices.join("; ")
+    )))
 }
 
 struct Restore<'a> {
@@ -147,7 +126,7 @@ impl Restore<'_> {
         }
         choices.dedup();
         Error::NotFound(format!(
-            "a leader's clock was wrong, so several moments may be {}; choose one of these, or a revision between them: {}",
+            "the clock of a leader or of the target was wrong, so several moments may be {}; choose one of these, or a revision between them: {}",
             format_time(time_ms),
             choices.join("; ")
         ))

@@ -252,13 +252,15 @@ async fn a_later_series_never_supersedes_a_quiet_one() {
     quiet.snapshot(3, None).await;
     quiet.chunk(3, 5).await;
     rehearsal.snapshot(10, None).await;
-    for goal in [Goal::Latest, Goal::Time(7000), Goal::Time(11_000), Goal::Revision(point(10).revision)] {
+    for goal in [
+        Goal::Latest,
+        Goal::Time(4000),
+        Goal::Time(7000),
+        Goal::Time(11_000),
+        Goal::Revision(point(10).revision),
+    ] {
         assert_eq!(quiet.restored(goal).await.unwrap_err().matches("--series").count(), 2, "{goal:?}");
     }
-    assert_eq!(quiet.restored(Goal::Time(4000)).await, Ok(4));
-
-    Series { lineage: 2, ..quiet.clone() }.snapshot(9, None).await;
-    assert!(quiet.restored(Goal::Time(4000)).await.unwrap_err().contains("--series"), "it may be a clone's");
 }
 
 #[tokio::test]

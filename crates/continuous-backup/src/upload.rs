@@ -45,6 +45,8 @@ use snapshot::Start;
 const PAUSE: Duration = Duration::from_secs(2);
 /// The pause after failed rounds. It still lets a write reach a target within ten seconds of its return.
 const RETRY: Backoff = Backoff::new(PAUSE, Duration::from_secs(8));
+/// The pause after rounds in which the target has lost a whole snapshot.
+const RESEND: Backoff = Backoff::new(PAUSE, Duration::from_secs(600));
 /// A leader without writes lists the bucket at most this often.
 const IDLE_LISTING: Duration = Duration::from_secs(10);
 /// A listing is followed by a rest that is this many times as long, up to [`LONGEST_REST`].
@@ -115,6 +117,7 @@ impl Uploader {
     pub async fn run(self, mut keys: Keys, mut stopping: watch::Receiver<()>) {
         let mut shift = None;
         let mut backoff = RETRY;
+        let mut resend = RESEND;
         let mut had_leader = true;
         let mut is_last = false;
         while let Ok(node) = self.node.status().await {
@@ -132,10 +135,15 @@ impl Uploader {
             if is_last {
                 return;
             }
-            if result.is_ok() {
-                backoff = RETRY;
-            }
-            let pause = if result.is_err() && duty == Duty::Leader { backoff.next() } else { PAUSE };
+            let pause = match result {
+                Err(Error::Corrupt(_)) if duty == Duty::Leader => resend.next(),
+                Err(_) if duty == Duty::Leader => backoff.next(),
+                Err(_) | Ok(()) => {
+                    backoff = RETRY;
+                    resend = RESEND;
+                    PAUSE
+                }
+            };
             is_last = timeout(pause, stopping.changed()).await.is_ok();
         }
     }

@@ -126,13 +126,16 @@ impl Uploader {
         if let Some(verdict) = verdicts.get(&object.checksum) {
             return Ok(*verdict);
         }
+        if !self.has_committed(object.index()).await? {
+            verdicts.insert(object.checksum, Verdict::Foreign);
+            return Ok(Verdict::Foreign);
+        }
         let series = &catalog.series;
         // Its key was retired. That of the newest object was not, and a snapshot with the current keys follows.
         if series.check_keys(&object).is_err() {
             verdicts.insert(object.checksum, Verdict::Own(Link::begin()));
             return Ok(verdicts[&object.checksum]);
         }
-        let is_committed = self.has_committed(object.index()).await?;
 
         let parse = |label, body| match label {
             Label::Chunk { .. } => decode_entries(label, body),
@@ -140,7 +143,6 @@ impl Uploader {
         };
         let verdict = match unless_corrupt(series.read(object, parse).await)? {
             None => Verdict::Corrupt,
-            Some(_) if !is_committed => Verdict::Foreign,
             Some((head, entries)) => {
                 let link = head.link.map_or_else(Link::begin, |link| link.extend(&entries));
                 let hashes = head.entry_hash.zip(self.entry_hash(object.index()).await);

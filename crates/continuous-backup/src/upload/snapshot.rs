@@ -48,16 +48,26 @@ pub(super) async fn upload(
     head.link = Some(link);
     head.entry_hash = uploader.entry_hash(at.index).await;
     let mut paths = Vec::new();
-    if let Err(error) = upload_parts(uploader, series, &header, store, upload, &mut paths).await {
-        // Otherwise, repeated attempts could fill the bucket. What remains expires later.
-        while let Some(path) = paths.pop()
-            && series.bucket.delete(path).await.is_ok()
-        {}
-        return Err(error);
-    }
-    let label = Label::Manifest { at, upload, parts: paths.len() as u64, restart_after };
-    put(series, series.encode(label, &head, &[])).await?;
-    if series.list(MANIFESTS, at.index).await?.iter().all(|manifest| manifest.label != label) {
+    let store_all = async {
+        upload_parts(uploader, series, &header, store, upload, &mut paths).await?;
+        let label = Label::Manifest { at, upload, parts: paths.len() as u64, restart_after };
+        let (manifest, data) = series.encode(label, &head, &[]);
+        paths.push(series.path(&manifest));
+        put(series, (manifest, data)).await.map(|()| manifest)
+    };
+    let manifest = match store_all.await {
+        Ok(manifest) => manifest,
+        Err(error) => {
+            // Otherwise, repeated attempts could fill the bucket. What remains expires later.
+            while let Some(path) = paths.pop()
+                && series.bucket.delete(path).await.is_ok()
+            {}
+            return Err(error);
+        }
+    };
+
+    series.fetch(manifest).await?;
+    if series.list(MANIFESTS, at.index).await?.iter().all(|listed| listed.label != manifest.label) {
         return Err(Error::Corrupt("the target has accepted a snapshot, but does not list it".to_owned()));
     }
     info!(%series, %at, keys = header.keys, "uploaded a snapshot to the backup");

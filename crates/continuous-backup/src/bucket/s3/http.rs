@@ -63,7 +63,9 @@ impl Http {
         let proxy = Matcher::builder().https(&url).build().intercept(&any_server);
         let Some(proxy) = proxy.filter(|proxy| matches!(proxy.uri().scheme_str(), Some("http" | "https")))
         else {
-            return Err(io::Error::other("HTTPS_PROXY must be an http:// or https:// URL"));
+            // The variable may be meant for other programs.
+            tracing::warn!("ignoring HTTPS_PROXY, which is no http:// or https:// URL");
+            return Ok(Self { direct, proxy: None });
         };
         let mut tunnel = Tunnel::new(proxy.uri().clone(), with_tls().build());
         if let Some(credentials) = proxy.basic_auth() {
