@@ -21,7 +21,7 @@ use tracing::info;
 use crate::bucket::Listed;
 use crate::catalog::{Catalog, find_parts};
 use crate::check::pace;
-use crate::object::{CHECKS, CHUNKS, Label, MANIFESTS, Object, PARTS, Series, sort_key};
+use crate::object::{CHECKS, CHUNKS, Label, MANIFESTS, Object, ObjectId, PARTS, Series, sort_key};
 use crate::report::{Backoff, Reporter};
 use crate::{Error, unless_corrupt};
 
@@ -63,8 +63,8 @@ fn agree(own: Retention, others: &[Option<Retention>]) -> Option<Retention> {
 pub(crate) struct Expiry {
     series: Series,
     reporter: Reporter,
-    /// Whether a snapshot was intact, by the checksum of its manifest. None is downloaded twice.
-    verdicts: BTreeMap<u64, bool>,
+    /// Whether a snapshot was intact, by its manifest. None is downloaded twice.
+    verdicts: BTreeMap<ObjectId, bool>,
     /// The snapshot before which everything was removed.
     done: Option<Object>,
     /// The newest date of a target that takes no writes, and when that was read.
@@ -105,7 +105,7 @@ impl Expiry {
         Retention { clock_ms, retention_ms }: Retention,
     ) -> Result<Deletion, Error> {
         let mut old = self.series.list(MANIFESTS, LogIndex::ZERO).await?;
-        self.verdicts.retain(|checksum, _| old.iter().any(|manifest| manifest.checksum == *checksum));
+        self.verdicts.retain(|id, _| old.iter().any(|manifest| manifest.id() == *id));
         keep_until(&mut old, clock_ms.saturating_sub(retention_ms));
         if old.is_empty() || old.last() == self.done.as_ref() {
             return Ok(Deletion::Allowed);
@@ -144,7 +144,7 @@ impl Expiry {
 
     async fn is_intact(&mut self, manifest: &Object, parts: &[Object]) -> Result<bool, Error> {
         let Ok(parts) = find_parts(&self.series, parts, manifest) else { return Ok(false) };
-        if let Some(verdict) = self.verdicts.get(&manifest.checksum) {
+        if let Some(verdict) = self.verdicts.get(&manifest.id()) {
             return Ok(*verdict);
         }
         let mut is_intact = true;
@@ -158,7 +158,7 @@ impl Expiry {
             }
             pace(object).await;
         }
-        self.verdicts.insert(manifest.checksum, is_intact);
+        self.verdicts.insert(manifest.id(), is_intact);
         Ok(is_intact)
     }
 

@@ -118,13 +118,14 @@ impl Keys {
     /// # Errors
     /// See [`KeyError`].
     pub fn open<R: Read>(&self, input: R) -> Result<StreamReader<R>, KeyError> {
-        let decryptor = Decryptor::new(input).map_err(|error| KeyError::Corrupt(error.to_string()))?;
-        if decryptor.is_scrypt() {
-            return Err(KeyError::Passphrase);
-        }
+        let decryptor = match Decryptor::new(input) {
+            Ok(decryptor) if decryptor.is_scrypt() => return Err(KeyError::Passphrase),
+            _ if self.keys.is_empty() => return Err(KeyError::Missing),
+            read => read.map_err(|error| KeyError::Corrupt(error.to_string()))?,
+        };
         let identities = self.keys.iter().map(|(identity, _)| identity as &dyn age::Identity);
         decryptor.decrypt(identities).map_err(|error| match error {
-            DecryptError::NoMatchingKeys => self.mismatch(),
+            DecryptError::NoMatchingKeys => KeyError::Wrong,
             error => KeyError::Corrupt(error.to_string()),
         })
     }

@@ -31,7 +31,7 @@ pub(crate) const PARTS: &str = "parts";
 pub(crate) const CHECKS: &str = "checks";
 
 /// A state in a backup.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Point {
     /// The index of its last entry.
     pub index: LogIndex,
@@ -55,7 +55,7 @@ pub fn format_time(time_ms: u64) -> String {
 }
 
 /// What an object holds. Its name has all of this, so that a listing shows what can be restored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Label {
     /// The entries after an index.
     Chunk { end: Point, after: LogIndex },
@@ -134,6 +134,9 @@ pub(crate) fn sort_key(index: LogIndex) -> String {
     format!("{:020}", index.get())
 }
 
+/// Identifies an object in its series, whatever its date.
+pub(crate) type ObjectId = (u64, Label);
+
 /// An object in a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Object {
@@ -152,6 +155,10 @@ impl Object {
         let (label, checksum, suffix) = Label::parse(&path)?;
         let keys = KeyIds::from_suffix(suffix)?;
         Some(Self { label, checksum, keys, size_bytes: listed.size_bytes, stored_ms: listed.stored_ms })
+    }
+
+    pub(crate) const fn id(&self) -> ObjectId {
+        (self.checksum, self.label)
     }
 
     /// The index before the object's entries. Only a chunk has any.

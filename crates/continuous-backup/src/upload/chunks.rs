@@ -69,9 +69,9 @@ impl Uploader {
             let ((chunk, data), link) = blocking(encode).await;
 
             // It may replace a corrupt object with the same name.
-            shift.verdicts.remove(&chunk.checksum);
+            shift.verdicts.remove(&chunk.id());
             self.bucket.put(shift.series.path(&chunk), data).await?;
-            shift.verdicts.insert(chunk.checksum, Verdict::Own(link));
+            shift.verdicts.insert(chunk.id(), Verdict::Own(link));
             cursor.end = end;
             cursor.link = link;
             cursor.chunks += 1;

@@ -12,7 +12,7 @@ use twox_hash::XxHash3_64;
 use super::Uploader;
 use crate::catalog::Catalog;
 use crate::link::Link;
-use crate::object::{Label, OBJECT_BYTES, Object, Point, command, decode_entries, encode_entries};
+use crate::object::{Label, OBJECT_BYTES, Object, ObjectId, Point, command, decode_entries, encode_entries};
 use crate::{Error, unless_corrupt};
 
 /// The last point that can be restored, and what a restore of it needs.
@@ -47,8 +47,8 @@ pub(super) enum Verdict {
     Foreign,
 }
 
-/// The verdicts by the objects' checksums, so that none is downloaded twice.
-pub(super) type Verdicts = BTreeMap<u64, Verdict>;
+/// The verdicts so far, so that no object is downloaded twice.
+pub(super) type Verdicts = BTreeMap<ObjectId, Verdict>;
 
 impl Uploader {
     /// Finds the last point that can be restored from the newest intact snapshot.
@@ -56,8 +56,8 @@ impl Uploader {
         let mut earlier = std::mem::take(verdicts);
         loop {
             for object in catalog.manifests.iter().chain(&catalog.chunks) {
-                if let Some(verdict) = earlier.remove(&object.checksum) {
-                    verdicts.insert(object.checksum, verdict);
+                if let Some(verdict) = earlier.remove(&object.id()) {
+                    verdicts.insert(object.id(), verdict);
                 }
             }
             let start = catalog.start().index;
@@ -88,7 +88,7 @@ impl Uploader {
 
         let keys = catalog.series.keys.ids();
         let is_usable = |manifest: &&Object| {
-            verdicts[&manifest.checksum] != Verdict::Corrupt && catalog.parts_of(manifest).is_ok()
+            verdicts[&manifest.id()] != Verdict::Corrupt && catalog.parts_of(manifest).is_ok()
         };
         let usable = catalog.manifests.iter().filter(is_usable);
         let Some(&manifest) = usable.max_by_key(|manifest| (manifest.index(), manifest.keys.includes(keys)))
@@ -96,7 +96,7 @@ impl Uploader {
             return Ok(End::Nothing);
         };
         loop {
-            catalog.chunks.retain(|chunk| verdicts.get(&chunk.checksum) != Some(&Verdict::Corrupt));
+            catalog.chunks.retain(|chunk| verdicts.get(&chunk.id()) != Some(&Verdict::Corrupt));
             let chain = catalog.chain(manifest.index());
             let last = *chain.last().unwrap_or(&manifest);
             let link = match self.judge(catalog, last, verdicts).await? {
@@ -123,18 +123,18 @@ impl Uploader {
         object: Object,
         verdicts: &mut Verdicts,
     ) -> Result<Verdict, Error> {
-        if let Some(verdict) = verdicts.get(&object.checksum) {
+        if let Some(verdict) = verdicts.get(&object.id()) {
             return Ok(*verdict);
         }
         if !self.has_committed(object.index()).await? {
-            verdicts.insert(object.checksum, Verdict::Foreign);
+            verdicts.insert(object.id(), Verdict::Foreign);
             return Ok(Verdict::Foreign);
         }
         let series = &catalog.series;
         // Its key was retired. That of the newest object was not, and a snapshot with the current keys follows.
         if series.check_keys(&object).is_err() {
-            verdicts.insert(object.checksum, Verdict::Own(Link::begin()));
-            return Ok(verdicts[&object.checksum]);
+            verdicts.insert(object.id(), Verdict::Own(Link::begin()));
+            return Ok(verdicts[&object.id()]);
         }
 
         let parse = |label, body| match label {
@@ -153,7 +153,7 @@ impl Uploader {
                 }
             }
         };
-        verdicts.insert(object.checksum, verdict);
+        verdicts.insert(object.id(), verdict);
         Ok(verdict)
     }
 
