@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use lograft_proto::v1;
-use lograft_types::{InitialMember, NodeId};
+use lograft_types::{InitialMember, LogIndex, NodeId};
 use tokio::time::Instant;
 
 /// How long a majority waits for the other initial members. Members that are started together are rarely further apart.
@@ -72,10 +72,13 @@ impl Pins {
 
     /// Whether the two `nodes`, which have these pins and the `other` ones, come from different bootstraps.
     ///
-    /// Nodes that have pinned each other never do. They can still disagree about a third member, if that lost its
-    /// directory during the bootstrap.
-    pub(super) fn contradict(&self, other: &Self, nodes: [NodeId; 2]) -> bool {
-        if nodes.iter().all(|id| self.0.contains_key(id) && self.0.get(id) == other.0.get(id)) {
+    /// Each node comes with the index that added it. Nodes that have pinned each other never do, and nor does one that
+    /// pinned the other when it was added. They can still disagree about a third member, if that lost its directory during
+    /// the bootstrap.
+    pub(super) fn contradict(&self, other: &Self, nodes: [(NodeId, LogIndex); 2]) -> bool {
+        let is_shared = nodes.map(|(id, _)| self.0.contains_key(&id) && self.0.get(&id) == other.0.get(&id));
+        let is_one_added = nodes.iter().any(|(_, added_index)| *added_index > LogIndex::ZERO);
+        if is_shared == [true; 2] || (is_one_added && is_shared.contains(&true)) {
             return false;
         }
         self.0.iter().any(|(id, own)| other.0.get(id).is_some_and(|other| other != own))
@@ -111,7 +114,8 @@ mod tests {
             let all = (1..).map(NodeId::new).zip(text.bytes().map(u64::from));
             Pins(all.filter(|(_, letter)| *letter != u64::from(b'-')).collect())
         };
-        let nodes = [1, 3].map(NodeId::new);
+        let nodes = [1, 3].map(|id| (NodeId::new(id), LogIndex::ZERO));
+        assert!(!pins("aXc").contradict(&pins("abcd"), [nodes[0], (NodeId::new(4), LogIndex::new(9))]));
         for (first, last, expected) in [
             ("ab-", "-Xc", true),
             ("ab-", "-bc", false),

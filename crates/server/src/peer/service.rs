@@ -301,7 +301,10 @@ impl Raft for RaftService {
             return Err(self.refuse(peer, &refusal).await);
         }
         self.admit(wire::envelope!(hello)).await?;
-        let nodes = [peer, self.actor.identity().node];
+        let nodes = [
+            (peer, LogIndex::new(hello.added_index)),
+            (self.actor.identity().node, self.handshake_info.fixed().added_index),
+        ];
         if self.handshake_info.first_pins.contradict(&Pins::from_wire(&hello.first_pins), nodes) {
             return Err(self.refuse(peer, &Refusal::OtherBootstrap).await);
         }
@@ -345,7 +348,8 @@ impl Raft for RaftService {
         }
         let cluster = self.actor.identity().cluster;
         let (mut verdict, mut newest, mut committed) = self.evaluate_join(&asks).await?;
-        if matches!(verdict, JoinVerdict::Refused(_)) && self.catches_up(&newest).await? {
+        let is_confirmed = matches!(verdict, JoinVerdict::Refused(_)) && self.catches_up(&newest).await?;
+        if is_confirmed {
             (verdict, newest, committed) = self.evaluate_join(&asks).await?;
         }
         let joining = newest.find_joining(&asks.name, &asks.url);
@@ -387,7 +391,7 @@ impl Raft for RaftService {
             JoinVerdict::Refused(reason) => {
                 let answer = Answer::Refused.into();
                 let (cluster_id, node_id) = (cluster.get(), joining.map_or(0, |member| member.id.get()));
-                let is_late = newest.is_late(NodeId::new(node_id));
+                let is_late = is_confirmed && newest.is_late(NodeId::new(node_id));
                 let response =
                     v1::JoinResponse { answer, reason, cluster_id, node_id, is_late, ..join_response() };
                 return Ok(Response::new(response));

@@ -40,6 +40,9 @@ use decision::{Answer, Cause, Decision, decide, foremost};
 /// The most revisions that are hashed for one request. A round needs at most two for each member.
 const MAX_HASHED_REVISIONS: usize = 64;
 
+const HALF_RESTORED: &str = "half of the members were restored from a snapshot, and half were not: restore the others too, \
+                             or keep the data of one of them with --force-new-cluster";
+
 /// A state with which the cluster could start.
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
@@ -237,7 +240,10 @@ impl Agreement {
         // that restore, it could have committed nothing without them.
         let members = candidates.len() + missing.len();
         let ready = candidates.values().filter(|candidate| !self.is_used(candidate)).count();
-        if 2 * ready >= members {
+        if 2 * ready == members && missing.is_empty() {
+            return Round::Conflict(HALF_RESTORED.to_owned());
+        }
+        if 2 * ready > members {
             if self.is_used(&self.candidate) {
                 return Round::Superseded;
             }
@@ -260,8 +266,16 @@ impl Agreement {
         }
 
         let answers: Vec<_> = candidates.values().map(|candidate| candidate.answer.clone()).collect();
+        let mut leading = &candidates[&foremost(&answers).from];
+        if !missing.is_empty()
+            && !self.is_used(&self.candidate)
+            && question.membership != self.candidate.membership
+        {
+            // The list may be from before a restore, so this node's own gets every other round.
+            leading = &self.candidate;
+        }
         let next = Question {
-            membership: candidates[&foremost(&answers).from].membership.clone(),
+            membership: leading.membership.clone(),
             // Each revision costs a scan of the history, and a missing member can be awaited for hours.
             revisions: if missing.is_empty() { shared_revisions(&answers) } else { BTreeSet::new() },
         };
@@ -294,9 +308,10 @@ impl Agreement {
         let mut response = in_time(client.fetch(request)).await.map_err(explain_failure)?.into_inner();
 
         let state = response.agreement.take();
-        let Offer { snapshot, membership, .. } =
+        let Offer { snapshot, membership, leads, .. } =
             offer_from_wire(response).map_err(|refusal| refused(&refusal))?;
-        if membership.is_late(self.identity.node) {
+        // A member without a quorum may be left over from an earlier restore.
+        if leads && membership.is_late(self.identity.node) {
             return Ok(Reply::Runs);
         }
         let (Some(snapshot), Some(state)) = (snapshot, state) else {

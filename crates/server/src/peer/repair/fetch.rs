@@ -192,8 +192,11 @@ impl Fetcher {
             connect(&self.dialer, &peer.name, &url).await.map_err(|failure| failed(failure.why))?;
         let offer = offer_from_wire(client.fetch(self.request(peer, range)).await?.into_inner());
         let offer = offer.map_err(|refusal| refused(&refusal))?;
+        let added_index =
+            offer.membership.member(peer.id).map(|member| member.added_index).unwrap_or_default();
+        let nodes = [(peer.id, added_index), (self.meta.node_id, self.meta.added_index)];
         let pins = Pins::new(&offer.membership.initial_members());
-        if Pins::new(&self.meta.initial_members).contradict(&pins, [peer.id, self.meta.node_id]) {
+        if Pins::new(&self.meta.initial_members).contradict(&pins, nodes) {
             return Err(refused(&Refusal::OtherBootstrap));
         }
         Ok((client, offer))
