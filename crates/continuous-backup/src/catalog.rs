@@ -221,7 +221,7 @@ pub(crate) fn find_parts(
     let candidates = &listed[listed.partition_point(|part| part.index() < at.index)..];
     let part = |number| {
         let label = Label::Part { index: at.index, upload, number };
-        let found = candidates.iter().find(|part| part.label == label);
+        let found = candidates.iter().find(|part| part.label == label && part.size_bytes > 0);
         found.copied().ok_or_else(|| Error::Corrupt(format!("{series}/{label}-* is missing")))
     };
     (0..parts).map(part).collect()

@@ -45,6 +45,9 @@ pub struct Retention {
 pub trait Members: Debug + Send + Sync {
     /// Returns an item for each other voter: `None` unless it answers, and has a backup.
     fn retentions(&self) -> BoxFuture<'_, Vec<Option<Retention>>>;
+
+    /// Whether any other voter reports a key for the backup.
+    fn any_has_key(&self) -> BoxFuture<'_, bool>;
 }
 
 /// Returns the slowest clock and the longest retention, if a majority has answered.

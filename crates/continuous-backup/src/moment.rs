@@ -16,6 +16,8 @@ use crate::{Error, unless_corrupt};
 const LEADER_SKEW_MS: u64 = 1000;
 /// The same for a leader and the target, whose dates may be whole seconds.
 const TARGET_SKEW_MS: u64 = 5000;
+/// The time in which a write reaches the target.
+const UPLOAD_MS: u64 = 10_000;
 /// The most candidates that are offered. Each costs a replay.
 const MAX_CANDIDATES: usize = 4;
 
@@ -57,6 +59,13 @@ impl Stamp {
 /// Whether the target's clock was behind that of every leader, so that its dates do not tell the leaders apart.
 pub(crate) fn is_all_postdated(catalog: &Catalog) -> bool {
     catalog.manifests.iter().chain(&catalog.chunks).all(|object| Stamp::of(object, true).is_postdated())
+}
+
+/// Returns when the target stored the entry at `index`, if that was long after its own time, and after `time_ms`.
+pub(crate) fn late_date_ms(catalog: &Catalog, index: LogIndex, time_ms: u64) -> Option<u64> {
+    let object = timeline(catalog).into_iter().find(|object| object.index() >= index)?;
+    let due_ms = object.label.point().time_ms.saturating_add(UPLOAD_MS + TARGET_SKEW_MS);
+    (object.stored_ms > due_ms.max(time_ms)).then_some(object.stored_ms)
 }
 
 /// Finds a time. The names of the objects give its surroundings, and only those chunks are read.

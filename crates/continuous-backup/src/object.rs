@@ -134,8 +134,8 @@ pub(crate) fn sort_key(index: LogIndex) -> String {
     format!("{:020}", index.get())
 }
 
-/// Identifies an object in its series, whatever its date.
-pub(crate) type ObjectId = (u64, Label);
+/// Identifies an object in its series, whatever its date. With another size, it is another object.
+pub(crate) type ObjectId = (u64, u64, Label);
 
 /// An object in a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,7 +158,7 @@ impl Object {
     }
 
     pub(crate) const fn id(&self) -> ObjectId {
-        (self.checksum, self.label)
+        (self.checksum, self.size_bytes, self.label)
     }
 
     /// The index before the object's entries. Only a chunk has any.

@@ -106,6 +106,12 @@ impl Restore<'_> {
         if state.last.index == self.catalog.end().index && state.point().time_ms < time_ms {
             state.warnings.push(format!("the backup has no write after {}", state.point()));
         }
+        if let Some(date_ms) = moment::late_date_ms(self.catalog, state.last.index, time_ms) {
+            state.warnings.push(format!(
+                "nothing confirms the leader's clock: the target dates this state {}, as after a late upload or a copy",
+                format_time(date_ms)
+            ));
+        }
         if moment::is_all_postdated(self.catalog) {
             state
                 .warnings
@@ -149,6 +155,9 @@ impl Restore<'_> {
             match State::load(catalog, *manifest, self.on_mismatch, &mut on_read).await {
                 Ok(mut state) => {
                     state.warnings.append(&mut warnings);
+                    if manifest.keys.is_empty() && !catalog.series.keys.ids().is_empty() {
+                        state.warnings.push("this point was not encrypted".to_owned());
+                    }
                     let replayed = state.replay(catalog, stop, self.on_mismatch, &mut on_read).await;
                     return replayed.map_err(|error| key_error.map_or(error, ReplayError::Other));
                 }

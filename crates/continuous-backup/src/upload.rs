@@ -353,6 +353,9 @@ impl Uploader {
     async fn restart(&self, shift: &mut Shift, header: SnapshotHeader, store: Store) -> Result<(), Error> {
         if shift.cursor.is_some() {
             warn!(after = %shift.end(), "the backup has a gap, because the log was compacted; uploading a snapshot");
+        } else if self.key_file.is_none() && self.members.any_has_key().await {
+            // An empty series does not show whether it is meant to be encrypted.
+            return Err(Error::Key("the key is missing: other members have --backup-key-file".to_owned()));
         }
         shift.snapshot.shutdown().await;
         // A first snapshot records a gap too, because an interrupted one may precede it.

@@ -142,3 +142,23 @@ async fn plaintext_expires_once_there_is_a_key_and_never_follows_it() {
     node.terminate();
     assert_unreadable(url).await;
 }
+
+#[tokio::test]
+async fn a_leader_without_the_key_of_the_others_begins_no_series() {
+    let key_file = KeyFile::new();
+    let dir = key_file.dir.path().join("all");
+    // The target is unusable until the right member leads.
+    fs::write(&dir, "").unwrap();
+    let mut cluster = Cluster::new(2);
+    cluster.nodes[1].add_flags(&[key_file.flag()]);
+    for node in &mut cluster.nodes {
+        node.add_flags(&[("backup-url", &url_of(&dir))]);
+        node.start();
+    }
+    let [keyless, other] = &cluster.nodes[..] else { unreachable!() };
+    until("n1 leads", async || run(&["move-leader", "n1", "--endpoints", &keyless.endpoint()]).0 == 0).await;
+    until("n2 has stopped uploading", async || !backup_status(other).await.uploading).await;
+    fs::remove_file(&dir).unwrap();
+    until("the key is missed", async || backup_status(keyless).await.error.contains("other members")).await;
+    assert!(!dir.exists());
+}

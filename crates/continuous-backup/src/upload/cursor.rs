@@ -96,7 +96,9 @@ impl Uploader {
             return Ok(End::Nothing);
         };
         loop {
-            catalog.chunks.retain(|chunk| verdicts.get(&chunk.id()) != Some(&Verdict::Corrupt));
+            catalog
+                .chunks
+                .retain(|chunk| chunk.size_bytes > 0 && verdicts.get(&chunk.id()) != Some(&Verdict::Corrupt));
             let chain = catalog.chain(manifest.index());
             let last = *chain.last().unwrap_or(&manifest);
             let link = match self.judge(catalog, last, verdicts).await? {

@@ -70,21 +70,33 @@ struct Voters {
     neighbours: Neighbours,
 }
 
+impl Voters {
+    /// Returns an item for each other voter; `None` unless it answers.
+    async fn statuses(&self) -> Vec<Option<v1::StatusResponse>> {
+        let Ok(own) = self.node.status().await else { return vec![None] };
+        let mut requests = Vec::new();
+        for member in own.members {
+            if member.id != own.header.node && !member.learner {
+                requests.push(self.neighbours.clone().fetch(
+                    own.header,
+                    member,
+                    v1::MemberStatusRequest::default(),
+                ));
+            }
+        }
+        join_all(requests).await.into_iter().map(Result::ok).collect()
+    }
+}
+
 impl Members for Voters {
     fn retentions(&self) -> BoxFuture<'_, Vec<Option<Retention>>> {
+        Box::pin(async { self.statuses().await.into_iter().map(|status| retention(status?)).collect() })
+    }
+
+    fn any_has_key(&self) -> BoxFuture<'_, bool> {
         Box::pin(async {
-            let Ok(own) = self.node.status().await else { return vec![None] };
-            let mut requests = Vec::new();
-            for member in own.members {
-                if member.id != own.header.node && !member.learner {
-                    requests.push(self.neighbours.clone().fetch(
-                        own.header,
-                        member,
-                        v1::MemberStatusRequest::default(),
-                    ));
-                }
-            }
-            join_all(requests).await.into_iter().map(|status| retention(status.ok()?)).collect()
+            let mut backups = self.statuses().await.into_iter().filter_map(|status| status?.backup);
+            backups.any(|backup| !backup.key_ids.is_empty())
         })
     }
 }

@@ -108,6 +108,7 @@ impl Http {
         }
         if head.status.is_redirection() {
             // The library drops the body of a redirect.
+            text += &format!(" (sent as {})", head.status);
             head.status = 421.try_into()?;
         }
         Ok(HttpResponse::from_parts(head, text.into()))
