@@ -301,16 +301,20 @@ impl Raft for RaftService {
             return Err(self.refuse(peer, &refusal).await);
         }
         self.admit(wire::envelope!(hello)).await?;
+        let watermark = wire::watermark_from_wire(hello.watermark);
+        // Such a peer is refused below, with advice that names this node.
+        let expects_other = ![0, self.handshake_info.fixed().incarnation].contains(&watermark.incarnation);
         let nodes = [
             (peer, LogIndex::new(hello.added_index)),
             (self.actor.identity().node, self.handshake_info.fixed().added_index),
         ];
-        if self.handshake_info.first_pins.contradict(&Pins::from_wire(&hello.first_pins), nodes) {
+        if !expects_other
+            && self.handshake_info.first_pins.contradict(&Pins::from_wire(&hello.first_pins), nodes)
+        {
             return Err(self.refuse(peer, &Refusal::OtherBootstrap).await);
         }
-        let watermark = wire::watermark_from_wire(hello.watermark);
         if let Err(refusal) = auth.check(peer).await {
-            if ![0, self.handshake_info.fixed().incarnation].contains(&watermark.incarnation) {
+            if expects_other {
                 // The peer expects this node to have a different data directory, so the list of removed members in this
                 // directory may not apply to the peer. Refuse the peer without reporting that it was removed.
                 return Err(self.refuse(peer, &refusal).await);
