@@ -174,21 +174,6 @@ async fn a_range_larger_than_any_page_is_complete_in_every_form() {
             (request.limit > 0, KEYS as i64 - i64::from(request.revision == 0))
         );
 
-        let mut stream = etcd.server_stream("KV/RangeStream", request.clone()).await.unwrap();
-        let (mut kvs, mut chunks) = (Vec::new(), 0);
-        let last = loop {
-            let response: pb::RangeStreamResponse = next(&mut stream).await.unwrap();
-            let mut chunk = response.range_response.unwrap();
-            kvs.append(&mut chunk.kvs);
-            if chunk.header.is_some() {
-                break chunk;
-            }
-            assert_eq!(chunk, pb::RangeResponse::default(), "only the last chunk has `more` and `count`");
-            chunks += 1;
-        };
-        assert!(chunks > 1 && stream.message().await.unwrap().is_none());
-        assert!(pb::RangeResponse { kvs, ..last } == whole, "the stream of {request:?}");
-
         let (range, whole) = (Request::RequestRange(request), pb::RangeResponse { header: None, ..whole });
         let txn = always([range.clone(), Request::RequestTxn(always([range]))]);
         assert!(ranges(etcd.txn(txn).await.unwrap()) == [whole.clone(), whole]);
@@ -200,6 +185,52 @@ async fn a_range_larger_than_any_page_is_complete_in_every_form() {
     assert!(etcd.txn(writing(0)).await.is_err());
     assert_eq!(etcd.list("w").await, []);
     assert_eq!(ranges(etcd.txn(writing(1200)).await.unwrap())[0].kvs.len(), 1200);
+}
+
+/// Returns all messages of a RangeStream.
+async fn streamed(etcd: &Etcd, request: pb::RangeRequest) -> Result<Vec<pb::RangeResponse>, tonic::Status> {
+    let mut stream = etcd.server_stream::<pb::RangeStreamResponse>("KV/RangeStream", request).await?;
+    let mut chunks = vec![next(&mut stream).await?.range_response.unwrap()];
+    while let Some(response) = stream.message().await? {
+        chunks.push(response.range_response.unwrap());
+    }
+    Ok(chunks)
+}
+
+#[tokio::test]
+async fn a_range_stream_has_its_header_and_count_with_the_last_keys() {
+    let cluster = Cluster::start(1, &[]).await;
+    let etcd = &cluster.etcd(0);
+    // Two of these values fill a chunk.
+    let value = "v".repeat(100_000);
+    let revision = etcd.apply((0..7).map(|key| put(&format!("k/{key}"), &value))).await;
+    etcd.apply([delete("k/0")]).await;
+    for (request, messages) in [
+        (prefix("k/"), 3),
+        (prefix("none"), 1),
+        (pb::RangeRequest { revision, ..prefix("k/") }, 4),
+        (pb::RangeRequest { limit: 2, ..prefix("k/") }, 1),
+        (pb::RangeRequest { limit: 3, ..prefix("k/") }, 2),
+        (pb::RangeRequest { limit: 4, revision, ..prefix("k/") }, 2),
+        (pb::RangeRequest { count_only: true, ..prefix("k/") }, 1),
+        (pb::RangeRequest { sort_order: SortOrder::Ascend.into(), ..prefix("k/") }, 3),
+    ] {
+        let mut chunks = streamed(etcd, request.clone()).await.unwrap();
+        assert_eq!(chunks.len(), messages, "{request:?}");
+        let kvs = chunks.iter().flat_map(|chunk| chunk.kvs.clone()).collect();
+        let last = chunks.pop().unwrap();
+        assert!(chunks.is_empty() || !last.kvs.is_empty());
+        assert!(chunks.iter().all(|chunk| chunk.header.is_none() && !chunk.more && chunk.count == 0));
+        let whole = etcd.range(request.clone()).await.unwrap();
+        assert!(pb::RangeResponse { kvs, ..last } == whole, "the stream of {request:?}");
+    }
+
+    for request in [
+        pb::RangeRequest { sort_order: SortOrder::Descend.into(), ..prefix("k/") },
+        pb::RangeRequest { min_mod_revision: 1, ..prefix("k/") },
+    ] {
+        assert_eq!(streamed(etcd, request).await.unwrap_err().code(), Code::Unimplemented);
+    }
 }
 
 #[tokio::test]

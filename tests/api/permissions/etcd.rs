@@ -57,7 +57,8 @@ fn key_cases() -> Vec<Case> {
     let (mut cases, mut parts) = (Vec::new(), Vec::new());
     for (method, field, request, needs) in operations() {
         cases.push(case(method, &request, needs));
-        if method == "etcd.KV/Range" {
+        // RangeStream refuses sorts and revision filters.
+        if method == "etcd.KV/Range" && !request.contains("sort_") {
             cases.push(case("etcd.KV/RangeStream", &request, needs));
         }
         parts.extend(

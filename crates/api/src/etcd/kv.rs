@@ -33,17 +33,52 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Outpu
     Ok(Output::with_scans(Skeleton::Range(range), scans))
 }
 
-/// Sends a range in chunks. Only the last one has the header, `more` and `count`.
+/// Sends a range in chunks. The header, `more` and `count` come with the last keys, because Kubernetes stops reading
+/// once its page is full.
 pub(crate) async fn range_stream(
     call: Call,
     request: pb::RangeRequest,
 ) -> Result<Responses<pb::RangeStreamResponse>, Failure> {
-    let consistency = consistency(request.serializable);
-    let (last, Read { mut scans, .. }) = read_one(&call, read_operation(request)?, consistency).await?;
-    let chunks =
-        stream::iter(scans.pop().flatten()).flat_map(|scan| scan.chunks).map_ok(|pairs| chunk(&pairs));
-    let responses = chunks.err_into().chain(stream::iter([Ok(last)]));
-    Ok(responses.map_ok(|range| pb::RangeStreamResponse { range_response: Some(range) }).boxed())
+    let operation = read_operation(request.clone())?;
+    check_streamable(&request)?;
+    let (summary, Read { mut scans, .. }) =
+        read_one(&call, operation, consistency(request.serializable)).await?;
+    let Some(scan) = scans.pop().flatten() else {
+        return Ok(stream::iter([Ok(pb::RangeStreamResponse { range_response: Some(summary) })]).boxed());
+    };
+
+    // The size identifies the last chunk. Reading ahead would hold one chunk's memory while waiting for the next one's.
+    let mut unsent_bytes = scan.encoded_bytes;
+    let responses = scan.chunks.err_into::<Failure>().map_ok(move |pairs| {
+        unsent_bytes -= pairs.iter().map(measure).sum::<usize>();
+        let mut range = chunk(&pairs);
+        if unsent_bytes == 0 {
+            range = pb::RangeResponse { kvs: range.kvs, ..summary.clone() };
+        }
+        pb::RangeStreamResponse { range_response: Some(range) }
+    });
+    Ok(responses.boxed())
+}
+
+/// Refuses the options that etcd offers only for Range.
+fn check_streamable(request: &pb::RangeRequest) -> Result<(), Failure> {
+    let sort = (request.sort_order(), request.sort_target());
+    if !matches!(sort, (SortOrder::None, _) | (SortOrder::Ascend, SortTarget::Key)) {
+        return Err(Failure::Protocol(
+            Code::Unimplemented,
+            "RangeStream does not support custom sort orders",
+        ));
+    }
+    let bounds = [
+        request.min_create_revision,
+        request.max_create_revision,
+        request.min_mod_revision,
+        request.max_mod_revision,
+    ];
+    if bounds != [0; 4] {
+        return Err(Failure::Protocol(Code::Unimplemented, "RangeStream does not support revision filters"));
+    }
+    Ok(())
 }
 
 async fn read_one(
