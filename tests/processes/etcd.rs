@@ -3,10 +3,11 @@
 use std::process::Command;
 
 use lograft_fuzzing::reference;
-use lograft_harness::etcd::{Etcd, always, assert_fails, delete, prefix, put};
+use lograft_harness::etcd::{Etcd, always, assert_fails, delete, next, prefix, put};
 use lograft_harness::process::{Cluster, program, run};
 use lograft_harness::until;
 use lograft_proto::etcd::etcdserverpb as pb;
+use lograft_proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use tonic::Code;
 
 async fn start(count: usize, flags: &[(&str, &str)]) -> Cluster {
@@ -101,6 +102,30 @@ async fn a_transaction_may_have_max_txn_ops_and_survives_a_restart() {
     cluster.nodes[0].start();
     cluster.ready().await;
     assert_eq!(cluster.etcd(0).list("k").await.len(), 10_000, "`serve` finds the same files");
+}
+
+#[tokio::test]
+async fn a_client_may_have_long_keys_and_many_watches() {
+    // More than both the slots and the stream memory that `serve` has by default.
+    const WATCHES: usize = 40_000;
+    let cluster = start(1, &[]).await;
+    let etcd = cluster.etcd(0);
+    let key = "k".repeat(100_000);
+    etcd.put(&key, "v", 0).await.unwrap();
+    assert_eq!(etcd.list(&key).await.len(), 1);
+
+    let (requests, mut responses) = etcd.stream("Watch/Watch").await.unwrap();
+    let create = pb::WatchCreateRequest { key: "w".into(), ..Default::default() };
+    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    for _ in 0..WATCHES / 1000 {
+        for _ in 0..1000 {
+            requests.send(request.clone()).unwrap();
+        }
+        for _ in 0..1000 {
+            let response: pb::WatchResponse = next(&mut responses).await.unwrap();
+            assert!(response.created && !response.canceled, "{response:?}");
+        }
+    }
 }
 
 #[tokio::test]

@@ -26,11 +26,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::tenants::{Pool, PoolPermit, Tenant};
 
-/// The maximum number of open watches on a node.
-///
-/// 10,000 watches and their connections use about 90 MiB of memory.
-pub const MAX_WATCHES: usize = 10_000;
-
 /// If one turn applies more revisions than this, as when it installs a snapshot, all watches are woken instead of
 /// looking up those that each change affects.
 const MAX_MATCHED_REVISIONS: u64 = 20_000;
@@ -146,7 +141,7 @@ pub enum LeaderState {
 pub enum FeedError {
     /// The node is about to stop.
     Closed,
-    /// The node serves [`MAX_WATCHES`] already.
+    /// The user or the node has reached the watch limit.
     Full,
 }
 
@@ -164,8 +159,8 @@ pub struct Subscription {
 }
 
 impl ChangeFeed {
-    /// Creates an empty feed that starts at the revision in `present`.
-    pub fn new(present: Header) -> Self {
+    /// Creates an empty feed that starts at the revision in `present`, and allows each user `max_watches`.
+    pub fn new(present: Header, max_watches: usize) -> Self {
         let state = State {
             present,
             auth_state: None,
@@ -185,7 +180,7 @@ impl ChangeFeed {
             auth_changes: watch::Sender::default(),
             leader: watch::Sender::new(LeaderState::Known),
             is_lagging: watch::Sender::default(),
-            slots: Pool::new(MAX_WATCHES),
+            slots: Pool::new(max_watches),
             closing: CancellationToken::new(),
         }
     }

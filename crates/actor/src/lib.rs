@@ -209,7 +209,7 @@ impl Actor {
         let report = reports.borrow().clone();
         let node = Node::new(config, start_state, recovered, &report);
         peer_handle.feature_level().send_replace(node.committed_members().feature_level);
-        let feed = Arc::new(ChangeFeed::new(node.current_header()));
+        let feed = Arc::new(ChangeFeed::new(node.current_header(), limits.max_watches));
         feed.set_leader(LeaderState::Missing);
         // Publish the auth state before any request can be served.
         feed.publish(node.current_header(), node.store().enabled_access(), node.loaded_store());

@@ -286,7 +286,8 @@ fn membership() -> Membership {
 
 /// Creates a node handle, and the mailbox that receives its requests.
 pub fn handle(limits: Limits) -> (NodeHandle, mpsc::Receiver<ClientMessage>) {
-    NodeHandle::new(limits, Arc::new(ChangeFeed::new(header(Revision::EMPTY_STORE))), Arc::default())
+    let feed = ChangeFeed::new(header(Revision::EMPTY_STORE), limits.max_watches);
+    NodeHandle::new(limits, Arc::new(feed), Arc::default())
 }
 
 /// Creates a node that responds by script.

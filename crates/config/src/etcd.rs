@@ -116,7 +116,18 @@ impl Translator {
         self.layers.given.insert(name, SettingValue { text, origin });
     }
 
+    /// Raises the defaults of the limits that etcd does not have.
+    fn lift_limits(&mut self) {
+        self.default("max-watches", "1000000");
+        self.default("max-leases", "1000000");
+        // With a limit of its own, the longest value must fit into a request together with the longest key.
+        if self.layers.given("max-value-bytes").is_none() {
+            self.default("max-key-bytes", "1MiB");
+        }
+    }
+
     fn configure(&mut self) -> Result<ServerConfig, ConfigError> {
+        self.lift_limits();
         for (name, default) in DEFAULTS {
             self.default(name, default);
         }

@@ -38,6 +38,8 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
         max_pending_bytes: bytes("max-pending-bytes", KIB, 64 * GIB)?,
         request_timeout_ms: layers
             .milliseconds("request-timeout", Duration::from_millis(1)..=Duration::from_secs(3600))?,
+        max_watches: layers.number("max-watches", 1, 1 << 30)?,
+        max_leases: layers.number("max-leases", 1, 1 << 30)?,
         max_lease_ttl_ms: layers.milliseconds("max-lease-ttl", Duration::from_millis(1)..=LONGEST_LEASE)?,
         max_segment_bytes,
         snapshot_count: layers.number("snapshot-count", 1, 1 << 40)?,

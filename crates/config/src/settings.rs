@@ -465,6 +465,22 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         group: LIMITS,
+        name: "max-watches",
+        value_name: "WATCHES",
+        kind: Kind::Number,
+        default: Some("10000"),
+        help: "Maximum number of watches of a user on this node, or of a client address while auth is disabled. Each takes up to 10KiB of memory",
+    },
+    Setting {
+        group: LIMITS,
+        name: "max-leases",
+        value_name: "LEASES",
+        kind: Kind::Number,
+        default: Some("200000"),
+        help: "Maximum number of leases of a user. More leases make a new leader slower to start",
+    },
+    Setting {
+        group: LIMITS,
         name: "request-timeout",
         value_name: "DURATION",
         kind: Kind::Duration,

@@ -45,11 +45,8 @@ pub(super) fn check(state: &Import, limits: &Limits) -> Result<Vec<String>, Etcd
         }),
         long_leases(state, limits.max_lease_ttl_ms)
             .map(|found| format!("{found}; raise --max-lease-ttl, or no more such leases can be granted")),
-        (leases > max_leases).then(|| {
-            format!(
-                "there are {leases} leases; no lease can be granted until there are fewer than {max_leases}"
-            )
-        }),
+        (leases > max_leases)
+            .then(|| format!("there are {leases} leases; raise --max-leases, or no lease can be granted")),
     ];
     Ok(warnings.into_iter().flatten().collect())
 }

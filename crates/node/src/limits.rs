@@ -25,6 +25,11 @@ pub struct Limits {
     pub max_pending_bytes: usize,
     /// The longest request timeout in milliseconds, regardless of the client's deadline.
     pub request_timeout_ms: u64,
+    /// The most watches of a user or client address on this node. The limit for all together is 4/3 of this value.
+    pub max_watches: usize,
+    /// The most leases that a single user may hold. The limit for all users together is 4/3 of this value. A new leader
+    /// starts the timers of all leases at once, which blocks its event loop.
+    pub max_leases: usize,
     /// The longest TTL of a lease, in milliseconds.
     pub max_lease_ttl_ms: u64,
     /// The maximum size of a log segment in bytes, a power of two. Each new segment is twice as large as the previous
@@ -57,11 +62,6 @@ pub struct Limits {
     ///
     /// 5,000: deleting that many keys takes about ten milliseconds, during which heartbeats would be delayed.
     pub long_entry_keys: usize,
-    /// The most leases that a single user may hold. The limit for all users together is 4/3 of this value.
-    ///
-    /// 200,000: a new leader starts the timers of all leases at once, so more leases would block its event loop for too
-    /// long.
-    pub max_leases: usize,
     /// The target size of a watch response in bytes. Whole revisions are added until the response reaches this size.
     ///
     /// 64 KiB: the chunk size of the HTTP library.
@@ -158,6 +158,8 @@ impl Default for Limits {
             max_pending_requests: 4096,
             max_pending_bytes: 64 * MIB,
             request_timeout_ms: 5000,
+            max_watches: 10_000,
+            max_leases: 200_000,
             max_lease_ttl_ms: 9_000_000_000_000,
             max_segment_bytes: 64 * MIB as u64,
             snapshot_count: 100_000,
@@ -171,7 +173,6 @@ impl Default for Limits {
             allows_plaintext_auth: false,
             min_log_bytes: 0,
             long_entry_keys: 5_000,
-            max_leases: 200_000,
             watch_response_bytes: 64 * KIB,
             min_snapshot_bytes: 16 * MIB as u64,
             max_log_growth_bytes: 64 * MIB as u64,

@@ -58,7 +58,7 @@ const FEW_CALLS: usize = 8;
 const HEADROOM_BYTES: usize = 4 * MIB;
 
 /// The request memory that the streams of one user or client address may hold. 192 MiB is enough for 10,000 watches
-/// and as many keep-alive streams.
+/// and as many keep-alive streams. It grows in proportion to a higher `--max-watches`.
 const STREAM_POOL_BYTES: usize = 192 * MIB;
 
 /// The memory that the pipelines of one user or client address may hold for what they have not started. 96 MiB is
@@ -90,6 +90,9 @@ pub struct Admission {
     work: Arc<Pool>,
     /// The request memory that one user or client address may hold.
     request_pool_bytes: usize,
+    /// The request memory that the streams of one user or client address may hold.
+    stream_pool_bytes: usize,
+    max_watches: usize,
     /// The response memory that one connection may hold: a quarter of the per-user limit. A client that stops reading
     /// therefore blocks only its own connection, and not the user's other connections.
     connection_response_bytes: usize,
@@ -195,6 +198,8 @@ impl Admission {
             + HEADROOM_BYTES;
         let largest_response_bytes = limits.max_list_bytes.max(limits.max_key_bytes + limits.max_value_bytes);
         let response_pool_bytes = limits.max_pending_bytes.max(largest_response_bytes);
+        let stream_pool_bytes =
+            STREAM_POOL_BYTES * limits.max_watches.div_ceil(Limits::default().max_watches);
         let pools = |request_pool_bytes| Pools {
             requests: Pool::new(request_pool_bytes),
             responses: Pool::new(response_pool_bytes),
@@ -202,15 +207,22 @@ impl Admission {
         };
         Arc::new(Self {
             calls: pools(request_pool_bytes),
-            streams: pools(STREAM_POOL_BYTES),
+            streams: pools(stream_pool_bytes),
             pipelines: Pool::new(PIPELINE_POOL_BYTES),
             work: Pool::new(WORK_POOL_KEYS),
             request_pool_bytes,
+            stream_pool_bytes,
+            max_watches: limits.max_watches,
             connection_response_bytes: (response_pool_bytes / 4).max(largest_response_bytes),
             max_pending_bytes: limits.max_pending_bytes,
             max_pipelined: (limits.max_pending_requests / 4).max(MAX_EXECUTING),
             pipelined_total: AtomicU64::new(0),
         })
+    }
+
+    /// The most watches of one user or client address.
+    pub const fn max_watches(&self) -> usize {
+        self.max_watches
     }
 
     /// Registers a new connection.
@@ -321,7 +333,7 @@ impl Connection {
             return pools.anonymous.take(tenant, bytes).ok_or_else(exhausted);
         }
         if account.is_stream() {
-            let exhausted = || Error::overloaded("the stream memory limit", STREAM_POOL_BYTES);
+            let exhausted = || Error::overloaded("the stream memory limit", admission.stream_pool_bytes);
             return pools.requests.take(tenant, bytes).ok_or_else(exhausted);
         }
         // The more calls a connection has open, the more memory it must leave for its user's other connections.
@@ -356,8 +368,12 @@ impl Reservation {
     /// Returns `None` once the user holds half of the stream memory limit, because the other half is kept for opening
     /// new streams. The stream then executes its requests one at a time.
     pub(crate) fn reserve_in_flight(&self) -> Option<PoolPermit> {
-        let pool = &self.0.connection.admission.streams.requests;
-        pool.take_leaving(self.tenant(), REQUEST_OVERHEAD_BYTES, STREAM_POOL_BYTES / 2)
+        let admission = &self.0.connection.admission;
+        admission.streams.requests.take_leaving(
+            self.tenant(),
+            REQUEST_OVERHEAD_BYTES,
+            admission.stream_pool_bytes / 2,
+        )
     }
 
     /// Reserves memory for the buffers of a pipeline, or for input that it has received and not started yet.

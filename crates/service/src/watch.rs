@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use lograft_actor::change_feed::{ChangeFeed, FeedError, MAX_WATCHES, Subscription, WakeGroup};
+use lograft_actor::change_feed::{ChangeFeed, FeedError, Subscription, WakeGroup};
 use lograft_kv::{Change, ChangeBatch, EventFilter, HistoryRead, KeyRange, Position, Watcher};
 use lograft_node::limits::KIB;
 use lograft_node::{Consistency, Header};
@@ -411,9 +411,7 @@ impl From<FeedError> for Error {
         match error {
             FeedError::Full => Self::new(
                 Reason::TooManyWatches,
-                format!(
-                    "too many watches (the limit is {MAX_WATCHES} per user and node): cancel a watch, or use another node"
-                ),
+                "too many watches: cancel a watch, use another node, or raise --max-watches",
             ),
             FeedError::Closed => Self::new(
                 Reason::ShuttingDown,

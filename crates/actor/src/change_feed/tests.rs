@@ -8,6 +8,8 @@ use lograft_types::Term;
 use super::*;
 use crate::testing::{CLUSTER, NODE};
 
+const MAX_WATCHES: usize = 10_000;
+
 fn header(revision: u64) -> Header {
     Header { cluster: CLUSTER, node: NODE, term: Term::new(1), revision: Revision::new(revision) }
 }
@@ -19,7 +21,7 @@ struct Bench {
 
 impl Bench {
     fn new() -> Self {
-        Self { store: Store::new(), feed: Arc::new(ChangeFeed::new(header(1))) }
+        Self { store: Store::new(), feed: Arc::new(ChangeFeed::new(header(1), MAX_WATCHES)) }
     }
 
     fn set(&mut self, key: &'static str) {

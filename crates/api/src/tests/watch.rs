@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use lograft_actor::change_feed::MAX_WATCHES;
 use lograft_actor::tenants::Tenant;
 use lograft_kv::{EventFilter, KeyRange, Position, Watcher};
 use lograft_node::limits::MIB;
@@ -264,7 +263,7 @@ async fn a_watch_that_contradicts_itself_is_refused() {
     }
     assert_eq!(api.script.seen(), [], "the node is not asked");
     let mut watches = Vec::new();
-    for _ in 0..MAX_WATCHES {
+    for _ in 0..lograft_node::Limits::default().max_watches {
         watches.push(api.watch(key()).await.unwrap());
     }
     assert_eq!(reason(api.watch(key()).await), Reason::TooManyWatches);

@@ -192,7 +192,7 @@ async fn serve_stream(
 ) {
     let timeouts = port.timeouts;
     let usage = Arc::new(ConnectionUsage::new(remote.from, Arc::clone(&port.throttled)));
-    let mut http = http(port.audience.max_streams(), &usage, timeouts.unread);
+    let mut http = http(port.audience.max_streams(&port.routes), &usage, timeouts.unread);
     http.http1().header_read_timeout(HEAD.min(timeouts.idle));
     if port.http_version < Version::HTTP_2 {
         http = http.http1_only();

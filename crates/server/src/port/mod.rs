@@ -56,9 +56,9 @@ use handshakes::Handshakes;
 use hosts::Hosts;
 
 use crate::tls::Tls;
-use lograft_actor::change_feed::MAX_WATCHES;
 use lograft_actor::metrics::Metrics;
 use lograft_net::{Listener, Stream};
+use lograft_node::Limits;
 use lograft_proto::CLUSTER_ID;
 
 /// How long the accept loop pauses when the system has no file descriptor left, unless a connection ends first.
@@ -94,10 +94,14 @@ impl Audience {
     }
 
     /// The limit of concurrent requests and streams on one HTTP/2 connection. Further requests wait in the client.
-    const fn max_streams(self) -> u32 {
+    fn max_streams(self, routes: &Routes) -> u32 {
+        let mut watches = Limits::default().max_watches;
+        if let Routes::Api(front_end) = routes {
+            watches = watches.max(front_end.admission().max_watches());
+        }
         match self {
             // Allow one connection to carry the node's maximum number of watches, plus ordinary requests.
-            Self::Clients => (MAX_WATCHES + MAX_EXECUTING) as u32,
+            Self::Clients => (watches + MAX_EXECUTING) as u32,
             // A peer link has two streams and a few unary calls.
             Self::Peers | Self::Observers => 64,
         }
