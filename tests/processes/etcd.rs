@@ -7,6 +7,7 @@ use lograft_harness::etcd::{Etcd, always, assert_fails, delete, next, prefix, pu
 use lograft_harness::process::{Cluster, program, run};
 use lograft_harness::until;
 use lograft_proto::etcd::etcdserverpb as pb;
+use lograft_proto::etcd::etcdserverpb::request_op::Request;
 use lograft_proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use tonic::Code;
 
@@ -126,6 +127,32 @@ async fn a_client_may_have_long_keys_and_many_watches() {
             assert!(response.created && !response.canceled, "{response:?}");
         }
     }
+}
+
+#[tokio::test]
+async fn transactions_and_leases_may_have_any_number_of_keys() {
+    let cluster = start(3, &[]).await;
+    let etcd = cluster.etcd((cluster.leader().await + 1) % 3);
+    etcd.grant(7, 600).await.unwrap();
+    let attach = |key: usize| {
+        Request::RequestPut(pb::PutRequest {
+            key: format!("k/{key:030}").into(),
+            lease: 7,
+            ..Default::default()
+        })
+    };
+    let nested = |group: usize| Request::RequestTxn(always((50 * group..50 * (group + 1)).map(attach)));
+    for batch in 0..41 {
+        etcd.apply((50 * batch..50 * (batch + 1)).map(nested)).await;
+    }
+    let scan = Request::RequestRange(pb::RangeRequest { min_mod_revision: 1 << 40, ..prefix("k/") });
+    etcd.apply(vec![scan; 11]).await;
+
+    let pb::RangeRequest { key, range_end, .. } = prefix("k/");
+    let request = pb::DeleteRangeRequest { key, range_end, prev_kv: true };
+    let response: pb::DeleteRangeResponse = etcd.call("KV/DeleteRange", request).await.unwrap();
+    assert_eq!((response.deleted, response.prev_kvs.len()), (102_500, 102_500));
+    assert_eq!(etcd.list("k/").await, []);
 }
 
 #[tokio::test]

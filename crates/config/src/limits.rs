@@ -34,6 +34,7 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
         max_txn_ops: layers.number("max-txn-ops", 1, u32::MAX.into())?,
         progress_notify_ms: layers
             .milliseconds("watch-progress-notify-interval", Duration::from_millis(10)..=YEAR)?,
+        allows_large_txns: layers.is_on("large-transactions")?,
         max_pending_requests: bytes("max-pending-requests", 1, 1 << 20)?,
         max_pending_bytes: bytes("max-pending-bytes", KIB, 64 * GIB)?,
         request_timeout_ms: layers

@@ -441,6 +441,14 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         group: LIMITS,
+        name: "large-transactions",
+        value_name: "BOOL",
+        kind: Kind::Switch,
+        default: Some("false"),
+        help: "As in etcd, let a transaction or range deletion touch any number of keys, and a lease have any number. All other writes wait for such a write",
+    },
+    Setting {
+        group: LIMITS,
         name: "max-pending-requests",
         value_name: "REQUESTS",
         kind: Kind::Number,

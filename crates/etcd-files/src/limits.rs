@@ -30,8 +30,7 @@ pub(super) fn detach_missing_leases(state: &mut Import) -> Option<String> {
 /// # Errors
 /// Fails if the state exceeds a limit that no setting raises.
 pub(super) fn check(state: &Import, limits: &Limits) -> Result<Vec<String>, EtcdError> {
-    let fatal =
-        [long_keys(state, LARGEST_KEY_BYTES), long_values(state, LARGEST_VALUE_BYTES), full_leases(state)];
+    let fatal = [long_keys(state, LARGEST_KEY_BYTES), long_values(state, LARGEST_VALUE_BYTES)];
     let fatal: Vec<String> = fatal.into_iter().flatten().collect();
     if !fatal.is_empty() {
         return Err(EtcdError::TooLarge(fatal.join("; ")));
@@ -45,6 +44,8 @@ pub(super) fn check(state: &Import, limits: &Limits) -> Result<Vec<String>, Etcd
         }),
         long_leases(state, limits.max_lease_ttl_ms)
             .map(|found| format!("{found}; raise --max-lease-ttl, or no more such leases can be granted")),
+        full_leases(state, limits)
+            .map(|found| format!("{found}; set --large-transactions, or no more keys can be attached")),
         (leases > max_leases)
             .then(|| format!("there are {leases} leases; raise --max-leases, or no lease can be granted")),
     ];
@@ -69,7 +70,10 @@ fn long_leases(state: &Import, max_ttl_ms: u64) -> Option<String> {
     describe(&format!("leases with a TTL above {max_ttl_ms} ms"), found)
 }
 
-fn full_leases(state: &Import) -> Option<String> {
+fn full_leases(state: &Import, limits: &Limits) -> Option<String> {
+    if limits.allows_large_txns {
+        return None;
+    }
     let mut attached: BTreeMap<LeaseId, usize> = BTreeMap::new();
     for versioned in state.pairs.values().filter(|versioned| versioned.lease != LeaseId::NONE) {
         *attached.entry(versioned.lease).or_default() += 1;

@@ -100,6 +100,7 @@ pub(crate) fn transactions(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = T
             compare,
             success,
             failure,
+            is_large: false,
         })
     };
     let nested = op.prop_recursive(2, 12, 4, {

@@ -26,6 +26,15 @@ pub const MAX_TOUCHED_KEYS: usize = 100_000;
 /// response, the transaction is already applied.
 pub const MAX_RETURNED_BYTES: usize = 3 << 20;
 
+/// The maximum bytes that a [large](Txn::is_large) transaction may return, counting [`LARGE_PAIR_BYTES`] more for each
+/// pair. Must never change.
+///
+/// 128 MiB: the encoded result fits into the leader's message to the node that forwarded the transaction.
+pub const MAX_LARGE_RETURNED_BYTES: usize = 128 << 20;
+
+/// What the metadata of a pair counts towards [`MAX_LARGE_RETURNED_BYTES`]. Must never change.
+pub(crate) const LARGE_PAIR_BYTES: usize = 128;
+
 /// A transaction: comparisons, and the operations to run depending on their result.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Txn {
@@ -38,6 +47,9 @@ pub struct Txn {
     pub success: Vec<Op>,
     /// The operations to run if any comparison fails.
     pub failure: Vec<Op>,
+    /// Lifts [`MAX_TOUCHED_KEYS`] and [`MAX_LEASE_KEYS`](crate::MAX_LEASE_KEYS), and allows a result of
+    /// [`MAX_LARGE_RETURNED_BYTES`]. Only the outermost transaction may set it.
+    pub is_large: bool,
 }
 
 /// An operation of a transaction.

@@ -281,7 +281,8 @@ impl Service {
                 let (range, max_bytes) = (KeyRange::only(key), usize::MAX);
                 let found = Selection { range, limit: 1, max_bytes, keys_only: true, ..Selection::default() };
                 let (success, failure) = (vec![operation], vec![Op::List(found)]);
-                Command::Txn(Txn { if_lease, compare: compare.into_iter().collect(), success, failure })
+                let compare = compare.into_iter().collect();
+                Command::Txn(Txn { if_lease, compare, success, failure, is_large: false })
             }
             Op::DeleteRange { .. } | Op::Get { .. } | Op::List(_) | Op::Txn(_) => {
                 unreachable!("the operation must be a Set or a Delete")

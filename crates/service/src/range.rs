@@ -357,7 +357,7 @@ impl Service {
         let (header, store) = self.0.node.view_for(context, consistency, txn.first_keys()).await?;
         self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Txn(&txn))?;
         let Visits { total, largest } = Visits::estimate(&store, &txn);
-        if total - largest > MAX_VISITED_KEYS {
+        if total - largest > MAX_VISITED_KEYS && !self.limits().allows_large_txns {
             let message = format!(
                 "the transaction would visit {total} keys, the limit is {MAX_VISITED_KEYS} besides its largest range: \
                  read fewer ranges at a time"

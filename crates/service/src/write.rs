@@ -2,7 +2,10 @@
 
 use lograft_actor::tasks::spawn;
 use lograft_actor::tenants::PoolPermit;
-use lograft_kv::{Command, Effect, KeyRange, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Refusal, Store, Txn};
+use lograft_kv::{
+    Command, Effect, KeyRange, MAX_LARGE_RETURNED_BYTES, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Refusal,
+    Store, Txn,
+};
 use lograft_node::{ClientRequest, Consistency, ResponseBody};
 use lograft_types::Reason;
 use tokio::runtime::Handle;
@@ -47,9 +50,30 @@ impl Service {
     async fn refused(
         &self,
         context: &RequestContext,
-        command: Command,
-        refusal: Refusal,
+        mut command: Command,
+        mut refusal: Refusal,
     ) -> Result<Reply<Effect>, Error> {
+        // Only a transaction that needs it is marked as large, so that all others work at every feature level. One
+        // with a request id cannot be repeated, because its refusal is recorded.
+        if self.limits().allows_large_txns
+            && matches!(refusal, Refusal::TooLarge | Refusal::LeaseFull(_))
+            && let (_, Command::Txn(txn)) = command.split_user()
+        {
+            let large = Command::Txn(Txn { is_large: true, ..txn.clone() });
+            command = self.0.authorizer.authorize_write(context, large).await?;
+            let reply = self.submit(context, &command).await?;
+            refusal = match reply.value {
+                Effect::Refused(Refusal::TooLarge) => {
+                    let message = format!(
+                        "the write would return more than {MAX_LARGE_RETURNED_BYTES} bytes: process fewer keys at a time"
+                    );
+                    return Err(Error::new(Reason::TxnTooLarge, message).not_applied());
+                }
+                Effect::Refused(refusal) => refusal,
+                _ => return Ok(reply),
+            };
+        }
+
         let (user_ref, unsigned) = command.split_user();
         let event = || AuditEvent::write(&command, None);
         match (&refusal, unsigned) {
@@ -110,7 +134,10 @@ impl Service {
         let permit = in_flight.filter(|_| is_settled).map(InFlight::finish);
         let response = result?;
         let ResponseBody::Applied(outcome) = response.body else { return Err(Error::unexpected_response()) };
-        if let Some(permit) = permit {
+        // A refusal releases its memory, which another attempt would otherwise wait for.
+        if let Some(permit) = permit
+            && !matches!(outcome.effect, Effect::Refused(_))
+        {
             // Enlarge the reservation if the returned values are larger than estimated. If no memory is free, fail
             // instead of waiting, because the result would occupy unreserved memory during the wait.
             let permit = context.reservation.grow(permit, effect_bytes(&outcome.effect)).ok_or_else(|| {

@@ -50,6 +50,8 @@ pub fn new_cluster_warning(feature_level: u32) -> Option<String> {
 pub enum Feature {
     /// The members' client URLs are part of the replicated state.
     ClientUrls,
+    /// A transaction can be exempt from the limits on the keys that it touches, and on the keys of a lease.
+    LargeTxns,
     /// Under `lograft etcd`, `member/snap` and `member/wal` are directories with stubs.
     EtcdStubs,
     /// Under `lograft etcd`, a majority of the initial members bootstraps a cluster.
@@ -62,7 +64,11 @@ impl Feature {
     /// The level that enables the feature.
     pub const fn level(self) -> u32 {
         match self {
-            Self::ClientUrls | Self::EtcdStubs | Self::MajorityBootstrap | Self::BackupEncryption => 2,
+            Self::ClientUrls
+            | Self::LargeTxns
+            | Self::EtcdStubs
+            | Self::MajorityBootstrap
+            | Self::BackupEncryption => 2,
         }
     }
 

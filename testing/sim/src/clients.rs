@@ -286,7 +286,7 @@ impl Clients {
             });
         }
         let failure = vec![Op::Get { key: key.clone() }, Op::List(draw_selection(&mut self.chance, &key))];
-        let txn = Txn { compare, success, failure, if_lease: None };
+        let txn = Txn { compare, success, failure, ..Txn::default() };
         assert_eq!(txn.check(), Ok(()), "clients change each key once");
         let command = Command::Txn(txn);
         if self.chance.percent(50) {

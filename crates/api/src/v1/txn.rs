@@ -45,6 +45,7 @@ impl Converter<'_> {
         };
         Ok(Txn {
             if_lease: None,
+            is_large: false,
             compare,
             success: operations(txn.success)?,
             failure: operations(txn.failure)?,

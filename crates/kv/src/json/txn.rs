@@ -49,7 +49,7 @@ const SORTS: [(Sort, &str); 5] = [
 
 /// Appends a transaction without its closing brace.
 pub(super) fn append_fields<'a>(txn: &'a Txn, json: &mut Vec<u8>, raw: &mut RawValues<'a>) {
-    let Txn { if_lease, compare, success, failure } = txn;
+    let Txn { if_lease, compare, success, failure, is_large } = txn;
     json.extend_from_slice(br#"{"command":"TXN","compare":"#);
     append_list(compare, append_compare, json);
     json.extend_from_slice(br#","success":"#);
@@ -58,6 +58,9 @@ pub(super) fn append_fields<'a>(txn: &'a Txn, json: &mut Vec<u8>, raw: &mut RawV
     append_list(failure, |op, json| append_op(op, json, raw), json);
     if let Some(lease) = if_lease {
         append_more(json, format_args!(r#""if_lease":{lease}"#));
+    }
+    if *is_large {
+        json.extend_from_slice(br#","large":true"#);
     }
 }
 
@@ -236,6 +239,7 @@ struct RawOp<'a> {
     keep_lease: Option<bool>,
     keep_value: Option<bool>,
     if_lease: Option<LeaseId>,
+    large: Option<bool>,
     compare: Option<Vec<RawCompare<'a>>>,
     success: Option<Vec<RawOp<'a>>>,
     failure: Option<Vec<RawOp<'a>>>,
@@ -270,8 +274,9 @@ struct RawCompare<'a> {
 pub(super) fn decode(json: &[u8], rest: &mut &[u8]) -> Result<Command, CommandError> {
     let mut raw: RawOp<'_> = serde_json::from_slice(json).map_err(|error| malformed(&error))?;
     let (user, id, issued) = (raw.user.take(), raw.request_id.take(), raw.issued_revision.take());
+    let is_large = raw.large.take().unwrap_or_default();
     match decode_op(raw, rest)? {
-        Op::Txn(txn) => with_user(with_request_id(Command::Txn(txn), id, issued)?, user),
+        Op::Txn(txn) => with_user(with_request_id(Command::Txn(Txn { is_large, ..txn }), id, issued)?, user),
         _ => unreachable!("the caller should have checked that the command is TXN"),
     }
 }
@@ -336,6 +341,7 @@ fn decode_op(raw: RawOp<'_>, rest: &mut &[u8]) -> Result<Op, CommandError> {
             let failure = raw.failure.ok_or_else(|| missing("failure"))?;
             Op::Txn(Txn {
                 if_lease: raw.if_lease,
+                is_large: false,
                 compare: compare.into_iter().map(decode_compare).collect::<Result<_, _>>()?,
                 success: success.into_iter().map(|op| decode_op(op, rest)).collect::<Result<_, _>>()?,
                 failure: failure.into_iter().map(|op| decode_op(op, rest)).collect::<Result<_, _>>()?,
@@ -371,6 +377,7 @@ fn stray_field(raw: &RawOp<'_>, command: &'static str) -> Option<&'static str> {
         ("compare", raw.compare.is_some(), &[TXN]),
         ("success", raw.success.is_some(), &[TXN]),
         ("failure", raw.failure.is_some(), &[TXN]),
+        ("large", raw.large.is_some(), &[]),
         ("user", raw.user.is_some(), &[]),
         ("request_id", raw.request_id.is_some(), &[]),
         ("issued_revision", raw.issued_revision.is_some(), &[]),

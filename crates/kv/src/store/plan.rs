@@ -8,16 +8,21 @@ use super::Store;
 use crate::effect::{Page, Refusal};
 use crate::lease::Attachment;
 use crate::selection::Selection;
-use crate::txn::{Compare, CompareTarget, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Txn};
+use crate::txn::{
+    Compare, CompareTarget, LARGE_PAIR_BYTES, MAX_LARGE_RETURNED_BYTES, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS,
+    Op, Txn,
+};
 
 /// What a transaction will do, as decided before its first operation.
 #[derive(Debug, Default)]
 pub(super) struct Plan<'t> {
     /// The user on whose behalf the transaction runs.
     user: Option<&'t str>,
+    /// See [`Txn::is_large`].
+    is_large: bool,
     /// Whether the comparisons hold, for the transaction and each nested one that will run, in execution order.
     pub(super) decisions: Vec<bool>,
-    /// The number of keys in range deletes, range comparisons and scans; capped at [`MAX_TOUCHED_KEYS`] + 1.
+    /// The number of keys in range deletes, range comparisons and scans; capped at [`Self::max_counted_keys`].
     pub(super) touched_keys: usize,
     /// The keys set or deleted so far, with the lengths of their new values.
     written: Vec<(&'t Bytes, usize)>,
@@ -35,14 +40,23 @@ pub(super) struct Plan<'t> {
 
 impl<'t> Plan<'t> {
     /// Creates an empty plan for a user.
-    pub(super) fn new(user: Option<&'t str>) -> Self {
-        Self { user, ..Self::default() }
+    pub(super) fn new(user: Option<&'t str>, is_large: bool) -> Self {
+        Self { user, is_large, ..Self::default() }
+    }
+
+    /// The number of touched keys at which counting stops, because the transaction is refused.
+    const fn max_counted_keys(&self) -> usize {
+        if self.is_large { usize::MAX } else { MAX_TOUCHED_KEYS + 1 }
     }
 
     /// Returns the refusal if the transaction cannot be executed.
     pub(super) fn refusal(&self) -> Option<Refusal> {
         let (pairs, bytes) = self.returned;
-        let is_too_large = self.touched_keys > MAX_TOUCHED_KEYS || (pairs > 1 && bytes > MAX_RETURNED_BYTES);
+        let is_too_large = if self.is_large {
+            pairs > 1 && bytes + pairs * LARGE_PAIR_BYTES > MAX_LARGE_RETURNED_BYTES
+        } else {
+            self.touched_keys > MAX_TOUCHED_KEYS || (pairs > 1 && bytes > MAX_RETURNED_BYTES)
+        };
         let refusal = self.refusal.as_ref().or(self.unreadable.as_ref());
         if is_too_large { Some(Refusal::TooLarge) } else { refusal.cloned() }
     }
@@ -62,10 +76,9 @@ impl Store {
         {
             plan.refusal.get_or_insert(Refusal::NoLease(lease));
         }
-        let succeeds = txn
-            .compare
-            .iter()
-            .all(|compare| self.holds(compare, &mut plan.touched_keys, MAX_TOUCHED_KEYS + 1));
+        let max_keys = plan.max_counted_keys();
+        let succeeds =
+            txn.compare.iter().all(|compare| self.holds(compare, &mut plan.touched_keys, max_keys));
         plan.decisions.push(succeeds);
         for operation in if succeeds { &txn.success } else { &txn.failure } {
             if let Op::Set { key, prev_kv: true, .. } | Op::Delete { key, prev_kv: true } | Op::Get { key } =
@@ -79,7 +92,7 @@ impl Store {
             match operation {
                 Op::Txn(inner) => self.plan(inner, plan),
                 Op::Set { key, value, lease, .. } => {
-                    if let Some(refusal) = self.set_refusal(plan.user, key, value.as_ref(), *lease) {
+                    if let Some(refusal) = self.set_refusal(plan, key, value.as_ref(), *lease) {
                         plan.refusal.get_or_insert(refusal);
                     }
                     let stored = || self.get(key).map_or(0, |stored| stored.value().len());
@@ -90,7 +103,7 @@ impl Store {
                     plan.deleted_keys += 1;
                 }
                 Op::DeleteRange { range, prev_kv } => {
-                    let keys = self.count_in(range).min(MAX_TOUCHED_KEYS + 1 - plan.touched_keys);
+                    let keys = self.count_in(range).min(max_keys - plan.touched_keys);
                     plan.touched_keys += keys;
                     plan.deleted_keys += keys;
                     for (key, stored) in self.range(range).take(if *prev_kv { keys } else { 0 }) {
@@ -98,8 +111,7 @@ impl Store {
                     }
                 }
                 Op::List(selection) if selection.is_search() => {
-                    plan.touched_keys +=
-                        self.search_work(selection, MAX_TOUCHED_KEYS + 1 - plan.touched_keys);
+                    plan.touched_keys += self.search_work(selection, max_keys - plan.touched_keys);
                     if (selection.is_complete || selection.revision.is_some()) && plan.refusal().is_none() {
                         self.plan_list(selection, plan);
                     }
@@ -112,11 +124,12 @@ impl Store {
     /// Returns the refusal if a Set operation cannot be executed.
     fn set_refusal(
         &self,
-        user: Option<&str>,
+        plan: &Plan<'_>,
         key: &Bytes,
         value: Option<&Bytes>,
         lease: Attachment,
     ) -> Option<Refusal> {
+        let user = plan.user;
         let stored = self.get(key);
         if stored.is_none() && (value.is_none() || lease == Attachment::Kept) {
             return Some(Refusal::NoKey(key.clone()));
@@ -128,7 +141,7 @@ impl Store {
             Some(_) => {}
         }
         let is_attached = stored.is_some_and(|stored| stored.lease() == lease);
-        (!is_attached && self.leases.is_full(lease)).then_some(Refusal::LeaseFull(lease))
+        (!is_attached && !plan.is_large && self.leases.is_full(lease)).then_some(Refusal::LeaseFull(lease))
     }
 
     /// Adds a List to a plan. A List of a past revision is executed here, before the transaction changes the store.

@@ -79,7 +79,7 @@ fn a_transaction_that_changes_nothing_takes_no_revision() {
     let failure = vec![delete("c"), delete_prefix("c"), get("a")];
     let outcome = run(
         &mut store,
-        Txn { compare: vec![is("a", "9")], success: vec![set("a", "2")], failure, if_lease: None },
+        Txn { compare: vec![is("a", "9")], success: vec![set("a", "2")], failure, ..Txn::default() },
     );
     let Effect::Txn(TxnEffect { succeeded, .. }) = outcome.effect else { panic!() };
     assert!(!succeeded);
@@ -95,6 +95,7 @@ fn all_comparisons_are_evaluated_before_any_operation() {
         success: vec![set("c", "yes")],
         failure: vec![set("c", "no")],
         if_lease: None,
+        is_large: false,
     };
     run(&mut store, Txn { success: vec![set("a", "2"), Op::Txn(inner)], ..Txn::default() });
     assert_eq!(store.get(b"c").map(|stored| stored.value()), Some(&b"yes"[..]));
@@ -180,6 +181,21 @@ fn a_transaction_that_would_remove_too_many_keys_changes_nothing() {
     run(&mut store, Txn { success: vec![delete("n/7")], ..Txn::default() });
     assert!(run(&mut store, remove()).effect.is_change());
     assert_eq!(store.len(), 3);
+}
+
+#[test]
+fn a_large_transaction_needs_its_feature_level_and_has_a_bounded_result() {
+    let mut store = store();
+    let value = "x".repeat(MAX_RETURNED_BYTES);
+    run(&mut store, Txn { success: vec![set("n", &value)], ..Txn::default() });
+    let large = |reads: usize| Txn { success: vec![get("n"); reads], is_large: true, ..Txn::default() };
+    assert_eq!(run(&mut store, large(2)).effect, Effect::Refused(Refusal::UpgradeRequired));
+
+    let feature_level = lograft_types::level::Feature::LargeTxns.level();
+    store.apply_command(store.applied().next(), &Command::Upgrade { feature_level });
+    assert!(matches!(run(&mut store, large(2)).effect, Effect::Txn(_)));
+    let too_many = MAX_LARGE_RETURNED_BYTES / value.len() + 1;
+    assert_eq!(run(&mut store, large(too_many)).effect, Effect::Refused(Refusal::TooLarge));
 }
 
 #[test]
