@@ -4,6 +4,7 @@ use futures_util::future::try_join_all;
 use lograft::proto::etcd::etcdserverpb as pb;
 use lograft_harness::etcd::{Etcd, assert_fails, bytes, next};
 use lograft_harness::in_process::Cluster;
+use lograft_harness::until;
 use tonic::Code;
 
 const NOT_FOUND: &str = "etcdserver: requested lease not found";
@@ -46,6 +47,17 @@ async fn the_longest_lease_survives_a_change_of_leader() {
     cluster.lograft().transfer_leadership(String::new()).await.unwrap();
     let ttl = time_to_live(&cluster.etcd(2), -1).await.ttl;
     assert!((8_999_999_900..=9_000_000_000).contains(&ttl), "{ttl}");
+}
+
+#[tokio::test]
+async fn without_checkpoints_a_new_leader_restarts_a_lease() {
+    let cluster = Cluster::start(3, &[("enable-lease-checkpoint", "false")]).await;
+    let etcd = &cluster.etcd(1);
+    etcd.grant(7, 600).await.unwrap();
+    until("the lease has aged", async || time_to_live(etcd, 7).await.ttl <= 596).await;
+    cluster.lograft().transfer_leadership(String::new()).await.unwrap();
+    let ttl = time_to_live(etcd, 7).await.ttl;
+    assert!(ttl > 597, "{ttl}");
 }
 
 #[tokio::test]

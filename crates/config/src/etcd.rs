@@ -72,6 +72,9 @@ pub fn translate(arguments: &[String], env: &BTreeMap<String, String>) -> Result
         }
         match flag.row.effect {
             Effect::Mapped => translator.map(flag.name.trim_start_matches("experimental-"), value),
+            Effect::Ignored if flag.name == "feature-gates" && enables_lease_checkpoints(&value.text) => {
+                translator.set("enable-lease-checkpoint", "true");
+            }
             Effect::Ignored => ignored.push(flag.name),
             Effect::Unsupported(default) if value.text == default => {}
             Effect::Unsupported(_) => {
@@ -129,6 +132,7 @@ impl Translator {
 
     fn configure(&mut self) -> Result<ServerConfig, ConfigError> {
         self.lift_limits();
+        self.default("enable-lease-checkpoint", "false");
         for (name, default) in DEFAULTS {
             self.default(name, default);
         }
@@ -319,6 +323,11 @@ impl Translator {
 fn parse_url(text: &str) -> Result<HttpUrl, String> {
     let is_ipv4 = text.split(['[', ']']).nth(1).is_some_and(|host| host.parse::<Ipv4Addr>().is_ok());
     HttpUrl::parse(&if is_ipv4 { text.replace(['[', ']'], "") } else { text.replace("://:", "://0.0.0.0:") })
+}
+
+fn enables_lease_checkpoints(feature_gates: &str) -> bool {
+    let mut gates = feature_gates.split(',').filter_map(|gate| gate.split_once('='));
+    gates.any(|(name, value)| name.trim() == "LeaseCheckpoint" && boolean(value.trim()) == Ok(true))
 }
 
 /// Reads the spellings of Go and of YAML 1.1.

@@ -42,6 +42,7 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
         max_watches: layers.number("max-watches", 1, 1 << 30)?,
         max_leases: layers.number("max-leases", 1, 1 << 30)?,
         max_lease_ttl_ms: layers.milliseconds("max-lease-ttl", Duration::from_millis(1)..=LONGEST_LEASE)?,
+        keeps_lease_deadlines: layers.is_on("enable-lease-checkpoint")?,
         max_segment_bytes,
         snapshot_count: layers.number("snapshot-count", 1, 1 << 40)?,
         quota_bytes: layers.number("quota-backend-bytes", 0, i64::MAX.cast_unsigned())?,

@@ -505,6 +505,14 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         group: LIMITS,
+        name: "enable-lease-checkpoint",
+        value_name: "BOOL",
+        kind: Kind::Switch,
+        default: Some("true"),
+        help: "As a new leader, keep the remaining TTL of each lease. If false, restart it at its full TTL, so that frequent elections can keep an abandoned lease alive",
+    },
+    Setting {
+        group: LIMITS,
         name: "quota-backend-bytes",
         value_name: "BYTES",
         kind: Kind::Number,

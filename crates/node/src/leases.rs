@@ -16,7 +16,9 @@
 //! **An abandoned lease expires, however often leaders change.** The leader checkpoints a lease's deadline once the
 //! lease has gone without a keep-alive for half its TTL, or for [`MAX_UNLOGGED_MS`] if that is less. A new leader
 //! immediately checkpoints all deadlines that are not in the log yet. While the log has any deadline, the leader also
-//! checkpoints the lease clock periodically, which takes one small entry for any number of leases.
+//! checkpoints the lease clock periodically, which takes one small entry for any number of leases. A leader without
+//! [`Limits::keeps_lease_deadlines`] gives up this guarantee, as etcd does. It still writes and clears deadlines, because
+//! the next leader may use them.
 //!
 //! A holder that was paused may not notice that its lease has expired. The `if_lease` condition fences its writes.
 
@@ -111,7 +113,11 @@ impl Tenure {
             let unlogged =
                 (!lease.is_checkpointed()).then_some(Unlogged { since: LogIndex::ZERO, due_ms: now_ms });
             let from_ms = if unlogged.is_some() { now_ms } else { lease.measured_at_ms };
-            let deadline_ms = deadline_ms(from_ms, lease.left_ms, config);
+            let deadline_ms = if config.limits.keeps_lease_deadlines {
+                deadline_ms(from_ms, lease.left_ms, config)
+            } else {
+                deadline_ms(now_ms, lease.ttl_ms, config)
+            };
             (id, Timer { granted: lease.granted, ttl_ms: lease.ttl_ms, deadline_ms, unlogged })
         });
         let timers: BTreeMap<_, _> = timers.collect();

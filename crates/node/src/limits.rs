@@ -34,6 +34,8 @@ pub struct Limits {
     pub max_leases: usize,
     /// The longest TTL of a lease, in milliseconds.
     pub max_lease_ttl_ms: u64,
+    /// Whether a new leader keeps the deadlines of leases that are in the log. Otherwise each lease gets its full TTL.
+    pub keeps_lease_deadlines: bool,
     /// The maximum size of a log segment in bytes, a power of two. Each new segment is twice as large as the previous
     /// one until it reaches this size. Segments stop growing earlier on a small disk.
     pub max_segment_bytes: u64,
@@ -165,6 +167,7 @@ impl Default for Limits {
             max_watches: 10_000,
             max_leases: 200_000,
             max_lease_ttl_ms: 9_000_000_000_000,
+            keeps_lease_deadlines: true,
             max_segment_bytes: 64 * MIB as u64,
             snapshot_count: 100_000,
             quota_bytes: 0,

@@ -119,6 +119,7 @@ pub static TABLE: &[Row] = &[
         "host-whitelist",
         "`--allowed-host`, with the default `*`; IP addresses and private names are always allowed",
     ),
+    row(Mapped, "experimental-enable-lease-checkpoint?", "`--enable-lease-checkpoint`, but off by default"),
     row(Mapped, "debug?", "`--log-level debug`"),
     row(Mapped, "warning-apply-duration experimental-warning-apply-duration", "`--slow-request`"),
     row(
@@ -147,9 +148,9 @@ pub static TABLE: &[Row] = &[
         Ignored,
         "feature-gates compact-hash-check-time experimental-compact-hash-check-time \
          experimental-compact-hash-check-enabled? corrupt-check-time experimental-corrupt-check-time \
-         experimental-initial-corrupt-check? experimental-enable-lease-checkpoint? \
+         experimental-initial-corrupt-check? \
          experimental-enable-lease-checkpoint-persist? pre-vote? initial-election-tick-advance?",
-        "corruption checks, lease checkpoints and pre-vote are always on",
+        "corruption checks and pre-vote are always on; of the gates, only `LeaseCheckpoint` applies",
     ),
     row(
         Ignored,

@@ -48,6 +48,18 @@ fn flags_override_variables_in_every_spelling() {
 }
 
 #[test]
+fn lease_checkpoints_are_enabled_by_their_flag_or_gate() {
+    for (line, is_enabled) in [
+        ("", false),
+        ("--feature-gates=LeaseCheckpoint=false", false),
+        ("--feature-gates=InitialCorruptCheck=true,LeaseCheckpoint=true", true),
+        ("--experimental-enable-lease-checkpoint", true),
+    ] {
+        assert_eq!(run(line).unwrap().config.limits.keeps_lease_deadlines, is_enabled, "{line}");
+    }
+}
+
+#[test]
 fn a_file_replaces_flags_and_variables() {
     let config = run_file(
         "
