@@ -29,17 +29,36 @@ macro_rules! differences {
 }
 
 differences! {
+    /// The differences that an operator should check before replacing etcd.
+    NOTABLE {
+        MEMORY: "All keys, values and history must fit into memory. Defragment has nothing to do.",
+            "Lograft serves from memory, and keeps a log and snapshots on disk.";
+        HISTORY_LIMIT: "Near the [quota](limits.md#space-quota), the oldest revisions are compacted without a Compact.",
+            "etcd would stop all writes with NOSPACE.";
+        ALARMS: "NOSPACE and CORRUPT clear themselves with their cause. A client cannot activate an alarm.",
+            "Writes resume without an operator.";
+        UNREAD_RESPONSE: "If a client pauses within a large range or revision that is then compacted, its call fails \
+            in the middle of the message. A stream that stays unread for 60 to 90 s is reset with CANCEL.",
+            "The response is read from the history as the client receives it, and is never held whole.";
+        METRICS: "Only `lograft etcd` exports metrics of etcd: [those of its alerts and dashboard](metrics.md#etcds-metrics).",
+            "Most of etcd's metrics describe parts that Lograft does not have.";
+        WEBSOCKETS: "The gateway refuses a WebSocket upgrade with 501.",
+            "A POST to the same path streams in both directions.";
+    }
+}
+
+differences! {
     /// The differences that generated requests would run into.
     TESTED {
         IDS: "Cluster ids, member ids, Raft terms and the ids of leases granted without one have other values.",
             "Each server chooses them.";
-        LEASE_ORDER: "Lists of leases, and of the keys of a lease, may come in another order.",
+        LEASE_ORDER: "Leases, the keys of a lease, and keys that tie in a sort may come in another order.",
             "etcd does not define the order.";
         REMAINING_TTL: "The remaining TTL of a lease may differ by the time between two requests.",
             "It depends on the clock.";
         EVENT_BATCHES: "A watch response may hold more or fewer revisions, and its header follows from that.",
             "Batching depends on timing in both servers. The events of each revision are the same.";
-        PROGRESS_INTERVAL: "An idle watch with `progress_notify` gets progress every 10 seconds, not every 10 minutes.",
+        PROGRESS_INTERVAL: "Only under `lograft serve`, `progress_notify` defaults to 10 seconds, not 10 minutes.",
             "A client that resumes from a recent revision is less likely to find it compacted.";
         COMPACTED_WATCH: "A watch that ends as compacted frees its id at once, and canceling it gets no response.",
             "etcd keeps such a watch until it is canceled, and meanwhile ignores the stream's progress requests.";
@@ -64,48 +83,14 @@ differences! {
 }
 
 differences! {
-    /// The differences that need more data, users, nodes or time than a generated sequence has.
+    /// The minor differences that need more data, users, nodes or time than a generated sequence has.
     UNREACHED {
-        MEMORY: "All keys, values and history must fit into memory. `lograft serve` has no quota by default, and \
-            Defragment has nothing to do.",
-            "Lograft serves from memory, and keeps a log and snapshots on disk.";
-        HISTORY_LIMIT: "History is also bounded in bytes, so a revision can be reported as compacted without a \
-            Compact, and never causes NOSPACE. `lograft history keep` or the quota sets the limit.",
-            "A cluster whose clients never compact must not run out of memory.";
-        KEY_SIZE: "Keys and range bounds may have 4 KiB, unless `--max-key-bytes` allows more.",
-            "Keys are held in indexes, tombstones and leases. etcd limits only the whole request.";
-        REQUEST_SIZE: "A value may have 1.5 MiB and a request 2 MiB. In etcd the whole write must fit into 1.5 MiB.",
-            "Both of Lograft's APIs share `--max-value-bytes` and `--max-request-bytes`.";
-        WRITE_SIZE: "A DeleteRange, or a transaction that can write, is refused if its ranges cover more than 100,000 \
-            keys or it would return more than 3 MiB.",
-            "Every node applies the write in one step, and all other writes wait for it.";
-        READ_SIZE: "A read-only transaction is refused if it would visit more than a million keys besides its \
-            largest range. A sorted, filtered or past range visits all its keys, whatever its limit.",
-            "One request must not occupy a node for minutes.";
-        UNREAD_RESPONSE: "If a client pauses within a large range or revision that is then compacted, its call fails \
-            in the middle of the message. A stream that stays unread for 60 to 90 s is reset with CANCEL.",
-            "The response is read from the history as the client receives it, and is never held whole.";
-        LARGE_REVISION: "The gateway sends a revision of more than 2 MiB as one line, but in several HTTP chunks.",
-            "The revision is never held whole.";
         LAGGING_NODE: "A node that has been unable to apply committed entries for 3 seconds ends its watches, \
             keep-alives, waiting locks and observers as UNAVAILABLE, and refuses new ones.",
             "Its clients then move to a node that is up to date.";
         UNAUTHENTICATED_WATCH: "Without a valid token, the responses that cancel watches have an empty header, and \
             the stream fails after `--request-timeout`. A stream also fails when its token is revoked.",
             "Only users may learn the revision, or keep a stream open.";
-        TXN_SIZE: "Besides etcd's 128 entries per list, a transaction may have 512 comparisons and operations in total, \
-            and 16 levels.",
-            "This bounds the time to validate, authorize and apply it.";
-        LEASE_SIZE: "A lease may have 100,000 keys, and a user 200,000 leases.",
-            "The keys of a lease are deleted in one step.";
-        LEASE_FAILOVER: "A lease keeps its remaining TTL across a leader change. etcd restarts it at the full TTL, \
-            unless lease checkpoints are enabled.",
-            "Otherwise frequent elections would keep the lock of a dead holder alive.";
-        WATCH_COUNT: "A user may have 10,000 watches on each node. While auth is disabled, each client address counts \
-            as a user.",
-            "One client must not exhaust a node's memory.";
-        SORT_TIES: "Keys that tie in a sorted range are in ascending key order.",
-            "etcd does not define their order. It is the same for up to 12 keys.";
         COMPARISONS_ARE_LINEARIZABLE: "A transaction that has only comparisons is linearizable.",
             "etcd evaluates it on possibly stale state, although the client did not ask for that.";
         LEASE_OWNER: "With auth enabled, a lease belongs to the user who granted it, and other users cannot use it.",
@@ -146,32 +131,21 @@ differences! {
             "A member that never starts cannot cost the quorum.";
         MEMBER_UPDATE: "MemberUpdate leaves a learner a learner, and does not move a running member to or from TLS.",
             "The member would be unreachable. Restart it with its new URL, which it then registers itself.";
-        LEARNERS: "A learner serves every call.", "It forwards them, as a follower does.";
-        ALARMS: "NOSPACE is reported while the responding node's disk is full or the data has reached the quota, \
-            and CORRUPT while no majority confirms its state. Both clear themselves.",
-            "Writes resume as soon as there is space, without an operator.";
-        MOVE_LEADER: "Any member accepts MoveLeader, not only the leader.",
-            "Lograft forwards the request.";
+        ANY_MEMBER: "A learner serves every call. Any member accepts MoveLeader.",
+            "Members forward requests to the leader.";
+        READINESS: "`/readyz` does not include the checks `/readyz/non_learner` and `/readyz/data_corruption`.",
+            "A node is ready while it serves linearizable reads.";
         UNAVAILABLE_WRITE: "A write that a node certainly did not apply, for example because it is stopping, fails \
             with the text `there is no connection available`.",
             "etcd's Go client sends a write again after this error, and after no other.";
         HASHES: "The values of Hash and HashKV can be compared between Lograft nodes, but not with etcd's. With \
             auth enabled, the caller needs the backup permission, or must be an observer who may read every key.",
             "etcd hashes its storage format. A hash confirms a guess of a value.";
-        METRICS: "Only `lograft etcd` exports metrics of etcd: [those of its alerts and dashboard](metrics.md#etcds-metrics).",
-            "Most of etcd's metrics describe parts that Lograft does not have.";
-        GATEWAY_JSON: "The gateway accepts a duplicate field, and base64 that is unpadded or URL-safe. It refuses a \
-            quoted integer with an exponent, bytes as a list of numbers, `null` in a list, and two fields of a `oneof`. \
-            Its errors for malformed JSON have other texts.",
-            "etcd's builds differ in these points, according to their JSON library. Encoders produce none of the \
-            refused forms.";
-        GATEWAY_ROUTES: "The gateway answers a method other than POST with 501, and an unknown path with an error in \
-            JSON. etcd 3.4 answers with 405 and 404 in plain text.",
-            "Lograft follows the newer gateway library.";
-        GATEWAY_STREAM_ERROR: "An invalid request on a stream of the gateway ends the stream with the status 400.",
-            "etcd reports 500 for the first request, and nothing for a later one, so that its client waits forever.";
-        WEBSOCKETS: "The gateway refuses a WebSocket upgrade with 501.",
-            "A POST to the same path streams in both directions.";
+        GATEWAY_ERRORS: "The gateway answers a wrong method, path or request with other statuses and texts. It refuses \
+            JSON that no encoder produces, such as bytes as a list of numbers, and accepts more forms of base64.",
+            "etcd's builds differ in these points, according to their libraries.";
+        LARGE_REVISION: "The gateway sends a revision of more than 2 MiB as one line, but in several HTTP chunks.",
+            "The revision is never held whole.";
         BROWSERS: "The gateway sends no `Access-Control-Allow-Origin: *`, answers OPTIONS with 501, and refuses plain \
             HTTP to a host name that the node does not advertise, unless `--allowed-host` lists it.",
             "Otherwise any web page could read and write the keys of a cluster that its visitor can reach.";

@@ -133,10 +133,13 @@ fn the_reference_lists_every_call_and_difference() {
         "calls",
         &format!("| Service | Calls |\n|---|---|\n{}", calls.collect::<String>()),
     );
+
+    let row = |Difference { what, reason, .. }: &Difference| format!("| {what} | {reason} |\n");
+    let rows: String = differences::NOTABLE.iter().map(row).collect();
+    reference::check(PAGE, "notable", &format!("| In Lograft | Reason |\n|---|---|\n{rows}"));
     for (section, differences) in [("unreached", differences::UNREACHED), ("tested", differences::TESTED)] {
-        let row =
-            |Difference { name, what, reason }: &Difference| format!("| `{name}` | {what} | {reason} |\n");
+        let row = |Difference { name, what, .. }: &Difference| format!("| `{name}` | {what} |\n");
         let rows: String = differences.iter().map(row).collect();
-        reference::check(PAGE, section, &format!("| Name | In Lograft | Reason |\n|---|---|---|\n{rows}"));
+        reference::check(PAGE, section, &format!("| Name | In Lograft |\n|---|---|\n{rows}"));
     }
 }
