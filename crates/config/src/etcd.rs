@@ -7,6 +7,7 @@ mod input;
 mod table;
 #[cfg(test)]
 mod tests;
+mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -15,7 +16,6 @@ use std::time::Duration;
 
 use lograft_storage::etcd_layout::Database;
 use lograft_storage::{Directory, ETCD_SNAP_DIR, MEMBER_DIR, MemberState};
-use lograft_types::LARGEST_VALUE_BYTES;
 
 use crate::cluster::ADVERTISE_PEER;
 use crate::layers::SettingValue;
@@ -23,6 +23,7 @@ use crate::{ConfigError, HttpUrl, Layers, Origin, ServerConfig, parse_duration};
 use input::Input;
 use table::Flag;
 pub use table::{Effect, Row, TABLE};
+pub use values::member_name;
 
 /// etcd's defaults, where Lograft's differ. The value 0 selects them too.
 const DEFAULTS: [(&str, &str); 9] = [
@@ -64,6 +65,7 @@ pub fn translate(arguments: &[String], env: &BTreeMap<String, String>) -> Result
     let Input { given, warnings } = Input::read(arguments, env)?;
     let layers = Layers::load(&[], &|name| env.get(name).map(Into::into))?;
     let (mut translator, mut ignored) = (Translator { layers, warnings }, Vec::new());
+    let mut first_start_only = Vec::new();
     for (flag, mut value) in given.into_values().filter(|(_, value)| !value.text.is_empty()) {
         let invalid =
             |message| ConfigError::Invalid { setting: flag.name, origin: value.origin.clone(), message };
@@ -78,11 +80,16 @@ pub fn translate(arguments: &[String], env: &BTreeMap<String, String>) -> Result
             Effect::Ignored => ignored.push(flag.name),
             Effect::Unsupported(default) if value.text == default => {}
             Effect::Unsupported(_) => {
-                return Err(invalid(format!("not supported by Lograft: {}", flag.row.note)));
+                let error = invalid(format!("not supported by Lograft: {}", flag.row.note));
+                if !flag.is_for_first_start() {
+                    return Err(error);
+                }
+                first_start_only.push(error);
+                ignored.push(flag.name);
             }
         }
     }
-    let config = translator.configure()?;
+    let config = translator.configure(first_start_only.pop())?;
     Ok(Translation { config, ignored, warnings: translator.warnings })
 }
 
@@ -100,14 +107,12 @@ impl Translator {
             "warning-apply-duration" => "slow-request",
             name => name,
         };
+        let text = self.fit_integer(name, text);
         let text = match (name, text.as_str()) {
             (_, "0" | "0s") if name == "slow-request" || DEFAULTS.iter().any(|(known, _)| *known == name) => {
                 return;
             }
             ("quota-backend-bytes", _) if text.starts_with('-') => "0".to_owned(),
-            ("max-request-bytes", _) if let Ok(bytes) = text.parse() => {
-                LARGEST_VALUE_BYTES.min(bytes).to_string()
-            }
             ("log-level", "dpanic" | "panic" | "fatal") => "error".to_owned(),
             ("log-level", _) => text.to_ascii_lowercase(),
             // In YAML, a duration is a number of nanoseconds.
@@ -130,7 +135,8 @@ impl Translator {
         }
     }
 
-    fn configure(&mut self) -> Result<ServerConfig, ConfigError> {
+    /// Fails with `first_start_error` unless the data directory already belongs to a member.
+    fn configure(&mut self, first_start_error: Option<ConfigError>) -> Result<ServerConfig, ConfigError> {
         self.lift_limits();
         self.default("enable-lease-checkpoint", "false");
         for (name, default) in DEFAULTS {
@@ -146,6 +152,8 @@ impl Translator {
             self.set("otlp-endpoint", &format!("http://{}", self.layers.text("distributed-tracing-address")));
         }
         self.default("data-dir", &format!("{}.etcd", self.layers.text("name")));
+        self.fit_name();
+        self.fit_durations();
         let dir = Path::new(self.layers.text("data-dir"));
         let member_dir = dir.join(MEMBER_DIR);
         let has_member_data =
@@ -163,6 +171,12 @@ impl Translator {
         let stored = stored.filter(|meta| meta.member_state != MemberState::Joining).map(|meta| meta.name);
         // A takeover is a restart too.
         let has_etcd_run = data_dir.join(ETCD_SNAP_DIR).exists();
+        if let Some(error) = first_start_error
+            && stored.is_none()
+            && !has_etcd_run
+        {
+            return Err(error);
+        }
         self.peer_urls(stored.or_else(|| has_etcd_run.then(|| self.layers.text("name").to_owned())))?;
         let mut config = ServerConfig {
             data_dir,
@@ -170,8 +184,12 @@ impl Translator {
             is_etcd: true,
             etcd_wal_dir: self.layers.given("wal-dir").map(|_| self.layers.text("wal-dir").into()),
             force_new_cluster: self.layers.is_on("force-new-cluster")?,
+            etcd_v2: self.layers.is_on("enable-v2")?,
             ..ServerConfig::from_layers(&self.layers)?
         };
+        if config.etcd_v2 {
+            self.warnings.push("--enable-v2: the v2 API is not served, so clients must use v3".to_owned());
+        }
         // Installers count on a new voter as soon as it serves.
         config.limits.promote_after_ms = 0;
         if let Some(tls) = &mut config.client_tls {
@@ -237,8 +255,9 @@ impl Translator {
                 .split_once('=')
                 .ok_or_else(|| self.layers.invalid(CLUSTER, format!("{item:?} is not NAME=URL")))?;
             let url = parse_url(url).map_err(|message| self.layers.invalid(CLUSTER, message))?;
-            let first = members.remove(member).into_iter().fold(url, HttpUrl::min);
-            members.insert(member.to_owned(), first);
+            let member = member_name(member);
+            let first = members.remove(&member).into_iter().fold(url, HttpUrl::min);
+            members.insert(member, first);
         }
         let advertised = self.urls(ADVERTISE_PEER)?.into_iter().min();
         self.layers.given.remove(ADVERTISE_PEER);

@@ -77,6 +77,8 @@ pub struct ServerConfig {
     pub etcd_wal_dir: Option<PathBuf>,
     /// Whether to drop the other members before the start.
     pub force_new_cluster: bool,
+    /// Whether etcd served its v2 API, so that its directory may hold v2 keys that are in use.
+    pub etcd_v2: bool,
     /// Limits on sizes, queues and timeouts.
     pub limits: Limits,
     /// The client connection limit. `None` derives it from the file descriptor limit.
@@ -251,6 +253,7 @@ impl ServerConfig {
             is_etcd: false,
             etcd_wal_dir: None,
             force_new_cluster: false,
+            etcd_v2: false,
             limits: limits::from_layers(layers)?,
             max_connections: limits::count_or_auto(layers, "max-connections", 1, 1 << 20)?,
             client_threads: limits::count_or_auto(layers, "client-threads", 0, 256)?,

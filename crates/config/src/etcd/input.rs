@@ -9,6 +9,11 @@ use super::table::Flag;
 use crate::layers::SettingValue;
 use crate::{CONFIG_FILE_SETTING, ConfigError, Origin};
 
+/// Flags that etcd still accepts and ignores, with any value or none.
+const OBSOLETE: &str = "cluster-active-size cluster-remove-delay cluster-sync-interval config force \
+    max-result-buffer max-retry-attempts peer-heartbeat-interval peer-election-timeout retry-interval snapshot \
+    v vv test.coverprofile test.outputdir";
+
 /// The given settings by their names in etcd, and warnings about the input.
 #[derive(Debug, Default)]
 pub(super) struct Input {
@@ -46,6 +51,10 @@ impl Input {
             let (spelled, value) =
                 argument.split_once('=').map_or((argument, None), |(name, value)| (name, Some(value)));
             let name = spelled.strip_prefix("--").or_else(|| spelled.strip_prefix('-'));
+            if OBSOLETE.split(' ').any(|obsolete| name == Some(obsolete)) {
+                self.warnings.push(format!("{spelled} has no effect, as in etcd"));
+                continue;
+            }
             let flag = name.and_then(Flag::find).ok_or_else(|| {
                 ConfigError::Contradiction(format!(
                     "{spelled:?} is not a flag of etcd: see `lograft etcd --help`"

@@ -65,6 +65,11 @@ impl Flag {
         Self::all().find(|flag| flag.name == name)
     }
 
+    /// Whether etcd ignores this unsupported setting once it has a member's data.
+    pub(super) fn is_for_first_start(self) -> bool {
+        self.name.starts_with("discovery") || self.name == "proxy"
+    }
+
     pub(super) fn variable(self) -> String {
         format!("ETCD_{}", self.name.to_ascii_uppercase().replace('-', "_"))
     }
@@ -120,6 +125,7 @@ pub static TABLE: &[Row] = &[
         "`--allowed-host`, with the default `*`; IP addresses and private names are always allowed",
     ),
     row(Mapped, "experimental-enable-lease-checkpoint?", "`--enable-lease-checkpoint`, but off by default"),
+    row(Mapped, "enable-v2?", "the v2 API is not served; a takeover stops if v2 keys would be lost"),
     row(Mapped, "debug?", "`--log-level debug`"),
     row(Mapped, "warning-apply-duration experimental-warning-apply-duration", "`--slow-request`"),
     row(
@@ -185,8 +191,8 @@ pub static TABLE: &[Row] = &[
     row(
         Ignored,
         "downgrade-check-time experimental-downgrade-check-time next-cluster-version-compatible? \
-         v2-deprecation",
-        "these concern etcd's storage versions",
+         v2-deprecation experimental-enable-v2v3",
+        "these concern etcd's storage versions and its v2 API",
     ),
     row(
         Ignored,
@@ -202,7 +208,6 @@ pub static TABLE: &[Row] = &[
         "discovery discovery-srv discovery-endpoints discovery-token",
         "list the members in `--initial-cluster`",
     ),
-    row(Unsupported("false"), "enable-v2? experimental-enable-v2v3", "move the clients to the v3 API"),
     row(Unsupported("off"), "proxy", "connect the clients to the members, or to a load balancer"),
     row(Unsupported("false"), "auto-tls? peer-auto-tls?", "create certificates with `lograft cert`"),
     row(Unsupported(""), "client-crl-file peer-crl-file", "remove the user or member, or rotate the CA"),

@@ -100,6 +100,14 @@ fn mistakes_that_etcd_accepts_get_a_warning() {
         "--cert-file c --key-file k",
         "--peer-client-cert-auth",
         "ETCD_NAMES=a",
+        "ETCD_ENABLE_V2=True",
+        "-vv --test.outputdir=a",
+        "--name a@b --initial-cluster a@b=http://a:1,a:b=http://b:1",
+        "--heartbeat-interval 1 --election-timeout 5",
+        "--snapshot-count 18446744073709551615",
+        "--max-txn-ops 0",
+        "--bcrypt-cost 99",
+        "--auto-compaction-mode revision --auto-compaction-retention 1h",
     ] {
         assert_ne!(run(line).unwrap().warnings, [""; 0], "{line}");
     }
@@ -108,7 +116,8 @@ fn mistakes_that_etcd_accepts_get_a_warning() {
 #[test]
 fn an_unsupported_or_invalid_setting_stops_the_start() {
     for (line, expected) in [
-        ("ETCD_ENABLE_V2=True", "ETCD_ENABLE_V2): not supported"),
+        ("ETCD_PROXY=on", "ETCD_PROXY): not supported"),
+        ("--heartbeat-interval 0", "not a duration"),
         ("--discovery-srv a", "--initial-cluster"),
         ("--client-crl-file a", "not supported"),
         ("--peer-cert-allowed-cn a", "only with https://"),
@@ -122,6 +131,25 @@ fn an_unsupported_or_invalid_setting_stops_the_start() {
         let error = run(line).unwrap_err();
         assert!(error.contains(expected), "{line}: {error}");
     }
+}
+
+#[test]
+fn numbers_and_durations_have_the_syntax_of_go() {
+    for count in ["1_000", "0x3E8", "01750", "+1000"] {
+        assert_eq!(run(&format!("--snapshot-count={count}")).unwrap().config.limits.snapshot_count, 1000);
+    }
+    for (text, ms) in [(".5s", 500), ("1m1.5s", 61_500), ("10us", 1), ("-1s", 1), ("9h", 3_600_000)] {
+        let config = run(&format!("--warning-apply-duration={text}")).unwrap().config;
+        assert_eq!(config.slow_request.as_millis(), ms, "{text}");
+    }
+}
+
+#[test]
+fn a_member_that_has_data_ignores_discovery() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join(MEMBER_DIR).join(ETCD_SNAP_DIR)).unwrap();
+    let line = format!("--discovery-srv a --proxy on --data-dir {}", dir.path().display());
+    assert_eq!(run(&line).unwrap().ignored, ["discovery-srv", "proxy"]);
 }
 
 #[test]

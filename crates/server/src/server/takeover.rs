@@ -195,7 +195,8 @@ fn convert_members(
     if members.iter().all(|member| member.id != own.get()) {
         return Err("this member was removed from the cluster".to_owned());
     }
-    let convert = |member::Member { id, mut name, peer_urls, is_learner }| {
+    let convert = |member::Member { id, name, peer_urls, is_learner }| {
+        let mut name = lograft_config::etcd::member_name(&name);
         let (id, mut urls) = (NodeId::new(id), peer_urls.unwrap_or_default());
         // `etcdutl snapshot restore` without flags makes a member `default`, which etcd would rename.
         if is_alone && name != config.name {
