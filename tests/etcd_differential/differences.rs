@@ -146,7 +146,7 @@ differences! {
             "etcd's builds differ in these points, according to their libraries.";
         LARGE_REVISION: "The gateway sends a revision of more than 2 MiB as one line, but in several HTTP chunks.",
             "The revision is never held whole.";
-        BROWSERS: "The gateway sends no `Access-Control-Allow-Origin: *`, answers OPTIONS with 501, and refuses plain \
+        BROWSERS: "Under `lograft serve`, the gateway sends no `Access-Control-Allow-Origin: *`, answers OPTIONS with 501, and refuses plain \
             HTTP to a host name that the node does not advertise, unless `--allowed-host` lists it.",
             "Otherwise any web page could read and write the keys of a cluster that its visitor can reach.";
     }

@@ -16,6 +16,7 @@ pub(crate) mod corruption;
 mod deploy;
 mod disk_full;
 mod etcd;
+mod etcd_ports;
 mod fd_limit;
 mod frozen;
 mod hand_over;

@@ -4,6 +4,7 @@
 //! translation repairs the input and warns. `LOGRAFT_*` variables supply the settings that etcd's leave open.
 
 mod input;
+mod ports;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ use crate::cluster::ADVERTISE_PEER;
 use crate::layers::SettingValue;
 use crate::{ConfigError, HttpUrl, Layers, Origin, ServerConfig, parse_duration};
 use input::Input;
+use ports::ClientPorts;
 use table::Flag;
 pub use table::{Effect, Row, TABLE};
 pub use values::member_name;
@@ -103,7 +105,6 @@ impl Translator {
     /// Gives one setting Lograft's name and spelling.
     fn map(&mut self, name: &'static str, SettingValue { text, origin }: SettingValue) {
         let name = match name {
-            "host-whitelist" => "allowed-host",
             "warning-apply-duration" => "slow-request",
             name => name,
         };
@@ -165,7 +166,7 @@ impl Translator {
             ));
         }
         let data_dir = if Directory::has_data(dir) { dir.to_owned() } else { member_dir };
-        let advertise_client_urls = self.client_urls()?;
+        let ports = self.client_urls()?;
         let stored =
             Directory::open_for_inspection(&data_dir).ok().and_then(|directory| directory.meta().cloned());
         let stored = stored.filter(|meta| meta.member_state != MemberState::Joining).map(|meta| meta.name);
@@ -180,7 +181,10 @@ impl Translator {
         self.peer_urls(stored.or_else(|| has_etcd_run.then(|| self.layers.text("name").to_owned())))?;
         let mut config = ServerConfig {
             data_dir,
-            advertise_client_urls,
+            listen_client_urls: ports.clients,
+            listen_metrics_urls: ports.metrics,
+            advertise_client_urls: ports.advertised,
+            etcd_ports: ports.rest,
             is_etcd: true,
             etcd_wal_dir: self.layers.given("wal-dir").map(|_| self.layers.text("wal-dir").into()),
             force_new_cluster: self.layers.is_on("force-new-cluster")?,
@@ -219,29 +223,18 @@ impl Translator {
         Ok(())
     }
 
-    /// Returns the URLs to advertise, which bypass validation: etcd advertises whatever it is given.
-    fn client_urls(&mut self) -> Result<Vec<HttpUrl>, ConfigError> {
-        const ADVERTISE: &str = "advertise-client-urls";
-        let mut listen = self.listen("listen-client-urls", self.urls("listen-client-http-urls")?)?;
-        let advertised =
-            Some(self.urls(ADVERTISE)?).filter(|urls| !urls.is_empty()).unwrap_or_else(|| listen.clone());
-        if let Some(url) = advertised.iter().find(|url| url.is_unspecified()) {
-            self.warnings.push(format!(
-                "advertising {url}, which clients on other hosts cannot dial: set --{ADVERTISE}"
-            ));
-        }
-        self.set(ADVERTISE, "https://localhost:2379");
-        listen.extend(self.listen("listen-metrics-urls", Vec::new())?);
+    fn client_urls(&mut self) -> Result<ClientPorts, ConfigError> {
+        let ports = self.client_ports()?;
+        let listen = [self.urls("listen-client-urls")?, self.urls("listen-metrics-urls")?].concat();
         self.drop_unused_tls(&listen, &["cert-file", "key-file", "trusted-ca-file", "client-cert-auth"]);
-        Ok(advertised)
+        Ok(ports)
     }
 
     /// Moves this node's peer URL into `--initial-cluster`. From there it does not overrule a MemberUpdate at the next
     /// start, as `serve`'s own flag would.
     fn peer_urls(&mut self, stored_name: Option<String>) -> Result<(), ConfigError> {
         const CLUSTER: &str = "initial-cluster";
-        let (name, mut used) =
-            (self.layers.text("name").to_owned(), self.listen("listen-peer-urls", Vec::new())?);
+        let (name, mut used) = (self.layers.text("name").to_owned(), self.listen("listen-peer-urls")?);
         let mut members = BTreeMap::new();
         // A member that has not started yet is listed without a name.
         for item in self
@@ -310,9 +303,10 @@ impl Translator {
         }
     }
 
-    /// Normalizes a list of listen URLs, adds `more` to it, and returns it.
-    fn listen(&mut self, name: &'static str, more: Vec<HttpUrl>) -> Result<Vec<HttpUrl>, ConfigError> {
-        let (mut urls, mut seen) = ([self.urls(name)?, more].concat(), BTreeSet::new());
+    /// Normalizes a list of listen URLs, and returns it.
+    fn listen(&mut self, name: &'static str) -> Result<Vec<HttpUrl>, ConfigError> {
+        let mut urls = self.urls(name)?;
+        let mut seen = BTreeSet::new();
         urls.retain(|url| seen.insert(url.clone()));
         if !urls.is_empty() {
             self.set(name, &urls.iter().map(HttpUrl::to_string).collect::<Vec<_>>().join(","));

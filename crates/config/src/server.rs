@@ -14,6 +14,7 @@ use super::cluster::{ADVERTISE_PEER, InitialCluster, initial_cluster, peer_url};
 use super::error::ConfigError;
 use super::layers::Layers;
 use super::limits;
+use super::listeners::{EtcdPorts, Purpose};
 use super::settings::SETTINGS;
 use super::tls_policy::TlsPolicy;
 use lograft_types::{check_name, parse_advertised_url};
@@ -21,8 +22,8 @@ use lograft_types::{check_name, parse_advertised_url};
 /// The validated settings that a node starts with.
 ///
 /// # Invariants
-/// - No list of URLs is empty; every listening URL has an address to bind to ([`HttpUrl::socket_addr`]); no advertised
-///   one is 0.0.0.0, \[::\] or without a port, unless `is_etcd`.
+/// - Every listening URL has an address to bind to ([`HttpUrl::socket_addr`]).
+/// - Unless `is_etcd`, no list of URLs is empty, and no advertised one is 0.0.0.0, \[::\] or without a port.
 /// - The name is in the initial cluster, if there is one, with `peer_url`.
 /// - The limits fit each other, and the election timeout is at least five heartbeats.
 #[derive(Clone, Debug)]
@@ -41,6 +42,8 @@ pub struct ServerConfig {
     pub client_tls: Option<PortTls>,
     /// Extra listen URLs for metrics and health checks, which need no client certificate. Empty by default.
     pub listen_metrics_urls: Vec<HttpUrl>,
+    /// Further sockets for clients and metrics, and the restrictions that only etcd has.
+    pub etcd_ports: EtcdPorts,
     /// The listen URLs for peer traffic.
     pub listen_peer_urls: Vec<HttpUrl>,
     /// The files for peer TLS, which always include a CA; `None` if peer TLS is not configured.
@@ -159,7 +162,10 @@ impl ServerConfig {
 
     /// The TLS files for the metrics listener; `None` if it does not use TLS. Only etcd's needs client certificates.
     pub fn observer_tls(&self) -> Option<PortTls> {
-        let files = self.client_tls.clone().filter(|_| self.listen_metrics_urls.iter().any(HttpUrl::is_tls));
+        if !self.listeners().iter().any(|socket| socket.purpose == Purpose::Metrics && socket.accepts_tls) {
+            return None;
+        }
+        let files = self.client_tls.clone();
         files.map(|files| PortTls { trusted_ca: files.trusted_ca.filter(|_| self.is_etcd), ..files })
     }
 
@@ -226,6 +232,7 @@ impl ServerConfig {
             advertise_client_urls,
             allowed_hosts: allowed_hosts(layers)?,
             listen_metrics_urls,
+            etcd_ports: EtcdPorts::default(),
             listen_peer_urls,
             peer_tls,
             peer_url,
@@ -328,7 +335,12 @@ fn listen_urls(layers: &Layers, name: &'static str) -> Result<Vec<HttpUrl>, Conf
                 format!("cannot listen on a host name: use this machine's IP address instead of {url}");
             return Err(layers.invalid(name, message));
         }
-        if urls.iter().any(|other: &HttpUrl| other.authority() == url.authority()) {
+        if urls.contains(&url.with_tls(!url.is_tls())) {
+            return Err(
+                layers.invalid(name, format!("{url}: TLS and plaintext each need a port of their own"))
+            );
+        }
+        if urls.contains(&url) {
             return Err(layers.invalid(name, format!("{url} is listed twice")));
         }
         urls.push(url);

@@ -8,20 +8,22 @@
 mod dial;
 mod resolver;
 pub mod tls;
+#[cfg(unix)]
+mod unix;
 pub mod wording;
 
 use std::cell::RefCell;
 use std::fmt;
 use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
 use tonic::transport::{self, Channel, Endpoint};
@@ -38,7 +40,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
 /// A boxed connection, real or simulated.
 pub type Stream = Box<dyn Connection>;
 
-/// A TCP connection, real or simulated.
+/// A connection, real or simulated.
 pub trait Connection: Duplex {
     /// Returns the remote address.
     ///
@@ -88,7 +90,7 @@ impl Accept for TcpListener {
     }
 }
 
-/// A TCP listener on the real or the simulated network.
+/// A listener on the real or the simulated network.
 pub struct Listener(Box<dyn Accept>);
 
 impl fmt::Debug for Listener {
@@ -110,6 +112,23 @@ impl Listener {
         }))
     }
 
+    /// Binds `port` on all addresses of IPv4, and of IPv6 if the machine has that. The remote address of an IPv4
+    /// connection may then be mapped into IPv6.
+    ///
+    /// # Errors
+    /// Returns the errors of `bind(2)`.
+    pub async fn bind_dual_stack(port: u16) -> io::Result<Self> {
+        let is_real = simulated().is_none();
+        if is_real {
+            match dual_stack(port) {
+                Ok(listener) => return Ok(Self(Box::new(listener))),
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Err(error),
+                Err(_) => {}
+            }
+        }
+        Self::bind((Ipv4Addr::UNSPECIFIED, port).into()).await
+    }
+
     /// Waits for the next connection. Cancel safe.
     ///
     /// # Errors
@@ -125,6 +144,15 @@ impl Listener {
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.0.local_addr()
     }
+}
+
+fn dual_stack(port: u16) -> io::Result<TcpListener> {
+    const BACKLOG: u32 = 1024;
+    let socket = TcpSocket::new_v6()?;
+    socket2::SockRef::from(&socket).set_only_v6(false)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv6Addr::UNSPECIFIED, port).into())?;
+    socket.listen(BACKLOG)
 }
 
 /// Makes one TCP connection, without a timeout. Peers and clients dial through [`Resolver::resolve`] instead.

@@ -106,8 +106,15 @@ pub static TABLE: &[Row] = &[
     row(
         Mapped,
         "listen-client-http-urls",
-        "added to `--listen-client-urls`; every URL serves both gRPC and HTTP",
+        "these serve only HTTP, and `--listen-client-urls` then only gRPC and health checks",
     ),
+    row(Mapped, "enable-grpc-gateway?", "`false` also turns off Lograft's HTTP API and the web console"),
+    row(
+        Mapped,
+        "cors",
+        "the web origins that may call etcd's HTTP paths, but never Lograft's; by default all",
+    ),
+    row(Mapped, "max-concurrent-streams", "lowers the limit of streams on a client's connection"),
     row(
         Mapped,
         "quota-backend-bytes",
@@ -122,7 +129,7 @@ pub static TABLE: &[Row] = &[
     row(
         Mapped,
         "host-whitelist",
-        "`--allowed-host`, with the default `*`; IP addresses and private names are always allowed",
+        "the only hosts that a client's HTTP request may name without TLS; by default all",
     ),
     row(Mapped, "experimental-enable-lease-checkpoint?", "`--enable-lease-checkpoint`, but off by default"),
     row(Mapped, "enable-v2?", "the v2 API is not served; a takeover stops if v2 keys would be lost"),
@@ -160,20 +167,19 @@ pub static TABLE: &[Row] = &[
     ),
     row(
         Ignored,
-        "grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout max-concurrent-streams \
+        "grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout \
          raft-read-timeout raft-write-timeout socket-reuse-address? socket-reuse-port?",
         "connections have fixed limits and timeouts",
     ),
     row(
         Ignored,
-        "enable-grpc-gateway? client-cert-file client-key-file",
+        "client-cert-file client-key-file",
         "the JSON gateway is part of the server, and checks the same credentials as gRPC",
     ),
     row(
         Ignored,
-        "cors peer-skip-client-san-verification? experimental-peer-skip-client-san-verification?",
-        "these would relax checks: other web origins are always refused, and a peer certificate must always \
-         identify a member",
+        "peer-skip-client-san-verification? experimental-peer-skip-client-san-verification?",
+        "a peer certificate must always identify a member",
     ),
     row(
         Ignored,

@@ -145,6 +145,16 @@ fn numbers_and_durations_have_the_syntax_of_go() {
 }
 
 #[test]
+fn clients_may_have_only_a_unix_socket() {
+    let config = run("--listen-client-urls unixs://a:1 --cert-file c --key-file k").unwrap().config;
+    let addresses: Vec<_> = config.listeners().iter().map(|socket| socket.address.to_string()).collect();
+    assert_eq!(addresses, ["a:1", "127.0.0.1:2380"]);
+    assert_eq!(config.published_client_urls(), ["unixs://a:1"]);
+    assert!(config.client_tls.is_some());
+    assert!(run("--listen-metrics-urls unixs:///a").unwrap_err().contains("needs a certificate"));
+}
+
+#[test]
 fn a_member_that_has_data_ignores_discovery() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(dir.path().join(MEMBER_DIR).join(ETCD_SNAP_DIR)).unwrap();

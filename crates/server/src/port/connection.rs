@@ -139,9 +139,7 @@ fn http(max_streams: u32, usage: &Arc<ConnectionUsage>, unread_timeout: Duration
 pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<()>) {
     let from = stream.peer_addr().ok().map(|address| address.ip().to_canonical());
     let Some(tls) = port.tls.clone() else {
-        let is_private = from.is_some_and(|address| address.is_loopback());
-        let remote = Remote { from, certificate: None, is_private };
-        return serve_stream(port, stream, remote, Box::pin(pending()), stopping).await;
+        return serve_plaintext(port, stream, from, stopping).await;
     };
     let handshakes = Arc::clone(&port.handshakes);
     match handshakes.make(port.timeouts.first_bytes, tls.accept(stream, port.http_version)).await {
@@ -163,6 +161,9 @@ pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<
             };
             serve_stream(port, stream, remote, certificate_invalidated, stopping).await;
         }
+        Some(Ok(AcceptedStream::Plain(stream))) if port.accepts_plaintext => {
+            serve_plaintext(port.with_tls(None), stream, from, stopping).await;
+        }
         Some(Ok(AcceptedStream::Plain(stream))) => {
             handshakes.failed("plaintext connection to a TLS port: the client must use https://");
             turn_away(stream, Error::rejected(Reason::TlsRequired, "this port speaks TLS: use https://"))
@@ -171,6 +172,17 @@ pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<
         Some(Err(error)) => handshakes.failed(error),
         None => handshakes.failed("timed out"),
     }
+}
+
+fn serve_plaintext(
+    port: Port,
+    stream: Stream,
+    from: Option<IpAddr>,
+    stopping: watch::Receiver<()>,
+) -> impl Future<Output = ()> {
+    let is_private = from.is_some_and(|address| address.is_loopback());
+    let remote = Remote { from, certificate: None, is_private };
+    serve_stream(port, stream, remote, Box::pin(pending()), stopping)
 }
 
 /// The other side of a connection.
@@ -192,7 +204,8 @@ async fn serve_stream(
 ) {
     let timeouts = port.timeouts;
     let usage = Arc::new(ConnectionUsage::new(remote.from, Arc::clone(&port.throttled)));
-    let mut http = http(port.audience.max_streams(&port.routes), &usage, timeouts.unread);
+    let max_streams = port.audience.max_streams(&port.routes).min(port.etcd_rules.max_streams());
+    let mut http = http(max_streams, &usage, timeouts.unread);
     http.http1().header_read_timeout(HEAD.min(timeouts.idle));
     if port.http_version < Version::HTTP_2 {
         http = http.http1_only();

@@ -27,7 +27,7 @@ use lograft_service::{Error, Reason, quote};
 
 /// The first path segments of the health checks. They are exempt from the `Host` header check, because their responses
 /// reveal no data.
-const PROBES: [&str; 3] = ["livez", "readyz", "health"];
+pub(super) const PROBES: [&str; 3] = ["livez", "readyz", "health"];
 
 /// A host name longer than this is not repeated in the error's `--allowed-host` suggestion.
 const MAX_SUGGESTED_BYTES: usize = 100;
@@ -126,7 +126,7 @@ fn comparable(name: &str) -> String {
     name.trim_end_matches('.').to_ascii_lowercase()
 }
 
-fn without_port(host: &str) -> &str {
+pub(super) fn without_port(host: &str) -> &str {
     match host.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
         _ => host,

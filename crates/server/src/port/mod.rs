@@ -18,6 +18,7 @@ pub(crate) mod authority;
 mod body;
 pub(crate) mod connection;
 pub(crate) mod connection_limit;
+pub(crate) mod etcd_rules;
 mod frames;
 mod handshakes;
 pub(crate) mod hosts;
@@ -52,6 +53,7 @@ use tracing::debug;
 
 use connection::Timeouts;
 use connection_limit::{ConnectionSlots, SlotResult};
+use etcd_rules::EtcdRules;
 use handshakes::Handshakes;
 use hosts::Hosts;
 
@@ -126,6 +128,9 @@ pub(crate) struct Port {
     throttled: Arc<RateLimitedLog>,
     timeouts: Timeouts,
     tls: Option<Arc<Tls>>,
+    /// Whether plaintext connections are served even with `tls`.
+    accepts_plaintext: bool,
+    etcd_rules: Arc<EtcdRules>,
     handshakes: Arc<Handshakes>,
     audit: Option<Arc<AuditLog>>,
     /// This node's cluster id; `None` until it is known. Requests addressed to another cluster are rejected.
@@ -155,6 +160,8 @@ impl Port {
             throttled: Arc::default(),
             timeouts,
             tls: None,
+            accepts_plaintext: false,
+            etcd_rules: Arc::default(),
             handshakes: Arc::new(Handshakes::new(audience.as_str())),
             audit: None,
             cluster: None,
@@ -215,8 +222,9 @@ impl Port {
         Self { hosts, ..self }
     }
 
-    /// Rejects requests for another cluster, DNS rebinding attempts, and cross-origin gRPC calls.
+    /// Rejects what etcd's settings forbid, requests for another cluster, DNS rebinding attempts, and cross-origin gRPC calls.
     fn check<B>(&self, request: &Request<B>) -> Result<(), Error> {
+        self.etcd_rules.check(request, self.tls.is_some())?;
         if self.tls.is_none() {
             self.hosts.check(request)?;
         }
@@ -250,6 +258,16 @@ impl Port {
     /// Sets the port's TLS configuration; `None` means plaintext.
     pub(crate) fn with_tls(self, tls: Option<Arc<Tls>>) -> Self {
         Self { tls, ..self }
+    }
+
+    /// Sets whether a port with TLS also serves plaintext connections.
+    pub(crate) fn with_plaintext(self, accepts_plaintext: bool) -> Self {
+        Self { accepts_plaintext, ..self }
+    }
+
+    /// Applies etcd's settings for one socket.
+    pub(crate) fn with_etcd_rules(self, etcd_rules: Arc<EtcdRules>) -> Self {
+        Self { etcd_rules, ..self }
     }
 
     /// Overrides the connection timeouts.

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use axum::Router;
 use axum::body::Body;
 use axum::http::header::{CONNECTION, DATE};
-use axum::http::{HeaderValue, Request, Response, Version};
+use axum::http::{HeaderValue, Method, Request, Response, Version};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body::Body as _;
@@ -24,6 +24,7 @@ use tonic::codegen::Service as _;
 
 use super::Port;
 use super::body::{IncomingBody, OutgoingBody};
+use super::etcd_rules::allow_origin;
 use super::usage::{ConnectionUsage, OpenRequest};
 use crate::tls::Certificate;
 
@@ -68,11 +69,23 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
         let reject = |request: &Request<Body>, error: &Error| {
             ready(Served { response: lograft_api::error_response(request, error), reservation: None }).boxed()
         };
+        let allowed_origin = match &self.target {
+            // A browser presents its certificate for any page, which must not act as that user.
+            Target::Api(_, session) if session.has_certificate_name() => None,
+            Target::Api(port, _) | Target::Router(port, ..) => {
+                port.etcd_rules.take_allowed_origin(&mut request)
+            }
+            Target::Reject(_) => None,
+        };
+        let is_preflight = allowed_origin.is_some() && request.method() == Method::OPTIONS;
         let mut is_admitted = false;
         let served = match &self.target {
             Target::Reject(error) => reject(&request, error),
             Target::Api(port, _) | Target::Router(port, ..) if let Err(error) = port.check(&request) => {
                 reject(&request, &error)
+            }
+            Target::Api(..) | Target::Router(..) if is_preflight => {
+                ready(Served { response: Response::new(Body::empty()), reservation: None }).boxed()
             }
             Target::Api(_, session) => {
                 if session.is_saturated() {
@@ -102,6 +115,7 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
             is_closing: (!is_http_2).then(|| Arc::clone(&self.is_closing)),
             // The HTTP library adds `Date` only over HTTP/1.1, and gRPC does not need it.
             needs_date: is_http_2 && !is_grpc,
+            allowed_origin,
         }
     }
 }
@@ -116,6 +130,8 @@ pub(super) struct Responding {
     /// Whether to send `connection: close`. `None` over HTTP/2, which uses GOAWAY instead.
     is_closing: Option<Arc<AtomicBool>>,
     needs_date: bool,
+    /// The other web origin that may read the response.
+    allowed_origin: Option<HeaderValue>,
 }
 
 impl Future for Responding {
@@ -140,6 +156,9 @@ impl Future for Responding {
             .is_some_and(|is_closing| !is_admitted || is_closing.load(Ordering::Relaxed))
         {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        if let Some(origin) = self.allowed_origin.take() {
+            allow_origin(response.headers_mut(), origin);
         }
         if self.needs_date {
             let date = HeaderValue::try_from(httpdate::fmt_http_date(system_time()));

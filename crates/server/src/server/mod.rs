@@ -456,7 +456,7 @@ fn startup_warnings(config: &ServerConfig) -> Vec<String> {
 /// Collects the ports' URLs and TLS settings, and logs security warnings about them.
 fn exposure(config: &ServerConfig, tls: &PortsTls) -> Exposure {
     let exposure = Exposure::default()
-        .with(Audience::Clients.as_str(), &config.listen_client_urls, tls.clients.clone())
+        .with(Audience::Clients.as_str(), &config.urls_with_keys(), tls.clients.clone())
         .with(Audience::Peers.as_str(), &config.listen_peer_urls, tls.peers.clone());
     for warning in exposure.warnings() {
         warn!("{warning}");
@@ -545,7 +545,7 @@ fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
         incarnation: meta.incarnation,
         added_index: meta.added_index,
         name: meta.name.clone(),
-        client_urls: config.advertise_client_urls.iter().map(HttpUrl::to_string).collect(),
+        client_urls: config.published_client_urls(),
         is_restored: Origin::of(meta) == Origin::Backup,
         listed_peers: address::listed_peers(config, meta),
         peers_are_authenticated: config.listen_peer_urls.iter().all(HttpUrl::is_tls),

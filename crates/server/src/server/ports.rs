@@ -17,10 +17,11 @@ use tracing::warn;
 
 use super::error::StartError;
 use crate::port::connection_limit::ConnectionLimits;
+use crate::port::etcd_rules::EtcdRules;
 use crate::port::hosts::Hosts;
 use crate::port::{self, Audience, Grace, Port, Routes};
 use crate::tls::{self, Tls, Verifier};
-use lograft_config::{HttpUrl, PortTls, ServerConfig};
+use lograft_config::{HttpUrl, Listen, ListenAddress, PortTls, Purpose, ServerConfig};
 use lograft_net::Listener;
 
 /// How long clients, and peers that forwarded requests, may take to receive their last responses at shutdown.
@@ -80,8 +81,11 @@ fn verifier(config: &ServerConfig, audience: Audience) -> Verifier {
 #[derive(Debug)]
 struct Socket {
     audience: Audience,
-    address: SocketAddr,
+    /// `None` for a Unix socket.
+    address: Option<SocketAddr>,
     tls: Option<Arc<Tls>>,
+    accepts_plaintext: bool,
+    etcd_rules: Arc<EtcdRules>,
     /// The runtime that created the socket, and therefore drives it.
     runtime: Handle,
     /// Locked by the accept loop. A listener wakes only one task, so the next loop must wait for its turn.
@@ -112,32 +116,32 @@ impl Ports {
             tasks: JoinSet::new(),
             client_runtime: client_runtime(config.client_threads),
         };
-        for (audience, urls, flag, tls) in [
-            (Audience::Clients, &config.listen_client_urls, "--listen-client-urls", &tls.clients),
-            (Audience::Peers, &config.listen_peer_urls, "--listen-peer-urls", &tls.peers),
-            (Audience::Observers, &config.listen_metrics_urls, "--listen-metrics-urls", &tls.observers),
-        ] {
+        for Listen { purpose, address, accepts_tls, accepts_plaintext } in config.listeners() {
+            let (audience, tls) = match purpose {
+                Purpose::Clients | Purpose::HttpClients => (Audience::Clients, &tls.clients),
+                Purpose::Peers => (Audience::Peers, &tls.peers),
+                Purpose::Metrics => (Audience::Observers, &tls.observers),
+            };
             let runtime = match &ports.client_runtime {
                 Some(runtime) if audience != Audience::Peers => runtime.handle().clone(),
                 _ => Handle::current(),
             };
-            for url in urls {
-                let address = url.socket_addr().expect("a validated listen URL should have a socket address");
-                let failed = |source| StartError::Listen {
-                    address: address.to_string(),
-                    what: audience.as_str(),
-                    flag,
-                    source,
-                };
-                let listener = done(runtime.spawn(Listener::bind(address))).await.map_err(failed)?;
-                ports.sockets.push(Socket {
-                    audience,
-                    address: listener.local_addr().map_err(failed)?,
-                    tls: tls.clone().filter(|_| url.is_tls()),
-                    runtime: runtime.clone(),
-                    listener: Arc::new(Mutex::new(listener)),
-                });
-            }
+            let failed = |source| StartError::Listen {
+                address: address.to_string(),
+                what: audience.as_str(),
+                flag: purpose.flag(),
+                source,
+            };
+            let listener = done(runtime.spawn(listen(address.clone()))).await.map_err(failed)?;
+            ports.sockets.push(Socket {
+                audience,
+                address: listener.local_addr().ok(),
+                tls: if accepts_tls { tls.clone() } else { None },
+                accepts_plaintext,
+                etcd_rules: Arc::new(EtcdRules::new(config, purpose)),
+                runtime,
+                listener: Arc::new(Mutex::new(listener)),
+            });
         }
         Ok(ports)
     }
@@ -146,7 +150,7 @@ impl Ports {
         self.sockets
             .iter()
             .filter(|socket| socket.audience == audience)
-            .map(|socket| socket.address)
+            .filter_map(|socket| socket.address)
             .collect()
     }
 
@@ -162,7 +166,11 @@ impl Ports {
     /// Serves `port` on the sockets of its audience, after `delay`, and until the next [`Self::pause`].
     pub(super) fn serve(&mut self, port: &Port, delay: Duration) {
         for socket in self.sockets.iter().filter(|socket| socket.audience == port.audience) {
-            let port = port.clone().with_tls(socket.tls.clone());
+            let port = port
+                .clone()
+                .with_tls(socket.tls.clone())
+                .with_plaintext(socket.accepts_plaintext)
+                .with_etcd_rules(Arc::clone(&socket.etcd_rules));
             let task = accept(Arc::clone(&socket.listener), port, delay, self.stop.subscribe());
             self.tasks.spawn_on(task.boxed(), &socket.runtime);
         }
@@ -187,6 +195,14 @@ impl Drop for Ports {
         if let Some(runtime) = self.client_runtime.take() {
             runtime.shutdown_background();
         }
+    }
+}
+
+async fn listen(address: ListenAddress) -> std::io::Result<Listener> {
+    match address {
+        ListenAddress::Tcp(address) => Listener::bind(address).await,
+        ListenAddress::DualStack(port) => Listener::bind_dual_stack(port).await,
+        ListenAddress::Unix(path) => Listener::bind_unix(path).await,
     }
 }
 
@@ -230,7 +246,7 @@ fn client_runtime(threads: Option<usize>) -> Option<Runtime> {
 fn connection_limits(config: &ServerConfig) -> ConnectionLimits {
     let descriptors = descriptor_limit();
     let limits =
-        ConnectionLimits::new(descriptors, config.max_connections, !config.listen_metrics_urls.is_empty());
+        ConnectionLimits::new(descriptors, config.max_connections, config.listens_for(Purpose::Metrics));
     if let Some(asked) = config.max_connections.filter(|asked| limits.clients < *asked) {
         warn!(
             asked,

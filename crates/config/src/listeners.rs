@@ -1,0 +1,150 @@
+//! The sockets that a node listens on, and what etcd's settings allow on them.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use crate::{HttpUrl, ServerConfig};
+
+/// One socket to listen on. It accepts TLS, plaintext or both.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listen {
+    /// What the socket serves.
+    pub purpose: Purpose,
+    /// Where it listens.
+    pub address: ListenAddress,
+    /// Whether it accepts connections with TLS.
+    pub accepts_tls: bool,
+    /// Whether it accepts connections without TLS.
+    pub accepts_plaintext: bool,
+}
+
+/// The address of a socket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ListenAddress {
+    /// One address, or all addresses of one IP version.
+    Tcp(SocketAddr),
+    /// This port on all addresses of both IP versions, which is what a wildcard address means in etcd.
+    DualStack(u16),
+    /// The path of a Unix socket.
+    Unix(PathBuf),
+}
+
+impl fmt::Display for ListenAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tcp(address) => write!(f, "{address}"),
+            Self::DualStack(port) => write!(f, "*:{port}"),
+            Self::Unix(path) => write!(f, "{}", path.display()),
+        }
+    }
+}
+
+/// What a socket serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// gRPC for clients, and HTTP unless that has sockets of its own.
+    Clients,
+    /// Only HTTP for clients.
+    HttpClients,
+    /// The other members.
+    Peers,
+    /// Metrics and health checks.
+    Metrics,
+}
+
+impl Purpose {
+    /// The flag that lists such sockets.
+    pub const fn flag(self) -> &'static str {
+        match self {
+            Self::Clients => "--listen-client-urls",
+            Self::HttpClients => "--listen-client-http-urls",
+            Self::Peers => "--listen-peer-urls",
+            Self::Metrics => "--listen-metrics-urls",
+        }
+    }
+}
+
+/// The settings of the client and metrics ports that only etcd has. The default changes nothing.
+#[derive(Clone, Debug, Default)]
+pub struct EtcdPorts {
+    /// The listen URLs for [`Purpose::HttpClients`].
+    pub http_urls: Vec<HttpUrl>,
+    /// The Unix sockets of all purposes.
+    pub unix_sockets: Vec<Listen>,
+    /// The URLs of Unix sockets that are advertised to clients.
+    pub advertised_sockets: Vec<String>,
+    /// Whether HTTP serves only health checks, the version and metrics.
+    pub disables_gateway: bool,
+    /// Unless empty, the only hosts that a plaintext HTTP request may name. `*` matches all.
+    pub host_whitelist: Vec<String>,
+    /// The origins of the web pages that may call etcd's HTTP paths. `*` matches all.
+    pub cors_origins: Vec<String>,
+    /// The limit of concurrent streams on a client's HTTP/2 connection, if one is set.
+    pub max_streams: Option<u32>,
+}
+
+impl ServerConfig {
+    /// Returns every socket to bind.
+    pub fn listeners(&self) -> Vec<Listen> {
+        let mut listed = self.etcd_ports.unix_sockets.clone();
+        for (purpose, urls) in [
+            (Purpose::Clients, &self.listen_client_urls),
+            (Purpose::HttpClients, &self.etcd_ports.http_urls),
+            (Purpose::Peers, &self.listen_peer_urls),
+            (Purpose::Metrics, &self.listen_metrics_urls),
+        ] {
+            for url in urls {
+                let address = url.socket_addr().expect("a validated listen URL should have a socket address");
+                let address = if self.is_etcd && address.ip().is_unspecified() {
+                    ListenAddress::DualStack(address.port())
+                } else {
+                    ListenAddress::Tcp(address)
+                };
+                listed.push(Listen {
+                    purpose,
+                    address,
+                    accepts_tls: url.is_tls(),
+                    accepts_plaintext: !url.is_tls(),
+                });
+            }
+        }
+
+        // In etcd, the URLs of one address share a socket.
+        let mut sockets: Vec<Listen> = Vec::new();
+        for next in listed {
+            let may_share = self.is_etcd && next.purpose != Purpose::Peers;
+            match sockets
+                .iter_mut()
+                .find(|known| known.purpose == next.purpose && known.address == next.address)
+            {
+                Some(known) if may_share => {
+                    known.accepts_tls |= next.accepts_tls;
+                    known.accepts_plaintext |= next.accepts_plaintext;
+                }
+                _ => sockets.push(next),
+            }
+        }
+        sockets
+    }
+
+    /// Whether a socket has this purpose.
+    pub fn listens_for(&self, purpose: Purpose) -> bool {
+        self.listeners().iter().any(|socket| socket.purpose == purpose)
+    }
+
+    /// The listen URLs at which clients reach keys over the network.
+    pub fn urls_with_keys(&self) -> Vec<HttpUrl> {
+        let mut urls = self.listen_client_urls.clone();
+        if !self.etcd_ports.disables_gateway {
+            urls.extend_from_slice(&self.etcd_ports.http_urls);
+        }
+        urls
+    }
+
+    /// All URLs that are advertised to clients, including those of Unix sockets.
+    pub fn published_client_urls(&self) -> Vec<String> {
+        let urls = self.advertise_client_urls.iter().map(HttpUrl::to_string);
+        urls.chain(self.etcd_ports.advertised_sockets.iter().cloned()).collect()
+    }
+}

@@ -1,0 +1,125 @@
+//! What etcd's settings allow on one socket of the client port.
+//!
+//! A restriction also covers Lograft's own API and its console, which reach the same keys. A permission for other web
+//! origins covers only the paths that etcd has.
+
+use axum::http::header::{
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, HOST, ORIGIN,
+    VARY,
+};
+use axum::http::{HeaderMap, HeaderValue, Request, Version};
+use lograft_api::grpc::is_grpc;
+use lograft_config::{EtcdPorts, Purpose, ServerConfig};
+use lograft_service::{Error, Reason, quote};
+
+use super::hosts::{PROBES, without_port};
+
+/// The rules of one socket. The default has no effect.
+#[derive(Debug, Default)]
+pub(crate) struct EtcdRules {
+    settings: EtcdPorts,
+    protocols: Protocols,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Protocols {
+    #[default]
+    Both,
+    Grpc,
+    Http,
+}
+
+impl EtcdRules {
+    pub(crate) fn new(config: &ServerConfig, purpose: Purpose) -> Self {
+        let protocols = match purpose {
+            Purpose::Clients if config.listens_for(Purpose::HttpClients) => Protocols::Grpc,
+            Purpose::Clients => Protocols::Both,
+            Purpose::HttpClients => Protocols::Http,
+            Purpose::Peers | Purpose::Metrics => return Self::default(),
+        };
+        Self { settings: config.etcd_ports.clone(), protocols }
+    }
+
+    pub(super) fn max_streams(&self) -> u32 {
+        self.settings.max_streams.unwrap_or(u32::MAX)
+    }
+
+    /// Rejects a request that this socket does not serve.
+    pub(super) fn check<B>(&self, request: &Request<B>, has_tls: bool) -> Result<(), Error> {
+        if is_grpc(request) {
+            if self.protocols == Protocols::Http {
+                let message = "this URL serves only HTTP: use one of --listen-client-urls";
+                return Err(Error::rejected(Reason::UnknownMethod, message));
+            }
+            // Over HTTP/1.1, the content type must not be a way around the rules for HTTP.
+            if request.version() >= Version::HTTP_2 {
+                return Ok(());
+            }
+        }
+        if !has_tls {
+            self.check_host(request)?;
+        }
+
+        let segment = first_segment(request);
+        let message = if self.protocols == Protocols::Grpc && !PROBES.contains(&segment) {
+            "this URL serves only gRPC: use one of --listen-client-http-urls"
+        } else if self.settings.disables_gateway && !is_monitoring(segment) {
+            "with --enable-grpc-gateway=false, HTTP serves only health checks, /version and /metrics"
+        } else {
+            return Ok(());
+        };
+        Err(Error::rejected(Reason::NotFound, message))
+    }
+
+    fn check_host<B>(&self, request: &Request<B>) -> Result<(), Error> {
+        let whitelist = &self.settings.host_whitelist;
+        if whitelist.is_empty() {
+            return Ok(());
+        }
+        let authority = match request.uri().authority() {
+            Some(authority) => authority.as_str(),
+            None => request.headers().get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default(),
+        };
+        let host = without_port(authority).trim_matches(['[', ']']);
+        if is_listed(whitelist, host) {
+            return Ok(());
+        }
+        let message = format!("host {} is not allowed: use TLS, or add it to --host-whitelist", quote(host));
+        Err(Error::rejected(Reason::ForbiddenOrigin, message))
+    }
+
+    /// If `--cors` allows a web page's request, removes the headers for which it would be rejected as cross-origin,
+    /// and returns the origin for [`allow_origin`].
+    pub(super) fn take_allowed_origin<B>(&self, request: &mut Request<B>) -> Option<HeaderValue> {
+        let origins = &self.settings.cors_origins;
+        let origin = request.headers().get(ORIGIN)?.to_str().ok()?;
+        let segment = first_segment(request);
+        let is_etcd_path = matches!(segment, "v3" | "v3beta") || is_monitoring(segment);
+        if !is_etcd_path || !is_listed(origins, origin) {
+            return None;
+        }
+        request.headers_mut().remove("sec-fetch-site");
+        let origin = request.headers_mut().remove(ORIGIN);
+        if is_listed(origins, "*") { Some(HeaderValue::from_static("*")) } else { origin }
+    }
+}
+
+/// Adds the headers that let the pages of `origin` read a response.
+pub(super) fn allow_origin(headers: &mut HeaderMap, origin: HeaderValue) {
+    headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST"));
+    headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("authorization, content-type"));
+    headers.append(VARY, HeaderValue::from_static("origin"));
+}
+
+fn first_segment<B>(request: &Request<B>) -> &str {
+    request.uri().path().split('/').nth(1).unwrap_or_default()
+}
+
+fn is_monitoring(segment: &str) -> bool {
+    PROBES.contains(&segment) || matches!(segment, "version" | "metrics")
+}
+
+fn is_listed(list: &[String], name: &str) -> bool {
+    list.iter().any(|listed| listed == "*" || listed == name)
+}

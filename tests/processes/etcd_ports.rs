@@ -1,0 +1,89 @@
+//! Where a node that is started as etcd listens, and what it serves there.
+
+use lograft_client::{Options, RawClient, TlsFiles};
+use lograft_harness::http::{Connection, Request};
+use lograft_harness::process::Cluster;
+use lograft_harness::{free_row, set_request};
+use tokio::net::{TcpListener, TcpStream, UnixStream};
+
+/// Starts a node. In a value, `PORT` stands for its client port.
+async fn start(flags: &[(&str, &str)]) -> Cluster {
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    for &(name, value) in flags {
+        let value = value.replace("PORT", &node.client_port.to_string());
+        node.add_flags(&[(name, value.as_str())]);
+    }
+    node.start_as_etcd();
+    cluster.ready().await;
+    cluster
+}
+
+fn range() -> Request {
+    Request::new("POST", "/v3/kv/range").body(r#"{"key":"aw=="}"#)
+}
+
+#[tokio::test]
+async fn an_http_url_serves_keys_only_with_the_gateway_and_never_grpc() {
+    for (gateway, expected) in [("true", 200), ("false", 404)] {
+        let port = free_row(1);
+        let url = format!("http://127.0.0.1:{port}");
+        let cluster = start(&[("listen-client-http-urls", &url), ("enable-grpc-gateway", gateway)]).await;
+        for request in [range(), Request::new("GET", "/v1/kv"), Request::new("GET", "/ui/")] {
+            assert_eq!(request.send(port).await.status, expected);
+        }
+        for path in ["/health", "/version", "/metrics"] {
+            assert_eq!(Request::new("GET", path).fetch(port).await.0, 200, "{path}");
+        }
+        let call = Request::new("POST", "/etcdserverpb.KV/Range").headers(["content-type: application/grpc"]);
+        assert_eq!(call.send(port).await.number("grpc-status"), Some(tonic::Code::Unimplemented as u64));
+        assert_eq!(range().send(cluster.nodes[0].client_port).await.status, 404);
+    }
+}
+
+#[tokio::test]
+async fn only_listed_hosts_and_origins_are_served() {
+    let cluster = start(&[("host-whitelist", "localhost"), ("cors", "http://app.example:80")]).await;
+    let port = cluster.nodes[0].client_port;
+    for request in [range(), Request::new("GET", "/v1/kv")] {
+        assert_eq!(request.headers(["host: 127.0.0.1"]).send(port).await.status, 403);
+    }
+    let page = ["origin: http://app.example:80", "sec-fetch-site: cross-site"];
+    for request in [Request::new("OPTIONS", "/v3/kv/range"), range()] {
+        let response = request.headers(page).send(port).await;
+        assert_eq!(response.status, 200);
+        assert_eq!(response.headers["access-control-allow-origin"], "http://app.example:80");
+    }
+    assert_eq!(Request::new("GET", "/v1/kv").headers(page).send(port).await.status, 403);
+    assert_eq!(range().headers(["origin: http://other.example"]).send(port).await.status, 403);
+}
+
+#[tokio::test]
+async fn a_wildcard_address_includes_ipv6() {
+    let cluster = start(&[("listen-client-urls", "http://0.0.0.0:PORT")]).await;
+    let has_ipv6 = TcpListener::bind("[::1]:0").await.is_ok();
+    assert_eq!(TcpStream::connect(("::1", cluster.nodes[0].client_port)).await.is_ok(), has_ipv6);
+}
+
+#[tokio::test]
+async fn a_port_or_unix_socket_may_be_listed_with_and_without_tls() {
+    let dir = tempfile::tempdir().unwrap();
+    let [cert, key, socket] =
+        ["cert", "key", "socket"].map(|name| dir.path().join(name).display().to_string());
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    std::fs::write(&cert, made.cert.pem()).unwrap();
+    std::fs::write(&key, made.signing_key.serialize_pem()).unwrap();
+    let urls = format!("http://127.0.0.1:PORT,https://127.0.0.1:PORT,unix://{socket},unixs://{socket}");
+    let mut cluster = start(&[("listen-client-urls", &urls), ("cert-file", &cert), ("key-file", &key)]).await;
+    // A crash leaves the socket's file behind.
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start_as_etcd();
+    cluster.ready().await;
+
+    let endpoints = vec![format!("https://{}", cluster.nodes[0].endpoint())];
+    let tls = TlsFiles { cacert: Some(cert.into()), cert: None, key: None };
+    let client = RawClient::new(&Options { endpoints, tls, ..Options::default() }).unwrap();
+    client.set(set_request("k", "v")).await.unwrap();
+    let mut local = Connection::over(UnixStream::connect(&socket).await.unwrap()).await;
+    assert_eq!(local.send(range()).await.unwrap().json().await.unwrap()["count"], "1");
+}
