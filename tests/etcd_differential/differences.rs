@@ -115,8 +115,8 @@ differences! {
             added. `authRevision` is always 1.",
             "Every change copies the auth state.";
         STRICTER_PERMISSIONS: "With auth enabled, only Authenticate and AuthStatus need no user. Compact needs `root` or \
-            the permission to write all keys, LeaseGrant some write permission, and `/metrics` on the \
-            client port an observer. An open watch ends when its user loses the permission or the \
+            the permission to write all keys, and LeaseGrant some write permission. \
+            An open watch ends when its user loses the permission or the \
             password.",
             "etcd leaves some of these open to every client, and checks a watch only when it starts.";
         SNAPSHOT: "A snapshot has no history. A node serves two at a time, and refuses more as `too many requests`.",

@@ -87,3 +87,15 @@ async fn a_port_or_unix_socket_may_be_listed_with_and_without_tls() {
     let mut local = Connection::over(UnixStream::connect(&socket).await.unwrap()).await;
     assert_eq!(local.send(range()).await.unwrap().json().await.unwrap()["count"], "1");
 }
+
+#[tokio::test]
+async fn only_lografts_own_metrics_need_a_login() {
+    let cluster = start(&[]).await;
+    cluster.enable_auth().await;
+    let node = &cluster.nodes[0];
+    let (_, text) = node.http("GET", "/metrics", "").await;
+    assert!(text.contains("\netcd_server_has_leader 1") && !text.contains("\nlograft_"), "{text}");
+    let request =
+        Request::new("GET", "/metrics").headers([format!("authorization: Bearer {}", cluster.root_token)]);
+    assert!(request.fetch(node.client_port).await.1.contains("\nlograft_has_leader 1"));
+}

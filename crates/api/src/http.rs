@@ -196,9 +196,16 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
     let route = routes.iter().find(|route| route.methods().any(|method| method == request.method()));
     let (is_head, is_data) = (request.method() == Method::HEAD, request.uri().path().starts_with(DATA));
     let is_observer = session.is_observer;
+    let is_etcd = session.front_end.service.handle().metrics().etcd().is_some();
+    let audience = match route {
+        // etcd's series need no login, so a scrape must not wait for a leader to confirm its credentials.
+        Some(route) if is_etcd && route.path == "/metrics" => Probes,
+        Some(route) => route.audience,
+        None => Public,
+    };
     let admit = Admit {
         label: METRIC_LABEL,
-        audience: route.map_or(Public, |route| route.audience),
+        audience,
         is_stream: route.is_some_and(|route| route.kind == Kind::Stream),
         extra_bytes: 0,
         timeout: None,

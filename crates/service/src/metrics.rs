@@ -43,13 +43,26 @@ impl QuotaGauges {
 impl Service {
     /// All metrics, in the text format of Prometheus.
     ///
+    /// A node that runs as etcd needs no permission, but then omits Lograft's own series, which name roles.
+    ///
     /// # Errors
     /// Fails if the principal lacks the observe permission, the node has stopped, or response memory is exhausted
     /// because clients are not reading their responses.
     pub async fn metrics(&self, context: &RequestContext) -> Result<String, Error> {
-        self.0.authorizer.authorize(context, Permission::Observe, Freshness::Local).await?;
+        let only_etcd = self.handle().metrics().etcd().is_some()
+            && Permission::Observe.check(context, self.0.node.auth().as_ref()).is_err();
+        if !only_etcd {
+            self.0.authorizer.authorize(context, Permission::Observe, Freshness::Local).await?;
+        }
         context.reserve_response(TEXT_BYTES).await?;
         let status = self.handle().status().await?;
+        if only_etcd {
+            let text = self.handle().metrics().text(&status);
+            let own = ["lograft_", "# HELP lograft_", "# TYPE lograft_"];
+            let lines = text.split_inclusive('\n');
+            return Ok(lines.filter(|line| !own.iter().any(|start| line.starts_with(start))).collect());
+        }
+
         let has_quotas =
             self.0.node.auth().is_some_and(|auth| auth.roles.values().any(|role| !role.quota.is_zero()));
         let view =
