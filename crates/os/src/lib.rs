@@ -30,6 +30,7 @@ use std::time::Duration;
 
 pub mod cgroup;
 pub mod clock;
+pub mod dns;
 pub mod file_system;
 pub mod host;
 mod mmap;
