@@ -8,6 +8,7 @@ mod ports;
 mod table;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -196,9 +197,7 @@ impl Translator {
         }
         // Installers count on a new voter as soon as it serves.
         config.limits.promote_after_ms = 0;
-        if let Some(tls) = &mut config.client_tls {
-            tls.policy.names_users = self.layers.is_on("client-cert-auth")?;
-        }
+        self.complete_tls(&mut config)?;
         Ok(config)
     }
 
@@ -226,7 +225,7 @@ impl Translator {
     fn client_urls(&mut self) -> Result<ClientPorts, ConfigError> {
         let ports = self.client_ports()?;
         let listen = [self.urls("listen-client-urls")?, self.urls("listen-metrics-urls")?].concat();
-        self.drop_unused_tls(&listen, &["cert-file", "key-file", "trusted-ca-file", "client-cert-auth"]);
+        self.client_tls(&listen)?;
         Ok(ports)
     }
 
@@ -286,21 +285,7 @@ impl Translator {
             &members.iter().map(|(name, url)| format!("{name}={url}")).collect::<Vec<_>>().join(","),
         );
         used.extend(members.into_values());
-        // Complete files stay, because a cluster moves to TLS one member at a time.
-        let files = ["peer-cert-file", "peer-key-file", "peer-trusted-ca-file"];
-        if files.iter().any(|name| self.layers.given(name).is_none()) {
-            self.drop_unused_tls(&used, &[&files[..], &["peer-client-cert-auth"]].concat());
-        }
-        Ok(())
-    }
-
-    fn drop_unused_tls(&mut self, urls: &[HttpUrl], names: &[&str]) {
-        for name in names.iter().filter(|_| !urls.iter().any(HttpUrl::is_tls)) {
-            if self.layers.given.remove(*name).is_some_and(|value| value.text != "false") {
-                self.warnings
-                    .push(format!("--{name} protects nothing, because no URL of its port is https://"));
-            }
-        }
+        self.peer_tls(&used)
     }
 
     /// Normalizes a list of listen URLs, and returns it.

@@ -48,7 +48,7 @@ pub use layers::{Layers, Origin};
 pub use listeners::{EtcdPorts, Listen, ListenAddress, Purpose};
 pub use lograft_types::HttpUrl;
 pub use render::render;
-pub use server::{LogFormat, LogLevel, PortTls, ServerConfig, Timings};
+pub use server::{AutoTls, LogFormat, LogLevel, PortTls, ServerConfig, Timings};
 pub use settings::{CONFIG_FILE_SETTING, Kind, SETTINGS, Setting, env_name};
 pub use size::parse_size;
 pub use tls_policy::TlsPolicy;

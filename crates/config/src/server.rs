@@ -1,5 +1,6 @@
 //! The validated configuration of a node.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -46,7 +47,7 @@ pub struct ServerConfig {
     pub etcd_ports: EtcdPorts,
     /// The listen URLs for peer traffic.
     pub listen_peer_urls: Vec<HttpUrl>,
-    /// The files for peer TLS, which always include a CA; `None` if peer TLS is not configured.
+    /// The files for peer TLS, which include a CA unless `is_etcd`; `None` if peer TLS is not configured.
     pub peer_tls: Option<PortTls>,
     /// The peer URL advertised on the first start.
     pub peer_url: HttpUrl,
@@ -108,16 +109,50 @@ pub struct PortTls {
     pub cert: PathBuf,
     /// The certificate's private key.
     pub key: PathBuf,
-    /// The CAs for verifying client certificates. `None` means that no client certificate is required.
+    /// The CAs for verifying client certificates. See [`Self::requires_certificate`].
     pub trusted_ca: Option<PathBuf>,
+    /// The certificate revocation lists, which may also be in DER format.
+    pub crl: Option<PathBuf>,
+    /// The certificate chain and the key for dialing peers, if those are not `cert` and `key`.
+    pub outbound: Option<(PathBuf, PathBuf)>,
+    /// Set if the node generates `cert` and `key`. It then verifies no certificate of others.
+    pub auto: Option<AutoTls>,
     /// The allowed versions, cipher suites and names.
     pub policy: TlsPolicy,
 }
 
+/// The contents of a generated, self-signed certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AutoTls {
+    /// The host names and addresses.
+    pub hosts: BTreeSet<String>,
+    /// The time until it expires.
+    pub validity: Duration,
+}
+
+/// A switch that only the translation of etcd's settings sets: the system's CAs replace a missing CA file.
+pub(super) const CA_IS_OPTIONAL: &str = "ca-is-optional";
+
 impl PortTls {
+    /// Creates the settings of a port with only these files, and the default policy.
+    pub fn new(cert: PathBuf, key: PathBuf, trusted_ca: Option<PathBuf>) -> Self {
+        Self { cert, key, trusted_ca, crl: None, outbound: None, auto: None, policy: TlsPolicy::default() }
+    }
+
+    /// Whether callers must present a certificate.
+    pub fn requires_certificate(&self) -> bool {
+        self.trusted_ca.is_some() || self.policy.uses_system_cas
+    }
+
     /// Returns the paths of all configured files.
     pub fn all(&self) -> impl Iterator<Item = &Path> {
-        [&self.cert, &self.key].into_iter().chain(&self.trusted_ca).map(PathBuf::as_path)
+        let outbound = self.outbound.iter().flat_map(|(cert, key)| [cert, key]);
+        [&self.cert, &self.key]
+            .into_iter()
+            .chain(&self.trusted_ca)
+            .chain(&self.crl)
+            .chain(outbound)
+            .map(PathBuf::as_path)
     }
 }
 
@@ -409,16 +444,20 @@ fn client_tls<'a>(
     let trusted_ca = file(layers, "trusted-ca-file");
     let requires_client_cert = layers.is_on("client-cert-auth")?;
     let policy = TlsPolicy::for_clients(layers)?;
+    let crl = file(layers, "client-crl-file");
+    let needs_ca = !layers.is_on(CA_IS_OPTIONAL)?;
     let uses_tls = listen.any(HttpUrl::is_tls);
     let wrong = match (file(layers, "cert-file"), file(layers, "key-file")) {
         (Some(_), Some(_)) if !uses_tls => {
             "--cert-file is given, but --listen-client-urls and --listen-metrics-urls have no https:// URL: add an \
              https://HOST:PORT URL to one of them"
         }
-        (Some(_), Some(_)) if requires_client_cert && trusted_ca.is_none() => {
+        (Some(_), Some(_)) if needs_ca && requires_client_cert && trusted_ca.is_none() => {
             "--client-cert-auth needs --trusted-ca-file: the CAs that verify client certificates"
         }
-        (Some(cert), Some(key)) => return Ok(Some(PortTls { cert, key, trusted_ca, policy })),
+        (Some(cert), Some(key)) => {
+            return Ok(Some(PortTls { crl, policy, ..PortTls::new(cert, key, trusted_ca) }));
+        }
         (None, None) if uses_tls => {
             "a URL in --listen-client-urls or --listen-metrics-urls is https://, and TLS needs a certificate: give --cert-file and --key-file"
         }
@@ -440,8 +479,12 @@ fn peer_tls<'a>(
     let needed = urls.any(HttpUrl::is_tls) || layers.is_on("peer-client-cert-auth")?;
     let files = ["peer-cert-file", "peer-key-file", "peer-trusted-ca-file"].map(|name| file(layers, name));
     let policy = TlsPolicy::for_peers(layers)?;
+    let crl = file(layers, "peer-crl-file");
+    let needs_ca = !layers.is_on(CA_IS_OPTIONAL)?;
     match files {
-        [Some(cert), Some(key), trusted_ca @ Some(_)] => Ok(Some(PortTls { cert, key, trusted_ca, policy })),
+        [Some(cert), Some(key), trusted_ca] if trusted_ca.is_some() || !needs_ca => {
+            Ok(Some(PortTls { crl, policy, ..PortTls::new(cert, key, trusted_ca) }))
+        }
         [None, None, None] if !needed => Ok(None),
         _ => Err(ConfigError::Contradiction(
             "TLS between nodes (https://) needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file: give all \
@@ -471,7 +514,7 @@ fn audit_log_required(layers: &Layers) -> Result<bool, ConfigError> {
     Ok(is_required)
 }
 
-fn file(layers: &Layers, name: &str) -> Option<PathBuf> {
+pub(super) fn file(layers: &Layers, name: &str) -> Option<PathBuf> {
     layers.given(name).map(|given| PathBuf::from(&given.text))
 }
 

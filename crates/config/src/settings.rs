@@ -233,6 +233,14 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         group: TLS,
+        name: "client-crl-file",
+        value_name: "FILE",
+        kind: Kind::Text,
+        default: None,
+        help: "Refuse the client certificates in this revocation list (PEM or DER), and close their connections",
+    },
+    Setting {
+        group: TLS,
         name: "client-cert-allowed-hostname",
         value_name: "HOSTS",
         kind: Kind::List,
@@ -270,6 +278,14 @@ pub const SETTINGS: &[Setting] = &[
         kind: Kind::Switch,
         default: None,
         help: "Require peer certificates; always on when peers use TLS",
+    },
+    Setting {
+        group: PEER_TLS,
+        name: "peer-crl-file",
+        value_name: "FILE",
+        kind: Kind::Text,
+        default: None,
+        help: "Refuse the peer certificates in this revocation list (PEM or DER), and close their connections",
     },
     Setting {
         group: PEER_TLS,

@@ -31,6 +31,10 @@ pub struct TlsPolicy {
     pub allowed_hosts: Vec<String>,
     /// Whether the common name of a client's certificate authenticates a user.
     pub names_users: bool,
+    /// Whether callers need a certificate from one of the system's CAs. Never set together with a CA file.
+    pub uses_system_cas: bool,
+    /// Whether a caller must connect from a host in its certificate.
+    pub checks_source: bool,
 }
 
 impl Default for TlsPolicy {
@@ -41,22 +45,29 @@ impl Default for TlsPolicy {
             allowed_common_names: Vec::new(),
             allowed_hosts: Vec::new(),
             names_users: true,
+            uses_system_cas: false,
+            checks_source: false,
         }
     }
 }
 
 impl TlsPolicy {
     pub(super) fn for_clients(layers: &Layers) -> Result<Self, ConfigError> {
+        let checks = ["client-cert-allowed-cn", "client-cert-allowed-hostname", "client-crl-file"];
+        require_certificates(layers, &checks, "trusted-ca-file", "client-cert-auth")?;
         Ok(Self {
-            allowed_hosts: allowed(layers, "client-cert-allowed-hostname", "trusted-ca-file")?,
+            allowed_common_names: list(layers, "client-cert-allowed-cn"),
+            allowed_hosts: list(layers, "client-cert-allowed-hostname"),
             ..Self::read(layers)?
         })
     }
 
     pub(super) fn for_peers(layers: &Layers) -> Result<Self, ConfigError> {
+        let checks = ["peer-cert-allowed-cn", "peer-cert-allowed-hostname", "peer-crl-file"];
+        require_certificates(layers, &checks, "peer-trusted-ca-file", "peer-client-cert-auth")?;
         Ok(Self {
-            allowed_common_names: allowed(layers, "peer-cert-allowed-cn", "peer-trusted-ca-file")?,
-            allowed_hosts: allowed(layers, "peer-cert-allowed-hostname", "peer-trusted-ca-file")?,
+            allowed_common_names: list(layers, "peer-cert-allowed-cn"),
+            allowed_hosts: list(layers, "peer-cert-allowed-hostname"),
             ..Self::read(layers)?
         })
     }
@@ -85,13 +96,22 @@ impl TlsPolicy {
     }
 }
 
-/// Reads a list of allowed names, which would have no effect without the setting `ca`.
-fn allowed(layers: &Layers, name: &'static str, ca: &str) -> Result<Vec<String>, ConfigError> {
-    let names = list(layers, name);
-    if !names.is_empty() && layers.given(ca).is_none() {
-        return Err(layers.invalid(name, format!("certificates are checked only with https:// and --{ca}")));
+/// Rejects the settings `checks` if neither `ca` nor `cert_auth` makes callers present a certificate.
+fn require_certificates(
+    layers: &Layers,
+    checks: &[&'static str],
+    ca: &str,
+    cert_auth: &'static str,
+) -> Result<(), ConfigError> {
+    if layers.given(ca).is_some() || layers.is_on(cert_auth)? {
+        return Ok(());
     }
-    Ok(names)
+    match checks.iter().copied().find(|name| !list(layers, name).is_empty()) {
+        Some(name) => {
+            Err(layers.invalid(name, format!("certificates are checked only with https:// and --{ca}")))
+        }
+        None => Ok(()),
+    }
 }
 
 fn list(layers: &Layers, name: &str) -> Vec<String> {

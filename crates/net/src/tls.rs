@@ -21,7 +21,8 @@ pub const EXPIRED: &str = "certificate has expired";
 
 /// The error message for a CA certificate that is presented as a node or client certificate.
 pub const CA_AS_LEAF: &str = "the certificate is a CA certificate (basicConstraints CA:TRUE), which a node or a client \
-                              cannot use as its own: issue one with CA:FALSE, for example with `lograft cert`";
+                              can use only if it is itself in the other side's CA file: issue one with CA:FALSE, \
+                              for example with `lograft cert`";
 
 /// A client's PEM files for `https://` endpoints. Each new connection reads the files again, so they can be replaced at
 /// any time. A path that is a pipe is read only once.
@@ -47,7 +48,8 @@ impl TlsFiles {
         let (Some(cacert), Some(cert)) = (&self.cacert, &self.cert) else { return None };
         let chain = certificates(cert).ok()?;
         let (own, intermediates) = chain.split_first()?;
-        let roots = Arc::new(load_ca_roots(cacert).ok()?);
+        let trusted = certificates(cacert).ok()?;
+        let roots = Arc::new(root_store(cacert, trusted.clone()).ok()?);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build().ok()?;
         match verifier.verify_client_cert(own, intermediates, UnixTime::now()) {
             Err(Error::InvalidCertificate(
@@ -58,20 +60,21 @@ impl TlsFiles {
             | Err(Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
             )) => None,
+            Err(error) if is_itself_trusted(&error, own, &trusted) => None,
             Err(error) => Some(format!("{} (--cert) cannot be used: {}", cert.display(), explain(&error))),
         }
     }
 
     /// Reads the certificate and key files, and builds a TLS connector from them.
     pub fn connector(&self) -> Result<TlsConnector, String> {
-        let roots = match &self.cacert {
-            Some(cacert) => Arc::new(load_ca_roots(cacert)?),
-            None => system_roots()?,
-        };
         let config = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-        let config = config
-            .expect("the ring crypto provider should support the default TLS versions")
-            .with_root_certificates(roots);
+        let config = config.expect("the ring crypto provider should support the default TLS versions");
+        let config = match &self.cacert {
+            Some(cacert) => {
+                config.dangerous().with_custom_certificate_verifier(ServerVerifier::load(cacert)?)
+            }
+            None => config.with_root_certificates(system_roots()?),
+        };
         let mut config = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => config
                 .with_client_auth_cert(certificates(cert)?, private_key(key)?)

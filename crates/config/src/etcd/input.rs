@@ -136,9 +136,6 @@ impl Input {
                 (Some(_), None) => {
                     return Err(malformed(&format!("{key} takes a value or a list of values")));
                 }
-                (None, _) if key == "allowed-cn" => {
-                    return Err(malformed("allowed-cn is not supported for clients: use allowed-hostname"));
-                }
                 (None, _) => {
                     self.warnings.push(format!("{}: ignoring the unknown key {key:?}", path.display()))
                 }

@@ -94,9 +94,25 @@ pub static TABLE: &[Row] = &[
         Mapped,
         "cert-file key-file trusted-ca-file client-cert-allowed-hostname peer-cert-file peer-key-file \
          peer-trusted-ca-file peer-client-cert-auth? peer-cert-allowed-cn peer-cert-allowed-hostname \
-         tls-min-version tls-max-version cipher-suites",
-        "as in `lograft serve`; peers that use TLS always need certificates and a CA",
+         tls-min-version tls-max-version cipher-suites client-crl-file peer-crl-file",
+        "as in `lograft serve`, but the system's CAs replace a missing CA file",
     ),
+    row(
+        Mapped,
+        "auto-tls? peer-auto-tls? self-signed-cert-validity",
+        "a self-signed certificate in `fixtures` in the data directory; callers are not authenticated",
+    ),
+    row(
+        Mapped,
+        "peer-client-cert-file peer-client-key-file",
+        "the certificate for dialing peers; a caller's certificate then need not name a member",
+    ),
+    row(
+        Mapped,
+        "peer-skip-client-san-verification? experimental-peer-skip-client-san-verification?",
+        "a peer may connect from an address that is not in its certificate",
+    ),
+    row(Mapped, "client-cert-allowed-cn", "`allowed-cn` of `client-transport-security` in the YAML file"),
     row(Mapped, "client-cert-auth?", "the common name of a client's certificate authenticates a user"),
     row(Mapped, "data-dir", "the files are in its subdirectory `member`"),
     row(Mapped, "auth-token", "of `jwt`, only `ttl` applies; tokens that others have signed are refused"),
@@ -178,11 +194,6 @@ pub static TABLE: &[Row] = &[
     ),
     row(
         Ignored,
-        "peer-skip-client-san-verification? experimental-peer-skip-client-san-verification?",
-        "a peer certificate must always identify a member",
-    ),
-    row(
-        Ignored,
         "logger log-output log-outputs log-package-levels enable-log-rotation? log-rotation-config-json \
          warning-unary-request-duration experimental-warning-unary-request-duration",
         "the log goes to stderr",
@@ -206,7 +217,7 @@ pub static TABLE: &[Row] = &[
          discovery-insecure-skip-tls-verify? discovery-insecure-transport? discovery-keepalive-time \
          discovery-keepalive-timeout discovery-key discovery-password discovery-proxy \
          discovery-request-timeout discovery-srv-name discovery-user proxy-dial-timeout proxy-failure-wait \
-         proxy-read-timeout proxy-refresh-interval proxy-write-timeout self-signed-cert-validity",
+         proxy-read-timeout proxy-refresh-interval proxy-write-timeout",
         "these only tune unsupported features",
     ),
     row(
@@ -215,11 +226,4 @@ pub static TABLE: &[Row] = &[
         "list the members in `--initial-cluster`",
     ),
     row(Unsupported("off"), "proxy", "connect the clients to the members, or to a load balancer"),
-    row(Unsupported("false"), "auto-tls? peer-auto-tls?", "create certificates with `lograft cert`"),
-    row(Unsupported(""), "client-crl-file peer-crl-file", "remove the user or member, or rotate the CA"),
-    row(
-        Unsupported(""),
-        "peer-client-cert-file peer-client-key-file",
-        "use one peer certificate with both serverAuth and clientAuth",
-    ),
 ];

@@ -80,12 +80,7 @@ peer-transport-security: {cert-file: p, key-file: k, trusted-ca-file: ca, allowe
     assert!(clients.names_users && clients.allowed_common_names.is_empty());
     assert_eq!(peers.tls12_suites, ["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"]);
     assert_eq!(peers.allowed_common_names, ["a", "b"]);
-    for yaml in [
-        "a: [",
-        "text",
-        "peer-transport-security: {auto-tls: true}",
-        "client-transport-security: {allowed-cn: [a]}",
-    ] {
+    for yaml in ["a: [", "text"] {
         assert!(run_file(yaml).is_err(), "{yaml}");
     }
 }
@@ -99,6 +94,10 @@ fn mistakes_that_etcd_accepts_get_a_warning() {
         "--listen-peer-urls http://0.0.0.0:2380",
         "--cert-file c --key-file k",
         "--peer-client-cert-auth",
+        "--client-crl-file a",
+        "--peer-cert-allowed-cn a",
+        "--listen-client-urls https://127.0.0.1:1 --cert-file c --key-file k --auto-tls",
+        "--listen-client-urls https://127.0.0.1:1 --auto-tls --client-cert-auth",
         "ETCD_NAMES=a",
         "ETCD_ENABLE_V2=True",
         "-vv --test.outputdir=a",
@@ -119,8 +118,7 @@ fn an_unsupported_or_invalid_setting_stops_the_start() {
         ("ETCD_PROXY=on", "ETCD_PROXY): not supported"),
         ("--heartbeat-interval 0", "not a duration"),
         ("--discovery-srv a", "--initial-cluster"),
-        ("--client-crl-file a", "not supported"),
-        ("--peer-cert-allowed-cn a", "only with https://"),
+        ("--listen-peer-urls https://127.0.0.1:1 --peer-cert-allowed-cn a", "only with https://"),
         ("--cipher-suites=TLS_X", "not one of"),
         ("--tls-min-version=TLS1.3 --tls-max-version=TLS1.2", "no supported cipher suite"),
         ("--debug false", "not a flag"),

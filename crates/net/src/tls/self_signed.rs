@@ -13,16 +13,20 @@ use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, Error, Signa
 
 use super::{certificates, provider, root_store};
 
-/// Whether rustls has refused `shown` for being a CA, although it is one of the `trusted` certificates. rustls has
-/// checked the dates by then.
+/// Whether rustls has refused `shown` for being a CA or for its unknown issuer, although it is one of the `trusted`
+/// certificates. rustls has checked the dates by then.
 pub fn is_itself_trusted(
     error: &Error,
     shown: &CertificateDer<'_>,
     trusted: &[CertificateDer<'static>],
 ) -> bool {
-    let Error::InvalidCertificate(CertificateError::Other(other)) = error else { return false };
-    // rustls does not export the type of this error.
-    other.to_string() == "CaUsedAsEndEntity" && trusted.iter().any(|known| known == shown)
+    let concerns_chain = match error {
+        Error::InvalidCertificate(CertificateError::UnknownIssuer) => true,
+        // rustls does not export the type of this error.
+        Error::InvalidCertificate(CertificateError::Other(other)) => other.to_string() == "CaUsedAsEndEntity",
+        _ => false,
+    };
+    concerns_chain && trusted.iter().any(|known| known == shown)
 }
 
 /// Verifies a server against a CA file, which may also hold the server's own certificate.

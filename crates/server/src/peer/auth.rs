@@ -1,6 +1,6 @@
 //! Peer authentication: checks that the sender of a message is the member it claims to be.
 //!
-//! With TLS, the connection's certificate identifies the sender. Without TLS, peers are not authenticated.
+//! With TLS, the connection's certificate identifies the sender. Without a certificate, peers are not authenticated.
 //!
 //! A message may come from a member that is missing from this node's configuration, because that configuration lags
 //! (thesis §4.1). A valid certificate is not enough then, since the CA may also have signed certificates for other
@@ -172,7 +172,7 @@ fn is_majority(own: NodeId, asked: &[NodeId], reported: &[(NodeId, Membership)])
 /// Authenticates the sender of one request or stream.
 #[derive(Clone, Debug)]
 pub(super) struct PeerAuth {
-    /// The sender's client certificate; `None` if the connection has no TLS.
+    /// The sender's client certificate; `None` if the port requires none.
     certificate: Option<Arc<Certificate>>,
     actor: PeerHandle,
     registry: Option<Arc<Registry>>,

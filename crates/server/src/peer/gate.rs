@@ -12,7 +12,7 @@
 //!   Such members may still open the `Forward` stream, because a link cannot be established without it.
 //!
 //! Handlers still check that each message is from the member that it names as its sender ([`PeerAuth::check`]). A
-//! connection without TLS is trusted.
+//! connection to a port that requires no certificate is trusted.
 
 use std::convert::Infallible;
 use std::sync::Arc;

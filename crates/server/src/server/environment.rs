@@ -168,7 +168,14 @@ impl Exposure {
                      data{despite}; use https://"
                 )
             });
-            let file_warnings = port.tls.as_ref().map(|tls| tls.warnings()).unwrap_or_default();
+            let mut file_warnings = port.tls.as_ref().map(|tls| tls.warnings()).unwrap_or_default();
+            let is_open = port.tls.as_ref().is_some_and(|tls| !tls.requires_certificate());
+            if is_open && audience == Audience::Peers.as_str() && port.urls.iter().any(HttpUrl::is_tls) {
+                file_warnings.push(format!(
+                    "peers are not authenticated: anyone who can reach the port can read and modify all \
+                     data{despite}; set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
+                ));
+            }
             open.into_iter()
                 .chain(file_warnings.into_iter().map(move |warning| format!("TLS for {audience}: {warning}")))
         };
@@ -179,6 +186,15 @@ impl Exposure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn peers_with_generated_certificates_are_reported_as_unauthenticated() {
+        let flags = ["--listen-peer-urls=https://127.0.0.1:2380", "--peer-auto-tls"].map(str::to_owned);
+        let config = lograft_config::etcd::translate(&flags, &Default::default()).unwrap().config;
+        let tls = crate::server::ports::PortsTls::open(&config).unwrap();
+        let warnings = Exposure::default().with("peers", &config.listen_peer_urls, tls.peers).warnings();
+        assert!(warnings.len() == 1 && warnings[0].contains("not authenticated"), "{warnings:?}");
+    }
 
     #[test]
     fn only_a_plaintext_peer_port_beyond_loopback_bypasses_auth() {

@@ -160,6 +160,7 @@ impl Server {
             background.spawn(renewal);
         }
         let directory = members_directory(&config, &mut lifecycle).await?;
+        tls.save_generated();
         // A restart after corruption must keep the members that were added meanwhile.
         config.force_new_cluster = false;
         let incidents = incidents
@@ -548,7 +549,8 @@ fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
         client_urls: config.published_client_urls(),
         is_restored: Origin::of(meta) == Origin::Backup,
         listed_peers: address::listed_peers(config, meta),
-        peers_are_authenticated: config.listen_peer_urls.iter().all(HttpUrl::is_tls),
+        peers_are_authenticated: config.listen_peer_urls.iter().all(HttpUrl::is_tls)
+            && config.peer_tls.as_ref().is_some_and(lograft_config::PortTls::requires_certificate),
         has_peer_tls: config.peer_tls.is_some(),
         feature_level: config.feature_level,
         auto_finalize_ms: config.auto_finalize_ms,

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt};
 use lograft_actor::tasks::done;
 use lograft_os::process::descriptor_limit;
+use lograft_storage::etcd_layout::Database;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
@@ -39,9 +40,18 @@ pub(super) struct PortsTls {
 }
 
 impl PortsTls {
+    /// Loads and checks the TLS files, and writes nothing.
     pub(super) fn open(config: &ServerConfig) -> Result<Self, StartError> {
+        let is_takeover = Database::find(&config.data_dir) == Database::Etcd;
         let open = |files: Option<PortTls>, audience: Audience| {
-            let opened = files.map(|files| Tls::open(files, verifier(config, audience)).map(Arc::new));
+            let is_used = audience != Audience::Peers || config.listen_peer_urls.iter().any(HttpUrl::is_tls);
+            let opened = files.map(|files| -> Result<_, String> {
+                let tls = Tls::open(files, verifier(config, audience))?;
+                if is_takeover && is_used {
+                    tls.check_takeover()?;
+                }
+                Ok(Arc::new(tls))
+            });
             opened.transpose().map_err(|why| StartError::Tls { audience: audience.as_str(), why })
         };
         Ok(Self {
@@ -49,6 +59,13 @@ impl PortsTls {
             peers: open(config.peer_tls.clone(), Audience::Peers)?,
             observers: open(config.observer_tls(), Audience::Observers)?,
         })
+    }
+
+    /// Writes the generated certificates to their files. The metrics port then reloads those of the client port.
+    pub(super) fn save_generated(&self) {
+        for tls in [&self.clients, &self.peers].into_iter().flatten() {
+            tls.save_generated();
+        }
     }
 
     /// Returns the task that reloads TLS files when they change, or `None` if no port uses TLS.

@@ -6,8 +6,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lograft_config::TlsPolicy;
 use lograft_types::{ClusterId, HttpUrl};
+use x509_parser::asn1_rs::Tag;
 use x509_parser::extensions::GeneralName;
+use x509_parser::oid_registry::OID_SIG_ED25519;
 use x509_parser::prelude::{ASN1Time, FromDer, SubjectPublicKeyInfo, X509Certificate};
+use x509_parser::public_key::PublicKey;
+use x509_parser::x509::AttributeTypeAndValue;
 
 use super::ca::{LOOPBACK, NODE_PREFIX};
 use lograft_actor::sanitize::sanitize;
@@ -32,13 +36,18 @@ pub(crate) struct Certificate {
     serial: String,
     /// The DNS names and URIs among the subject alternative names.
     names: Vec<String>,
+    /// The DNS names alone.
+    pub(super) dns_names: Vec<String>,
     /// The IP addresses among the subject alternative names.
-    addresses: Vec<IpAddr>,
+    pub(super) addresses: Vec<IpAddr>,
     /// Whether the extended key usage allows serverAuth, which a node's certificate needs.
     pub(super) has_server_auth: bool,
     /// Whether the extended key usage allows clientAuth, which a peer certificate needs.
     pub(super) has_client_auth: bool,
     pub(super) is_ca: bool,
+    /// Whether the port that received it lets it stand for any member, unless it is bound to one. Peers that dial with
+    /// separate client certificates need that, because those name no member.
+    pub(super) is_for_any_member: bool,
     pub(super) not_before: SystemTime,
     expires: SystemTime,
 }
@@ -51,7 +60,8 @@ impl Certificate {
     pub(crate) fn read(der: &[u8]) -> Result<Self, String> {
         let unreadable = |error: &dyn fmt::Display| format!("a certificate cannot be read: {error}");
         let (_, read) = X509Certificate::from_der(der).map_err(|error| unreadable(&error))?;
-        let common_name = read.subject().iter_common_name().find_map(|name| name.as_str().ok());
+        // The last name is the most specific one, and the one that etcd takes.
+        let common_name = read.subject().iter_common_name().last().and_then(decode);
         let alternatives = read.subject_alternative_name().map_err(|error| unreadable(&error))?;
         let alternatives = alternatives.iter().flat_map(|extension| &extension.value.general_names);
         let addresses = alternatives.clone().filter_map(|name| match *name {
@@ -59,6 +69,10 @@ impl Certificate {
             GeneralName::IPAddress(bytes) => {
                 Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical())
             }
+            _ => None,
+        });
+        let dns_names = alternatives.clone().filter_map(|name| match name {
+            GeneralName::DNSName(name) => Some((*name).to_owned()),
             _ => None,
         });
         let names = alternatives.filter_map(|name| match name {
@@ -69,16 +83,18 @@ impl Certificate {
         let time =
             |time: ASN1Time| UNIX_EPOCH + Duration::from_secs(time.timestamp().try_into().unwrap_or(0));
         Ok(Self {
-            common_name: common_name.map(str::to_owned),
+            common_name: common_name.filter(|name| !name.is_empty()),
             subject: read.subject().to_string(),
             public_key: read.public_key().raw.to_vec(),
             issuer: read.issuer().to_string(),
             serial: read.raw_serial_as_string(),
             names: names.collect(),
+            dns_names: dns_names.collect(),
             addresses: addresses.collect(),
             has_server_auth: usage.as_ref().is_none_or(|usage| usage.value.server_auth || usage.value.any),
             has_client_auth: usage.is_none_or(|usage| usage.value.client_auth),
             is_ca: read.is_ca(),
+            is_for_any_member: false,
             not_before: time(read.validity().not_before),
             expires: time(read.validity().not_after),
         })
@@ -92,7 +108,23 @@ impl Certificate {
         })
     }
 
-    /// The subject's common name.
+    /// Whether the certificate names itself as its issuer.
+    pub(super) fn is_self_issued(&self) -> bool {
+        self.subject == self.issuer
+    }
+
+    /// Whether ring can verify signatures of this certificate's key.
+    pub(super) fn has_supported_key(&self) -> bool {
+        let Ok((_, key)) = SubjectPublicKeyInfo::from_der(&self.public_key) else { return false };
+        match key.parsed() {
+            // 2048 to 8192 bits, and a byte for the sign.
+            Ok(PublicKey::RSA(rsa)) => (256..=1025).contains(&rsa.modulus.len()),
+            Ok(PublicKey::EC(point)) => [256, 384].contains(&point.key_size()),
+            _ => key.algorithm.algorithm == OID_SIG_ED25519,
+        }
+    }
+
+    /// The subject's last common name.
     pub(crate) fn common_name(&self) -> Option<&str> {
         self.common_name.as_deref()
     }
@@ -132,6 +164,9 @@ impl Certificate {
     /// without such a URI, the member's name as a DNS name or the host of one of its `peer_urls`. `cluster` is `None`
     /// while the cluster id is unknown.
     pub(crate) fn identifies(&self, member: &str, peer_urls: &[String], cluster: Option<ClusterId>) -> bool {
+        if self.is_for_any_member {
+            return self.bound_to().next().is_none() || self.names(member, peer_urls, cluster);
+        }
         self.has_server_auth && self.names(member, peer_urls, cluster)
     }
 
@@ -177,7 +212,8 @@ impl Certificate {
 
     /// Whether the certificate could belong to a node: it allows serverAuth and has an alternative name.
     pub(crate) fn is_node_certificate(&self) -> bool {
-        self.has_server_auth && !(self.names.is_empty() && self.addresses.is_empty())
+        let has_name = !self.names.is_empty() || !self.addresses.is_empty();
+        self.is_for_any_member || (self.has_server_auth && has_name)
     }
 
     /// The last moment at which the certificate is valid (`notAfter`).
@@ -196,6 +232,20 @@ impl fmt::Display for Certificate {
             (names, _) => names.join(", "),
         };
         f.write_str(&sanitize(&owner, MAX_SHOWN_BYTES))
+    }
+}
+
+/// Decodes a part of a distinguished name, in any of the string types that Go reads.
+fn decode(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let bytes = attribute.as_slice();
+    match attribute.attr_value().tag() {
+        Tag::BmpString => {
+            let (pairs, []) = bytes.as_chunks::<2>() else { return None };
+            let units: Vec<_> = pairs.iter().copied().map(u16::from_be_bytes).collect();
+            String::from_utf16(units.strip_suffix(&[0_u16]).unwrap_or(&units)).ok()
+        }
+        Tag::T61String => Some(bytes.iter().copied().map(char::from).collect()),
+        _ => attribute.as_str().ok().map(str::to_owned),
     }
 }
 

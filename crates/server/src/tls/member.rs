@@ -4,22 +4,33 @@ use std::sync::Arc;
 
 use lograft_config::TlsPolicy;
 use lograft_net::tls;
+use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use tokio_rustls::rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::ParsedCertificate;
-use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
-/// Builds the TLS configuration for connecting to peers whose certificates chain to `ca_roots`. It verifies no names:
-/// the caller must check which member the certificate identifies.
+use super::trust::Trust;
+
+/// Who must have signed the certificate of a dialed peer.
+#[derive(Debug)]
+pub(super) enum Issuers {
+    Trusted(Arc<Trust>),
+    /// The system's CAs, which are not read until a peer is dialed.
+    System,
+    /// Peers generate their certificates, and are not authenticated.
+    Any,
+}
+
+/// Builds the TLS configuration for connecting to peers. It verifies no names: the caller must check which member the
+/// certificate identifies.
 pub(super) fn client(
-    ca_roots: Arc<RootCertStore>,
+    issuers: Issuers,
     cert: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     policy: &TlsPolicy,
 ) -> Result<ClientConfig, Error> {
-    let verifier = Arc::new(CaVerifier { ca_roots, provider: tls::provider() });
+    let verifier = Arc::new(CaVerifier { issuers, provider: tls::provider() });
     let config = super::with_policy(ClientConfig::builder_with_provider, policy)
         .dangerous()
         .with_custom_certificate_verifier(verifier);
@@ -33,7 +44,7 @@ pub(super) fn client(
 /// would also require the dialed address in the certificate, but the member's name is enough.
 #[derive(Debug)]
 struct CaVerifier {
-    ca_roots: Arc<RootCertStore>,
+    issuers: Issuers,
     provider: Arc<CryptoProvider>,
 }
 
@@ -46,15 +57,13 @@ impl ServerCertVerifier for CaVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let algorithms = self.provider.signature_verification_algorithms.all;
-        let certificate = ParsedCertificate::try_from(end_entity)?;
-        verify_server_cert_signed_by_trust_anchor(
-            &certificate,
-            &self.ca_roots,
-            intermediates,
-            now,
-            algorithms,
-        )?;
+        match &self.issuers {
+            Issuers::Trusted(trust) => trust.verify_server_cert(end_entity, intermediates, now)?,
+            Issuers::System => {
+                Trust::system().map_err(Error::General)?.verify_server_cert(end_entity, intermediates, now)?
+            }
+            Issuers::Any => {}
+        }
         Ok(ServerCertVerified::assertion())
     }
 

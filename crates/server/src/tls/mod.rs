@@ -6,16 +6,21 @@
 //! or not valid yet.
 //!
 //! Between nodes, both sides present a certificate for the name or the host of a member ([`Certificate::identifies`]).
+//! etcd's settings can add a check of the [`source`] address, or turn authentication off ([`auto`]).
 //!
 //! Session resumption is disabled: each connection needs a currently valid certificate, and is closed when it expires
 //! ([`Tls::wait_until_invalid`]).
 
+mod auto;
 pub mod ca;
 mod certificate;
 mod member;
 pub mod reload;
+mod revocation;
+mod source;
 #[cfg(test)]
 mod tests;
+mod trust;
 mod verify;
 
 use std::cmp::Reverse;
@@ -30,16 +35,16 @@ use std::time::{Duration, SystemTime};
 use axum::http;
 use lograft_net::tls::{self, EXPIRED};
 use lograft_os::clock::system_time;
-use lograft_types::ClusterId;
+use lograft_types::{ClusterId, HttpUrl};
 use ring::digest;
 use tokio::io::ReadBuf;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_rustls::rustls::crypto::CryptoProvider;
-use tokio_rustls::rustls::pki_types::CertificateDer;
-use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::server::NoServerSessionStorage;
 use tokio_rustls::rustls::{
-    ClientConfig, ConfigBuilder, ConfigSide, RootCertStore, ServerConfig, WantsVerifier, WantsVersions,
+    ClientConfig, ConfigBuilder, ConfigSide, ServerConfig, WantsVerifier, WantsVersions,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 use tracing::{info, warn};
@@ -47,7 +52,12 @@ use tracing::{info, warn};
 pub(crate) use certificate::Certificate;
 pub(crate) use verify::Verifier;
 
+use auto::Generated;
 use certificate::date;
+use member::Issuers;
+use revocation::Revoked;
+use source::SourceCheck;
+use trust::Trust;
 
 use lograft_actor::tasks::blocking;
 use lograft_config::{PortTls, TlsPolicy};
@@ -82,6 +92,7 @@ pub(crate) const HANDSHAKE: u8 = 22;
 pub(crate) struct Tls {
     files: PortTls,
     verifier: Verifier,
+    sources: SourceCheck,
     current: Mutex<Current>,
     /// Notified when new TLS files have been loaded.
     replaced: watch::Sender<()>,
@@ -91,6 +102,8 @@ pub(crate) struct Tls {
 struct Current {
     loaded: Arc<Credentials>,
     versions: Vec<Version>,
+    /// The certificate in use, if it was generated and is not in its files yet.
+    unsaved: Option<Generated>,
     /// Why the last reload rejected the TLS files on disk; `None` if those files are in use.
     rejection: Option<String>,
     /// The reasons why peers or clients will reject the current certificate. Cached, because any client can request
@@ -102,10 +115,11 @@ struct Current {
 #[derive(Debug)]
 struct Credentials {
     server: Arc<ServerConfig>,
-    /// The configuration for connecting to other nodes; `None` without a CA file.
-    client: Option<Arc<ClientConfig>>,
+    /// The configuration for connecting to other nodes.
+    client: Arc<ClientConfig>,
     /// The CAs trusted for client certificates; `None` if no client certificate is required.
-    ca_roots: Option<Arc<RootCertStore>>,
+    trust: Option<Arc<Trust>>,
+    revoked: Revoked,
     /// The certificates in the CA file. The first is the CA that issued `chain` or, failing that, the CA that expires
     /// last. If several certificates have the same name and key, only the one that expires last is kept.
     cas: Vec<Certificate>,
@@ -113,6 +127,10 @@ struct Credentials {
     chain: Vec<CertificateDer<'static>>,
     /// The certificates of `chain`, parsed.
     parsed: Vec<Certificate>,
+    /// The chain that the node presents when it dials: `chain`, unless it has a separate client certificate.
+    outbound_chain: Vec<CertificateDer<'static>>,
+    /// The certificates of `outbound_chain`, parsed.
+    outbound: Vec<Certificate>,
     /// Whether the key file is world-readable.
     is_key_public: bool,
 }
@@ -129,19 +147,19 @@ pub(crate) struct PeerCertificate {
     /// rejected outright. The expired certificate may be one that verification does not need, such as a root or another
     /// CA's intermediate.
     ends: BTreeSet<SystemTime>,
-    ca_roots: Option<Arc<RootCertStore>>,
+    verified_with: Arc<Credentials>,
 }
 
 impl PeerCertificate {
     fn read(
         chain: &[CertificateDer<'static>],
-        ca_roots: Option<Arc<RootCertStore>>,
+        verified_with: Arc<Credentials>,
     ) -> Result<Option<Self>, String> {
         let read = chain.iter().map(|der| Certificate::read(der)).collect::<Result<Vec<_>, _>>()?;
         // `notAfter` has a resolution of one second, and is inclusive.
         let ends = read.iter().map(|certificate| certificate.expires() + Duration::from_secs(1)).collect();
         let certificate = read.into_iter().next().map(Arc::new);
-        Ok(certificate.map(|certificate| Self { certificate, chain: chain.to_vec(), ends, ca_roots }))
+        Ok(certificate.map(|certificate| Self { certificate, chain: chain.to_vec(), ends, verified_with }))
     }
 }
 
@@ -154,16 +172,63 @@ pub(crate) enum AcceptedStream {
 }
 
 impl Tls {
-    /// Loads a port's TLS files. `verifier` selects the checks that the port's certificate has to pass.
+    /// Loads a port's TLS files. `verifier` selects the checks that the port's certificate has to pass. Writes
+    /// nothing.
     ///
     /// # Errors
     /// Fails with a message that names the file if one is unreadable or invalid, or the key does not match.
     pub(crate) fn open(files: PortTls, verifier: Verifier) -> Result<Self, String> {
         let versions = versions(&files);
-        let loaded = Arc::new(load(&files)?);
-        let defects = verifier.certain_defects(&loaded);
-        let current = Mutex::new(Current { loaded, versions, rejection: None, defects });
-        Ok(Self { files, verifier, current, replaced: watch::Sender::new(()) })
+        let mut loaded = load(&files);
+        let mut unsaved = None;
+        let is_usable = loaded.as_ref().is_ok_and(|loaded| loaded.expires() > system_time());
+        if let Some(auto) = &files.auto
+            && !is_usable
+        {
+            let generated =
+                Generated::new(auto).map_err(|error| format!("cannot generate a certificate: {error}"))?;
+            loaded = load_with(&files, vec![generated.certificate.der().clone()], generated.key());
+            unsaved = Some(generated);
+        }
+
+        let loaded = Arc::new(loaded?);
+        let current = Mutex::new(Current { loaded, versions, unsaved, rejection: None, defects: Vec::new() });
+        let tls = Self {
+            files,
+            verifier,
+            sources: SourceCheck::default(),
+            current,
+            replaced: watch::Sender::new(()),
+        };
+        tls.update_defects();
+        Ok(tls)
+    }
+
+    /// Writes a generated certificate to its files. The caller must hold the lock on the data directory.
+    pub(crate) fn save_generated(&self) {
+        let Some(generated) = self.current().unsaved.take() else { return };
+        let cert = self.files.cert.display();
+        if let Err(error) = generated.save(&self.files) {
+            warn!(%cert, %error, "cannot save the generated certificate");
+            return;
+        }
+        self.current().versions = versions(&self.files);
+        warn!(%cert, "generated a self-signed certificate; clients that verify it need this new file");
+    }
+
+    /// Checks that the port would lock out no caller that etcd accepts with the same files.
+    pub(crate) fn check_takeover(&self) -> Result<(), String> {
+        let Some(why) = verify::unsupported(&self.loaded()) else { return Ok(()) };
+        let files: Vec<_> = self.files.all().map(|file| file.display().to_string()).collect();
+        Err(format!(
+            "a takeover would lock out callers that etcd accepts, so change the certificates first ({}): {why}",
+            files.join(", ")
+        ))
+    }
+
+    /// Whether callers must present a certificate.
+    pub(crate) fn requires_certificate(&self) -> bool {
+        self.files.requires_certificate()
     }
 
     /// Sets the cluster id. From then on, a peer certificate whose URI names another cluster counts as invalid.
@@ -196,29 +261,33 @@ impl Tls {
         }
         let stream = TlsAcceptor::from(server).accept(stream).await.map_err(tls::explain_io_error)?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let mut shown = PeerCertificate::read(chain, loaded.ca_roots.clone()).map_err(io::Error::other)?;
+        loaded.revoked.check(chain).map_err(io::Error::other)?;
+        let mut shown = PeerCertificate::read(chain, loaded).map_err(io::Error::other)?;
         if let Some(PeerCertificate { certificate, .. }) = &mut shown {
             certificate.check_allowed(&self.files.policy).map_err(io::Error::other)?;
-            Arc::make_mut(certificate).common_name.take_if(|_| !self.files.policy.names_users);
+            if self.files.policy.checks_source {
+                let source = stream.get_ref().0.peer_addr()?.ip().to_canonical();
+                self.sources.check(certificate, source).await.map_err(io::Error::other)?;
+            }
+            let certificate = Arc::make_mut(certificate);
+            certificate.is_for_any_member = self.files.outbound.is_some();
+            certificate.common_name.take_if(|_| !self.files.policy.names_users);
         }
         Ok(AcceptedStream::Tls(Box::new(stream), shown))
     }
 
-    /// Waits until a certificate is no longer valid: it has expired, or its CA is no longer trusted.
+    /// Waits until a certificate is no longer valid: it has expired or is revoked, or its CA is no longer trusted.
     pub(crate) async fn wait_until_invalid(self: Arc<Self>, shown: PeerCertificate) {
-        let PeerCertificate { chain, mut ends, mut ca_roots, .. } = shown;
+        let PeerCertificate { chain, mut ends, mut verified_with, .. } = shown;
         let mut replaced = self.replaced.subscribe();
-        let are_same = |one: &Option<Arc<RootCertStore>>, other: &Option<Arc<RootCertStore>>| {
-            one.as_ref().map(|one| &one.roots) == other.as_ref().map(|other| &other.roots)
-        };
         loop {
             let has_one_ended = ends.first().is_some_and(|end| *end < system_time());
-            if has_one_ended || !are_same(&self.loaded().ca_roots, &ca_roots) {
+            if has_one_ended || !self.loaded().accepts_same(&verified_with) {
                 // Add jitter: verifying thousands of connections at once would stall all other work.
                 sleep(VERIFIED_WITHIN.mul_f64(rand::random_range(0.0..1.0))).await;
-                ca_roots = self.loaded().ca_roots.clone();
+                verified_with = self.loaded();
                 ends = ends.split_off(&system_time());
-                if ca_roots.as_ref().is_none_or(|roots| verify::verify_client(roots, &chain).is_err()) {
+                if !verified_with.accepts(&chain) {
                     return;
                 }
             }
@@ -251,14 +320,19 @@ impl Tls {
         url: &str,
         cluster: Option<ClusterId>,
     ) -> io::Result<client::TlsStream<Stream>> {
-        let config = self.loaded().client.clone().expect("a peer port must have a CA file");
+        let config = Arc::clone(&self.loaded().client);
         // rustls requires a server name, but the certificate verifier ignores it. Pass the peer's IP address, so that
         // no SNI is sent.
         let name = stream.peer_addr()?.ip().into();
         let stream =
             TlsConnector::from(config).connect(name, stream).await.map_err(tls::client_handshake_error)?;
-        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let shown = Certificate::read(shown.expect("a verified peer must have a certificate"))
+        if self.files.auto.is_some() {
+            return Ok(stream);
+        }
+
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        self.loaded().revoked.check(chain).map_err(io::Error::other)?;
+        let shown = Certificate::read(chain.first().expect("a verified peer must have a certificate"))
             .map_err(io::Error::other)?;
         shown.check_allowed(&self.files.policy).map_err(io::Error::other)?;
         if !shown.identifies(member, &[url.to_owned()], cluster) {
@@ -266,6 +340,11 @@ impl Tls {
                 "the peer's certificate is for {shown}, not for {member}{}",
                 shown.advice(member, cluster)
             )));
+        }
+        if self.files.policy.checks_source
+            && let Ok(url) = HttpUrl::parse(url)
+        {
+            self.sources.add_member_host(url.host());
         }
         Ok(stream)
     }
@@ -283,7 +362,7 @@ impl Tls {
     /// A hash of the trusted CAs' names and keys, regardless of their order; `None` without a CA file.
     pub(crate) fn ca_hash(&self) -> Option<u128> {
         let loaded = self.loaded();
-        let roots = loaded.ca_roots.as_ref()?.roots.iter();
+        let roots = loaded.trust.as_ref()?.roots.roots.iter();
         let cas: BTreeSet<[&[u8]; 2]> =
             roots.map(|ca| [&*ca.subject, &*ca.subject_public_key_info]).collect();
         let mut hash = digest::Context::new(&digest::SHA256);
@@ -293,14 +372,22 @@ impl Tls {
 
     /// Whether the port's certificate is valid for this member of this cluster.
     pub(crate) fn identifies(&self, member: &str, url: &str, cluster: ClusterId) -> bool {
-        self.loaded().own().identifies(member, &[url.to_owned()], Some(cluster))
+        self.files.auto.is_some() || self.loaded().own().identifies(member, &[url.to_owned()], Some(cluster))
     }
 
     /// Returns warnings about the TLS files: a rejected reload, expiry, defects, and a world-readable key.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let (loaded, cert, key) = (self.loaded(), self.files.cert.display(), self.files.key.display());
         let mut warnings: Vec<_> = self.current().rejection.iter().cloned().collect();
-        warnings.extend(expiry_warning(&format!("{cert}: the"), loaded.expires()));
+        warnings.extend(expiry_warning(&format!("{cert}: the"), earliest_expiry(&loaded.parsed)));
+        warnings.extend(loaded.revoked.check(&loaded.chain).err().map(|why| format!("{cert}: {why}")));
+        if let Some((cert, _)) = &self.files.outbound {
+            let cert = cert.display();
+            warnings.extend(expiry_warning(&format!("{cert}: the"), earliest_expiry(&loaded.outbound)));
+            warnings.extend(
+                loaded.revoked.check(&loaded.outbound_chain).err().map(|why| format!("{cert}: {why}")),
+            );
+        }
         warnings.extend(
             self.current()
                 .defects
@@ -318,6 +405,10 @@ impl Tls {
     }
 
     fn update_defects(&self) {
+        // No peer verifies a generated certificate.
+        if self.files.auto.is_some() {
+            return;
+        }
         let defects = self.verifier.certain_defects(&self.loaded());
         self.current().defects = defects;
     }
@@ -389,9 +480,22 @@ impl Credentials {
         &self.parsed[0]
     }
 
-    /// The earliest expiry of the node's certificate and its intermediates.
+    /// The earliest expiry of the node's certificates and their intermediates.
     fn expires(&self) -> SystemTime {
-        self.parsed.iter().map(Certificate::expires).min().expect("the certificate chain should not be empty")
+        earliest_expiry(&self.parsed).min(earliest_expiry(&self.outbound))
+    }
+
+    /// Whether a caller's chain is trusted and not revoked.
+    fn accepts(&self, chain: &[CertificateDer<'_>]) -> bool {
+        self.trust.as_ref().is_some_and(|trust| trust.verify_client(chain).is_ok())
+            && self.revoked.check(chain).is_ok()
+    }
+
+    /// Whether `other` has the same CAs and revocations.
+    fn accepts_same(&self, other: &Self) -> bool {
+        let ours = self.trust.as_ref().map(|trust| &trust.certificates);
+        let theirs = other.trust.as_ref().map(|trust| &trust.certificates);
+        std::ptr::eq(self, other) || (ours == theirs && self.revoked == other.revoked)
     }
 
     /// Warns of CAs that have expired or will soon. Lograft ignores the dates of a CA, but OpenSSL and Go do not.
@@ -409,6 +513,10 @@ impl Credentials {
         });
         main.and_then(|ca| expiry_warning(&format!("{file}: the CA"), ca.expires())).into_iter().chain(other)
     }
+}
+
+fn earliest_expiry(chain: &[Certificate]) -> SystemTime {
+    chain.iter().map(Certificate::expires).min().expect("the certificate chain should not be empty")
 }
 
 /// Returns a warning if a certificate has expired or expires soon. `which` is the start of the message, and identifies
@@ -451,29 +559,53 @@ fn versions(files: &PortTls) -> Vec<Version> {
 }
 
 fn load(files: &PortTls) -> Result<Credentials, String> {
-    let (cert, key) = (tls::certificates(&files.cert)?, tls::private_key(&files.key)?);
+    load_with(files, tls::certificates(&files.cert)?, tls::private_key(&files.key)?)
+}
+
+/// Loads all files but the node's own certificate and key.
+fn load_with(
+    files: &PortTls,
+    cert: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<Credentials, String> {
     let mismatch = |error| tls::key_pair_error(&files.cert, &files.key, &error);
     let parsed = parse(&files.cert, &cert)?;
-    let (ca_roots, cas) = files.trusted_ca.as_deref().map(|file| load_cas(file, &cert)).transpose()?.unzip();
+    let (trust, cas) = match &files.trusted_ca {
+        Some(file) => load_cas(file, &cert).map(|(trust, cas)| (Some(trust), cas))?,
+        None if files.policy.uses_system_cas => (Some(Arc::new(Trust::system()?)), Vec::new()),
+        None => (None, Vec::new()),
+    };
+    let revoked = files.crl.as_deref().map(Revoked::load).transpose()?.unwrap_or_default();
 
     let server = with_policy(ServerConfig::builder_with_provider, &files.policy);
-    let server = match &ca_roots {
-        Some(ca_roots) => {
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(ca_roots), tls::provider());
-            server.with_client_cert_verifier(verifier.build().expect("a CA file must contain a certificate"))
-        }
+    let server = match &trust {
+        Some(trust) => server.with_client_cert_verifier(Arc::<Trust>::clone(trust)),
         None => server.with_no_client_auth(),
     };
     let mut server = server.with_single_cert(cert.clone(), key.clone_key()).map_err(mismatch)?;
     server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
-    let client = ca_roots.clone().map(|ca_roots| member::client(ca_roots, cert.clone(), key, &files.policy));
+
+    let issuers = match &trust {
+        Some(trust) => Issuers::Trusted(Arc::clone(trust)),
+        None if files.auto.is_some() => Issuers::Any,
+        None => Issuers::System,
+    };
+    let (cert_file, key_file, outbound_chain, key) = match &files.outbound {
+        Some((cert, key)) => (cert, key, tls::certificates(cert)?, tls::private_key(key)?),
+        None => (&files.cert, &files.key, cert.clone(), key),
+    };
+    let client = member::client(issuers, outbound_chain.clone(), key, &files.policy)
+        .map_err(|error| tls::key_pair_error(cert_file, key_file, &error))?;
     Ok(Credentials {
-        ca_roots,
+        trust,
+        revoked,
         server: Arc::new(server),
-        client: client.transpose().map_err(mismatch)?.map(Arc::new),
-        cas: cas.unwrap_or_default(),
+        client: Arc::new(client),
+        cas,
+        outbound: parse(cert_file, &outbound_chain)?,
+        outbound_chain,
         chain: cert,
         parsed,
         is_key_public: std::fs::metadata(&files.key).is_ok_and(|key| key.mode() & READABLE_BY_OTHERS != 0),
@@ -494,16 +626,13 @@ fn with_policy<Side: ConfigSide>(
     builder(Arc::new(provider)).with_protocol_versions(&versions).expect("a policy must allow a cipher suite")
 }
 
-/// Reads a CA file. Returns the root store for verification, and the parsed CAs, ordered as in [`Credentials::cas`].
-fn load_cas(
-    file: &Path,
-    chain: &[CertificateDer<'_>],
-) -> Result<(Arc<RootCertStore>, Vec<Certificate>), String> {
+/// Reads a CA file. Returns its verifier, and the parsed CAs, ordered as in [`Credentials::cas`].
+fn load_cas(file: &Path, chain: &[CertificateDer<'_>]) -> Result<(Arc<Trust>, Vec<Certificate>), String> {
     let certificates = tls::certificates(file)?;
     let (mut cas, mut seen) = (parse(file, &certificates)?, BTreeSet::new());
     cas.sort_by_cached_key(|ca| Reverse((chain.iter().any(|der| ca.has_issued(der)), ca.expires())));
     cas.retain(|ca| seen.insert((ca.subject.clone(), ca.public_key.clone())));
-    Ok((Arc::new(tls::root_store(file, certificates)?), cas))
+    Ok((Arc::new(Trust::from_file(file, certificates)?), cas))
 }
 
 fn parse(file: &Path, certificates: &[CertificateDer<'_>]) -> Result<Vec<Certificate>, String> {

@@ -10,6 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 mod credentials;
+mod etcd;
 mod renewal;
 
 use super::*;
@@ -44,7 +45,7 @@ impl Ca {
 
     fn port_files(&self, name: &str, trusted: Option<&Self>) -> PortTls {
         let Pair { cert, key } = Pair::at(self.dir.path(), name);
-        PortTls { cert, key, trusted_ca: trusted.map(Self::cert), policy: TlsPolicy::default() }
+        PortTls::new(cert, key, trusted.map(Self::cert))
     }
 
     /// The TLS files of a client that trusts this CA.

@@ -2,17 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 use lograft_net::tls::{self, EXPIRED};
 use lograft_types::ClusterId;
-use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
-use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
-use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use tokio_rustls::rustls::{Error, RootCertStore};
+use tokio_rustls::rustls::{CertificateError, Error};
 
 use super::certificate::date;
-use super::{Credentials, system_time};
+use super::trust::Trust;
+use super::{Certificate, Credentials, system_time};
 
 /// The party that will verify a port's certificate. It determines which checks the node runs on that certificate.
 #[derive(Debug)]
@@ -57,15 +55,16 @@ impl Verifier {
     /// A check that both certificates fail is ignored: either the real clients and peers verify differently from this
     /// node, or the replacement makes nothing worse. Likewise, any certificate may replace an expired one.
     pub(super) fn regression(&self, old: &Credentials, new: &Credentials) -> Option<String> {
+        let combined;
         let (old_roots, new_roots) = match self {
-            Self::Peers { .. } => (old.ca_roots.clone(), new.ca_roots.clone()),
+            Self::Peers { .. } => (old.trust.as_deref(), new.trust.as_deref()),
             Self::Clients { ca_files, .. } => {
                 // Verify both the old and the new certificate against the CA files as they are now. Otherwise removing
                 // a client CA could look like a defect of the new certificate, and the reload that removes the CA would
                 // be rejected.
-                let stores = ca_files.iter().filter_map(|file| tls::load_ca_roots(file).ok());
-                let roots = Arc::new(RootCertStore { roots: stores.flat_map(|store| store.roots).collect() });
-                (Some(Arc::clone(&roots)), Some(roots))
+                let all = ca_files.iter().filter_map(|file| tls::certificates(file).ok()).flatten();
+                combined = ca_files.first().and_then(|file| Trust::from_file(file, all.collect()).ok());
+                (combined.as_ref(), combined.as_ref())
             }
         };
         let (before, mut after) = (self.defects(old), self.defects(new));
@@ -84,7 +83,7 @@ impl Verifier {
         // Verify the chain only for a peer certificate that has no defect other than its name. rustls reports only the
         // first error, which would otherwise repeat a defect that was already found.
         let checks_chain = is_peer && defects.keys().all(|check| matches!(check, Check::Name(_)));
-        let chain = self.chain_defect(current, current.ca_roots.clone().filter(|_| checks_chain));
+        let chain = if checks_chain { self.chain_defect(current, current.trust.as_deref()) } else { None };
         defects.retain(|check, _| match check {
             Check::NotAfter | Check::IntermediateValidity => false,
             Check::Name(_) => is_peer,
@@ -94,10 +93,10 @@ impl Verifier {
     }
 
     /// Returns why the certificate chain fails verification; `None` if it passes, or if there are no CAs to check.
-    fn chain_defect(&self, credentials: &Credentials, roots: Option<Arc<RootCertStore>>) -> Option<String> {
-        let (roots, chain) = (roots.filter(|roots| !roots.is_empty())?, &credentials.chain);
-        let verified = verify_server(&roots, chain).and_then(|()| match self {
-            Self::Peers { .. } => verify_client(&roots, chain),
+    fn chain_defect(&self, credentials: &Credentials, trust: Option<&Trust>) -> Option<String> {
+        let trust = trust?;
+        let verified = trust.verify_server(&credentials.chain).and_then(|()| match self {
+            Self::Peers { .. } => trust.verify_client(&credentials.outbound_chain),
             Self::Clients { .. } => Ok(()),
         });
         verified.err().as_ref().map(tls::explain)
@@ -124,14 +123,15 @@ impl Verifier {
             is_valid,
             "its intermediate certificate is expired or not valid yet",
         );
-        require(Check::IsLeaf, !own.is_ca, tls::CA_AS_LEAF);
+        require(Check::IsLeaf, !own.is_ca || own.is_self_issued(), tls::CA_AS_LEAF);
         require(
             Check::ServerAuth,
             own.has_server_auth,
             "the certificate lacks the extended key usage serverAuth",
         );
         let no_client = "the certificate lacks the extended key usage clientAuth, which peers require";
-        require(Check::ClientAuth, !is_peer || own.has_client_auth, no_client);
+        let is_client = is_peer && credentials.trust.is_some();
+        require(Check::ClientAuth, !is_client || credentials.outbound[0].has_client_auth, no_client);
         match self {
             Self::Peers { member, peer_url, cluster } => {
                 let cluster = cluster.get().copied();
@@ -154,21 +154,38 @@ impl Verifier {
     }
 }
 
-/// Verifies a server's certificate chain, without checking its host names.
-fn verify_server(roots: &RootCertStore, chain: &[CertificateDer<'static>]) -> Result<(), Error> {
-    let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-    let (leaf, algorithms) =
-        (ParsedCertificate::try_from(leaf)?, tls::provider().signature_verification_algorithms);
-    verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, UnixTime::now(), algorithms.all)
-}
-
-/// Verifies a client's chain. `roots` must not be empty.
-pub(super) fn verify_client(
-    roots: &Arc<RootCertStore>,
-    chain: &[CertificateDer<'static>],
-) -> Result<(), Error> {
-    let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), tls::provider());
-    let verifier = verifier.build().expect("a CA file must contain a certificate");
-    verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).map(drop)
+/// Returns why this port would refuse certificates that Go accepts, as far as its own files show. The node's own
+/// certificate is a sample of what its CA issues.
+pub(super) fn unsupported(credentials: &Credentials) -> Option<String> {
+    let trust = credentials.trust.as_ref()?;
+    if let Some(ca) = credentials.cas.iter().find(|ca| !ca.has_supported_key()) {
+        return Some(format!(
+            "the CA {ca} has an unsupported key: remove it if it is unused, or replace it with one that has \
+             RSA of 2048 to 8192 bits, P-256, P-384 or Ed25519"
+        ));
+    }
+    let samples = [
+        (&credentials.chain, trust.verify_server(&credentials.chain)),
+        (&credentials.outbound_chain, trust.verify_client(&credentials.outbound_chain)),
+    ];
+    for (chain, verified) in samples {
+        let Err(error) = verified else { continue };
+        let is_unsupported = matches!(
+            error,
+            Error::InvalidCertificate(
+                CertificateError::Other(_)
+                    | CertificateError::BadEncoding
+                    | CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+                    | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. }
+            )
+        );
+        let is_from_trusted_ca = chain
+            .iter()
+            .filter_map(|der| Certificate::read(der).ok())
+            .any(|link| credentials.cas.iter().any(|ca| ca.subject == link.issuer));
+        if is_unsupported && is_from_trusted_ca {
+            return Some(tls::explain(&error));
+        }
+    }
+    None
 }

@@ -119,16 +119,7 @@ fn tls(dir: &Path, name: &str) -> Arc<Tls> {
     let verifier =
         Verifier::Peers { member: name.to_owned(), peer_url: String::new(), cluster: Default::default() };
     Arc::new(
-        Tls::open(
-            PortTls {
-                cert,
-                key,
-                trusted_ca: Some(CertificateAuthority::files(dir).cert),
-                policy: Default::default(),
-            },
-            verifier,
-        )
-        .unwrap(),
+        Tls::open(PortTls::new(cert, key, Some(CertificateAuthority::files(dir).cert)), verifier).unwrap(),
     )
 }
 

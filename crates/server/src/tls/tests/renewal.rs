@@ -216,11 +216,12 @@ fn a_certificate_of_another_cluster_is_reported_once_the_cluster_is_known() {
 #[tokio::test]
 async fn a_handshake_with_a_ca_certificate_fails_with_a_clear_error() {
     let ca = Ca::with_node(HERE);
+    ca.issuer.issue("sub", changed(|new| new.is_ca = IsCa::Ca(BasicConstraints::Unconstrained))).unwrap();
     let (port, _) = open(ca.port_files("node", Some(&ca))).await;
     assert_error_contains(
-        get(format!("https://{}", port.address), ca.client_files(Some((&ca, "ca")))).await,
+        get(format!("https://{}", port.address), ca.client_files(Some((&ca, "sub")))).await,
         "CA:TRUE",
     );
-    let (port, _) = open(ca.port_files("ca", None)).await;
+    let (port, _) = open(ca.port_files("sub", None)).await;
     assert_error_contains(get(format!("https://{}", port.address), ca.client_files(None)).await, "CA:TRUE");
 }
