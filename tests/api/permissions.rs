@@ -511,7 +511,7 @@ async fn a_request_with_just_the_needed_permissions_is_served() {
 }
 
 #[tokio::test]
-async fn the_lease_of_another_user_looks_like_a_missing_lease() {
+async fn the_lease_of_another_user_is_denied_and_never_called_expired() {
     let mut cluster = Cluster::start(1, |_| {}).await;
     cluster.enable_auth().await;
     let node = &cluster.nodes[0];
@@ -554,7 +554,14 @@ async fn the_lease_of_another_user_looks_like_a_missing_lease() {
     owner.expect::<()>(&call("Kv/Set", "key:'k' value:'secret' lease:9")).await;
     let before: v1::ListResponse = owner.expect(&call("Kv/List", "prefix:'k'")).await;
     for ((protocol, call), without) in calls.iter().zip(without_lease) {
-        assert_eq!(send(*protocol, call).await, without, "{protocol:?} {call}");
+        let reply = send(*protocol, call).await;
+        if matches!(call.name, "Lease/List" | "etcd.Lease/LeaseLeases") {
+            assert_eq!(reply, without, "{protocol:?} {call}");
+            continue;
+        }
+        let failure = reply.expect_err(call.name);
+        assert_eq!(failure.code, Code::PermissionDenied, "{protocol:?} {call}");
+        assert!(!format!("{failure:?}").contains("secret"), "{failure:?}");
     }
     assert_eq!(owner.expect::<v1::ListResponse>(&call("Kv/List", "prefix:'k'")).await, before);
 }

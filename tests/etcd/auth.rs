@@ -155,8 +155,7 @@ async fn any_user_may_discover_the_cluster_but_not_operate_it_or_lock_foreign_ke
 
     root.grant(7, 600).await.unwrap();
     let request = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
-    let foreign: pb::LeaseTimeToLiveResponse = ann.call("Lease/LeaseTimeToLive", request).await.unwrap();
-    assert_eq!(foreign.ttl, -1);
+    assert_fails(ann.call::<()>("Lease/LeaseTimeToLive", request).await, Code::PermissionDenied, DENIED);
 }
 
 #[tokio::test]

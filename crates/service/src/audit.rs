@@ -10,9 +10,9 @@ use std::sync::Arc;
 use futures_util::TryFutureExt;
 use futures_util::future::Either;
 use lograft_actor::rate_limited_log::RateLimitedLog;
-use lograft_kv::{Access, Effect, Store};
+use lograft_kv::{Access, Effect};
 use lograft_node::{ClientResponse, RequestError, ResponseBody, WriteBlocker};
-use lograft_types::{LeaseId, Reason, Revision};
+use lograft_types::{Reason, Revision};
 
 pub(crate) use event::AuditEvent;
 pub use log::AuditLog;
@@ -102,19 +102,6 @@ impl Audit {
         self.denials.record(|others| tracing::warn!(others, reason = %error.reason, "request denied"));
         self.record_denial(context, event);
         error
-    }
-
-    /// Audits a denial if `lease` belongs to another user. The client itself only receives "lease not found".
-    pub(crate) fn foreign_lease(
-        &self,
-        context: &RequestContext,
-        store: &Store,
-        lease: LeaseId,
-        event: Option<AuditEvent>,
-    ) {
-        if store.lease(lease).is_some() && !crate::lease::is_visible(context, store, lease) {
-            self.record_denial(context, event);
-        }
     }
 
     fn record_denial(&self, context: &RequestContext, event: Option<AuditEvent>) {

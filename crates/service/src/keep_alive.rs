@@ -79,7 +79,7 @@ impl Service {
     }
 
     /// Checks that the caller may renew a lease, and returns `None` if the renewal may proceed. If the lease does not
-    /// exist or belongs to another user, returns the response header with which to report "lease not found".
+    /// exist, returns the response header with which to report "lease not found".
     async fn authorize_keep_alive(
         &self,
         context: &RequestContext,
@@ -99,8 +99,8 @@ impl Service {
         let user =
             self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Authenticated)?;
         let Some(user) = user.map(str::to_owned) else { return Ok(None) };
-        if store.lease_for(Some(&user), lease).is_none() {
-            self.0.audit.foreign_lease(context, &store, lease, None);
+        self.deny_foreign_lease(context, &store, lease, None)?;
+        if store.lease(lease).is_none() {
             return Ok(Some(header));
         }
         let cost_bytes = KEY_BYTES * store.count_attached(lease);

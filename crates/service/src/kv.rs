@@ -250,7 +250,7 @@ impl Service {
             .authorize_in(context, store.enabled_access(), Permission::Txn(&txn))?
             .map(str::to_owned);
         if let Some(lease) = txn.if_lease {
-            self.0.audit.foreign_lease(context, &store, lease, None);
+            self.deny_foreign_lease(context, &store, lease, None)?;
         }
         let cost_bytes = if txn.names_its_keys() { 0 } else { usize::MAX };
         let effect = search(context, cost_bytes, move || store.read(user.as_deref(), &txn)).await?;

@@ -7,9 +7,10 @@ use bytes::Bytes;
 use lograft_actor::tenants::{Pool, PoolPermit, is_fair};
 use lograft_kv::{Command, Effect, KeyValue, Label, Lease, Store, owner_id};
 use lograft_node::{ClientRequest, Consistency, Header, LeaseTime, ResponseBody};
-use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES};
+use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Reason};
 
 use crate::admission::Work;
+use crate::audit::AuditEvent;
 use crate::authorizer::Permission;
 use crate::offload::{KEY_BYTES, is_large, offload};
 use crate::principal::{Denial, now_s};
@@ -63,7 +64,7 @@ struct LeaseView {
     store: Store,
     /// The caller; `None` if auth is disabled.
     user: Option<String>,
-    /// `None` if the lease does not exist, or the caller may not see it.
+    /// `None` if the lease does not exist.
     time: Option<LeaseTime>,
 }
 
@@ -115,7 +116,7 @@ impl Service {
             if context.principal.known_user(store.enabled_access()).is_some()
                 && !is_visible(context, &store, lease)
             {
-                self.0.audit.foreign_lease(context, &store, lease, None);
+                self.deny_foreign_lease(context, &store, lease, None).map_err(Error::not_applied)?;
                 return Err(Error::lease_expired(lease).not_applied());
             }
             if may_not_grant(store.enabled_access()) && store.count_attached(lease) > 0 {
@@ -206,9 +207,25 @@ impl Service {
         let user =
             self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Authenticated)?;
         let user = user.map(str::to_owned);
-        self.0.audit.foreign_lease(context, &store, lease, None);
-        let time = time.filter(|_| is_visible(context, &store, lease));
+        self.deny_foreign_lease(context, &store, lease, None)?;
+        let time = store.lease(lease).and(time);
         Ok(LeaseView { header, store, user, time })
+    }
+
+    /// Denies the use of a lease that belongs to another user. The state machine reports such a lease as missing, from
+    /// which a client would conclude that its holder is gone.
+    pub(crate) fn deny_foreign_lease(
+        &self,
+        context: &RequestContext,
+        store: &Store,
+        lease: LeaseId,
+        event: Option<AuditEvent>,
+    ) -> Result<(), Error> {
+        if store.lease(lease).is_none() || is_visible(context, store, lease) {
+            return Ok(());
+        }
+        let error = Error::new(Reason::PermissionDenied, format!("lease {lease} belongs to another user"));
+        Err(self.0.audit.denied(context, error, event))
     }
 
     /// Returns the ids of all leases that [`Self::leases`] would list, in ascending order.

@@ -199,7 +199,7 @@ async fn revoking_the_lease_of_another_user_needs_no_work_permit() {
         .set(&root, "k".into(), Some("v".into()), Attachment::To(lease), WriteOptions::default())
         .await
         .unwrap();
-    for (user, reason) in [("unknown", Reason::Unauthenticated), ("ann", Reason::LeaseExpired)] {
+    for (user, reason) in [("unknown", Reason::Unauthenticated), ("ann", Reason::PermissionDenied)] {
         let context = fixture.context(user).await;
         let _all = (exhaust(&context, Work::Write(1000)).await, exhaust(&context, Work::Write(1)).await);
         assert_eq!(service.revoke(&context, lease).await.unwrap_err().reason, reason);

@@ -106,10 +106,10 @@ impl Service {
                     _ => error,
                 })
             }
-            (Refusal::NoLease(lease), _) if user_ref.is_some() && self.0.audit.is_logged() => {
-                if let Ok((_, store)) = self.0.node.view(context, Consistency::Serializable).await {
-                    self.0.audit.foreign_lease(context, &store, *lease, event());
-                }
+            (Refusal::NoLease(lease), _) if user_ref.is_some() => {
+                let view = self.0.node.view(context, Consistency::Serializable).await;
+                let (_, store) = view.map_err(Error::not_applied)?;
+                self.deny_foreign_lease(context, &store, *lease, event()).map_err(Error::not_applied)?;
                 Err((&refusal).into())
             }
             _ => Err((&refusal).into()),
