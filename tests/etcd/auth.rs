@@ -265,3 +265,11 @@ async fn a_flood_of_logins_is_shed_while_other_requests_are_served() {
     cluster.etcd(0).with("token", &token).put("ann/k", "v", 0).await.unwrap();
     assert_eq!(cluster.nodes[0].http("GET", "/readyz", "").await.0, 200);
 }
+
+#[tokio::test]
+async fn enabling_auth_ends_a_watch_so_that_its_client_resumes_it() {
+    let cluster = Cluster::start(1, &[]).await;
+    let mut events = watch(&cluster.etcd(0)).await;
+    cluster.enable_auth().await;
+    assert_fails(next(&mut events).await, Code::Unavailable, "etcdserver: user name is empty");
+}

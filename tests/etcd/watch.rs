@@ -310,7 +310,7 @@ async fn a_watch_whose_permission_is_revoked_ends_and_the_others_continue() {
     assert_eq!(watches.events().await, [(EventType::Put, "ann/kept".to_owned(), revision)]);
 
     cluster.change_auth(Change::RemoveUser("ann".into())).await;
-    assert_fails(next(&mut watches.responses).await, Code::Unauthenticated, "etcdserver: invalid auth token");
+    assert_fails(next(&mut watches.responses).await, Code::Unavailable, "etcdserver: invalid auth token");
 }
 
 #[tokio::test]

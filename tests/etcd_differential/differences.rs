@@ -88,9 +88,9 @@ differences! {
         LAGGING_NODE: "A node that has been unable to apply committed entries for 3 seconds ends its watches, \
             keep-alives, waiting locks and observers as UNAVAILABLE, and refuses new ones.",
             "Its clients then move to a node that is up to date.";
-        UNAUTHENTICATED_WATCH: "Without a valid token, the responses that cancel watches have an empty header, and \
-            the stream fails after `--request-timeout`. A stream also fails when its token is revoked.",
-            "Only users may learn the revision, or keep a stream open.";
+        UNAUTHENTICATED_WATCH: "A watch ends when its user loses the permission. If it loses its login, or auth is \
+            enabled, it fails as UNAVAILABLE, so that the client logs in and resumes.",
+            "etcd checks a watch only when it starts.";
         COMPARISONS_ARE_LINEARIZABLE: "A transaction that has only comparisons is linearizable.",
             "etcd evaluates it on possibly stale state, although the client did not ask for that.";
         LEASE_OWNER: "With auth enabled, a lease belongs to the user who granted it, and other users cannot use it.",

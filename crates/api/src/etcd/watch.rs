@@ -14,7 +14,7 @@ use lograft_service::{Error, Fragment, Reason, WatchCommand, WatchRefusal, Watch
 use lograft_types::Revision;
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::error::{Failure, status};
 use super::{Responses, header, key_range, key_value};
@@ -35,8 +35,22 @@ pub(crate) async fn watch(call: Call, requests: Messages<pb::WatchRequest>) -> R
         return refuse_all(&call, commands.boxed(), error).map(Output::stream);
     }
     let updates = call.service().watch_set(&call.context, commands.boxed(), measure);
-    let updates = updates.map_err(|error| Failure::for_stream(error).status());
+    let updates = updates.map_err(interruption);
     Ok(Output::Stream(updates.try_filter_map(|(at, update)| ready(piece(at, update))).boxed()))
+}
+
+/// Converts the error that ends a stream of watches. A client that is no longer authenticated may have a password. After
+/// UNAVAILABLE it logs in and resumes its watches, while any other code is final.
+fn interruption(error: Error) -> Status {
+    if !needs_login(&error) {
+        return Failure::for_stream(error).status();
+    }
+    let denial = status(&error);
+    Status::with_metadata(Code::Unavailable, denial.message(), denial.metadata().clone())
+}
+
+const fn needs_login(error: &Error) -> bool {
+    matches!(error.reason, Reason::Unauthenticated | Reason::TokenExpired)
 }
 
 /// Serves a client that is not authenticated. As in etcd, each watch is canceled with the denial, on which clients get
@@ -121,6 +135,11 @@ fn piece(at: Header, update: WatchUpdate<AcceptsFragments>) -> Result<Option<Pie
             return Ok(Some(Piece::Events { events, is_first, is_last }));
         }
         WatchUpdate::Created(id) => pb::WatchResponse { created: true, ..of(id) },
+        WatchUpdate::Refused(WatchRefusal::Error(error)) | WatchUpdate::Failed(_, error)
+            if needs_login(&error) =>
+        {
+            return Err(interruption(error));
+        }
         WatchUpdate::Refused(cause) => {
             let cancel_reason = match cause {
                 WatchRefusal::InvalidStart => Failure::COMPACTED.status().message().to_owned(),
