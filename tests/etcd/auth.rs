@@ -5,6 +5,7 @@ use lograft::client::token;
 use lograft::proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use lograft::proto::etcd::{etcdserverpb as pb, v3lockpb};
 use lograft::proto::v1::{self, change_auth_request::Change};
+use lograft_harness::auth::digest;
 use lograft_harness::etcd::{Etcd, assert_fails, bytes, next};
 use lograft_harness::in_process::Cluster;
 use lograft_harness::until;
@@ -69,6 +70,7 @@ async fn a_token_of_the_user_works_as_the_password_and_failures_are_audited() {
     }
     let audit = || std::fs::read_to_string(&log).unwrap();
     until("a failure is audited", async || audit().contains("Auth/Authenticate")).await;
+    assert_eq!(audit().matches(r#""user":"ann","change":"login""#).count(), 2);
     assert!(!audit().contains(&ann));
 }
 
@@ -272,4 +274,19 @@ async fn enabling_auth_ends_a_watch_so_that_its_client_resumes_it() {
     let mut events = watch(&cluster.etcd(0)).await;
     cluster.enable_auth().await;
     assert_fails(next(&mut events).await, Code::Unavailable, "etcdserver: user name is empty");
+}
+
+#[tokio::test]
+async fn the_last_credential_of_the_operators_cannot_be_removed() {
+    let (cluster, _) = logged_in(1, &[("bcrypt-cost", "4")]).await;
+    set_password(&cluster, "root", "word").await;
+    let token = authenticate(&cluster.etcd(0), "root", "word").await.unwrap();
+    let root = cluster.etcd(0).with("authorization", &format!("Bearer {token}"));
+    let removal =
+        Change::RemoveToken(v1::Token { sha256: digest(&cluster.root_token), ..Default::default() });
+    root.call::<()>("lograft.v1.Auth/Change", v1::ChangeAuthRequest { change: Some(removal) }).await.unwrap();
+
+    let request = pb::AuthUserChangePasswordRequest { name: "root".into(), ..Default::default() };
+    let refused = root.call::<()>("Auth/UserChangePassword", request).await;
+    assert_fails(refused, Code::InvalidArgument, "etcdserver: invalid auth management");
 }

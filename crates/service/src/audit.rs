@@ -1,4 +1,4 @@
-//! The audit trail: changes, backups and denied requests, each with its user.
+//! The audit trail: changes, backups, logins and denied requests, each with its user.
 //!
 //! `Audit` decides which events a request produces, and [`AuditLog`] owns the file.
 
@@ -95,6 +95,13 @@ impl Audit {
         announce(log, context, &event)?;
         log.record(context.reservation.remote().address, &event, Some(response.header.revision));
         Ok(())
+    }
+
+    /// Records a successful login.
+    pub(crate) fn login(&self, context: &RequestContext, user: &str) {
+        if let Some(log) = &self.log {
+            log.record(context.reservation.remote().address, &AuditEvent::login(user), None);
+        }
     }
 
     /// Counts and audits a denied request, and returns `error`. `event` describes the action that was attempted.

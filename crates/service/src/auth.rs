@@ -181,6 +181,9 @@ impl Service {
             | AccessChange::RevokePermission { .. }
             | AccessChange::Login { .. } => {}
         }
+        if let Some(access) = store.enabled_access() {
+            check_credential_remains(context, access, &change)?;
+        }
         drop(store);
         Ok(self.write(context, Command::Access(change)).await?.header)
     }
@@ -314,6 +317,30 @@ fn check_no_lockout(context: &RequestContext, access: &Arc<Access>) -> Result<()
             ))
         }
     }
+}
+
+/// Refuses a change after which no operator has a password or a valid token. The cluster does not know who has a
+/// certificate, so only the caller's own counts.
+fn check_credential_remains(
+    context: &RequestContext,
+    before: &Access,
+    change: &AccessChange,
+) -> Result<(), Error> {
+    let has_credential = |access: &Access| {
+        access.operators().any(|(_, user)| {
+            user.password.is_some() || user.tokens.values().any(|token| now_s() < token.end_s())
+        })
+    };
+    // The state machine reports why a change is invalid.
+    let Ok(after) = before.clone().with(change) else { return Ok(()) };
+    let stays_operator = context.principal.user(&after).is_ok_and(|user| after.is_operator(user));
+
+    if stays_operator || has_credential(&after) || !has_credential(before) {
+        return Ok(());
+    }
+    let message = "not applied: no operator would have a password or a valid token: first give one a new \
+        credential, or retry with the certificate of an operator";
+    Err(Error::rejected(Reason::WouldLockOut, message))
 }
 
 /// Returns the user and the SHA-256 of the only token whose digest begins with `digits`. An empty `user` matches all.

@@ -144,8 +144,9 @@ impl Service {
         let value = if is_token() {
             password.trim().to_owned()
         } else {
-            self.issue_token(context, user, password).await?
+            self.issue_token(context.clone(), user, password).await?
         };
+        self.0.audit.login(&context, user);
         Ok(Reply { header: self.handle().feed().present(), value })
     }
 

@@ -121,7 +121,14 @@ impl Service {
     pub async fn may_read(&self, context: &RequestContext) -> impl Fn(&KeyRange) -> bool + Send + use<> {
         self.0.node.catch_up_for(Consistency::Serializable).await;
         let (auth, context) = (self.0.node.auth(), context.clone());
-        move |keys| Permission::Read(keys).check(&context, auth.as_ref()).is_ok()
+        move |keys| {
+            let reads = |range: &KeyRange| Permission::Read(range).check(&context, auth.as_ref()).is_ok();
+            if !keys.is_empty() {
+                return reads(keys);
+            }
+            // Anyone may read an empty range, but its bounds still name keys.
+            keys.end.iter().chain([&keys.start]).all(|bound| reads(&KeyRange::only(bound)))
+        }
     }
 
     /// Like [`Self::recording`] without a permission check, for a peer that the peer port has authenticated.

@@ -147,6 +147,20 @@ async fn every_method_that_changes_something_has_its_line() {
         ("History/SetLimit limit_bytes:2000000", target("history limit", "2000000")),
         ("Auth/Change set_role{name:'staff'}", target("role set", "staff")),
         ("Auth/Change set_user{name:'bob'}", target("user set", "bob")),
+        (
+            "Auth/UserGrantRole user:'bob' role:'staff'",
+            json!({"change": "user grant-role", "target": "bob", "roles": ["staff"]}),
+        ),
+        (
+            "Auth/Change set_role{name:'staff' backup:true keys{prefix:'a' read:true}}",
+            json!({"change": "role set", "target": "staff",
+                "granted": [{"range": ["a", "b"], "read": true, "write": false}, "backup"]}),
+        ),
+        (
+            "Auth/RoleGrantPermission name:'staff' perm{permType:WRITE key:'k'}",
+            json!({"change": "role grant-permission", "target": "staff",
+                "granted": [{"key": "k", "read": false, "write": true}]}),
+        ),
         (&format!("Auth/Change add_token{{user:'bob' sha256:'{sha256}'}}"), target("token new", "bob")),
         (&format!("Auth/Change remove_token{{sha256:'{}'}}", &sha256[..12]), target("token remove", "bob")),
         ("Auth/Change remove_user:'bob'", target("user remove", "bob")),

@@ -334,3 +334,14 @@ async fn the_watch_quota_of_a_role_is_enforced_and_exported() {
     drop(first);
     assert!(ann.watch(watch("a")).await.is_ok());
 }
+
+#[tokio::test]
+async fn the_bounds_of_an_empty_range_are_shown_only_to_their_readers() {
+    let ann = Client::new().with_auth().await.user("ann");
+    let call = ann.call(false).await.unwrap();
+    let may_read = call.service().may_read(&call.context).await;
+    for (start, end, is_shown) in [("a2", "a1", true), ("secret", "a", false), ("a", "0", false)] {
+        let range = lograft_kv::KeyRange { start: start.into(), end: Some(end.into()) };
+        assert_eq!(may_read(&range), is_shown, "{range:?}");
+    }
+}

@@ -1,6 +1,6 @@
 //! The contents of one audit log line. A line never contains a value or a token.
 
-use lograft_kv::{AccessChange, Command, Effect, KeyRange, Op, Privilege, Txn};
+use lograft_kv::{AccessChange, Command, Effect, KeyPermission, KeyRange, Op, Privilege, Txn};
 use lograft_types::MemberChange;
 use serde::Serialize;
 
@@ -27,12 +27,36 @@ pub(crate) struct AuditEvent {
     /// denied request, this can be the HTTP method and path.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) target: Option<String>,
+    /// The roles that a user was given, or has lost.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) roles: Vec<String>,
+    /// The permissions that a role was given.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) granted: Vec<Grant>,
     /// The action that was denied, if it is known. The path does not show it for an operation in a pipeline.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub(super) attempted: &'static str,
     /// How many denials of this user were not logged since the previous line, because of rate limiting.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) omitted: u64,
+}
+
+/// One permission of a role.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub(super) enum Grant {
+    Key { key: String, read: bool, write: bool },
+    Range { range: (String, Option<String>), read: bool, write: bool },
+    Cluster(&'static str),
+}
+
+impl From<&KeyPermission> for Grant {
+    fn from(&KeyPermission { ref range, read, write }: &KeyPermission) -> Self {
+        match range.key() {
+            Some(key) => Self::Key { key: text(key), read, write },
+            None => Self::Range { range: (text(&range.start), range.end.as_deref().map(text)), read, write },
+        }
+    }
 }
 
 #[expect(
@@ -83,6 +107,11 @@ impl AuditEvent {
         Self { change: "backup", ..Self::default() }
     }
 
+    /// The event for a successful login with a password.
+    pub(crate) fn login(user: &str) -> Self {
+        Self { user: Some(user.to_owned()), change: "login", ..Self::default() }
+    }
+
     /// The event for a read of `range`.
     pub(crate) fn read(range: &KeyRange) -> Self {
         Self { change: "read", ..Self::default() }.starting_with(range)
@@ -124,6 +153,8 @@ impl AuditEvent {
     pub(crate) fn denied(mut self, user: Option<String>, line: Option<&str>) -> Self {
         self.attempted = self.change;
         (self.user, self.change, self.target) = (user, "refused", line.map(str::to_owned));
+        self.roles.clear();
+        self.granted.clear();
         self.keys.truncate(MAX_REFUSED_KEYS);
         self.ranges.truncate(MAX_REFUSED_KEYS);
         let bounds = self.ranges.iter_mut().flat_map(|(start, end)| std::iter::once(start).chain(end));
@@ -179,11 +210,7 @@ impl AuditEvent {
                 change.target = Some(lease.to_string());
                 "lease revoke"
             }
-            Command::Access(access) => {
-                let (action, name) = describe_auth_change(access);
-                change.target = name.cloned();
-                action
-            }
+            Command::Access(access) => return Some(Self::auth_change(access)),
             Command::Compact { revision } => {
                 change.target = Some(revision.to_string());
                 "compact"
@@ -218,25 +245,49 @@ impl AuditEvent {
             }
         }
     }
-}
 
-fn describe_auth_change(change: &AccessChange) -> (&'static str, Option<&String>) {
-    match change {
-        AccessChange::Enable => ("auth enable", None),
-        AccessChange::Disable => ("auth disable", None),
-        AccessChange::SetRole { name, .. } => ("role set", Some(name)),
-        AccessChange::RemoveRole { name } => ("role remove", Some(name)),
-        AccessChange::SetUser { name, .. } => ("user set", Some(name)),
-        AccessChange::RemoveUser { name } => ("user remove", Some(name)),
-        AccessChange::AddToken { user, .. } => ("token new", Some(user)),
-        AccessChange::RemoveToken { user, .. } => ("token remove", Some(user)),
-        AccessChange::AddUser { name, .. } => ("user add", Some(name)),
-        AccessChange::SetPassword { user, .. } => ("user passwd", Some(user)),
-        AccessChange::GrantRole { user, .. } => ("user grant-role", Some(user)),
-        AccessChange::RevokeRole { user, .. } => ("user revoke-role", Some(user)),
-        AccessChange::AddRole { name } => ("role add", Some(name)),
-        AccessChange::GrantPermission { role, .. } => ("role grant-permission", Some(role)),
-        AccessChange::RevokePermission { role, .. } => ("role revoke-permission", Some(role)),
-        AccessChange::Login { login, .. } => ("login", Some(&login.user)),
+    fn auth_change(change: &AccessChange) -> Self {
+        let on = |change, target: &str| Self { change, target: Some(target.to_owned()), ..Self::default() };
+        match change {
+            AccessChange::Enable => Self { change: "auth enable", ..Self::default() },
+            AccessChange::Disable => Self { change: "auth disable", ..Self::default() },
+            AccessChange::SetRole { name, role } => {
+                let mut granted: Vec<_> = role.keys.iter().map(Grant::from).collect();
+                for (permission, is_granted) in [
+                    ("operator", role.operator),
+                    ("observer", role.observer),
+                    ("backup", role.backup),
+                    ("lease", role.lease),
+                ] {
+                    if is_granted {
+                        granted.push(Grant::Cluster(permission));
+                    }
+                }
+                Self { granted, ..on("role set", name) }
+            }
+            AccessChange::RemoveRole { name } => on("role remove", name),
+            AccessChange::SetUser { name, roles } => {
+                Self { roles: roles.iter().cloned().collect(), ..on("user set", name) }
+            }
+            AccessChange::RemoveUser { name } => on("user remove", name),
+            AccessChange::AddToken { user, .. } => on("token new", user),
+            AccessChange::RemoveToken { user, .. } => on("token remove", user),
+            AccessChange::AddUser { name, .. } => on("user add", name),
+            AccessChange::SetPassword { user, .. } => on("user passwd", user),
+            AccessChange::GrantRole { user, role } => {
+                Self { roles: vec![role.clone()], ..on("user grant-role", user) }
+            }
+            AccessChange::RevokeRole { user, role } => {
+                Self { roles: vec![role.clone()], ..on("user revoke-role", user) }
+            }
+            AccessChange::AddRole { name } => on("role add", name),
+            AccessChange::GrantPermission { role, keys } => {
+                Self { granted: vec![keys.into()], ..on("role grant-permission", role) }
+            }
+            AccessChange::RevokePermission { role, keys } => {
+                on("role revoke-permission", role).starting_with(&keys.range)
+            }
+            AccessChange::Login { login, .. } => Self::login(&login.user),
+        }
     }
 }

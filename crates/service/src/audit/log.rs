@@ -1,7 +1,7 @@
 //! The optional audit log: one line per event, with the user, action, keys, revision and client address. It never
 //! contains a value or a token.
 //!
-//! Events are changes, backups, denied requests, and the first login with each certificate. The node that received the
+//! Events are changes, backups, denied requests, logins, and each certificate's first use. The node that received the
 //! request writes the line before it responds. A change whose outcome is unknown is recorded, too.
 //!
 //! With `--audit-log-required`, a change is also recorded before it is submitted, and rejected if that fails.
