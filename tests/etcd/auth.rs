@@ -290,3 +290,41 @@ async fn the_last_credential_of_the_operators_cannot_be_removed() {
     let refused = root.call::<()>("Auth/UserChangePassword", request).await;
     assert_fails(refused, Code::InvalidArgument, "etcdserver: invalid auth management");
 }
+
+#[tokio::test]
+async fn by_etcds_rules_the_keys_of_a_lease_decide_who_may_use_it() {
+    let cluster = Cluster::start_adjusted(1, &[], |config| config.limits.etcd_rules = true).await;
+    let ann = cluster.etcd(0).with("token", &cluster.add_user("ann", "a").await);
+    let writer = cluster.etcd(0).with("token", &cluster.add_user("writer", "a").await);
+    let keys = vec![v1::KeyPermission { prefix: "a".into(), write: true, ..Default::default() }];
+    cluster
+        .change_auth(Change::SetRole(v1::Role { name: "writer".into(), keys, ..Default::default() }))
+        .await;
+    cluster.enable_auth().await;
+    let root = cluster.etcd(0).with("token", &cluster.root_token);
+    root.grant(7, 600).await.unwrap();
+    let time = |keys| pb::LeaseTimeToLiveRequest { id: 7, keys };
+    until("the rules apply", async || ann.put("a1", "v", 7).await.is_ok()).await;
+
+    writer.put("a2", "v", 7).await.unwrap();
+    let metadata = pb::RangeRequest { key: bytes("a2"), keys_only: true, ..Default::default() };
+    assert_fails(writer.range(metadata).await, Code::PermissionDenied, DENIED);
+    assert_fails(
+        writer.call::<()>("Lease/LeaseTimeToLive", time(true)).await,
+        Code::PermissionDenied,
+        DENIED,
+    );
+
+    // Before the permitted range, at its end, and beyond.
+    for foreign in ["0", "b", "c"] {
+        root.put(foreign, "v", 7).await.unwrap();
+        let left: pb::LeaseTimeToLiveResponse = ann.call("Lease/LeaseTimeToLive", time(false)).await.unwrap();
+        assert!(left.ttl > 0);
+        assert_fails(ann.put("a3", "v", 7).await, Code::PermissionDenied, DENIED);
+        assert_fails(ann.revoke(7).await, Code::PermissionDenied, DENIED);
+        assert_fails(ann.call::<()>("Lease/LeaseLeases", ()).await, Code::PermissionDenied, DENIED);
+        root.put(foreign, "v", 0).await.unwrap();
+    }
+    assert_eq!(ann.call::<pb::LeaseLeasesResponse>("Lease/LeaseLeases", ()).await.unwrap().leases.len(), 1);
+    ann.revoke(7).await.unwrap();
+}

@@ -93,36 +93,25 @@ differences! {
             "etcd checks a watch only when it starts.";
         COMPARISONS_ARE_LINEARIZABLE: "A transaction that has only comparisons is linearizable.",
             "etcd evaluates it on possibly stale state, although the client did not ask for that.";
-        LEASE_OWNER: "With auth enabled, a lease belongs to the user who granted it, and other users cannot use it.",
-            "Otherwise any user could keep another's lock alive, or release it.";
-        REVOKED_WAITER: "If the token of a waiting Lock or Campaign call is revoked, the call fails, but its key stays \
-            in the queue until its lease ends or a client deletes it.",
+        REVOKED_WAITER: "A waiting Lock or Campaign whose token is revoked leaves its key until its lease ends.",
             "The node deletes the key with the caller's permissions, and never bypasses them.";
         REPEATED_LOCK: "If several Lock or Campaign calls have the same name and lease, abandoning one neither \
             releases the lock nor fails the others. A waiter may move to the end of the queue.",
             "etcd deletes their shared key, although a retry of the abandoned call may depend on it.";
-        PLAINTEXT: "`lograft serve` accepts passwords and tokens only over TLS or loopback, unless it has \
-            `--allow-plaintext-auth`. `lograft etcd` accepts them anywhere.",
-            "Anyone on the network could read them.";
         LOGINS: "Logins of a user at one node may share a token. A user has at most 64 and a cluster 2,048; a \
             new one replaces the least recently used. Beyond 256 waiting logins from one address, \
             Authenticate fails with `too many requests`. Tokens are not JWTs.",
             "Logins are replicated, and must exhaust neither memory nor processors.";
-        NO_PASSWORD: "A user without a password gets the error for a wrong one, and can be given one later. \
-            UserAdd uses `hashedPassword`, which must be a bcrypt hash.",
+        NO_PASSWORD: "A user without a password gets the error for a wrong one, and `root` can give them one.",
             "A login must not reveal which users exist.";
         AUTH_SIZE: "Users and roles may take 256 KiB, and a name 256 bytes. More users can be imported, but not \
             added. `authRevision` is always 1.",
             "Every change copies the auth state.";
-        STRICTER_PERMISSIONS: "With auth enabled, only Authenticate and AuthStatus need no user. Compact needs `root` or \
-            the permission to write all keys, and LeaseGrant some write permission. \
-            An open watch ends when its user loses the permission or the \
-            password.",
-            "etcd leaves some of these open to every client, and checks a watch only when it starts.";
+        STRICTER_PERMISSIONS: "With auth enabled, only Authenticate and AuthStatus need no user. Any user may call \
+            Status, and one who may write all keys Compact.",
+            "Older releases of etcd leave more calls open, and 3.5.30 reserves the last three for `root`.";
         SNAPSHOT: "A snapshot has no history. A node serves two at a time, and refuses more as `too many requests`.",
             "It is encoded from memory, which competes with other requests.";
-        WRITER_METADATA: "A user who may write a key may also compare and read its revisions, version and lease.",
-            "Conditional writes need them.";
         BOOTSTRAP: "A majority bootstraps a cluster only after the other members were silent for 5 s. Those can \
             join only while the cluster has a quorum.",
             "A member that has lost its disk must not be taken for a new one.";
@@ -138,9 +127,8 @@ differences! {
         UNAVAILABLE_WRITE: "A write that a node certainly did not apply, for example because it is stopping, fails \
             with the text `there is no connection available`.",
             "etcd's Go client sends a write again after this error, and after no other.";
-        HASHES: "The values of Hash and HashKV can be compared between Lograft nodes, but not with etcd's. With \
-            auth enabled, the caller needs the backup permission, or must be an observer who may read every key.",
-            "etcd hashes its storage format. A hash confirms a guess of a value.";
+        HASHES: "The values of Hash and HashKV can be compared between Lograft nodes, but not with etcd's.",
+            "etcd hashes its storage format.";
         GATEWAY_ERRORS: "The gateway answers a wrong method, path or request with other statuses and texts. It refuses \
             JSON that no encoder produces, such as bytes as a list of numbers, and accepts more forms of base64.",
             "etcd's builds differ in these points, according to their libraries.";

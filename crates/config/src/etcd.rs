@@ -195,6 +195,7 @@ impl Translator {
         if config.etcd_v2 {
             self.warnings.push("--enable-v2: the v2 API is not served, so clients must use v3".to_owned());
         }
+        config.limits.etcd_rules = true;
         // Installers count on a new voter as soon as it serves.
         config.limits.promote_after_ms = 0;
         self.complete_tls(&mut config)?;

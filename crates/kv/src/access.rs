@@ -7,8 +7,8 @@
 //! reading its metadata, but not its value. In addition, an operator may reconfigure the cluster, and an observer may
 //! view its status; see [`Privilege`].
 //!
-//! Leases and request ids belong to the user who created them. A lease is invisible to everyone but its owner and
-//! operators. Its existence leaks only when a new lease asks for the same id, because ids are unique.
+//! Leases and request ids belong to the user who created them. Only its owner and operators may use a lease, unless
+//! [`Access::etcd_rules`] is set.
 //!
 //! A role may have a quota: once it is reached, the role's users cannot add to the resources that it covers. Other
 //! users who may write the same keys are not limited by the quota, but their writes count towards it.
@@ -59,6 +59,10 @@ pub struct Access {
     /// The logins, keyed by the SHA-256 of their token in hexadecimal.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub logins: BTreeMap<String, Login>,
+    /// Whether etcd's rules apply: any user may grant leases, the permissions on a lease's keys decide who may use it,
+    /// and write permission does not allow reading metadata.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub etcd_rules: bool,
 }
 
 /// A token that a user has received in exchange for their current password.
@@ -183,6 +187,7 @@ impl Access {
         match privilege {
             Privilege::Read(range) => self.covers(user, |keys| keys.read, range),
             Privilege::Write(range) => self.covers(user, |keys| keys.write, range),
+            Privilege::Lease if self.etcd_rules => true,
             Privilege::Lease => {
                 roles.any(|role| role.operator || role.lease || role.keys.iter().any(|keys| keys.write))
             }
@@ -233,8 +238,12 @@ impl Access {
 
     /// Whether the user may read a key's metadata (everything but its value).
     pub fn can_read_metadata(&self, user: &str, key: &Bytes) -> bool {
-        let key = KeyRange::only(key);
-        self.has(user, &Privilege::Write(key.clone())) || self.has(user, &Privilege::Read(key))
+        self.covers(user, |keys| self.reveals_metadata(keys), &KeyRange::only(key))
+    }
+
+    /// Whether a permission allows reading the metadata of its keys.
+    pub(crate) const fn reveals_metadata(&self, keys: &KeyPermission) -> bool {
+        keys.read || (keys.write && !self.etcd_rules)
     }
 
     /// Looks up a token by its SHA-256, and returns its owner's name with it.

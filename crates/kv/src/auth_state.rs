@@ -63,9 +63,9 @@ impl AuthState {
     /// Fails if the change is invalid, or grows the state beyond [`MAX_ACCESS_BYTES`]. An imported state may be larger.
     pub(crate) fn changed(&self, change: &AccessChange) -> Result<Self, Refusal> {
         let changed = Self::new(Access::clone(&self.access).with(change)?);
-        // Disabling auth adds a byte, but must always work.
+        // These changes add a bounded number of bytes, and must always work.
         let is_full = changed.size_bytes() > MAX_ACCESS_BYTES
-            && *change != AccessChange::Disable
+            && !matches!(change, AccessChange::Disable | AccessChange::EtcdRules(_))
             && changed.limited_bytes() > self.limited_bytes().max(MAX_ACCESS_BYTES);
         if is_full { Err(Refusal::AccessFull) } else { Ok(changed) }
     }

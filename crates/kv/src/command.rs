@@ -158,6 +158,7 @@ impl Command {
             Self::Idempotent(_, command) | Self::Authenticated(_, command) => command.feature(),
             Self::Publish(_) => Some(Feature::ClientUrls),
             Self::Txn(txn) if txn.is_large => Some(Feature::LargeTxns),
+            Self::Access(AccessChange::EtcdRules(_)) => Some(Feature::EtcdRules),
             Self::Set { .. }
             | Self::Delete { .. }
             | Self::Txn(_)

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use lograft_actor::RequestOptions;
 use lograft_actor::tenants::Tenant;
 use lograft_kv::{
     Access, AccessChange, Command, Effect, KeyPermission, MAX_ACCESS_BYTES, Outcome, Privilege, Refusal,
@@ -10,7 +12,9 @@ use lograft_kv::{
 };
 use lograft_node::{ClientRequest, Consistency, Header, ResponseBody};
 use lograft_os::clock::date;
+use lograft_types::level::Feature;
 use lograft_types::{Reason, token};
+use tokio::time::sleep;
 
 use crate::audit::AuditEvent;
 use crate::authorizer::{Freshness, Permission};
@@ -21,6 +25,9 @@ use crate::{Error, Reply, RequestContext, Service, validate};
 /// The status shows a warning this long before the last operator token expires. One week is short enough that a new
 /// 30-day token causes no warning.
 const EXPIRY_WARNING_S: u64 = 7 * 86_400;
+
+/// How often the leader compares the cluster's rules for permissions with its own.
+const RULES_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The auth state and quota usage, as returned to an operator.
 #[derive(Clone, Debug)]
@@ -126,7 +133,40 @@ impl Service {
     /// # Errors
     /// Fails if there is no operator, or the write fails.
     pub async fn enable_auth_unchecked(&self, context: &RequestContext) -> Result<Header, Error> {
-        Ok(self.write(context, Command::Access(AccessChange::Enable)).await?.header)
+        let header = self.write(context, Command::Access(AccessChange::Enable)).await?.header;
+        self.align_rules().await;
+        Ok(header)
+    }
+
+    /// While this node leads, makes the cluster use its rules for permissions. Never returns.
+    pub(crate) async fn keep_rules_aligned(&self) {
+        loop {
+            if self.misaligned_access().is_some()
+                && self.handle().status().await.is_ok_and(|status| status.leader == Some(status.header.node))
+            {
+                self.align_rules().await;
+            }
+            sleep(RULES_INTERVAL).await;
+        }
+    }
+
+    /// Returns the auth state if auth is enabled with other rules than this node's.
+    fn misaligned_access(&self) -> Option<Arc<Access>> {
+        self.0.node.auth().filter(|access| access.etcd_rules != self.limits().etcd_rules)
+    }
+
+    /// Proposes this node's rules in the name of an operator. After a failure, the leader tries again.
+    async fn align_rules(&self) {
+        // The status comes first: once it arrives, the node has published the auth state that it has applied.
+        let Ok(status) = self.handle().status().await else { return };
+        let Some(access) = self.misaligned_access() else { return };
+        let Some((operator, _)) = access.operators().next() else { return };
+        if !Feature::EtcdRules.is_enabled_at(status.feature_level) {
+            return;
+        }
+        let change = Command::Access(AccessChange::EtcdRules(self.limits().etcd_rules));
+        let command = Command::Authenticated(UserRef::User(operator.clone()), Box::new(change));
+        let _ = self.handle().request(ClientRequest::Write(command), RequestOptions::default()).await;
     }
 
     /// Checks that the caller is an operator. Only a denial needs a majority.
@@ -179,6 +219,7 @@ impl Service {
             | AccessChange::AddRole { .. }
             | AccessChange::GrantPermission { .. }
             | AccessChange::RevokePermission { .. }
+            | AccessChange::EtcdRules(_)
             | AccessChange::Login { .. } => {}
         }
         if let Some(access) = store.enabled_access() {
@@ -264,6 +305,9 @@ impl Service {
                 validate::auth_name(name)
             }
             AccessChange::GrantPermission { keys, .. } => self.validate_permission(keys),
+            AccessChange::EtcdRules(_) => {
+                Err(Error::invalid("the rules follow from how the nodes are started"))
+            }
             AccessChange::Login { .. } => Err(Error::invalid("a login needs the user's password")),
             AccessChange::SetUser { name, .. }
             | AccessChange::AddUser { name, .. }

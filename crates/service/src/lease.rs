@@ -1,5 +1,5 @@
 //! Granting, revoking and inspecting leases. With auth enabled, a user sees only their own leases and those without an
-//! owner.
+//! owner, unless [etcd's rules](lograft_kv::Access::etcd_rules) apply.
 
 use std::collections::BTreeMap;
 
@@ -228,7 +228,8 @@ impl Service {
         Err(self.0.audit.denied(context, error, event))
     }
 
-    /// Returns the ids of all leases that [`Self::leases`] would list, in ascending order.
+    /// Returns the ids of all leases that [`Self::leases`] would list, in ascending order. By etcd's rules, a
+    /// user who may not see every lease is denied.
     ///
     /// # Errors
     /// Fails if the client is not authenticated, or no leader responds in time.
@@ -240,8 +241,15 @@ impl Service {
         let (user, cost_bytes) = (user.map(str::to_owned), KEY_BYTES * store.lease_count());
         let _work = reserve_scan(context, cost_bytes).await?;
         context.reserve_response(LEASE_ID_BYTES * store.lease_count()).await?;
-        let list = move || store.leases_for(user.as_deref(), LeaseId::NONE).map(|(id, _)| id).collect();
-        Ok(Reply { header, value: offload(context, cost_bytes, list).await })
+        let required = if store.access().etcd_rules { store.lease_count() } else { 0 };
+        let list =
+            move || store.leases_for(user.as_deref(), LeaseId::NONE).map(|(id, _)| id).collect::<Vec<_>>();
+        let value = offload(context, cost_bytes, list).await;
+        if value.len() < required {
+            let denial = Denial::LeaseKeys(context.admitted_user.clone());
+            return Err(self.0.audit.denied(context, denial.into(), None));
+        }
+        Ok(Reply { header, value })
     }
 
     /// Lists one page of the leases with ids above `start_after`. Operators see every user's leases. A limit of 0 means

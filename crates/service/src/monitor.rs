@@ -94,9 +94,14 @@ fn push<T>(records: &mut VecDeque<T>, record: T, max: usize) {
 }
 
 impl Service {
-    /// Records samples and events. Never returns; the server runs it as a background task.
+    /// Records samples and events, and maintains the auth state. Never returns; the server runs it as a background task.
     pub async fn monitor(self) {
-        tokio::join!(self.record_samples(), self.record_events(), self.0.traffic.keep_recent());
+        tokio::join!(
+            self.record_samples(),
+            self.record_events(),
+            self.0.traffic.keep_recent(),
+            self.keep_rules_aligned()
+        );
     }
 
     /// Returns what this node has recorded after `since_ms` (Unix time), and its status. This works without a majority.

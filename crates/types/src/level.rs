@@ -58,6 +58,8 @@ pub enum Feature {
     MajorityBootstrap,
     /// The continuous backup can be encrypted.
     BackupEncryption,
+    /// Under `lograft etcd`, permissions follow etcd's rules.
+    EtcdRules,
 }
 
 impl Feature {
@@ -69,6 +71,7 @@ impl Feature {
             | Self::EtcdStubs
             | Self::MajorityBootstrap
             | Self::BackupEncryption => 2,
+            Self::EtcdRules => 2,
         }
     }
 

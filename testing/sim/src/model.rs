@@ -319,6 +319,7 @@ impl Model {
             | AccessChange::AddRole { .. }
             | AccessChange::GrantPermission { .. }
             | AccessChange::RevokePermission { .. }
+            | AccessChange::EtcdRules(_)
             | AccessChange::Login { .. } => {
                 panic!("simulated clients never send this auth change: {change:?}")
             }

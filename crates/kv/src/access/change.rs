@@ -120,6 +120,8 @@ pub enum AccessChange {
         /// The current time in Unix seconds.
         now_s: u64,
     },
+    /// Sets [`Access::etcd_rules`].
+    EtcdRules(bool),
 }
 
 impl Access {
@@ -202,6 +204,7 @@ impl Access {
                     return Err(Refusal::PermissionNotGranted);
                 }
             }
+            AccessChange::EtcdRules(apply) => self.etcd_rules = *apply,
             AccessChange::Login { sha256, login, now_s } => self.log_in(sha256, login, *now_s)?,
         }
         // Without an operator, the auth settings could never be changed again.

@@ -26,20 +26,40 @@ impl Store {
     }
 
     /// Whether a lease is visible to a user (`None`: unauthenticated). It is if auth is disabled, the lease has no
-    /// owner, or the user is its owner or an operator.
+    /// owner, the user is its owner or an operator, or etcd's rules apply.
     pub fn may_use(&self, user: Option<&str>, lease: &Lease) -> bool {
         let Some(access) = self.enabled_access() else { return true };
         let is_theirs = |user| lease.owner == owner_id(user) || access.is_operator(user);
-        lease.owner == 0 || user.is_some_and(is_theirs)
+        access.etcd_rules || lease.owner == 0 || user.is_some_and(is_theirs)
     }
 
     /// Returns the leases with an id above `after` that are visible to the user, in order; see [`Self::may_use`].
+    /// By etcd's rules, these are the leases whose keys the user may read.
     pub fn leases_for(&self, user: Option<&str>, after: LeaseId) -> impl Iterator<Item = (LeaseId, &Lease)> {
         let own = user.map(owner_id);
         let has_all =
             self.enabled_access().is_none_or(|access| user.is_some_and(|user| access.is_operator(user)));
-        self.leases_after(after)
-            .filter(move |(_, lease)| has_all || lease.owner == 0 || Some(lease.owner) == own)
+        let readable = match user {
+            Some(user) if self.access().etcd_rules => Some(self.access().granted(user, |keys| keys.read)),
+            Some(_) | None => None,
+        };
+        self.leases_after(after).filter(move |(id, lease)| match &readable {
+            _ if has_all => true,
+            Some(readable) => self.has_keys_within(*id, readable),
+            None => lease.owner == 0 || Some(lease.owner) == own,
+        })
+    }
+
+    /// Whether all keys of a lease lie in these sorted, non-adjacent ranges. Only the first key and the first one
+    /// beyond each range are visited, so that attaching a key does not take longer with each key.
+    fn has_keys_within(&self, lease: LeaseId, ranges: &[KeyRange]) -> bool {
+        let is_within = |key: &[u8]| contains(ranges, key);
+        let mut ends = ranges.iter().filter_map(|range| range.end.as_deref());
+        self.attached_keys(lease).next().is_none_or(is_within)
+            && ends.all(|end| {
+                self.get(end).is_none_or(|stored| stored.lease() != lease)
+                    && self.attached_keys_after(lease, end).next().is_none_or(is_within)
+            })
     }
 
     /// Returns a lease if it exists and is visible to the user; see [`Self::may_use`].
@@ -49,10 +69,14 @@ impl Store {
 
     /// Whether a user may keep a lease alive, which requires write permission on all attached keys. For an unowned
     /// lease one key is enough: otherwise any user could block keep-alives by attaching a key of their own.
+    /// etcd's rules do not let them attach one.
     pub fn may_keep_alive(&self, user: &str, lease: LeaseId) -> bool {
         let writable = self.access().granted(user, |keys| keys.write);
         let is_unowned = self.lease(lease).is_some_and(|lease| lease.owner == 0);
-        if is_unowned && self.attached_keys(lease).any(|key| contains(&writable, key)) {
+        if is_unowned
+            && !self.access().etcd_rules
+            && self.attached_keys(lease).any(|key| contains(&writable, key))
+        {
             return true;
         }
         self.attached_keys(lease).all(|key| contains(&writable, key))
@@ -60,16 +84,20 @@ impl Store {
 
     /// Whether a user may read the metadata of all keys attached to a lease.
     pub fn can_list_lease_keys(&self, user: &str, lease: LeaseId) -> bool {
-        let known = self.access().granted(user, |keys| keys.read || keys.write);
+        let known = self.access().granted(user, |keys| self.access().reveals_metadata(keys));
         self.attached_keys(lease).all(|key| contains(&known, key))
     }
 
     /// Whether a user may attach keys to a lease that is visible to them. For an unowned lease, this requires an
-    /// operator role or write permission on the first attached key, if any.
+    /// operator role or write permission on the first attached key, if any. etcd's rules require it on all keys.
     pub(super) fn may_attach(&self, user: Option<&str>, lease: &Lease, id: LeaseId) -> bool {
-        let (Some(access), Some(user)) = (self.enabled_access().filter(|_| lease.owner == 0), user) else {
+        let (Some(access), Some(user)) = (self.enabled_access(), user) else { return true };
+        if access.etcd_rules {
+            return self.has_keys_within(id, &access.granted(user, |keys| keys.write));
+        }
+        if lease.owner != 0 {
             return true;
-        };
+        }
         let writes = |key| access.has(user, &Privilege::Write(KeyRange::only(&Bytes::copy_from_slice(key))));
         access.is_operator(user) || self.attached_keys(id).next().is_none_or(writes)
     }
@@ -175,15 +203,20 @@ impl Access {
             ) => reads_metadata(key),
             (CompareTarget::Range(range), _) => reads(range.clone()),
         });
-        let mut operations = txn.success.iter().chain(&txn.failure);
+        let mut operations = txn.success.iter().chain(&txn.failure).enumerate();
+        let never_runs = |position: usize| txn.compare.is_empty() && position >= txn.success.len();
         compared.or_else(|| {
-            operations.find_map(|operation| match operation {
+            operations.find_map(|(position, operation)| match operation {
                 Op::Set { key, prev_kv, .. } | Op::Delete { key, prev_kv } => {
                     changes(KeyRange::only(key), *prev_kv)
                 }
                 Op::DeleteRange { range, prev_kv } => changes(range.clone(), *prev_kv),
                 Op::Get { key } => reads(KeyRange::only(key)),
                 Op::List(selection) => match selection.range.key() {
+                    // A Set with a lease has such a List, even if it has no condition.
+                    Some(key) if selection.keys_only && never_runs(position) => {
+                        writes(KeyRange::only(key)).and_then(|_| reads_metadata(key))
+                    }
                     Some(key) if selection.keys_only || selection.count_only => reads_metadata(key),
                     _ => reads(selection.range.clone()),
                 },

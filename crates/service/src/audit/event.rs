@@ -287,6 +287,7 @@ impl AuditEvent {
             AccessChange::RevokePermission { role, keys } => {
                 on("role revoke-permission", role).starting_with(&keys.range)
             }
+            AccessChange::EtcdRules(_) => Self { change: "auth rules", ..Self::default() },
             AccessChange::Login { login, .. } => Self::login(&login.user),
         }
     }
