@@ -51,6 +51,7 @@ fn route(call: &Call) -> &'static str {
         "Auth/Show" => "GET /v1/auth",
         "Auth/Change" => "POST /v1/auth",
         "Auth/Login" => "POST /v1/login",
+        "Auth/Logout" => "POST /v1/logout",
         name => panic!("{name} has no HTTP route"),
     })
 }

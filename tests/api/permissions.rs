@@ -325,6 +325,7 @@ fn admin_cases() -> Vec<Case> {
         observer("Cluster/Status", "").over_http("GET /readyz?verbose", ""),
         observer("Cluster/Top", ""),
         observer("Cluster/Samples", "since_time_ms:1"),
+        case("Auth/Logout", "", ANY_USER),
         case("Auth/WhoAmI", "", ANY_USER),
         observer("Cluster/MemberList", ""),
         observer("Cluster/MemberList", "serializable:true"),

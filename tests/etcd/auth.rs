@@ -238,14 +238,15 @@ async fn a_login_is_valid_on_every_member_and_in_both_apis_until_the_password_ch
 }
 
 #[tokio::test]
-async fn a_login_expires_unless_it_is_used_but_its_streams_go_on() {
-    let (cluster, used) = logged_in(2, &[("auth-token-ttl", "5"), ("bcrypt-cost", "4")]).await;
-    let (etcd, used) = (cluster.etcd(1), cluster.etcd(1).with("token", &used));
+async fn a_login_expires_unless_a_request_or_a_stream_uses_it() {
+    let (cluster, used) = logged_in(3, &[("auth-token-ttl", "3"), ("bcrypt-cost", "4")]).await;
+    let etcd = cluster.etcd(2);
+    let watching = authenticate(&cluster.etcd(1), "ann", "first").await.unwrap();
+    let mut events = watch(&cluster.etcd(1).with("token", &watching)).await;
     let idle = authenticate(&etcd, "ann", "first").await.unwrap();
-    let mut events = watch(&etcd.with("token", &idle)).await;
     // Presenting a token as the password checks it without extending it.
     until("the idle login expires", async || {
-        used.list("ann/").await;
+        etcd.with("token", &used).list("ann/").await;
         authenticate(&etcd, "ann", &idle).await.is_err()
     })
     .await;
@@ -253,8 +254,53 @@ async fn a_login_expires_unless_it_is_used_but_its_streams_go_on() {
         etcd.with("token", &idle).put("ann/k", "v", 0).await.unwrap_err().code(),
         Code::Unauthenticated
     );
-    used.put("ann/k", "v", 0).await.unwrap();
+    for token in [&used, &watching] {
+        cluster.etcd(0).with("token", token).put("ann/k", "v", 0).await.unwrap();
+        assert_eq!(next(&mut events).await.unwrap().events.len(), 1);
+    }
+}
+
+#[tokio::test]
+async fn a_login_in_use_outlasts_the_loss_of_the_majority() {
+    let (cluster, token) = logged_in(2, &[("auth-token-ttl", "3"), ("bcrypt-cost", "4")]).await;
+    let ann = cluster.etcd(0).with("token", &token);
+    let _events = watch(&ann).await;
+    cluster.stop(1).await;
+    // As a password, a token is checked against the replicated state alone.
+    until("the stored login expires", async || authenticate(&cluster.etcd(0), "ann", &token).await.is_err())
+        .await;
+    ann.range(pb::RangeRequest { key: bytes("ann/k"), serializable: true, ..Default::default() })
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn a_fixed_lifetime_ends_a_login_in_use_but_not_its_watch() {
+    let flags = [("auth-token-ttl", "3"), ("bcrypt-cost", "4")];
+    let cluster =
+        Cluster::start_adjusted(1, &flags, |config| config.limits.is_auth_token_ttl_fixed = true).await;
+    cluster.enable_auth().await;
+    set_password(&cluster, "root", "word").await;
+    let etcd = cluster.etcd(0);
+    let root = etcd.with("token", &authenticate(&etcd, "root", "word").await.unwrap());
+    let mut events = watch(&root).await;
+    until("the login expires", async || root.put("other", "v", 0).await.is_err()).await;
+    etcd.with("token", &cluster.root_token).put("ann/k", "v", 0).await.unwrap();
     assert_eq!(next(&mut events).await.unwrap().events.len(), 1);
+}
+
+#[tokio::test]
+async fn a_logout_ends_one_login_and_its_streams_on_every_member() {
+    let (cluster, other) = logged_in(2, &[("bcrypt-cost", "4")]).await;
+    let token = authenticate(&cluster.etcd(1), "ann", "first").await.unwrap();
+    let clients = [0, 1].map(|node| cluster.etcd(node).with("authorization", &format!("Bearer {token}")));
+    let mut events = watch(&clients[1]).await;
+    clients[0].call::<()>("lograft.v1.Auth/Logout", ()).await.unwrap();
+    assert_eq!(next(&mut events).await.unwrap_err().code(), Code::Unavailable);
+    for ann in &clients {
+        assert_fails(ann.put("ann/k", "v", 0).await, Code::Unauthenticated, "etcdserver: invalid auth token");
+    }
+    cluster.etcd(1).with("token", &other).put("ann/k", "v", 0).await.unwrap();
 }
 
 #[tokio::test]

@@ -98,9 +98,8 @@ differences! {
         REPEATED_LOCK: "If several Lock or Campaign calls have the same name and lease, abandoning one neither \
             releases the lock nor fails the others. A waiter may move to the end of the queue.",
             "etcd deletes their shared key, although a retry of the abandoned call may depend on it.";
-        LOGINS: "Logins of a user at one node may share a token. A user has at most 64 and a cluster 2,048; a \
-            new one replaces the least recently used. Beyond 256 waiting logins from one address, \
-            Authenticate fails with `too many requests`. Tokens are not JWTs.",
+        LOGINS: "Tokens are not JWTs, and a user's logins may share one. Beyond 256 waiting logins from one address, \
+            Authenticate fails with `too many requests`.",
             "Logins are replicated, and must exhaust neither memory nor processors.";
         NO_PASSWORD: "A user without a password gets the error for a wrong one, and `root` can give them one.",
             "A login must not reveal which users exist.";

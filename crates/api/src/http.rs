@@ -127,6 +127,7 @@ static ROUTES: &[Route] = &routes! {
     GET "/v1/locks": Plain, Users, Empty, LOCKS => browse::locks;
     GET "/v1/whoami": Plain, Users, Empty, WHO_AM_I => cluster::who_am_i;
     POST "/v1/login": Plain, Public, Document, LOGIN => cluster::login;
+    POST "/v1/logout": Plain, Users, Empty, LOGOUT => cluster::logout;
     GET "/v1/auth": Plain, Users, Empty, SHOW_AUTH => cluster::show_auth;
     POST "/v1/auth": Plain, Users, Document, CHANGE_AUTH => cluster::change_auth;
     GET "/v1/members": Plain, Users, Empty, MEMBERS => cluster::members;

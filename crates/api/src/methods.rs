@@ -69,6 +69,7 @@ pub(crate) static METHODS: &[Method] = methods! {
         "Lease/Locks": Unary, Users, Range, None => unary(Call::locks);
         "Auth/WhoAmI": Unary, Users, Name, None => unary(Call::who_am_i);
         "Auth/Login": Unary, Public, Name, None => unary(Call::login);
+        "Auth/Logout": Unary, Users, Name, None => unary(Call::logout);
         "Auth/Show": Unary, Users, Request, None => unary(show_auth);
         "Auth/Change": Unary, Users, Request, Some(&CHANGE_AUTH) => unary(Call::change_auth);
         "Cluster/Status": Unary, Observers, Name, None => unary(Call::status);

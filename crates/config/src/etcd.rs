@@ -196,6 +196,7 @@ impl Translator {
             self.warnings.push("--enable-v2: the v2 API is not served, so clients must use v3".to_owned());
         }
         config.limits.etcd_rules = true;
+        config.limits.is_auth_token_ttl_fixed = self.layers.text("auth-token").starts_with("jwt,");
         // Installers count on a new voter as soon as it serves.
         config.limits.promote_after_ms = 0;
         self.complete_tls(&mut config)?;
@@ -207,7 +208,12 @@ impl Translator {
         let text = self.layers.text("auth-token").to_owned();
         let option =
             |name| text.strip_prefix("jwt,")?.split(',').find_map(|option| option.strip_prefix(name));
-        if ["", "simple"].contains(&text.as_str()) {
+        if ["", "simple"].contains(&text.as_str()) || text.starts_with("simple,") {
+            match self.layers.text("auth-token-ttl").parse::<u64>() {
+                Ok(0) => self.set("auth-token-ttl", "300"),
+                Ok(ttl_s) if ttl_s > u64::from(u32::MAX) => self.set("auth-token-ttl", &u32::MAX.to_string()),
+                Ok(_) | Err(_) => {}
+            }
             return Ok(());
         }
         if !option("priv-key=").is_some_and(|key| Path::new(key).is_file()) {
@@ -215,11 +221,12 @@ impl Translator {
                 "tokens that others sign are not supported: use `simple`, or `jwt` with a priv-key file";
             return Err(self.layers.invalid("auth-token", why));
         }
-        let ttl = parse_duration(option("ttl=").unwrap_or("5m"), Duration::ZERO..=Duration::MAX)
+        let ttl = option("ttl=").filter(|ttl| !["", "0"].contains(ttl)).unwrap_or("0s");
+        let ttl = parse_duration(ttl, Duration::ZERO..=Duration::MAX)
             .map_err(|why| self.layers.invalid("auth-token", why))?;
-        self.set("auth-token-ttl", &ttl.as_secs().max(1).to_string());
-        self.warnings
-            .push("--auth-token: tokens are not JWTs, and their ttl counts from their last use".to_owned());
+        let ttl = if ttl.is_zero() { Duration::from_secs(300) } else { ttl };
+        self.set("auth-token-ttl", &ttl.as_secs().clamp(1, u32::MAX.into()).to_string());
+        self.warnings.push("--auth-token: tokens are not JWTs, and only the ttl applies".to_owned());
         Ok(())
     }
 

@@ -63,6 +63,10 @@ pub struct Access {
     /// and write permission does not allow reading metadata.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub etcd_rules: bool,
+    /// The SHA-256s of the latest tokens that were logged out, oldest first. A node stores a login again while its token
+    /// is in use, unless it is listed here.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub logouts: Vec<String>,
 }
 
 /// A token that a user has received in exchange for their current password.

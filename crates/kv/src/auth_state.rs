@@ -61,11 +61,14 @@ impl AuthState {
     ///
     /// # Errors
     /// Fails if the change is invalid, or grows the state beyond [`MAX_ACCESS_BYTES`]. An imported state may be larger.
-    pub(crate) fn changed(&self, change: &AccessChange) -> Result<Self, Refusal> {
-        let changed = Self::new(Access::clone(&self.access).with(change)?);
+    pub(crate) fn changed(&self, change: &AccessChange, feature_level: u32) -> Result<Self, Refusal> {
+        let changed = Self::new(Access::clone(&self.access).with_at(change, feature_level)?);
         // These changes add a bounded number of bytes, and must always work.
         let is_full = changed.size_bytes() > MAX_ACCESS_BYTES
-            && !matches!(change, AccessChange::Disable | AccessChange::EtcdRules(_))
+            && !matches!(
+                change,
+                AccessChange::Disable | AccessChange::EtcdRules(_) | AccessChange::Logout { .. }
+            )
             && changed.limited_bytes() > self.limited_bytes().max(MAX_ACCESS_BYTES);
         if is_full { Err(Refusal::AccessFull) } else { Ok(changed) }
     }

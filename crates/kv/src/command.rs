@@ -159,6 +159,7 @@ impl Command {
             Self::Publish(_) => Some(Feature::ClientUrls),
             Self::Txn(txn) if txn.is_large => Some(Feature::LargeTxns),
             Self::Access(AccessChange::EtcdRules(_)) => Some(Feature::EtcdRules),
+            Self::Access(AccessChange::Logout { .. }) => Some(Feature::Logout),
             Self::Set { .. }
             | Self::Delete { .. }
             | Self::Txn(_)
@@ -252,7 +253,8 @@ impl Command {
                 | AccessChange::RevokeRole { .. }
                 | AccessChange::RevokePermission { .. }
                 | AccessChange::SetPassword { .. }
-                | AccessChange::Login { .. },
+                | AccessChange::Login { .. }
+                | AccessChange::Logout { .. },
             ) => true,
             Self::Set { .. }
             | Self::Bump { .. }

@@ -54,6 +54,8 @@ pub struct Limits {
     pub strict_reconfig_check: bool,
     /// A login ends when its token has been unused for this many seconds.
     pub auth_token_ttl_s: u64,
+    /// Whether `auth_token_ttl_s` counts from the login instead, as with etcd's JWTs.
+    pub is_auth_token_ttl_fixed: bool,
     /// Whether this node, as the leader, makes the cluster use etcd's rules for permissions.
     pub etcd_rules: bool,
     /// The cost of new password hashes, from 4 to 31. Each step doubles the time.
@@ -178,6 +180,7 @@ impl Default for Limits {
             max_learners: 1,
             strict_reconfig_check: true,
             auth_token_ttl_s: 300,
+            is_auth_token_ttl_fixed: false,
             etcd_rules: false,
             bcrypt_cost: 10,
             allows_plaintext_auth: false,

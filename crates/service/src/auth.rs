@@ -157,9 +157,8 @@ impl Service {
 
     /// Proposes this node's rules in the name of an operator. After a failure, the leader tries again.
     async fn align_rules(&self) {
-        // The status comes first: once it arrives, the node has published the auth state that it has applied.
-        let Ok(status) = self.handle().status().await else { return };
         let Some(access) = self.misaligned_access() else { return };
+        let Ok(status) = self.handle().status().await else { return };
         let Some((operator, _)) = access.operators().next() else { return };
         if !Feature::EtcdRules.is_enabled_at(status.feature_level) {
             return;
@@ -220,6 +219,7 @@ impl Service {
             | AccessChange::GrantPermission { .. }
             | AccessChange::RevokePermission { .. }
             | AccessChange::EtcdRules(_)
+            | AccessChange::Logout { .. }
             | AccessChange::Login { .. } => {}
         }
         if let Some(access) = store.enabled_access() {
@@ -308,6 +308,7 @@ impl Service {
             AccessChange::EtcdRules(_) => {
                 Err(Error::invalid("the rules follow from how the nodes are started"))
             }
+            AccessChange::Logout { .. } => Err(Error::invalid("a logout needs the login's token")),
             AccessChange::Login { .. } => Err(Error::invalid("a login needs the user's password")),
             AccessChange::SetUser { name, .. }
             | AccessChange::AddUser { name, .. }

@@ -158,12 +158,13 @@ impl Service {
         timeout: Option<Duration>,
     ) -> Option<RequestContext> {
         let (connection, request_timeout) = (stream.reservation.connection(), stream.request_timeout);
-        let identity = self.0.authorizer.authenticate(&stream.principal, &connection.remote);
+        let principal = stream.principal.for_new_request();
+        let identity = self.0.authorizer.authenticate(&principal, &connection.remote);
         let is_anonymous = identity.denial.is_some();
         let account = Account { tenant: identity.tenant, is_anonymous, kind: RequestKind::Pipelined };
         Some(RequestContext {
             reservation: connection.reserve_pipelined(account, size_bytes)?,
-            principal: stream.principal.clone(),
+            principal,
             deadline: received + stream.capped_timeout(timeout),
             client_deadline: timeout.and_then(|timeout| received.checked_add(timeout)),
             request_timeout,
@@ -256,6 +257,11 @@ impl RequestContext {
     #[must_use]
     pub fn next_step(&self) -> Self {
         Self { deadline: Instant::now() + self.request_timeout, trace: None, ..self.clone() }
+    }
+
+    /// Like [`Self::next_step`], for a request that the client has just sent on the stream.
+    pub(crate) fn next_request(&self) -> Self {
+        Self { principal: self.principal.for_new_request(), ..self.next_step() }
     }
 
     /// Reserves memory for a response of `bytes`, waiting at most until the request's deadline.

@@ -143,7 +143,7 @@ impl KeepAliveStream {
     }
 
     fn start(&mut self, lease: Result<LeaseId, Error>, memory: Option<PoolPermit>) {
-        let (service, context) = (self.service.clone(), self.context.next_step());
+        let (service, context) = (self.service.clone(), self.context.next_request());
         let (mut sender, result) = oneshot::channel();
         // Run in a separate task, so that the keep-alive finishes and releases its permits even if the client stops
         // reading.

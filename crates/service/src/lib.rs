@@ -42,6 +42,7 @@ mod pipeline;
 mod principal;
 mod range;
 mod scrub;
+mod session;
 mod snapshots;
 mod stream;
 #[cfg(test)]
@@ -74,7 +75,7 @@ pub use history::{Changes, ChangesPage, ChangesToken, Diff, DiffPage, Since};
 pub use keep_alive::KeptAlive;
 pub use kv::{DeleteRange, RangeDeleted, WriteOptions};
 pub use lease::{LeaseInfo, LeaseStatus, Listed};
-pub use login::parse_password_hash;
+pub use login::{TokenSharing, parse_password_hash};
 pub use maintenance::{NodeSummary, PairsHash};
 pub use monitor::{Event, Recording, SAMPLE_INTERVAL_MS, Sample};
 pub use offload::offload;
@@ -112,6 +113,7 @@ struct Parts {
     backups: Arc<Semaphore>,
     undos: Arc<Pool>,
     logins: login::Logins,
+    sessions: session::Sessions,
     /// Whether campaigns must end because the node is about to stop. Each running campaign holds a receiver.
     campaigns_end: tokio::sync::watch::Sender<bool>,
     leader_blockers: cluster::LeaderBlockers,
@@ -180,6 +182,7 @@ impl Service {
             backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
             undos: Pool::new(undo::UNDOS_PER_TENANT),
             logins: login::Logins::new(),
+            sessions: session::Sessions::default(),
             campaigns_end: tokio::sync::watch::Sender::default(),
             leader_blockers: cluster::LeaderBlockers::default(),
             quota_gauges,

@@ -1,25 +1,26 @@
 //! Passwords, and the logins that exchange them for tokens.
 //!
 //! A login is part of the replicated state, so its token is valid on every member. As in etcd, it lasts until it has
-//! been unused for `--auth-token-ttl`. Most logins and uses need no log entry: a login is granted for a quarter longer
-//! than that, and during this margin a node gives the same token to all logins of the user.
+//! been unused for `--auth-token-ttl`; see [`crate::session`]. Most logins need no log entry: for a quarter of that
+//! time, a node gives the same token to all logins of the user.
 //!
 //! Hashing is slow on purpose. At most two hashes are computed at a time, off the request threads, and only one for
 //! each client address. The addresses take turns.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bcrypt::{HashParts, Version};
-use lograft_actor::RequestOptions;
-use lograft_actor::tasks::{blocking, spawn};
+use lograft_actor::tasks::blocking;
 use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
-use lograft_kv::{Access, AccessChange, Command, Effect, Login, Outcome, User, UserRef};
-use lograft_node::{ClientRequest, ResponseBody};
+use lograft_kv::{Access, AccessChange, Command, Effect, Outcome, User};
+use lograft_node::{Header, ResponseBody};
 use lograft_types::{Reason, token};
 use ring::hmac;
 
+use crate::authorizer::{Freshness, Permission};
 use crate::principal::{Denial, Principal, now_s};
+use crate::session::Session;
 use crate::stream::lock;
 use crate::{Error, Reply, RequestContext, Service};
 
@@ -32,14 +33,21 @@ const MAX_WAITING_LOGINS: usize = 256;
 /// An unknown user gets this error too, so that it does not reveal which users exist.
 const WRONG_PASSWORD: Denial = Denial::Unknown("wrong user name or password");
 
+/// Whether a login may get the same token as other logins of its user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TokenSharing {
+    /// It may, which spares a crowd of clients the hashing and the log entries.
+    Shared,
+    /// It gets its own, so that a logout affects nobody else.
+    Exclusive,
+}
+
 /// A node's own part of the logins.
 pub(crate) struct Logins {
     waiting: Arc<Pool>,
     hashing: Arc<Pool>,
     /// The token that this node has last issued to each user, while it may be issued again.
     issued: Mutex<BTreeMap<String, Issued>>,
-    /// The digests of the tokens whose extension is in flight.
-    extending: Mutex<BTreeSet<Arc<str>>>,
 }
 
 struct Issued {
@@ -52,12 +60,7 @@ struct Issued {
 
 impl Logins {
     pub(crate) fn new() -> Self {
-        Self {
-            waiting: Pool::new(MAX_WAITING_LOGINS),
-            hashing: Pool::new(1),
-            issued: Mutex::default(),
-            extending: Mutex::default(),
-        }
+        Self { waiting: Pool::new(MAX_WAITING_LOGINS), hashing: Pool::new(1), issued: Mutex::default() }
     }
 
     async fn turn(&self, context: &RequestContext, tenant: Tenant) -> Result<PoolPermit, Error> {
@@ -133,6 +136,7 @@ impl Service {
         context: &RequestContext,
         user: &str,
         password: &str,
+        sharing: TokenSharing,
     ) -> Result<Reply<String>, Error> {
         let (mut context, remote) = (context.clone(), context.reservation.remote());
         (context.principal, context.admitted_user) = (Principal::from_token(password, remote), None);
@@ -144,7 +148,7 @@ impl Service {
         let value = if is_token() {
             password.trim().to_owned()
         } else {
-            self.issue_token(context.clone(), user, password).await?
+            self.issue_token(context.clone(), user, password, sharing).await?
         };
         self.0.audit.login(&context, user);
         Ok(Reply { header: self.handle().feed().present(), value })
@@ -155,6 +159,7 @@ impl Service {
         mut context: RequestContext,
         user: &str,
         password: &str,
+        sharing: TokenSharing,
     ) -> Result<String, Error> {
         let access = || {
             self.0.node.auth().ok_or_else(|| {
@@ -171,7 +176,9 @@ impl Service {
         // Even the quick comparison waits for its turn. Otherwise, it would allow guessing at any rate.
         let turn = logins.turn(&context, Principal::Anonymous.tenant(None, remote)).await?;
         let access = access()?;
-        if let Some(token) = logins.reusable(&access, user, password) {
+        if sharing == TokenSharing::Shared
+            && let Some(token) = logins.reusable(&access, user, password)
+        {
             return Ok(token);
         }
         let found = access.users.get(user);
@@ -182,56 +189,39 @@ impl Service {
         let password_id =
             found.and_then(User::password_id).filter(|_| matches).ok_or_else(|| denied(WRONG_PASSWORD))?;
 
-        let (token, until_s) = (token::new(), now_s() + self.login_margin_s());
+        let token = token::new();
         let sha256 = token::digest(&token).expect("a new token should be well-formed");
-        let response = self.0.node.request(&context, self.login_request(user, password_id, &sha256)).await?;
+        let issued_s = now_s();
+        let is_fixed = self.limits().is_auth_token_ttl_fixed;
+        let fixed_end_s = is_fixed.then_some(issued_s + self.limits().auth_token_ttl_s);
+        let session =
+            Session { sha256: sha256.as_str().into(), user: user.to_owned(), password_id, fixed_end_s };
+        let response = self.0.node.request(&context, self.login_request(&session, issued_s)).await?;
         if !matches!(response.body, ResponseBody::Applied(Outcome { effect: Effect::Noted, .. })) {
             return Err(denied(WRONG_PASSWORD));
         }
         // The next login in line can reuse the token only once this node has applied the entry.
         self.0.node.confirm().await?;
-        let password = hmac::sign(&key(&token), password.as_bytes());
-        lock(&logins.issued)
-            .insert(user.to_owned(), Issued { token: token.clone(), sha256, until_s, password });
+        if sharing == TokenSharing::Shared {
+            // Whoever gets the token must still get its whole lifetime.
+            let until_s = issued_s + if is_fixed { 1 } else { self.login_margin_s() };
+            let password = hmac::sign(&key(&token), password.as_bytes());
+            lock(&logins.issued)
+                .insert(user.to_owned(), Issued { token: token.clone(), sha256, until_s, password });
+        }
         Ok(token)
     }
 
-    /// If `principal` is the token of a login, extends the login when that is due, and returns the principal for its
-    /// password. A stream therefore outlasts the token with which it was opened, but not the password.
-    pub(crate) fn resume_login(&self, principal: &Principal) -> Option<Principal> {
-        let Principal::Token(digest) = principal else { return None };
-        let access = self.0.node.auth()?;
-        let login = access.logins.get(&**digest).filter(|login| now_s() < login.expires_s)?;
-        let password_id = access.users.get(&login.user)?.password_id()?;
-        if login.expires_s <= now_s() + self.limits().auth_token_ttl_s
-            && lock(&self.0.logins.extending).insert(Arc::clone(digest))
-        {
-            let request = self.login_request(&login.user, password_id, digest);
-            let (service, digest) = (self.clone(), Arc::clone(digest));
-            spawn(async move {
-                // After a failure, the next use of the token tries again.
-                let _ = service.handle().request(request, RequestOptions::default()).await;
-                let _ = service.0.node.confirm().await;
-                lock(&service.0.logins.extending).remove(&digest);
-            });
-        }
-        Some(Principal::Password(login.user.as_str().into(), password_id))
-    }
-
-    fn login_margin_s(&self) -> u64 {
-        self.limits().auth_token_ttl_s.div_ceil(4)
-    }
-
-    fn login_request(&self, user: &str, password_id: u64, sha256: &str) -> ClientRequest {
-        let now_s = now_s();
-        let login = Login {
-            user: user.to_owned(),
-            expires_s: now_s + self.limits().auth_token_ttl_s + self.login_margin_s(),
+    /// Ends the login whose token the request has, and its streams. Any other credential stays valid.
+    ///
+    /// # Errors
+    /// Fails if the client is not authenticated, or the write fails.
+    pub async fn logout(&self, context: &RequestContext) -> Result<Header, Error> {
+        let Principal::Session(session) = &context.principal else {
+            self.0.authorizer.authorize(context, Permission::Authenticated, Freshness::ConfirmDenial).await?;
+            return Ok(self.handle().feed().present());
         };
-        let command = Command::Access(AccessChange::Login { sha256: sha256.to_owned(), login, now_s });
-        ClientRequest::Write(Command::Authenticated(
-            UserRef::Password { user: user.to_owned(), password_id },
-            Box::new(command),
-        ))
+        let change = AccessChange::Logout { sha256: session.sha256.to_string() };
+        Ok(self.write(context, Command::Access(change)).await?.header)
     }
 }

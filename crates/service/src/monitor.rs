@@ -100,7 +100,8 @@ impl Service {
             self.record_samples(),
             self.record_events(),
             self.0.traffic.keep_recent(),
-            self.keep_rules_aligned()
+            self.keep_rules_aligned(),
+            self.keep_sessions()
         );
     }
 
@@ -126,7 +127,7 @@ impl Service {
     pub async fn may_read(&self, context: &RequestContext) -> impl Fn(&KeyRange) -> bool + Send + use<> {
         self.0.node.catch_up_for(Consistency::Serializable).await;
         let (auth, context) = (self.0.node.auth(), context.clone());
-        move |keys| {
+        move |keys: &KeyRange| {
             let reads = |range: &KeyRange| Permission::Read(range).check(&context, auth.as_ref()).is_ok();
             if !keys.is_empty() {
                 return reads(keys);

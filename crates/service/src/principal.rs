@@ -13,6 +13,7 @@ use lograft_os::clock::{date, system_time};
 use lograft_types::{Reason, token};
 
 use crate::error::{quote, quote_half};
+use crate::session::Session;
 use crate::{Detail, Error};
 
 /// The client's end of a connection: its address, certificate and transport security.
@@ -36,8 +37,8 @@ pub(crate) enum Principal {
     Certificate(Arc<str>),
     /// A token's SHA-256.
     Token(Arc<str>),
-    /// A user who has logged in, and the [id](User::password_id) of their password at that time.
-    Password(Arc<str>, u64),
+    /// A user who has logged in. The login is in use for as long as a request holds this.
+    Session(Arc<Session>),
     /// A token that was sent over an insecure connection.
     Insecure,
     /// The credential is unusable, for this reason.
@@ -106,15 +107,22 @@ impl Principal {
                     Some(_) | None => Err(UNKNOWN_TOKEN),
                 },
             },
-            Self::Password(user, id)
-                if access.users.get(&**user).and_then(User::password_id) == Some(*id) =>
-            {
-                Ok(user)
-            }
-            Self::Password(..) => Err(UNKNOWN_TOKEN),
+            Self::Session(session) if session.is_valid(access) => Ok(&session.user),
+            Self::Session(_) => Err(UNKNOWN_TOKEN),
             Self::Insecure => Err(Denial::Insecure),
             Self::Invalid(why) => Err(Denial::Invalid(why)),
         }
+    }
+
+    /// The principal for a new request on an open stream. As in etcd, the stream outlasts a login's fixed lifetime, but
+    /// its new requests are denied.
+    pub(crate) fn for_new_request(&self) -> Self {
+        if let Self::Session(session) = self
+            && session.is_past_fixed_end()
+        {
+            return Self::Invalid("the login has expired: log in again");
+        }
+        self.clone()
     }
 
     /// The user, if auth is enabled and the principal authenticates.
@@ -136,7 +144,7 @@ impl Principal {
     pub(crate) fn user_ref(&self, access: &Access, user: &str) -> UserRef {
         let user = user.to_owned();
         match self {
-            &Self::Password(_, password_id) => UserRef::Password { user, password_id },
+            Self::Session(session) => UserRef::Password { user, password_id: session.password_id },
             Self::Token(digest) if access.logins.contains_key(&**digest) => {
                 let password_id = access.users.get(&user).and_then(User::password_id).unwrap_or_default();
                 UserRef::Password { user, password_id }

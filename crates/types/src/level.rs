@@ -60,6 +60,10 @@ pub enum Feature {
     BackupEncryption,
     /// Under `lograft etcd`, permissions follow etcd's rules.
     EtcdRules,
+    /// A login can be ended.
+    Logout,
+    /// A user can have 1,024 logins instead of 64.
+    ManyLogins,
 }
 
 impl Feature {
@@ -70,8 +74,10 @@ impl Feature {
             | Self::LargeTxns
             | Self::EtcdStubs
             | Self::MajorityBootstrap
-            | Self::BackupEncryption => 2,
-            Self::EtcdRules => 2,
+            | Self::BackupEncryption
+            | Self::EtcdRules
+            | Self::Logout
+            | Self::ManyLogins => 2,
         }
     }
 

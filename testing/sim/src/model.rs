@@ -320,6 +320,7 @@ impl Model {
             | AccessChange::GrantPermission { .. }
             | AccessChange::RevokePermission { .. }
             | AccessChange::EtcdRules(_)
+            | AccessChange::Logout { .. }
             | AccessChange::Login { .. } => {
                 panic!("simulated clients never send this auth change: {change:?}")
             }

@@ -7,7 +7,7 @@ use axum::http::header::AUTHORIZATION;
 use lograft_etcd_files::access;
 use lograft_kv::{AccessChange, ROOT, Refusal};
 use lograft_proto::etcd::{authpb, etcdserverpb as pb};
-use lograft_service::{Detail, Error, Reason, Reply};
+use lograft_service::{Detail, Error, Reason, Reply, TokenSharing};
 use tonic::Code;
 
 use super::error::{Failure, INVALID_MANAGEMENT};
@@ -27,7 +27,7 @@ pub(crate) async fn authenticate(
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse, Failure> {
     let pb::AuthenticateRequest { name, password } = request;
-    match call.service().login(&call.context, &name, &password).await {
+    match call.service().login(&call.context, &name, &password, TokenSharing::Shared).await {
         Ok(Reply { header: at, value: token }) => Ok(pb::AuthenticateResponse { header: header(at), token }),
         Err(error)
             if matches!(error.reason, Reason::Unauthenticated | Reason::TokenExpired)

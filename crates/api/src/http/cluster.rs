@@ -6,7 +6,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use bytes::Bytes;
 use lograft_proto::v1;
-use lograft_service::BackupOptions;
+use lograft_service::{BackupOptions, TokenSharing};
 
 use super::query::Query;
 use super::{HandlerResult, body, respond};
@@ -31,7 +31,11 @@ pub(super) async fn top(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResu
 
 pub(super) async fn login(call: Call, _: Parts, _: Query, body: Bytes) -> HandlerResult {
     let login = body::document(&call, body, "a login", r#"{"user":"ann","password":"secret"}"#).await?;
-    Ok(respond::json(StatusCode::OK, &call.login(login).await?))
+    Ok(respond::json(StatusCode::OK, &call.login_with(login, TokenSharing::Exclusive).await?))
+}
+
+pub(super) async fn logout(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
+    Ok(respond::json(StatusCode::OK, &call.logout(v1::LogoutRequest {}).await?))
 }
 
 pub(super) async fn change_auth(call: Call, _: Parts, _: Query, body: Bytes) -> HandlerResult {

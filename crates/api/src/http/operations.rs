@@ -193,6 +193,8 @@ pub(super) const WHO_AM_I: Operation =
 pub(super) const LOGIN: Operation =
     json("login", "Exchange a password for a token", "LoginResponse").request("LoginRequest", &[]);
 
+pub(super) const LOGOUT: Operation = json("logout", "End the caller's login", "LogoutResponse");
+
 pub(super) const SHOW_AUTH: Operation =
     json("getAuth", "List roles, users and token hashes", "ShowAuthResponse");
 

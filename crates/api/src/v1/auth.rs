@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use lograft_kv::{AccessChange, KeyPermission, KeyRange, Resources, Role, Token, User};
 use lograft_os::clock::unix_time_ms;
 use lograft_proto::v1;
-use lograft_service::{AuthOverview, Caller, Error};
+use lograft_service::{AuthOverview, Caller, Error, TokenSharing};
 
 use super::{either, header, text_or_bytes};
 use crate::call::Call;
@@ -36,12 +36,24 @@ impl Call {
     }
 
     pub(crate) async fn login(self, request: v1::LoginRequest) -> Result<v1::LoginResponse, Error> {
-        let reply = self.service().login(&self.context, &request.user, &request.password).await?;
+        self.login_with(request, TokenSharing::Shared).await
+    }
+
+    pub(crate) async fn login_with(
+        self,
+        request: v1::LoginRequest,
+        sharing: TokenSharing,
+    ) -> Result<v1::LoginResponse, Error> {
+        let reply = self.service().login(&self.context, &request.user, &request.password, sharing).await?;
         Ok(v1::LoginResponse {
             header: header(reply.header),
             token: reply.value,
             ttl_s: self.limits().auth_token_ttl_s,
         })
+    }
+
+    pub(crate) async fn logout(self, _: v1::LogoutRequest) -> Result<v1::LogoutResponse, Error> {
+        Ok(v1::LogoutResponse { header: header(self.service().logout(&self.context).await?) })
     }
 
     pub(crate) async fn who_am_i(self, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIResponse, Error> {

@@ -115,7 +115,7 @@ pub static TABLE: &[Row] = &[
     row(Mapped, "client-cert-allowed-cn", "`allowed-cn` of `client-transport-security` in the YAML file"),
     row(Mapped, "client-cert-auth?", "the common name of a client's certificate authenticates a user"),
     row(Mapped, "data-dir", "the files are in its subdirectory `member`"),
-    row(Mapped, "auth-token", "of `jwt`, only `ttl` applies; tokens that others have signed are refused"),
+    row(Mapped, "auth-token", "of `jwt`, only the fixed `ttl` applies; tokens signed by others are refused"),
     row(Mapped, "wal-dir", "a takeover reads etcd's log there; Lograft's is in the data directory"),
     row(Mapped, "config-file", "a YAML file that replaces all flags and variables"),
     row(Mapped, "initial-advertise-peer-urls", "a member has one peer URL: the first in sorted order"),

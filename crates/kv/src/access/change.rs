@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use lograft_types::level::{self, Feature};
 use serde::{Deserialize, Serialize};
 
 use super::{Access, KeyPermission, Login, ROOT, Role, Token, User, is_zero};
@@ -10,7 +11,11 @@ use crate::selection::KeyRange;
 
 /// A login beyond these limits replaces the one that expires first. They must never change: nodes would diverge.
 const MAX_LOGINS: usize = 2048;
-const MAX_LOGINS_PER_USER: usize = 64;
+const MAX_LOGINS_PER_USER: usize = 1024;
+const MAX_LOGINS_PER_USER_AT_BASE: usize = 64;
+
+/// The length of [`Access::logouts`]. Must never change: nodes would diverge.
+const MAX_LOGOUTS: usize = 128;
 
 /// A change of the roles and users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,6 +125,11 @@ pub enum AccessChange {
         /// The current time in Unix seconds.
         now_s: u64,
     },
+    /// Ends a login for good. Any user may propose this, because only the token's holder can name it.
+    Logout {
+        /// The SHA-256 of the login's token, in hexadecimal.
+        sha256: String,
+    },
     /// Sets [`Access::etcd_rules`].
     EtcdRules(bool),
 }
@@ -129,7 +139,12 @@ impl Access {
     ///
     /// # Errors
     /// Fails if the change names something unknown, adds what exists, or would leave auth enabled without an operator.
-    pub fn with(mut self, change: &AccessChange) -> Result<Self, Refusal> {
+    pub fn with(self, change: &AccessChange) -> Result<Self, Refusal> {
+        self.with_at(change, level::CURRENT)
+    }
+
+    /// Like [`Self::with`], by the rules of a feature level.
+    pub(crate) fn with_at(mut self, change: &AccessChange, feature_level: u32) -> Result<Self, Refusal> {
         match change {
             AccessChange::Enable => self.enabled = true,
             AccessChange::Disable => {
@@ -205,7 +220,17 @@ impl Access {
                 }
             }
             AccessChange::EtcdRules(apply) => self.etcd_rules = *apply,
-            AccessChange::Login { sha256, login, now_s } => self.log_in(sha256, login, *now_s)?,
+            AccessChange::Login { sha256, login, now_s } => {
+                self.log_in(sha256, login, *now_s, feature_level)?
+            }
+            AccessChange::Logout { sha256 } => {
+                self.logins.remove(sha256);
+                self.logouts.retain(|other| other != sha256);
+                self.logouts.push(sha256.clone());
+                if self.logouts.len() > MAX_LOGOUTS {
+                    self.logouts.remove(0);
+                }
+            }
         }
         // Without an operator, the auth settings could never be changed again.
         if self.enabled && self.operators().next().is_none() {
@@ -229,13 +254,20 @@ impl Access {
         Ok((!is_fixed).then_some(&mut role.keys))
     }
 
-    fn log_in(&mut self, sha256: &str, login: &Login, now_s: u64) -> Result<(), Refusal> {
+    /// Whether the token with this SHA-256 was recently logged out.
+    pub fn is_logged_out(&self, sha256: &str) -> bool {
+        self.logouts.iter().any(|ended| ended == sha256)
+    }
+
+    fn log_in(&mut self, sha256: &str, login: &Login, now_s: u64, feature_level: u32) -> Result<(), Refusal> {
         // While auth is disabled, nothing has checked that the password is still the same.
-        if !self.enabled {
+        if !self.enabled || self.is_logged_out(sha256) {
             return Err(Refusal::Unauthenticated);
         }
         self.logins.retain(|other, login| other != sha256 && login.expires_s > now_s);
-        for (max, user) in [(MAX_LOGINS_PER_USER, Some(&login.user)), (MAX_LOGINS, None)] {
+        let has_many = Feature::ManyLogins.is_enabled_at(feature_level);
+        let max_per_user = if has_many { MAX_LOGINS_PER_USER } else { MAX_LOGINS_PER_USER_AT_BASE };
+        for (max, user) in [(max_per_user, Some(&login.user)), (MAX_LOGINS, None)] {
             let counted = self.logins.iter().filter(|(_, login)| user.is_none_or(|user| login.user == *user));
             if counted.clone().count() >= max
                 && let Some((first, _)) = counted.min_by_key(|(_, login)| login.expires_s)

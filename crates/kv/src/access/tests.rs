@@ -559,6 +559,15 @@ fn logins_are_bounded_and_need_the_current_password_of_their_own_user() {
     bench.run(&login("app", 2000));
     assert_eq!(bench.run(&login("root", 2001)), forbidden());
     assert_eq!(bench.store.access().logins.len(), 1);
+
+    let logout = Command::Access(AccessChange::Logout { sha256: "2000".to_owned() });
+    assert_eq!(bench.run_as("app", logout.clone()), Effect::Refused(Refusal::UpgradeRequired));
+    bench.run(&Command::Upgrade { feature_level: lograft_types::level::CURRENT });
+    assert_eq!(bench.run_as("app", logout), Effect::Noted);
+    assert_eq!(bench.run(&login("app", 2000)), Effect::Refused(Refusal::Unauthenticated));
+    (2100..2200).for_each(|now_s| assert_eq!(bench.run(&login("app", now_s)), Effect::Noted));
+    assert_eq!(bench.store.access().logins.len(), 100);
+
     bench.change(password("second"));
     assert_eq!(bench.run(&login("app", 2002)), Effect::Refused(Refusal::Unauthenticated));
     assert!(bench.store.access().logins.is_empty());

@@ -240,7 +240,7 @@ impl Store {
                 self.cluster.publish(members);
                 Effect::Noted
             }
-            Command::Access(change) => match self.auth.changed(&change) {
+            Command::Access(change) => match self.auth.changed(&change, self.feature_level()) {
                 Ok(auth) => {
                     self.auth = auth;
                     Effect::Noted

@@ -163,7 +163,7 @@ impl Access {
             }
             Command::Txn(txn) => self.missing_for_txn(user, txn),
             Command::Grant { .. } => self.missing_privilege(user, Privilege::Lease),
-            Command::Revoke { .. } => None,
+            Command::Revoke { .. } | Command::Access(AccessChange::Logout { .. }) => None,
             Command::Access(AccessChange::Login { login, .. }) if login.user == user => None,
             // Kubernetes compacts periodically, and should not need an operator role for that.
             Command::Compact { .. } if self.has(user, &Privilege::Write(KeyRange::default())) => None,

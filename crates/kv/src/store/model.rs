@@ -288,7 +288,7 @@ impl Model {
                 }
                 Effect::Noted
             }
-            Command::Access(change) => match self.auth.changed(change) {
+            Command::Access(change) => match self.auth.changed(change, lograft_types::level::BASE) {
                 Ok(auth) => {
                     self.auth = auth;
                     Effect::Noted

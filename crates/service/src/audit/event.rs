@@ -288,6 +288,7 @@ impl AuditEvent {
                 on("role revoke-permission", role).starting_with(&keys.range)
             }
             AccessChange::EtcdRules(_) => Self { change: "auth rules", ..Self::default() },
+            AccessChange::Logout { .. } => Self { change: "logout", ..Self::default() },
             AccessChange::Login { login, .. } => Self::login(&login.user),
         }
     }

@@ -257,7 +257,8 @@ impl<T: Clone + Send> WatchSet<T> {
         // The revision of a restore has no events, so a watch from it needs nothing that was lost.
         let restored = self.feed().history().restored;
         let first = start.map(|start| if start == restored { start.next() } else { start });
-        let (context, from) = (self.context.next_step(), first.map_or(WatchStart::Now, WatchStart::Revision));
+        let (context, from) =
+            (self.context.next_request(), first.map_or(WatchStart::Now, WatchStart::Revision));
         let mut watch = self.service.open_watch(&context, range, from, options, Some(&self.group)).await?;
         watch.subscription.watcher.set_fragment_bytes(FRAGMENT_BYTES);
         let id = id.unwrap_or_else(|| {

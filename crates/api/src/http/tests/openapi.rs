@@ -68,6 +68,7 @@ async fn responses_have_the_described_fields_and_headers() {
         ("GET", "/v1/history", "/v1/history?values", ""),
         ("GET", "/v1/tree", "/v1/tree", ""),
         ("GET", "/v1/search", "/v1/search?limit=1", ""),
+        ("POST", "/v1/logout", "/v1/logout", ""),
         ("GET", "/v1/whoami", "/v1/whoami", ""),
         ("GET", "/v1/usage", "/v1/usage", ""),
         ("GET", "/v1/top", "/v1/top", ""),

@@ -14,7 +14,7 @@ import { locksView } from "./locks.js";
 import { overviewView } from "./overview.js";
 import { onCluster, session, setCluster, statuses, verdict } from "./session.js";
 import { trafficView } from "./traffic.js";
-import { button, confirmDiscard, empty, failed, heading, loading, notice, updateTimes } from "./widgets.js";
+import { button, confirmDiscard, empty, failed, heading, loading, notice, toast, updateTimes } from "./widgets.js";
 
 const HEARTBEAT_MS = 1000;
 const CLUSTER_POLL_MS = 1000;
@@ -125,6 +125,10 @@ function navigate() {
 }
 
 function signOut() {
+  // The request takes the token at once, so the page need not wait for the response.
+  send("POST", "/v1/logout").catch((error) => {
+    if (error.status !== 401) toast(`The token stays valid until it expires: ${error.message}`, { tone: "error" });
+  });
   token.clear();
   closeView();
   // The next user may lack permission for this view.

@@ -1,0 +1,168 @@
+//! Keeps a login valid while its token is in use.
+//!
+//! A node remembers the logins that its clients use, and accepts them without a majority. In the background it extends
+//! them in the replicated state, for the other members. It also stores those again that have dropped out of that state,
+//! because they expired during an outage or made room for other logins. Most uses need no log entry, because a login is
+//! stored for a quarter longer than `--auth-token-ttl`.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use lograft_actor::RequestOptions;
+use lograft_kv::{Access, AccessChange, Command, Login, User, UserRef};
+use lograft_node::ClientRequest;
+use tokio::time::{sleep, timeout};
+
+use crate::Service;
+use crate::principal::{Principal, now_s};
+use crate::stream::lock;
+
+/// How often a node looks for logins to extend or forget. `--auth-token-ttl` is at least twice as long.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// A login, as a node and its open requests hold it.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Session {
+    /// The SHA-256 of the token.
+    pub(crate) sha256: Arc<str>,
+    pub(crate) user: String,
+    /// The [id](User::password_id) of the password with which the user has logged in.
+    pub(crate) password_id: u64,
+    /// The end of a fixed lifetime, in Unix seconds.
+    pub(crate) fixed_end_s: Option<u64>,
+}
+
+impl Session {
+    /// Whether neither a new password nor a logout has ended the login.
+    pub(crate) fn is_valid(&self, access: &Access) -> bool {
+        access.users.get(&self.user).and_then(User::password_id) == Some(self.password_id)
+            && !access.is_logged_out(&self.sha256)
+    }
+
+    pub(crate) fn is_past_fixed_end(&self) -> bool {
+        self.fixed_end_s.is_some_and(|end_s| end_s <= now_s())
+    }
+}
+
+/// The logins that this node's clients have recently used, by the SHA-256 of their tokens.
+#[derive(Debug, Default)]
+pub(crate) struct Sessions(Mutex<BTreeMap<Arc<str>, Usage>>);
+
+/// All times are in Unix seconds.
+#[derive(Debug)]
+struct Usage {
+    session: Arc<Session>,
+    used_s: u64,
+    /// Only a use from this time on stores the login again. Logins beyond the limit would otherwise keep replacing
+    /// each other.
+    next_store_s: u64,
+}
+
+impl Usage {
+    fn end_s(&self, ttl_s: u64) -> u64 {
+        // The time of the use was rounded down.
+        self.session.fixed_end_s.unwrap_or(self.used_s + 1 + ttl_s)
+    }
+}
+
+impl Service {
+    /// If `principal` is the token of a login, counts this as a use, and returns the principal for its session.
+    pub(crate) fn resume_login(&self, principal: &Principal) -> Option<Principal> {
+        let Principal::Token(sha256) = principal else { return None };
+        let access = self.0.node.auth()?;
+        let now_s = now_s();
+        let mut sessions = lock(&self.0.sessions.0);
+        if let Some(usage) = sessions.get_mut(sha256)
+            && now_s < usage.end_s(self.limits().auth_token_ttl_s)
+        {
+            usage.used_s = now_s;
+            return Some(Principal::Session(Arc::clone(&usage.session)));
+        }
+
+        let login = access.logins.get(&**sha256).filter(|login| now_s < login.expires_s)?;
+        let session = Arc::new(Session {
+            sha256: Arc::clone(sha256),
+            user: login.user.clone(),
+            password_id: access.users.get(&login.user)?.password_id()?,
+            fixed_end_s: self.limits().is_auth_token_ttl_fixed.then_some(login.expires_s),
+        });
+        let usage = Usage { session: Arc::clone(&session), used_s: now_s, next_store_s: 0 };
+        sessions.insert(Arc::clone(sha256), usage);
+        Some(Principal::Session(session))
+    }
+
+    /// Extends the logins that are in use, and forgets the others. Never returns.
+    pub(crate) async fn keep_sessions(&self) {
+        let sweeping = async {
+            let mut changes = self.handle().feed().auth_changes();
+            loop {
+                self.sweep_sessions();
+                let _ = timeout(INTERVAL, changes.changed()).await;
+            }
+        };
+        let storing = async {
+            loop {
+                self.store_sessions().await;
+                sleep(INTERVAL).await;
+            }
+        };
+        tokio::join!(sweeping, storing);
+    }
+
+    /// Counts each open request as a use, and forgets the logins that have ended.
+    fn sweep_sessions(&self) {
+        let mut sessions = lock(&self.0.sessions.0);
+        let Some(access) = self.0.node.auth() else {
+            sessions.clear();
+            return;
+        };
+        let now_s = now_s();
+        sessions.retain(|_, usage| {
+            if Arc::strong_count(&usage.session) > 1 {
+                usage.used_s = now_s;
+            }
+            now_s < usage.end_s(self.limits().auth_token_ttl_s) && usage.session.is_valid(&access)
+        });
+    }
+
+    /// Stores the logins that would end earlier on the other members than on this one. Stops at the first failure.
+    async fn store_sessions(&self) {
+        let tokens: Vec<_> = lock(&self.0.sessions.0).keys().cloned().collect();
+        for sha256 in tokens {
+            let Some((request, used_s)) = self.due_extension(&sha256) else { continue };
+            if self.handle().request(request, RequestOptions::default()).await.is_err() {
+                return;
+            }
+            if let Some(usage) = lock(&self.0.sessions.0).get_mut(&sha256) {
+                usage.next_store_s = used_s + self.login_margin_s();
+            }
+        }
+    }
+
+    /// Returns the request that stores a login and the time of its last use, if that is due.
+    fn due_extension(&self, sha256: &str) -> Option<(ClientRequest, u64)> {
+        let stored_s = self.0.node.auth()?.logins.get(sha256).map_or(0, |login| login.expires_s);
+        let sessions = lock(&self.0.sessions.0);
+        let usage = sessions.get(sha256)?;
+        if usage.used_s < usage.next_store_s || usage.end_s(self.limits().auth_token_ttl_s) <= stored_s {
+            return None;
+        }
+        Some((self.login_request(&usage.session, usage.used_s), usage.used_s))
+    }
+
+    /// How much longer than `--auth-token-ttl` a login is stored.
+    pub(crate) fn login_margin_s(&self) -> u64 {
+        self.limits().auth_token_ttl_s.div_ceil(4)
+    }
+
+    /// Returns the request that stores a login which was last used at `used_s`.
+    pub(crate) fn login_request(&self, session: &Session, used_s: u64) -> ClientRequest {
+        let idle_end_s = used_s + self.limits().auth_token_ttl_s + self.login_margin_s();
+        let login =
+            Login { user: session.user.clone(), expires_s: session.fixed_end_s.unwrap_or(idle_end_s) };
+        let change = AccessChange::Login { sha256: session.sha256.to_string(), login, now_s: now_s() };
+        let user = UserRef::Password { user: session.user.clone(), password_id: session.password_id };
+        ClientRequest::Write(Command::Authenticated(user, Box::new(Command::Access(change))))
+    }
+}
