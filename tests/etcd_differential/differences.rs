@@ -103,8 +103,8 @@ differences! {
             "Logins are replicated, and must exhaust neither memory nor processors.";
         NO_PASSWORD: "A user without a password gets the error for a wrong one, and `root` can give them one.",
             "A login must not reveal which users exist.";
-        AUTH_SIZE: "Users and roles may take 256 KiB, and a name 256 bytes. More users can be imported, but not \
-            added. `authRevision` is always 1.",
+        AUTH_SIZE: "Until auth is enabled, users and roles may grow to 256 KiB. A name may have 256 bytes. \
+            `authRevision` is always 1.",
             "Every change copies the auth state.";
         STRICTER_PERMISSIONS: "With auth enabled, only Authenticate and AuthStatus need no user. Any user may call \
             Status, and one who may write all keys Compact.",

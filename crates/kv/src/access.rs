@@ -60,7 +60,7 @@ pub struct Access {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub logins: BTreeMap<String, Login>,
     /// Whether etcd's rules apply: any user may grant leases, the permissions on a lease's keys decide who may use it,
-    /// and write permission does not allow reading metadata.
+    /// write permission does not allow reading metadata, and [`MAX_ACCESS_BYTES`] is no limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub etcd_rules: bool,
     /// The SHA-256s of the latest tokens that were logged out, oldest first. A node stores a login again while its token

@@ -61,10 +61,12 @@ impl AuthState {
     ///
     /// # Errors
     /// Fails if the change is invalid, or grows the state beyond [`MAX_ACCESS_BYTES`]. An imported state may be larger.
+    /// etcd's rules have no such limit.
     pub(crate) fn changed(&self, change: &AccessChange, feature_level: u32) -> Result<Self, Refusal> {
         let changed = Self::new(Access::clone(&self.access).with_at(change, feature_level)?);
         // These changes add a bounded number of bytes, and must always work.
         let is_full = changed.size_bytes() > MAX_ACCESS_BYTES
+            && !self.access.etcd_rules
             && !matches!(
                 change,
                 AccessChange::Disable | AccessChange::EtcdRules(_) | AccessChange::Logout { .. }

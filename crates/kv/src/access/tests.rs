@@ -572,3 +572,15 @@ fn logins_are_bounded_and_need_the_current_password_of_their_own_user() {
     assert_eq!(bench.run(&login("app", 2002)), Effect::Refused(Refusal::Unauthenticated));
     assert!(bench.store.access().logins.is_empty());
 }
+
+#[test]
+fn etcds_rules_need_their_feature_level_and_lift_the_size_limit() {
+    let mut bench = Bench::new();
+    let rules = Command::Access(AccessChange::EtcdRules(true));
+    let large = Command::Access(AccessChange::AddRole { name: "r".repeat(MAX_ACCESS_BYTES as usize) });
+    assert_eq!(bench.run_as("root", rules.clone()), Effect::Refused(Refusal::UpgradeRequired));
+    bench.run(&Command::Upgrade { feature_level: lograft_types::level::CURRENT });
+    assert_eq!(bench.run_as("root", large.clone()), Effect::Refused(Refusal::AccessFull));
+    assert_eq!(bench.run_as("root", rules), Effect::Noted);
+    assert_eq!(bench.run_as("root", large), Effect::Noted);
+}
