@@ -1,14 +1,24 @@
 //! `lograft etcd`, which is also what the program runs when it is called `etcd`.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
 use lograft_config::etcd::{TABLE, Translation, translate};
+use lograft_server::server::preflight::{self, Finding, Grade};
 use lograft_types::ETCD_VERSION;
 use tracing::{info, warn};
 
-use super::exit::Failure;
+use super::exit::{Code, Failure};
 use super::{logging, node, output, serve};
+
+const NOT_CHECKED: &str = "
+This check cannot see:
+- Clients' certificates. They must be X.509 v3, and no CA unless they are trusted themselves.
+- What clients call, such as the v2 API. Read docs/reference/etcd-compatibility.md.
+- The other members. Check each, and compare their data with `etcdctl endpoint hashkv --cluster`.
+- etcd's own settings, permissions and memory limit. It uses those of this process.
+";
 
 /// Selects this subcommand if the program is called `etcd`, and keeps clap from interpreting etcd's flags.
 pub(super) fn route(mut arguments: Vec<OsString>) -> Vec<OsString> {
@@ -22,11 +32,7 @@ pub(super) fn route(mut arguments: Vec<OsString>) -> Vec<OsString> {
 }
 
 pub(super) fn run(flags: &[String], colored: bool) -> Result<(), Failure> {
-    let has = |name| {
-        flags.iter().any(|flag| {
-            flag.starts_with('-') && flag.trim_start_matches('-').trim_end_matches("=true") == name
-        })
-    };
+    let has = |name| flags.iter().any(|flag| is_switch(flag, name));
     let env = serve::environment();
     if has("help") || has("h") {
         return output::print(&help());
@@ -38,6 +44,9 @@ pub(super) fn run(flags: &[String], colored: bool) -> Result<(), Failure> {
             .map_or(ETCD_VERSION, String::as_str);
         return output::print(&format!("etcd Version: {version}\nlograft {}\n", env!("CARGO_PKG_VERSION")));
     }
+    if has("check") {
+        return check(flags, &env);
+    }
     let Translation { config, ignored, warnings } = translate(flags, &env)?;
     let _log = logging::start(config.log_level, config.log_format, colored);
     info!(version = env!("CARGO_PKG_VERSION"), data_dir = %config.data_dir.display(), "starting Lograft in place of etcd");
@@ -48,8 +57,52 @@ pub(super) fn run(flags: &[String], colored: bool) -> Result<(), Failure> {
     serve::log_failure(config.log_format, || Ok(node::run_node(config)?))
 }
 
+fn is_switch(flag: &str, name: &str) -> bool {
+    flag.starts_with('-') && flag.trim_start_matches('-').trim_end_matches("=true") == name
+}
+
+/// Prints whether the member with these settings can be taken over, and fails if not.
+fn check(flags: &[String], env: &BTreeMap<String, String>) -> Result<(), Failure> {
+    let flags: Vec<String> = flags.iter().filter(|flag| !is_switch(flag, "check")).cloned().collect();
+    let findings = match translate(&flags, env) {
+        Ok(translation) => [check_settings(&translation), preflight::check(&translation.config)].concat(),
+        Err(error) => {
+            vec![Finding::new(
+                Grade::Error,
+                "settings",
+                format!("{error}. The other checks need valid settings"),
+            )]
+        }
+    };
+
+    for Finding { grade, topic, text } in &findings {
+        let grade = match grade {
+            Grade::Ok => "ok",
+            Grade::Warning => "warning",
+            Grade::Error => "ERROR",
+        };
+        output::print(&format!("{grade:<8} {topic}: {text}\n"))?;
+    }
+    output::print(NOT_CHECKED)?;
+    if findings.iter().any(|finding| finding.grade == Grade::Error) {
+        return Err(Failure::new(Code::Error, "this member cannot be taken over: fix the errors above"));
+    }
+    output::print("\nThis member can be taken over.\n")
+}
+
+fn check_settings(translation: &Translation) -> Vec<Finding> {
+    let mut findings = vec![Finding::new(Grade::Ok, "settings", "all are accepted")];
+    if !translation.ignored.is_empty() {
+        let text = format!("these have no effect, and may be removed: {}", translation.ignored.join(", "));
+        findings.push(Finding::new(Grade::Warning, "settings", text));
+    }
+    findings.extend(translation.warnings.iter().map(|text| Finding::new(Grade::Warning, "settings", text)));
+    findings
+}
+
 fn help() -> String {
-    let mut text = "Run a Lograft node with etcd's flags, ETCD_* variables or YAML file\n\nUsage: lograft etcd [FLAGS]\n".to_owned();
+    let mut text = "Run a Lograft node with etcd's flags, ETCD_* variables or YAML file\n\nUsage: lograft etcd [--check] [FLAGS]\n".to_owned();
+    text += "\n  --check\n      Report whether this member can be taken over. Changes nothing, and etcd may keep running\n";
     for rows in TABLE.chunk_by(|one, next| one.effect.title() == next.effect.title()) {
         text += &format!("\n{}:\n", rows[0].effect.title());
         for row in rows {

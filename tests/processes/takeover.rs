@@ -127,6 +127,76 @@ async fn a_corrupt_log_a_running_etcd_and_another_name_are_refused() {
     }
 }
 
+/// Returns the exit code and the output of `lograft etcd --check` with a node's flags.
+fn check(node: &Node) -> (i32, String) {
+    let flags = node.etcd_arguments();
+    let mut arguments = vec!["etcd", "--check"];
+    arguments.extend(flags.iter().map(String::as_str));
+    let (code, findings, _) = run(&arguments);
+    (code, findings)
+}
+
+#[track_caller]
+fn assert_check_and_takeover_refuse(node: &mut Node, reason: &str) {
+    let before = files(node, "");
+    let (code, findings) = check(node);
+    assert!(code == 1 && findings.contains(reason), "{findings}");
+    node.start_as_etcd();
+    assert!(!node.wait().success() && !node.logged(reason).is_empty(), "{}", node.log_tail());
+    assert!(node.logged(r#""level":"fatal""#).is_empty(), "a start script would delete etcd's data");
+    assert!(files(node, "") == before);
+}
+
+#[tokio::test]
+async fn the_check_runs_beside_etcd_and_changes_nothing() {
+    let cluster = unpack();
+    let node = &cluster.nodes[0];
+    let before = files(node, "");
+    let database = fs::File::open(node.data_dir.join("member/snap/db")).unwrap();
+    database.lock().unwrap();
+
+    let (code, findings) = check(node);
+    assert_eq!(code, 0, "{findings}");
+    for text in ["settings:", "certificates:", "v2 keys: none", "members:", "disk:", "memory:", "cannot see"]
+    {
+        assert!(findings.contains(text), "{findings}");
+    }
+    assert!(files(node, "") == before);
+    assert_eq!(fs::read_dir(node.data_dir.join("member")).unwrap().count(), 2);
+
+    fs::remove_dir_all(&node.data_dir).unwrap();
+    let (code, findings) = check(node);
+    assert!(code == 1 && findings.contains("no files of etcd"), "{findings}");
+    assert!(!node.data_dir.exists());
+}
+
+#[tokio::test]
+async fn the_check_and_the_takeover_refuse_the_same_settings() {
+    let mut cluster = unpack();
+    cluster.nodes[0].add_flags(&[("name", "other")]);
+    assert_check_and_takeover_refuse(&mut cluster.nodes[0], "pass that as --name");
+    cluster.nodes[1].add_flags(&[("no-such-flag", "1")]);
+    assert_check_and_takeover_refuse(&mut cluster.nodes[1], "is not a flag of etcd");
+}
+
+#[tokio::test]
+async fn enable_v2_stops_a_takeover_only_if_v2_keys_would_be_lost() {
+    for (fixture, has_keys) in [("logged", true), ("snapshot", true), ("deleted", false)] {
+        let mut cluster = unpack_from("v2.tar.gz");
+        let node = &mut cluster.nodes[0];
+        fs::rename(node.data_dir.with_file_name(fixture), &node.data_dir).unwrap();
+        node.members = format!("n1=http://127.0.0.1:{}", node.peer_port);
+        node.add_flags(&[("enable-v2", "true")]);
+        if has_keys {
+            assert_check_and_takeover_refuse(node, "v2 API would be lost (1, such as");
+            node.add_flags(&[("enable-v2", "false")]);
+        }
+
+        node.start_as_etcd();
+        node.eventually_gets("k", |value| value == Some("v")).await;
+    }
+}
+
 #[tokio::test]
 async fn a_node_with_an_empty_directory_leaves_the_log_of_an_etcd_alone() {
     let etcd = unpack();

@@ -1,7 +1,7 @@
 //! etcd's file formats. All files are read through [`Os`], and none is changed.
 //!
 //! - [`import`] converts a snapshot into a store: a file from `etcdctl snapshot save`, or a copy of `member/snap/db`.
-//! - [`member::read`] converts a member's data directory.
+//! - [`member::read`] converts a member's data directory, and [`member::survey`] measures it, also while etcd runs.
 //! - [`snapshot::encode`] converts a store into a snapshot.
 //!
 //! The store gets the live keys with their revisions, versions and leases, the leases with their ids and TTLs, and the
@@ -22,6 +22,7 @@ mod replay;
 mod roster;
 pub mod snapshot;
 mod state;
+mod v2;
 mod wal;
 
 use std::io;
@@ -56,6 +57,16 @@ pub enum EtcdError {
 
 fn corrupt(reason: impl Into<String>) -> EtcdError {
     EtcdError::Corrupt(reason.into())
+}
+
+/// Repeats a read that can fail because etcd is writing the file.
+fn retry<T>(retries: usize, mut read: impl FnMut() -> Result<T, EtcdError>) -> Result<T, EtcdError> {
+    for _ in 0..retries {
+        if let Ok(found) = read() {
+            return Ok(found);
+        }
+    }
+    read()
 }
 
 /// The metadata of an intact snapshot of etcd.

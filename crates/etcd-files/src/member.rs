@@ -1,4 +1,4 @@
-//! Reads the data directory of a stopped etcd member: its database, and the rest of its log.
+//! Reads the data directory of an etcd member: its database, and the rest of its log.
 //!
 //! The whole log is applied, because an entry may have been acknowledged although this member does not know it to be
 //! committed.
@@ -6,7 +6,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use lograft_kv::{MIN_RECENT_HISTORY_BYTES, Store};
+use lograft_kv::{MIN_RECENT_HISTORY_BYTES, Store, Usage};
 use lograft_node::Limits;
 use lograft_os::{HostOs, Os, ReadFile};
 use lograft_proto::etcd::etcdserverpb::AlarmType;
@@ -17,10 +17,13 @@ use super::roster::Roster;
 pub use super::state::Member;
 use super::state::State;
 use super::wal::{Log, Wal};
-use super::{EtcdError, convert, corrupt};
+use super::{EtcdError, convert, corrupt, retry, v2};
 
 /// etcd begins a new segment after 64 MB.
 const MAX_FILE_BYTES: u64 = 1 << 30;
+
+/// How often a survey reads the log again, because it may have seen half of a write.
+const LOG_RETRIES: usize = 3;
 
 /// The term of the entries that list the initial members. Every leader has a later one, and begins it with an entry.
 pub const INITIAL_TERM: Term = Term::new(1);
@@ -44,6 +47,53 @@ pub struct MemberData {
     pub warnings: Vec<String>,
 }
 
+/// What decides whether a member can be taken over.
+#[derive(Debug)]
+pub struct Survey {
+    /// The ids of the cluster and of this member.
+    pub identity: Identity,
+    /// The members after the last entry.
+    pub members: Vec<Member>,
+    /// The live keys in the database. Writes that are only in the log are not counted.
+    pub data: Usage,
+    /// The approximate size of the history that [`read`] would keep.
+    pub history_bytes: u64,
+    /// The keys of the v2 API, including those whose deletion is uncertain.
+    pub v2_keys: Vec<String>,
+    /// The limits that the data exceeds, one sentence each.
+    pub warnings: Vec<String>,
+}
+
+/// Examines a member's files, without holding its values in memory. etcd may be running.
+pub fn survey(snap_dir: &Path, wal_dir: &Path, limits: &Limits) -> Result<Survey, EtcdError> {
+    let mut state = State::read_sizes(&HostOs.open(&snap_dir.join("db"))?)?;
+    let (mut roster, log) = retry(LOG_RETRIES, || {
+        let (roster, wal) = read_log(&HostOs, snap_dir, wal_dir, &mut state)?;
+        Ok((roster, wal.finish()?))
+    })?;
+    check_alarms(&state)?;
+
+    for entry in &log.v2_requests {
+        if entry.index > roster.index
+            && let Some(request) = v2::Request::from_entry(&entry.data)
+        {
+            roster.v2_keys.apply(&request);
+        }
+    }
+    let v2_keys = roster.v2_keys.names();
+
+    let pairs = &state.data.pairs;
+    let bytes: u64 = pairs.iter().map(|(key, stored)| (key.len() + stored.value.len()) as u64).sum();
+    Ok(Survey {
+        identity: log.identity,
+        members: roster.after(&log.member_changes, &state)?,
+        data: Usage { keys: pairs.len() as u64, bytes },
+        history_bytes: state.version_bytes.saturating_sub(bytes).min(MIN_RECENT_HISTORY_BYTES),
+        v2_keys,
+        warnings: crate::limits::check(&state.data, limits)?,
+    })
+}
+
 /// Reads a member's files. `progress` receives the bytes read of the database, and their approximate total.
 ///
 /// The caller must keep etcd from running, by locking the file `db` in `snap_dir`.
@@ -63,10 +113,21 @@ pub(super) fn read_from(
     limits: &Limits,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<MemberData, EtcdError> {
-    let segments = numbered_files(os, wal_dir, ".wal")?;
     let database = os.open(&snap_dir.join("db"))?;
     let mut state =
         State::read(&mut Database::open(&database, progress)?, MIN_RECENT_HISTORY_BYTES as usize)?;
+    let (roster, wal) = read_log(os, snap_dir, wal_dir, &mut state)?;
+    replay(state, roster, wal, limits)
+}
+
+/// Reads the latest Raft snapshot that `state` includes, and the log after it. Sets the time of `state`.
+fn read_log(
+    os: &impl Os,
+    snap_dir: &Path,
+    wal_dir: &Path,
+    state: &mut State,
+) -> Result<(Roster, Wal), EtcdError> {
+    let segments = numbered_files(os, wal_dir, ".wal")?;
     let roster = match numbered_files(os, snap_dir, ".snap")?.iter().rfind(|(_, index)| *index <= state.index)
     {
         Some((path, index)) => Roster::decode(&read_file(os, path)?, *index)?,
@@ -80,7 +141,7 @@ pub(super) fn read_from(
         wal.read(&read_file(os, path)?, number + 1 == segments.len())?;
         state.data.time_ms = written_ms(path);
     }
-    replay(state, roster, wal, limits)
+    Ok((roster, wal))
 }
 
 pub(super) fn replay(
@@ -89,7 +150,7 @@ pub(super) fn replay(
     wal: Wal,
     limits: &Limits,
 ) -> Result<MemberData, EtcdError> {
-    let Log { identity, last, commit, tail, member_changes } = wal.finish()?;
+    let Log { identity, last, commit, tail, member_changes, .. } = wal.finish()?;
     assert_eq!(state.index + tail.len() as u64, last.index.get(), "the log should continue the database");
 
     let mut committed_revision = state.data.revision;
@@ -99,13 +160,18 @@ pub(super) fn replay(
             committed_revision = state.data.revision;
         }
     }
-    if state.alarms.iter().any(|(alarm, _)| *alarm == AlarmType::Corrupt as i32) {
-        return Err(corrupt("etcd has raised the alarm CORRUPT"));
-    }
+    check_alarms(&state)?;
 
     let members = roster.after(&member_changes, &state)?;
     let (store, warnings) = convert(state, last.index, limits)?;
     Ok(MemberData { identity, members, last, committed_revision, replayed: tail.len(), store, warnings })
+}
+
+fn check_alarms(state: &State) -> Result<(), EtcdError> {
+    if state.alarms.iter().any(|(alarm, _)| *alarm == AlarmType::Corrupt as i32) {
+        return Err(corrupt("etcd has raised the alarm CORRUPT"));
+    }
+    Ok(())
 }
 
 /// Returns when a file was last written, because etcd records no times; 0 on a simulated disk, which has none. With

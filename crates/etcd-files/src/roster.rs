@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::state::{Member, State, decode};
 use super::wal::Entry;
-use super::{EtcdError, corrupt};
+use super::{EtcdError, corrupt, v2};
 
 const REMOVE: i32 = 1;
 const UPDATE: i32 = 2;
@@ -45,6 +45,8 @@ struct Change {
 pub(super) struct Roster {
     pub(super) index: u64,
     pub(super) members: BTreeMap<u64, Member>,
+    /// The rest of the tree that lists the members.
+    pub(super) v2_keys: v2::Keys,
 }
 
 impl Roster {
@@ -64,7 +66,9 @@ impl Roster {
             let id = u64::from_str_radix(id, 16).map_err(|_| invalid())?;
             members.insert(id, Member { id, name: part("attributes")?.name, ..part("raftAttributes")? });
         }
-        if crc == crc32c::crc32c(&snapshot) { Ok(Self { index, members }) } else { Err(invalid()) }
+        let mut v2_keys = v2::Keys::default();
+        v2_keys.add_tree(&tree["Root"]);
+        if crc == crc32c::crc32c(&snapshot) { Ok(Self { index, members, v2_keys }) } else { Err(invalid()) }
     }
 
     /// Returns the members after `changes`. The log also has those that etcd has rejected.

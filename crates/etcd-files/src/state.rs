@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use lograft_kv::{Import, ImportedChange, Key, Lease, MAX_TOUCHED_KEYS, User, VersionedValue};
 use lograft_node::limits::{LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES};
+use lograft_os::ReadFile;
 use lograft_proto::etcd::authpb;
 use lograft_proto::etcd::etcdserverpb::AlarmMember;
 use lograft_proto::etcd::mvccpb::KeyValue;
@@ -15,10 +17,13 @@ use serde::Deserialize;
 use super::access::parse_permission;
 use super::bolt::reader::{Bucket, Database};
 use super::snapshot::LeaseRecord;
-use super::{EtcdError, IMPORT_ENTRY, corrupt};
+use super::{EtcdError, IMPORT_ENTRY, corrupt, retry};
 
 /// The longest TTL that etcd grants, in seconds.
 pub(super) const MAX_TTL_S: u64 = 9_000_000_000;
+
+/// How often the scan of a bucket resumes, because a running etcd may have reused a page.
+const MAX_RESUMES: usize = 20;
 
 /// etcd's state, as far as it has been read.
 #[derive(Debug, Default)]
@@ -41,6 +46,10 @@ pub(super) struct State {
     floor: Revision,
     /// The keys that the current revision has changed.
     changed: BTreeSet<Key>,
+    /// The size of all versions of all keys in the database.
+    pub(super) version_bytes: u64,
+    /// If only the sizes of values are needed: the zeros that all values share.
+    zeros: Option<Bytes>,
 }
 
 /// A value of the bucket `members`.
@@ -92,16 +101,7 @@ impl State {
 
     /// Reads a database, with as many of its latest changes as fit into `max_history_bytes`.
     pub(super) fn read(database: &mut Database<'_>, max_history_bytes: usize) -> Result<Self, EtcdError> {
-        let mut found = BTreeMap::new();
-        database.scan(database.root(), &mut |name, value| {
-            if let Some((name, _)) = BUCKETS.iter().find(|(wanted, _)| wanted.as_bytes() == name) {
-                found.insert(*name, Bucket::decode(value)?);
-            }
-            Ok(())
-        })?;
-        if let Some(name) = REQUIRED.iter().find(|name| !found.contains_key(*name)) {
-            return Err(corrupt(format!("it has no bucket \"{name}\": another program may have written it")));
-        }
+        let mut found = find_buckets(database)?;
         let mut state = Self::new(max_history_bytes);
         for (name, add) in BUCKETS {
             if let Some(bucket) = found.remove(name) {
@@ -113,6 +113,48 @@ impl State {
             state.skip_to(state.data.compacted);
         }
         Ok(state)
+    }
+
+    /// Reads a database that etcd may be writing, without history, and with zeros for values. The result may mix
+    /// several transactions.
+    ///
+    /// etcd soon reuses the pages that it has replaced, so a scan of a large database would fail however often it
+    /// restarted. Instead, it resumes in the newest transaction.
+    pub(super) fn read_sizes(file: &dyn ReadFile) -> Result<Self, EtcdError> {
+        let mut state = Self { zeros: Some(Bytes::new()), ..Self::new(0) };
+        for (name, add) in BUCKETS {
+            let mut last = Vec::new();
+            retry(MAX_RESUMES, || state.resume(file, name, add, &mut last))?;
+        }
+        Ok(state)
+    }
+
+    /// Adds the keys of a bucket after `last`, which it advances.
+    fn resume(
+        &mut self,
+        file: &dyn ReadFile,
+        name: &str,
+        add: Add,
+        last: &mut Vec<u8>,
+    ) -> Result<(), EtcdError> {
+        let mut progress = |_: u64, _: u64| {};
+        let mut database = Database::open(file, &mut progress)?;
+        let Some(bucket) = find_buckets(&mut database)?.remove(name) else { return Ok(()) };
+        let start = last.clone();
+        database.scan_after(bucket, &start, &mut |key, value| {
+            add(self, key, value)?;
+            last.clear();
+            last.extend_from_slice(key);
+            Ok(())
+        })
+    }
+
+    fn stored_value(&mut self, value: Bytes) -> Bytes {
+        let Some(zeros) = &mut self.zeros else { return value };
+        if zeros.len() < value.len() {
+            *zeros = Bytes::from(vec![0_u8; value.len().next_power_of_two()]);
+        }
+        zeros.slice(..value.len())
     }
 
     fn add_alarm(&mut self, key: &[u8], _: &[u8]) -> Result<(), EtcdError> {
@@ -185,6 +227,7 @@ impl State {
     /// Applies one version of a key. The bucket is sorted by revision, so the last version wins.
     fn add_version(&mut self, position: &[u8], value: &[u8]) -> Result<(), EtcdError> {
         let (revision, is_tombstone) = decode_revision(position)?;
+        self.version_bytes += value.len() as u64;
 
         // `etcdutl snapshot restore --bump-revision` raises the revision with an empty record.
         if value.is_empty() {
@@ -200,7 +243,7 @@ impl State {
             return Ok(());
         }
         let versioned = VersionedValue {
-            value: pair.value,
+            value: self.stored_value(pair.value),
             create_revision: Revision::new(pair.create_revision.cast_unsigned()),
             mod_revision: Revision::new(pair.mod_revision.cast_unsigned()),
             version: pair.version.cast_unsigned(),
@@ -276,6 +319,20 @@ impl State {
             self.history_bytes -= change_bytes(&change);
         }
     }
+}
+
+pub(super) fn find_buckets(database: &mut Database<'_>) -> Result<BTreeMap<&'static str, Bucket>, EtcdError> {
+    let mut found = BTreeMap::new();
+    database.scan(database.root(), &mut |name, value| {
+        if let Some((name, _)) = BUCKETS.iter().find(|(wanted, _)| wanted.as_bytes() == name) {
+            found.insert(*name, Bucket::decode(value)?);
+        }
+        Ok(())
+    })?;
+    if let Some(name) = REQUIRED.iter().find(|name| !found.contains_key(*name)) {
+        return Err(corrupt(format!("it has no bucket \"{name}\": another program may have written it")));
+    }
+    Ok(found)
 }
 
 /// Returns a placeholder for the version that a change at the revision of a compaction has replaced, if there was one.

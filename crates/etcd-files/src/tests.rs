@@ -18,6 +18,7 @@ use crate::snapshot::LeaseRecord;
 mod directory;
 mod live_copy;
 mod migration;
+mod survey;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/etcd-3.5.30");
 const PAGE: usize = 512;

@@ -12,7 +12,7 @@ use lograft_types::{ClusterId, EntryId, Identity, LogIndex, MAX_COUNTER, NodeId,
 use prost::Message;
 
 use super::state::decode;
-use super::{EtcdError, corrupt};
+use super::{EtcdError, corrupt, v2};
 
 const LENGTH_BYTES: usize = 8;
 const SECTOR_BYTES: usize = 512;
@@ -86,6 +86,8 @@ pub(super) struct Log {
     pub(super) tail: Vec<Entry>,
     /// All changes of the members, applied or not.
     pub(super) member_changes: Vec<Entry>,
+    /// All requests of the v2 API, which the database never includes.
+    pub(super) v2_requests: Vec<Entry>,
 }
 
 /// What has been read of a log.
@@ -104,6 +106,7 @@ pub(super) struct Wal {
     applied_term: u64,
     tail: Vec<Entry>,
     member_changes: Vec<Entry>,
+    v2_requests: Vec<Entry>,
     hard_state: HardState,
     /// The checksum of the last record; `None` before the first.
     crc: Option<u32>,
@@ -175,6 +178,8 @@ impl Wal {
 
         if entry.kind == MEMBER_CHANGE {
             self.member_changes.push(entry.clone());
+        } else if v2::Request::from_entry(&entry.data).is_some() {
+            self.v2_requests.push(entry.clone());
         }
         if entry.index <= self.applied {
             self.applied_term = entry.term;
@@ -185,7 +190,7 @@ impl Wal {
     }
 
     fn truncate_from(&mut self, index: u64) {
-        for entries in [&mut self.tail, &mut self.member_changes] {
+        for entries in [&mut self.tail, &mut self.member_changes, &mut self.v2_requests] {
             let kept = entries.partition_point(|entry| entry.index < index);
             entries.truncate(kept);
         }
@@ -229,6 +234,7 @@ impl Wal {
             commit: self.hard_state.commit,
             tail: self.tail,
             member_changes: self.member_changes,
+            v2_requests: self.v2_requests,
         })
     }
 

@@ -70,6 +70,17 @@ pub fn resident_bytes() -> u64 {
     pages.unwrap_or(0) * page_size() as u64
 }
 
+/// The physical memory of the machine; `None` if it is unknown, or the machine is simulated.
+pub fn machine_memory_bytes() -> Option<u64> {
+    if crate::host::is_simulated() {
+        return None;
+    }
+    let text = fs::read_to_string("/proc/meminfo").ok()?;
+    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let kibibytes: u64 = total.split_whitespace().next()?.parse().ok()?;
+    Some(kibibytes << 10)
+}
+
 /// How many file descriptors this process has open; 0 on a simulated machine.
 pub fn open_descriptors() -> usize {
     if crate::host::is_simulated() {

@@ -32,7 +32,7 @@ mod kv;
 mod lease;
 mod login;
 mod maintenance;
-mod memory;
+pub mod memory;
 mod metrics;
 mod monitor;
 mod node_client;

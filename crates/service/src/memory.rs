@@ -11,11 +11,19 @@ const KEY_OVERHEAD_BYTES: u64 = 90;
 /// The estimate is raised by this percentage, for the allocator and for values that a snapshot in progress keeps alive.
 const HEADROOM_PERCENT: u64 = 30;
 
+/// Returns the memory for a store with this data and history.
+pub fn needed_bytes(data: Usage, history_bytes: u64) -> u64 {
+    (data_bytes(data).saturating_add(history_bytes) / 100).saturating_mul(100 + HEADROOM_PERCENT)
+}
+
+fn data_bytes(data: Usage) -> u64 {
+    data.bytes + data.keys * KEY_OVERHEAD_BYTES
+}
+
 /// Returns a warning if `limit_bytes` of memory cannot hold the data and a full history.
 pub(crate) fn warning(limit_bytes: u64, data: Usage, history_limit_bytes: u64) -> Option<String> {
-    let data_bytes = data.bytes + data.keys * KEY_OVERHEAD_BYTES;
-    let needed_bytes =
-        (data_bytes.saturating_add(history_limit_bytes) / 100).saturating_mul(100 + HEADROOM_PERCENT);
+    let data_bytes = data_bytes(data);
+    let needed_bytes = needed_bytes(data, history_limit_bytes);
     let [limit, data, history, needed] =
         [limit_bytes, data_bytes, history_limit_bytes, needed_bytes].map(|bytes| bytes.div_ceil(MIB as u64));
     (limit_bytes < needed_bytes).then(|| {

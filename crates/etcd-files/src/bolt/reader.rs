@@ -1,4 +1,4 @@
-//! A reader for bbolt, the B+ tree file in which etcd stores its state. It can only scan a bucket from start to end.
+//! A reader for bbolt, the B+ tree file in which etcd stores its state. It can only scan a bucket in key order.
 //!
 //! [`super`] describes the layout.
 //!
@@ -149,21 +149,37 @@ impl<'a> Database<'a> {
     /// Calls `visit` for each key of a bucket, in strictly ascending order.
     pub(crate) fn scan(&mut self, bucket: Bucket, visit: &mut Visit<'_>) -> Result<(), EtcdError> {
         // bbolt has no empty keys.
+        self.scan_after(bucket, &[], visit)
+    }
+
+    /// Like [`Self::scan`], but only for the keys after `start`.
+    pub(crate) fn scan_after(
+        &mut self,
+        bucket: Bucket,
+        start: &[u8],
+        visit: &mut Visit<'_>,
+    ) -> Result<(), EtcdError> {
         let mut previous = Vec::new();
         let mut in_order = |key: &[u8], value: &[u8]| {
             if key <= &previous[..] {
                 return Err(corrupt("the keys of a bucket are out of order"));
             }
             key.clone_into(&mut previous);
-            visit(key, value)
+            if key > start { visit(key, value) } else { Ok(()) }
         };
         match bucket {
-            Bucket::Paged(page) => self.scan_subtree(page, 1, &mut in_order),
+            Bucket::Paged(page) => self.scan_subtree(page, 1, start, &mut in_order),
             Bucket::Inline(node) => scan_leaf(&node, &mut in_order),
         }
     }
 
-    fn scan_subtree(&mut self, page: u64, depth: usize, visit: &mut Visit<'_>) -> Result<(), EtcdError> {
+    fn scan_subtree(
+        &mut self,
+        page: u64,
+        depth: usize,
+        start: &[u8],
+        visit: &mut Visit<'_>,
+    ) -> Result<(), EtcdError> {
         if depth > MAX_DEPTH {
             return Err(corrupt(format!("a tree has more than {MAX_DEPTH} levels")));
         }
@@ -171,10 +187,15 @@ impl<'a> Database<'a> {
         if u16::from_le_bytes(field(&node, 8)?) != BRANCH_PAGE {
             return scan_leaf(&node, visit);
         }
-        let children = elements(&node)?.map(|at| field(&node, at + 8).map(u64::from_le_bytes));
-        let children: Vec<u64> = children.collect::<Result<_, _>>()?;
+        let mut children = Vec::new();
+        for at in elements(&node)? {
+            if !start.is_empty() && first_key(&node, at)? <= start {
+                children.clear();
+            }
+            children.push(u64::from_le_bytes(field(&node, at + 8)?));
+        }
         drop(node);
-        children.into_iter().try_for_each(|child| self.scan_subtree(child, depth + 1, visit))
+        children.into_iter().try_for_each(|child| self.scan_subtree(child, depth + 1, start, visit))
     }
 
     /// Reads a page and its overflow pages.
@@ -201,6 +222,13 @@ impl<'a> Database<'a> {
         (self.progress)(self.pages_read * page_bytes, pages * page_bytes);
         Ok(node)
     }
+}
+
+/// Returns the key of a branch's element. All keys of the earlier children are less.
+fn first_key(node: &[u8], at: usize) -> Result<&[u8], EtcdError> {
+    let offset = u32::from_le_bytes(field(node, at)?) as usize;
+    let length = u32::from_le_bytes(field(node, at + 4)?) as usize;
+    slice(node, at.saturating_add(offset), length)
 }
 
 fn scan_leaf(node: &[u8], visit: &mut Visit<'_>) -> Result<(), EtcdError> {

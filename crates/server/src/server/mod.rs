@@ -13,6 +13,7 @@ mod first_state;
 mod lifecycle;
 mod meta_writer;
 mod ports;
+pub mod preflight;
 mod repair;
 pub(crate) mod routes;
 pub mod systemd;

@@ -1,6 +1,6 @@
 //! Turns the data directory of an etcd member into that of a Lograft member with the same name, id and URL.
 //!
-//! 1. Convert etcd's files into a snapshot in `takeover.tmp`.
+//! 1. Run the [checks](super::preflight), and convert etcd's files into a snapshot in `takeover.tmp`.
 //! 2. [Agree](crate::peer::repair::agreement) with all members on one snapshot, and put it in `takeover.ready`.
 //! 3. Rename etcd's `snap` to `snap.etcd`. Before this step, etcd can still use the directory, and a crash restarts the
 //!    takeover. After it, the next start continues with the following step.
@@ -26,6 +26,8 @@ use tracing::{info, warn};
 
 use super::first_state::Stage;
 use super::lifecycle::{Lifecycle, Origin, Phase};
+use super::ports::PortsTls;
+use super::preflight::{self, Grade};
 use super::{StartError, new_meta};
 use crate::fingerprint::Contents;
 use crate::offline::restore::{Backup, write_directory};
@@ -34,21 +36,43 @@ const KEPT_DIR: &str = "snap.etcd";
 const STAGING_DIR: &str = "takeover.tmp";
 const READY_DIR: &str = "takeover.ready";
 
+pub(super) const EARLIER_TAKEOVER: &str =
+    "it also has files from an earlier takeover, which may be newer: move either those or etcd's away";
+
+/// Whose data a directory has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Owner {
+    Neither,
+    Etcd,
+    Lograft,
+    Both,
+}
+
+impl Owner {
+    pub(super) fn find(dir: &Path) -> Self {
+        let has_etcd_files = match Database::find(dir) {
+            Database::Etcd => true,
+            Database::Stub => false,
+            Database::Missing => HostOs.is_dir(&dir.join(ETCD_SNAP_DIR)) && !has_member_data(dir),
+        };
+        if !has_etcd_files {
+            return if Directory::has_data(dir) { Self::Lograft } else { Self::Neither };
+        }
+        if has_member_data(dir) || HostOs.exists(&dir.join(KEPT_DIR)) { Self::Both } else { Self::Etcd }
+    }
+}
+
 /// Takes over etcd's files, if the data directory has any. This can wait for other members indefinitely.
 pub(super) async fn take_over(config: &ServerConfig, lifecycle: &mut Lifecycle) -> Result<(), StartError> {
     let dir = &config.data_dir;
     let [snap, kept, ready] = [ETCD_SNAP_DIR, KEPT_DIR, READY_DIR].map(|name| dir.join(name));
     let io_error = |source| DirectoryError::Io { action: "take over", path: dir.clone(), source };
-    let has_etcd_files = match Database::find(dir) {
-        Database::Etcd => true,
-        Database::Stub => false,
-        Database::Missing => HostOs.is_dir(&snap) && !has_member_data(dir),
-    };
+    let owner = Owner::find(dir);
+    if owner == Owner::Both {
+        return Err(refusal(config, EARLIER_TAKEOVER));
+    }
 
-    if has_etcd_files {
-        if has_member_data(dir) || HostOs.exists(&kept) {
-            return Err(refusal(config, "it also has files from an earlier takeover, which may be newer"));
-        }
+    if owner == Owner::Etcd {
         // etcd locks the same file.
         let _lock =
             HostOs.lock_file(&dir.join(DATABASE_FILE), false).map_err(|error| match error.kind() {
@@ -101,7 +125,7 @@ fn retire_logs(config: &ServerConfig) -> Result<(), DirectoryError> {
     Ok(())
 }
 
-fn wal_dir(config: &ServerConfig) -> PathBuf {
+pub(super) fn wal_dir(config: &ServerConfig) -> PathBuf {
     config.etcd_wal_dir.clone().unwrap_or_else(|| config.data_dir.join(WAL_DIR))
 }
 
@@ -134,6 +158,8 @@ async fn choose(
 ) -> Result<PathBuf, StartError> {
     let (own_dir, copy_dir) = (staging.join("own"), staging.join("copy"));
     let mut stage = Stage::open(config, lifecycle, Phase::TakingOver).await?;
+    check(config, stage.lifecycle.tls.clone()).await?;
+
     let settings = config.clone();
     let target = own_dir.clone();
     let reading = stage.lifecycle.progress("reading etcd's database");
@@ -153,6 +179,33 @@ async fn choose(
     }
 }
 
+/// Logs the warnings of the checks, and fails with all their errors.
+async fn check(config: &ServerConfig, tls: PortsTls) -> Result<(), StartError> {
+    let settings = config.clone();
+    let mut errors = Vec::new();
+    for finding in blocking(move || preflight::check_with(&settings, Some(&tls))).await {
+        match finding.grade {
+            Grade::Ok => {}
+            Grade::Warning => warn!(check = finding.topic, "{}", finding.text),
+            Grade::Error => errors.push(finding.text),
+        }
+    }
+    if errors.is_empty() { Ok(()) } else { Err(refusal(config, errors.join("; "))) }
+}
+
+/// Describes why etcd's files cannot be read, with the remedy.
+pub(super) fn explain(error: EtcdError) -> String {
+    match error {
+        EtcdError::Io(error) => {
+            format!("cannot read etcd's files: {error}: check the disk, and run as etcd's user")
+        }
+        EtcdError::Corrupt(why) => format!("{why}: if that persists, replace this member in etcd"),
+        EtcdError::TooLarge(what) => {
+            format!("the data exceeds Lograft's limits: {what}: remove these from etcd")
+        }
+    }
+}
+
 /// Writes a data directory with this member's own state. `reading` and `writing` receive the progress.
 fn convert(
     config: &ServerConfig,
@@ -162,12 +215,8 @@ fn convert(
 ) -> Result<(Meta, Contents), String> {
     let read =
         member::read(&config.data_dir.join(ETCD_SNAP_DIR), &wal_dir(config), &config.limits, &mut reading);
-    let MemberData { identity, mut members, last, committed_revision, replayed, store, warnings, .. } = read
-        .map_err(|error| match error {
-            EtcdError::Io(error) => error.to_string(),
-            EtcdError::Corrupt(why) => why,
-            EtcdError::TooLarge(what) => format!("it exceeds Lograft's limits: {what}"),
-        })?;
+    let MemberData { identity, mut members, last, committed_revision, replayed, store, warnings, .. } =
+        read.map_err(explain)?;
     warnings.iter().for_each(|warning| warn!("{warning}"));
     let (index, revision, keys) = (last.index.get(), store.revision().get(), store.len());
     info!(index, revision, keys, replayed, "read etcd's database and log");
@@ -185,7 +234,7 @@ fn convert(
     Ok((report.meta, Contents::from_etcd(store, committed_revision)))
 }
 
-fn convert_members(
+pub(super) fn convert_members(
     config: &ServerConfig,
     own: NodeId,
     members: Vec<member::Member>,
@@ -193,9 +242,9 @@ fn convert_members(
     let (is_alone, mut listed) = (members.len() == 1, config.others());
     listed.push((config.name.clone(), config.peer_url.to_string()));
     if members.iter().all(|member| member.id != own.get()) {
-        return Err("this member was removed from the cluster".to_owned());
+        return Err("this member was removed from the cluster: delete its data directory".to_owned());
     }
-    let convert = |member::Member { id, name, peer_urls, is_learner }| {
+    let convert = |member::Member { id, name, peer_urls, .. }| {
         let mut name = lograft_config::etcd::member_name(&name);
         let (id, mut urls) = (NodeId::new(id), peer_urls.unwrap_or_default());
         // `etcdutl snapshot restore` without flags makes a member `default`, which etcd would rename.
@@ -210,9 +259,6 @@ fn convert_members(
             return Err(format!("it belongs to the member {}: pass that as --name", quote(name)));
         }
         check_name(&name)?;
-        if is_learner {
-            warn!(member = name, "a learner of etcd becomes a voter");
-        }
         // etcd accepts URLs that cannot be dialed, such as 0.0.0.0. Those in the flags have been repaired.
         let repaired = listed.iter().find(|(listed, _)| *listed == name).map(|(_, url)| vec![url.clone()]);
         let peer_urls = check_peer_urls(&name, &urls).or_else(|why| repaired.ok_or(why))?;

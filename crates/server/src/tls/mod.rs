@@ -413,6 +413,11 @@ impl Tls {
         self.current().defects = defects;
     }
 
+    /// Whether the other side will refuse the port's certificate, for a reason other than its expiry.
+    pub(crate) fn has_defects(&self) -> bool {
+        !self.current().defects.is_empty()
+    }
+
     fn log_warnings(&self) {
         for warning in self.warnings() {
             warn!("{warning}");
