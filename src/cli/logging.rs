@@ -24,6 +24,7 @@ use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
+use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -110,6 +111,16 @@ fn truncate_json(line: &[u8]) -> Option<Vec<u8>> {
         }
     }
     Some(format!("{}\n", serde_json::Value::Object(fields)).into_bytes())
+}
+
+/// Logs a JSON line with etcd's level `fatal`, which `tracing` lacks.
+pub(super) fn fatal_json(message: &str) {
+    let Some(queue) = QUEUE.get() else { return };
+    let mut timestamp = String::new();
+    SystemTime.format_time(&mut Writer::new(&mut timestamp)).expect("writing to a string should not fail");
+    let message = sanitize(message, MAX_FIELD_BYTES);
+    let line = serde_json::json!({ "timestamp": timestamp, "level": "fatal", "message": message });
+    queue.push(format!("{line}\n").as_bytes());
 }
 
 /// Waits until what has been logged so far is written, at most `timeout`.

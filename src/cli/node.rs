@@ -10,6 +10,7 @@ use tracing::{error, warn};
 use lograft_actor::ActorEnd;
 use lograft_config::ServerConfig;
 use lograft_node::HaltReason;
+use lograft_server::etcd_log::REMOVED;
 use lograft_server::server::{StartError, serve};
 
 use super::exit::{Code, Failure, print_stderr};
@@ -38,7 +39,7 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
     let end = match runtime.block_on(serve(config, stop)) {
         Ok(end) => end,
         Err(error @ StartError::Removed { .. }) if is_etcd => {
-            warn!("{error}");
+            warn!(error = REMOVED, "{error}");
             return Ok(());
         }
         Err(error) => return Err(start_failure(error)),
@@ -54,7 +55,7 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
         }
         // A unit that was written for etcd would restart the node after any other exit code.
         ActorEnd::Removed(_) if is_etcd => {
-            warn!("this node was removed from the cluster: delete its data directory");
+            warn!(error = REMOVED, "this node was removed from the cluster: delete its data directory");
             Ok(())
         }
         ActorEnd::Removed(index) => {

@@ -11,7 +11,7 @@ use lograft_proto::etcd::etcdserverpb::request_op::Request;
 use lograft_proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use tonic::Code;
 
-async fn start(count: usize, flags: &[(&str, &str)]) -> Cluster {
+pub(super) async fn start(count: usize, flags: &[(&str, &str)]) -> Cluster {
     let mut cluster = Cluster::new(count);
     for node in &mut cluster.nodes {
         node.add_flags(flags);
@@ -21,7 +21,7 @@ async fn start(count: usize, flags: &[(&str, &str)]) -> Cluster {
     cluster
 }
 
-async fn members(etcd: &Etcd) -> Vec<pb::Member> {
+pub(super) async fn members(etcd: &Etcd) -> Vec<pb::Member> {
     etcd.call::<pb::MemberListResponse>("Cluster/MemberList", pb::MemberListRequest { linearizable: true })
         .await
         .unwrap()

@@ -35,6 +35,7 @@ mod recover;
 mod refused;
 mod repair;
 mod silent;
+mod start_scripts;
 mod stop;
 mod strace;
 mod supervisor;

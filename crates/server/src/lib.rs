@@ -4,6 +4,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod etcd_log;
 mod fingerprint;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]

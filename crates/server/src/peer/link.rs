@@ -45,6 +45,7 @@ use super::dialer::Dialer;
 use super::handshake_info::LocalHandshakeInfo;
 use super::liveness::LivenessSender;
 use super::wire;
+use crate::etcd_log;
 use lograft_actor::tasks::{blocking, spawn};
 use lograft_actor::{ActorGone, OutboundMessage, Outbox, PeerHandle};
 use lograft_net::wording;
@@ -178,10 +179,16 @@ impl Link {
         self.actor.report(Event::Unreachable { to: self.peer.id }).await?;
         let mut session = self.unless_closed(self.find(has_warned).map(Ok)).await?;
         loop {
-            info!(peer = %self.peer.name, url = session.url, "connected to the peer");
+            let message = if self.is_etcd() { etcd_log::CONNECTED } else { "connected to the peer" };
+            info!(peer = %self.peer.name, url = session.url, "{message}");
             self.actor.handshake(self.peer.id, session.handshake_info.clone(), session.watermark).await?;
             session = self.deliver(session).await?;
         }
+    }
+
+    /// Whether this node was started as etcd.
+    fn is_etcd(&self) -> bool {
+        self.etcd_metrics.is_some()
     }
 
     /// Dials the peer until it is connected, restarting whenever its URLs change.
@@ -205,6 +212,7 @@ impl Link {
         let delays = (0..).map(|index| BACKOFF.0 * index);
         attempts.extend(urls.iter().zip(delays).map(|(url, pause)| self.attempt(url, pause)));
         let mut failures = BTreeMap::new();
+        let mut reports_mismatch = self.is_etcd();
         while let Some((url, pause, connected)) = attempts.next().await {
             let broken = match connected {
                 Ok(session) => return session,
@@ -212,6 +220,14 @@ impl Link {
             };
             if let LinkError::Status(status) = &broken {
                 learn_of_removal(&self.actor, status).await;
+                // Another cluster may well have taken a fallback URL.
+                if reports_mismatch
+                    && *url == urls[0]
+                    && etcd_log::is_cluster_mismatch(&self.peer.name, status.message())
+                {
+                    warn!(peer = %self.peer.name, error = etcd_log::CLUSTER_MISMATCH, "the peer has refused this node");
+                    reports_mismatch = false;
+                }
             }
             debug!(peer = %self.peer.name, url, %broken, "no link to the peer");
             self.etcd_metrics.iter().for_each(|metrics| metrics.failures.inc());

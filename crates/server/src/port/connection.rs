@@ -214,6 +214,13 @@ async fn serve_stream(
     let (spoken, leaving) = (Arc::clone(&preface.spoken), Arc::new(AtomicBool::new(false)));
     let activity = (port.audience == Audience::Peers).then(Activity::default);
     let recorded = activity.clone();
+    let etcd_api = port.etcd_api.as_ref().map(|front_end| {
+        front_end.connect(lograft_service::Remote {
+            address: remote.from,
+            is_private: remote.is_private,
+            ..Default::default()
+        })
+    });
     let is_client = port.audience == Audience::Clients;
     let target = match port.routes.clone() {
         Routes::Api(front_end) => {
@@ -246,7 +253,7 @@ async fn serve_stream(
     });
     let stream = PacedStream::new(stream, Arc::clone(&usage));
     let end_pipelines = || session.iter().for_each(Session::begin_close);
-    let routes = Handler { target, usage: Arc::clone(&usage), is_closing: Arc::clone(&leaving) };
+    let routes = Handler { target, etcd_api, usage: Arc::clone(&usage), is_closing: Arc::clone(&leaving) };
     let mut served = pin!(serve_http(&http, Box::new(stream.clone()), routes));
     let mut first = pin!(sleep(timeouts.first_bytes));
     let mut periods = interval_at(Instant::now() + timeouts.unread, timeouts.unread);
@@ -338,7 +345,7 @@ pub(super) async fn turn_away(stream: Stream, error: Error) {
     let served = serve_http(
         &http,
         stream,
-        Handler { target: Target::Reject(error), usage, is_closing: Arc::default() },
+        Handler { target: Target::Reject(error), etcd_api: None, usage, is_closing: Arc::default() },
     );
     // A timeout needs no handling: a client that has sent no request in time is disconnected without a response.
     let _ = timeout(TURN_AWAY, served).await;

@@ -124,6 +124,8 @@ pub(crate) enum Routes {
 pub(crate) struct Port {
     pub(crate) audience: Audience,
     routes: Routes,
+    /// Serves the gRPC calls of etcd's clients on the peer port.
+    etcd_api: Option<Arc<FrontEnd>>,
     /// Counts and logs the times that a connection was throttled for an HTTP/2 frame flood.
     throttled: Arc<RateLimitedLog>,
     timeouts: Timeouts,
@@ -157,6 +159,7 @@ impl Port {
         Self {
             audience,
             routes,
+            etcd_api: None,
             throttled: Arc::default(),
             timeouts,
             tls: None,
@@ -205,6 +208,14 @@ impl Port {
     /// Also accepts requests addressed to `replaced`, the cluster whose backup this cluster was restored from.
     pub(crate) fn with_replaced_cluster(self, replaced: Option<ClusterId>) -> Self {
         Self { replaced, ..self }
+    }
+
+    /// Also serves etcd's gRPC API, as the peer port of etcd 3.5 does. The calls share the budgets of `clients`.
+    pub(crate) fn with_etcd_api(mut self, clients: &Self) -> Self {
+        if let Routes::Api(front_end) = &clients.routes {
+            self.etcd_api = Some(Arc::clone(front_end));
+        }
+        self
     }
 
     /// Records certificate logins in this audit log.

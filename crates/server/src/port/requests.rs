@@ -52,6 +52,8 @@ pub(super) enum Target {
 /// The HTTP service that handles the requests of one connection.
 pub(super) struct Handler {
     pub(super) target: Target,
+    /// Takes the gRPC calls of etcd's clients in place of a router.
+    pub(super) etcd_api: Option<Session>,
     pub(super) usage: Arc<ConnectionUsage>,
     /// When set, an HTTP/1.1 connection closes after its next response.
     pub(super) is_closing: Arc<AtomicBool>,
@@ -91,6 +93,13 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
                 if session.is_saturated() {
                     self.usage.count_frames(WAITING_FRAMES);
                 }
+                session.serve(request)
+            }
+            Target::Router(..)
+                if let Some(session) = &self.etcd_api
+                    && is_grpc
+                    && request.uri().path().starts_with("/etcdserverpb.") =>
+            {
                 session.serve(request)
             }
             Target::Router(_, router, peer) => {

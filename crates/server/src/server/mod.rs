@@ -43,6 +43,7 @@ use meta_writer::MetaWriter;
 use ports::{GRACE, Ports, PortsTls};
 use routes::peer_router;
 
+use crate::etcd_log;
 use crate::offline::recover::force_new_cluster;
 use crate::peer::repair::{RepairService, Source};
 use crate::peer::{Dialer, Gate, Listed, LocalHandshakeInfo, Neighbours, RaftService, Supervisor};
@@ -241,6 +242,9 @@ impl Server {
         };
         background.spawn(supervisor.run().boxed());
         background.spawn(service.clone().monitor().boxed());
+        if config.is_etcd {
+            background.spawn(etcd_log::announce_ready(handle.clone()).boxed());
+        }
         // Only a start by the operator disables authentication, not a restart after corruption.
         if std::mem::take(&mut config.disable_auth) {
             background.spawn(disable_auth::disable(service.clone()).map(drop).boxed());
@@ -400,6 +404,11 @@ async fn members_directory(
             let is_unknown = matches!(&error, StartError::NotAwaited(refused) if !refused.may_be_known);
             if is_unknown && !directory.meta().is_some_and(directory::is_late) {
                 directory.abandon();
+                if config.is_etcd {
+                    // etcd leaves `member` behind. Only that makes Bitnami's script replace a member whose volume
+                    // was lost. The refusal matters more than a failure here.
+                    let _ = Directory::make(&config.data_dir);
+                }
             }
             return Err(error);
         }
@@ -517,7 +526,11 @@ fn serve_ports(
         .with_audit_log(audit)
         .with_replaced_cluster(meta.replaces)
         .with_cluster(meta.cluster_id);
-    let peers = ports.port(Audience::Peers, peers, GRACE);
+    let mut peers = ports.port(Audience::Peers, peers, GRACE);
+    // Milvus's start script runs etcdctl with the peer URLs. That must not bypass the TLS of either port.
+    if config.is_etcd && config.client_tls.is_none() && config.peer_tls.is_none() {
+        peers = peers.with_etcd_api(&clients);
+    }
     for port in [observers, clients, peers] {
         ports.serve(&port, Duration::ZERO);
     }

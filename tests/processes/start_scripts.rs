@@ -1,0 +1,117 @@
+//! What the start scripts of Bitnami's and Milvus's etcd images need from the server.
+
+use std::fs;
+
+use lograft_harness::etcd::Etcd;
+use lograft_harness::process::Cluster;
+use lograft_harness::until;
+use lograft_proto::etcd::etcdserverpb as pb;
+use tonic::Code;
+
+use super::etcd::{members, start};
+
+const READY: &str = "ready to serve client requests";
+const CONNECTED: &str = "established TCP streaming connection with remote peer";
+// After each of these, the script deletes the data directory.
+const REMOVED: &str = "the member has been permanently removed from the cluster";
+const MISMATCH: &str = r#""error":"cluster ID mismatch""#;
+const FATAL: &str = r#""level":"fatal""#;
+
+/// Starts three nodes, and waits until the cluster has recorded their data directories.
+async fn established_cluster() -> Cluster {
+    let cluster = start(3, &[]).await;
+    for node in &cluster.nodes {
+        until("the stubs exist", async || node.data_dir.join("member/snap/db").is_file()).await;
+    }
+    cluster
+}
+
+#[tokio::test]
+async fn a_restarted_member_is_connected_and_ready_only_once_it_has_a_peer() {
+    let mut cluster = established_cluster().await;
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    let node = &mut cluster.nodes[0];
+    fs::remove_file(node.log_path()).unwrap();
+    node.start_as_etcd();
+    node.eventually_logs("no link to the peer").await;
+    assert!(node.logged(CONNECTED).is_empty() && node.logged(READY).is_empty());
+
+    cluster.nodes[1].start_as_etcd();
+    let node = &mut cluster.nodes[0];
+    node.eventually_logs(CONNECTED).await;
+    node.eventually_logs(READY).await;
+    assert!(node.terminate().success());
+    for phrase in [REMOVED, MISMATCH, FATAL] {
+        assert!(node.logged(phrase).is_empty(), "{}", node.log_tail());
+    }
+}
+
+#[tokio::test]
+async fn a_member_that_was_removed_while_stopped_reports_it_at_every_start() {
+    let mut cluster = established_cluster().await;
+    let etcd = cluster.etcd(0);
+    let id = members(&etcd).await.into_iter().find(|member| member.name == "n3").unwrap().id;
+    let node = &mut cluster.nodes[2];
+    node.terminate();
+    until("the member is removed", async || {
+        let removed = etcd.call::<()>("Cluster/MemberRemove", pb::MemberRemoveRequest { id }).await;
+        removed.err().is_none_or(|error| error.code() == Code::NotFound)
+    })
+    .await;
+
+    for starts in 1..=2 {
+        node.start_as_etcd();
+        node.wait();
+        assert_eq!(node.logged(REMOVED).len(), starts, "{}", node.log_tail());
+    }
+}
+
+#[tokio::test]
+async fn a_lost_volume_is_fatal_and_no_longer_looks_empty() {
+    let mut cluster = established_cluster().await;
+    let node = &mut cluster.nodes[2];
+    node.terminate();
+    fs::remove_dir_all(&node.data_dir).unwrap();
+    for starts in 1..=2 {
+        node.start_as_etcd();
+        assert!(!node.wait().success());
+        assert_eq!(node.logged(FATAL).len(), starts, "{}", node.log_tail());
+        assert!(node.data_dir.join("member").is_dir());
+    }
+}
+
+#[tokio::test]
+async fn a_volume_of_an_earlier_cluster_is_a_mismatch() {
+    let mut cluster = established_cluster().await;
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    let old = cluster.nodes[0].data_dir.with_extension("old");
+    fs::rename(&cluster.nodes[0].data_dir, &old).unwrap();
+    for node in &cluster.nodes[1..] {
+        fs::remove_dir_all(&node.data_dir).unwrap();
+    }
+    for node in &mut cluster.nodes {
+        node.add_flags(&[("initial-cluster-token", "later")]);
+        node.start_as_etcd();
+    }
+    cluster.ready().await;
+
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    node.data_dir = old;
+    node.add_flags(&[("initial-cluster-token", "etcd-cluster")]);
+    node.start_as_etcd();
+    node.eventually_logs(MISMATCH).await;
+}
+
+#[tokio::test]
+async fn only_under_etcd_does_the_peer_port_serve_clients_and_it_checks_permissions() {
+    let cluster = start(1, &[]).await;
+    cluster.enable_auth().await;
+    let etcd = Etcd::new(cluster.nodes[0].peer_port);
+    assert_eq!(etcd.put("k", "v", 0).await.unwrap_err().message(), "etcdserver: user name is empty");
+    etcd.with("token", &cluster.root_token).put("k", "v", 0).await.unwrap();
+
+    let native = Cluster::start(1).await;
+    let refused = Etcd::new(native.nodes[0].peer_port).put("k", "v", 0).await.unwrap_err();
+    assert_eq!(refused.code(), Code::Unimplemented);
+}
