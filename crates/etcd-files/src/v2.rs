@@ -77,9 +77,11 @@ impl Keys {
         let path = String::from_utf8_lossy(&request.path);
         let Some(path) = path.strip_prefix(KEYS_DIR) else { return };
         match request.method.as_str() {
-            "PUT" if !request.is_dir => self.put(path, request, self.holds(path, request)),
+            "PUT" if !request.is_dir => self.put(path, request),
             // etcd names the key after an index, so one entry stands for all such keys in the directory.
-            "POST" if !request.is_dir => self.put(&format!("{path}/"), request, None),
+            "POST" if !request.is_dir => {
+                self.stored.insert(format!("{path}/"), Stored { value: None, expires_ns: i64::MAX });
+            }
             "DELETE" if self.holds(path, request) == Some(true) => self.delete(path, request),
             _ => {}
         }
@@ -97,7 +99,8 @@ impl Keys {
         Some(!compares || *stored.value.as_ref()? == request.previous_value)
     }
 
-    fn put(&mut self, path: &str, request: &Request, holds: Option<bool>) {
+    fn put(&mut self, path: &str, request: &Request) {
+        let holds = self.holds(path, request);
         if holds == Some(false) {
             return;
         }
