@@ -202,9 +202,16 @@ impl ChangeFeed {
         let mut state = self.state();
         let known = std::mem::replace(&mut state.present, present).revision;
         if state.auth_state.as_ref().map(Arc::as_ptr) != auth_state.map(Arc::as_ptr) {
+            let is_same = state
+                .auth_state
+                .as_ref()
+                .zip(auth_state)
+                .is_some_and(|(old, new)| old.has_same_permissions(new));
             state.auth_state = auth_state.cloned();
             self.is_auth_enabled.store(auth_state.is_some(), Ordering::Release);
-            self.auth_changes.send_replace(());
+            if !is_same {
+                self.auth_changes.send_replace(());
+            }
         }
         if present.revision > known && state.sleeping > 0 {
             state.wake_affected(known, store);

@@ -63,10 +63,12 @@ pub struct Access {
     /// write permission does not allow reading metadata, and [`MAX_ACCESS_BYTES`] is no limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub etcd_rules: bool,
-    /// The SHA-256s of the latest tokens that were logged out, oldest first. A node stores a login again while its token
-    /// is in use, unless it is listed here.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub logouts: Vec<String>,
+    /// How often logins were ended, by user; see [`Self::login_epoch`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub logouts: BTreeMap<String, u64>,
+    /// The part of [`Self::login_epoch`] that all users share.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub base_epoch: u64,
 }
 
 /// A token that a user has received in exchange for their current password.
@@ -185,6 +187,19 @@ pub enum Privilege {
 }
 
 impl Access {
+    /// A number that grows whenever a login of the user is ended on purpose. While it stays the same, a login can have
+    /// left [`Self::logins`] only by expiring or making room.
+    pub fn login_epoch(&self, user: &str) -> u64 {
+        self.base_epoch.saturating_add(self.logouts.get(user).copied().unwrap_or(0))
+    }
+
+    /// Whether the states differ at most in logins that were stored, have expired or have made room.
+    pub fn has_same_permissions(&self, other: &Self) -> bool {
+        let Self { enabled, roles, users, logins: _, etcd_rules, logouts, base_epoch } = self;
+        (*enabled, *etcd_rules, *base_epoch) == (other.enabled, other.etcd_rules, other.base_epoch)
+            && (roles, users, logouts) == (&other.roles, &other.users, &other.logouts)
+    }
+
     /// Whether the user holds the privilege.
     pub fn has(&self, user: &str, privilege: &Privilege) -> bool {
         let mut roles = self.roles_of(user);

@@ -67,21 +67,15 @@ impl AuthState {
         // These changes add a bounded number of bytes, and must always work.
         let is_full = changed.size_bytes() > MAX_ACCESS_BYTES
             && !self.access.etcd_rules
-            && !matches!(
-                change,
-                AccessChange::Disable | AccessChange::EtcdRules(_) | AccessChange::Logout { .. }
-            )
+            && !matches!(change, AccessChange::Disable | AccessChange::EtcdRules(_))
             && changed.limited_bytes() > self.limited_bytes().max(MAX_ACCESS_BYTES);
         if is_full { Err(Refusal::AccessFull) } else { Ok(changed) }
     }
 
-    /// The size without the logins, which have their own limit.
+    /// The size without the logins and their epochs, which have their own bounds.
     fn limited_bytes(&self) -> u64 {
-        if self.access.logins.is_empty() {
-            return self.size_bytes();
-        }
-        let logins = serde_json::to_vec(&self.access.logins).expect("logins should serialize");
-        self.size_bytes() - (r#","logins":"#.len() + logins.len()) as u64
+        let (logins, logouts) = (BTreeMap::new(), BTreeMap::new());
+        Self::new(Access { logins, logouts, base_epoch: 0, ..Access::clone(&self.access) }).size_bytes()
     }
 }
 

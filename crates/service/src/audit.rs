@@ -97,11 +97,13 @@ impl Audit {
         Ok(())
     }
 
-    /// Records a successful login.
-    pub(crate) fn login(&self, context: &RequestContext, user: &str) {
-        if let Some(log) = &self.log {
-            log.record(context.reservation.remote().address, &AuditEvent::login(user), None);
-        }
+    /// Records a successful login. If that fails, the client must not get the token.
+    pub(crate) fn login(&self, context: &RequestContext, user: &str) -> Result<(), Error> {
+        let Some(log) = &self.log else { return Ok(()) };
+        let event = AuditEvent::login(user);
+        announce(log, context, &event)?;
+        log.record(context.reservation.remote().address, &event, None);
+        Ok(())
     }
 
     /// Counts and audits a denied request, and returns `error`. `event` describes the action that was attempted.

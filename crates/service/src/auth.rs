@@ -225,8 +225,22 @@ impl Service {
         if let Some(access) = store.enabled_access() {
             check_credential_remains(context, access, &change)?;
         }
+        let lacks_etcd_rules = self.limits().etcd_rules && !store.access().etcd_rules;
         drop(store);
-        Ok(self.write(context, Command::Access(change)).await?.header)
+
+        let command = Command::Access(change);
+        let mut result = self.write(context, command.clone()).await;
+        // etcd's rules lift the size limit, but the leader proposes them only once auth is enabled.
+        let is_full =
+            result.as_ref().is_err_and(|error| error.reason == Error::from(&Refusal::AccessFull).reason);
+        if is_full
+            && lacks_etcd_rules
+            && Feature::EtcdRules.is_enabled_at(self.handle().status().await?.feature_level)
+        {
+            self.write(context, Command::Access(AccessChange::EtcdRules(true))).await?;
+            result = self.write(context, command).await;
+        }
+        Ok(result?.header)
     }
 
     /// Disables auth when the node is started with `--disable-auth`. The change is submitted in the name of one of the

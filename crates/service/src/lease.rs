@@ -351,12 +351,16 @@ pub(crate) fn describe_leases<'a>(
 ) -> impl Fn(LeaseId, &Lease) -> LeaseInfo + use<'a> {
     let owners: BTreeMap<_, _> = store.access().users.keys().map(|name| (owner_id(name), name)).collect();
     let sees_all = user.is_none_or(|user| store.access().is_operator(user));
-    move |id, lease| LeaseInfo {
-        id,
-        ttl_ms: lease.ttl_ms,
-        owner: owners.get(&lease.owner).map(ToString::to_string),
-        label: lease.label.as_ref().map(|label| Label::clone(label)),
-        keys: (sees_all || lease.owner != 0).then(|| store.count_attached(id)),
+    let own = user.map(owner_id);
+    move |id, lease| {
+        let is_open = sees_all || lease.owner == 0 || Some(lease.owner) == own;
+        LeaseInfo {
+            id,
+            ttl_ms: lease.ttl_ms,
+            owner: owners.get(&lease.owner).filter(|_| is_open).map(ToString::to_string),
+            label: lease.label.as_ref().filter(|_| is_open).map(|label| Label::clone(label)),
+            keys: (sees_all || Some(lease.owner) == own).then(|| store.count_attached(id)),
+        }
     }
 }
 

@@ -30,6 +30,9 @@ const MAX_PASSWORD_BYTES: usize = 72;
 /// How many logins from one client address may wait for their turn.
 const MAX_WAITING_LOGINS: usize = 256;
 
+/// A token with a fixed lifetime is shared for this part of it, and lasts that much longer.
+const FIXED_SHARING_DIVISOR: u64 = 100;
+
 /// An unknown user gets this error too, so that it does not reveal which users exist.
 const WRONG_PASSWORD: Denial = Denial::Unknown("wrong user name or password");
 
@@ -126,7 +129,7 @@ impl Service {
     }
 
     /// Returns a token for `user`, whatever credential the request itself has. One of the user's tokens is accepted as
-    /// the password too, and is returned.
+    /// the password too, and is returned. That creates no login, and is not audited.
     ///
     /// # Errors
     /// Fails if auth is disabled, the password is wrong or was sent without TLS, too many logins are waiting, or no
@@ -148,9 +151,10 @@ impl Service {
         let value = if is_token() {
             password.trim().to_owned()
         } else {
-            self.issue_token(context.clone(), user, password, sharing).await?
+            let token = self.issue_token(context.clone(), user, password, sharing).await?;
+            self.0.audit.login(&context, user)?;
+            token
         };
-        self.0.audit.login(&context, user);
         Ok(Reply { header: self.handle().feed().present(), value })
     }
 
@@ -193,18 +197,34 @@ impl Service {
         let sha256 = token::digest(&token).expect("a new token should be well-formed");
         let issued_s = now_s();
         let is_fixed = self.limits().is_auth_token_ttl_fixed;
-        let fixed_end_s = is_fixed.then_some(issued_s + self.limits().auth_token_ttl_s);
-        let session =
-            Session { sha256: sha256.as_str().into(), user: user.to_owned(), password_id, fixed_end_s };
-        let response = self.0.node.request(&context, self.login_request(&session, issued_s)).await?;
-        if !matches!(response.body, ResponseBody::Applied(Outcome { effect: Effect::Noted, .. })) {
-            return Err(denied(WRONG_PASSWORD));
+        let ttl_s = self.limits().auth_token_ttl_s;
+        let extra_s = if sharing == TokenSharing::Shared { ttl_s / FIXED_SHARING_DIVISOR } else { 0 };
+        let fixed_end_s = is_fixed.then_some(issued_s + ttl_s + extra_s);
+        let epoch = access.login_epoch(user).into();
+        let mut session = Session {
+            sha256: sha256.as_str().into(),
+            user: user.to_owned(),
+            password_id,
+            fixed_end_s,
+            epoch,
+        };
+        loop {
+            let response = self.0.node.request(&context, self.login_request(&session, issued_s)).await?;
+            // The next login in line can reuse the token only once this node has applied the entry.
+            self.0.node.confirm().await?;
+            if matches!(response.body, ResponseBody::Applied(Outcome { effect: Effect::Noted, .. })) {
+                break;
+            }
+            // The user may have ended another login meanwhile.
+            match self.0.node.auth().map(|access| access.login_epoch(user)) {
+                Some(epoch) if epoch > *session.epoch.get_mut() => session.epoch = epoch.into(),
+                Some(_) | None => return Err(denied(WRONG_PASSWORD)),
+            }
         }
-        // The next login in line can reuse the token only once this node has applied the entry.
-        self.0.node.confirm().await?;
+        self.register_session(session, issued_s);
         if sharing == TokenSharing::Shared {
             // Whoever gets the token must still get its whole lifetime.
-            let until_s = issued_s + if is_fixed { 1 } else { self.login_margin_s() };
+            let until_s = issued_s + if is_fixed { 1 + extra_s } else { self.login_margin_s() };
             let password = hmac::sign(&key(&token), password.as_bytes());
             lock(&logins.issued)
                 .insert(user.to_owned(), Issued { token: token.clone(), sha256, until_s, password });
@@ -221,7 +241,7 @@ impl Service {
             self.0.authorizer.authorize(context, Permission::Authenticated, Freshness::ConfirmDenial).await?;
             return Ok(self.handle().feed().present());
         };
-        let change = AccessChange::Logout { sha256: session.sha256.to_string() };
+        let change = AccessChange::Logout { user: session.user.clone(), sha256: session.sha256.to_string() };
         Ok(self.write(context, Command::Access(change)).await?.header)
     }
 }

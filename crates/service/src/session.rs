@@ -6,6 +6,7 @@
 //! stored for a quarter longer than `--auth-token-ttl`.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -21,8 +22,11 @@ use crate::stream::lock;
 /// How often a node looks for logins to extend or forget. `--auth-token-ttl` is at least twice as long.
 const INTERVAL: Duration = Duration::from_millis(500);
 
+/// Beyond this many sessions, a node remembers a login only from its first use.
+const MAX_UNUSED_SESSIONS: usize = 16_384;
+
 /// A login, as a node and its open requests hold it.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) struct Session {
     /// The SHA-256 of the token.
     pub(crate) sha256: Arc<str>,
@@ -31,13 +35,27 @@ pub(crate) struct Session {
     pub(crate) password_id: u64,
     /// The end of a fixed lifetime, in Unix seconds.
     pub(crate) fixed_end_s: Option<u64>,
+    /// The latest [`Access::login_epoch`] in which this node has seen the login stored.
+    pub(crate) epoch: AtomicU64,
 }
 
+impl PartialEq for Session {
+    fn eq(&self, other: &Self) -> bool {
+        self.sha256 == other.sha256
+    }
+}
+
+impl Eq for Session {}
+
 impl Session {
-    /// Whether neither a new password nor a logout has ended the login.
+    /// Whether the login is stored, or nothing can have ended it since it last was.
     pub(crate) fn is_valid(&self, access: &Access) -> bool {
+        let epoch = access.login_epoch(&self.user);
+        if access.logins.contains_key(&*self.sha256) {
+            self.epoch.fetch_max(epoch, Ordering::Relaxed);
+        }
         access.users.get(&self.user).and_then(User::password_id) == Some(self.password_id)
-            && !access.is_logged_out(&self.sha256)
+            && epoch <= self.epoch.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_past_fixed_end(&self) -> bool {
@@ -86,10 +104,20 @@ impl Service {
             user: login.user.clone(),
             password_id: access.users.get(&login.user)?.password_id()?,
             fixed_end_s: self.limits().is_auth_token_ttl_fixed.then_some(login.expires_s),
+            epoch: access.login_epoch(&login.user).into(),
         });
         let usage = Usage { session: Arc::clone(&session), used_s: now_s, next_store_s: 0 };
         sessions.insert(Arc::clone(sha256), usage);
         Some(Principal::Session(session))
+    }
+
+    /// Remembers a new login, so that other logins cannot displace it before its first use.
+    pub(crate) fn register_session(&self, session: Session, issued_s: u64) {
+        let mut sessions = lock(&self.0.sessions.0);
+        if sessions.len() < MAX_UNUSED_SESSIONS {
+            let usage = Usage { session: Arc::new(session), used_s: issued_s, next_store_s: issued_s + 1 };
+            sessions.insert(Arc::clone(&usage.session.sha256), usage);
+        }
     }
 
     /// Extends the logins that are in use, and forgets the others. Never returns.
@@ -161,7 +189,12 @@ impl Service {
         let idle_end_s = used_s + self.limits().auth_token_ttl_s + self.login_margin_s();
         let login =
             Login { user: session.user.clone(), expires_s: session.fixed_end_s.unwrap_or(idle_end_s) };
-        let change = AccessChange::Login { sha256: session.sha256.to_string(), login, now_s: now_s() };
+        let change = AccessChange::Login {
+            sha256: session.sha256.to_string(),
+            login,
+            now_s: now_s(),
+            epoch: session.epoch.load(Ordering::Relaxed),
+        };
         let user = UserRef::Password { user: session.user.clone(), password_id: session.password_id };
         ClientRequest::Write(Command::Authenticated(user, Box::new(Command::Access(change))))
     }

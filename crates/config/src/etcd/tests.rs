@@ -187,3 +187,19 @@ fn the_reference_lists_every_setting_once() {
     }
     lograft_fuzzing::reference::check("etcd-settings.md", "settings", &text);
 }
+
+#[test]
+fn only_a_jwt_has_a_fixed_lifetime() {
+    let key = tempfile::NamedTempFile::new().unwrap();
+    let jwt = format!("--auth-token-ttl 7 --auth-token jwt,priv-key={}", key.path().display());
+    for (line, expected) in [
+        ("--auth-token-ttl 0".to_owned(), (300, false)),
+        ("--auth-token simple --auth-token-ttl 7".to_owned(), (7, false)),
+        (format!("{jwt},ttl=24h"), (86_400, true)),
+        (jwt, (300, true)),
+    ] {
+        let limits = run(&line).unwrap().config.limits;
+        assert_eq!((limits.auth_token_ttl_s, limits.is_auth_token_ttl_fixed), expected, "{line}");
+    }
+    assert!(run("--auth-token jwt,pub-key=key.pem").is_err_and(|error| error.contains("others sign")));
+}

@@ -14,9 +14,6 @@ const MAX_LOGINS: usize = 2048;
 const MAX_LOGINS_PER_USER: usize = 1024;
 const MAX_LOGINS_PER_USER_AT_BASE: usize = 64;
 
-/// The length of [`Access::logouts`]. Must never change: nodes would diverge.
-const MAX_LOGOUTS: usize = 128;
-
 /// A change of the roles and users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
@@ -124,9 +121,14 @@ pub enum AccessChange {
         login: Login,
         /// The current time in Unix seconds.
         now_s: u64,
+        /// The latest [`Access::login_epoch`] in which the login is known to have been valid.
+        #[serde(default, skip_serializing_if = "is_zero")]
+        epoch: u64,
     },
-    /// Ends a login for good. Any user may propose this, because only the token's holder can name it.
+    /// Ends a login for good. Its user may propose this.
     Logout {
+        /// The user's name.
+        user: String,
         /// The SHA-256 of the login's token, in hexadecimal.
         sha256: String,
     },
@@ -145,11 +147,15 @@ impl Access {
 
     /// Like [`Self::with`], by the rules of a feature level.
     pub(crate) fn with_at(mut self, change: &AccessChange, feature_level: u32) -> Result<Self, Refusal> {
+        let has_epochs = Feature::Logout.is_enabled_at(feature_level);
         match change {
             AccessChange::Enable => self.enabled = true,
             AccessChange::Disable => {
                 self.enabled = false;
                 self.logins.clear();
+                if has_epochs && self.users.values().any(|user| user.password.is_some()) {
+                    self.base_epoch += 1;
+                }
             }
             AccessChange::SetRole { name, role } => {
                 self.roles.insert(name.clone(), role.clone());
@@ -167,7 +173,12 @@ impl Access {
                 self.users.entry(name.clone()).or_default().roles = roles.clone();
             }
             AccessChange::RemoveUser { name } => {
-                self.users.remove(name).ok_or_else(|| Refusal::NoUser(name.clone()))?;
+                let removed = self.users.remove(name).ok_or_else(|| Refusal::NoUser(name.clone()))?;
+                // A later user of this name must not start in an earlier epoch.
+                self.base_epoch += self.logouts.remove(name).unwrap_or(0);
+                if has_epochs && removed.password.is_some() {
+                    self.base_epoch += 1;
+                }
                 self.logins.retain(|_, login| login.user != *name);
             }
             &AccessChange::AddToken { ref user, ref sha256, created_s, expires_s } => {
@@ -191,6 +202,9 @@ impl Access {
                 }
             }
             AccessChange::SetPassword { user, password } => {
+                if has_epochs && self.user_mut(user)?.password.is_some() {
+                    *self.logouts.entry(user.clone()).or_default() += 1;
+                }
                 self.user_mut(user)?.password.clone_from(password);
                 self.logins.retain(|_, login| login.user != *user);
             }
@@ -220,16 +234,16 @@ impl Access {
                 }
             }
             AccessChange::EtcdRules(apply) => self.etcd_rules = *apply,
-            AccessChange::Login { sha256, login, now_s } => {
-                self.log_in(sha256, login, *now_s, feature_level)?
-            }
-            AccessChange::Logout { sha256 } => {
-                self.logins.remove(sha256);
-                self.logouts.retain(|other| other != sha256);
-                self.logouts.push(sha256.clone());
-                if self.logouts.len() > MAX_LOGOUTS {
-                    self.logouts.remove(0);
+            AccessChange::Login { sha256, login, now_s, epoch } => {
+                if !self.logins.contains_key(sha256) && *epoch != self.login_epoch(&login.user) {
+                    return Err(Refusal::Unauthenticated);
                 }
+                self.log_in(sha256, login, *now_s, feature_level)?;
+            }
+            AccessChange::Logout { user, sha256 } => {
+                self.user_mut(user)?;
+                self.logins.remove(sha256);
+                *self.logouts.entry(user.clone()).or_default() += 1;
             }
         }
         // Without an operator, the auth settings could never be changed again.
@@ -254,14 +268,9 @@ impl Access {
         Ok((!is_fixed).then_some(&mut role.keys))
     }
 
-    /// Whether the token with this SHA-256 was recently logged out.
-    pub fn is_logged_out(&self, sha256: &str) -> bool {
-        self.logouts.iter().any(|ended| ended == sha256)
-    }
-
     fn log_in(&mut self, sha256: &str, login: &Login, now_s: u64, feature_level: u32) -> Result<(), Refusal> {
         // While auth is disabled, nothing has checked that the password is still the same.
-        if !self.enabled || self.is_logged_out(sha256) {
+        if !self.enabled {
             return Err(Refusal::Unauthenticated);
         }
         self.logins.retain(|other, login| other != sha256 && login.expires_s > now_s);

@@ -551,7 +551,12 @@ fn logins_are_bounded_and_need_the_current_password_of_their_own_user() {
     let password_id = bench.store.access().users["app"].password_id().unwrap();
     let login = |user: &str, now_s: u64| {
         let login = Login { user: user.to_owned(), expires_s: now_s + 1000 };
-        let change = Command::Access(AccessChange::Login { sha256: now_s.to_string(), login, now_s });
+        let change = Command::Access(AccessChange::Login {
+            sha256: now_s.to_string(),
+            login,
+            now_s,
+            epoch: u64::from(now_s >= 2100),
+        });
         Command::Authenticated(UserRef::Password { user: "app".to_owned(), password_id }, Box::new(change))
     };
     (0..100).for_each(|now_s| assert_eq!(bench.run(&login("app", now_s)), Effect::Noted));
@@ -560,7 +565,7 @@ fn logins_are_bounded_and_need_the_current_password_of_their_own_user() {
     assert_eq!(bench.run(&login("root", 2001)), forbidden());
     assert_eq!(bench.store.access().logins.len(), 1);
 
-    let logout = Command::Access(AccessChange::Logout { sha256: "2000".to_owned() });
+    let logout = Command::Access(AccessChange::Logout { user: "app".to_owned(), sha256: "2000".to_owned() });
     assert_eq!(bench.run_as("app", logout.clone()), Effect::Refused(Refusal::UpgradeRequired));
     bench.run(&Command::Upgrade { feature_level: lograft_types::level::CURRENT });
     assert_eq!(bench.run_as("app", logout), Effect::Noted);
@@ -583,4 +588,46 @@ fn etcds_rules_need_their_feature_level_and_lift_the_size_limit() {
     assert_eq!(bench.run_as("root", large.clone()), Effect::Refused(Refusal::AccessFull));
     assert_eq!(bench.run_as("root", rules), Effect::Noted);
     assert_eq!(bench.run_as("root", large), Effect::Noted);
+}
+
+#[test]
+fn an_ended_login_is_never_stored_again() {
+    let (app, password) = (|| "app".to_owned(), || Some("hash".to_owned()));
+    let set_password = AccessChange::SetPassword { user: app(), password: password() };
+    let logout =
+        |user: &str, sha256: &str| AccessChange::Logout { user: user.to_owned(), sha256: sha256.to_owned() };
+    let login = Login { user: app(), expires_s: 9 };
+    let login = AccessChange::Login { sha256: "a".to_owned(), login, now_s: 0, epoch: 0 };
+    let mut bench = Bench::new();
+    bench.change(set_password.clone());
+    bench.change(AccessChange::Enable);
+    let before = Access::clone(bench.store.access()).with(&logout("root", "b")).unwrap();
+    let stored = before.clone().with(&login).unwrap();
+    assert!(stored.has_same_permissions(&before));
+    stored.clone().with(&logout("app", "b")).unwrap().with(&login).unwrap();
+
+    for changes in [
+        vec![logout("app", "a")],
+        vec![set_password],
+        vec![AccessChange::Disable, AccessChange::Enable],
+        vec![
+            AccessChange::RemoveUser { name: app() },
+            AccessChange::AddUser { name: app(), password: password() },
+        ],
+    ] {
+        let ended = changes.iter().try_fold(stored.clone(), Access::with).unwrap();
+        assert!(!ended.has_same_permissions(&stored), "{changes:?}");
+        assert_eq!(ended.with(&login), Err(Refusal::Unauthenticated), "{changes:?}");
+    }
+}
+
+#[test]
+fn by_etcds_rules_a_condition_needs_read_permission() {
+    let mut bench = Bench::new();
+    bench.run(&Command::Upgrade { feature_level: lograft_types::level::CURRENT });
+    bench.change(AccessChange::Enable);
+    bench.change(AccessChange::EtcdRules(true));
+    let delete = Command::Delete { key: bytes("a/1"), if_mod_revision: Some(Revision::new(1)) };
+    assert_eq!(bench.run_as("writer", delete.clone()), forbidden());
+    assert_ne!(bench.run_as("app", delete), forbidden());
 }

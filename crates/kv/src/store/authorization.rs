@@ -158,12 +158,17 @@ impl Access {
     /// Which commands are allowed must never change between versions: nodes that disagreed would diverge.
     pub fn missing_for_command(&self, user: &str, command: &Command) -> Option<Privilege> {
         match command {
-            Command::Set { key, .. } | Command::Delete { key, .. } => {
-                self.missing_privilege(user, Privilege::Write(KeyRange::only(key)))
+            Command::Set { key, if_mod_revision, .. } | Command::Delete { key, if_mod_revision } => {
+                self.missing_privilege(user, Privilege::Write(KeyRange::only(key))).or_else(|| {
+                    let is_hidden =
+                        self.etcd_rules && if_mod_revision.is_some() && !self.can_read_metadata(user, key);
+                    is_hidden.then(|| Privilege::Read(KeyRange::only(key)))
+                })
             }
             Command::Txn(txn) => self.missing_for_txn(user, txn),
             Command::Grant { .. } => self.missing_privilege(user, Privilege::Lease),
-            Command::Revoke { .. } | Command::Access(AccessChange::Logout { .. }) => None,
+            Command::Revoke { .. } => None,
+            Command::Access(AccessChange::Logout { user: owner, .. }) if owner == user => None,
             Command::Access(AccessChange::Login { login, .. }) if login.user == user => None,
             // Kubernetes compacts periodically, and should not need an operator role for that.
             Command::Compact { .. } if self.has(user, &Privilege::Write(KeyRange::default())) => None,
