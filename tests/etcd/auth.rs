@@ -70,7 +70,9 @@ async fn a_token_of_the_user_works_as_the_password_and_failures_are_audited() {
     }
     let audit = || std::fs::read_to_string(&log).unwrap();
     until("a failure is audited", async || audit().contains("Auth/Authenticate")).await;
-    assert_eq!(audit().matches(r#""user":"ann","change":"login""#).count(), 2);
+    set_password(&cluster, "ann", "word").await;
+    authenticate(etcd, "ann", "word").await.unwrap();
+    assert_eq!(audit().matches(r#""user":"ann","change":"login""#).count(), 1, "a token creates no login");
     assert!(!audit().contains(&ann));
 }
 
@@ -373,4 +375,20 @@ async fn by_etcds_rules_the_keys_of_a_lease_decide_who_may_use_it() {
     }
     assert_eq!(ann.call::<pb::LeaseLeasesResponse>("Lease/LeaseLeases", ()).await.unwrap().leases.len(), 1);
     ann.revoke(7).await.unwrap();
+}
+
+#[tokio::test]
+async fn by_etcds_rules_roles_have_no_size_limit_before_auth_is_enabled() {
+    let cluster = Cluster::start_adjusted(1, &[], |config| config.limits.etcd_rules = true).await;
+    let keys: Vec<_> = (0..50)
+        .map(|number| v1::KeyPermission {
+            prefix: format!("{number:0500}").into(),
+            read: true,
+            ..Default::default()
+        })
+        .collect();
+    for number in 0..12 {
+        let role = v1::Role { name: format!("role{number}"), keys: keys.clone(), ..Default::default() };
+        cluster.change_auth(Change::SetRole(role)).await;
+    }
 }

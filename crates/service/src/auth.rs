@@ -164,8 +164,14 @@ impl Service {
             return;
         }
         let change = Command::Access(AccessChange::EtcdRules(self.limits().etcd_rules));
+        let event = AuditEvent::write(&change, None);
         let command = Command::Authenticated(UserRef::User(operator.clone()), Box::new(change));
-        let _ = self.handle().request(ClientRequest::Write(command), RequestOptions::default()).await;
+        let result = self.handle().request(ClientRequest::Write(command), RequestOptions::default()).await;
+        if let (Ok(response), Some(event)) = (result, event)
+            && matches!(response.body, ResponseBody::Applied(Outcome { effect: Effect::Noted, .. }))
+        {
+            self.0.audit.own_change(&event, response.header.revision);
+        }
     }
 
     /// Checks that the caller is an operator. Only a denial needs a majority.
@@ -231,8 +237,7 @@ impl Service {
         let command = Command::Access(change);
         let mut result = self.write(context, command.clone()).await;
         // etcd's rules lift the size limit, but the leader proposes them only once auth is enabled.
-        let is_full =
-            result.as_ref().is_err_and(|error| error.reason == Error::from(&Refusal::AccessFull).reason);
+        let is_full = result.as_ref().is_err_and(|error| error.reason == Reason::AuthStateFull);
         if is_full
             && lacks_etcd_rules
             && Feature::EtcdRules.is_enabled_at(self.handle().status().await?.feature_level)
