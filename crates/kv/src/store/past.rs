@@ -185,12 +185,17 @@ impl Store {
 
     /// Returns the result of a List in a transaction that has not changed anything yet, or that reads the present.
     pub(super) fn listed(&self, selection: &Selection) -> Result<Page, Compacted> {
+        self.listed_within(selection, usize::MAX)
+    }
+
+    /// Like [`Self::listed`], but cuts a complete selection short at `max_bytes`.
+    pub(super) fn listed_within(&self, selection: &Selection, max_bytes: usize) -> Result<Page, Compacted> {
         let revision = selection.revision.unwrap_or(self.revision);
         let count = selection.is_complete.then(|| self.count_at(&selection.range, revision)).transpose()?;
         let page = if selection.count_only && count.is_some() {
             Page::default()
         } else if selection.is_complete {
-            self.page_at(&Selection { max_bytes: usize::MAX, ..selection.clone() }, revision)?
+            self.page_at(&Selection { max_bytes, ..selection.clone() }, revision)?
         } else {
             self.page_at(selection, revision)?
         };

@@ -28,6 +28,8 @@ pub(super) struct Plan<'t> {
     written: Vec<(&'t Bytes, usize)>,
     /// The count and total bytes of the returned pairs, excluding those of Lists that may be cut short.
     returned: (usize, usize),
+    /// Whether a large transaction exceeds [`MAX_LARGE_RETURNED_BYTES`], which ends the planning.
+    is_over_budget: bool,
     /// An upper bound on the number of keys that the operations so far delete.
     deleted_keys: usize,
     /// The results of the Lists of past revisions, in execution order.
@@ -53,7 +55,7 @@ impl<'t> Plan<'t> {
     pub(super) fn refusal(&self) -> Option<Refusal> {
         let (pairs, bytes) = self.returned;
         let is_too_large = if self.is_large {
-            pairs > 1 && bytes + pairs * LARGE_PAIR_BYTES > MAX_LARGE_RETURNED_BYTES
+            self.is_over_budget
         } else {
             self.touched_keys > MAX_TOUCHED_KEYS || (pairs > 1 && bytes > MAX_RETURNED_BYTES)
         };
@@ -65,6 +67,17 @@ impl<'t> Plan<'t> {
     fn add_returned(&mut self, key: &[u8], value_bytes: usize) {
         self.returned.0 += 1;
         self.returned.1 += key.len() + value_bytes;
+        self.is_over_budget |= self.returned.0 > 1 && self.remaining_bytes().is_none();
+    }
+
+    /// What a large transaction may still return; `None` if it returns too much. Others are planned to their end.
+    const fn remaining_bytes(&self) -> Option<usize> {
+        let (pairs, bytes) = self.returned;
+        if self.is_large {
+            MAX_LARGE_RETURNED_BYTES.checked_sub(bytes + pairs * LARGE_PAIR_BYTES)
+        } else {
+            Some(usize::MAX)
+        }
     }
 }
 
@@ -81,6 +94,9 @@ impl Store {
             txn.compare.iter().all(|compare| self.holds(compare, &mut plan.touched_keys, max_keys));
         plan.decisions.push(succeeds);
         for operation in if succeeds { &txn.success } else { &txn.failure } {
+            if plan.is_over_budget {
+                return;
+            }
             if let Op::Set { key, prev_kv: true, .. } | Op::Delete { key, prev_kv: true } | Op::Get { key } =
                 operation
             {
@@ -108,6 +124,9 @@ impl Store {
                     plan.deleted_keys += keys;
                     for (key, stored) in self.range(range).take(if *prev_kv { keys } else { 0 }) {
                         plan.add_returned(key, stored.value().len());
+                        if plan.is_over_budget {
+                            return;
+                        }
                     }
                 }
                 Op::List(selection) if selection.is_search() => {
@@ -146,7 +165,9 @@ impl Store {
 
     /// Adds a List to a plan. A List of a past revision is executed here, before the transaction changes the store.
     fn plan_list(&self, selection: &Selection, plan: &mut Plan<'_>) {
-        let page = |selection| match self.listed(selection) {
+        let max_bytes = plan.remaining_bytes().unwrap_or(0);
+        let max_pairs = u32::try_from(max_bytes / LARGE_PAIR_BYTES + 1).unwrap_or(u32::MAX);
+        let page = |selection| match self.listed_within(selection, max_bytes) {
             _ if selection.revision > Some(self.revision) => {
                 Err(Refusal::FutureRevision { present: self.revision })
             }
@@ -161,14 +182,17 @@ impl Store {
         // Each key that is deleted or written may leave the page, so that another moves in.
         let displaced = if is_present { plan.deleted_keys + written.len() } else { 0 };
         let limit = selection.limit.saturating_add(u32::try_from(displaced).unwrap_or(u32::MAX));
-        let page = match page(&Selection { limit, ..selection.clone() }) {
+        let page = match page(&Selection { limit: limit.min(max_pairs), ..selection.clone() }) {
             Ok(page) => page,
             Err(refusal) => {
                 plan.unreadable = Some(refusal);
                 return;
             }
         };
-        if selection.is_complete && !selection.count_only {
+        let is_cut_short = selection.is_complete && page.more && page.items.len() < limit as usize;
+        plan.is_over_budget |= plan.is_large && is_cut_short;
+        // Nothing else bounds the past pages that the plan of a large transaction holds.
+        if (selection.is_complete || plan.is_large) && !selection.count_only {
             for pair in page.items.iter().filter(|pair| !written.contains_key(&pair.key)) {
                 plan.add_returned(&pair.key, pair.stored.value.len());
             }

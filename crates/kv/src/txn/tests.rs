@@ -196,6 +196,16 @@ fn a_large_transaction_needs_its_feature_level_and_has_a_bounded_result() {
     assert!(matches!(run(&mut store, large(2)).effect, Effect::Txn(_)));
     let too_many = MAX_LARGE_RETURNED_BYTES / value.len() + 1;
     assert_eq!(run(&mut store, large(too_many)).effect, Effect::Refused(Refusal::TooLarge));
+
+    // The budget ends within the range: only its small pairs fit.
+    let range = KeyRange::default();
+    for last in [Op::List(Selection::all(range.clone())), Op::DeleteRange { range, prev_kv: true }] {
+        let mut txn = large(too_many - 1);
+        txn.success.push(last);
+        assert_eq!(run(&mut store, txn.clone()).effect, Effect::Refused(Refusal::TooLarge));
+        txn.success.remove(0);
+        assert!(matches!(run(&mut store, txn).effect, Effect::Txn(_)));
+    }
 }
 
 #[test]
