@@ -234,23 +234,24 @@ impl Txn {
 
     /// Returns an upper bound on the response size, if no key or value exceeds `longest` bytes.
     pub fn max_returned_bytes(&self, longest: usize) -> usize {
-        let (pairs, lists) = self.asked_bytes(longest);
-        pairs.min(MAX_RETURNED_BYTES.max(longest)) + lists.min(MAX_RETURNED_BYTES + longest)
+        let max_bytes = if self.is_large { MAX_LARGE_RETURNED_BYTES } else { MAX_RETURNED_BYTES };
+        let (pairs, lists) = self.asked_bytes(longest, max_bytes);
+        pairs.min(max_bytes.max(longest)) + lists.min(MAX_RETURNED_BYTES + longest)
     }
 
-    /// Returns upper bounds on the bytes returned as pairs and by Lists, ignoring [`MAX_RETURNED_BYTES`].
-    fn asked_bytes(&self, longest: usize) -> (usize, usize) {
+    /// Returns upper bounds on the bytes returned as pairs and by Lists, if a range returns up to `max_bytes`.
+    fn asked_bytes(&self, longest: usize, max_bytes: usize) -> (usize, usize) {
         let asked = self.operations().map(|operation| match operation {
             Op::Set { prev_kv: true, .. } | Op::Delete { prev_kv: true, .. } | Op::Get { .. } => (longest, 0),
-            Op::DeleteRange { prev_kv: true, .. } => (MAX_RETURNED_BYTES.max(longest), 0),
+            Op::DeleteRange { prev_kv: true, .. } => (max_bytes.max(longest), 0),
             Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } => (0, 0),
-            Op::List(selection) if selection.is_complete => (MAX_RETURNED_BYTES.max(longest), 0),
+            Op::List(selection) if selection.is_complete => (max_bytes.max(longest), 0),
             Op::List(selection) if selection.keys_only || selection.count_only => {
                 (0, selection.range.key().map_or(selection.max_bytes, |key| key.len()))
             }
             // A page has at least one pair.
             Op::List(selection) => (0, selection.max_bytes.max(longest)),
-            Op::Txn(txn) => txn.asked_bytes(longest),
+            Op::Txn(txn) => txn.asked_bytes(longest, max_bytes),
         });
         asked.fold((0, 0), |(pairs, lists), (more, more_lists)| (pairs + more, lists + more_lists))
     }

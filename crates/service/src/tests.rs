@@ -48,8 +48,11 @@ struct Fixture {
 impl Fixture {
     /// A service that has caught up with its node.
     async fn new(request_timeout_ms: u64) -> Self {
-        let limits = Limits { request_timeout_ms, ..Limits::default() };
-        let (handle, script) = node(limits);
+        Self::with_limits(&Limits { request_timeout_ms, ..Limits::default() }).await
+    }
+
+    async fn with_limits(limits: &Limits) -> Self {
+        let (handle, script) = node(*limits);
         let service = Service::new(ServiceConfig {
             handle,
             files: SnapshotFiles::new(Path::new("no such directory"), CLUSTER),
@@ -59,12 +62,13 @@ impl Fixture {
             timing: Timing::default(),
         });
         service.0.node.confirm().await.unwrap();
-        Self { service, admission: Admission::new(&limits), script }
+        Self { service, admission: Admission::new(limits), script }
     }
 
     /// Enables auth. The users root and ann may write all keys.
     async fn with_auth() -> Self {
-        let fixture = Self::new(LONG_MS).await;
+        let limits = Limits { allows_large_txns: true, request_timeout_ms: LONG_MS, ..Limits::default() };
+        let fixture = Self::with_limits(&limits).await;
         let keys = vec![KeyPermission::for_prefix("", true, true)];
         let mut changes = Vec::new();
         for (name, operator) in [("root", true), ("ann", false)] {
@@ -527,4 +531,43 @@ async fn an_undo_reports_beforehand_whether_it_can_be_undone() {
         let mut responses = fixture.service.undo(&fixture.context("ann").await, undo).await.unwrap();
         assert_eq!(responses.try_next().await.unwrap().unwrap().is_irreversible, limit_bytes > 0);
     }
+}
+
+#[tokio::test]
+async fn a_large_write_waits_for_memory_before_it_is_applied() {
+    let limits = Limits { allows_large_txns: true, request_timeout_ms: LONG_MS, ..Limits::default() };
+    let fixture = Fixture::with_limits(&limits).await;
+    fixture.script.hold_writes();
+    let write = || async {
+        let success = vec![Op::DeleteRange { range: KeyRange::default(), prev_kv: true }];
+        let command = Command::Txn(Txn { success, is_large: true, ..Txn::default() });
+        fixture.service.write(&fixture.context("").await, command).await.map(drop)
+    };
+    for _ in 0..4 {
+        assert!(fixture.abandon(write()).await);
+    }
+    assert!(!fixture.abandon(write()).await);
+}
+
+#[tokio::test]
+async fn a_write_that_is_authorized_again_may_become_large() {
+    let fixture = Fixture::with_auth().await;
+    let apply =
+        |command| fixture.service.handle().request(ClientRequest::Write(command), RequestOptions::default());
+    apply(Command::Upgrade { feature_level: lograft_types::level::CURRENT }).await.unwrap();
+    let set_roles = |roles| apply(Command::Access(AccessChange::SetUser { name: "ann".to_owned(), roles }));
+    let value = Some(vec![0; 1 << 20].into());
+    let mut success = vec![Op::Set { key: "k".into(), value, lease: Attachment::None, prev_kv: false }];
+    success.resize(5, Op::Get { key: "k".into() });
+    let context = fixture.context("ann").await;
+    let write = fixture.service.write(&context, Command::Txn(Txn { success, ..Txn::default() }));
+    let mut write = Box::pin(write.map(|result| result.map(drop)));
+
+    // The user lacks the permission only while the first attempt is applied.
+    fixture.script.hold_writes();
+    assert!(fixture.abandon(set_roles([].into()).map(|_| Ok(()))).await);
+    assert!(fixture.abandon(&mut write).await);
+    assert!(fixture.abandon(set_roles(["ann".to_owned()].into()).map(|_| Ok(()))).await);
+    fixture.script.release();
+    write.await.unwrap();
 }

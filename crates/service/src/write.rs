@@ -40,40 +40,46 @@ impl Service {
     ) -> Result<Reply<Effect>, Error> {
         let command = self.0.authorizer.authorize_write(context, command).await?;
         self.0.traffic.write(context, &command);
-        let reply = self.submit(context, &command).await?;
+        let reply = self.attempt(context, &command).await?;
         match reply.value {
             Effect::Refused(refusal) => Box::pin(self.refused(context, command, refusal)).await,
             _ => Ok(reply),
         }
     }
 
-    async fn refused(
-        &self,
-        context: &RequestContext,
-        mut command: Command,
-        mut refusal: Refusal,
-    ) -> Result<Reply<Effect>, Error> {
+    /// Submits a command, and repeats it as a large transaction if it needs to be one.
+    async fn attempt(&self, context: &RequestContext, command: &Command) -> Result<Reply<Effect>, Error> {
+        let reply = self.submit(context, command).await?;
         // Only a transaction that needs it is marked as large, so that all others work at every feature level. One
         // with a request id cannot be repeated, because its refusal is recorded.
         if self.limits().allows_large_txns
-            && matches!(refusal, Refusal::TooLarge | Refusal::LeaseFull(_))
+            && matches!(reply.value, Effect::Refused(Refusal::TooLarge | Refusal::LeaseFull(_)))
             && let (_, Command::Txn(txn)) = command.split_user()
         {
-            let large = Command::Txn(Txn { is_large: true, ..txn.clone() });
-            command = self.0.authorizer.authorize_write(context, large).await?;
-            let reply = self.submit(context, &command).await?;
-            refusal = match reply.value {
-                Effect::Refused(Refusal::TooLarge) => {
-                    let message = format!(
-                        "the write would return more than {MAX_LARGE_RETURNED_BYTES} bytes: process fewer keys at a time"
-                    );
-                    return Err(Error::new(Reason::TxnTooLarge, message).not_applied());
-                }
-                Effect::Refused(refusal) => refusal,
-                _ => return Ok(reply),
-            };
+            return Box::pin(self.submit_large(context, txn)).await;
         }
+        Ok(reply)
+    }
 
+    async fn submit_large(&self, context: &RequestContext, txn: &Txn) -> Result<Reply<Effect>, Error> {
+        let large = Command::Txn(Txn { is_large: true, ..txn.clone() });
+        let command = self.0.authorizer.authorize_write(context, large).await?;
+        let reply = self.submit(context, &command).await?;
+        if matches!(reply.value, Effect::Refused(Refusal::TooLarge)) {
+            let message = format!(
+                "the write would return more than {MAX_LARGE_RETURNED_BYTES} bytes: process fewer keys at a time"
+            );
+            return Err(Error::new(Reason::TxnTooLarge, message).not_applied());
+        }
+        Ok(reply)
+    }
+
+    async fn refused(
+        &self,
+        context: &RequestContext,
+        command: Command,
+        refusal: Refusal,
+    ) -> Result<Reply<Effect>, Error> {
         let (user_ref, unsigned) = command.split_user();
         let event = || AuditEvent::write(&command, None);
         match (&refusal, unsigned) {
@@ -88,7 +94,7 @@ impl Service {
                 let retry = async {
                     self.0.node.barrier(context).await?;
                     let command = self.0.authorizer.authorize_write(context, unsigned.clone()).await?;
-                    let reply = self.submit(context, &command).await?;
+                    let reply = self.attempt(context, &command).await?;
                     match &reply.value {
                         Effect::Refused(refusal @ (Refusal::Unauthenticated | Refusal::Forbidden)) => {
                             Err(self.0.audit.denied(context, refusal.into(), event()))
@@ -197,12 +203,15 @@ impl Cost {
         match command.inner() {
             Command::Txn(txn) => {
                 let keys = if worst.keys == 0 { 0 } else { store.count_txn_keys(txn, MAX_TOUCHED_KEYS) };
-                Self {
-                    keys: keys.clamp(worst.keys / WORK_DIVISOR, worst.keys),
-                    response_bytes: returned_bytes(store, txn)
+                // A large result is not estimated, so that it never lacks memory once the write is applied.
+                let response_bytes = if txn.is_large && worst.response_bytes >= MAX_LARGE_RETURNED_BYTES {
+                    worst.response_bytes
+                } else {
+                    returned_bytes(store, txn)
                         .clamp(worst.response_bytes / RESPONSE_DIVISOR, worst.response_bytes)
-                        + PAIR_OVERHEAD_BYTES * returned_pairs(store, txn),
-                }
+                        + PAIR_OVERHEAD_BYTES * returned_pairs(store, txn)
+                };
+                Self { keys: keys.clamp(worst.keys / WORK_DIVISOR, worst.keys), response_bytes }
             }
             Command::Revoke { lease, .. } if lease::is_visible(context, store, *lease) => {
                 Self { keys: store.count_attached(*lease).min(worst.keys), response_bytes: 0 }
