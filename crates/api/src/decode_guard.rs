@@ -144,6 +144,15 @@ mod tests {
     }
 
     #[test]
+    fn large_transactions_do_not_multiply_a_raised_operation_limit() {
+        let fields = |allows_large_txns, max_txn_ops| {
+            max_fields(&Limits { max_txn_ops, allows_large_txns, ..Limits::default() })
+        };
+        assert_eq!(fields(true, 1024), fields(true, 128));
+        assert_eq!(fields(true, 10_000), fields(false, 10_000));
+    }
+
+    #[test]
     fn the_decode_guard_counts_nested_elements_but_not_the_bytes_of_values() {
         let many = nested(vec![v1::Op::default(); MAX_FIELDS]);
         assert!(TXN.check(&many, MAX_FIELDS).is_err());

@@ -152,8 +152,10 @@ impl Limits {
     /// The most comparisons and operations in a transaction, including nested ones. It bounds the time to validate,
     /// authorize and apply one.
     pub const fn max_total_txn_ops(&self) -> usize {
-        let lists = if self.allows_large_txns { 128 } else { 4 };
-        lists * self.max_txn_ops
+        /// Enough for 128 nested transactions of 127 operations.
+        const LARGE_TXN_OPS: usize = 16_384;
+        let operations = 4 * self.max_txn_ops;
+        if self.allows_large_txns && operations < LARGE_TXN_OPS { LARGE_TXN_OPS } else { operations }
     }
 }
 
