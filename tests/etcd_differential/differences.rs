@@ -42,6 +42,10 @@ differences! {
             "The response is read from the history as the client receives it, and is never held whole.";
         METRICS: "Only `lograft etcd` exports metrics of etcd: [those of its alerts and dashboard](metrics.md#etcds-metrics).",
             "Most of etcd's metrics describe parts that Lograft does not have.";
+        CERTIFICATES: "P-521 keys, RSA keys below 2048 bits and X.509 v1 certificates are unsupported.",
+            "The TLS library does not accept them.";
+        PEER_SOCKETS: "A peer URL cannot be a Unix socket.",
+            "Members connect over TCP.";
         WEBSOCKETS: "The gateway refuses a WebSocket upgrade with 501.",
             "A POST to the same path streams in both directions.";
     }
@@ -121,8 +125,6 @@ differences! {
             "The member would be unreachable. Restart it with its new URL, which it then registers itself.";
         ANY_MEMBER: "A learner serves every call. Any member accepts MoveLeader.",
             "Members forward requests to the leader.";
-        READINESS: "`/readyz` does not include the checks `/readyz/non_learner` and `/readyz/data_corruption`.",
-            "A node is ready while it serves linearizable reads.";
         UNAVAILABLE_WRITE: "A write that a node certainly did not apply, for example because it is stopping, fails \
             with the text `there is no connection available`.",
             "etcd's Go client sends a write again after this error, and after no other.";

@@ -182,6 +182,15 @@ pub fn probe_before_serving<B>(request: &Request<B>, reason: &str) -> Option<Res
 /// Answers a probe for a node that serves.
 pub(super) async fn probe(call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
     let probe = Probe::parse(parts.uri.path(), &query)?;
+    if call.limits().etcd_rules && parts.uri.path() == "/readyz" {
+        for (name, check) in [("data_corruption", Check::NoCorruption), ("non_learner", Check::Voter)] {
+            if !query.has("exclude", name)
+                && let Err(reason) = run(check, call.clone()).await
+            {
+                return Ok(Probe { format: Format::Named(name), ..probe }.respond(Err(reason)));
+            }
+        }
+    }
     if probe.is_verbose && matches!((&probe.format, probe.check), (Format::Text, Check::LinearizableRead)) {
         return list_checks(call).await;
     }

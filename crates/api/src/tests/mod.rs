@@ -70,7 +70,7 @@ impl Client {
         Self::configured(Limits::default(), |_| {})
     }
 
-    fn configured(limits: Limits, configure: impl FnOnce(&mut ServiceConfig)) -> Self {
+    pub(crate) fn configured(limits: Limits, configure: impl FnOnce(&mut ServiceConfig)) -> Self {
         let (handle, script) = node(limits);
         let mut config = testing::config(handle);
         configure(&mut config);

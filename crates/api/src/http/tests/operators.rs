@@ -200,3 +200,15 @@ async fn the_status_shows_ids_as_text_and_numbers_as_numbers() {
     edge.script.lose_leader(true);
     assert_eq!(edge.get("/v1/status").await.json().get("leader_id"), None);
 }
+
+#[tokio::test]
+async fn readiness_includes_etcds_checks_only_under_its_rules() {
+    for (etcd_rules, status) in [(false, 200), (true, 503)] {
+        let limits = lograft_node::Limits { etcd_rules, ..Default::default() };
+        let edge = Edge::connect(&Client::configured(limits, |_| {}));
+        assert_eq!(edge.get("/readyz").await.status(), 200);
+        edge.script.report_write_blockers(vec![lograft_node::WriteBlocker::Corrupt]);
+        assert_eq!(edge.get("/readyz").await.status(), status);
+        assert_eq!(edge.get("/readyz?exclude=data_corruption").await.status(), 200);
+    }
+}
