@@ -55,7 +55,6 @@ pub struct Session {
     pub(crate) front_end: Arc<FrontEnd>,
     pub(crate) connection: Arc<Connection>,
     pub(crate) is_observer: bool,
-    has_certificate_name: bool,
 }
 
 /// A response and its memory reservation.
@@ -82,22 +81,11 @@ impl FrontEnd {
     pub fn connect(self: &Arc<Self>, mut remote: Remote) -> Session {
         remote.is_private |= self.service.limits().allows_plaintext_auth;
         let is_observer = remote.is_observer;
-        let has_certificate_name = remote.certificate_name.is_some();
-        Session {
-            front_end: Arc::clone(self),
-            connection: self.admission.connect(remote),
-            is_observer,
-            has_certificate_name,
-        }
+        Session { front_end: Arc::clone(self), connection: self.admission.connect(remote), is_observer }
     }
 }
 
 impl Session {
-    /// Whether the client's certificate names a user.
-    pub const fn has_certificate_name(&self) -> bool {
-        self.has_certificate_name
-    }
-
     /// Whether the connection is at its limit of concurrent requests: see [`Connection::is_saturated`].
     pub fn is_saturated(&self) -> bool {
         self.connection.is_saturated()

@@ -222,6 +222,7 @@ async fn serve_stream(
         })
     });
     let is_client = port.audience == Audience::Clients;
+    let has_certificate = remote.certificate.is_some();
     let target = match port.routes.clone() {
         Routes::Api(front_end) => {
             let certificate_name =
@@ -253,7 +254,13 @@ async fn serve_stream(
     });
     let stream = PacedStream::new(stream, Arc::clone(&usage));
     let end_pipelines = || session.iter().for_each(Session::begin_close);
-    let routes = Handler { target, etcd_api, usage: Arc::clone(&usage), is_closing: Arc::clone(&leaving) };
+    let routes = Handler {
+        target,
+        etcd_api,
+        has_certificate,
+        usage: Arc::clone(&usage),
+        is_closing: Arc::clone(&leaving),
+    };
     let mut served = pin!(serve_http(&http, Box::new(stream.clone()), routes));
     let mut first = pin!(sleep(timeouts.first_bytes));
     let mut periods = interval_at(Instant::now() + timeouts.unread, timeouts.unread);
@@ -345,7 +352,13 @@ pub(super) async fn turn_away(stream: Stream, error: Error) {
     let served = serve_http(
         &http,
         stream,
-        Handler { target: Target::Reject(error), etcd_api: None, usage, is_closing: Arc::default() },
+        Handler {
+            target: Target::Reject(error),
+            etcd_api: None,
+            has_certificate: false,
+            usage,
+            is_closing: Arc::default(),
+        },
     );
     // A timeout needs no handling: a client that has sent no request in time is disconnected without a response.
     let _ = timeout(TURN_AWAY, served).await;

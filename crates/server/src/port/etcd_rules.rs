@@ -1,4 +1,4 @@
-//! What etcd's settings allow on one socket of the client port.
+//! What etcd's settings allow on one socket.
 //!
 //! A restriction also covers Lograft's own API and its console, which reach the same keys. A permission for other web
 //! origins covers only the paths that etcd has.
@@ -27,6 +27,10 @@ enum Protocols {
     Both,
     Grpc,
     Http,
+    /// gRPC needs HTTP/2, which no browser speaks without TLS.
+    Peers,
+    /// As in etcd, health checks and metrics are served for any host.
+    Metrics,
 }
 
 impl EtcdRules {
@@ -35,7 +39,12 @@ impl EtcdRules {
             Purpose::Clients if config.listens_for(Purpose::HttpClients) => Protocols::Grpc,
             Purpose::Clients => Protocols::Both,
             Purpose::HttpClients => Protocols::Http,
-            Purpose::Peers | Purpose::Metrics => return Self::default(),
+            Purpose::Peers => return Self { protocols: Protocols::Peers, ..Self::default() },
+            Purpose::Metrics => {
+                let host_whitelist = config.etcd_ports.host_whitelist.clone();
+                let settings = EtcdPorts { host_whitelist, ..EtcdPorts::default() };
+                return Self { settings, protocols: Protocols::Metrics };
+            }
         };
         Self { settings: config.etcd_ports.clone(), protocols }
     }
@@ -55,12 +64,16 @@ impl EtcdRules {
             if request.version() >= Version::HTTP_2 {
                 return Ok(());
             }
+            if self.protocols == Protocols::Peers {
+                return Err(Error::rejected(Reason::UnknownMethod, "gRPC on the peer port needs HTTP/2"));
+            }
         }
-        if !has_tls {
+        let segment = first_segment(request);
+        let allows_any_host = has_tls || (self.protocols == Protocols::Metrics && is_monitoring(segment));
+        if !allows_any_host {
             self.check_host(request)?;
         }
 
-        let segment = first_segment(request);
         let message = if self.protocols == Protocols::Grpc && !PROBES.contains(&segment) {
             "this URL serves only gRPC: use one of --listen-client-http-urls"
         } else if self.settings.disables_gateway && !is_monitoring(segment) {
@@ -122,4 +135,25 @@ fn is_monitoring(segment: &str) -> bool {
 
 fn is_listed(list: &[String], name: &str) -> bool {
     list.iter().any(|listed| listed == "*" || listed == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rebound_page_reaches_no_api_on_the_peer_or_metrics_port() {
+        let request = |path: &str| Request::post(path).header(HOST, "evil.example");
+        let peers = EtcdRules { protocols: Protocols::Peers, ..EtcdRules::default() };
+        for (version, is_served) in [(Version::HTTP_11, false), (Version::HTTP_2, true)] {
+            let call = request("/etcdserverpb.KV/Put").header("content-type", "application/grpc");
+            assert_eq!(peers.check(&call.version(version).body(()).unwrap(), false).is_ok(), is_served);
+        }
+
+        let settings = EtcdPorts { host_whitelist: vec!["localhost".to_owned()], ..EtcdPorts::default() };
+        let metrics = EtcdRules { settings, protocols: Protocols::Metrics };
+        for (path, is_served) in [("/v1/status", false), ("/metrics", true)] {
+            assert_eq!(metrics.check(&request(path).body(()).unwrap(), false).is_ok(), is_served);
+        }
+    }
 }

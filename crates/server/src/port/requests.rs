@@ -54,6 +54,8 @@ pub(super) struct Handler {
     pub(super) target: Target,
     /// Takes the gRPC calls of etcd's clients in place of a router.
     pub(super) etcd_api: Option<Session>,
+    /// Whether the client has presented a certificate.
+    pub(super) has_certificate: bool,
     pub(super) usage: Arc<ConnectionUsage>,
     /// When set, an HTTP/1.1 connection closes after its next response.
     pub(super) is_closing: Arc<AtomicBool>,
@@ -72,8 +74,8 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
             ready(Served { response: lograft_api::error_response(request, error), reservation: None }).boxed()
         };
         let allowed_origin = match &self.target {
-            // A browser presents its certificate for any page, which must not act as that user.
-            Target::Api(_, session) if session.has_certificate_name() => None,
+            // A browser presents its certificate for any page, which must not act as its owner.
+            Target::Api(..) | Target::Router(..) if self.has_certificate => None,
             Target::Api(port, _) | Target::Router(port, ..) => {
                 port.etcd_rules.take_allowed_origin(&mut request)
             }

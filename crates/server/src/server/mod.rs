@@ -527,8 +527,12 @@ fn serve_ports(
         .with_replaced_cluster(meta.replaces)
         .with_cluster(meta.cluster_id);
     let mut peers = ports.port(Audience::Peers, peers, GRACE);
-    // Milvus's start script runs etcdctl with the peer URLs. That must not bypass the TLS of either port.
-    if config.is_etcd && config.client_tls.is_none() && config.peer_tls.is_none() {
+    // Milvus's start script runs etcdctl with the peer URLs. That must not bypass the TLS of either port, nor
+    // expose a store that only local clients can reach.
+    let is_plaintext = config.client_tls.is_none() && config.peer_tls.is_none();
+    let is_local = |urls: &[HttpUrl]| urls.iter().all(HttpUrl::is_loopback);
+    let would_expose = is_local(&config.listen_client_urls) && !is_local(&config.listen_peer_urls);
+    if config.is_etcd && is_plaintext && !would_expose {
         peers = peers.with_etcd_api(&clients);
     }
     for port in [observers, clients, peers] {
