@@ -4,10 +4,8 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
-use lograft_config::LogFormat;
 use lograft_config::etcd::{TABLE, Translation, translate};
 use lograft_server::server::preflight::{self, Finding, Grade};
-use lograft_storage::etcd_layout::Database;
 use lograft_types::ETCD_VERSION;
 use tracing::{info, warn};
 
@@ -57,15 +55,7 @@ pub(super) fn run(flags: &[String], colored: bool) -> Result<(), Failure> {
     }
     warnings.iter().for_each(|warning| warn!("{warning}"));
 
-    // After a fatal line, Bitnami's script deletes the data directory. A refused takeover must leave it to etcd.
-    if config.log_format != LogFormat::Json || Database::find(&config.data_dir) == Database::Etcd {
-        return serve::log_failure(config.log_format, || Ok(node::run_node(config)?));
-    }
-    node::run_node(config).map_err(|error| {
-        let failure = Failure::from(error);
-        logging::fatal_json(&failure.message);
-        Failure::new(failure.code, "")
-    })
+    serve::log_failure(config.log_format, || Ok(node::run_node(config)?))
 }
 
 fn is_switch(flag: &str, name: &str) -> bool {

@@ -8,10 +8,11 @@ use tokio::runtime::Runtime;
 use tracing::{error, warn};
 
 use lograft_actor::ActorEnd;
-use lograft_config::ServerConfig;
+use lograft_config::{LogFormat, ServerConfig};
 use lograft_node::HaltReason;
 use lograft_server::etcd_log::REMOVED;
 use lograft_server::server::{StartError, serve};
+use lograft_storage::etcd_layout::Database;
 
 use super::exit::{Code, Failure, print_stderr};
 use super::{logging, signals};
@@ -34,9 +35,16 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
         warn!(%error, "cannot raise the file descriptor limit");
     }
     let is_etcd = config.is_etcd;
+    // After a fatal line, Bitnami's script deletes the data directory. A refused takeover must leave it to etcd.
+    let logs_fatal =
+        is_etcd && config.log_format == LogFormat::Json && Database::find(&config.data_dir) != Database::Etcd;
     // The runtime must outlive the abort below: dropping it would wait for a disk that may have failed.
     let runtime = new_runtime()?;
-    let end = match runtime.block_on(serve(config, stop)) {
+    let result = runtime.block_on(serve(config, stop));
+    if logs_fatal && needs_new_directory(&result) {
+        logging::fatal_json("this node cannot be a member of its cluster with this data directory");
+    }
+    let end = match result {
         Ok(end) => end,
         Err(error @ StartError::Removed { .. }) if is_etcd => {
             warn!(error = REMOVED, "{error}");
@@ -69,6 +77,15 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
         ) => Err(permanently_removed(&reason).into()),
         ActorEnd::Halted(reason) => Err(reason.into()),
     }
+}
+
+/// Whether the remedy is to delete the data directory and add the member again.
+fn needs_new_directory(result: &Result<ActorEnd, StartError>) -> bool {
+    matches!(
+        result,
+        Err(StartError::NotAwaited(_) | StartError::Outdated { .. } | StartError::Displaced { .. })
+            | Ok(ActorEnd::Halted(HaltReason::Outdated { .. } | HaltReason::Displaced(_)))
+    )
 }
 
 fn new_runtime() -> std::io::Result<Runtime> {

@@ -101,6 +101,18 @@ async fn a_volume_of_an_earlier_cluster_is_a_mismatch() {
     node.add_flags(&[("initial-cluster-token", "etcd-cluster")]);
     node.start_as_etcd();
     node.eventually_logs(MISMATCH).await;
+    assert!(cluster.nodes[1..].iter().all(|node| node.logged(MISMATCH).is_empty()));
+}
+
+#[tokio::test]
+async fn an_error_that_a_new_volume_would_not_cure_is_not_fatal() {
+    let mut cluster = start(1, &[]).await;
+    let node = &mut cluster.nodes[0];
+    node.terminate();
+    let _taken = tokio::net::TcpListener::bind(("127.0.0.1", node.client_port)).await.unwrap();
+    node.start_as_etcd();
+    assert!(!node.wait().success());
+    assert!(node.logged(FATAL).is_empty(), "{}", node.log_tail());
 }
 
 #[tokio::test]

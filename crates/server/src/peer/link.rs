@@ -95,6 +95,8 @@ pub struct Link {
     /// Heartbeat round-trip times, in seconds.
     pub(crate) round_trips: Histogram,
     pub(crate) etcd_metrics: Option<LinkMetrics>,
+    /// Shared by all links of this node.
+    pub(crate) mismatches: Arc<etcd_log::Mismatches>,
 }
 
 /// A link's two connections, and the peer's handshake response.
@@ -151,11 +153,13 @@ impl Link {
     pub async fn run(self) {
         // Only the first failure of an outage is logged as a warning.
         let mut has_warned = false;
+        self.mismatches.record(self.peer.id, false);
         loop {
             let Err(broken) = self.connect_and_deliver(&mut has_warned).await;
             match &broken {
                 LinkError::ActorGone(_) => return,
                 LinkError::Closed => {
+                    self.mismatches.forget(self.peer.id);
                     info!(peer = %self.peer.name, "closed the link to the peer: no longer needed");
                     return;
                 }
@@ -178,6 +182,7 @@ impl Link {
     async fn connect_and_deliver(&self, has_warned: &mut bool) -> Result<Never, LinkError> {
         self.actor.report(Event::Unreachable { to: self.peer.id }).await?;
         let mut session = self.unless_closed(self.find(has_warned).map(Ok)).await?;
+        self.mismatches.record(self.peer.id, false);
         loop {
             let message = if self.is_etcd() { etcd_log::CONNECTED } else { "connected to the peer" };
             info!(peer = %self.peer.name, url = session.url, "{message}");
@@ -218,16 +223,15 @@ impl Link {
                 Ok(session) => return session,
                 Err(broken) => broken,
             };
+            let mut is_mismatch = false;
             if let LinkError::Status(status) = &broken {
                 learn_of_removal(&self.actor, status).await;
-                // Another cluster may well have taken a fallback URL.
-                if reports_mismatch
-                    && *url == urls[0]
-                    && etcd_log::is_cluster_mismatch(&self.peer.name, status.message())
-                {
-                    warn!(peer = %self.peer.name, error = etcd_log::CLUSTER_MISMATCH, "the peer has refused this node");
-                    reports_mismatch = false;
-                }
+                is_mismatch = etcd_log::is_cluster_mismatch(&self.peer.name, status.message());
+            }
+            // Another cluster may well have taken a fallback URL.
+            if *url == urls[0] && self.mismatches.record(self.peer.id, is_mismatch) && reports_mismatch {
+                warn!(error = etcd_log::CLUSTER_MISMATCH, "a majority has refused this node");
+                reports_mismatch = false;
             }
             debug!(peer = %self.peer.name, url, %broken, "no link to the peer");
             self.etcd_metrics.iter().for_each(|metrics| metrics.failures.inc());
