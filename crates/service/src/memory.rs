@@ -13,7 +13,12 @@ const HEADROOM_PERCENT: u64 = 30;
 
 /// Returns the memory for a store with this data and history.
 pub fn needed_bytes(data: Usage, history_bytes: u64) -> u64 {
-    (data_bytes(data).saturating_add(history_bytes) / 100).saturating_mul(100 + HEADROOM_PERCENT)
+    (min_bytes(data, history_bytes) / 100).saturating_mul(100 + HEADROOM_PERCENT)
+}
+
+/// Like [`needed_bytes`], without headroom.
+pub fn min_bytes(data: Usage, history_bytes: u64) -> u64 {
+    data_bytes(data).saturating_add(history_bytes)
 }
 
 fn data_bytes(data: Usage) -> u64 {

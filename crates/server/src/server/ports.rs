@@ -61,6 +61,23 @@ impl PortsTls {
         })
     }
 
+    /// Returns the peer port's files as checked by members that know this one by `urls`. One matching URL suffices.
+    pub(super) fn peers_at(&self, config: &ServerConfig, urls: &[HttpUrl]) -> Option<Arc<Tls>> {
+        let checked = urls.iter().filter_map(|url| {
+            let files = config.peer_tls.clone()?;
+            if *url == config.peer_url || files.auto.is_some() {
+                return self.peers.clone();
+            }
+            let verifier = Verifier::Peers {
+                member: config.name.clone(),
+                peer_url: url.to_string(),
+                cluster: OnceLock::new(),
+            };
+            Tls::open(files, verifier).ok().map(Arc::new)
+        });
+        checked.min_by_key(|tls| tls.has_defects()).or_else(|| self.peers.clone())
+    }
+
     /// Writes the generated certificates to their files. The metrics port then reloads those of the client port.
     pub(super) fn save_generated(&self) {
         for tls in [&self.clients, &self.peers].into_iter().flatten() {

@@ -2,7 +2,7 @@
 //!
 //! They write nothing, bind no port, and keep no values in memory, so they can run beside etcd.
 
-use lograft_config::ServerConfig;
+use lograft_config::{HttpUrl, ServerConfig};
 use lograft_etcd_files::member::{self, Survey};
 use lograft_node::limits::MIB;
 use lograft_os::clock::system_time;
@@ -68,10 +68,10 @@ pub fn check(config: &ServerConfig) -> Vec<Finding> {
 /// Like [`check`], with TLS files that are already loaded. Without them, it skips the certificates.
 pub(super) fn check_with(config: &ServerConfig, tls: Option<&PortsTls>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut has_peers = false;
+    let mut own_urls = Vec::new();
     match survey(config) {
         Ok(survey) => {
-            has_peers = survey.members.len() > 1;
+            own_urls = dialed_urls(config, &survey);
             findings.extend(check_data(config, &survey));
             findings.push(check_v2(config, &survey.v2_keys));
             findings.extend(check_members(config, &survey));
@@ -80,7 +80,7 @@ pub(super) fn check_with(config: &ServerConfig, tls: Option<&PortsTls>) -> Vec<F
         Err(why) => findings.push(Finding::new(Grade::Error, "data", why)),
     }
     if let Some(tls) = tls {
-        findings.extend(check_certificates(tls, has_peers && config.peer_url.is_tls()));
+        findings.extend(check_certificates(config, tls, &own_urls));
     }
     findings
 }
@@ -108,6 +108,18 @@ fn survey(config: &ServerConfig) -> Result<Survey, String> {
         survey.members.retain(|member| member.id == own);
     }
     Ok(survey)
+}
+
+/// Returns the URLs at which the other members reach this one. etcd stores them, and ignores later flags.
+fn dialed_urls(config: &ServerConfig, survey: &Survey) -> Vec<HttpUrl> {
+    if survey.members.len() == 1 {
+        return Vec::new();
+    }
+    let id = survey.identity.node;
+    // `check_members` reports the error.
+    let members = takeover::convert_members(config, id, survey.members.clone()).unwrap_or_default();
+    let urls = members.iter().filter(|member| member.id == id).flat_map(|member| &member.peer_urls);
+    urls.filter_map(|url| HttpUrl::parse(url).ok()).collect()
 }
 
 fn check_data(config: &ServerConfig, survey: &Survey) -> Vec<Finding> {
@@ -154,8 +166,7 @@ fn check_members(config: &ServerConfig, survey: &Survey) -> Vec<Finding> {
 fn check_resources(config: &ServerConfig, survey: &Survey) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(free_bytes) = file_system::free_bytes(&config.data_dir) {
-        // Binary values are stored in base64.
-        let value_bytes = (survey.data.bytes + survey.history_bytes) / 3 * 4;
+        let value_bytes = survey.data.bytes + survey.history_bytes;
         findings.push(check_disk(free_bytes, value_bytes + survey.data.keys * LINE_OVERHEAD_BYTES));
     }
     if let Some(warning) = in_memory_warning(&config.data_dir) {
@@ -168,23 +179,24 @@ fn check_resources(config: &ServerConfig, survey: &Survey) -> Vec<Finding> {
             0 => survey.data.bytes.max(lograft_kv::MIN_RECENT_HISTORY_BYTES),
             quota_bytes => quota_bytes.saturating_sub(survey.data.bytes),
         };
-        let needed_bytes = memory::needed_bytes(survey.data, survey.history_bytes) + SEGMENT_BYTES;
-        let later_bytes = memory::needed_bytes(survey.data, full_history_bytes).max(needed_bytes);
+        let needed_bytes = memory::min_bytes(survey.data, survey.history_bytes);
+        let padded_bytes = memory::needed_bytes(survey.data, survey.history_bytes) + SEGMENT_BYTES;
+        let later_bytes = memory::needed_bytes(survey.data, full_history_bytes).max(padded_bytes);
         findings.push(check_memory(limit_bytes, needed_bytes, later_bytes));
     }
     findings
 }
 
 fn check_disk(free_bytes: u64, snapshot_bytes: u64) -> Finding {
-    // A member writes its own snapshot, and may fetch another's.
-    let needed_bytes = 2 * snapshot_bytes + MIN_LOG_BYTES;
-    let later_bytes = MIN_RECOMMENDED_DISK_BYTES.max(RECOMMENDED_COPIES * snapshot_bytes);
+    let needed_bytes = snapshot_bytes + MIN_LOG_BYTES;
+    // Binary values are stored in base64.
+    let later_bytes = MIN_RECOMMENDED_DISK_BYTES.max(RECOMMENDED_COPIES * snapshot_bytes / 3 * 4);
     let grade = grade_capacity(free_bytes, needed_bytes, later_bytes);
 
     let [free, needed, later] = [free_bytes, needed_bytes, later_bytes].map(mebibytes);
     let remedy = if grade == Grade::Ok { "" } else { ": free disk space, or enlarge the volume" };
     let text =
-        format!("{free} are free; the takeover needs about {needed}, and {later} are recommended{remedy}");
+        format!("{free} are free; the takeover needs at least {needed}, and {later} are recommended{remedy}");
     Finding::new(grade, "disk", text)
 }
 
@@ -197,7 +209,7 @@ fn check_memory(limit_bytes: u64, needed_bytes: u64, later_bytes: u64) -> Findin
         Grade::Error => ": raise the memory limit, or delete keys and run `etcdctl compact`",
     };
     let text = format!(
-        "the limit is {limit}; the takeover needs about {needed}, and a full history up to {later}{remedy}"
+        "the limit is {limit}; the takeover needs at least {needed}, and a full history up to {later}{remedy}"
     );
     Finding::new(grade, "memory", text)
 }
@@ -214,16 +226,17 @@ fn grade_capacity(available_bytes: u64, needed_bytes: u64, later_bytes: u64) -> 
 }
 
 /// Clients verify the server's certificate as they did with etcd. Peers now do so by Lograft's rules.
-fn check_certificates(tls: &PortsTls, uses_peer_tls: bool) -> Vec<Finding> {
+fn check_certificates(config: &ServerConfig, tls: &PortsTls, own_urls: &[HttpUrl]) -> Vec<Finding> {
+    let peers = tls.peers_at(config, own_urls);
     let mut findings = Vec::new();
-    for (audience, port) in [("clients", &tls.clients), ("peers", &tls.peers)] {
+    for (audience, port) in [("clients", &tls.clients), ("peers", &peers)] {
         for warning in port.iter().flat_map(|port| port.warnings()) {
             let text = format!("TLS for {audience}: {warning}");
             findings.push(Finding::new(Grade::Warning, "certificates", text));
         }
     }
-    if uses_peer_tls
-        && let Some(peers) = &tls.peers
+    if own_urls.iter().any(HttpUrl::is_tls)
+        && let Some(peers) = &peers
         && (peers.has_defects() || peers.expires() < system_time())
     {
         let text = "the other members would refuse this member's peer certificate, as the warnings explain: replace it";
@@ -247,7 +260,7 @@ mod tests {
 
     #[test]
     fn a_shortage_is_an_error_only_if_the_takeover_does_not_fit() {
-        for (bytes, grade) in [(1 << 30, Grade::Error), (4 << 30, Grade::Warning), (8 << 30, Grade::Ok)] {
+        for (bytes, grade) in [(1 << 30, Grade::Error), (2 << 30, Grade::Warning), (10 << 30, Grade::Ok)] {
             assert_eq!(check_disk(bytes, 1 << 30).grade, grade);
             assert_eq!(check_memory(bytes, 2 << 30, 5 << 30).grade, grade);
         }

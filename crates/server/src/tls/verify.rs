@@ -158,7 +158,10 @@ impl Verifier {
 /// certificate is a sample of what its CA issues.
 pub(super) fn unsupported(credentials: &Credentials) -> Option<String> {
     let trust = credentials.trust.as_ref()?;
-    if let Some(ca) = credentials.cas.iter().find(|ca| !ca.has_supported_key()) {
+    // Any CA may have issued the certificate of some caller, but Go refuses those of an expired one too.
+    if let Some(ca) =
+        credentials.cas.iter().find(|ca| !ca.has_supported_key() && ca.expires() >= system_time())
+    {
         return Some(format!(
             "the CA {ca} has an unsupported key: remove it if it is unused, or replace it with one that has \
              RSA of 2048 to 8192 bits, P-256, P-384 or Ed25519"
