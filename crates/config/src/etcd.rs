@@ -118,7 +118,7 @@ impl Translator {
             ("log-level", "dpanic" | "panic" | "fatal") => "error".to_owned(),
             ("log-level", _) => text.to_ascii_lowercase(),
             // In YAML, a duration is a number of nanoseconds.
-            ("slow-request" | "watch-progress-notify-interval", _) if text.parse::<u64>().is_ok() => {
+            ("slow-request" | "watch-progress-notify-interval", _) if text.parse::<i64>().is_ok() => {
                 text + "ns"
             }
             _ => text,

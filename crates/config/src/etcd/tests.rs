@@ -48,6 +48,14 @@ fn flags_override_variables_in_every_spelling() {
 }
 
 #[test]
+fn any_progress_interval_is_accepted() {
+    for (text, ms) in [("1ms", 10), ("-1s", 600_000), ("0ms", 600_000)] {
+        let config = run(&format!("--watch-progress-notify-interval={text}")).unwrap().config;
+        assert_eq!(config.limits.progress_notify_ms, ms);
+    }
+}
+
+#[test]
 fn lease_checkpoints_are_enabled_by_their_flag_or_gate() {
     for (line, is_enabled) in [
         ("", false),

@@ -99,7 +99,7 @@ impl Translator {
     pub(super) fn complete_tls(&mut self, config: &mut ServerConfig) -> Result<(), ConfigError> {
         if let Some(tls) = &mut config.client_tls {
             let urls = config.listen_client_urls.iter().chain(&config.advertise_client_urls);
-            tls.auto = self.auto_tls(&CLIENTS, urls)?;
+            tls.auto = self.auto_tls(&CLIENTS, urls.chain(&config.etcd_ports.http_urls))?;
             tls.policy.names_users = self.layers.is_on(CLIENTS.cert_auth)?;
             tls.policy.uses_system_cas = tls.trusted_ca.is_none() && tls.policy.names_users;
         }

@@ -33,9 +33,18 @@ impl Translator {
     /// Rounds durations to whole milliseconds within their ranges.
     pub(super) fn fit_durations(&mut self) {
         const RETENTION: &str = "auto-compaction-retention";
+        const PROGRESS: &str = "watch-progress-notify-interval";
         let rounded = |nanos: f64, max_ms| format!("{}ms", (nanos / NANOS_PER_MS).round().clamp(1.0, max_ms));
         if let Some(nanos) = self.layers.given("slow-request").and_then(|given| nanoseconds(&given.text)) {
             self.set("slow-request", &rounded(nanos, HOUR_MS));
+        }
+        match self.layers.given(PROGRESS).and_then(|given| nanoseconds(&given.text)) {
+            Some(nanos) if nanos > 0.0 => {
+                self.set(PROGRESS, &rounded(nanos.max(10.0 * NANOS_PER_MS), 365.0 * 24.0 * HOUR_MS));
+            }
+            // etcd uses its default.
+            Some(_) => self.set(PROGRESS, "10m"),
+            None => {}
         }
 
         let text = self.layers.text(RETENTION);
