@@ -289,7 +289,10 @@ impl State {
 
     fn change_auth(&mut self, request: Auth) -> Result<(), EtcdError> {
         let Some(change) = self.auth_change(request)? else { return Ok(()) };
-        let Ok(access) = self.data.access.clone().with(&change) else { return Ok(()) };
+        let Ok(mut access) = self.data.access.clone().with(&change) else { return Ok(()) };
+        // etcd has no login epochs, and the result must not depend on how much of its log is replayed.
+        access.logouts.clear();
+        access.base_epoch = 0;
         let is_repeated = matches!(change, AccessChange::Disable | AccessChange::GrantRole { .. })
             && access == self.data.access;
         self.auth_revision += u64::from(!is_repeated && change != AccessChange::Enable);
