@@ -191,7 +191,9 @@ impl<R: Runner> Cluster<R> {
         for node in &self.nodes {
             while let Err(error) = node.set(key, value).await {
                 let passing = [Code::ResourceExhausted, Code::Unavailable];
-                assert!(passing.contains(&error.code()), "{error}");
+                // A node that is loading closes gRPC connections.
+                let is_cut = std::error::Error::source(&error).is_some();
+                assert!(is_cut || passing.contains(&error.code()), "{error}");
                 wait.pause(|| format!("{}: {error}", node.name)).await;
             }
         }
