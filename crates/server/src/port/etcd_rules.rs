@@ -42,7 +42,8 @@ impl EtcdRules {
             Purpose::Peers => return Self { protocols: Protocols::Peers, ..Self::default() },
             Purpose::Metrics => {
                 let host_whitelist = config.etcd_ports.host_whitelist.clone();
-                let settings = EtcdPorts { host_whitelist, ..EtcdPorts::default() };
+                let disables_gateway = config.etcd_ports.disables_gateway;
+                let settings = EtcdPorts { host_whitelist, disables_gateway, ..EtcdPorts::default() };
                 return Self { settings, protocols: Protocols::Metrics };
             }
         };
