@@ -13,6 +13,7 @@ use tonic::transport::{Channel, Endpoint, Error};
 
 use super::preface;
 use crate::tls::Tls;
+use crate::tls::revocable::Revocable;
 use lograft_config::HttpUrl;
 use lograft_net::{self as net, Duplex, Resolver, Stream, wording};
 
@@ -187,7 +188,7 @@ impl Dialer {
         match timeout(TLS_TIMEOUT, tls.connect(stream, member, &format!("https://{authority}"), self.cluster))
             .await
         {
-            Ok(Ok(stream)) => Ok(Box::new(stream)),
+            Ok(Ok(stream)) => Ok(Box::new(Revocable::new(stream, Arc::clone(tls)))),
             // Not an error of the connection: see `NoAnswer::from`.
             Ok(Err(error)) if error.kind() == io::ErrorKind::Other => {
                 Err(io::Error::new(io::ErrorKind::InvalidData, error))

@@ -16,6 +16,7 @@ pub mod ca;
 mod certificate;
 mod member;
 pub mod reload;
+pub(crate) mod revocable;
 mod revocation;
 mod source;
 #[cfg(test)]

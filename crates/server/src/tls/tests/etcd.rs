@@ -147,10 +147,18 @@ async fn a_revoked_certificate_loses_its_connections_and_gets_no_new_ones() {
     let files = peer_port(&ca, &format!("{PEER_FILES} --peer-crl-file @/crl"));
     let port = Arc::new(load_port(files.clone()).unwrap());
     let closed = Arc::clone(&port).wait_until_invalid(shown(&port, stolen.clone()).await);
+    let server = Arc::new(load_port(stolen.clone()).unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let stream = Box::new(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+    let accepting = server.accept(Box::new(listener.accept().await.unwrap().0), http::Version::HTTP_2);
+    let (_accepted, dialed) = tokio::join!(accepting, port.connect(stream, "n1", "", None));
+    let mut dialed = crate::tls::revocable::Revocable::new(dialed.unwrap(), Arc::clone(&port));
+    dialed.write_all(b"entries").await.unwrap();
 
     fs::write(&list, revocation_list(200).pem().unwrap()).unwrap();
     port.refresh(false);
     tokio::time::timeout(Duration::from_secs(20), closed).await.expect("the connection is closed");
+    assert!(dialed.write_all(b"entries").await.unwrap_err().to_string().contains("revoked"));
     assert_eq!(meet(stolen.clone(), files.clone(), "node").await.1, None);
     assert!(meet(files.clone(), stolen, "n1").await.0.unwrap_err().contains("revoked"));
 
