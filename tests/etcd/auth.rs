@@ -382,7 +382,7 @@ async fn by_etcds_rules_roles_have_no_size_limit_before_auth_is_enabled() {
     let cluster = Cluster::start_adjusted(1, &[], |config| config.limits.etcd_rules = true).await;
     let keys: Vec<_> = (0..50)
         .map(|number| v1::KeyPermission {
-            prefix: format!("{number:0500}").into(),
+            prefix: format!("{number:0500}"),
             read: true,
             ..Default::default()
         })
