@@ -40,7 +40,7 @@ pub fn plan(format: Format, plan: &v1::UndoResponse, max_keys: usize) -> String 
         Action::Restore => "to restore",
         Action::Delete => "to delete",
         Action::SkipChanged => "to skip (changed meanwhile)",
-        Action::SkipLeaseExpired => "to skip (lease expired)",
+        Action::SkipLeaseExpired => "to skip (lease expired or denied)",
     });
     let atomicity = if plan.atomic {
         "the undo is atomic: it takes one transaction"
@@ -82,7 +82,7 @@ pub fn outcome(
         Action::Restore => "restored",
         Action::Delete => "deleted",
         Action::SkipChanged => "skipped (changed meanwhile)",
-        Action::SkipLeaseExpired => "skipped (lease expired)",
+        Action::SkipLeaseExpired => "skipped (lease expired or denied)",
     });
     let state = match (complete, report.keys.iter().any(is_write)) {
         (false, _) => "incomplete",
@@ -119,7 +119,7 @@ fn keys<'a>(format: Format, keys: impl Iterator<Item = &'a v1::UndoKey>) -> Stri
             Action::Restore => ("restore", format!("{} B", key.size_bytes)),
             Action::Delete => ("delete", "reverts its creation".to_owned()),
             Action::SkipChanged => ("skip", "changed meanwhile".to_owned()),
-            Action::SkipLeaseExpired => ("skip", "lease expired".to_owned()),
+            Action::SkipLeaseExpired => ("skip", "lease expired or denied".to_owned()),
         };
         [action.to_owned(), cell(key.raw_key()), note]
     });
