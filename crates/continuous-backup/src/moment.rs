@@ -14,7 +14,7 @@ use crate::{Error, unless_corrupt};
 
 /// By how much the clocks of two leaders may differ without a fault.
 const LEADER_SKEW_MS: u64 = 1000;
-/// The same for a leader and the target, whose dates may be whole seconds.
+/// By how much a leader's clock may be ahead of the target's, whose dates may be whole seconds.
 const TARGET_SKEW_MS: u64 = 5000;
 /// The time in which a write reaches the target.
 const UPLOAD_MS: u64 = 10_000;

@@ -304,8 +304,9 @@ impl Uploader {
         }
 
         let end = shift.end().index;
-        let is_damaged = end < uploaded || shift.cursor.as_ref().map(|cursor| cursor.manifest.index()) < base;
-        if is_damaged && !shift.needs_snapshot.load(Ordering::Relaxed) {
+        let has_lost_objects =
+            end < uploaded || shift.cursor.as_ref().map(|cursor| cursor.manifest.index()) < base;
+        if has_lost_objects && !shift.needs_snapshot.load(Ordering::Relaxed) {
             shift.needs_snapshot.store(true, Ordering::Relaxed);
             self.reporter.incident(format!(
                 "the backup had to start again from a snapshot: objects up to index {uploaded} were missing or corrupt"
@@ -377,7 +378,7 @@ impl Uploader {
         let uploader = self.clone();
         let series = shift.series.clone();
         let needs_snapshot = Arc::clone(&shift.needs_snapshot);
-        // Damage that is found later may lie after this snapshot.
+        // Corruption that is found later may lie after this snapshot.
         let is_repair = needs_snapshot.load(Ordering::Relaxed);
         // Each failure doubles the time from one attempt to the next.
         let pause = match shift.last_snapshot {

@@ -188,12 +188,12 @@ pub enum Privilege {
 
 impl Access {
     /// A number that grows whenever a login of the user is ended on purpose. While it stays the same, a login can have
-    /// left [`Self::logins`] only by expiring or making room.
+    /// left [`Self::logins`] only by expiry or eviction.
     pub fn login_epoch(&self, user: &str) -> u64 {
         self.base_epoch.saturating_add(self.logouts.get(user).copied().unwrap_or(0))
     }
 
-    /// Whether the states differ at most in logins that were stored, have expired or have made room.
+    /// Whether the states differ at most in logins that were stored, have expired or were evicted.
     pub fn has_same_permissions(&self, other: &Self) -> bool {
         let Self { enabled, roles, users, logins: _, etcd_rules, logouts, base_epoch } = self;
         (*enabled, *etcd_rules, *base_epoch) == (other.enabled, other.etcd_rules, other.base_epoch)

@@ -223,7 +223,7 @@ impl Service {
         }
         self.register_session(session, issued_s);
         if sharing == TokenSharing::Shared {
-            // Whoever gets the token must still get its whole lifetime.
+            // A client that gets the token must still get its whole lifetime.
             let until_s = issued_s + if is_fixed { 1 + extra_s } else { self.login_margin_s() };
             let password = hmac::sign(&key(&token), password.as_bytes());
             lock(&logins.issued)
