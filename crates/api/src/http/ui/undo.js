@@ -13,7 +13,7 @@ const ACTIONS = {
   RESTORE: ["restore", "accent", "to restore"],
   DELETE: ["delete", "error", "to delete"],
   SKIP_CHANGED: ["changed later", "", "to leave alone"],
-  SKIP_LEASE_EXPIRED: ["lease ended", "", "to leave alone"],
+  SKIP_LEASE_EXPIRED: ["lease expired or denied", "", "to leave alone"],
 };
 
 /** Whether a deletion could be undone, and the note that says so. `change` has the parameters of the history's status. */
