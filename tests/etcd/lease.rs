@@ -90,3 +90,15 @@ async fn lists_of_leases_and_of_their_keys_are_not_cut_at_a_page() {
         etcd.call("Lease/LeaseLeases", pb::LeaseLeasesRequest {}).await.unwrap();
     assert!(listed.leases.iter().map(|lease| lease.id).eq(1..=1100));
 }
+
+#[tokio::test]
+async fn a_refused_keep_alive_leaves_time_for_the_first_request() {
+    let cluster = Cluster::start(1, &[]).await;
+    let stranger = cluster.etcd(0);
+    cluster.enable_auth().await;
+    let started = std::time::Instant::now();
+    let stream =
+        stranger.stream::<pb::LeaseKeepAliveRequest, pb::LeaseKeepAliveResponse>("Lease/LeaseKeepAlive");
+    assert!(stream.await.is_err());
+    assert!(started.elapsed().as_millis() >= 250);
+}

@@ -1,9 +1,13 @@
 //! The Lease service. TTLs are whole seconds, and ids are signed: both APIs use the same 64 bits.
 
-use futures_util::stream::{StreamExt, TryStreamExt};
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use lograft_proto::etcd::etcdserverpb as pb;
 use lograft_service::{KeptAlive, Reply};
 use lograft_types::LeaseId;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 use tonic::Code;
 
 use super::error::Failure;
@@ -13,6 +17,10 @@ use crate::output::Output;
 
 /// Shorter TTLs are raised to this one, as in etcd with its default election timeout.
 const MIN_TTL_S: i64 = 2;
+
+/// How long the refusal of a keep-alive stream waits for the first request. If etcd's Go client finds the stream closed
+/// when it sends, it reports EOF instead of the status. Meanwhile, the stream counts against its caller's limits.
+const FIRST_REQUEST_WAIT: Duration = Duration::from_millis(250);
 
 /// Converts a lease id; `None` for 0, which no lease has.
 pub(super) fn lease_id(id: i64) -> Option<LeaseId> {
@@ -46,9 +54,18 @@ pub(crate) async fn keep_alive(
     call: Call,
     requests: Messages<pb::LeaseKeepAliveRequest>,
 ) -> Result<Output, Failure> {
-    let leases = requests.map_ok(|request| LeaseId::new(request.id.cast_unsigned())).boxed();
-    let renewals =
-        call.service().keep_alive_stream(&call.context, leases).await.map_err(Failure::for_stream)?;
+    let mut leases = requests.map_ok(|request| LeaseId::new(request.id.cast_unsigned())).boxed();
+    // The service gets the requests only once it has accepted the stream, because a refusal still needs them.
+    let (hand_over, handed_over) = oneshot::channel::<Messages<LeaseId>>();
+    let accepted = stream::once(handed_over).flat_map(stream::iter).flatten().boxed();
+    let renewals = match call.service().keep_alive_stream(&call.context, accepted).await {
+        Ok(renewals) => renewals,
+        Err(error) => {
+            let _ = timeout(FIRST_REQUEST_WAIT, leases.next()).await;
+            return Err(Failure::for_stream(error));
+        }
+    };
+    let _ = hand_over.send(leases);
     Ok(Output::stream(renewals.map_ok(kept_alive).map_err(Failure::for_stream).boxed()))
 }
 
