@@ -2,10 +2,16 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use futures_util::{SinkExt, StreamExt};
 use lograft_harness::etcd::delete;
 use lograft_harness::http::{Chunked, Request, Response};
 use lograft_harness::in_process::{Cluster, Node};
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::Role;
 
 /// Starts a streaming call, and sends its whole body.
 async fn start(node: &Node, path: &str, body: &str) -> Chunked {
@@ -153,14 +159,66 @@ async fn duplicate_fields_quoted_exponents_and_options_differ_from_etcd_as_docum
     assert_eq!(node.http("OPTIONS", "/v3/kv/range", "").await.0, 501);
 }
 
-#[tokio::test]
-async fn a_websocket_is_refused_by_name() {
-    let cluster = Cluster::start(1, &[]).await;
-    for headers in [&["upgrade: websocket"][..], &["upgrade: WebSocket", "origin: http://example.com"]] {
-        let request = Request::new("GET", "/v3/watch").headers(headers);
-        let (status, error) = document(request.send(cluster.nodes[0].client_port).await).await;
-        assert!(status == 501 && error["message"].as_str().unwrap().contains("WebSocket"), "{error}");
+type WebSocket = WebSocketStream<TcpStream>;
+
+/// Sends a handshake with the sample key of RFC 6455, and returns the head of the response.
+async fn websocket(node: &Node, path: &str, header: &str) -> (String, WebSocket) {
+    let mut stream = TcpStream::connect(("127.0.0.1", node.client_port)).await.unwrap();
+    let handshake = format!(
+        "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: keep-alive, Upgrade\r\nupgrade: websocket\r\n\
+         sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n{header}\r\n\r\n"
+    );
+    stream.write_all(handshake.as_bytes()).await.unwrap();
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        head.push(char::from(stream.read_u8().await.unwrap()));
     }
+    (head, WebSocket::from_raw_socket(stream, Role::Client, None).await)
+}
+
+async fn receive(socket: &mut WebSocket) -> Value {
+    serde_json::from_slice(&socket.next().await.unwrap().unwrap().into_data()).unwrap()
+}
+
+#[tokio::test]
+async fn a_watch_works_over_a_websocket_with_bounded_requests() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (head, mut watch) = websocket(&cluster.nodes[0], "/v3/watch", "origin: http://localhost").await;
+    assert!(head.contains("s3pPLMBiTxaQ9kYGzzhZRbK+xOo=") && head.contains("connection: Upgrade"), "{head}");
+    for key in ["a", "b"] {
+        let create = json!({ "create_request": { "key": base64(key) } });
+        watch.send(Message::text(create.to_string())).await.unwrap();
+        assert_eq!(receive(&mut watch).await["result"]["created"], true);
+    }
+    let value = "x".repeat(300_000);
+    cluster.etcd(0).put("b", &value, 0).await.unwrap();
+    assert!(receive(&mut watch).await["result"]["events"][0]["kv"]["value"] == base64(value));
+
+    watch.send(Message::text(" ".repeat(70_000))).await.unwrap();
+    let last = watch.next().await.unwrap().unwrap();
+    assert!(matches!(&last, Message::Close(Some(close)) if u16::from(close.code) == 1009), "{last:?}");
+}
+
+#[tokio::test]
+async fn a_websocket_needs_a_token_and_an_allowed_origin() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    let ann = cluster.add_user("ann", "a").await;
+    cluster.enable_auth().await;
+    for (header, field) in [
+        (format!("sec-websocket-protocol: Bearer, {ann}"), "header"),
+        (format!("cookie: theme=dark; token={ann}"), "header"),
+        ("cookie: theme=dark".to_owned(), "error"),
+    ] {
+        let (head, mut put) = websocket(node, "/v3/kv/put", &header).await;
+        assert_eq!(head.contains("Bearer"), header.contains("Bearer"));
+        put.send(Message::text(r#"{"key":"YQ=="}"#)).await.unwrap();
+        let response = receive(&mut put).await;
+        assert!(response.get(field).is_some(), "{header}: {response}");
+        assert!(put.next().await.unwrap().unwrap().is_close());
+    }
+    let (head, _) = websocket(node, "/v3/watch", "origin: http://example.com").await;
+    assert!(head.starts_with("HTTP/1.1 403"), "{head}");
 }
 
 #[tokio::test]

@@ -46,8 +46,6 @@ differences! {
             "The TLS library does not accept them.";
         PEER_SOCKETS: "A peer URL cannot be a Unix socket.",
             "Members connect over TCP.";
-        WEBSOCKETS: "The gateway refuses a WebSocket upgrade with 501.",
-            "A POST to the same path streams in both directions.";
     }
 }
 

@@ -32,6 +32,7 @@ use axum::http::{Request, Response};
 use futures_util::future::BoxFuture;
 use lograft_service::{Admission, Error, Reason, Service};
 
+pub use etcd::gateway::GatewayInput;
 use method::Api;
 pub use session::{FrontEnd, PeerStatus, Served, Session, WholeFrames};
 pub use v1::{node_samples, status_response, top_rows};

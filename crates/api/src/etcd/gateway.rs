@@ -23,10 +23,11 @@ use super::error::status;
 use super::{gateway_path, not_offered};
 use crate::call::Call;
 use crate::decode_guard::max_fields;
+use crate::grpc::is_grpc;
 use crate::grpc::transport::{PREFIX_BYTES, read_ahead};
 use crate::http::body::{self, BodyLimit};
 use crate::http::{foreign_origin, is_foreign, protect_from_browsers, respond};
-use crate::method::{Api, Handler, Method};
+use crate::method::{Api, Handler, Kind, Method};
 use crate::methods::METHODS;
 use crate::output::{Encoded, Output, Piece};
 use crate::session::{Served, Session, WholeFrames};
@@ -38,7 +39,7 @@ const JSON: &str = "application/json";
 const JSON_FACTOR: usize = 2;
 
 pub(crate) fn serve(session: Session, request: Request<Body>) -> BoxFuture<'static, Served> {
-    let method = route(&request);
+    let method = route(&request, request.method());
     let admit = Api::Etcd.admit(method.as_ref().ok().copied(), request.headers());
     let served =
         session.exchange(admit, request, error_response, |call, parts, body| run(method, call, parts, body));
@@ -48,19 +49,33 @@ pub(crate) fn serve(session: Session, request: Request<Body>) -> BoxFuture<'stat
     }))
 }
 
-fn route(request: &Request<Body>) -> Result<&'static Method, Error> {
-    let upgrade = request.headers().get(http::header::UPGRADE);
-    if upgrade.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket")) {
-        let message =
-            "WebSockets are not supported: send a POST to this path, and read the response as a stream";
-        return Err(Error::new(Reason::UnknownMethod, message));
+/// How many requests a method of etcd's gateway takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GatewayInput {
+    /// One document. The method runs when the body ends.
+    Single,
+    /// Any number of documents, which are handled as they arrive.
+    Stream,
+}
+
+impl Session {
+    /// Returns what etcd's gateway would read if `request` were a POST; `None` if it would not serve that.
+    pub fn gateway_input(&self, request: &Request<Body>) -> Option<GatewayInput> {
+        if self.is_observer || is_grpc(request) {
+            return None;
+        }
+        let method = route(request, &http::Method::POST).ok()?;
+        Some(if method.kind == Kind::Bidirectional { GatewayInput::Stream } else { GatewayInput::Single })
     }
-    if is_foreign(request.method(), request.headers(), request.uri()) {
+}
+
+fn route(request: &Request<Body>, verb: &http::Method) -> Result<&'static Method, Error> {
+    if is_foreign(verb, request.headers(), request.uri()) {
         return Err(foreign_origin());
     }
     let path = gateway_path(request.uri().path()).unwrap_or_default();
     match METHODS.iter().find(|method| method.gateway.contains(&path)) {
-        Some(method) if request.method() == http::Method::POST => Ok(method),
+        Some(method) if verb == http::Method::POST => Ok(method),
         Some(_) => Err(Error::new(Reason::UnknownMethod, "Method Not Allowed")),
         None if path == "/maintenance/downgrade" => Err(not_offered("/etcdserverpb.Maintenance/Downgrade")),
         None => Err(Error::new(Reason::NotFound, "Not Found")),

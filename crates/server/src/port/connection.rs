@@ -43,6 +43,7 @@ use super::paced_stream::PacedStream;
 use super::requests::{Handler, Target};
 use super::streams::StreamExecutor;
 use super::usage::ConnectionUsage;
+use super::websocket::PendingUpgrade;
 use super::{Audience, Port, Routes};
 use crate::tls::{AcceptedStream, Certificate, HANDSHAKE};
 
@@ -254,12 +255,14 @@ async fn serve_stream(
     });
     let stream = PacedStream::new(stream, Arc::clone(&usage));
     let end_pipelines = || session.iter().for_each(Session::begin_close);
+    let upgrade = Arc::new(PendingUpgrade::default());
     let routes = Handler {
         target,
         etcd_api,
         has_certificate,
         usage: Arc::clone(&usage),
         is_closing: Arc::clone(&leaving),
+        upgrade: Arc::clone(&upgrade),
     };
     let mut served = pin!(serve_http(&http, Box::new(stream.clone()), routes));
     let mut first = pin!(sleep(timeouts.first_bytes));
@@ -268,9 +271,25 @@ async fn serve_stream(
     // Jitter the maximum age, so that connections that were opened together do not all close together.
     let mut aged = pin!(sleep(timeouts.age.mul_f64(rand::random_range(0.75..1.0))));
     let mut cut = pin!(None);
+    let mut websocket: Option<BoxFuture<'static, Result<(), BoxError>>> = None;
     let result = loop {
+        let progress = poll_fn(|context| {
+            let polled = match &mut websocket {
+                Some(websocket) => websocket.as_mut().poll(context),
+                None => served.as_mut().poll(context),
+            };
+            and_sent(polled, stream.send(context))
+        });
         tokio::select! {
-            result = poll_fn(|context| and_sent(served.as_mut().poll(context), stream.send(context))) => break result,
+            result = progress => match upgrade.take() {
+                // After a 101, the HTTP library completes and leaves the stream open. Its own support for upgrades
+                // would ignore `http1_only`.
+                Some(upgrade) if result.is_ok() => {
+                    let relayed = upgrade.serve(Box::new(stream.clone()), Arc::clone(&usage), stopping.clone());
+                    websocket = Some(Box::pin(relayed));
+                }
+                _ => break result,
+            },
             () = &mut first, if !first.is_elapsed() => {
                 if spoken.get().is_none() {
                     debug!("closing connection: no HTTP preface received in time");
@@ -358,6 +377,7 @@ pub(super) async fn turn_away(stream: Stream, error: Error) {
             has_certificate: false,
             usage,
             is_closing: Arc::default(),
+            upgrade: Arc::default(),
         },
     );
     // A timeout needs no handling: a client that has sent no request in time is disconnected without a response.

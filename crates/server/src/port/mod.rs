@@ -28,6 +28,7 @@ mod streams;
 #[cfg(test)]
 mod tests;
 mod usage;
+mod websocket;
 
 use std::io;
 use std::net::IpAddr;

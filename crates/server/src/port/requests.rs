@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use axum::Router;
 use axum::body::Body;
 use axum::http::header::{CONNECTION, DATE};
-use axum::http::{HeaderValue, Method, Request, Response, Version};
+use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body::Body as _;
@@ -26,6 +26,7 @@ use super::Port;
 use super::body::{IncomingBody, OutgoingBody};
 use super::etcd_rules::allow_origin;
 use super::usage::{ConnectionUsage, OpenRequest};
+use super::websocket::{Handshake, PendingUpgrade};
 use crate::tls::Certificate;
 
 /// The penalty added to a connection's HTTP/2 frame flood counter for each request that is rejected, or that has to
@@ -59,6 +60,7 @@ pub(super) struct Handler {
     pub(super) usage: Arc<ConnectionUsage>,
     /// When set, an HTTP/1.1 connection closes after its next response.
     pub(super) is_closing: Arc<AtomicBool>,
+    pub(super) upgrade: Arc<PendingUpgrade>,
 }
 
 impl hyper::service::Service<Request<Incoming>> for Handler {
@@ -73,6 +75,8 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
         let reject = |request: &Request<Body>, error: &Error| {
             ready(Served { response: lograft_api::error_response(request, error), reservation: None }).boxed()
         };
+        // This needs the origin, which the next step may remove.
+        let handshake = Handshake::parse(&request);
         let allowed_origin = match &self.target {
             // A browser presents its certificate for any page, which must not act as its owner.
             Target::Api(..) | Target::Router(..) if self.has_certificate => None,
@@ -90,6 +94,13 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
             }
             Target::Api(..) | Target::Router(..) if is_preflight => {
                 ready(Served { response: Response::new(Body::empty()), reservation: None }).boxed()
+            }
+            Target::Api(_, session)
+                if let Some(handshake) = &handshake
+                    && let Some(input) = session.gateway_input(&request) =>
+            {
+                self.upgrade.set(handshake.upgrade(session.clone(), request, input));
+                ready(Served { response: handshake.response(), reservation: None }).boxed()
             }
             Target::Api(_, session) => {
                 if session.is_saturated() {
@@ -165,6 +176,7 @@ impl Future for Responding {
             .is_closing
             .as_ref()
             .is_some_and(|is_closing| !is_admitted || is_closing.load(Ordering::Relaxed))
+            && response.status() != StatusCode::SWITCHING_PROTOCOLS
         {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
