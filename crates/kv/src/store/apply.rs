@@ -363,7 +363,7 @@ impl Store {
 
     /// Executes a transaction. Its changes get the revision `next`.
     fn run_txn(&mut self, user: Option<&str>, txn: &Txn, next: Revision) -> Effect {
-        let mut plan = Plan::new(user, txn.is_large);
+        let mut plan = Plan::new(self, user, txn);
         self.plan(txn, &mut plan);
         self.touched_keys = plan.touched_keys;
         let growth = |store: &Self| Growth::for_txn(txn, &plan.decisions, store);

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Store;
+use super::work::HASHED_BYTES;
 use crate::effect::{Page, Refusal};
 use crate::lease::Attachment;
-use crate::selection::Selection;
+use crate::selection::{Selection, Sort};
 use crate::txn::{
     Compare, CompareTarget, LARGE_PAIR_BYTES, MAX_LARGE_RETURNED_BYTES, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS,
-    Op, Txn,
+    Op, Operand, Txn,
 };
 
 /// What a transaction will do, as decided before its first operation.
@@ -24,6 +25,8 @@ pub(super) struct Plan<'t> {
     pub(super) decisions: Vec<bool>,
     /// The number of keys in range deletes, range comparisons and scans; capped at [`Self::max_counted_keys`].
     pub(super) touched_keys: usize,
+    /// The number of touched keys at which counting stops, because the transaction is refused.
+    max_counted_keys: usize,
     /// The keys set or deleted so far, with the lengths of their new values.
     written: Vec<(&'t Bytes, usize)>,
     /// The count and total bytes of the returned pairs, excluding those of Lists that may be cut short.
@@ -41,24 +44,28 @@ pub(super) struct Plan<'t> {
 }
 
 impl<'t> Plan<'t> {
-    /// Creates an empty plan for a user.
-    pub(super) fn new(user: Option<&'t str>, is_large: bool) -> Self {
-        Self { user, is_large, ..Self::default() }
+    /// Creates an empty plan for a user's transaction.
+    pub(super) fn new(store: &Store, user: Option<&'t str>, txn: &Txn) -> Self {
+        let is_large = txn.is_large;
+        let max_counted_keys = if is_large { store.large_work_limit() } else { MAX_TOUCHED_KEYS + 1 };
+        Self { user, is_large, max_counted_keys, ..Self::default() }
     }
 
-    /// The number of touched keys at which counting stops, because the transaction is refused.
-    const fn max_counted_keys(&self) -> usize {
-        if self.is_large { usize::MAX } else { MAX_TOUCHED_KEYS + 1 }
+    /// How many more keys are counted; 0 if the transaction touches too many.
+    const fn remaining_keys(&self) -> usize {
+        self.max_counted_keys - self.touched_keys
+    }
+
+    fn add_touched(&mut self, keys: usize) {
+        self.touched_keys += keys.min(self.remaining_keys());
     }
 
     /// Returns the refusal if the transaction cannot be executed.
     pub(super) fn refusal(&self) -> Option<Refusal> {
         let (pairs, bytes) = self.returned;
-        let is_too_large = if self.is_large {
-            self.is_over_budget
-        } else {
-            self.touched_keys > MAX_TOUCHED_KEYS || (pairs > 1 && bytes > MAX_RETURNED_BYTES)
-        };
+        let returns_too_much =
+            if self.is_large { self.is_over_budget } else { pairs > 1 && bytes > MAX_RETURNED_BYTES };
+        let is_too_large = returns_too_much || self.remaining_keys() == 0;
         let refusal = self.refusal.as_ref().or(self.unreadable.as_ref());
         if is_too_large { Some(Refusal::TooLarge) } else { refusal.cloned() }
     }
@@ -89,12 +96,10 @@ impl Store {
         {
             plan.refusal.get_or_insert(Refusal::NoLease(lease));
         }
-        let max_keys = plan.max_counted_keys();
-        let succeeds =
-            txn.compare.iter().all(|compare| self.holds(compare, &mut plan.touched_keys, max_keys));
+        let succeeds = txn.compare.iter().all(|compare| self.holds(compare, plan));
         plan.decisions.push(succeeds);
         for operation in if succeeds { &txn.success } else { &txn.failure } {
-            if plan.is_over_budget {
+            if plan.is_over_budget || plan.is_large && plan.remaining_keys() == 0 {
                 return;
             }
             if let Op::Set { key, prev_kv: true, .. } | Op::Delete { key, prev_kv: true } | Op::Get { key } =
@@ -119,7 +124,7 @@ impl Store {
                     plan.deleted_keys += 1;
                 }
                 Op::DeleteRange { range, prev_kv } => {
-                    let keys = self.count_in(range).min(max_keys - plan.touched_keys);
+                    let keys = self.count_in(range).min(plan.remaining_keys());
                     plan.touched_keys += keys;
                     plan.deleted_keys += keys;
                     for (key, stored) in self.range(range).take(if *prev_kv { keys } else { 0 }) {
@@ -129,8 +134,9 @@ impl Store {
                         }
                     }
                 }
+                Op::List(selection) if plan.is_large => self.plan_large_list(selection, plan),
                 Op::List(selection) if selection.is_search() => {
-                    plan.touched_keys += self.search_work(selection, max_keys - plan.touched_keys);
+                    plan.touched_keys += self.search_work(selection, plan.remaining_keys());
                     if (selection.is_complete || selection.revision.is_some()) && plan.refusal().is_none() {
                         self.plan_list(selection, plan);
                     }
@@ -163,6 +169,27 @@ impl Store {
         (!is_attached && !plan.is_large && self.leases.is_full(lease)).then_some(Refusal::LeaseFull(lease))
     }
 
+    /// Adds a List to the plan of a large transaction, in which every List counts towards the result.
+    fn plan_large_list(&self, selection: &Selection, plan: &mut Plan<'_>) {
+        // Any other List visits only the pairs that it returns.
+        if selection.sort != Sort::Key || selection.has_bounds() || selection.revision.is_some() {
+            let written = plan.written.iter().filter(|(key, _)| selection.range.contains(key));
+            let written_work: usize = written.map(|(_, value_bytes)| 1 + value_bytes / HASHED_BYTES).sum();
+            let stored_work = self.search_work(selection, plan.remaining_keys());
+            plan.add_touched(stored_work + written_work);
+        }
+        if plan.refusal().is_some() {
+            return;
+        }
+
+        // After a change, the page may reach its byte limit at another key, so only its key limit bounds it.
+        let is_changed = selection.revision.is_none() && (plan.deleted_keys > 0 || !plan.written.is_empty());
+        self.plan_list(
+            &Selection { is_complete: selection.is_complete || is_changed, ..selection.clone() },
+            plan,
+        );
+    }
+
     /// Adds a List to a plan. A List of a past revision is executed here, before the transaction changes the store.
     fn plan_list(&self, selection: &Selection, plan: &mut Plan<'_>) {
         let max_bytes = plan.remaining_bytes().unwrap_or(0);
@@ -177,7 +204,8 @@ impl Store {
         };
         // The page is read before the earlier operations are executed, and only a List of the present sees those.
         let is_present = selection.revision.is_none();
-        let written = plan.written.iter().filter(|(key, _)| is_present && selection.range.contains(key));
+        let returns_written = is_present && !selection.count_only;
+        let written = plan.written.iter().filter(|(key, _)| returns_written && selection.range.contains(key));
         let written: BTreeMap<_, _> = written.copied().collect();
         // Each key that is deleted or written may leave the page, so that another moves in.
         let displaced = if is_present { plan.deleted_keys + written.len() } else { 0 };
@@ -191,7 +219,6 @@ impl Store {
         };
         let is_cut_short = selection.is_complete && page.more && page.items.len() < limit as usize;
         plan.is_over_budget |= plan.is_large && is_cut_short;
-        // Nothing else bounds the past pages that the plan of a large transaction holds.
         if (selection.is_complete || plan.is_large) && !selection.count_only {
             for pair in page.items.iter().filter(|pair| !written.contains_key(&pair.key)) {
                 plan.add_returned(&pair.key, pair.stored.value.len());
@@ -205,21 +232,27 @@ impl Store {
 
     /// Whether all comparisons hold. Scans their ranges, however large they are.
     pub fn compare(&self, comparisons: &[Compare]) -> bool {
-        comparisons.iter().all(|compare| self.holds(compare, &mut 0, usize::MAX))
+        let mut plan = Plan { max_counted_keys: usize::MAX, ..Plan::default() };
+        comparisons.iter().all(|compare| self.holds(compare, &mut plan))
     }
 
-    /// Whether a comparison holds. Stops scanning when `touched_keys` reaches `max_keys`.
-    fn holds(&self, compare: &Compare, touched_keys: &mut usize, max_keys: usize) -> bool {
+    /// Whether a comparison holds. Stops scanning when the plan touches too many keys.
+    fn holds(&self, compare: &Compare, plan: &mut Plan<'_>) -> bool {
         match &compare.keys {
             CompareTarget::Key(key) => compare.holds_for(self.get(key)),
             CompareTarget::Range(range) => {
                 let found = self.range(range).map(|(_, stored)| stored);
-                let mut found = found.take(max_keys - *touched_keys).peekable();
+                let mut found = found.take(plan.remaining_keys()).peekable();
                 if found.peek().is_none() {
                     return compare.holds_for(None);
                 }
                 found.all(|stored| {
-                    *touched_keys += 1;
+                    plan.add_touched(1);
+                    if plan.is_large
+                        && let Operand::Value(value) = &compare.operand
+                    {
+                        plan.add_touched(value.len().min(stored.value().len()) / HASHED_BYTES);
+                    }
                     compare.holds_for(Some(stored))
                 })
             }

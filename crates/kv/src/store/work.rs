@@ -1,6 +1,6 @@
 //! Estimates the cost of a command before it is applied, in units of one scanned key.
 //!
-//! The estimates affect only a node's scheduling, never the result of a command.
+//! The estimates affect only a node's scheduling, never the result of a command, unless they say otherwise.
 
 use bytes::Bytes;
 use lograft_types::Revision;
@@ -24,6 +24,14 @@ const LONG_VALUE_WORK: usize = 1024;
 
 /// The cost of finding a key's past state in the history, in scanned keys.
 const REWIND_WORK: usize = 3;
+
+/// How many times a large transaction may scan the whole store. Must never change.
+///
+/// 8: a List of a past revision costs up to seven scans, and deleting its keys one more.
+const LARGE_SCANS: u64 = 8;
+
+/// What a large transaction may cost in addition, so that it can scan a small store many times. Must never change.
+const LARGE_BASE_WORK: u64 = 1_000_000;
 
 impl Txn {
     /// Returns an upper bound on the transaction's cost, in keys, without consulting the store.
@@ -68,6 +76,14 @@ impl Store {
         let changed =
             self.changed_since(revision, &selection.range).take((max_keys - scanned).div_ceil(weight));
         scanned.saturating_add(weight * changed.count()).min(max_keys)
+    }
+
+    /// Returns the cost at which a large transaction is refused. All nodes must agree about it.
+    pub(super) fn large_work_limit(&self) -> usize {
+        let all = KeyRange::default();
+        let Usage { keys, bytes } = self.usage(&all);
+        let scan = keys + self.tombstones_in(&all) + bytes / HASHED_BYTES as u64;
+        usize::try_from(LARGE_BASE_WORK + LARGE_SCANS * scan).unwrap_or(usize::MAX)
     }
 
     /// Returns how many keys a command may touch. Counting may stop once `max_keys` is reached.

@@ -284,3 +284,26 @@ fn a_prefix_is_a_range() {
     assert_eq!(end(b"\xff"), None);
     assert_eq!(end(b""), None);
 }
+
+#[test]
+fn a_large_transaction_scans_the_store_a_bounded_number_of_times() {
+    let mut store = store();
+    let feature_level = lograft_types::level::Feature::LargeTxns.level();
+    store.apply_command(store.applied().next(), &Command::Upgrade { feature_level });
+    let success = (0..2000).map(|key| set(&format!("n/{key}"), "")).collect();
+    run(&mut store, Txn { success, ..Txn::default() });
+    let is_refused = |compare, success| {
+        let txn = Txn { compare, success, is_large: true, ..Txn::default() };
+        run(&mut store.clone(), txn).effect == Effect::Refused(Refusal::TooLarge)
+    };
+
+    let keys = CompareTarget::Range(KeyRange::prefix(&bytes("n/")));
+    let compare = Compare { keys, result: Ordering::Equal, operand: Operand::Version(1) };
+    assert!(!is_refused(vec![compare.clone(); 100], vec![delete_prefix("n/")]));
+    assert!(is_refused(vec![compare; 600], Vec::new()));
+
+    let first = Selection { limit: 1, ..Selection::all(KeyRange::default()) };
+    let oldest = Selection { sort: crate::Sort::CreateRevision, ..first.clone() };
+    assert!(!is_refused(Vec::new(), vec![Op::List(first); 600]));
+    assert!(is_refused(Vec::new(), vec![Op::List(oldest); 600]));
+}
