@@ -157,7 +157,7 @@ impl Command {
         match self {
             Self::Idempotent(_, command) | Self::Authenticated(_, command) => command.feature(),
             Self::Publish(_) => Some(Feature::ClientUrls),
-            Self::Txn(txn) if txn.is_large => Some(Feature::LargeTxns),
+            Self::Txn(txn) if txn.is_large() => Some(Feature::LargeTxns),
             Self::Access(AccessChange::EtcdRules(_)) => Some(Feature::EtcdRules),
             Self::Access(AccessChange::Logout { .. }) => Some(Feature::Logout),
             Self::Set { .. }

@@ -67,7 +67,7 @@ pub use store::past::{ChangePosition, KeyDiff, PastChange};
 pub use stored_value::{StoredValue, ValueHeader};
 pub use tombstones::{MAX_TOMBSTONES, MAX_TOMBSTONES_BYTES};
 pub use txn::{
-    ChangedTwice, Compare, CompareTarget, MAX_LARGE_RETURNED_BYTES, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op,
-    Operand, Ordering, Txn,
+    ChangedTwice, Compare, CompareTarget, LARGE_PAIR_BYTES, MAX_LARGE_RETURNED_BYTES, MAX_RETURNED_BYTES,
+    MAX_TOUCHED_KEYS, Op, Operand, Ordering, Txn,
 };
 pub use watcher::{Change, ChangeBatch, EventFilter, HistoryRead, Watcher};

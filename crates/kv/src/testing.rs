@@ -100,7 +100,7 @@ pub(crate) fn transactions(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = T
             compare,
             success,
             failure,
-            is_large: false,
+            large_result_bytes: None,
         })
     };
     let nested = op.prop_recursive(2, 12, 4, {

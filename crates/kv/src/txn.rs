@@ -26,14 +26,13 @@ pub const MAX_TOUCHED_KEYS: usize = 100_000;
 /// response, the transaction is already applied.
 pub const MAX_RETURNED_BYTES: usize = 3 << 20;
 
-/// The maximum bytes that a [large](Txn::is_large) transaction may return, counting [`LARGE_PAIR_BYTES`] more for each
-/// pair. Must never change.
+/// A higher [`Txn::large_result_bytes`] counts as this. Must never change.
 ///
 /// 128 MiB: the encoded result fits into the leader's message to the node that forwarded the transaction.
 pub const MAX_LARGE_RETURNED_BYTES: usize = 128 << 20;
 
-/// What the metadata of a pair counts towards [`MAX_LARGE_RETURNED_BYTES`]. Must never change.
-pub(crate) const LARGE_PAIR_BYTES: usize = 128;
+/// What the metadata of a pair counts towards [`Txn::large_result_bytes`]. Must never change.
+pub const LARGE_PAIR_BYTES: usize = 128;
 
 /// A transaction: comparisons, and the operations to run depending on their result.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,9 +46,10 @@ pub struct Txn {
     pub success: Vec<Op>,
     /// The operations to run if any comparison fails.
     pub failure: Vec<Op>,
-    /// Lifts [`MAX_TOUCHED_KEYS`] and [`MAX_LEASE_KEYS`](crate::MAX_LEASE_KEYS), and allows a result of
-    /// [`MAX_LARGE_RETURNED_BYTES`]. Only the outermost transaction may set it.
-    pub is_large: bool,
+    /// Makes the transaction [large](Self::is_large), and refuses it if it could return more bytes than this, counting
+    /// [`LARGE_PAIR_BYTES`] more for each pair. It is the memory that the client's node has reserved. Only the
+    /// outermost transaction may set it.
+    pub large_result_bytes: Option<usize>,
 }
 
 /// An operation of a transaction.
@@ -192,6 +192,12 @@ impl Op {
 }
 
 impl Txn {
+    /// Whether the transaction is exempt from [`MAX_TOUCHED_KEYS`], [`MAX_RETURNED_BYTES`] and
+    /// [`MAX_LEASE_KEYS`](crate::MAX_LEASE_KEYS). It may scan the whole store a few times instead.
+    pub const fn is_large(&self) -> bool {
+        self.large_result_bytes.is_some()
+    }
+
     /// Calls `visit` for the operations of all branches, other than nested transactions themselves.
     pub fn for_each_operation(&self, visit: &mut impl FnMut(&Op)) {
         for operation in self.operations() {
@@ -234,24 +240,26 @@ impl Txn {
 
     /// Returns an upper bound on the response size, if no key or value exceeds `longest` bytes.
     pub fn max_returned_bytes(&self, longest: usize) -> usize {
-        let max_bytes = if self.is_large { MAX_LARGE_RETURNED_BYTES } else { MAX_RETURNED_BYTES };
-        let (pairs, lists) = self.asked_bytes(longest, max_bytes);
-        pairs.min(max_bytes.max(longest)) + lists.min(MAX_RETURNED_BYTES + longest)
+        if let Some(bytes) = self.large_result_bytes {
+            return bytes;
+        }
+        let (pairs, lists) = self.asked_bytes(longest);
+        pairs.min(MAX_RETURNED_BYTES.max(longest)) + lists.min(MAX_RETURNED_BYTES + longest)
     }
 
-    /// Returns upper bounds on the bytes returned as pairs and by Lists, if a range returns up to `max_bytes`.
-    fn asked_bytes(&self, longest: usize, max_bytes: usize) -> (usize, usize) {
+    /// Returns upper bounds on the bytes returned as pairs and by Lists.
+    fn asked_bytes(&self, longest: usize) -> (usize, usize) {
         let asked = self.operations().map(|operation| match operation {
             Op::Set { prev_kv: true, .. } | Op::Delete { prev_kv: true, .. } | Op::Get { .. } => (longest, 0),
-            Op::DeleteRange { prev_kv: true, .. } => (max_bytes.max(longest), 0),
+            Op::DeleteRange { prev_kv: true, .. } => (MAX_RETURNED_BYTES.max(longest), 0),
             Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } => (0, 0),
-            Op::List(selection) if selection.is_complete => (max_bytes.max(longest), 0),
+            Op::List(selection) if selection.is_complete => (MAX_RETURNED_BYTES.max(longest), 0),
             Op::List(selection) if selection.keys_only || selection.count_only => {
                 (0, selection.range.key().map_or(selection.max_bytes, |key| key.len()))
             }
             // A page has at least one pair.
             Op::List(selection) => (0, selection.max_bytes.max(longest)),
-            Op::Txn(txn) => txn.asked_bytes(longest, max_bytes),
+            Op::Txn(txn) => txn.asked_bytes(longest),
         });
         asked.fold((0, 0), |(pairs, lists), (more, more_lists)| (pairs + more, lists + more_lists))
     }

@@ -4,7 +4,7 @@
 //! A node applies its limits to requests from its own clients. Requests from peers were admitted under another node's
 //! limits, so they are checked only against this module's constants, which are the same on every node.
 
-use lograft_kv::{Command, MAX_TIME_BYTES};
+use lograft_kv::{Command, MAX_LARGE_RETURNED_BYTES, MAX_TIME_BYTES};
 
 /// Limits of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,6 +149,13 @@ pub enum AutoCompaction {
 }
 
 impl Limits {
+    /// The most bytes that a large transaction may return. They are reserved at once, so they must fit into a user's
+    /// response memory. Half of that leaves room for the user's other requests.
+    pub fn max_large_result_bytes(&self) -> usize {
+        let largest_response_bytes = self.max_list_bytes.max(self.max_key_bytes + self.max_value_bytes);
+        (self.max_pending_bytes / 2).max(largest_response_bytes).min(MAX_LARGE_RETURNED_BYTES)
+    }
+
     /// The most comparisons and operations in a transaction, including nested ones. It bounds the time to validate,
     /// authorize and apply one.
     pub const fn max_total_txn_ops(&self) -> usize {

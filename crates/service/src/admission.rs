@@ -474,10 +474,21 @@ impl Reservation {
         bytes: usize,
         deadline: Instant,
     ) -> Result<ResponsePermit, Error> {
-        let Some((pool, bytes)) = self.response_cost(bytes) else { return Ok(ResponsePermit::default()) };
+        let bytes = self.response_cost(bytes).map_or(0, |(_, bytes)| bytes);
+        self.reserve_whole_response(bytes, deadline).await
+    }
+
+    /// Like [`Self::reserve_response`], but also charges the pool for what exceeds the connection's limit.
+    pub(crate) async fn reserve_whole_response(
+        &self,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Result<ResponsePermit, Error> {
+        let Some((pool, own_bytes)) = self.response_cost(bytes) else { return Ok(ResponsePermit::default()) };
         let connection = &self.0.connection;
         let permit = async {
-            let own = Arc::clone(&connection.response_bytes).acquire_many_owned(permits(bytes)).await.ok()?;
+            let own =
+                Arc::clone(&connection.response_bytes).acquire_many_owned(permits(own_bytes)).await.ok()?;
             Some(ResponsePermit(Some((own, pool.wait(self.tenant(), bytes, deadline).await?))))
         };
         // Boxed to keep the enclosing future small, because most responses never reach this point.
@@ -594,7 +605,7 @@ impl ResponsePermit {
     fn shrink_to(&mut self, bytes: usize) {
         if let Some((own, pooled)) = &mut self.0 {
             let excess = pooled.amount().saturating_sub(bytes);
-            drop((own.split(excess.min(own.num_permits())), pooled.split(excess)));
+            drop((own.split(own.num_permits().saturating_sub(bytes)), pooled.split(excess)));
         }
     }
 }

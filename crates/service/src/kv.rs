@@ -282,7 +282,7 @@ impl Service {
                 let found = Selection { range, limit: 1, max_bytes, keys_only: true, ..Selection::default() };
                 let (success, failure) = (vec![operation], vec![Op::List(found)]);
                 let compare = compare.into_iter().collect();
-                Command::Txn(Txn { if_lease, compare, success, failure, is_large: false })
+                Command::Txn(Txn { if_lease, compare, success, failure, large_result_bytes: None })
             }
             Op::DeleteRange { .. } | Op::Get { .. } | Op::List(_) | Op::Txn(_) => {
                 unreachable!("the operation must be a Set or a Delete")

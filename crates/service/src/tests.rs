@@ -540,10 +540,14 @@ async fn a_large_write_waits_for_memory_before_it_is_applied() {
     fixture.script.hold_writes();
     let write = || async {
         let success = vec![Op::DeleteRange { range: KeyRange::default(), prev_kv: true }];
-        let command = Command::Txn(Txn { success, is_large: true, ..Txn::default() });
+        let command = Command::Txn(Txn {
+            success,
+            large_result_bytes: Some(limits.max_large_result_bytes()),
+            ..Txn::default()
+        });
         fixture.service.write(&fixture.context("").await, command).await.map(drop)
     };
-    for _ in 0..4 {
+    for _ in 0..2 {
         assert!(fixture.abandon(write()).await);
     }
     assert!(!fixture.abandon(write()).await);
@@ -570,4 +574,29 @@ async fn a_write_that_is_authorized_again_may_become_large() {
     assert!(fixture.abandon(set_roles(["ann".to_owned()].into()).map(|_| Ok(()))).await);
     fixture.script.release();
     write.await.unwrap();
+}
+
+#[tokio::test]
+async fn a_large_result_is_charged_whole_or_its_write_is_not_applied() {
+    let limits = Limits {
+        allows_large_txns: true,
+        max_pending_bytes: 24 << 20,
+        request_timeout_ms: LONG_MS,
+        ..Limits::default()
+    };
+    let fixture = Fixture::with_limits(&limits).await;
+    let upgrade = ClientRequest::Write(Command::Upgrade { feature_level: lograft_types::level::CURRENT });
+    fixture.service.handle().request(upgrade, RequestOptions::default()).await.unwrap();
+    fixture.swap(1 << 20).await.unwrap();
+    let context = fixture.context("").await;
+    let read_and_delete = |reads: usize| {
+        let mut success = vec![Op::Get { key: "k".into() }; reads];
+        success.push(Op::Delete { key: "k".into(), prev_kv: false });
+        fixture.service.txn(&context, Txn { success, ..Txn::default() }, None, Consistency::Linearizable)
+    };
+
+    let error = read_and_delete(12).await.map(drop).unwrap_err();
+    assert_eq!((error.reason, error.outcome), (Reason::TxnTooLarge, Some(WriteOutcome::NotApplied)));
+    assert!(read_and_delete(11).await.unwrap().value.is_change());
+    assert!(fixture.admission.reserved_bytes() > 11 << 20);
 }

@@ -3,8 +3,8 @@
 use lograft_actor::tasks::spawn;
 use lograft_actor::tenants::PoolPermit;
 use lograft_kv::{
-    Command, Effect, KeyRange, MAX_LARGE_RETURNED_BYTES, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Refusal,
-    Store, Txn,
+    Command, Effect, KeyRange, LARGE_PAIR_BYTES, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Refusal, Store,
+    Txn,
 };
 use lograft_node::{ClientRequest, Consistency, ResponseBody};
 use lograft_types::Reason;
@@ -62,12 +62,15 @@ impl Service {
     }
 
     async fn submit_large(&self, context: &RequestContext, txn: &Txn) -> Result<Reply<Effect>, Error> {
-        let large = Command::Txn(Txn { is_large: true, ..txn.clone() });
+        let max_bytes = self.limits().max_large_result_bytes();
+        let large_result_bytes = Some(large_result_bytes(txn, max_bytes));
+        let large = Command::Txn(Txn { large_result_bytes, ..txn.clone() });
         let command = self.0.authorizer.authorize_write(context, large).await?;
         let reply = self.submit(context, &command).await?;
         if matches!(reply.value, Effect::Refused(Refusal::TooLarge)) {
             let message = format!(
-                "the write would return more than {MAX_LARGE_RETURNED_BYTES} bytes: process fewer keys at a time"
+                "the write could return more than {max_bytes} bytes (see --max-pending-bytes), or would scan \
+                 the same keys too often: process fewer keys at a time"
             );
             return Err(Error::new(Reason::TxnTooLarge, message).not_applied());
         }
@@ -144,9 +147,11 @@ impl Service {
         if let Some(permit) = permit
             && !matches!(outcome.effect, Effect::Refused(_))
         {
+            // A large transaction is refused unless its pairs fit into the reservation.
+            let bytes = if is_large(command) { 0 } else { effect_bytes(&outcome.effect) };
             // Enlarge the reservation if the returned values are larger than estimated. If no memory is free, fail
             // instead of waiting, because the result would occupy unreserved memory during the wait.
-            let permit = context.reservation.grow(permit, effect_bytes(&outcome.effect)).ok_or_else(|| {
+            let permit = context.reservation.grow(permit, bytes).ok_or_else(|| {
                 let message = "outcome unknown: no memory is available for the write's result: receive the \
                  responses to your outstanding requests to free memory, then retry with the same request id";
                 Error::new(Reason::Overloaded, message).with_outcome(WriteOutcome::Unknown)
@@ -168,7 +173,11 @@ impl Service {
         let cost = view.map_or(worst, |(_, store)| Cost::estimate(context, &store, command, worst));
         // Reserve response memory before work quota. If the client is not reading its responses, the wait for memory
         // can be long, and the request must not hold work quota during that time.
-        let response = context.reservation.reserve_response(cost.response_bytes, context.deadline).await?;
+        let response = if is_large(command) {
+            context.reservation.reserve_whole_response(cost.response_bytes, context.deadline).await?
+        } else {
+            context.reservation.reserve_response(cost.response_bytes, context.deadline).await?
+        };
         let work = match cost.keys {
             0 => None,
             keys => Some(context.reservation.reserve_work(Work::Write(keys), context.deadline).await?),
@@ -204,7 +213,7 @@ impl Cost {
             Command::Txn(txn) => {
                 let keys = if worst.keys == 0 { 0 } else { store.count_txn_keys(txn, MAX_TOUCHED_KEYS) };
                 // A large result is not estimated, so that it never lacks memory once the write is applied.
-                let response_bytes = if txn.is_large && worst.response_bytes >= MAX_LARGE_RETURNED_BYTES {
+                let response_bytes = if txn.is_large() {
                     worst.response_bytes
                 } else {
                     returned_bytes(store, txn)
@@ -219,6 +228,34 @@ impl Cost {
             _ => Self::default(),
         }
     }
+}
+
+fn is_large(command: &Command) -> bool {
+    matches!(command.inner(), Command::Txn(txn) if txn.is_large())
+}
+
+/// The memory to reserve for the result of a large transaction: `max_bytes`, unless it needs less whatever is stored.
+fn large_result_bytes(txn: &Txn, max_bytes: usize) -> usize {
+    let mut total_bytes = 0;
+    txn.for_each_operation(&mut |operation: &Op| {
+        let bytes = match operation {
+            Op::Set { prev_kv: false, .. }
+            | Op::Delete { prev_kv: false, .. }
+            | Op::DeleteRange { prev_kv: false, .. } => 0,
+            Op::List(selection) if selection.count_only => 0,
+            Op::List(selection) if selection.keys_only => {
+                selection.range.key().map_or(max_bytes, |key| key.len() + LARGE_PAIR_BYTES)
+            }
+            Op::Set { .. }
+            | Op::Delete { .. }
+            | Op::DeleteRange { .. }
+            | Op::Get { .. }
+            | Op::List(_)
+            | Op::Txn(_) => max_bytes,
+        };
+        total_bytes = max_bytes.min(total_bytes + bytes);
+    });
+    total_bytes
 }
 
 /// An upper bound on the number of results and key-value pairs that a transaction would return from `store`.

@@ -238,7 +238,7 @@ fn transaction(request: pb::TxnRequest) -> Result<Txn, Failure> {
     };
     Ok(Txn {
         if_lease: None,
-        is_large: false,
+        large_result_bytes: None,
         compare: request.compare.into_iter().map(compare).collect::<Result<_, _>>()?,
         success: request.success.into_iter().map(operation).collect::<Result<_, _>>()?,
         failure: request.failure.into_iter().map(operation).collect::<Result<_, _>>()?,

@@ -45,7 +45,7 @@ impl Converter<'_> {
         };
         Ok(Txn {
             if_lease: None,
-            is_large: false,
+            large_result_bytes: None,
             compare,
             success: operations(txn.success)?,
             failure: operations(txn.failure)?,

@@ -49,7 +49,7 @@ const SORTS: [(Sort, &str); 5] = [
 
 /// Appends a transaction without its closing brace.
 pub(super) fn append_fields<'a>(txn: &'a Txn, json: &mut Vec<u8>, raw: &mut RawValues<'a>) {
-    let Txn { if_lease, compare, success, failure, is_large } = txn;
+    let Txn { if_lease, compare, success, failure, large_result_bytes } = txn;
     json.extend_from_slice(br#"{"command":"TXN","compare":"#);
     append_list(compare, append_compare, json);
     json.extend_from_slice(br#","success":"#);
@@ -59,8 +59,8 @@ pub(super) fn append_fields<'a>(txn: &'a Txn, json: &mut Vec<u8>, raw: &mut RawV
     if let Some(lease) = if_lease {
         append_more(json, format_args!(r#""if_lease":{lease}"#));
     }
-    if *is_large {
-        json.extend_from_slice(br#","large":true"#);
+    if let Some(bytes) = large_result_bytes {
+        append_more(json, format_args!(r#""large":{bytes}"#));
     }
 }
 
@@ -239,7 +239,7 @@ struct RawOp<'a> {
     keep_lease: Option<bool>,
     keep_value: Option<bool>,
     if_lease: Option<LeaseId>,
-    large: Option<bool>,
+    large: Option<usize>,
     compare: Option<Vec<RawCompare<'a>>>,
     success: Option<Vec<RawOp<'a>>>,
     failure: Option<Vec<RawOp<'a>>>,
@@ -274,9 +274,11 @@ struct RawCompare<'a> {
 pub(super) fn decode(json: &[u8], rest: &mut &[u8]) -> Result<Command, CommandError> {
     let mut raw: RawOp<'_> = serde_json::from_slice(json).map_err(|error| malformed(&error))?;
     let (user, id, issued) = (raw.user.take(), raw.request_id.take(), raw.issued_revision.take());
-    let is_large = raw.large.take().unwrap_or_default();
+    let large_result_bytes = raw.large.take();
     match decode_op(raw, rest)? {
-        Op::Txn(txn) => with_user(with_request_id(Command::Txn(Txn { is_large, ..txn }), id, issued)?, user),
+        Op::Txn(txn) => {
+            with_user(with_request_id(Command::Txn(Txn { large_result_bytes, ..txn }), id, issued)?, user)
+        }
         _ => unreachable!("the caller should have checked that the command is TXN"),
     }
 }
@@ -341,7 +343,7 @@ fn decode_op(raw: RawOp<'_>, rest: &mut &[u8]) -> Result<Op, CommandError> {
             let failure = raw.failure.ok_or_else(|| missing("failure"))?;
             Op::Txn(Txn {
                 if_lease: raw.if_lease,
-                is_large: false,
+                large_result_bytes: None,
                 compare: compare.into_iter().map(decode_compare).collect::<Result<_, _>>()?,
                 success: success.into_iter().map(|op| decode_op(op, rest)).collect::<Result<_, _>>()?,
                 failure: failure.into_iter().map(|op| decode_op(op, rest)).collect::<Result<_, _>>()?,

@@ -21,6 +21,8 @@ pub(super) struct Plan<'t> {
     user: Option<&'t str>,
     /// See [`Txn::is_large`].
     is_large: bool,
+    /// See [`Txn::large_result_bytes`].
+    large_result_bytes: usize,
     /// Whether the comparisons hold, for the transaction and each nested one that will run, in execution order.
     pub(super) decisions: Vec<bool>,
     /// The number of keys in range deletes, range comparisons and scans; capped at [`Self::max_counted_keys`].
@@ -31,7 +33,7 @@ pub(super) struct Plan<'t> {
     written: Vec<(&'t Bytes, usize)>,
     /// The count and total bytes of the returned pairs, excluding those of Lists that may be cut short.
     returned: (usize, usize),
-    /// Whether a large transaction exceeds [`MAX_LARGE_RETURNED_BYTES`], which ends the planning.
+    /// Whether a large transaction returns too much, which ends the planning.
     is_over_budget: bool,
     /// An upper bound on the number of keys that the operations so far delete.
     deleted_keys: usize,
@@ -46,9 +48,10 @@ pub(super) struct Plan<'t> {
 impl<'t> Plan<'t> {
     /// Creates an empty plan for a user's transaction.
     pub(super) fn new(store: &Store, user: Option<&'t str>, txn: &Txn) -> Self {
-        let is_large = txn.is_large;
+        let is_large = txn.is_large();
+        let large_result_bytes = txn.large_result_bytes.unwrap_or(0).min(MAX_LARGE_RETURNED_BYTES);
         let max_counted_keys = if is_large { store.large_work_limit() } else { MAX_TOUCHED_KEYS + 1 };
-        Self { user, is_large, max_counted_keys, ..Self::default() }
+        Self { user, is_large, large_result_bytes, max_counted_keys, ..Self::default() }
     }
 
     /// How many more keys are counted; 0 if the transaction touches too many.
@@ -74,14 +77,14 @@ impl<'t> Plan<'t> {
     fn add_returned(&mut self, key: &[u8], value_bytes: usize) {
         self.returned.0 += 1;
         self.returned.1 += key.len() + value_bytes;
-        self.is_over_budget |= self.returned.0 > 1 && self.remaining_bytes().is_none();
+        self.is_over_budget |= self.remaining_bytes().is_none();
     }
 
     /// What a large transaction may still return; `None` if it returns too much. Others are planned to their end.
     const fn remaining_bytes(&self) -> Option<usize> {
         let (pairs, bytes) = self.returned;
         if self.is_large {
-            MAX_LARGE_RETURNED_BYTES.checked_sub(bytes + pairs * LARGE_PAIR_BYTES)
+            self.large_result_bytes.checked_sub(bytes + pairs * LARGE_PAIR_BYTES)
         } else {
             Some(usize::MAX)
         }

@@ -95,7 +95,7 @@ fn all_comparisons_are_evaluated_before_any_operation() {
         success: vec![set("c", "yes")],
         failure: vec![set("c", "no")],
         if_lease: None,
-        is_large: false,
+        large_result_bytes: None,
     };
     run(&mut store, Txn { success: vec![set("a", "2"), Op::Txn(inner)], ..Txn::default() });
     assert_eq!(store.get(b"c").map(|stored| stored.value()), Some(&b"yes"[..]));
@@ -188,7 +188,11 @@ fn a_large_transaction_needs_its_feature_level_and_has_a_bounded_result() {
     let mut store = store();
     let value = "x".repeat(MAX_RETURNED_BYTES);
     run(&mut store, Txn { success: vec![set("n", &value)], ..Txn::default() });
-    let large = |reads: usize| Txn { success: vec![get("n"); reads], is_large: true, ..Txn::default() };
+    let large = |reads: usize| Txn {
+        success: vec![get("n"); reads],
+        large_result_bytes: Some(MAX_LARGE_RETURNED_BYTES),
+        ..Txn::default()
+    };
     assert_eq!(run(&mut store, large(2)).effect, Effect::Refused(Refusal::UpgradeRequired));
 
     let feature_level = lograft_types::level::Feature::LargeTxns.level();
@@ -293,7 +297,8 @@ fn a_large_transaction_scans_the_store_a_bounded_number_of_times() {
     let success = (0..2000).map(|key| set(&format!("n/{key}"), "")).collect();
     run(&mut store, Txn { success, ..Txn::default() });
     let is_refused = |compare, success| {
-        let txn = Txn { compare, success, is_large: true, ..Txn::default() };
+        let txn =
+            Txn { compare, success, large_result_bytes: Some(MAX_LARGE_RETURNED_BYTES), ..Txn::default() };
         run(&mut store.clone(), txn).effect == Effect::Refused(Refusal::TooLarge)
     };
 
