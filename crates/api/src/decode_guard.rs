@@ -3,20 +3,36 @@
 //! An empty list element takes two bytes on the wire but hundreds in memory. With only a size limit, even an
 //! unauthenticated client could keep a node decoding for longer than the election timeout.
 
+use lograft_actor::tenants::PoolPermit;
 use lograft_node::Limits;
 use lograft_proto::pipeline::MAX_OPERATIONS;
-use lograft_service::{Error, Reason};
+use lograft_service::{Error, Reason, RequestContext};
 
 /// The maximum number of fields and list elements in a request, unless `--max-txn-ops` needs more.
 ///
 /// 16,384 is far more than the largest transaction needs. Decoding that many fields takes about as long as receiving a
 /// request of the maximum size.
-const MAX_FIELDS: usize = 16_384;
+pub(crate) const MAX_FIELDS: usize = 16_384;
 
-/// The most fields that one operation of a transaction needs.
-const OPERATION_FIELDS: usize = 16;
+/// The most counted protobuf fields that one operation of a transaction needs: its list element, its kind, and the
+/// lease of a nested transaction.
+const OPERATION_FIELDS: usize = 3;
 
-/// The maximum number of fields and list elements in a request.
+/// The most JSON fields that one operation of a transaction needs.
+const JSON_OPERATION_FIELDS: usize = 16;
+
+/// The memory that a JSON object takes while it is decoded, which is mostly the first node of its map.
+const JSON_OBJECT_BYTES: usize = 1024;
+
+/// The memory that each further field or list element takes.
+const JSON_FIELD_BYTES: usize = 128;
+
+/// The maximum number of fields and list elements in a JSON request.
+pub(crate) fn max_json_fields(limits: &Limits) -> usize {
+    MAX_FIELDS.max(JSON_OPERATION_FIELDS * limits.max_total_txn_ops())
+}
+
+/// The maximum number of counted fields and list elements in a protobuf request.
 pub(crate) fn max_fields(limits: &Limits) -> usize {
     MAX_FIELDS.max(OPERATION_FIELDS * limits.max_total_txn_ops())
 }
@@ -97,27 +113,41 @@ fn next_field<'m>(message: &mut &'m [u8]) -> Option<(usize, &'m [u8])> {
     Some((key >> 3, if has_length { content } else { &[] }))
 }
 
-/// Checks the field count of a JSON document.
+/// Checks the field count of a JSON document. With more than [`MAX_FIELDS`], it also reserves the memory for decoding.
 ///
 /// # Errors
-/// Fails if the document has too many fields.
-pub(crate) fn check_json(document: &[u8], max_fields: usize) -> Result<(), Error> {
-    if document.len() <= max_fields {
-        return Ok(());
+/// Fails if the document has too many fields, or the memory is not available.
+pub(crate) fn admit_json(
+    context: &RequestContext,
+    document: &[u8],
+    max_fields: usize,
+) -> Result<Option<PoolPermit>, Error> {
+    match check_json(document, max_fields)? {
+        0 => Ok(None),
+        bytes => context.reservation().reserve_queued(bytes).map(Some),
     }
+}
+
+/// Checks the field count of a JSON document, and returns the bytes to reserve for decoding it.
+fn check_json(document: &[u8], max_fields: usize) -> Result<usize, Error> {
+    if document.len() <= MAX_FIELDS {
+        return Ok(0);
+    }
+    let mut decoded_bytes = 0;
     let (mut bytes, mut is_in_text, mut fields) = (document.iter(), false, 0);
     while let Some(byte) = bytes.next() {
         match byte {
             b'"' => is_in_text = !is_in_text,
             b'\\' => _ = bytes.next(),
             b',' | b'{' if !is_in_text => {
+                decoded_bytes += if *byte == b'{' { JSON_OBJECT_BYTES } else { JSON_FIELD_BYTES };
                 fields += 1;
                 check_count(fields, max_fields)?;
             }
             _ => {}
         }
     }
-    Ok(())
+    Ok(if fields > MAX_FIELDS { decoded_bytes } else { 0 })
 }
 
 fn check_count(fields: usize, max_fields: usize) -> Result<(), Error> {
@@ -150,6 +180,18 @@ mod tests {
         };
         assert_eq!(fields(true, 1024), fields(true, 128));
         assert_eq!(fields(true, 10_000), fields(false, 10_000));
+    }
+
+    #[test]
+    fn the_elements_of_a_large_transaction_are_bounded_or_charged() {
+        let limits = Limits { allows_large_txns: true, ..Limits::default() };
+        let count = limits.max_total_txn_ops();
+        let set = v1::Op { op: Some(v1::op::Op::Set(v1::SetRequest::default())) };
+        assert!(TXN.check(&nested(vec![set; count]), max_fields(&limits)).is_ok());
+        assert!(TXN.check(&nested(vec![v1::Op::default(); 4 * count]), max_fields(&limits)).is_err());
+
+        let charged_bytes = check_json("{},".repeat(count).as_bytes(), max_json_fields(&limits)).unwrap();
+        assert!(charged_bytes > count * JSON_OBJECT_BYTES);
     }
 
     #[test]

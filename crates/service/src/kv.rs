@@ -233,7 +233,8 @@ impl Service {
         request_id: Option<RequestId>,
         consistency: Consistency,
     ) -> Result<Reply<TxnEffect>, Error> {
-        validate::txn(&mut txn, self.limits())?;
+        let memory_bytes = validate::txn(&mut txn, self.limits())?;
+        context.reservation.cover_body(memory_bytes)?;
         if txn.is_write() {
             let Reply { header, value } =
                 self.write(context, with_request_id(Command::Txn(txn), request_id)?).await?;

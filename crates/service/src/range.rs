@@ -350,7 +350,8 @@ impl Service {
         consistency: Consistency,
         measure: Measure,
     ) -> Result<Reply<Read>, Error> {
-        validate::txn(&mut txn, self.limits())?;
+        let memory_bytes = validate::txn(&mut txn, self.limits())?;
+        context.reservation.cover_body(memory_bytes)?;
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         self.0.traffic.txn(context, &txn);
@@ -383,7 +384,7 @@ impl Service {
             }
         };
         let view = large.iter().any(Option::is_some).then(|| Parked::new(store));
-        context.reservation.cover_body(held_bytes)?;
+        context.reservation.cover_body(memory_bytes + held_bytes)?;
         context.reserve_response(inline_bytes).await?;
         let scan = |((cursor, encoded_bytes), view): ((Cursor, usize), _)| {
             let permission = StreamPermission::Read(cursor.selection.range.clone());

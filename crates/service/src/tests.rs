@@ -600,3 +600,14 @@ async fn a_large_result_is_charged_whole_or_its_write_is_not_applied() {
     assert!(read_and_delete(11).await.unwrap().value.is_change());
     assert!(fixture.admission.reserved_bytes() > 11 << 20);
 }
+
+#[tokio::test]
+async fn a_transaction_of_many_small_operations_is_charged_for_each() {
+    let fixture = Fixture::with_auth().await;
+    let success = vec![Op::Txn(Txn::default()); 64];
+    let success = vec![Op::Txn(Txn { success, ..Txn::default() }); 64];
+    let context = fixture.context("root").await;
+    let txn = Txn { success, ..Txn::default() };
+    fixture.service.txn(&context, txn, None, Consistency::Linearizable).await.unwrap();
+    assert!(fixture.admission.reserved_bytes() > 64 * 64 * size_of::<Op>());
+}

@@ -12,6 +12,10 @@ use crate::{Error, MAX_QUOTED_BYTES, quote};
 /// A log entry has space for the default number of operations. Each further one counts as this many bytes of values.
 const OPERATION_BYTES: usize = 384;
 
+/// The memory that an operation takes besides its keys and values: the copies of the command, its encoding and its
+/// result.
+const OPERATION_MEMORY_BYTES: usize = 1024;
+
 /// How deeply transactions may be nested, including the outermost. Far below what the JSON parser of the log accepts.
 const MAX_DEPTH: usize = 16;
 
@@ -166,8 +170,9 @@ pub(crate) fn selection(selection: &mut Selection, max_bytes: usize, limits: &Li
     range(&selection.range, limits)
 }
 
-/// Checks a transaction, and divides the byte limit of one page among its List operations.
-pub(crate) fn txn(txn: &mut Txn, limits: &Limits) -> Result<(), Error> {
+/// Checks a transaction, and divides the byte limit of one page among its List operations. Returns the memory to
+/// reserve for it, in bytes, if it has more than the default number of operations, and 0 otherwise.
+pub(crate) fn txn(txn: &mut Txn, limits: &Limits) -> Result<usize, Error> {
     let (mut operations, mut lists) = (0, 0);
     count(txn, 1, limits.max_txn_ops, &mut operations, &mut lists)?;
     if operations > limits.max_total_txn_ops() {
@@ -184,10 +189,10 @@ pub(crate) fn txn(txn: &mut Txn, limits: &Limits) -> Result<(), Error> {
         Error::rejected(Reason::DuplicateKey, message)
     })?;
     // Followers reject a larger log entry, even if `--max-request-bytes` allows the request.
-    match txn.size_bytes()
-        + operations.saturating_sub(Limits::default().max_total_txn_ops()) * OPERATION_BYTES
-    {
-        ..=LARGEST_VALUE_BYTES => Ok(()),
+    let further_operations = operations.saturating_sub(Limits::default().max_total_txn_ops());
+    match txn.size_bytes() + further_operations * OPERATION_BYTES {
+        ..=LARGEST_VALUE_BYTES if further_operations == 0 => Ok(0),
+        ..=LARGEST_VALUE_BYTES => Ok(2 * txn.size_bytes() + operations * OPERATION_MEMORY_BYTES),
         bytes => Err(Error::rejected(
             Reason::RequestTooLarge,
             format!("the transaction has {bytes} bytes, the limit is {LARGEST_VALUE_BYTES}"),

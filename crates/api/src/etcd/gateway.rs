@@ -22,7 +22,7 @@ use tonic::{Code, Status};
 use super::error::status;
 use super::{gateway_path, not_offered};
 use crate::call::Call;
-use crate::decode_guard::max_fields;
+use crate::decode_guard::{MAX_FIELDS, admit_json, max_fields, max_json_fields};
 use crate::grpc::is_grpc;
 use crate::grpc::transport::{PREFIX_BYTES, read_ahead};
 use crate::http::body::{self, BodyLimit};
@@ -91,13 +91,19 @@ async fn run(
     let method = method?;
     let (descriptor, max_bytes) = (json::descriptor(method), method.limit.bytes(call.limits()));
     let (input, max_fields) = (descriptor.input(), max_fields(call.limits()));
+    // A method without nesting has no long lists, and the messages of a stream are decoded on this thread.
+    let max_json_fields = if method.nesting.is_some() { max_json_fields(call.limits()) } else { MAX_FIELDS };
+    let context = call.context.clone();
     // The encoded message has the same size limit as over gRPC.
-    let parse = move |text: &[u8]| match json::parse(input.clone(), text, max_fields)? {
-        message if message.len() <= max_bytes => method.check(message, max_fields),
-        message => Err(Error::rejected(
-            Reason::RequestTooLarge,
-            format!("request is {} bytes, the limit is {max_bytes}", message.len()),
-        )),
+    let parse = move |text: &[u8]| {
+        let _memory = admit_json(&context, text, max_json_fields)?;
+        match json::parse(input.clone(), text)? {
+            message if message.len() <= max_bytes => method.check(message, max_fields),
+            message => Err(Error::rejected(
+                Reason::RequestTooLarge,
+                format!("request is {} bytes, the limit is {max_bytes}", message.len()),
+            )),
+        }
     };
     let running = match method.handler {
         Handler::Single(handler) => {

@@ -108,9 +108,10 @@ pub(super) async fn decode<T: Send + 'static>(
     body: Bytes,
     parse: impl FnOnce(&str) -> Result<T, String> + Send + 'static,
 ) -> Result<T, Error> {
-    let max_fields = decode_guard::max_fields(call.limits());
+    let max_fields = decode_guard::max_json_fields(call.limits());
+    let context = call.context.clone();
     call.offload(body.len(), move || {
-        decode_guard::check_json(&body, max_fields)?;
+        let _memory = decode_guard::admit_json(&context, &body, max_fields)?;
         let text = str::from_utf8(&body).map_err(|error| super::query::not_utf8("the body", &error))?;
         parse(text).map_err(Error::invalid)
     })

@@ -15,7 +15,6 @@ use serde::de::DeserializeSeed;
 
 use super::known_fields::KnownFields;
 use crate::call::Call;
-use crate::decode_guard;
 use crate::error::shorten;
 use crate::etcd::large::chunk;
 use crate::grpc::transport::PREFIX_BYTES;
@@ -39,11 +38,10 @@ pub(super) fn descriptor(method: &Method) -> MethodDescriptor {
 
 /// Converts the first document in `text` to an encoded message. As in etcd, no document and `null` are an empty
 /// message, and whatever follows the document is ignored.
-pub(super) fn parse(descriptor: MessageDescriptor, text: &[u8], max_fields: usize) -> Result<Bytes, Error> {
+pub(super) fn parse(descriptor: MessageDescriptor, text: &[u8]) -> Result<Bytes, Error> {
     if matches!(text.trim_ascii_start(), [] | [b'n', b'u', b'l', b'l', ..]) {
         return Ok(Bytes::new());
     }
-    decode_guard::check_json(text, max_fields)?;
     let fields = KnownFields { kind: Kind::Message(descriptor.clone()), is_list: false };
     let document = fields.deserialize(&mut serde_json::Deserializer::from_slice(text));
     match document.and_then(|document| DynamicMessage::deserialize(descriptor, document)) {
