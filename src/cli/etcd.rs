@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
-use lograft_config::etcd::{TABLE, Translation, translate};
+use lograft_config::etcd::{LogOutput, TABLE, Translation, translate};
 use lograft_server::server::preflight::{self, Finding, Grade};
 use lograft_types::ETCD_VERSION;
 use tracing::{info, warn};
@@ -47,8 +47,10 @@ pub(super) fn run(flags: &[String], colored: bool) -> Result<(), Failure> {
     if has("check") {
         return check(flags, &env);
     }
-    let Translation { config, ignored, warnings } = translate(flags, &env)?;
-    let _log = logging::start(config.log_level, config.log_format, colored);
+    let Translation { config, log_outputs, ignored, warnings } = translate(flags, &env)?;
+    let colored = colored && log_outputs.iter().all(|output| *output == LogOutput::Stderr);
+    let _log =
+        logging::start(logging::Tee::open(&log_outputs)?, config.log_level, config.log_format, colored);
     info!(version = env!("CARGO_PKG_VERSION"), data_dir = %config.data_dir.display(), "starting Lograft in place of etcd");
     if !ignored.is_empty() {
         warn!(settings = ignored.join(", "), "these settings of etcd have no effect in Lograft");

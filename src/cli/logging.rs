@@ -1,4 +1,4 @@
-//! Diagnostic logging to stderr, through a queue, so that a stalled reader never blocks a node.
+//! Diagnostic logging through a queue, so that a stalled reader never blocks a node.
 //!
 //! The calling thread formats each event and pushes it onto a bounded queue, and a dedicated thread writes it. If the
 //! queue is full, the line is dropped and counted; the count is logged when the queue drains. See
@@ -9,8 +9,11 @@
 //! # Caveats
 //! - Lines in the queue are lost if the process is killed. Call [`flush`] before an abort.
 
+use std::collections::BTreeSet;
 use std::fmt;
+use std::fs::{self, File};
 use std::io::Write;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
@@ -30,7 +33,10 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use lograft_actor::sanitize::sanitize;
+use lograft_config::etcd::LogOutput;
 use lograft_config::{LogFormat, LogLevel};
+
+use super::exit::{Code, Failure};
 
 /// The maximum number of queued log lines.
 const MAX_QUEUED_LINES: usize = 4096;
@@ -45,7 +51,7 @@ const LAST_LINES: Duration = Duration::from_millis(500);
 
 static QUEUE: OnceLock<LogQueue> = OnceLock::new();
 
-/// Flushes the log queue when dropped, waiting only briefly if stderr is blocked.
+/// Flushes the log queue when dropped, waiting only briefly if the output is blocked.
 #[derive(Debug)]
 #[must_use]
 pub struct LogGuard(());
@@ -56,9 +62,60 @@ impl Drop for LogGuard {
     }
 }
 
-/// Sends the program's log to stderr, and panics into the log. A second call changes nothing.
-pub fn start(level: LogLevel, format: LogFormat, colored: bool) -> LogGuard {
-    let queue = QUEUE.get_or_init(|| LogQueue::start(std::io::stderr(), format)).clone();
+/// Writes to several outputs. One that fails, such as a file on a full disk, does not affect the others.
+pub(super) struct Tee(Vec<Box<dyn Write + Send>>);
+
+impl Tee {
+    pub(super) fn open(outputs: &BTreeSet<LogOutput>) -> Result<Self, Failure> {
+        let mut sinks: Vec<Box<dyn Write + Send>> = Vec::new();
+        for output in outputs {
+            match output {
+                LogOutput::Stdout => sinks.push(Box::new(std::io::stdout())),
+                LogOutput::Stderr => sinks.push(Box::new(std::io::stderr())),
+                LogOutput::File { path, creates_dirs } => {
+                    let file = open_file(path, *creates_dirs).map_err(|error| {
+                        let message = format!("--log-outputs: cannot open {}: {error}", path.display());
+                        Failure::new(Code::Error, message)
+                    })?;
+                    sinks.push(Box::new(file));
+                }
+            }
+        }
+        Ok(Self(sinks))
+    }
+}
+
+impl Write for Tee {
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        for sink in &mut self.0 {
+            drop(sink.write_all(line));
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        for sink in &mut self.0 {
+            drop(sink.flush());
+        }
+        Ok(())
+    }
+}
+
+fn open_file(path: &Path, creates_dirs: bool) -> std::io::Result<File> {
+    if creates_dirs && let Some(dir) = path.parent() {
+        fs::create_dir_all(dir)?;
+    }
+    File::options().create(true).append(true).open(path)
+}
+
+/// Sends the program's log to `sink`, and panics into the log. A second call changes nothing.
+pub fn start(
+    sink: impl Write + Send + 'static,
+    level: LogLevel,
+    format: LogFormat,
+    colored: bool,
+) -> LogGuard {
+    let queue = QUEUE.get_or_init(|| LogQueue::start(sink, format)).clone();
     let (own, others) = match level {
         LogLevel::Error => (LevelFilter::ERROR, LevelFilter::ERROR),
         LogLevel::Warn => (LevelFilter::WARN, LevelFilter::WARN),
@@ -196,7 +253,7 @@ fn write_lines(
 ) {
     while let Ok(message) = receiver.recv() {
         match message {
-            // A failure to write to stderr cannot be reported anywhere.
+            // A failure to write the log cannot be reported anywhere.
             Message::Line(line) => {
                 drop(sink.write_all(&line));
                 shared.queued_bytes.fetch_sub(line.len(), Ordering::Relaxed);
@@ -208,7 +265,7 @@ fn write_lines(
         }
         let dropped = shared.dropped_lines.swap(0, Ordering::Relaxed);
         if dropped > 0 {
-            let text = format!("{dropped} log lines were dropped: stderr is not read fast enough");
+            let text = format!("{dropped} log lines were dropped: the output is not read fast enough");
             let line = match format {
                 LogFormat::Console => format!("WARN {text}\n"),
                 LogFormat::Json => format!("{{\"level\":\"WARN\",\"message\":\"{text}\"}}\n"),

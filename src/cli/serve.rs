@@ -18,7 +18,7 @@ pub(super) fn run(args: &ServeArgs, colored: bool) -> Result<(), Failure> {
         return Err(ConfigError::Contradiction(message).into());
     }
     let config = ServerConfig::from_layers(&layers(&args.flags)?)?;
-    let _log = logging::start(config.log_level, config.log_format, colored);
+    let _log = logging::start(std::io::stderr(), config.log_level, config.log_format, colored);
     if args.exit_on_stdin_eof {
         parent::stop_on_stdin_eof();
     }

@@ -99,3 +99,16 @@ async fn only_lografts_own_metrics_need_a_login() {
         Request::new("GET", "/metrics").headers([format!("authorization: Bearer {}", cluster.root_token)]);
     assert!(request.fetch(node.client_port).await.1.contains("\nlograft_has_leader 1"));
 }
+
+#[tokio::test]
+async fn the_log_is_appended_to_every_output() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "earlier\n").unwrap();
+    let outputs = format!("{0},file://{0},stdout", file.path().display());
+    let cluster = start(&[("log-outputs", &outputs), ("log-level", "info")]).await;
+    cluster.nodes[0].eventually_logs("ready to serve client requests").await;
+
+    let text = std::fs::read_to_string(&file).unwrap();
+    assert!(text.starts_with("earlier\n"), "{text}");
+    assert_eq!(text.matches("starting Lograft in place of etcd").count(), 1, "{text}");
+}

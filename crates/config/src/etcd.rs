@@ -4,6 +4,7 @@
 //! translation repairs the input and warns. `LOGRAFT_*` variables supply the settings that etcd's leave open.
 
 mod input;
+mod log_outputs;
 mod ports;
 mod table;
 #[cfg(test)]
@@ -23,6 +24,7 @@ use crate::cluster::ADVERTISE_PEER;
 use crate::layers::SettingValue;
 use crate::{ConfigError, HttpUrl, Layers, Origin, ServerConfig, parse_duration};
 use input::Input;
+pub use log_outputs::LogOutput;
 use ports::ClientPorts;
 use table::Flag;
 pub use table::{Effect, Row, TABLE};
@@ -46,6 +48,8 @@ const DEFAULTS: [(&str, &str); 9] = [
 pub struct Translation {
     /// The validated configuration.
     pub config: ServerConfig,
+    /// Where the diagnostic log goes; empty to discard it.
+    pub log_outputs: BTreeSet<LogOutput>,
     /// The given settings that have no effect.
     pub ignored: Vec<&'static str>,
     /// Likely mistakes that etcd accepts too.
@@ -93,7 +97,8 @@ pub fn translate(arguments: &[String], env: &BTreeMap<String, String>) -> Result
         }
     }
     let config = translator.configure(first_start_only.pop())?;
-    Ok(Translation { config, ignored, warnings: translator.warnings })
+    let log_outputs = translator.log_outputs()?;
+    Ok(Translation { config, log_outputs, ignored, warnings: translator.warnings })
 }
 
 /// Holds the mapped settings, including those that only etcd has.
@@ -107,6 +112,7 @@ impl Translator {
     fn map(&mut self, name: &'static str, SettingValue { text, origin }: SettingValue) {
         let name = match name {
             "warning-apply-duration" => "slow-request",
+            "log-output" => "log-outputs",
             name => name,
         };
         let text = self.fit_integer(name, text);

@@ -149,6 +149,12 @@ pub static TABLE: &[Row] = &[
     ),
     row(Mapped, "experimental-enable-lease-checkpoint?", "`--enable-lease-checkpoint`, but off by default"),
     row(Mapped, "enable-v2?", "the v2 API is not served; a takeover stops if v2 keys would be lost"),
+    row(Mapped, "log-outputs log-output", "`stderr`, `stdout` and files; `systemd/journal` means `stderr`"),
+    row(
+        Mapped,
+        "enable-log-rotation?",
+        "only creates the log file's directory: use logrotate with `copytruncate`",
+    ),
     row(Mapped, "debug?", "`--log-level debug`"),
     row(Mapped, "warning-apply-duration experimental-warning-apply-duration", "`--slow-request`"),
     row(
@@ -194,9 +200,9 @@ pub static TABLE: &[Row] = &[
     ),
     row(
         Ignored,
-        "logger log-output log-outputs log-package-levels enable-log-rotation? log-rotation-config-json \
+        "logger log-package-levels log-rotation-config-json \
          warning-unary-request-duration experimental-warning-unary-request-duration",
-        "the log goes to stderr",
+        "there is one logger with one level, and it rotates no files",
     ),
     row(
         Ignored,

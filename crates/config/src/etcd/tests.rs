@@ -129,6 +129,7 @@ fn an_unsupported_or_invalid_setting_stops_the_start() {
         ("--listen-peer-urls https://127.0.0.1:1 --peer-cert-allowed-cn a", "only with https://"),
         ("--cipher-suites=TLS_X", "not one of"),
         ("--tls-min-version=TLS1.3 --tls-max-version=TLS1.2", "no supported cipher suite"),
+        ("--log-outputs default,stdout", "cannot be combined"),
         ("--debug false", "not a flag"),
         ("--pre-vote=2", "neither"),
         ("--name", "needs a value"),
