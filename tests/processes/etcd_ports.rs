@@ -112,3 +112,19 @@ async fn the_log_is_appended_to_every_output() {
     assert!(text.starts_with("earlier\n"), "{text}");
     assert_eq!(text.matches("starting Lograft in place of etcd").count(), 1, "{text}");
 }
+
+#[tokio::test]
+async fn the_peer_port_shows_the_version_and_the_members_but_lets_no_etcd_join() {
+    let cluster = start(&[]).await;
+    let node = &cluster.nodes[0];
+    let version = Request::new("GET", "/version").send(node.peer_port).await.json().await.unwrap();
+    assert!(version["etcdserver"].is_string() && version["etcdcluster"].is_string(), "{version}");
+
+    let mut response = Request::new("GET", "/members").send(node.peer_port).await;
+    assert!(!response.headers.contains_key("x-etcd-cluster-id"));
+    let members = response.json().await.unwrap();
+    assert!(members[0]["id"].is_u64(), "{members}");
+    assert_eq!(members[0]["name"], node.name);
+    assert_eq!(members[0]["peerURLs"][0], format!("http://127.0.0.1:{}", node.peer_port));
+    assert_eq!(members[0]["clientURLs"][0], format!("http://127.0.0.1:{}", node.client_port));
+}

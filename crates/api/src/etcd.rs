@@ -17,6 +17,7 @@ pub(crate) mod lease;
 pub(crate) mod maintenance;
 pub(crate) mod members;
 pub(crate) mod metrics;
+pub mod peer_port;
 pub(crate) mod watch;
 
 use axum::http::HeaderMap;
@@ -63,4 +64,9 @@ fn header(header: Header) -> Option<pb::ResponseHeader> {
         revision: header.revision.get().cast_signed(),
         raft_term: header.term.get(),
     })
+}
+
+/// The version that etcd reports for a cluster whose members run `server_version`.
+pub(crate) fn cluster_version(server_version: &str) -> String {
+    format!("{}.0", server_version.rsplit_once('.').map_or("", |(release, _)| release))
 }

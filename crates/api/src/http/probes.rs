@@ -82,7 +82,7 @@ struct HealthDoc {
 /// The versions of the program and of its two APIs.
 pub(super) async fn version(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
     let etcdserver = call.front_end.etcd_version.clone();
-    let etcdcluster = format!("{}.0", etcdserver.rsplit_once('.').map_or("", |(release, _)| release));
+    let etcdcluster = crate::etcd::cluster_version(&etcdserver);
     let document = VersionDoc { lograft: call.service().version(), api: "v1", etcdserver, etcdcluster };
     Ok(respond::json(StatusCode::OK, &document))
 }

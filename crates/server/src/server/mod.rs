@@ -56,6 +56,7 @@ use lograft_actor::tasks::{blocking, raise};
 use lograft_actor::traces::Traces;
 use lograft_actor::{Actor, ActorEnd, NodeHandle, OpenedDisk, TICK_MS};
 use lograft_api::FrontEnd;
+use lograft_api::etcd::peer_port;
 use lograft_config::{HttpUrl, ServerConfig, Timings};
 use lograft_service::audit::AuditLog;
 use lograft_service::{Service, ServiceConfig, Timing};
@@ -526,6 +527,12 @@ fn serve_ports(
         .with_audit_log(audit)
         .with_replaced_cluster(meta.replaces)
         .with_cluster(meta.cluster_id);
+    let peers = match peers {
+        Routes::Router(router) if config.is_etcd => {
+            Routes::Router(peer_port::add_routes(router, service.clone(), &config.etcd_version))
+        }
+        routes @ (Routes::Router(_) | Routes::Api(_)) => routes,
+    };
     let mut peers = ports.port(Audience::Peers, peers, GRACE);
     // Milvus's start script runs etcdctl with the peer URLs. That must not bypass the TLS of either port, nor
     // expose a store that only local clients can reach.
