@@ -128,3 +128,12 @@ async fn the_peer_port_shows_the_version_and_the_members_but_lets_no_etcd_join()
     assert_eq!(members[0]["peerURLs"][0], format!("http://127.0.0.1:{}", node.peer_port));
     assert_eq!(members[0]["clientURLs"][0], format!("http://127.0.0.1:{}", node.client_port));
 }
+
+#[tokio::test]
+async fn the_metrics_port_serves_only_metrics_and_health_checks() {
+    let port = free_row(1);
+    let _cluster = start(&[("listen-metrics-urls", &format!("http://127.0.0.1:{port}"))]).await;
+    for (path, expected) in [("/metrics", 200), ("/health", 200), ("/v1/status", 404), ("/version", 404)] {
+        assert_eq!(Request::new("GET", path).fetch(port).await.0, expected, "{path}");
+    }
+}

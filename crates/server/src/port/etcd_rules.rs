@@ -29,7 +29,7 @@ enum Protocols {
     Http,
     /// gRPC needs HTTP/2, which no browser speaks without TLS.
     Peers,
-    /// As in etcd, health checks and metrics are served for any host.
+    /// As in etcd, only health checks and metrics are served, and for any host.
     Metrics,
 }
 
@@ -40,12 +40,10 @@ impl EtcdRules {
             Purpose::Clients => Protocols::Both,
             Purpose::HttpClients => Protocols::Http,
             Purpose::Peers => return Self { protocols: Protocols::Peers, ..Self::default() },
-            Purpose::Metrics => {
-                let host_whitelist = config.etcd_ports.host_whitelist.clone();
-                let disables_gateway = config.etcd_ports.disables_gateway;
-                let settings = EtcdPorts { host_whitelist, disables_gateway, ..EtcdPorts::default() };
-                return Self { settings, protocols: Protocols::Metrics };
+            Purpose::Metrics if config.is_etcd => {
+                return Self { protocols: Protocols::Metrics, ..Self::default() };
             }
+            Purpose::Metrics => return Self::default(),
         };
         Self { settings: config.etcd_ports.clone(), protocols }
     }
@@ -56,6 +54,10 @@ impl EtcdRules {
 
     /// Rejects a request that this socket does not serve.
     pub(super) fn check<B>(&self, request: &Request<B>, has_tls: bool) -> Result<(), Error> {
+        if self.protocols == Protocols::Metrics && !is_for_metrics_port(first_segment(request)) {
+            let message = "this URL serves only health checks and /metrics: use one of --listen-client-urls";
+            return Err(Error::rejected(Reason::NotFound, message));
+        }
         if is_grpc(request) {
             if self.protocols == Protocols::Http {
                 let message = "this URL serves only HTTP: use one of --listen-client-urls";
@@ -69,12 +71,11 @@ impl EtcdRules {
                 return Err(Error::rejected(Reason::UnknownMethod, "gRPC on the peer port needs HTTP/2"));
             }
         }
-        let segment = first_segment(request);
-        let allows_any_host = has_tls || (self.protocols == Protocols::Metrics && is_monitoring(segment));
-        if !allows_any_host {
+        if !has_tls {
             self.check_host(request)?;
         }
 
+        let segment = first_segment(request);
         let message = if self.protocols == Protocols::Grpc && !PROBES.contains(&segment) {
             "this URL serves only gRPC: use one of --listen-client-http-urls"
         } else if self.settings.disables_gateway && !is_monitoring(segment) {
@@ -130,8 +131,12 @@ fn first_segment<B>(request: &Request<B>) -> &str {
     request.uri().path().split('/').nth(1).unwrap_or_default()
 }
 
+fn is_for_metrics_port(segment: &str) -> bool {
+    PROBES.contains(&segment) || segment == "metrics"
+}
+
 fn is_monitoring(segment: &str) -> bool {
-    PROBES.contains(&segment) || matches!(segment, "version" | "metrics")
+    is_for_metrics_port(segment) || segment == "version"
 }
 
 fn is_listed(list: &[String], name: &str) -> bool {
@@ -151,8 +156,7 @@ mod tests {
             assert_eq!(peers.check(&call.version(version).body(()).unwrap(), false).is_ok(), is_served);
         }
 
-        let settings = EtcdPorts { host_whitelist: vec!["localhost".to_owned()], ..EtcdPorts::default() };
-        let metrics = EtcdRules { settings, protocols: Protocols::Metrics };
+        let metrics = EtcdRules { protocols: Protocols::Metrics, ..EtcdRules::default() };
         for (path, is_served) in [("/v1/status", false), ("/metrics", true)] {
             assert_eq!(metrics.check(&request(path).body(()).unwrap(), false).is_ok(), is_served);
         }
