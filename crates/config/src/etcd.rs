@@ -260,7 +260,7 @@ impl Translator {
             let (member, url) = item
                 .split_once('=')
                 .ok_or_else(|| self.layers.invalid(CLUSTER, format!("{item:?} is not NAME=URL")))?;
-            let url = parse_url(url).map_err(|message| self.layers.invalid(CLUSTER, message))?;
+            let url = parse_url(CLUSTER, url).map_err(|message| self.layers.invalid(CLUSTER, message))?;
             let member = member_name(member);
             let first = members.remove(&member).into_iter().fold(url, HttpUrl::min);
             members.insert(member, first);
@@ -315,7 +315,7 @@ impl Translator {
 
     fn urls(&self, name: &'static str) -> Result<Vec<HttpUrl>, ConfigError> {
         let urls = self.layers.text(name).split(',').filter(|url| !url.trim().is_empty());
-        urls.map(|url| parse_url(url).map_err(|message| self.layers.invalid(name, message))).collect()
+        urls.map(|url| parse_url(name, url).map_err(|message| self.layers.invalid(name, message))).collect()
     }
 
     fn default(&mut self, name: &'static str, text: &str) -> &mut SettingValue {
@@ -331,8 +331,14 @@ impl Translator {
     }
 }
 
-/// Also accepts an empty host, and an IPv4 address in brackets, as Go does.
-fn parse_url(text: &str) -> Result<HttpUrl, String> {
+/// Reads a URL of `setting`. Also accepts an empty host or port, and an IPv4 address in brackets, as Go does.
+fn parse_url(setting: &str, text: &str) -> Result<HttpUrl, String> {
+    if text.ends_with(':') {
+        // Go listens on any free port, and dials that of the scheme.
+        let url = parse_url(setting, &format!("{text}0"))?;
+        let default_port = if url.is_tls() { 443 } else { 80 };
+        return Ok(if setting.starts_with("listen-") { url } else { url.with_port(default_port) });
+    }
     let is_ipv4 = text.split(['[', ']']).nth(1).is_some_and(|host| host.parse::<Ipv4Addr>().is_ok());
     HttpUrl::parse(&if is_ipv4 { text.replace(['[', ']'], "") } else { text.replace("://:", "://0.0.0.0:") })
 }

@@ -72,8 +72,8 @@ pub struct EtcdPorts {
     pub http_urls: Vec<HttpUrl>,
     /// The Unix sockets of all purposes.
     pub unix_sockets: Vec<Listen>,
-    /// The URLs of Unix sockets that are advertised to clients.
-    pub advertised_sockets: Vec<String>,
+    /// The client URLs that are advertised as given: those of Unix sockets, and those with an empty port.
+    pub advertised_verbatim: Vec<String>,
     /// Whether HTTP serves only health checks, the version and metrics.
     pub disables_gateway: bool,
     /// Unless empty, the only hosts that a plaintext HTTP request may name. `*` matches all.
@@ -145,6 +145,6 @@ impl ServerConfig {
     /// All URLs that are advertised to clients, including those of Unix sockets.
     pub fn published_client_urls(&self) -> Vec<String> {
         let urls = self.advertise_client_urls.iter().map(HttpUrl::to_string);
-        urls.chain(self.etcd_ports.advertised_sockets.iter().cloned()).collect()
+        urls.chain(self.etcd_ports.advertised_verbatim.iter().cloned()).collect()
     }
 }

@@ -31,9 +31,12 @@ impl Translator {
         }
 
         let source = if self.list(ADVERTISE).is_empty() { "listen-client-urls" } else { ADVERTISE };
-        let (advertised, _) = self.split_urls(source, Purpose::Clients)?;
-        let mut advertised_sockets = self.list(source);
-        advertised_sockets.retain(|url| unix_socket(url, Purpose::Clients).is_some());
+        let (mut advertised, _) = self.split_urls(source, Purpose::Clients)?;
+        let mut advertised_verbatim = self.list(source);
+        advertised_verbatim.retain(|url| url.ends_with(':') || unix_socket(url, Purpose::Clients).is_some());
+        for verbatim in advertised_verbatim.iter().filter_map(|url| parse_url(source, url).ok()) {
+            advertised.retain(|url| *url != verbatim);
+        }
         if let Some(url) = advertised.iter().find(|url| url.is_unspecified()) {
             self.warnings.push(format!(
                 "advertising {url}, which clients on other hosts cannot dial: set --{ADVERTISE}"
@@ -56,7 +59,7 @@ impl Translator {
         let rest = EtcdPorts {
             http_urls,
             unix_sockets,
-            advertised_sockets,
+            advertised_verbatim,
             disables_gateway: self.layers.text("enable-grpc-gateway") == "false",
             host_whitelist: self.list("host-whitelist"),
             cors_origins: self.list("cors"),
@@ -76,7 +79,7 @@ impl Translator {
         for text in self.list(name) {
             match unix_socket(&text, purpose) {
                 Some(socket) => sockets.push(socket),
-                None => urls.push(parse_url(&text).map_err(|why| self.layers.invalid(name, why))?),
+                None => urls.push(parse_url(name, &text).map_err(|why| self.layers.invalid(name, why))?),
             }
         }
         let mut seen = BTreeSet::new();

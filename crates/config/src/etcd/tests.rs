@@ -152,6 +152,16 @@ fn numbers_and_durations_have_the_syntax_of_go() {
 }
 
 #[test]
+fn an_advertised_url_may_have_an_empty_port() {
+    let line = "--advertise-client-urls http://a: --initial-advertise-peer-urls http://b: \
+                --initial-cluster default=http://b:";
+    let config = run(line).unwrap().config;
+    assert_eq!(config.published_client_urls(), ["http://a:"]);
+    assert_eq!(config.peer_url.to_string(), "http://b:80");
+    assert!(run("--advertise-client-urls http://a").unwrap_err().contains("has no port"));
+}
+
+#[test]
 fn clients_may_have_only_a_unix_socket() {
     let config = run("--listen-client-urls unixs://a:1 --cert-file c --key-file k").unwrap().config;
     let addresses: Vec<_> = config.listeners().iter().map(|socket| socket.address.to_string()).collect();
