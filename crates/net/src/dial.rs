@@ -40,11 +40,6 @@ pub struct Target {
 }
 
 impl Target {
-    /// The resolved addresses; never empty.
-    pub fn addresses(&self) -> &[SocketAddr] {
-        &self.addresses
-    }
-
     /// Connects to the addresses and runs `handshake` on each connection. Returns the result of the first handshake
     /// that succeeds. `tcp_timeout` limits the time for TCP connections; `handshake` must enforce its own timeout.
     ///

@@ -74,6 +74,16 @@ impl Resolver {
         Ok(Target { resolver: self.clone(), authority: authority.to_owned(), addresses, lookup })
     }
 
+    /// Finds the addresses of `HOST:PORT` for an access check. It never falls back to cached addresses, which may belong
+    /// to another host by now. Returns none if the lookup fails or times out.
+    pub async fn current_addresses(&self, authority: &str) -> Vec<SocketAddr> {
+        let lookup = self.refresh(authority).lookup;
+        match timeout_at(Instant::now() + DNS_TIMEOUT, lookup).await {
+            Ok(Ok(addresses)) => addresses,
+            Ok(Err(_)) | Err(_) => Vec::new(),
+        }
+    }
+
     /// Starts a DNS lookup of `authority` unless one is in flight. Returns the lookup and the cached addresses.
     pub(super) fn refresh(&self, authority: &str) -> Name {
         let started = Instant::now();
@@ -139,4 +149,22 @@ fn interleave_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
         addresses.into_iter().partition(|address| address.is_ipv6() == prefers_ipv6);
     let pairs = (0..preferred.len().max(others.len())).flat_map(|at| [preferred.get(at), others.get(at)]);
     pairs.flatten().copied().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_dial_falls_back_to_cached_addresses() {
+        // Without a port, a lookup fails before it asks a name server.
+        const NAME: &str = "gone";
+        let lookup = ready(Ok(vec![SocketAddr::from(([10, 0, 0, 1], 1))])).boxed().shared();
+        let cached = Name { addresses: Vec::new(), lookup, started: Instant::now() };
+        let resolver = Resolver::default();
+        resolver.0.lock().unwrap().insert(NAME.to_owned(), cached);
+
+        assert!(resolver.current_addresses(NAME).await.is_empty());
+        assert!(resolver.resolve(NAME).await.is_ok());
+    }
 }

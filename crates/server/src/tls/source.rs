@@ -66,8 +66,8 @@ impl SourceCheck {
 
     async fn resolves_to(&self, host: String, source: IpAddr) -> bool {
         let authority = format!("{host}:0");
-        let Ok(target) = self.resolver.resolve(&authority).await else { return false };
-        target.addresses().iter().any(|address| address.ip().to_canonical() == source)
+        let addresses = self.resolver.current_addresses(&authority).await;
+        addresses.iter().any(|address| address.ip().to_canonical() == source)
     }
 }
 
