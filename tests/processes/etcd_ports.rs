@@ -137,3 +137,14 @@ async fn the_metrics_port_serves_only_metrics_and_health_checks() {
         assert_eq!(Request::new("GET", path).fetch(port).await.0, expected, "{path}");
     }
 }
+
+#[tokio::test]
+async fn a_generated_certificate_is_saved_before_the_other_members_start() {
+    let mut cluster = Cluster::new(3);
+    let node = &mut cluster.nodes[0];
+    let url = format!("https://{}", node.endpoint());
+    node.add_flags(&[("listen-client-urls", url.as_str()), ("auto-tls", "true")]);
+    node.start_as_etcd();
+    node.eventually_logs("generated a self-signed certificate").await;
+    assert!(node.data_dir.join("fixtures/client/cert.pem").exists());
+}

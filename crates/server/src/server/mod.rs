@@ -163,7 +163,6 @@ impl Server {
             background.spawn(renewal);
         }
         let directory = members_directory(&config, &mut lifecycle).await?;
-        tls.save_generated();
         // A restart after corruption must keep the members that were added meanwhile.
         config.force_new_cluster = false;
         let incidents = incidents
@@ -391,6 +390,8 @@ async fn members_directory(
         takeover::take_over(config, lifecycle).await?;
     }
     let directory = open_directory(config)?;
+    // Probes need the files while the node waits for other members. Until a takeover has ended, the files are etcd's.
+    lifecycle.tls.save_generated();
     lifecycle.bind(config).await?;
     lifecycle.enter(Phase::Opening, "checking the data directory");
     let (mut directory, checked) = in_background(directory, |directory| check_backup(directory)).await;
