@@ -1,0 +1,169 @@
+//! Opens a link's sessions: dials the peer's URLs with backoff, and checks in a handshake who has answered.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
+use lograft_node::{Envelope, Refusal};
+use lograft_proto::v1;
+use lograft_proto::v1::raft_client::RaftClient;
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+use tracing::{debug, warn};
+
+use super::{Link, LinkError, Session, keep_alive, learn_of_removal};
+use crate::etcd_log;
+use crate::peer::wire;
+
+/// The initial and maximum backoff between connection attempts to a URL. The maximum must stay below the time for which
+/// a new node listens for peers before it bootstraps ([`crate::peer::join`]).
+pub(super) const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(320));
+
+/// How long a peer has to answer a handshake. HTTP/2 pings detect a dead connection sooner.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The HTTP/2 flow control window of each stream and connection. Fits all entries that the Raft core allows in flight.
+const WINDOW_BYTES: u32 = 16 << 20;
+
+impl Link {
+    /// Dials the peer until it is connected, restarting whenever its URLs change.
+    pub(super) async fn find(&self, has_warned: &mut bool) -> Session {
+        let mut urls = self.urls.clone();
+        loop {
+            let known = urls.borrow_and_update().clone();
+            tokio::select! {
+                session = self.find_at(&known, has_warned) => return session,
+                Ok(()) = urls.changed() => {}
+            }
+        }
+    }
+
+    /// Dials all URLs concurrently, with retries, until the peer responds at one. Any URL may be stale and lead to a
+    /// server that accepts connections but never responds.
+    async fn find_at(&self, urls: &[String], has_warned: &mut bool) -> Session {
+        let mut attempts = FuturesUnordered::new();
+        // Stagger the attempts, so that the first URL (the one in the cluster configuration) is dialed before the
+        // fallback URLs.
+        let delays = (0..).map(|index| BACKOFF.0 * index);
+        attempts.extend(urls.iter().zip(delays).map(|(url, pause)| self.attempt(url, pause)));
+        let mut failures = BTreeMap::new();
+        let mut reports_mismatch = self.is_etcd();
+        while let Some((url, pause, connected)) = attempts.next().await {
+            let broken = match connected {
+                Ok(session) => return session,
+                Err(broken) => broken,
+            };
+            let mut is_mismatch = false;
+            if let LinkError::Status(status) = &broken {
+                learn_of_removal(&self.actor, status).await;
+                is_mismatch = etcd_log::is_cluster_mismatch(&self.peer.name, status.message());
+            }
+            // Another cluster may well have taken a fallback URL.
+            if *url == urls[0] && self.mismatches.record(self.peer.id, is_mismatch) && reports_mismatch {
+                warn!(error = etcd_log::CLUSTER_MISMATCH, "a majority has refused this node");
+                reports_mismatch = false;
+            }
+            debug!(peer = %self.peer.name, url, %broken, "no link to the peer");
+            self.etcd_metrics.iter().for_each(|metrics| metrics.failures.inc());
+            failures.insert(url, format!("{url}: {broken}"));
+            if failures.len() == urls.len() && !std::mem::replace(has_warned, true) {
+                let broken = failures.values().cloned().collect::<Vec<_>>().join("; ");
+                warn!(peer = %self.peer.name, broken, "no link to the peer; retrying");
+            }
+            attempts.push(self.attempt(url, (pause * 2).clamp(BACKOFF.0, BACKOFF.1)));
+        }
+        // The peer has no known URL.
+        std::future::pending().await
+    }
+
+    /// Dials `url` after `pause`. Returns `url` and `pause` with the result, so that the caller can schedule a retry.
+    async fn attempt<'a>(
+        &self,
+        url: &'a String,
+        pause: Duration,
+    ) -> (&'a String, Duration, Result<Session, LinkError>) {
+        tokio::time::sleep(pause).await;
+        (url, pause, self.connect(url).await)
+    }
+
+    /// Completes when `url` is no longer one of the peer's URLs.
+    async fn moved_from(&self, url: &str) {
+        let mut urls = self.urls.clone();
+        if urls.wait_for(|urls| !urls.iter().any(|known| known == url)).await.is_err() {
+            // The actor no longer needs a link to this peer. Wait forever: the actor also closes the outbox, which
+            // cancels this future.
+            std::future::pending().await
+        }
+    }
+
+    /// Opens the data and control connections to `url`, and checks that both reach the same process.
+    pub(super) async fn connect(&self, url: &str) -> Result<Session, LinkError> {
+        let ((data, other), (control, answer)) = tokio::try_join!(self.dial(url), self.dial(url))?;
+        if (other.incarnation, other.run_id) != (answer.incarnation, answer.run_id) {
+            return Err(LinkError::TwoProcesses);
+        }
+        let watermark = wire::watermark_from_wire(answer.watermark);
+        Ok(Session {
+            url: url.to_owned(),
+            data,
+            control,
+            handshake_info: wire::handshake_info!(answer),
+            watermark,
+        })
+    }
+
+    /// Opens one connection, and checks in a handshake that it leads to the peer.
+    async fn dial(&self, url: &str) -> Result<(RaftClient<Channel>, v1::HandshakeResponse), LinkError> {
+        let settings = |endpoint| {
+            keep_alive(self.silence)(endpoint)
+                .initial_stream_window_size(WINDOW_BYTES)
+                .initial_connection_window_size(WINDOW_BYTES)
+        };
+        let channel = self.dialer.connect_once(&self.peer.name, url, settings).await?;
+        let mut client = RaftClient::new(channel)
+            .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES);
+        let peer_watermark = self.outbox.watermark();
+        let hello = wire::handshake_to_wire(self.envelope(), self.handshake_info.current(), peer_watermark);
+        let is_search = self.urls.borrow().first().is_none_or(|configured| configured != url);
+        let first_pins = self.handshake_info.first_pins.to_wire();
+        let mut hello =
+            Request::new(v1::HandshakeRequest { is_search, first_pins, url: url.to_owned(), ..hello });
+        hello.set_timeout(self.silence.max(HANDSHAKE_TIMEOUT));
+        let answer = client.handshake(hello).await?.into_inner();
+        let envelope: Envelope = wire::envelope!(answer);
+        if let Err(refusal) = wire::check_protocol(answer.protocol).and(envelope.check(self.actor.identity()))
+        {
+            self.actor.refused().await?;
+            return Err(Status::failed_precondition(refusal.to_string()).into());
+        }
+        if envelope.from != self.peer.id {
+            self.actor.refused().await?;
+            return Err(LinkError::OtherNode { node: envelope.from });
+        }
+        if peer_watermark.incarnation != 0 && peer_watermark.incarnation != answer.incarnation {
+            self.actor.refused().await?;
+            return Err(LinkError::OtherIncarnation);
+        }
+        let needed = *self.actor.feature_level().borrow();
+        if answer.feature_level < needed {
+            self.actor.refused().await?;
+            let refusal =
+                Refusal::TooOld { name: self.peer.name.clone(), level: answer.feature_level, needed };
+            return Err(Status::failed_precondition(refusal.to_string()).into());
+        }
+        Ok((client, answer))
+    }
+
+    /// Waits until the connections to `url` should be replaced, because the peer has moved or must be authenticated
+    /// again. Then opens new connections.
+    pub(super) async fn replacement(&self, url: &str) -> Session {
+        tokio::select! {
+            () = self.moved_from(url) => {}
+            () = self.dialer.outdated() => {}
+        }
+        self.find(&mut false).await
+    }
+}
