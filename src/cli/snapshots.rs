@@ -170,9 +170,9 @@ fn read_stopped(dirs: &[PathBuf]) -> Result<Recovery, Failure> {
         let dir = state.source().display();
         return Err(failed(format!("{dir} is corrupt: use another member, or run `lograft recover` first")));
     }
-    if let Some((dir, doubt)) = state.doubts.first() {
+    if let Some((dir, ambiguity)) = state.ambiguities.first() {
         return Err(failed(format!(
-            "{}: {doubt}; leave it out, or run `lograft recover` first",
+            "{}: {ambiguity}; leave it out, or run `lograft recover` first",
             dir.display()
         )));
     }

@@ -23,7 +23,7 @@ use crate::summary::{Copies, Position, Summary, summary_path};
 
 mod reconcile;
 
-pub use reconcile::Doubt;
+pub use reconcile::Ambiguity;
 use reconcile::{End, Fact, reconcile};
 
 /// What the first segment of a [rewritten](crate::Log::rewrite) log has in place of the previous segment's checksum.
@@ -36,7 +36,7 @@ pub struct Salvage {
     pub summary: Summary,
     /// The intact entries, by index.
     pub entries: BTreeMap<LogIndex, Entry>,
-    /// The most advanced intact entry. After [`Doubt::Entries`], it may lie beyond the summary.
+    /// The most advanced intact entry. After [`Ambiguity::Entries`], it may lie beyond the summary.
     pub newest_intact: EntryId,
     /// The first segment in which durable records are lost.
     pub(crate) corrupt_segment: Option<PathBuf>,
@@ -61,13 +61,13 @@ impl Salvage {
     pub fn read<O: Os>(os: &O, dir: &Path, identity: Identity) -> Result<Self, LogError> {
         match Self::read_proven(os, dir, identity)? {
             (salvage, None) => Ok(salvage),
-            (salvage, Some(doubt)) => {
-                Err(corrupt(summary_path(dir), 0, salvage.summary.last_index, &doubt.to_string()))
+            (salvage, Some(ambiguity)) => {
+                Err(corrupt(summary_path(dir), 0, salvage.summary.last_index, &ambiguity.to_string()))
             }
         }
     }
 
-    /// Reads what the files in `dir` prove, and also returns why the log may have held more. With such a doubt, the
+    /// Reads what the files in `dir` prove, and also returns why the log may have held more. With such an ambiguity, the
     /// result can start a new cluster, but its node must never vote again.
     ///
     /// # Errors
@@ -77,7 +77,7 @@ impl Salvage {
         os: &O,
         dir: &Path,
         identity: Identity,
-    ) -> Result<(Self, Option<Doubt>), LogError> {
+    ) -> Result<(Self, Option<Ambiguity>), LogError> {
         let copies = Copies::read(dir, identity, |path| os.open(path))?;
         let Some(stored) = copies.newest() else {
             let reason = "both copies of the log's summary are lost, so the term and the vote are unknown";
@@ -96,12 +96,12 @@ impl Salvage {
 
         let (facts, end) = facts_after(stored.end, &records, &segments);
         let mut summary = stored.clone();
-        let mut doubt = reconcile(&mut summary, &facts, classify_end(end, &segments)).err();
+        let mut ambiguity = reconcile(&mut summary, &facts, classify_end(end, &segments)).err();
         // If an old summary and an old segment have come back, a log that was in use looks like an unfinished rewrite.
         let later = records.iter().filter(|found| found.start >= stored.end);
         let mut rewritten = later.skip_while(|found| !found.begins_unfinished_rewrite(&segments));
         if rewritten.any(|found| found.adds_to(&summary)) {
-            doubt = Some(Doubt::Contradiction);
+            ambiguity = Some(Ambiguity::Contradiction);
         }
         summary.end = end;
 
@@ -119,7 +119,7 @@ impl Salvage {
         let intact = records.iter().filter(|found| matches!(found.record.kind, RecordKind::Entry(_)));
         let newest_intact = intact.map(|found| found.record.id()).max_by_key(|id| (id.term, id.index));
         let newest_intact = newest_intact.unwrap_or(EntryId::ORIGIN);
-        Ok((Self { summary, entries, newest_intact, corrupt_segment }, doubt))
+        Ok((Self { summary, entries, newest_intact, corrupt_segment }, ambiguity))
     }
 
     /// Drops the entry at `first`, which must be above 0, and all later ones.

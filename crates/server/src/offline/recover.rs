@@ -18,7 +18,7 @@ use lograft_os::clock::date;
 use lograft_service::Encoded;
 use lograft_storage::incidents::{IncidentKind, Incidents};
 use lograft_storage::{
-    Directory, DirectoryError, Doubt, HostOs, LOCK_FILE, LogError, MemberState, Meta, Salvage, snapshot,
+    Ambiguity, Directory, DirectoryError, HostOs, LOCK_FILE, LogError, MemberState, Meta, Salvage, snapshot,
 };
 use lograft_types::{ClusterId, EntryId, InitialMember, LogIndex, Member, Membership, level};
 
@@ -98,7 +98,7 @@ struct Survivor {
     /// A directory whose state differs from this one's, and is not outvoted.
     contradicted_by: Option<PathBuf>,
     /// Why its log may have held more entries.
-    doubt: Option<Doubt>,
+    ambiguity: Option<Ambiguity>,
     /// The most advanced entry that its log is known to have held.
     newest: EntryId,
 }
@@ -110,7 +110,7 @@ impl Survivor {
         if !meta.has_log {
             return Err(RecoverError::NeverStarted(dir.to_owned()));
         }
-        let (salvage, doubt) = match Salvage::read_proven(&HostOs, dir, meta.identity()) {
+        let (salvage, ambiguity) = match Salvage::read_proven(&HostOs, dir, meta.identity()) {
             Err(LogError::Corrupt { file, reason, .. }) => {
                 return Err(RecoverError::UnknownLog { file, reason });
             }
@@ -120,7 +120,7 @@ impl Survivor {
         let repair =
             Repair::with_salvage(HostOs, dir, meta.identity(), &meta.members, meta.added_index, salvage)?;
         let mut newest = repair.last();
-        if doubt == Some(Doubt::Entries) {
+        if ambiguity == Some(Ambiguity::Entries) {
             newest = max_by_key(newest, newest_intact, |id| (id.term, id.index));
         }
         Ok(Self {
@@ -131,7 +131,7 @@ impl Survivor {
             has_diverged: Incidents::load(&HostOs, dir).is_open(IncidentKind::Divergence),
             contradicted_by: None,
             // The new cluster needs no vote of the old one.
-            doubt: doubt.filter(|doubt| *doubt != Doubt::Vote),
+            ambiguity: ambiguity.filter(|ambiguity| *ambiguity != Ambiguity::Vote),
         })
     }
 
@@ -205,7 +205,7 @@ pub struct Recovery {
     /// The entries that a survivor has held, but that cannot be applied; empty if there are none.
     pub lost: RangeInclusive<LogIndex>,
     /// The directories whose logs may have held more entries than they show, each with the reason.
-    pub doubts: Vec<(PathBuf, Doubt)>,
+    pub ambiguities: Vec<(PathBuf, Ambiguity)>,
     /// The names of the members whose directories were not given, and which may have later entries.
     pub absent: Vec<String>,
     /// Whether the state is known to differ from that of the former majority.
@@ -266,10 +266,10 @@ impl Recovery {
             all().map(|survivor| survivor.newest).max_by_key(|id| (id.term, id.index)).unwrap_or(last);
         let members = chosen.repair.members();
         let absent = members.iter().filter(|member| all().all(|survivor| survivor.meta.node_id != member.id));
-        let doubts =
-            all().filter_map(|survivor| Some((survivor.directory.path().to_owned(), survivor.doubt?)));
+        let ambiguities =
+            all().filter_map(|survivor| Some((survivor.directory.path().to_owned(), survivor.ambiguity?)));
         Ok(Self {
-            doubts: doubts.collect(),
+            ambiguities: ambiguities.collect(),
             absent: absent.map(|member| member.name.clone()).collect(),
             meta: only_member(&chosen.meta, &members),
             directory: chosen.directory,
@@ -299,7 +299,7 @@ impl Recovery {
             last,
             unconfirmed: last.index.next()..=last.index,
             lost: last.index.next()..=last.index,
-            doubts: Vec::new(),
+            ambiguities: Vec::new(),
             has_diverged: false,
             directory,
         }))
@@ -326,7 +326,7 @@ impl Recovery {
 
     /// Describes what the new cluster would hold, and what it might lack.
     pub fn describe(&self) -> String {
-        let Self { meta, store, last, unconfirmed, lost, doubts, absent, has_diverged, .. } = self;
+        let Self { meta, store, last, unconfirmed, lost, ambiguities, absent, has_diverged, .. } = self;
         let dir = self.source().display();
         let revision = store.revision();
         let time = if store.time_ms() == 0 {
@@ -344,15 +344,15 @@ impl Recovery {
             let entries = name_entries(std::slice::from_ref(lost));
             lines.push(format!("The writes after revision {revision} are lost: {entries} cannot be applied, because the first is corrupt."));
         }
-        for (dir, doubt) in doubts {
-            lines.push(format!("Writes that only {} had may be missing: {doubt}.", dir.display()));
+        for (dir, ambiguity) in ambiguities {
+            lines.push(format!("Writes that only {} had may be missing: {ambiguity}.", dir.display()));
         }
         if !absent.is_empty() {
             lines.push(format!(
                 "Writes after revision {revision} may be missing: they may have reached only {}.",
                 absent.join(", ")
             ));
-        } else if lost.is_empty() && doubts.is_empty() {
+        } else if lost.is_empty() && ambiguities.is_empty() {
             lines.push(
                 "No acknowledged write is missing, if these are the members' latest directories.".to_owned(),
             );
@@ -411,7 +411,7 @@ pub(crate) fn force_new_cluster(dir: &Path, progress: impl FnMut(u64, u64)) -> R
         planned => planned?,
     };
     let report = recovery.describe().trim_end().replace('\n', " ");
-    if !recovery.lost.is_empty() || !recovery.doubts.is_empty() || recovery.has_diverged {
+    if !recovery.lost.is_empty() || !recovery.ambiguities.is_empty() || recovery.has_diverged {
         return Err(RecoverError::Unconfirmed { report, dir: dir.to_owned() });
     }
     if !recovery.absent.is_empty() {

@@ -7,14 +7,14 @@
 //! | After the summary's end | Decision |
 //! |---|---|
 //! | no intact record | The summary stands. |
-//! | a gap, after which the last entry has another term or is not shown | [`Doubt::Entries`] |
+//! | a gap, after which the last entry has another term or is not shown | [`Ambiguity::Entries`] |
 //! | a gap, and a later record with the term and the vote | That record stands. |
 //! | a gap with entries, and nothing shows that the summary is outdated | The summary lags, and its vote stands. |
-//! | any other gap | [`Doubt::Vote`] |
-//! | records, and then a truncated or missing file | [`Doubt::End`] |
-//! | a broken tail, and the summary lacks a change that was reported as durable | [`Doubt::End`] |
+//! | any other gap | [`Ambiguity::Vote`] |
+//! | records, and then a truncated or missing file | [`Ambiguity::End`] |
+//! | a broken tail, and the summary lacks a change that was reported as durable | [`Ambiguity::End`] |
 //! | any other broken tail | It is a torn write, and is dropped. |
-//! | a record that cannot follow the earlier ones | [`Doubt::Contradiction`] |
+//! | a record that cannot follow the earlier ones | [`Ambiguity::Contradiction`] |
 //!
 //! Caveat: a vote that is lost from the summary and from the log leaves no trace, unless an entry of a later term does.
 
@@ -53,7 +53,7 @@ pub(super) enum End {
 
 /// Why it is unknown what the log has held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Doubt {
+pub enum Ambiguity {
     /// The entries are known, but a later vote may be lost.
     #[error("the log's summary is older than records that are lost, so the term and the vote are unknown")]
     Vote,
@@ -82,7 +82,7 @@ enum Vote {
 }
 
 /// Brings `summary` up to date with the `facts` after its end, as far as they are proof. See the [module](self).
-pub(super) fn reconcile(summary: &mut Summary, facts: &[Fact], end: End) -> Result<(), Doubt> {
+pub(super) fn reconcile(summary: &mut Summary, facts: &[Fact], end: End) -> Result<(), Ambiguity> {
     let stored = summary.clone();
     let mut vote = Vote::Known;
     let mut is_outdated = false;
@@ -125,7 +125,7 @@ pub(super) fn reconcile(summary: &mut Summary, facts: &[Fact], end: End) -> Resu
     }
 
     if is_in_gap {
-        return Err(Doubt::Entries);
+        return Err(Ambiguity::Entries);
     }
     let is_end_unknown = match end {
         End::Clean => false,
@@ -133,19 +133,19 @@ pub(super) fn reconcile(summary: &mut Summary, facts: &[Fact], end: End) -> Resu
         End::Lost => !facts.is_empty(),
     };
     if is_end_unknown {
-        return Err(Doubt::End);
+        return Err(Ambiguity::End);
     }
     if vote == Vote::Unknown || (vote == Vote::BeforeLostEntries && is_outdated) {
-        return Err(Doubt::Vote);
+        return Err(Ambiguity::Vote);
     }
     Ok(())
 }
 
 /// Extends `summary` over a gap, to the entry `last`. Returns the number of entries that this adds.
-fn bridge_gap(summary: &mut Summary, last: EntryId) -> Result<u64, Doubt> {
+fn bridge_gap(summary: &mut Summary, last: EntryId) -> Result<u64, Ambiguity> {
     // One leader has written all entries of a term, so only within a term do two entries imply those between them.
     if summary.last_term() != Some(last.term) || last.index < summary.last_index {
-        return Err(Doubt::Entries);
+        return Err(Ambiguity::Entries);
     }
     check(plausible(last).is_ok())?;
     let added = last.index.get() - summary.last_index.get();
@@ -158,8 +158,8 @@ fn may_follow(old: HardState, new: HardState) -> bool {
     new.term > old.term || (new.term == old.term && (old.vote.is_none() || old.vote == new.vote))
 }
 
-fn check(is_consistent: bool) -> Result<(), Doubt> {
-    if is_consistent { Ok(()) } else { Err(Doubt::Contradiction) }
+fn check(is_consistent: bool) -> Result<(), Ambiguity> {
+    if is_consistent { Ok(()) } else { Err(Ambiguity::Contradiction) }
 }
 
 #[cfg(test)]

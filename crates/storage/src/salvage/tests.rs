@@ -88,9 +88,10 @@ fn a_summary_of_an_earlier_term_and_any_broken_record_cost_no_vote_and_no_id() {
         let os = original.kill();
         os.flip_bit(&segment_path(dir(), end.segment), 8 * offset);
         let Ok(Salvage { summary, .. }) = Salvage::read(&os, dir(), IDENTITY) else {
-            let (proven, doubt) = Salvage::read_proven(&os, dir(), IDENTITY).unwrap();
+            let (proven, ambiguity) = Salvage::read_proven(&os, dir(), IDENTITY).unwrap();
             assert!(
-                doubt.is_some() && live[..68].iter().all(|entry| proven.entries[&entry.id.index] == *entry)
+                ambiguity.is_some()
+                    && live[..68].iter().all(|entry| proven.entries[&entry.id.index] == *entry)
             );
             refused += 1;
             continue;
@@ -116,7 +117,7 @@ fn a_broken_tail_is_no_torn_write_if_the_summary_has_missed_a_vote() {
     os.overwrite(&path, offset as u64, b"x");
 
     let error = try_open(&os.kill()).map(drop).unwrap_err();
-    assert!(error.to_string().contains(&Doubt::End.to_string()), "{error}");
+    assert!(error.to_string().contains(&Ambiguity::End.to_string()), "{error}");
 }
 
 #[test]
@@ -131,7 +132,7 @@ fn files_from_before_a_rewrite_hide_no_later_vote() {
     for (contents, path) in old {
         os.put(&path, contents);
     }
-    assert_eq!(Salvage::read_proven(&os, dir(), IDENTITY).unwrap().1, Some(Doubt::Contradiction));
+    assert_eq!(Salvage::read_proven(&os, dir(), IDENTITY).unwrap().1, Some(Ambiguity::Contradiction));
 }
 
 #[test]
