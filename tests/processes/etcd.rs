@@ -90,6 +90,18 @@ async fn the_history_is_compacted_automatically_also_with_auth() {
 }
 
 #[tokio::test]
+async fn zero_max_txn_ops_allows_only_empty_transactions_but_all_other_calls() {
+    let cluster = start(1, &[("max-txn-ops", "0")]).await;
+    for (path, body, expected) in [
+        ("/v3/kv/txn", r#"{"success":[{"request_range":{"key":"aw=="}}]}"#, 400),
+        ("/v3/kv/txn", "{}", 200),
+        ("/v3/kv/range", r#"{"key":"aw==","range_end":"bA=="}"#, 200),
+    ] {
+        assert_eq!(cluster.nodes[0].http("POST", path, body).await.0, expected, "{body}");
+    }
+}
+
+#[tokio::test]
 async fn a_transaction_may_have_max_txn_ops_and_survives_a_restart() {
     let mut cluster = start(1, &[("max-txn-ops", "10000")]).await;
     let puts = |count| always((0..count).map(|key| put(&format!("k{key}"), "")));

@@ -162,6 +162,11 @@ impl Translator {
         self.default("data-dir", &format!("{}.etcd", self.layers.text("name")));
         self.fit_name();
         self.fit_durations();
+        let refuses_txns = self.layers.text("max-txn-ops") == "0";
+        if refuses_txns {
+            self.warnings.push("--max-txn-ops: as in etcd, 0 allows only empty transactions".to_owned());
+            self.set("max-txn-ops", "1");
+        }
         let dir = Path::new(self.layers.text("data-dir"));
         let member_dir = dir.join(MEMBER_DIR);
         let has_member_data =
@@ -202,6 +207,7 @@ impl Translator {
             self.warnings.push("--enable-v2: the v2 API is not served, so clients must use v3".to_owned());
         }
         config.limits.etcd_rules = true;
+        config.limits.refuses_etcd_txns = refuses_txns;
         config.limits.is_auth_token_ttl_fixed = self.layers.text("auth-token").starts_with("jwt,");
         // Installers count on a new voter as soon as it serves.
         config.limits.promote_after_ms = 0;

@@ -19,6 +19,9 @@ pub struct Limits {
     /// The most comparisons of a transaction, and the most operations in each of its branches. As in etcd, a nested
     /// transaction gets this limit minus the longest list of each transaction around it.
     pub max_txn_ops: usize,
+    /// Whether etcd's Txn call must be empty, as with its `--max-txn-ops=0`. [`Self::max_txn_ops`] cannot be 0, because
+    /// ranges and locks run as transactions too.
+    pub refuses_etcd_txns: bool,
     /// Whether transactions may be [large](lograft_kv::Txn::is_large), and have more nested operations.
     pub allows_large_txns: bool,
     /// How many client requests may wait for a response at a time.
@@ -173,6 +176,7 @@ impl Default for Limits {
             max_value_bytes: MIB + MIB / 2,
             max_request_bytes: 2 * MIB,
             max_txn_ops: 128,
+            refuses_etcd_txns: false,
             allows_large_txns: false,
             max_pending_requests: 4096,
             max_pending_bytes: 64 * MIB,

@@ -12,7 +12,7 @@ use lograft_proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
 use lograft_proto::etcd::etcdserverpb::request_op::Request;
 use lograft_proto::etcd::etcdserverpb::response_op::Response;
 use lograft_proto::etcd::{etcdserverpb as pb, mvccpb};
-use lograft_service::{DeleteRange, Read, Reply, WriteOptions};
+use lograft_service::{DeleteRange, Error, Read, Reason, Reply, WriteOptions};
 use lograft_types::{LeaseId, Revision};
 use tonic::Code;
 
@@ -126,6 +126,10 @@ pub(crate) async fn delete_range(
 pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<Output, Failure> {
     let is_serializable = |operation: &pb::RequestOp| matches!(&operation.request, Some(Request::RequestRange(range)) if range.serializable);
     let operations = || request.success.iter().chain(&request.failure);
+    let is_empty = request.compare.is_empty() && operations().next().is_none();
+    if call.limits().refuses_etcd_txns && !is_empty {
+        return Err(Error::rejected(Reason::TooManyOperations, "--max-txn-ops is 0").into());
+    }
     // Unlike etcd, a transaction that has only comparisons is linearizable.
     let consistency = consistency(operations().next().is_some() && operations().all(is_serializable));
     let (service, context, txn) = (call.service(), &call.context, transaction(request)?);

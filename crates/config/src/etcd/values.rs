@@ -17,7 +17,7 @@ impl Translator {
             "bcrypt-cost" if (4..=31).contains(&given) => given,
             "bcrypt-cost" => 10,
             "max-learners" => given.clamp(0, u32::MAX.into()),
-            "max-txn-ops" if given >= 0 => given.clamp(1, u32::MAX.into()),
+            "max-txn-ops" => given.min(u32::MAX.into()),
             "max-request-bytes" => given.min(LARGEST_VALUE_BYTES as i128),
             "snapshot-count" => given.min(1 << 40),
             "heartbeat-interval" if given > 0 => given.max(10),
