@@ -96,7 +96,7 @@ async fn a_refused_keep_alive_leaves_time_for_the_first_request() {
     let cluster = Cluster::start(1, &[]).await;
     let stranger = cluster.etcd(0);
     cluster.enable_auth().await;
-    let started = std::time::Instant::now();
+    let started = tokio::time::Instant::now();
     let stream =
         stranger.stream::<pb::LeaseKeepAliveRequest, pb::LeaseKeepAliveResponse>("Lease/LeaseKeepAlive");
     assert!(stream.await.is_err());

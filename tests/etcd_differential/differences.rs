@@ -44,6 +44,9 @@ differences! {
             "Most of etcd's metrics describe parts that Lograft does not have.";
         CERTIFICATES: "P-521 keys, RSA keys below 2048 bits and X.509 v1 certificates are unsupported.",
             "The TLS library does not accept them.";
+        LOST_DIRECTORY: "A member that has lost its data directory must be removed and added again.",
+            "It has forgotten its votes and entries. etcd lets it rejoin after the next election, which can lose \
+            acknowledged writes.";
         PEER_SOCKETS: "A peer URL cannot be a Unix socket.",
             "Members connect over TCP.";
     }
@@ -131,6 +134,8 @@ differences! {
         GATEWAY_ERRORS: "The gateway answers a wrong method, path or request with other statuses and texts. It refuses \
             JSON that no encoder produces, such as bytes as a list of numbers, and accepts more forms of base64.",
             "etcd's builds differ in these points, according to their libraries.";
+        WEBSOCKET_REQUESTS: "A request over a WebSocket may have 64 KiB, and only the same origin may use a cookie.",
+            "A message is buffered before it is admitted, and a browser sends cookies for any page.";
         LARGE_REVISION: "The gateway sends a revision of more than 2 MiB as one line, but in several HTTP chunks.",
             "The revision is never held whole.";
         BROWSERS: "Under `lograft serve`, the gateway sends no `Access-Control-Allow-Origin: *`, answers OPTIONS with 501, and refuses plain \
