@@ -57,9 +57,11 @@ pub(crate) const fn code(error: &Error) -> Code {
         | Reason::MemberChangeRejected
         | Reason::TransferFailed => Code::FailedPrecondition,
         Reason::Compacted | Reason::FutureRevision => Code::OutOfRange,
-        Reason::AuthStateFull | Reason::Overloaded | Reason::TooManyWatches | Reason::DiskFull => {
-            Code::ResourceExhausted
-        }
+        Reason::AuthStateFull
+        | Reason::Overloaded
+        | Reason::TooManyWatches
+        | Reason::DiskFull
+        | Reason::MemoryFull => Code::ResourceExhausted,
         Reason::TooManyConnections
         | Reason::AuditUnavailable
         | Reason::NoLeader

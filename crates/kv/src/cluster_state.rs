@@ -1,4 +1,4 @@
-//! The part of the state that describes the cluster: its feature level, and the members' client URLs.
+//! The part of the state that describes the cluster: its feature level, the members' client URLs, and its capacity.
 
 use std::sync::Arc;
 
@@ -6,7 +6,19 @@ use lograft_types::{NodeId, level};
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
+use crate::capacity::Capacity;
 use crate::line::{BorrowedLine, Line};
+
+/// What the leader has learned from the members.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Publication {
+    /// The members whose client URLs are known.
+    pub members: Vec<PublishedMember>,
+    /// The limits on the size of the state.
+    #[serde(default, skip_serializing_if = "Capacity::is_unlimited")]
+    pub capacity: Capacity,
+}
 
 /// What a member advertises to clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +59,7 @@ impl StoredLevel {
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterState {
     feature_level: u32,
-    members: Arc<[PublishedMember]>,
+    published: Arc<Publication>,
     /// The hash of the snapshot line; 0 if there is none.
     hash: u128,
     /// The length of the snapshot line.
@@ -61,8 +73,8 @@ impl Default for ClusterState {
 }
 
 impl ClusterState {
-    pub(crate) fn new(feature_level: u32, members: Arc<[PublishedMember]>) -> Self {
-        let mut state = Self { feature_level, members, hash: 0, size_bytes: 0 };
+    pub(crate) fn new(feature_level: u32, published: Arc<Publication>) -> Self {
+        let mut state = Self { feature_level, published, hash: 0, size_bytes: 0 };
         if let Some(line) = state.line() {
             let mut bytes = Vec::new();
             line.append_to(&mut bytes);
@@ -74,11 +86,11 @@ impl ClusterState {
 
     /// Raises the level. It never falls.
     pub(crate) fn upgrade(&mut self, feature_level: u32) {
-        *self = Self::new(self.feature_level.max(feature_level), Arc::clone(&self.members));
+        *self = Self::new(self.feature_level.max(feature_level), Arc::clone(&self.published));
     }
 
-    pub(crate) fn publish(&mut self, members: Vec<PublishedMember>) {
-        *self = Self::new(self.feature_level, members.into());
+    pub(crate) fn publish(&mut self, publication: Publication) {
+        *self = Self::new(self.feature_level, publication.into());
     }
 
     pub(crate) const fn feature_level(&self) -> u32 {
@@ -86,7 +98,11 @@ impl ClusterState {
     }
 
     pub(crate) fn members(&self) -> &[PublishedMember] {
-        &self.members
+        &self.published.members
+    }
+
+    pub(crate) fn capacity(&self) -> Capacity {
+        self.published.capacity
     }
 
     pub(crate) const fn hash(&self) -> u128 {
@@ -114,10 +130,8 @@ mod tests {
     }
 
     fn publish() -> Command {
-        Command::Publish(vec![PublishedMember {
-            id: NodeId::new(7),
-            client_urls: vec!["http://n1:2379".to_owned()],
-        }])
+        let member = PublishedMember { id: NodeId::new(7), client_urls: vec!["http://n1:2379".to_owned()] };
+        Command::Publish(Publication { members: vec![member], ..Publication::default() })
     }
 
     #[test]

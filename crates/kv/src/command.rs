@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::CompareTarget;
 use crate::access::AccessChange;
-use crate::cluster_state::PublishedMember;
+use crate::cluster_state::Publication;
 use crate::lease::{Checkpoint, Label};
 use crate::txn::Txn;
 
@@ -90,8 +90,8 @@ pub enum Command {
         /// The new level. The store's level never falls.
         feature_level: u32,
     },
-    /// Replaces the client URLs of all members. Proposed by the leader.
-    Publish(Vec<PublishedMember>),
+    /// Replaces the client URLs of all members, and the capacity. Proposed by the leader.
+    Publish(Publication),
     /// A single-key command or a transaction that is applied at most once.
     Idempotent(RequestId, Box<Command>),
     /// Any other command, proposed on behalf of an authenticated user.

@@ -129,6 +129,11 @@ pub enum Refusal {
         #[serde(rename = "most")]
         limit: u64,
     },
+    /// The command would add data, and the data has reached its part of the [`Capacity`](crate::Capacity).
+    MemoryFull {
+        /// The limit on the memory of the data.
+        limit_bytes: u64,
+    },
     /// All roles and users together are too large. See [`MAX_ACCESS_BYTES`](crate::MAX_ACCESS_BYTES).
     AccessFull,
     /// The command needs a higher feature level than the store's.

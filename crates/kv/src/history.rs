@@ -43,7 +43,7 @@ pub struct Compacted;
 pub struct HistoryStatus {
     /// The estimated memory use, in bytes.
     pub size_bytes: u64,
-    /// The current limit on `size_bytes`.
+    /// The current limit on `size_bytes`, which is within what the [`Capacity`](crate::Capacity) leaves.
     pub limit_bytes: u64,
     /// The part of `limit_bytes` that revisions older than ten minutes may use.
     pub old_limit_bytes: u64,
@@ -136,6 +136,11 @@ impl History {
         self.line_bytes + self.settings.line_bytes()
     }
 
+    /// Returns the estimated memory of the index, in bytes. It is part of the state machine's rules.
+    pub(crate) const fn index_bytes(&self) -> u64 {
+        self.index.len() as u64 * 128
+    }
+
     /// Returns the oldest revision from which on all values can be read.
     pub(crate) fn oldest_revision(&self) -> Revision {
         self.floor.max(self.last_dropped).max(self.settings.compacted)
@@ -152,7 +157,7 @@ impl History {
             size_bytes: self.size_bytes(),
             limit_bytes: self.limit_bytes(data, data),
             old_limit_bytes: self.old_limit_bytes(data),
-            is_default_limit: self.settings.limit_bytes == 0,
+            is_default_limit: self.settings.limit_bytes == 0 && !data.has_quota,
             floor: self.floor,
             oldest_revision,
             oldest_time_ms,

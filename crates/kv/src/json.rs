@@ -17,7 +17,7 @@
 //! {"command":"HISTORY","limit_bytes":1073741824}
 //! {"command":"BUMP","revision":1099511627776}
 //! {"command":"UPGRADE","feature_level":2,"release":"0.3"}
-//! {"command":"PUBLISH","members":[{"id":7,"client_urls":["http://n1:2379"]}]}
+//! {"command":"PUBLISH","members":[{"id":7,"client_urls":["http://n1:2379"]}],"capacity":{"nominal_bytes":…}}
 //! ```
 //!
 //! A GRANT may carry a label: `"label":{"name":"cleanup, web1:4711","since_s":1798761600}`.
@@ -50,7 +50,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::AccessChange;
 use crate::base64_bytes::BASE64;
-use crate::cluster_state::{PublishedMember, StoredLevel};
+use crate::cluster_state::{Publication, StoredLevel};
 use crate::command::{Command, CommandError, RequestId, UserRef};
 use crate::lease::{Checkpoint, Label};
 use raw::{RawValues, take_value};
@@ -162,7 +162,7 @@ impl Command {
             Self::Access(change) => Plain::Access { change: change.clone(), user: None },
             Self::Checkpoint(checkpoint) => Plain::Checkpoint(checkpoint.clone()),
             &Self::Upgrade { feature_level } => Plain::Upgrade(StoredLevel::new(feature_level)),
-            Self::Publish(members) => Plain::Publish { members: members.clone() },
+            Self::Publish(publication) => Plain::Publish(publication.clone()),
         };
         serde_json::to_writer(&mut *json, &plain).expect("all map keys in a command should be strings");
         json.pop();
@@ -560,9 +560,7 @@ enum Plain {
     },
     Checkpoint(Checkpoint),
     Upgrade(StoredLevel),
-    Publish {
-        members: Vec<PublishedMember>,
-    },
+    Publish(Publication),
     Access {
         change: AccessChange,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -587,7 +585,7 @@ impl Plain {
                 let feature_level = level.supported().map_err(CommandError::NewerLevel)?;
                 (Command::Upgrade { feature_level }, None)
             }
-            Self::Publish { members } => (Command::Publish(members), None),
+            Self::Publish(publication) => (Command::Publish(publication), None),
         })
     }
 }

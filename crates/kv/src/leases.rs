@@ -33,6 +33,8 @@ pub(crate) struct Leases {
     by_id: OrderedMap<LeaseRecord>,
     /// The attached keys, each prefixed with its lease's big-endian id.
     attached: OrderedMap<()>,
+    /// The total length of the attached keys.
+    attached_bytes: u64,
     /// The number of leases per owner id. Leases without an owner are not counted.
     owners: Arc<BTreeMap<u64, u64>>,
     /// See [`Store::lease_clock_ms`](crate::Store::lease_clock_ms).
@@ -62,6 +64,12 @@ impl MapValue for () {
 impl Leases {
     pub(crate) fn get(&self, id: LeaseId) -> Option<&Lease> {
         self.by_id.get(&id.get().to_be_bytes()).map(|entry| &entry.lease)
+    }
+
+    /// The estimated memory, including the leader's timers. It is part of the state machine's rules.
+    pub(crate) const fn memory_bytes(&self) -> u64 {
+        let attached_bytes = self.attached.len() as u64 * 64 + self.attached_bytes;
+        self.by_id.len() as u64 * 224 + self.size_bytes + attached_bytes
     }
 
     /// How many keys are attached to a lease.
@@ -175,10 +183,12 @@ impl Leases {
         }
         if from != LeaseId::NONE {
             self.attached.remove(&attachment_key(from, key));
+            self.attached_bytes -= key.len() as u64;
             self.count(from, |keys| keys - 1);
         }
         if to != LeaseId::NONE {
             self.attached.insert(&attachment_key(to, key), ());
+            self.attached_bytes += key.len() as u64;
             self.count(to, |keys| keys + 1);
         }
     }

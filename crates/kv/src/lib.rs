@@ -14,6 +14,7 @@
 mod access;
 mod auth_state;
 mod base64_bytes;
+mod capacity;
 mod cluster_state;
 mod command;
 mod effect;
@@ -42,7 +43,8 @@ pub use access::{
     Access, AccessChange, KeyPermission, Login, MAX_ACCESS_BYTES, Privilege, ROOT, Resources, Role, Token,
     User, owner_id,
 };
-pub use cluster_state::PublishedMember;
+pub use capacity::{Capacity, MIN_HISTORY_BYTES, StateMemory};
+pub use cluster_state::{Publication, PublishedMember};
 pub use command::{Command, CommandError, RequestId, UserRef};
 pub use effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 pub use history::changeset::{Author, Metadata, Version};

@@ -188,6 +188,11 @@ impl<'a> BorrowedLine<'a> {
                 out.pop();
                 out.extend_from_slice(b",\"members\":");
                 serde_json::to_writer(&mut *out, cluster.members()).expect("writing to a Vec cannot fail");
+                if !cluster.capacity().is_unlimited() {
+                    out.extend_from_slice(b",\"capacity\":");
+                    serde_json::to_writer(&mut *out, &cluster.capacity())
+                        .expect("writing to a Vec cannot fail");
+                }
             }
             Self::Access(access) => {
                 out.extend_from_slice(b"{\"access\":");

@@ -244,7 +244,23 @@ impl Requests {
             revision: outcome.revision,
             effect: effect.map(Box::new),
         });
-        while (self.len > MAX_REQUESTS || self.size_bytes > MAX_REQUESTS_BYTES) && self.expire_oldest() {}
+        self.trim();
+    }
+
+    /// The estimated memory. It is part of the state machine's rules.
+    pub(crate) const fn memory_bytes(&self) -> u64 {
+        self.size_bytes / 2 * 3
+    }
+
+    /// Sets a limit on [`Self::memory_bytes`], and expires the records beyond it.
+    pub(crate) fn limit_memory(&mut self, max_bytes: Option<u64>) {
+        Arc::make_mut(&mut self.reservations).limit_bytes = max_bytes.map(|bytes| bytes / 3 * 2);
+        self.trim();
+    }
+
+    fn trim(&mut self) {
+        let max_bytes = self.reservations.max_bytes();
+        while (self.len > MAX_REQUESTS || self.size_bytes > max_bytes) && self.expire_oldest() {}
     }
 
     /// Drops the responses up to a revision that return a value for which `is_old` is true. Their records stay, so a

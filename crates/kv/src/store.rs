@@ -23,6 +23,7 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 
 use crate::access::owner_id;
 use crate::auth_state::AuthState;
+use crate::capacity::{Capacity, StateMemory};
 use crate::cluster_state::{ClusterState, PublishedMember};
 use crate::history::History;
 use crate::history::changeset::Record;
@@ -31,7 +32,7 @@ use crate::key::Key;
 use crate::lease::Lease;
 use crate::leases::Leases;
 use crate::line::change::HistoryLine;
-use crate::ordered_map::OrderedMap;
+use crate::ordered_map::{OrderedMap, Usage};
 use crate::requests::{RequestMark, Requests};
 use crate::selection::KeyRange;
 use crate::state_hash::state_hash;
@@ -60,12 +61,16 @@ pub struct Store {
     cluster: ClusterState,
     /// The changes of the command that is being applied. Empty between commands.
     changes: Vec<Record>,
+    /// The memory left for recording the deletions of that command; `None` once a deletion was not recorded.
+    deletions_bytes: Option<u64>,
     /// The number of keys that the last command changed or scanned.
     touched_keys: usize,
     applied: LogIndex,
     revision: Revision,
     hash_sum: u128,
     size_bytes: u64,
+    /// The total length of the keys and values.
+    pair_bytes: u64,
 }
 
 /// A key of the map and its value.
@@ -98,11 +103,13 @@ impl Store {
             auth: AuthState::default(),
             cluster: ClusterState::default(),
             changes: Vec::new(),
+            deletions_bytes: Some(u64::MAX),
             touched_keys: 0,
             applied: LogIndex::ZERO,
             revision: Revision::EMPTY_STORE,
             hash_sum: 0,
             size_bytes: 0,
+            pair_bytes: 0,
         }
     }
 
@@ -125,8 +132,49 @@ impl Store {
         &self.history
     }
 
-    const fn data_size(&self) -> DataSize {
-        DataSize { keys: self.len() as u64, line_bytes: self.size_bytes }
+    /// The limits on the size of the state, as last published by a leader.
+    pub fn capacity(&self) -> Capacity {
+        self.cluster.capacity()
+    }
+
+    /// The number and size of all keys and values. O(1).
+    pub const fn total_usage(&self) -> Usage {
+        Usage { keys: self.len() as u64, bytes: self.pair_bytes }
+    }
+
+    /// The estimated memory of the state. It is the same on every node. O(1).
+    pub fn memory(&self) -> StateMemory {
+        StateMemory {
+            data_bytes: self.total_usage().memory_bytes()
+                + self.leases.memory_bytes()
+                + 4 * self.auth.size_bytes(),
+            history_bytes: self.history.size_bytes(),
+            records_bytes: self.requests.memory_bytes()
+                + self.tombstones.memory_bytes()
+                + self.history.index_bytes(),
+        }
+    }
+
+    /// Whether the data has reached its part of the capacity, so that it cannot grow.
+    pub fn is_memory_full(&self) -> bool {
+        self.capacity().data_limit_bytes().is_some_and(|limit_bytes| self.memory().data_bytes >= limit_bytes)
+    }
+
+    /// Passes the capacity on to the parts that have a share of it.
+    fn divide_capacity(&mut self) {
+        let capacity = self.capacity();
+        self.tombstones.max_memory_bytes = capacity.tombstones_bytes();
+        self.requests.limit_memory(capacity.requests_bytes());
+    }
+
+    fn data_size(&self) -> DataSize {
+        let capacity = self.capacity();
+        DataSize {
+            keys: self.len() as u64,
+            line_bytes: self.size_bytes,
+            ceiling_bytes: capacity.history_ceiling_bytes(self.memory(), self.total_usage()),
+            has_quota: capacity.quota_bytes > 0,
+        }
     }
 
     pub(crate) const fn tombstones(&self) -> &Tombstones {

@@ -141,7 +141,10 @@ fn cluster_commands() -> impl Strategy<Value = Command> {
         |id| crate::PublishedMember { id: NodeId::new(id), client_urls: vec![format!("http://n{id}:2379")] };
     prop_oneof![
         (level::BASE..=level::CURRENT).prop_map(|feature_level| Command::Upgrade { feature_level }),
-        (0..3_u64).prop_map(move |count| Command::Publish((1..=count).map(member).collect())),
+        (0..3_u64).prop_map(move |count| Command::Publish(crate::Publication {
+            members: (1..=count).map(member).collect(),
+            capacity: crate::Capacity::new(count << 40),
+        })),
     ]
 }
 

@@ -34,6 +34,8 @@ pub(crate) struct Tombstones {
     /// The tombstones ordered by age: keyed by big-endian revision, then key.
     by_revision: OrderedMap<Revision>,
     key_bytes: usize,
+    /// The limit on [`Self::memory_bytes`] that follows from the capacity.
+    pub(crate) max_memory_bytes: Option<u64>,
     hash_sum: u128,
     size_bytes: u64,
 }
@@ -70,8 +72,15 @@ impl Tombstones {
         self.size_bytes += tombstone_line_bytes(key, revision);
     }
 
-    pub(crate) const fn is_over_limit(&self) -> bool {
-        self.len() > MAX_TOMBSTONES || self.key_bytes > MAX_TOMBSTONES_BYTES
+    /// The estimated memory. It is part of the state machine's rules.
+    pub(crate) const fn memory_bytes(&self) -> u64 {
+        (self.len() * 160 + 2 * self.key_bytes) as u64
+    }
+
+    pub(crate) fn is_over_limit(&self) -> bool {
+        self.len() > MAX_TOMBSTONES
+            || self.key_bytes > MAX_TOMBSTONES_BYTES
+            || self.max_memory_bytes.is_some_and(|max_bytes| self.memory_bytes() > max_bytes)
     }
 
     /// Evicts the oldest tombstones up to revision `through` while a limit is exceeded, but at most `max_count`.

@@ -3,7 +3,7 @@
 //! A node that has restarted therefore still lists the URLs of a member that is down. Health checks depend on that,
 //! because they skip a member without a URL.
 
-use lograft_kv::{Command, PublishedMember, Store};
+use lograft_kv::{Capacity, Command, Publication, PublishedMember, Store};
 use lograft_types::NodeId;
 
 use crate::cluster_view::ClusterView;
@@ -29,7 +29,6 @@ pub(crate) fn publication(view: ClusterView<'_>, store: &Store) -> Option<Comman
     if known.clone().eq(published) {
         return None;
     }
-    Some(Command::Publish(
-        known.map(|(id, urls)| PublishedMember { id, client_urls: urls.to_vec() }).collect(),
-    ))
+    let members = known.map(|(id, urls)| PublishedMember { id, client_urls: urls.to_vec() }).collect();
+    Some(Command::Publish(Publication { members, capacity: Capacity::default() }))
 }

@@ -238,5 +238,4 @@ pub const KIB: usize = 1 << 10;
 /// 2^20 bytes.
 pub const MIB: usize = 1 << 20;
 
-/// The lowest limit that can be set for the history. Watches read the history, so even one that keeps up needs some.
-pub const MIN_HISTORY_BYTES: u64 = MIB as u64;
+pub use lograft_kv::MIN_HISTORY_BYTES;

@@ -284,6 +284,14 @@ impl From<&Refusal> for Error {
             Refusal::OverQuota { role, resource, limit } => {
                 Self::over_quota(Reason::QuotaExceeded, role, resource, *limit)
             }
+            Refusal::MemoryFull { limit_bytes } => Self::new(
+                Reason::MemoryFull,
+                format!(
+                    "the data has reached the {} MiB that the cluster's memory allows: delete keys, or give the \
+                     members more memory",
+                    limit_bytes >> 20
+                ),
+            ),
             Refusal::UpgradeRequired => {
                 Self::new(Reason::UpgradeRequired, "the upgrade is not finalized: see `lograft upgrade`")
             }

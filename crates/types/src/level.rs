@@ -50,6 +50,8 @@ pub fn new_cluster_warning(feature_level: u32) -> Option<String> {
 pub enum Feature {
     /// The members' client URLs are part of the replicated state.
     ClientUrls,
+    /// The state stays within a replicated capacity, which follows from the memory limits and the space quota.
+    Capacity,
     /// A transaction can be exempt from the limits on the keys that it touches, and on the keys of a lease.
     LargeTxns,
     /// Under `lograft etcd`, `member/snap` and `member/wal` are directories with stubs.
@@ -71,6 +73,7 @@ impl Feature {
     pub const fn level(self) -> u32 {
         match self {
             Self::ClientUrls
+            | Self::Capacity
             | Self::LargeTxns
             | Self::EtcdStubs
             | Self::MajorityBootstrap

@@ -124,6 +124,8 @@ reasons! {
     TooManyConnections = "TOO_MANY_CONNECTIONS",
     /// A disk that the write needs is full.
     DiskFull = "DISK_FULL",
+    /// The write would add data, and the memory of the smallest voter holds no more.
+    MemoryFull = "MEMORY_FULL",
     /// The required audit log cannot be written.
     AuditUnavailable = "AUDIT_UNAVAILABLE",
     /// No leader was available in time.

@@ -136,7 +136,7 @@ fn equivalent(error: &Error) -> Option<(Code, &'static str)> {
         // In etcd, "too many requests" means that the write was not applied.
         Reason::Overloaded if error.outcome == Some(WriteOutcome::Unknown) => (Code::Unavailable, TIMED_OUT),
         Reason::Overloaded => (Code::ResourceExhausted, "etcdserver: too many requests"),
-        Reason::DiskFull | Reason::QuotaExceeded => {
+        Reason::DiskFull | Reason::MemoryFull | Reason::QuotaExceeded => {
             (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
         }
         // Clients treat this error as final, so it is reserved for those that asked for it.

@@ -128,7 +128,9 @@ pub(super) fn http_status(error: &Error) -> StatusCode {
         Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::FailedPrecondition | Code::AlreadyExists | Code::Aborted => StatusCode::PRECONDITION_FAILED,
-        Code::ResourceExhausted if error.reason == Reason::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
+        Code::ResourceExhausted if matches!(error.reason, Reason::DiskFull | Reason::MemoryFull) => {
+            StatusCode::INSUFFICIENT_STORAGE
+        }
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         Code::DeadlineExceeded => StatusCode::REQUEST_TIMEOUT,

@@ -18,6 +18,7 @@ use super::deque::Deque;
 use super::group::Group;
 use super::retention::DataSize;
 use super::usage::Usage;
+use crate::capacity::deletion_bytes;
 use crate::line::change::ChangeLine;
 use crate::stored_value::StoredValue;
 
@@ -45,26 +46,29 @@ impl Accounts {
 
 impl History {
     /// Returns the estimated memory use, in bytes.
-    pub(super) fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         self.accounts.all.total_bytes()
+    }
+
+    /// Returns the limit that does not depend on the age of revisions; `None` under the default retention.
+    const fn fixed_limit_bytes(&self, data: DataSize) -> Option<u64> {
+        match self.settings.limit_bytes {
+            0 if data.has_quota => Some(u64::MAX),
+            0 => None,
+            limit_bytes => Some(limit_bytes),
+        }
     }
 
     /// Returns the limit of the whole history, in bytes, after the data has changed from `before` to `now`.
     pub(super) fn limit_bytes(&self, before: DataSize, now: DataSize) -> u64 {
-        match self.settings.limit_bytes {
-            0 => {
-                self.settings.retention.recent_limit_bytes(before, now).saturating_add(now.old_limit_bytes())
-            }
-            limit_bytes => limit_bytes,
-        }
+        let default_bytes =
+            || self.settings.retention.recent_limit_bytes(before, now).saturating_add(now.old_limit_bytes());
+        self.fixed_limit_bytes(now).unwrap_or_else(default_bytes).min(now.ceiling_bytes)
     }
 
     /// Returns the limit for old revisions, in bytes.
     pub(super) fn old_limit_bytes(&self, data: DataSize) -> u64 {
-        match self.settings.limit_bytes {
-            0 => data.old_limit_bytes(),
-            limit_bytes => limit_bytes,
-        }
+        self.fixed_limit_bytes(data).unwrap_or(data.old_limit_bytes()).min(data.ceiling_bytes)
     }
 
     /// Advances the clock to the time of an entry.
@@ -106,7 +110,13 @@ impl History {
             let own = Group::for_key(key);
             group = Some(if group.is_none_or(|group| group == own) { own } else { Group::MIXED });
             size.add_record(key, Some(stored));
-            rest = DataSize { keys: rest.keys - 1, line_bytes: rest.line_bytes - stored.line_bytes(key) };
+            rest.keys -= 1;
+            rest.line_bytes -= stored.line_bytes(key);
+            // The value leaves the data. This errs on the side of warning, as the tombstone takes less.
+            rest.ceiling_bytes = rest
+                .ceiling_bytes
+                .saturating_add(stored.value().len() as u64)
+                .saturating_sub(deletion_bytes(key) / 2);
         }
         group.is_none_or(|group| self.accounts.all.can_retain(group, size, self.limit_bytes(data, rest)))
     }
@@ -147,7 +157,7 @@ impl History {
 
     /// Whether the passage of time can evict anything.
     fn is_aging(&self, data: DataSize) -> bool {
-        self.settings.limit_bytes == 0 && self.size_bytes() > data.old_limit_bytes()
+        self.fixed_limit_bytes(data).is_none() && self.size_bytes() > data.old_limit_bytes()
     }
 
     /// Whether an entry with this time would make progress with eviction.
@@ -180,7 +190,7 @@ impl History {
     /// Returns the usage that exceeds its limit, and the last revision that it covers. Old revisions come first.
     fn exceeded(&self, data: DataSize) -> Option<(&Usage, Revision)> {
         let Accounts { all, old, .. } = &*self.accounts;
-        if self.settings.limit_bytes == 0 && old.total_bytes() > data.old_limit_bytes() {
+        if self.fixed_limit_bytes(data).is_none() && old.total_bytes() > data.old_limit_bytes() {
             Some((old, self.settings.retention.old))
         } else {
             (all.total_bytes() > self.limit_bytes(data, data)).then_some((all, self.present))

@@ -24,12 +24,16 @@ const PERIOD_MS: u64 = 60_000;
 /// An upper bound on how much more the history charges for a deleted pair than the length of its snapshot line.
 const PAIR_EXTRA_BYTES: u64 = 180;
 
-/// The size of a store's keys and values.
+/// The size of a store's keys and values, and what they leave for the history.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DataSize {
     pub(crate) keys: u64,
     /// The total length of the keys' snapshot lines.
     pub(crate) line_bytes: u64,
+    /// See [`Capacity::history_ceiling_bytes`](crate::Capacity::history_ceiling_bytes).
+    pub(crate) ceiling_bytes: u64,
+    /// Whether there is a space quota, which replaces the default retention.
+    pub(crate) has_quota: bool,
 }
 
 impl DataSize {

@@ -14,7 +14,8 @@ use super::parse_change::{change_error, take_change, take_field};
 use super::{Line, NEVER, OwnedLine};
 use crate::access::Access;
 use crate::base64_bytes::BASE64;
-use crate::cluster_state::{ClusterState, PublishedMember, StoredLevel};
+use crate::capacity::Capacity;
+use crate::cluster_state::{ClusterState, Publication, PublishedMember, StoredLevel};
 use crate::effect::VersionedValue;
 use crate::json::{Field, Text, skip};
 use crate::key::Key;
@@ -265,7 +266,9 @@ struct RawCluster {
     feature_level: u32,
     #[serde(rename = "release")]
     _release: IgnoredAny,
-    members: Arc<[PublishedMember]>,
+    members: Vec<PublishedMember>,
+    #[serde(default)]
+    capacity: Capacity,
 }
 
 #[derive(Deserialize)]
@@ -301,7 +304,8 @@ fn parse_cluster(line: &[u8]) -> Result<OwnedLine, String> {
     if raw.feature_level <= level::BASE {
         return Err(format!("feature_level must exceed {}", level::BASE));
     }
-    Ok(Line::Cluster(ClusterState::new(raw.feature_level, raw.members)))
+    let published = Publication { members: raw.members, capacity: raw.capacity };
+    Ok(Line::Cluster(ClusterState::new(raw.feature_level, Arc::new(published))))
 }
 
 fn parse_access(line: &[u8]) -> Result<OwnedLine, String> {

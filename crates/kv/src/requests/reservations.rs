@@ -19,6 +19,8 @@ pub(super) struct Reservations {
     users: BTreeMap<u64, Usage>,
     /// In which blocks each user has requests: see [`block_key`].
     blocks: OrderedMap<()>,
+    /// The limit on the snapshot lines that follows from the capacity.
+    pub(super) limit_bytes: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,6 +31,11 @@ struct Usage {
 }
 
 impl Reservations {
+    /// The maximum total size of the table's snapshot lines.
+    pub(super) fn max_bytes(&self) -> u64 {
+        self.limit_bytes.unwrap_or(u64::MAX).min(MAX_REQUESTS_BYTES)
+    }
+
     /// Accounts for a new record in the newest block. `bytes` is the length of its snapshot line.
     pub(super) fn add(&mut self, user: u64, block: u64, bytes: u64) {
         let usage = self.users.entry(user).or_default();
@@ -74,7 +81,7 @@ impl Reservations {
 
     fn fits(&self, usage: &Usage) -> bool {
         let parts = RESERVED_PART * self.users.len();
-        usage.requests <= MAX_REQUESTS / parts && usage.bytes <= MAX_REQUESTS_BYTES / parts as u64
+        usage.requests <= MAX_REQUESTS / parts && usage.bytes <= self.max_bytes() / parts as u64
     }
 }
 

@@ -15,6 +15,8 @@ use super::plan::Plan;
 use super::quota::Growth;
 use super::work::HASHED_BYTES;
 use crate::access::owner_id;
+use crate::capacity::deletion_bytes;
+use crate::cluster_state::Publication;
 use crate::command::{Command, CommandError, RequestId, UserRef};
 use crate::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 use crate::history::changeset::{Before, Changeset, Metadata, Record};
@@ -38,6 +40,9 @@ const TRIMMED_RECORDS: usize = 256;
 
 /// How many records and tombstones [`Command::NOOP`] visits. That takes a few milliseconds.
 const TRIMMED_BY_NOOP: usize = 4096;
+
+/// How many keys a large deletion lists at a time, so that it never holds a copy of all of them.
+const DELETED_BATCH: usize = 256;
 
 /// An entry cannot be applied. The node must stop: if it skipped the entry, the replicas would diverge.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -163,6 +168,7 @@ impl Store {
     /// Executes a command, unless it would exceed a quota of its user.
     fn execute(&mut self, index: LogIndex, user: Option<&str>, command: Command) -> Outcome {
         let (next, before) = (self.revision.next(), self.data_size());
+        self.deletions_bytes = Some(self.capacity().deletions_bytes(self.memory()));
         let max_trimmed = match command {
             Command::CompactTombstones { .. } => (TRIMMED_BY_NOOP, TRIMMED_BY_NOOP),
             // A new limit holds at once. The node applies this command on another thread.
@@ -236,8 +242,8 @@ impl Store {
                 self.cluster.upgrade(feature_level);
                 Effect::Noted
             }
-            Command::Publish(members) => {
-                self.cluster.publish(members);
+            Command::Publish(publication) => {
+                self.publish(publication);
                 Effect::Noted
             }
             Command::Access(change) => match self.auth.changed(&change, self.feature_level()) {
@@ -255,6 +261,15 @@ impl Store {
         Outcome { revision: self.revision, effect }
     }
 
+    fn publish(&mut self, publication: Publication) {
+        // Before the first capacity, a leader with a quota has used the operator's limit to enforce it.
+        if self.capacity().is_unlimited() && publication.capacity.quota_bytes > 0 {
+            self.history.settings.limit_bytes = 0;
+        }
+        self.cluster.publish(publication);
+        self.divide_capacity();
+    }
+
     /// Moves the command's changes into the history, and enforces the limits of the history and the tombstones.
     /// `before` is the size of the data before the command.
     pub(super) fn record_changes(
@@ -264,6 +279,14 @@ impl Store {
         (max_records, max_tombstones): (usize, usize),
     ) {
         let changed = self.changes.len();
+        if self.deletions_bytes.is_none() {
+            // The history has no gaps, so it ends with the revision that it cannot record.
+            self.changes = Vec::new();
+            self.touched_keys += changed + self.history.evict(self.history.present());
+            self.history.skip_to(self.revision);
+            self.tombstones.compact(self.revision);
+            return;
+        }
         let changeset = (changed > 0).then(|| Changeset::new(self.history.author(user), &mut self.changes));
         let evicted = self.history.record(changeset, (before, self.data_size()), max_records)
             + self.tombstones.trim(self.history.floor(), changed + max_tombstones);
@@ -287,15 +310,15 @@ impl Store {
         Effect::Noted
     }
 
-    /// Returns the refusal if `growth` would exceed one of the user's quotas.
+    /// Returns the refusal if `growth` would exceed the capacity, or one of the user's quotas.
     fn quota_refusal<'c>(
         &mut self,
         user: Option<&str>,
-        growth: impl FnOnce(&Self) -> Growth<'c>,
+        growth: impl Fn(&Self) -> Growth<'c>,
     ) -> Option<Refusal> {
         let (refusal, work) = self.over_quota(user, || growth(self));
         self.touched_keys += work;
-        refusal
+        refusal.or_else(|| self.over_capacity(|| growth(self)))
     }
 
     /// Executes a command, or returns the recorded outcome if it is a duplicate.
@@ -320,8 +343,10 @@ impl Store {
             return refused(Refusal::TooOld { expired_through });
         }
         let outcome = self.execute(index, user, command);
-        if let Effect::Refused(Refusal::Forbidden | Refusal::OverQuota { .. }) = outcome.effect {
-            // Not recorded: a retry may succeed once the permission is granted or the quota allows it.
+        if let Effect::Refused(Refusal::Forbidden | Refusal::OverQuota { .. } | Refusal::MemoryFull { .. }) =
+            outcome.effect
+        {
+            // Not recorded: a retry may succeed once the permission is granted or there is room.
             return outcome;
         }
         let revision = outcome.revision;
@@ -467,6 +492,7 @@ impl Store {
             let stored = StoredValue::after(before, value, lease, next);
             self.hash_sum = self.hash_sum.wrapping_add(pair_hash(key, &stored));
             self.size_bytes += stored.line_bytes(key);
+            self.pair_bytes += (key.len() + stored.value().len()) as u64;
             // Hashing a large value costs as much as many small keys.
             self.touched_keys += stored.value().len() / HASHED_BYTES;
             attached = stored.lease();
@@ -484,24 +510,35 @@ impl Store {
     pub(super) fn delete(&mut self, key: &[u8], next: Revision) -> Option<StoredValue> {
         let prev = self.map.remove(key)?;
         self.revision = next;
-        self.tombstones.insert(key, next);
         self.leases.move_key(key, prev.lease(), LeaseId::NONE);
         let before = self.retire(key, &prev);
-        self.changes.push(Record { key: key.into(), is_delete: true, before });
+
+        // Recording the deletion of small keys takes more memory than it frees. Deleting must work all the same.
+        self.deletions_bytes = self.deletions_bytes.and_then(|left| left.checked_sub(deletion_bytes(key)));
+        if self.deletions_bytes.is_some() {
+            self.tombstones.insert(key, next);
+            self.changes.push(Record { key: key.into(), is_delete: true, before });
+        }
         Some(prev)
     }
 
     fn delete_range(&mut self, range: &KeyRange, prev_kv: bool, next: Revision) -> OpEffect {
-        let keys: Vec<Bytes> = self.range(range).map(|(key, _)| Bytes::copy_from_slice(key)).collect();
-        let deleted = keys.len() as u64;
+        let mut deleted = 0;
         let mut prev = Vec::new();
-        for key in keys {
-            let stored = self.delete(&key, next).expect("a key that was just listed should exist");
-            if prev_kv {
-                prev.push(KeyValue { key, stored: stored.to_versioned() });
+        loop {
+            let batch = self.range(range).take(DELETED_BATCH);
+            let keys: Vec<Bytes> = batch.map(|(key, _)| Bytes::copy_from_slice(key)).collect();
+            if keys.is_empty() {
+                return OpEffect::RangeDeleted { deleted, prev };
+            }
+            for key in keys {
+                let stored = self.delete(&key, next).expect("a key that was just listed should exist");
+                deleted += 1;
+                if prev_kv {
+                    prev.push(KeyValue { key, stored: stored.to_versioned() });
+                }
             }
         }
-        OpEffect::RangeDeleted { deleted, prev }
     }
 
     fn revoke(&mut self, lease: LeaseId, granted: Option<LogIndex>, next: Revision) -> Effect {
@@ -509,18 +546,23 @@ impl Store {
         if !self.lease(lease).is_some_and(is_meant) {
             return Effect::Refused(Refusal::NoLease(lease));
         }
-        let keys: Vec<Bytes> = self.leases.keys(lease).map(Bytes::copy_from_slice).collect();
-        for key in &keys {
-            self.delete(key, next);
+        let deleted = self.leases.count_keys(lease) as u64;
+        while self.leases.count_keys(lease) > 0 {
+            let keys: Vec<Bytes> =
+                self.leases.keys(lease).take(DELETED_BATCH).map(Bytes::copy_from_slice).collect();
+            for key in &keys {
+                self.delete(key, next).expect("a key that is attached to a lease should exist");
+            }
         }
         self.leases.remove(lease);
-        Effect::Revoked { lease, deleted: keys.len() as u64 }
+        Effect::Revoked { lease, deleted }
     }
 
     /// Subtracts a removed or replaced pair from the hash and size totals, and converts it for the history.
     fn retire(&mut self, key: &[u8], stored: &StoredValue) -> Before {
         let (hash, line_bytes) = (pair_hash(key, stored), stored.line_bytes(key));
         self.size_bytes -= line_bytes;
+        self.pair_bytes -= (key.len() + stored.value().len()) as u64;
         self.hash_sum = self.hash_sum.wrapping_sub(hash);
         let line_bytes = u32::try_from(line_bytes).expect("a pair must fit into a log entry");
         Before::Retained { stored: stored.clone(), hash: hash.to_le_bytes(), line_bytes }

@@ -89,6 +89,7 @@ impl Store {
             let stored = StoredValue::from(versioned);
             store.hash_sum = store.hash_sum.wrapping_add(pair_hash(&key, &stored));
             store.size_bytes += stored.line_bytes(&key);
+            store.pair_bytes += (key.len() + stored.value().len()) as u64;
             (key, stored)
         }));
         store.map = map.expect("a BTreeMap yields its keys in order");

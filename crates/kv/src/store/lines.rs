@@ -220,7 +220,8 @@ impl Store {
         let pairs: Vec<Vec<Pair>> = blocks.collect::<Result<_, LineError>>()?;
         let map = OrderedMap::from_sorted(pairs.into_iter().flatten());
         let map = map.map_err(|_| LineError::BlocksOutOfOrder)?;
-        Ok(Self { map, applied, ..check.finish(revision)? })
+        let pair_bytes = map.usage(&[], None).bytes;
+        Ok(Self { map, applied, pair_bytes, ..check.finish(revision)? })
     }
 }
 
@@ -352,7 +353,10 @@ impl StoreCheck {
     fn add_line(&mut self, line: OwnedLine) -> Result<(), LineError> {
         let store = &mut self.store;
         match line {
-            Line::Cluster(cluster) => store.cluster = cluster,
+            Line::Cluster(cluster) => {
+                store.cluster = cluster;
+                store.divide_capacity();
+            }
             Line::Access(access) => store.auth = AuthState::new(access),
             Line::CompactedThrough(compacted_through) => {
                 store.tombstones.set_compacted_through(compacted_through)

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use lograft_types::Revision;
 
 use super::Store;
+use crate::capacity::deletion_bytes;
 use crate::effect::Page;
 use crate::history::changeset::{Author, Before, Record, Version};
 use crate::history::{Compacted, HistoryStatus};
@@ -102,7 +103,9 @@ impl Store {
     /// Whether the history would keep the values of a range if it were deleted now, so that the deletion could be undone.
     /// Later writes can still evict them. Scans the range.
     pub fn can_undo_delete(&self, range: &KeyRange) -> bool {
-        self.history.can_retain_deletion(self.range(range), self.data_size())
+        let needed_bytes: u64 = self.range(range).map(|(key, _)| deletion_bytes(key)).sum();
+        needed_bytes <= self.capacity().deletions_bytes(self.memory())
+            && self.history.can_retain_deletion(self.range(range), self.data_size())
     }
 
     /// Like [`Self::can_undo_delete`], for a change that deletes or overwrites only some keys with a prefix. It is an

@@ -1,4 +1,4 @@
-//! Quotas of roles: how much their users may add to the store.
+//! Quotas of roles, and the capacity: how much a command may add to the store.
 //!
 //! A command is checked by what it would add, before it changes anything. A refusal therefore costs only a pass over
 //! the user's roles, however much the command would have changed.
@@ -134,6 +134,20 @@ impl<'c> Growth<'c> {
 }
 
 impl Store {
+    /// Returns the refusal if the memory is full, and `growth` would add to the data. The command that reaches the limit
+    /// is accepted, so that refusals and the alarm begin together.
+    pub(super) fn over_capacity<'c>(&self, growth: impl FnOnce() -> Growth<'c>) -> Option<Refusal> {
+        if !self.is_memory_full() {
+            return None;
+        }
+        let growth = growth();
+        let (added, removed) = growth.within(&[KeyRange::default()], self, &mut 0);
+        if growth.leases == 0 && added.memory_bytes() <= removed.memory_bytes() {
+            return None;
+        }
+        Some(Refusal::MemoryFull { limit_bytes: self.capacity().data_limit_bytes()? })
+    }
+
     /// Returns a role's current usage of its quota, excluding watches. All 0 if the role has no quota.
     pub fn resources_of(&self, role: &str) -> Resources {
         let Some(quota) = self.auth.quota(role) else { return Resources::default() };

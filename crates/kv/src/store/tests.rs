@@ -1,3 +1,4 @@
+mod capacity;
 mod eviction;
 mod history;
 

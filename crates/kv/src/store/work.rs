@@ -91,6 +91,12 @@ impl Store {
         match command {
             // A compaction also scans the stored responses.
             Command::Compact { .. } if self.requests.len() >= max_keys => max_keys,
+            // A lower capacity may expire most request records.
+            Command::Publish(publication)
+                if publication.capacity.nominal_bytes != self.capacity().nominal_bytes =>
+            {
+                self.requests.len()
+            }
             Command::CompactTombstones { through } => {
                 self.tombstones.count_until(*through.min(&self.history.floor()), max_keys)
             }

@@ -61,7 +61,7 @@ fn a_new_cluster_starts_at_the_highest_level_that_all_members_support() {
 fn nothing_new_is_written_until_the_upgrade_is_finalized() {
     let mut bench = mixed();
     connect(&mut bench, N3, level::CURRENT, None);
-    let early = bench.ask(ClientRequest::Write(Command::Publish(Vec::new())));
+    let early = bench.ask(ClientRequest::Write(Command::Publish(lograft_kv::Publication::default())));
     assert_eq!(bench.error(early), Some(&RequestError::NotUnderstood { needed: level::CURRENT }));
     assert_eq!(level_after(&mut bench, 2 * DELAY_MS), level::PREVIOUS, "one member has turned the timer off");
     assert_eq!(commands(&bench), []);

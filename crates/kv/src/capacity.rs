@@ -1,0 +1,130 @@
+//! The replicated limits on the size of the state, and the estimates of memory that they apply to.
+//!
+//! The history gets whatever the rest of the state leaves of the capacity, so it gives way first. The data may take most
+//! of the capacity, and then stops growing. The remainder holds request records, tombstones, and enough history for
+//! watches.
+//!
+//! All numbers here decide what is evicted or refused, so nodes that disagreed about them would diverge.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ordered_map::Usage;
+
+/// The lowest limit of the history. Watches read the history, so even one that keeps up needs some.
+pub const MIN_HISTORY_BYTES: u64 = 1 << 20;
+
+/// The memory of a key besides its name and value.
+const KEY_BYTES: u64 = 96;
+
+/// The further memory of a value that is too long to be stored next to its metadata.
+const LARGE_VALUE_BYTES: u64 = 144;
+
+/// What each key counts towards the space quota, besides its name and value.
+const QUOTA_KEY_BYTES: u64 = 64;
+
+/// The data leaves a quarter of the capacity, but at most this much, which holds all request records and tombstones.
+const MAX_REMAINDER_BYTES: u64 = 512 << 20;
+
+/// The limits that the leader has published. In each field, 0 means no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Capacity {
+    /// The memory that the smallest voter's limit leaves for the state.
+    pub nominal_bytes: u64,
+    /// The memory that the state may take now. It is below `nominal_bytes` while a voter is short of memory.
+    pub memory_bytes: u64,
+    /// The leader's `--quota-backend-bytes`. With a quota, the history does not expire with age.
+    pub quota_bytes: u64,
+}
+
+/// The estimated memory of a store by purpose, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StateMemory {
+    /// Keys, values, leases, users and roles.
+    pub data_bytes: u64,
+    /// The history, as [`HistoryStatus`](crate::HistoryStatus) counts it.
+    pub history_bytes: u64,
+    /// Request records, tombstones and the index of the history.
+    pub records_bytes: u64,
+}
+
+impl StateMemory {
+    /// The sum of all purposes.
+    pub const fn total_bytes(self) -> u64 {
+        self.data_bytes + self.history_bytes + self.records_bytes
+    }
+}
+
+impl Usage {
+    /// The estimated memory of these keys and values.
+    pub fn memory_bytes(self) -> u64 {
+        // The number of large values is not tracked, but short values cannot include many.
+        let large_bytes = (self.keys * LARGE_VALUE_BYTES).min(self.bytes / 3);
+        self.bytes + self.keys * KEY_BYTES + large_bytes
+    }
+
+    /// What these keys and values count towards the space quota.
+    pub const fn quota_bytes(self) -> u64 {
+        self.bytes + self.keys * QUOTA_KEY_BYTES
+    }
+}
+
+impl Capacity {
+    /// Returns the capacity of `memory_bytes`, without a quota.
+    pub const fn new(memory_bytes: u64) -> Self {
+        Self { nominal_bytes: memory_bytes, memory_bytes, quota_bytes: 0 }
+    }
+
+    /// Returns the smallest `memory_bytes` that holds a state, and has a data limit above its data.
+    pub fn needed_bytes(state: StateMemory) -> u64 {
+        let remainder_bytes = (state.data_bytes / 3).min(MAX_REMAINDER_BYTES);
+        state.total_bytes().max(state.data_bytes + remainder_bytes + 1)
+    }
+
+    pub(crate) fn is_unlimited(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The [`StateMemory::data_bytes`] from which on the data cannot grow; `None` without a limit.
+    pub fn data_limit_bytes(self) -> Option<u64> {
+        let remainder_bytes = (self.memory_bytes / 4).min(MAX_REMAINDER_BYTES);
+        (self.memory_bytes > 0).then_some(self.memory_bytes - remainder_bytes)
+    }
+
+    /// The most that the history may take beside the rest of the state; `u64::MAX` without a limit.
+    pub fn history_ceiling_bytes(self, state: StateMemory, pairs: Usage) -> u64 {
+        let mut ceiling_bytes = u64::MAX;
+        if self.memory_bytes > 0 {
+            ceiling_bytes = self.memory_bytes.saturating_sub(state.data_bytes + state.records_bytes);
+        }
+        if self.quota_bytes > 0 {
+            // About 90%, because etcd's standard alert fires at 95% of the quota.
+            let filled_bytes = self.quota_bytes / 32 * 29;
+            ceiling_bytes = ceiling_bytes.min(filled_bytes.saturating_sub(pairs.quota_bytes()));
+        }
+        ceiling_bytes.max(MIN_HISTORY_BYTES)
+    }
+
+    /// The memory for request records; `None` without a limit.
+    pub(crate) fn requests_bytes(self) -> Option<u64> {
+        (self.nominal_bytes > 0).then_some(self.nominal_bytes / 8)
+    }
+
+    /// The memory for tombstones that the history does not need; `None` without a limit.
+    pub(crate) fn tombstones_bytes(self) -> Option<u64> {
+        (self.nominal_bytes > 0).then_some(self.nominal_bytes / 32)
+    }
+
+    /// The memory that one command may take to record its deletions, before anything is evicted for them.
+    pub(crate) const fn deletions_bytes(self, state: StateMemory) -> u64 {
+        if self.memory_bytes == 0 {
+            return u64::MAX;
+        }
+        self.memory_bytes.saturating_sub(state.total_bytes()).saturating_add(self.nominal_bytes / 8)
+    }
+}
+
+/// The peak memory that it takes to record the deletion of a key: a record, a tombstone and an entry of the index.
+pub(crate) const fn deletion_bytes(key: &[u8]) -> u64 {
+    448 + 4 * key.len() as u64
+}

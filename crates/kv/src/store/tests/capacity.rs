@@ -1,0 +1,129 @@
+//! Tests of a store within a capacity: the history gives way, then the data stops growing.
+
+use lograft_types::{LeaseId, level};
+
+use super::*;
+use crate::{Capacity, Compacted, Op, Publication, Refusal, RequestId, StoreBlock, Txn};
+
+const CAPACITY_BYTES: u64 = 16 << 20;
+
+fn apply(store: &mut Store, command: &Command) -> Effect {
+    store.apply_command(store.applied().next(), command).effect
+}
+
+fn publish(store: &mut Store, capacity: Capacity) {
+    apply(store, &Command::Upgrade { feature_level: level::CURRENT });
+    apply(store, &Command::Publish(Publication { members: Vec::new(), capacity }));
+}
+
+fn small_store() -> Store {
+    let mut store = Store::new();
+    publish(&mut store, Capacity::new(CAPACITY_BYTES));
+    store
+}
+
+fn with_id(number: usize, command: Command) -> Command {
+    Command::Idempotent(RequestId { id: format!("{number:032}"), issued: None }, Box::new(command))
+}
+
+fn delete_prefix(prefix: &str) -> Command {
+    let success = vec![Op::DeleteRange { range: KeyRange::prefix(&bytes(prefix)), prev_kv: false }];
+    Command::Txn(Txn { success, large_result_bytes: Some(1024), ..Txn::default() })
+}
+
+/// Adds keys until one is refused, and checks that the state stays within the capacity. Returns their number.
+fn fill(store: &mut Store, value: &str) -> usize {
+    for number in 0.. {
+        let effect = apply(store, &with_id(number, set(&format!("k/{number}"), value)));
+        assert!(store.memory().total_bytes() <= CAPACITY_BYTES + 1024, "{:?}", store.memory());
+        if !effect.is_change() {
+            assert_eq!(effect, Effect::Refused(Refusal::MemoryFull { limit_bytes: CAPACITY_BYTES / 4 * 3 }));
+            return number;
+        }
+    }
+    unreachable!()
+}
+
+fn reloaded(store: &Store) -> Store {
+    let mut lines = store.lines();
+    let mut text = Vec::new();
+    while lines.next(&mut text) > 0 {}
+    Store::assemble([StoreBlock::parse(&text).unwrap()], store.applied(), store.revision()).unwrap()
+}
+
+#[test]
+fn the_history_gives_way_and_then_only_growth_is_refused() {
+    let mut store = small_store();
+    let value = "v".repeat(50_000);
+    for _ in 0..700 {
+        assert!(apply(&mut store, &set("hot", &value)).is_change());
+    }
+    assert!((CAPACITY_BYTES / 10 * 9..CAPACITY_BYTES).contains(&store.memory().history_bytes));
+
+    let refused = fill(&mut store, &value);
+    assert!(store.is_memory_full());
+    let grant = Command::Grant { lease: LeaseId::new(1), ttl_ms: 1000, label: None };
+    for growth in [grant, set("hot", &format!("{value}v"))] {
+        assert!(matches!(apply(&mut store, &growth), Effect::Refused(Refusal::MemoryFull { .. })));
+    }
+    assert!(apply(&mut store, &set("hot", &value)).is_change());
+
+    assert!(apply(&mut store, &delete_prefix("hot")).is_change());
+    let retry = with_id(refused, set(&format!("k/{refused}"), &value));
+    assert!(apply(&mut store, &retry).is_change(), "the refusal is not recorded");
+}
+
+#[test]
+fn a_deletion_whose_records_would_not_fit_ends_the_history() {
+    let mut store = small_store();
+    apply(&mut store, &set("kept", "v"));
+    fill(&mut store, "v");
+    let before = store.revision();
+    assert!(store.can_undo_delete(&KeyRange::prefix(&bytes("k/999"))));
+    assert!(!store.can_undo_delete(&KeyRange::prefix(&bytes("k/"))));
+
+    assert!(apply(&mut store, &delete_prefix("k/")).is_change());
+    assert_eq!((store.len(), store.history_status().floor), (1, store.revision()));
+    assert_eq!((store.tombstones.len(), store.compacted_through()), (0, store.revision()));
+    assert_eq!(store.get_at(b"k/99", before), Err(Compacted));
+
+    apply(&mut store, &set("k/99", "new"));
+    assert_eq!(store.get_at(b"k/99", before), Err(Compacted));
+    assert_eq!(store.get_at(b"k/99", before.next()), Ok(None));
+    assert_eq!(reloaded(&store), store);
+}
+
+#[test]
+fn a_store_from_a_snapshot_evicts_and_refuses_the_same() {
+    let mut store = small_store();
+    let mut copy = store.clone();
+    let value = "v".repeat(300);
+    for number in 0..90_000 {
+        let command = match number % 3 {
+            0 => delete_prefix(&format!("k/{:05}", number.max(1) - 1)),
+            _ => set(&format!("k/{number:05}"), &value),
+        };
+        let command = with_id(number, command);
+        assert_eq!(apply(&mut store, &command), apply(&mut copy, &command));
+        assert_eq!((store.state_hash(), store.memory()), (copy.state_hash(), copy.memory()), "{number}");
+        if number % 20_000 == 0 {
+            copy = reloaded(&store);
+        }
+    }
+    assert!(store.is_memory_full() && store.compacted_through().get() > 0);
+}
+
+#[test]
+fn the_operators_limit_holds_within_a_quota() {
+    let mut store = Store::new();
+    apply(&mut store, &Command::LimitHistory { limit_bytes: 5 << 20 });
+    let capacity = Capacity { quota_bytes: 32 << 20, ..Capacity::new(1 << 30) };
+    publish(&mut store, capacity);
+    assert_eq!(store.history_status().limit_bytes, 29 << 20, "the limit of the previous level is lifted");
+
+    for (limit_bytes, expected) in [(2 << 20, 2 << 20), (64 << 20, 29 << 20)] {
+        apply(&mut store, &Command::LimitHistory { limit_bytes });
+        publish(&mut store, capacity);
+        assert_eq!(store.history_status().limit_bytes, expected);
+    }
+}
