@@ -45,6 +45,8 @@ pub struct ChangeFeed {
     leader: watch::Sender<LeaderState>,
     /// Whether the node cannot keep up with the committed entries.
     is_lagging: watch::Sender<bool>,
+    /// Whether the process is near its memory limit.
+    is_short_of_memory: watch::Sender<bool>,
     slots: Arc<Pool>,
     /// Cancelled when the node is about to stop.
     closing: CancellationToken,
@@ -180,6 +182,7 @@ impl ChangeFeed {
             auth_changes: watch::Sender::default(),
             leader: watch::Sender::new(LeaderState::Known),
             is_lagging: watch::Sender::default(),
+            is_short_of_memory: watch::Sender::default(),
             slots: Pool::new(max_watches),
             closing: CancellationToken::new(),
         }
@@ -273,6 +276,17 @@ impl ChangeFeed {
     pub async fn lagging(&self) {
         // The feed owns the sender, so the wait cannot fail.
         drop(self.is_lagging.subscribe().wait_for(|is_lagging| *is_lagging).await);
+    }
+
+    /// Records whether the process is near its memory limit.
+    pub fn set_short_of_memory(&self, is_short: bool) {
+        self.is_short_of_memory.send_if_modified(|known| std::mem::replace(known, is_short) != is_short);
+    }
+
+    /// Follows whether the process is near its memory limit. While it is, whoever holds a clone of the store must hurry or
+    /// give it up.
+    pub fn memory_shortage(&self) -> watch::Receiver<bool> {
+        self.is_short_of_memory.subscribe()
     }
 
     /// Waits until the node is about to stop.

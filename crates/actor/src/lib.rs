@@ -25,6 +25,7 @@ mod handle;
 mod jobs;
 mod latency;
 mod log_outbox;
+pub mod memory;
 pub mod metrics;
 mod outbox;
 mod peer_queues;
@@ -68,6 +69,7 @@ use lograft_raft::ReplyTo;
 use lograft_storage::incidents::Incidents;
 use lograft_storage::{HostOs, LogReader, LogReport, LogThread, RecoveredLog};
 use lograft_types::{Identity, LogIndex, NodeId};
+use memory::MemoryGauge;
 use peer_queues::PeerQueues;
 use peers::{PEER_LANE, PeerStream, PendingCall};
 use slow_requests::{SlowRequests, Timing};
@@ -140,6 +142,7 @@ pub struct Actor {
     jobs: Jobs,
     /// The ticks until the free space of the disk is measured again.
     space_due_in: u32,
+    memory: MemoryGauge,
     clients: mpsc::Receiver<ClientMessage>,
     /// Whether the node is shutting down. Shared with every [`NodeHandle`].
     leaving: Arc<AtomicBool>,
@@ -227,6 +230,7 @@ impl Actor {
             job_results,
             jobs,
             space_due_in: SPACE_TICKS,
+            memory: MemoryGauge::new(&limits),
             clients,
             leaving: handle.leaving(),
             feed,
@@ -423,6 +427,7 @@ impl Actor {
             let received = active.filter_map(|stream| stream.from).map(|from| Event::PeerActivity { from });
             turn.events.splice(before_clients..before_clients, received.chain([Event::Ticks(ticks)]));
             self.peer_queues.tick();
+            turn.events.extend(self.memory.tick(ticks, self.node.applied(), self.node.memory_pressure()));
             self.space_due_in = self.space_due_in.saturating_sub(ticks);
             if self.space_due_in == 0 {
                 self.space_due_in = SPACE_TICKS;
@@ -551,7 +556,7 @@ impl Actor {
             self.peer_queues.push(to, message);
         }
         if let Some(hashes) = &effects.hashes {
-            self.peer_queues.push_hashes(hashes);
+            self.peer_queues.push_hashes(hashes, self.node.memory_report());
         }
         for PeerResponse { reply_to, result } in take(&mut effects.peer_responses) {
             self.respond_to_peer(reply_to, result);
@@ -563,6 +568,7 @@ impl Actor {
             self.jobs.discard(store);
         }
         self.feed.set_lagging(self.node.is_lagging());
+        self.feed.set_short_of_memory(self.node.memory_pressure() > lograft_node::budget::Pressure::None);
         self.publish_leader(now);
         for (token, result) in take(&mut effects.client_responses) {
             let request =

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use crate::tenants::Pool;
 use lograft_node::limits::Limits;
-use lograft_node::{DiskWatermark, Forward, ForwardId, Payloads, PeerMessage};
+use lograft_node::{DiskWatermark, Forward, ForwardId, MemoryReport, Payloads, PeerMessage};
 use lograft_raft::{AppendEntries, RequestVote, TimeoutNow};
 use lograft_storage::incidents::IndexedHash;
 use tokio::sync::{Notify, watch};
@@ -61,7 +61,7 @@ struct Queue {
     held_notice: Option<AppendEntries>,
     vote: Option<RequestVote>,
     timeout_now: Option<TimeoutNow>,
-    hashes: Option<Vec<IndexedHash>>,
+    hashes: Option<(Vec<IndexedHash>, MemoryReport)>,
     appends: VecDeque<(AppendEntries, Payloads)>,
     appends_weight: Weight,
     /// Forwarded requests, each with the time at which it was queued.
@@ -78,8 +78,8 @@ pub enum OutboundMessage {
     Vote(RequestVote),
     /// Tells the peer to campaign at once.
     TimeoutNow(TimeoutNow),
-    /// This node's recent state hashes.
-    Hashes(Vec<IndexedHash>),
+    /// This node's recent state hashes, and its capacity.
+    Hashes(Vec<IndexedHash>, MemoryReport),
 }
 
 impl Outbox {
@@ -148,8 +148,8 @@ impl Outbox {
     }
 
     /// Queues this node's state hashes, in place of any earlier ones.
-    pub(crate) fn push_hashes(&self, hashes: Vec<IndexedHash>) {
-        self.lock().hashes = Some(hashes);
+    pub(crate) fn push_hashes(&self, hashes: Vec<IndexedHash>, memory: MemoryReport) {
+        self.lock().hashes = Some((hashes, memory));
         self.urgent.notify_one();
     }
 
@@ -284,8 +284,8 @@ impl Queue {
         if let Some(request) = self.timeout_now.take() {
             return Some(OutboundMessage::TimeoutNow(request));
         }
-        if let Some(hashes) = self.hashes.take() {
-            return Some(OutboundMessage::Hashes(hashes));
+        if let Some((hashes, memory)) = self.hashes.take() {
+            return Some(OutboundMessage::Hashes(hashes, memory));
         }
         self.heartbeat.take().map(OutboundMessage::Heartbeat)
     }

@@ -247,6 +247,7 @@ impl State {
             snapshots: Vec::new(),
             state_bytes: self.store.size_bytes(),
             used_bytes: 0,
+            memory: lograft_node::MemoryStatus::default(),
             incidents: Default::default(),
             snapshot_size_bytes: self.file.map_or(0, |file| file.size_bytes),
             pending_requests: self.held.len() as u64,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lograft_node::budget::MIN_MEMORY_LIMIT_BYTES;
 use lograft_node::limits::{AutoCompaction, KIB, LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES, Limits, MIB};
 
 use super::error::ConfigError;
@@ -46,6 +47,7 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
         max_segment_bytes,
         snapshot_count: layers.number("snapshot-count", 1, 1 << 40)?,
         quota_bytes: layers.number("quota-backend-bytes", 0, i64::MAX.cast_unsigned())?,
+        max_memory_bytes: max_memory_bytes(layers)?,
         auto_compaction: auto_compaction(layers)?,
         max_learners: layers.number("max-learners", 0, u32::MAX.into())?,
         strict_reconfig_check: layers.is_on("strict-reconfig-check")?,
@@ -71,6 +73,14 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
     // Pending bytes are counted in whole KiB.
     check_set_fits("max-pending-bytes", limits.max_pending_bytes / KIB * KIB, set)?;
     Ok(limits)
+}
+
+fn max_memory_bytes(layers: &Layers) -> Result<Option<u64>, ConfigError> {
+    const NAME: &str = "memory-limit";
+    match layers.number::<u64>(NAME, 0, u64::MAX)? {
+        0 => Ok(None),
+        _ => layers.number(NAME, MIN_MEMORY_LIMIT_BYTES, 1 << 50).map(Some),
+    }
 }
 
 fn auto_compaction(layers: &Layers) -> Result<Option<AutoCompaction>, ConfigError> {

@@ -529,6 +529,14 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         group: LIMITS,
+        name: "memory-limit",
+        value_name: "BYTES",
+        kind: Kind::Number,
+        default: Some("0"),
+        help: "Memory that the process may use; 0 for the limit of its cgroup, or else the machine's memory. Buffers, history and data stay within it. At least 96MiB",
+    },
+    Setting {
+        group: LIMITS,
         name: "quota-backend-bytes",
         value_name: "BYTES",
         kind: Kind::Number,

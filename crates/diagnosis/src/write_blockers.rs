@@ -20,6 +20,7 @@ pub(super) fn findings(name: &str, status: &v1::StatusResponse) -> Vec<Finding> 
             Reason::QuorumDiskFull => {
                 format!("{rejects}: free space on the members whose disks are full{}", see(DISK_FULL))
             }
+            Reason::MemoryFull => format!("{rejects}: delete keys, or give the smallest voter more memory"),
             Reason::QuotaExceeded => format!("{rejects}: delete keys, or raise --quota-backend-bytes"),
             Reason::DiskStuck => format!(
                 "the disk of {name} does not finish a flush, so {name} cannot acknowledge log entries: check that \

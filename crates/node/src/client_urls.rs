@@ -21,14 +21,14 @@ pub(crate) fn client_urls<'a>(view: ClusterView<'a>, store: &'a Store, id: NodeI
     newest.unwrap_or_default()
 }
 
-/// Returns the command that brings the published URLs up to date, unless they are.
-pub(crate) fn publication(view: ClusterView<'_>, store: &Store) -> Option<Command> {
+/// Returns the command that brings the published URLs and capacity up to date, unless they are.
+pub(crate) fn publication(view: ClusterView<'_>, store: &Store, capacity: Capacity) -> Option<Command> {
     let members = view.latest().members.iter().map(|member| (member.id, client_urls(view, store, member.id)));
     let known = members.filter(|(_, urls)| !urls.is_empty());
     let published = store.published_members().iter().map(|member| (member.id, &member.client_urls[..]));
-    if known.clone().eq(published) {
+    if known.clone().eq(published) && capacity == store.capacity() {
         return None;
     }
     let members = known.map(|(id, urls)| PublishedMember { id, client_urls: urls.to_vec() }).collect();
-    Some(Command::Publish(Publication { members, capacity: Capacity::default() }))
+    Some(Command::Publish(Publication { members, capacity }))
 }

@@ -86,6 +86,11 @@ impl Comparison {
         self.reports.insert(from, (now_ms, hashes));
     }
 
+    /// Makes the next report due at once.
+    pub(crate) const fn report_now(&mut self) {
+        self.due_ms = 0;
+    }
+
     /// The hashes to send to all peers, once in each interval.
     pub(crate) fn take_report(&mut self, now_ms: u64) -> Option<Vec<IndexedHash>> {
         (now_ms >= self.due_ms).then(|| {

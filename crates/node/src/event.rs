@@ -11,7 +11,9 @@ use lograft_types::{
 };
 
 use crate::applier::{AppliedEntry, Load, LongEntry};
+use crate::budget::Budget;
 use crate::halt::HaltReason;
+use crate::memory_monitor::MemoryReport;
 use crate::peer::{Envelope, PeerMessage, PeerRequest, PeerResponse};
 use crate::peers::{HandshakeInfo, Process};
 use crate::request::{ClientRequest, ClientResponse, ClientToken, LeaseTime, RequestError};
@@ -187,6 +189,20 @@ pub enum Event {
         envelope: Envelope,
         /// At most [`MAX_HASHES`](crate::MAX_HASHES) recent state hashes.
         hashes: Vec<IndexedHash>,
+    },
+    /// The memory of the process was measured.
+    Memory {
+        /// The current limit, which changes when a container is resized.
+        budget: Budget,
+        /// The anonymous memory in use.
+        used_bytes: u64,
+    },
+    /// A peer has sent its [`Node::memory_report`](crate::Node::memory_report).
+    PeerMemory {
+        /// The sender and the recipient.
+        envelope: Envelope,
+        /// How large a state the peer can hold.
+        report: MemoryReport,
     },
     /// A peer reports that this node was removed from the cluster.
     Removed {

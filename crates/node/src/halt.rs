@@ -5,6 +5,7 @@ use lograft_storage::incidents::{IncidentKind, Incidents, IndexedHash};
 use lograft_storage::{LogFailure, LogReport};
 use lograft_types::{EntryId, LogIndex};
 
+use crate::budget::OutOfMemory;
 use crate::stale_directory::DiskWatermark;
 
 /// Why a node must stop.
@@ -43,6 +44,9 @@ pub enum HaltReason {
         /// The load error.
         why: String,
     },
+    /// The state does not fit into the memory limit.
+    #[error(transparent)]
+    OutOfMemory(OutOfMemory),
     /// The state in memory does not match its own hash.
     #[error("the state in memory does not match its hash")]
     CorruptState,
@@ -96,6 +100,7 @@ impl HaltReason {
             Self::UnreadableSnapshot { .. } => IncidentKind::Snapshot,
             Self::Protocol { .. }
             | Self::UnknownCommand { .. }
+            | Self::OutOfMemory(_)
             | Self::Outdated { .. }
             | Self::Displaced(_)
             | Self::LogFailed(_)

@@ -43,6 +43,7 @@
 #![forbid(unsafe_code)]
 
 mod applier;
+pub mod budget;
 mod cache;
 mod client_urls;
 pub mod cluster_events;
@@ -65,6 +66,7 @@ mod lag_monitor;
 mod leases;
 pub mod limits;
 mod memberships;
+mod memory_monitor;
 mod node;
 mod operator_log;
 mod peer;
@@ -92,6 +94,7 @@ pub use halt::HaltReason;
 pub use join::{JoinVerdict, Joiner, check_join};
 pub use limits::Limits;
 pub use lograft_raft::RoleName;
+pub use memory_monitor::{MemoryReport, MemoryStatus};
 pub use node::Node;
 #[cfg(any(test, fuzzing))]
 pub use node::fuzzing;

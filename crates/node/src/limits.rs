@@ -6,6 +6,8 @@
 
 use lograft_kv::{Command, MAX_LARGE_RETURNED_BYTES, MAX_TIME_BYTES};
 
+use crate::budget::Budget;
+
 /// Limits of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
@@ -47,6 +49,10 @@ pub struct Limits {
     pub snapshot_count: u64,
     /// The size of the data from which on the leader accepts only deletions, in bytes; 0 for no quota.
     pub quota_bytes: u64,
+    /// `--memory-limit` in bytes; `None` if only the cgroup and the machine limit the memory.
+    pub max_memory_bytes: Option<u64>,
+    /// The lowest of those limits when the node started.
+    pub budget: Budget,
     /// How much history the leader keeps when it compacts; `None` if it never does.
     pub auto_compaction: Option<AutoCompaction>,
     /// How often an idle watch of etcd's API reports progress if its client has asked for that, in milliseconds.
@@ -188,6 +194,8 @@ impl Default for Limits {
             max_segment_bytes: 64 * MIB as u64,
             snapshot_count: 100_000,
             quota_bytes: 0,
+            max_memory_bytes: None,
+            budget: Budget::default(),
             auto_compaction: None,
             progress_notify_ms: 10_000,
             max_learners: 1,

@@ -26,10 +26,11 @@ mod expiry;
 pub mod fuzzing;
 mod integrity;
 mod members;
+mod memory;
 mod responses;
 mod step;
 
-use lograft_kv::{KeyRange, Store};
+use lograft_kv::Store;
 use lograft_raft::{Input, LogView, Raft};
 use lograft_storage::incidents::{IncidentKind, Incidents};
 use lograft_storage::{LogReport, RecoveredLog};
@@ -52,13 +53,14 @@ use crate::history_eviction::HistoryEviction;
 use crate::lag_monitor::LagMonitor;
 use crate::leases::LeaseClock;
 use crate::memberships::Memberships;
+use crate::memory_monitor::MemoryMonitor;
 use crate::operator_log::OperatorLog;
 use crate::peer::Refusal;
 use crate::peers::{HandshakeInfo, Peers};
 use crate::pending::Pending;
 use crate::reconfiguration::Reconfiguration;
 use crate::request::{ClientToken, Header, Status};
-use crate::retention::{self, Retention};
+use crate::retention::Retention;
 use crate::snapshots::Snapshots;
 use crate::stale_directory::DiskWatermark;
 use crate::status::{is_pinned, member_status};
@@ -91,6 +93,7 @@ pub struct Node {
     tombstone_expiry: TombstoneExpiry,
     history_eviction: HistoryEviction,
     retention: Retention,
+    memory: MemoryMonitor,
     operator_log: OperatorLog,
     comparison: Comparison,
     incidents: Incidents,
@@ -144,6 +147,7 @@ impl Node {
             tombstone_expiry: TombstoneExpiry::default(),
             history_eviction: HistoryEviction::default(),
             retention: Retention::default(),
+            memory: MemoryMonitor::new(config.limits.budget),
             operator_log: OperatorLog::new(&raft),
             wall_clock_ms: 0,
             config,
@@ -271,6 +275,8 @@ impl Node {
             Event::MetaRewritten { reason } => self.on_meta_rewritten(reason, effects),
             Event::StateCorrupt => effects.halt = Some(HaltReason::CorruptState),
             Event::Hashes { envelope, hashes } => self.on_hashes(&envelope, hashes, effects),
+            Event::Memory { budget, used_bytes } => self.on_memory(budget, used_bytes, effects),
+            Event::PeerMemory { envelope, report } => self.on_peer_memory(&envelope, report),
             // An entry that a peer needs cannot be read from the log.
             Event::EntryCorrupt { index, reason } => self.on_entry_corrupt(index, reason, effects),
             // This node is no longer a member.
@@ -445,7 +451,7 @@ impl Node {
         let mut members: Vec<_> = latest
             .members
             .iter()
-            .map(|member| member_status(view!(self), self.store(), member, latest))
+            .map(|member| member_status(view!(self), self.store(), &self.memory, member, latest))
             .collect();
         // Sort by name. A member that is being removed precedes its replacement of the same name.
         members.sort_by(|one, other| (&one.name, one.added_index).cmp(&(&other.name, other.added_index)));
@@ -461,14 +467,15 @@ impl Node {
             applied_index: self.applied(),
             state_hash: self.store().state_hash(),
             keys: self.store().len() as u64,
-            data_bytes: self.store().usage(&KeyRange::default()).bytes,
+            data_bytes: self.store().total_usage().bytes,
             leases: self.store().lease_count() as u64,
             log_size_bytes: self.credit.log_size_bytes(),
             snapshot_index: self.snapshots.newest().map_or(LogIndex::ZERO, |file| file.last.index),
             snapshot_size_bytes: self.snapshots.newest().map_or(0, |file| file.size_bytes),
             snapshots: self.snapshots.files().to_vec(),
             state_bytes: self.store().size_bytes(),
-            used_bytes: retention::data_bytes(self.store()) + self.store().history_status().size_bytes,
+            used_bytes: self.store().total_usage().quota_bytes() + self.store().history_status().size_bytes,
+            memory: self.memory.status(self.store()),
             incidents: self.incidents.clone(),
             pending_requests: self.pending.len() as u64,
             refused_messages: self.peers.refused_messages(),

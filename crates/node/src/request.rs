@@ -337,6 +337,8 @@ pub struct Status {
     pub state_bytes: u64,
     /// The size of the data and the history, as the space quota counts it.
     pub used_bytes: u64,
+    /// The memory by purpose, and its limits.
+    pub memory: crate::MemoryStatus,
     /// The corruption that the node has detected.
     pub incidents: Incidents,
     /// The number of requests waiting for a response.

@@ -1,20 +1,15 @@
 //! Applies the space quota and automatic compaction. The leader's settings decide, and reach the others as commands.
 //!
-//! Only the data can exceed the quota. The history gets what the data leaves, so it never blocks a write.
+//! Only the data can exceed the quota. The history gets what the data leaves, so it never blocks a write. From
+//! `Feature::Capacity` on, the store sees to that. Before, the leader keeps adjusting the history's limit.
 
-use lograft_kv::{Command, KeyRange, Store, UserRef};
+use lograft_kv::{Capacity, Command, Store, UserRef};
 use lograft_types::Revision;
 
-use crate::limits::{AutoCompaction, Limits, MIN_HISTORY_BYTES};
-
-/// What each key counts towards the quota, besides its name and value.
-const KEY_OVERHEAD_BYTES: u64 = 64;
+use crate::limits::{AutoCompaction, Limits};
 
 /// The history's limit follows the data in steps of this fraction of the quota.
 const QUOTA_STEPS: u64 = 32;
-
-/// The steps that data and history fill together, give or take one. etcd's standard alert fires at 95% of the quota.
-const FILLED_STEPS: u64 = 29;
 
 /// The shortest time between two changes of the history's limit.
 const LIMIT_INTERVAL_MS: u64 = 1000;
@@ -25,14 +20,8 @@ const MAX_PERIOD_MS: u64 = 3_600_000;
 /// The time between two compactions by revision, as in etcd.
 const REVISIONS_PERIOD_MS: u64 = 300_000;
 
-/// The size of the data, as the quota counts it.
-pub(crate) fn data_bytes(store: &Store) -> u64 {
-    let usage = store.usage(&KeyRange::default());
-    usage.bytes + usage.keys * KEY_OVERHEAD_BYTES
-}
-
 pub(crate) fn is_quota_reached(limits: &Limits, store: &Store) -> bool {
-    limits.quota_bytes > 0 && data_bytes(store) >= limits.quota_bytes
+    limits.quota_bytes > 0 && store.total_usage().quota_bytes() >= limits.quota_bytes
 }
 
 /// Whether the quota forbids an encoded command. The write that reaches the quota is accepted, so that refusals and the
@@ -59,12 +48,13 @@ impl Retention {
     pub(crate) fn tick(
         &mut self,
         limits: &Limits,
+        interim_quota_bytes: u64,
         store: &Store,
         now_ms: u64,
         wall_clock_ms: u64,
     ) -> Option<Command> {
         let command = self
-            .limit(limits.quota_bytes, store, now_ms)
+            .limit(interim_quota_bytes, store, now_ms)
             .or_else(|| self.compaction(limits.auto_compaction?, store, now_ms, wall_clock_ms))?;
         // Clients send these commands too, so the store accepts them only from an operator.
         Some(match store.enabled_access().and_then(|access| access.operators().next()) {
@@ -79,8 +69,8 @@ impl Retention {
         }
         self.limit_due_ms = now_ms + LIMIT_INTERVAL_MS;
         let (step_bytes, history) = (quota_bytes / QUOTA_STEPS, store.history_status());
-        let limit_bytes =
-            (FILLED_STEPS * step_bytes).saturating_sub(data_bytes(store)).max(MIN_HISTORY_BYTES);
+        let capacity = Capacity { quota_bytes, ..Capacity::default() };
+        let limit_bytes = capacity.history_ceiling_bytes(store.memory(), store.total_usage());
         (history.is_default_limit || history.limit_bytes.abs_diff(limit_bytes) > step_bytes)
             .then_some(Command::LimitHistory { limit_bytes })
     }
@@ -138,8 +128,8 @@ mod tests {
         ] {
             let (limits, mut retention) =
                 (Limits { auto_compaction: Some(kept), ..Limits::default() }, Retention::default());
-            let ticks =
-                [0, period_ms - 1, period_ms].map(|now_ms| retention.tick(&limits, &store, now_ms, 10_000));
+            let ticks = [0, period_ms - 1, period_ms]
+                .map(|now_ms| retention.tick(&limits, 0, &store, now_ms, 10_000));
             assert_eq!(ticks, [expected.clone(), None, expected], "{kept:?}");
         }
     }
@@ -147,13 +137,14 @@ mod tests {
     #[test]
     fn the_history_gets_what_the_data_leaves_of_the_quota() {
         let (limits, mut store) = (Limits { quota_bytes: 8 << 20, ..Limits::default() }, Store::new());
-        let tick = |store: &Store| Retention::default().tick(&limits, store, 0, 0);
+        let tick = |store: &Store| Retention::default().tick(&limits, limits.quota_bytes, store, 0, 0);
         for value_bytes in [1, 4 << 20, 1] {
             apply(&mut store, &set(value_bytes), 1);
             let limit = tick(&store).unwrap();
             apply(&mut store, &limit, 1);
             assert_eq!(
-                100 * (data_bytes(&store) + store.history_status().limit_bytes) / limits.quota_bytes,
+                100 * (store.total_usage().quota_bytes() + store.history_status().limit_bytes)
+                    / limits.quota_bytes,
                 90
             );
             assert_eq!(tick(&store), None);

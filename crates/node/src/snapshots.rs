@@ -408,11 +408,21 @@ impl Snapshots {
     /// Schedules a snapshot for as soon as `index` is applied, unless the newest snapshot covers it.
     pub(crate) fn require_snapshot(&mut self, index: LogIndex) {
         self.missing = self.missing.max(index);
-        if self.lacks_snapshot()
-            && let SnapshotStage::Taken { delay_ticks, .. } = &mut self.stage
-        {
+        if self.lacks_snapshot() {
+            self.hurry();
+        }
+    }
+
+    /// Lets a scheduled snapshot begin without waiting for those of other replicas.
+    pub(crate) const fn hurry(&mut self) {
+        if let SnapshotStage::Taken { delay_ticks, .. } = &mut self.stage {
             *delay_ticks = 0;
         }
+    }
+
+    /// Whether a snapshot is scheduled or being written, and so may hold a clone of the store.
+    pub(crate) const fn holds_store(&self) -> bool {
+        !matches!(self.stage, SnapshotStage::Idle)
     }
 
     /// Returns whether log compaction is due, and clears that flag. If it is due, the caller discards the log entries

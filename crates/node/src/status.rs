@@ -3,8 +3,10 @@
 use lograft_kv::Store;
 use lograft_types::{ConfiguredMember, Membership};
 
+use crate::budget::Budget;
 use crate::client_urls::client_urls;
 use crate::cluster_view::ClusterView;
+use crate::memory_monitor::MemoryMonitor;
 use crate::reconfiguration::vote_waits_for;
 use crate::request::MemberStatus;
 
@@ -12,6 +14,7 @@ use crate::request::MemberStatus;
 pub(crate) fn member_status(
     view: ClusterView<'_>,
     store: &Store,
+    memory: &MemoryMonitor,
     member: &ConfiguredMember,
     membership: &Membership,
 ) -> MemberStatus {
@@ -19,6 +22,13 @@ pub(crate) fn member_status(
     let progress = view.raft.progress(id);
     let committed = view.committed().member(id);
     let learner = membership.learners.contains(&id);
+    let waits_for = if !learner {
+        None
+    } else if memory.is_too_small(view, id, store) {
+        Some(format!("more memory: it needs {} MiB", Budget::needed_bytes(store.memory()) >> 20))
+    } else {
+        vote_waits_for(view, member)
+    };
     MemberStatus {
         id,
         name: member.name.clone(),
@@ -34,7 +44,7 @@ pub(crate) fn member_status(
         feature_level: view.level_of(member),
         no_auto_promote: member.no_auto_promote,
         losses: view.peers.losses(id),
-        waits_for: learner.then(|| vote_waits_for(view, member)).flatten(),
+        waits_for,
         copy_urls: view.peers.copy_urls_for(id, view.now_ms),
     }
 }

@@ -31,6 +31,9 @@ pub enum WriteBlocker {
     /// The leader accepts only deletes, because the data has reached the space quota.
     #[error("the data has reached the space quota (ALARM NOSPACE)")]
     QuotaExceeded,
+    /// Writes that add data are refused, because the data fills the memory of the smallest voter.
+    #[error("the data has reached the memory limit (ALARM NOSPACE)")]
+    MemoryFull,
     /// A flush of the log has not finished within an election timeout.
     #[error("the disk is stalled: a log flush has not completed")]
     DiskStuck,

@@ -51,6 +51,13 @@ pub fn release_free_memory() {
     unsafe { libmimalloc_sys::mi_collect(false) }
 }
 
+/// Like [`release_free_memory`], but also for memory that was just freed.
+#[expect(unsafe_code, reason = "the mimalloc crate has no safe wrapper for this function")]
+pub fn release_all_free_memory() {
+    // SAFETY: the function has no preconditions, and frees only memory that is not in use.
+    unsafe { libmimalloc_sys::mi_collect(true) }
+}
+
 /// The CPU time that this process has used; 0 on a simulated machine.
 pub fn cpu_time() -> Duration {
     if crate::host::is_simulated() {
@@ -62,12 +69,25 @@ pub fn cpu_time() -> Duration {
 
 /// The resident set size of this process, in bytes; 0 on a simulated machine.
 pub fn resident_bytes() -> u64 {
+    resident_and_shared_bytes().0
+}
+
+/// The part of [`resident_bytes`] that no file backs, so that the kernel cannot reclaim it.
+pub fn anonymous_bytes() -> u64 {
+    let (resident_bytes, shared_bytes) = resident_and_shared_bytes();
+    resident_bytes.saturating_sub(shared_bytes)
+}
+
+fn resident_and_shared_bytes() -> (u64, u64) {
     if crate::host::is_simulated() {
-        return 0;
+        return (0, 0);
     }
-    let pages = fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages = pages.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok());
-    pages.unwrap_or(0) * page_size() as u64
+    let text = fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let bytes = |field| {
+        let pages = text.split(' ').nth(field).and_then(|pages| pages.parse::<u64>().ok());
+        pages.unwrap_or(0) * page_size() as u64
+    };
+    (bytes(1), bytes(2))
 }
 
 /// The physical memory of the machine; `None` if it is unknown, or the machine is simulated.

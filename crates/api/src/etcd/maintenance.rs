@@ -69,9 +69,10 @@ pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::A
 
 const fn alarm_for(blocker: &WriteBlocker) -> Option<pb::AlarmType> {
     match blocker {
-        WriteBlocker::DiskFull | WriteBlocker::QuorumDiskFull { .. } | WriteBlocker::QuotaExceeded => {
-            Some(pb::AlarmType::Nospace)
-        }
+        WriteBlocker::DiskFull
+        | WriteBlocker::QuorumDiskFull { .. }
+        | WriteBlocker::QuotaExceeded
+        | WriteBlocker::MemoryFull => Some(pb::AlarmType::Nospace),
         WriteBlocker::Corrupt => Some(pb::AlarmType::Corrupt),
         WriteBlocker::NoLeader
         | WriteBlocker::ShuttingDown

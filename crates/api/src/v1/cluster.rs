@@ -273,6 +273,7 @@ fn write_blocker(blocker: &WriteBlocker) -> v1::WriteBlocker {
         WriteBlocker::CommitStalled => Reason::CommitStalled,
         WriteBlocker::Corrupt => Reason::Corrupt,
         WriteBlocker::QuotaExceeded => Reason::QuotaExceeded,
+        WriteBlocker::MemoryFull => Reason::MemoryFull,
         WriteBlocker::AuditLog { .. } => Reason::AuditLog,
     };
     v1::WriteBlocker { reason: reason.into(), message: blocker.to_string() }

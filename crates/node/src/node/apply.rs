@@ -30,7 +30,7 @@ impl Node {
         let due = self.applier.due().min(self.config.limits.max_append_entries);
         effects.client_responses.reserve(due.min(self.pending.len()));
         let mut prefetched = self.applied();
-        while self.applier.due() > 0 {
+        while self.applier.due() > 0 && !self.awaits_memory() {
             if left_bytes == 0 || left_keys == 0 {
                 mark!(ApplyingPaused);
                 effects.unfinished = true;

@@ -210,6 +210,7 @@ impl Node {
             self.space_blocker().filter(|blocker| *blocker != WriteBlocker::DiskFull),
             self.credit.disk_full().then_some(WriteBlocker::DiskFull),
             is_quota_reached(&self.config.limits, self.store()).then_some(WriteBlocker::QuotaExceeded),
+            self.store().is_memory_full().then_some(WriteBlocker::MemoryFull),
             self.raft.is_stuck().then_some(WriteBlocker::DiskStuck),
             self.raft.leader().is_none().then_some(WriteBlocker::NoLeader),
         ];

@@ -90,6 +90,7 @@ impl Node {
             && !self.is_lagging()
             && let Some(command) = self.retention.tick(
                 &self.config.limits,
+                self.interim_quota_bytes(),
                 self.applier.store(),
                 self.pending.now_ms(),
                 self.wall_clock_ms,

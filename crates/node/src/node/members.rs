@@ -45,6 +45,7 @@ impl Node {
     pub(super) fn promote_learners(&mut self, effects: &mut Effects) {
         let has_credit_for = |next: &Membership| self.credit.admit_configuration(next) == Admission::Now;
         if let Some(membership) = self.reconfiguration.promotion(view!(self), has_credit_for)
+            && !self.promotes_too_small(&membership)
             && self.probe_disks(ChangeCause::Promotion, &membership, effects) == ProbeResult::Passed
         {
             mark!(AutoPromoted);
@@ -97,7 +98,21 @@ impl Node {
                     .to_owned(),
             );
         }
-        self.reconfiguration.plan(view!(self), changes)
+        let plan = self.reconfiguration.plan(view!(self), changes)?;
+        if let Plan::Change(next) = &plan
+            && self.promotes_too_small(next)
+        {
+            return Err(
+                "a learner has too little memory to become a voter: see `lograft member list`".to_owned()
+            );
+        }
+        Ok(plan)
+    }
+
+    fn promotes_too_small(&self, next: &Membership) -> bool {
+        let mut learners = self.memberships.latest().learners.iter();
+        learners
+            .any(|id| next.voters.contains(id) && self.memory.is_too_small(view!(self), *id, self.store()))
     }
 
     /// Called every tick: runs [`Self::propose_cluster_state`] on a leader that has applied all earlier such proposals.
@@ -111,7 +126,7 @@ impl Node {
         }
     }
 
-    /// Proposes what the store lacks of the configuration's feature level and of the members' client URLs. That
+    /// Proposes what the store lacks of the configuration's feature level, the client URLs and the capacity. That
     /// configuration need not be committed, because later entries cannot commit without it.
     fn propose_cluster_state(&mut self, effects: &mut Effects) {
         let feature_level = self.memberships.latest().feature_level;
@@ -120,7 +135,8 @@ impl Node {
             commands.push(Command::Upgrade { feature_level });
         }
         if Feature::ClientUrls.is_enabled_at(feature_level) {
-            commands.extend(client_urls::publication(view!(self), self.store()));
+            let capacity = self.memory.capacity(view!(self), self.store().capacity());
+            commands.extend(client_urls::publication(view!(self), self.store(), capacity));
         }
 
         // A leader that was rolled back during a finalization must not write a level that it does not support.

@@ -314,8 +314,9 @@ impl Link {
             match self.outbox.next_urgent().await {
                 OutboundMessage::Vote(vote) => self.ask_for_vote(client.clone(), vote),
                 OutboundMessage::TimeoutNow(request) => self.hand_over(client.clone(), request),
-                OutboundMessage::Hashes(hashes) => {
-                    let mut request = Request::new(wire::repair::hashes_to_wire(self.envelope(), &hashes));
+                OutboundMessage::Hashes(hashes, memory) => {
+                    let mut request =
+                        Request::new(wire::repair::hashes_to_wire(self.envelope(), &hashes, memory));
                     request.set_timeout(self.silence);
                     let (mut client, metrics, sent_at) =
                         (client.clone(), self.etcd_metrics.clone(), Instant::now());

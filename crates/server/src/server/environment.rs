@@ -59,6 +59,7 @@ const fn rejects_forwarded_writes(reason: Reason) -> bool {
         | Reason::QuorumDiskFull
         | Reason::CommitStalled
         | Reason::Corrupt
+        | Reason::MemoryFull
         | Reason::QuotaExceeded => true,
         // A leader still accepts forwarded writes in these cases. If its disk is stuck, the followers can commit
         // without it. If its audit log fails, only its own clients are affected, because each node audits its own. If

@@ -145,10 +145,11 @@ impl Server {
     ///
     /// # Errors
     /// Fails if the data directory, a TLS file, the audit log or a listen address is unusable. Nothing is left running.
-    pub fn start(config: ServerConfig) -> BoxFuture<'static, Result<Self, StartError>> {
+    pub fn start(mut config: ServerConfig) -> BoxFuture<'static, Result<Self, StartError>> {
         // Box the future, so that the node's async code is compiled in this crate and not in the calling crate, which
         // is built with less optimisation.
         Box::pin(async {
+            config.limits.budget = lograft_actor::memory::detect_budget(config.limits.max_memory_bytes);
             let lifecycle = Lifecycle::new(&config)?;
             let audit = open_audit(&config)?;
             Self::assemble(Process { config, lifecycle, audit, incidents: None }).await

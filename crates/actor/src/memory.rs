@@ -1,0 +1,74 @@
+//! Finds the memory limit of the process, and measures its use.
+
+use lograft_node::budget::{Budget, LimitSource, Pressure};
+use lograft_node::{Event, Limits};
+use lograft_os::{cgroup, process};
+use lograft_types::LogIndex;
+
+use crate::TICK_MS;
+
+/// The most ticks between two measurements, and between two readings of the limit: one second.
+const IDLE_TICKS: u32 = 1000 / TICK_MS as u32;
+
+/// Returns the lowest limit of the machine, the cgroup and `--memory-limit`.
+pub fn detect_budget(max_memory_bytes: Option<u64>) -> Budget {
+    let limits = [
+        (process::machine_memory_bytes(), LimitSource::Machine),
+        (cgroup::memory_limit_bytes(), LimitSource::Cgroup),
+        (max_memory_bytes, LimitSource::Flag),
+    ];
+    let budgets =
+        limits.into_iter().filter_map(|(bytes, source)| Some(Budget { limit_bytes: bytes?, source }));
+    budgets.min_by_key(|budget| budget.limit_bytes).unwrap_or_default()
+}
+
+/// Returns the anonymous memory of the process. Near the limit, it first releases what the allocator holds in reserve.
+pub fn used_bytes(budget: Budget) -> u64 {
+    let used_bytes = process::anonymous_bytes();
+    if budget.pressure(used_bytes) == Pressure::None {
+        return used_bytes;
+    }
+    process::release_all_free_memory();
+    process::anonymous_bytes()
+}
+
+/// Measures at every tick while the state changes or memory is short, and otherwise every second.
+#[derive(Debug)]
+pub(crate) struct MemoryGauge {
+    max_memory_bytes: Option<u64>,
+    budget: Budget,
+    due_in: u32,
+    /// The applied index at the last measurement.
+    applied: LogIndex,
+}
+
+impl MemoryGauge {
+    pub(crate) const fn new(limits: &Limits) -> Self {
+        Self {
+            max_memory_bytes: limits.max_memory_bytes,
+            budget: limits.budget,
+            due_in: 0,
+            applied: LogIndex::ZERO,
+        }
+    }
+
+    /// Returns a measurement, if one is due after `ticks`. The files that it reads are not on a disk, and never block.
+    pub(crate) fn tick(&mut self, ticks: u32, applied: LogIndex, pressure: Pressure) -> Option<Event> {
+        if self.budget.limit_bytes == 0 {
+            return None;
+        }
+        self.due_in = self.due_in.saturating_sub(ticks);
+        if self.due_in == 0 {
+            self.due_in = IDLE_TICKS;
+            let budget = detect_budget(self.max_memory_bytes);
+            // Without a free file descriptor, no limit can be read.
+            if budget.limit_bytes > 0 {
+                self.budget = budget;
+            }
+        } else if applied == self.applied && pressure == Pressure::None {
+            return None;
+        }
+        self.applied = applied;
+        Some(Event::Memory { budget: self.budget, used_bytes: used_bytes(self.budget) })
+    }
+}

@@ -1,0 +1,155 @@
+//! The memory budget: how a node divides its memory limit.
+//!
+//! | Part | Size |
+//! |---|---|
+//! | the program | [`PROGRAM_BYTES`] |
+//! | buffers for requests, watches, entries and snapshots | a quarter of the limit, up to [`MAX_BUFFER_BYTES`] |
+//! | the state: data, history and records | five sevenths of the rest |
+//! | headroom for the allocator, and for what a snapshot keeps alive | two sevenths of the rest |
+//!
+//! The size of the state is an estimate. `memory_monitor.rs` corrects the budget with measurements.
+
+use lograft_kv::{Capacity, StateMemory};
+
+const MIB: u64 = 1 << 20;
+
+/// The lowest memory limit that is supported.
+pub const MIN_MEMORY_LIMIT_BYTES: u64 = 96 * MIB;
+
+/// The code, stacks and fixed structures of an idle node.
+const PROGRAM_BYTES: u64 = 24 * MIB;
+
+/// With this much, all buffers have their full size.
+pub const MAX_BUFFER_BYTES: u64 = 1024 * MIB;
+
+/// The memory limit of a node, and its parts. The default has no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Budget {
+    /// The limit in bytes; 0 for none.
+    pub limit_bytes: u64,
+    /// Where the limit comes from.
+    pub source: LimitSource,
+}
+
+/// Where a memory limit comes from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LimitSource {
+    /// The physical memory.
+    #[default]
+    Machine,
+    /// The control group of the process, such as that of a container.
+    Cgroup,
+    /// `--memory-limit`.
+    Flag,
+}
+
+impl LimitSource {
+    /// The name that operators see.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Machine => "machine",
+            Self::Cgroup => "cgroup",
+            Self::Flag => "--memory-limit",
+        }
+    }
+}
+
+/// How close a process is to its memory limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pressure {
+    /// Below 85% of the limit.
+    #[default]
+    None,
+    /// From 85%: background work that keeps an old state alive must hurry or give up.
+    High,
+    /// From 90%: the state must not change while a snapshot keeps an old one alive.
+    Critical,
+    /// From 95%: the kernel is about to end the process.
+    Exhausted,
+}
+
+/// The state does not fit into a node's memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "not enough memory: the data and history need a limit of {} MiB, but this node has {} MiB ({}): raise the \
+     limit. No data is lost. To need less, see docs/guide/memory.md",
+    needed_bytes.div_ceil(MIB),
+    budget.limit_bytes / MIB,
+    budget.source.name()
+)]
+pub struct OutOfMemory {
+    /// The memory limit with which the state fits.
+    pub needed_bytes: u64,
+    /// What the node has.
+    pub budget: Budget,
+}
+
+impl Budget {
+    /// The memory for buffers, in bytes.
+    pub fn buffer_bytes(self) -> u64 {
+        match self.limit_bytes {
+            0 => MAX_BUFFER_BYTES,
+            limit_bytes => (limit_bytes.max(MIN_MEMORY_LIMIT_BYTES) / 4).min(MAX_BUFFER_BYTES),
+        }
+    }
+
+    /// The memory for the state, in bytes; 0 without a limit.
+    pub fn capacity_bytes(self) -> u64 {
+        match self.limit_bytes {
+            0 => 0,
+            limit_bytes => {
+                (limit_bytes.saturating_sub(PROGRAM_BYTES + self.buffer_bytes()) / 7 * 5).max(8 * MIB)
+            }
+        }
+    }
+
+    /// The lowest memory limit that holds a state and accepts more data, in whole MiB.
+    pub fn needed_bytes(state: StateMemory) -> u64 {
+        let rest_bytes = Capacity::needed_bytes(state).div_ceil(5) * 7 + PROGRAM_BYTES;
+        let buffer_bytes = rest_bytes.div_ceil(3).min(MAX_BUFFER_BYTES);
+        (rest_bytes + buffer_bytes).next_multiple_of(MIB).max(MIN_MEMORY_LIMIT_BYTES)
+    }
+
+    /// The error for a state that does not fit.
+    pub fn exceeded_by(self, state: StateMemory) -> OutOfMemory {
+        OutOfMemory { needed_bytes: Self::needed_bytes(state), budget: self }
+    }
+
+    /// The pressure on a process that uses this much anonymous memory.
+    pub fn pressure(self, used_bytes: u64) -> Pressure {
+        if self.limit_bytes == 0 {
+            return Pressure::None;
+        }
+        // A small limit needs larger steps, for what is allocated between two measurements.
+        let step_bytes = (self.limit_bytes / 20).max(6 * MIB);
+        match self.limit_bytes.saturating_sub(used_bytes) / step_bytes {
+            0 => Pressure::Exhausted,
+            1 => Pressure::Critical,
+            2 => Pressure::High,
+            _ => Pressure::None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_needed_limit_is_the_lowest_that_holds_the_state() {
+        for (data_mib, history_mib) in [(30, 0), (1, 250), (90, 30), (1500, 0), (8192, 2048)] {
+            let state = StateMemory {
+                data_bytes: data_mib * MIB,
+                history_bytes: history_mib * MIB,
+                records_bytes: 0,
+            };
+            let holds = |limit_bytes| {
+                let capacity = Capacity::new(Budget { limit_bytes, ..Budget::default() }.capacity_bytes());
+                state.total_bytes() <= capacity.memory_bytes
+                    && Some(state.data_bytes) < capacity.data_limit_bytes()
+            };
+            let needed_bytes = Budget::needed_bytes(state);
+            assert!(holds(needed_bytes) && !holds(needed_bytes - 2 * MIB), "{state:?}: {needed_bytes}");
+        }
+    }
+}

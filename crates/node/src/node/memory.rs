@@ -1,0 +1,110 @@
+//! Acts on the measurements of the [`MemoryMonitor`](crate::memory_monitor::MemoryMonitor).
+
+use lograft_kv::StateMemory;
+use lograft_types::level::Feature;
+use tracing::{info, warn};
+
+use super::Node;
+use crate::budget::{Budget, Pressure};
+use crate::event::Effects;
+use crate::halt::HaltReason;
+use crate::identity;
+use crate::memory_monitor::MemoryReport;
+use crate::peer::Envelope;
+
+impl Node {
+    /// What to send to the peers along with [`Effects::hashes`].
+    pub fn memory_report(&self) -> MemoryReport {
+        self.memory.report()
+    }
+
+    /// How close the process was to its memory limit at the last measurement.
+    pub const fn memory_pressure(&self) -> Pressure {
+        self.memory.pressure()
+    }
+
+    pub(super) fn on_peer_memory(&mut self, envelope: &Envelope, report: MemoryReport) {
+        if identity::check_sender(view!(self), envelope).is_ok() {
+            self.memory.received(view!(self), envelope.from, report);
+        }
+    }
+
+    pub(super) fn on_memory(&mut self, budget: Budget, used_bytes: u64, effects: &mut Effects) {
+        let before = self.memory.report();
+        let state = self.store().memory();
+        self.memory.measured(budget, used_bytes, self.pending.now_ms());
+        if self.applier.is_replacing() {
+            return;
+        }
+
+        if !self.state_fits(state) {
+            effects.halt = Some(HaltReason::OutOfMemory(budget.exceeded_by(self.peak_memory(state))));
+            return;
+        }
+        if self.memory.has_shrunk(state) {
+            self.snapshots.require_snapshot(self.applied());
+        }
+
+        if self.memory.pressure() > Pressure::None && self.snapshots.holds_store() {
+            // Evicting would free nothing that the snapshot keeps alive.
+            self.snapshots.hurry();
+        } else {
+            self.memory.adjust(state, self.pending.now_ms());
+        }
+
+        let after = self.memory.report();
+        if after == before {
+            return;
+        }
+        self.comparison.report_now();
+        let limit_bytes = budget.limit_bytes;
+        if after.memory_bytes == after.nominal_bytes {
+            info!(node = %self.config.name, used_bytes, limit_bytes, "the whole memory budget is available");
+        } else if before.memory_bytes == before.nominal_bytes {
+            warn!(node = %self.config.name, used_bytes, limit_bytes, "short of memory: lowering the cluster's capacity");
+        }
+    }
+
+    /// Whether the node may go on. An estimate alone never stops a voter, because the quorum may depend on it.
+    fn state_fits(&self, state: StateMemory) -> bool {
+        let id = self.config.identity.node;
+        let is_current_learner = self.memberships.latest().learners.contains(&id)
+            && self.applier.due() == 0
+            && self.raft.leader().is_some();
+        if is_current_learner && self.memory.is_too_small(view!(self), id, self.store()) {
+            return false;
+        }
+        self.memory.pressure() < Pressure::Exhausted || !self.memory.is_oversized(state)
+    }
+
+    /// Estimates the largest state on the way to the end of the log.
+    fn peak_memory(&self, state: StateMemory) -> StateMemory {
+        /// What a small entry adds to the state, beyond its own size.
+        const ENTRY_BYTES: u64 = 256;
+        let entries = self.raft.last().index.get() - self.applied().get();
+        let mut growth_bytes = self.raft.log_bytes_after(self.applied()) + entries * ENTRY_BYTES;
+        let nominal_bytes = self.store().capacity().nominal_bytes;
+        if nominal_bytes > 0 {
+            growth_bytes = growth_bytes.min(nominal_bytes.saturating_sub(state.total_bytes()));
+        }
+        StateMemory { history_bytes: state.history_bytes + growth_bytes, ..state }
+    }
+
+    /// Whether applying must wait for a snapshot, which keeps alive all that later entries replace.
+    pub(super) fn awaits_memory(&self) -> bool {
+        self.memory.pressure() >= Pressure::Critical && self.snapshots.holds_store()
+    }
+
+    /// What the data and the history may fill of the space quota, while the store has no capacity that limits them; 0 if
+    /// they need no such limit.
+    pub(super) fn interim_quota_bytes(&self) -> u64 {
+        if Feature::Capacity.is_enabled_at(self.memberships.latest().feature_level) {
+            return 0;
+        }
+        let capacity = self.memory.capacity(view!(self), self.store().capacity());
+        match capacity.memory_bytes {
+            0 => capacity.quota_bytes,
+            memory_bytes => capacity.quota_bytes.min(memory_bytes),
+        }
+    }
+}
