@@ -30,7 +30,7 @@ use lograft_storage::snapshot::{
     BackupStamp, SnapshotBytes, SnapshotError, SnapshotHeader, SnapshotId, SnapshotStream,
 };
 use lograft_types::{LogIndex, Reason, Revision};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, warn};
 
@@ -174,9 +174,10 @@ impl Service {
             );
             return Err(Error::new(Reason::Overloaded, message));
         };
+        let permit = Arc::new(permit);
         let (response, contents) = match options.encoder {
-            None => within_client_deadline(context, self.open_snapshot(context)).await?,
-            encoder => self.open_store(context, encoder).await?,
+            None => within_client_deadline(context, self.open_snapshot(context, &permit)).await?,
+            encoder => self.open_store(context, &permit, encoder).await?,
         };
         // Authorize again, against an auth state that is at least as new as the snapshot.
         self.0.authorizer.authorize_in(context, response.auth_state.as_ref(), Permission::Backup)?;
@@ -212,19 +213,23 @@ impl Service {
         Ok((response, info))
     }
 
-    async fn open_snapshot(&self, context: &RequestContext) -> Result<(ClientResponse, Contents), Error> {
+    async fn open_snapshot(
+        &self,
+        context: &RequestContext,
+        permit: &Arc<OwnedSemaphorePermit>,
+    ) -> Result<(ClientResponse, Contents), Error> {
         let mut attempts = 0;
         loop {
             attempts += 1;
             let (response, info) = match self.write_snapshot(context).await {
                 Err(RequestError::SnapshotFailed { reason }) => {
                     warn!(reason, "cannot write a snapshot; serving the backup from memory");
-                    return self.open_store(context, None).await;
+                    return self.open_store(context, permit, None).await;
                 }
                 written => written?,
             };
             let files = self.0.files.clone();
-            match blocking(move || files.open_file(info.id)).await {
+            match blocking_with(permit, move || files.open_file(info.id)).await {
                 Ok(file) => {
                     let (index, revision) = (file.header().last.index, file.header().revision);
                     let (size_bytes, source) =
@@ -253,6 +258,7 @@ impl Service {
     async fn open_store(
         &self,
         context: &RequestContext,
+        permit: &Arc<OwnedSemaphorePermit>,
         encoder: Option<fn(&Store) -> Encoded>,
     ) -> Result<(ClientResponse, Contents), Error> {
         let mut response = self.0.node.request(&context.next_step(), ClientRequest::Export).await?;
@@ -261,11 +267,17 @@ impl Service {
             return Err(Error::unexpected_response());
         };
         let store = exported.1.clone();
-        if !blocking(move || rehash(store, &mut |_| ControlFlow::Continue(()))).await {
+        // The check stops early if this future is dropped.
+        let alive = Arc::new(());
+        let request = Arc::downgrade(&alive);
+        let mut progress = move |_: u64| {
+            if request.strong_count() == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        if !blocking_with(permit, move || rehash(store, &mut progress)).await {
             self.handle().report_corruption(Event::StateCorrupt).await?;
             return Err(Error::new(Reason::Repairing, "the state of this node is corrupt: use another node"));
         }
-        let contents = blocking(move || {
+        let contents = blocking_with(permit, move || {
             let (header, store) = *exported;
             let encoded =
                 encoder.map_or_else(|| Encoded::snapshot(&header, &store), |encode| Ok(encode(&store)))?;
@@ -324,6 +336,15 @@ impl Service {
             }
         }
     }
+}
+
+/// Runs `work` on a thread that shares the backup's permit, because the thread goes on if the client disconnects.
+async fn blocking_with<T: Send + 'static>(
+    permit: &Arc<OwnedSemaphorePermit>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    let permit = Arc::clone(permit);
+    blocking(move || (work(), permit)).await.0
 }
 
 /// Streams the backup chunks from the channel. Yields an error if the channel closes before `size_bytes` have arrived.
