@@ -17,6 +17,7 @@
 //! only the bcrypt hash is stored. The state machine has no clock, so the node that authenticates a request checks expiry.
 
 mod change;
+mod grants;
 mod permission;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,7 @@ use twox_hash::XxHash3_64;
 
 use crate::selection::{KeyRange, joined};
 pub use change::AccessChange;
+pub(crate) use grants::{GrantCache, Grants, KeySet};
 pub use permission::KeyPermission;
 
 /// The maximum size of all roles and users in a snapshot, without their logins, in bytes. Must never change: nodes with
@@ -69,6 +71,8 @@ pub struct Access {
     /// The part of [`Self::login_epoch`] that all users share.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub base_epoch: u64,
+    #[serde(skip)]
+    pub(crate) cache: GrantCache,
 }
 
 /// A token that a user has received in exchange for their current password.
@@ -195,24 +199,23 @@ impl Access {
 
     /// Whether the states differ at most in logins that were stored, have expired or were evicted.
     pub fn has_same_permissions(&self, other: &Self) -> bool {
-        let Self { enabled, roles, users, logins: _, etcd_rules, logouts, base_epoch } = self;
+        let Self { enabled, roles, users, logins: _, etcd_rules, logouts, base_epoch, cache: _ } = self;
         (*enabled, *etcd_rules, *base_epoch) == (other.enabled, other.etcd_rules, other.base_epoch)
             && (roles, users, logouts) == (&other.roles, &other.users, &other.logouts)
     }
 
     /// Whether the user holds the privilege.
     pub fn has(&self, user: &str, privilege: &Privilege) -> bool {
-        let mut roles = self.roles_of(user);
+        let grants = self.grants(user);
         match privilege {
-            Privilege::Read(range) => self.covers(user, |keys| keys.read, range),
-            Privilege::Write(range) => self.covers(user, |keys| keys.write, range),
-            Privilege::Lease if self.etcd_rules => true,
+            Privilege::Read(range) => grants.readable.covers(range),
+            Privilege::Write(range) => grants.writable.covers(range),
             Privilege::Lease => {
-                roles.any(|role| role.operator || role.lease || role.keys.iter().any(|keys| keys.write))
+                self.etcd_rules || grants.operator || grants.lease || grants.writable.has_ranges()
             }
-            Privilege::Backup => roles.any(|role| role.operator || role.backup),
-            Privilege::Observe => roles.any(|role| role.operator || role.observer),
-            Privilege::Operate => roles.any(|role| role.operator),
+            Privilege::Backup => grants.operator || grants.backup,
+            Privilege::Observe => grants.operator || grants.observer,
+            Privilege::Operate => grants.operator,
         }
     }
 
@@ -221,22 +224,11 @@ impl Access {
         (!self.has(user, &privilege)).then_some(privilege)
     }
 
-    /// Whether the user's permissions that match `is_granted` cover the whole range.
-    fn covers(&self, user: &str, is_granted: impl Fn(&KeyPermission) -> bool, range: &KeyRange) -> bool {
-        range.is_empty() || self.granted(user, is_granted).iter().any(|granted| granted.covers(range))
-    }
-
-    /// Returns the keys covered by the user's permissions that match `is_granted`, as sorted, non-adjacent ranges.
-    pub(crate) fn granted(&self, user: &str, is_granted: impl Fn(&KeyPermission) -> bool) -> Vec<KeyRange> {
-        let permissions = self.roles_of(user).flat_map(|role| &role.keys);
-        joined(ranges(permissions.filter(|keys| is_granted(keys))))
-    }
-
     /// The roles of a user that have a quota, with their names.
     pub fn quotas_of(&self, user: &str) -> impl Iterator<Item = (&str, &Role)> {
-        let roles = self.users.get(user).into_iter().flat_map(|user| &user.roles);
-        let roles = roles.filter_map(|name| self.roles.get_key_value(name));
-        roles.map(|(name, role)| (name.as_str(), role)).filter(|(_, role)| !role.quota.is_zero())
+        let names = self.grants(user).quota_roles.clone();
+        let roles = names.into_iter().filter_map(|name| self.roles.get_key_value(&name));
+        roles.map(|(name, role)| (name.as_str(), role))
     }
 
     /// The users who have a role.
@@ -252,17 +244,18 @@ impl Access {
 
     /// Returns the users who have an operator role.
     pub fn operators(&self) -> impl Iterator<Item = (&String, &User)> {
-        self.users.iter().filter(|(name, _)| self.is_operator(name))
+        // `is_operator` would compute the grants of every user.
+        self.users.iter().filter(|(name, _)| self.roles_of(name).any(|role| role.operator))
     }
 
     /// Whether the user may read a key's metadata (everything but its value).
     pub fn can_read_metadata(&self, user: &str, key: &Bytes) -> bool {
-        self.covers(user, |keys| self.reveals_metadata(keys), &KeyRange::only(key))
+        self.reveals_metadata(&self.grants(user), key)
     }
 
-    /// Whether a permission allows reading the metadata of its keys.
-    pub(crate) const fn reveals_metadata(&self, keys: &KeyPermission) -> bool {
-        keys.read || (keys.write && !self.etcd_rules)
+    /// Whether the grants allow reading the metadata of a key.
+    pub(crate) fn reveals_metadata(&self, grants: &Grants, key: &[u8]) -> bool {
+        grants.readable.contains(key) || (!self.etcd_rules && grants.writable.contains(key))
     }
 
     /// Looks up a token by its SHA-256, and returns its owner's name with it.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use twox_hash::XxHash3_128;
 
-use crate::access::{Access, AccessChange, MAX_ACCESS_BYTES, Resources, Role, owner_id};
+use crate::access::{Access, AccessChange, GrantCache, MAX_ACCESS_BYTES, Resources, Role, owner_id};
 use crate::effect::Refusal;
 use crate::line::{BorrowedLine, Line};
 use crate::selection::KeyRange;
@@ -46,6 +46,11 @@ impl AuthState {
     }
 
     pub(crate) fn new(access: Access) -> Self {
+        Self::with_cache(access, GrantCache::enabled())
+    }
+
+    fn with_cache(mut access: Access, cache: GrantCache) -> Self {
+        access.cache = cache;
         let quotas = Arc::new(quotas(&access));
         let mut auth = Self { access: Arc::new(access), hash: 0, size_bytes: 0, quotas };
         if let Some(access) = auth.line() {
@@ -63,7 +68,9 @@ impl AuthState {
     /// Fails if the change is invalid, or grows the state beyond [`MAX_ACCESS_BYTES`]. An imported state may be larger.
     /// etcd's rules have no such limit.
     pub(crate) fn changed(&self, change: &AccessChange, feature_level: u32) -> Result<Self, Refusal> {
-        let changed = Self::new(Access::clone(&self.access).with_at(change, feature_level)?);
+        let keeps_grants = matches!(change, AccessChange::Login { .. } | AccessChange::Logout { .. });
+        let cache = if keeps_grants { self.access.cache.shared() } else { GrantCache::enabled() };
+        let changed = Self::with_cache(Access::clone(&self.access).with_at(change, feature_level)?, cache);
         // These changes add a bounded number of bytes, and must always work.
         let is_full = changed.size_bytes() > MAX_ACCESS_BYTES
             && !self.access.etcd_rules

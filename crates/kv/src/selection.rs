@@ -91,12 +91,6 @@ impl KeyRange {
         *key >= *self.start && self.end.as_ref().is_none_or(|end| *key < **end)
     }
 
-    /// Whether the range contains all of `other`.
-    pub(crate) fn covers(&self, other: &Self) -> bool {
-        let ends_later = |end: &Bytes| other.end.as_ref().is_some_and(|other| other <= end);
-        self.start <= other.start && self.end.as_ref().is_none_or(ends_later)
-    }
-
     /// Whether the range is empty.
     pub fn is_empty(&self) -> bool {
         self.end.as_ref().is_some_and(|end| *end <= self.start)
@@ -281,8 +275,13 @@ pub(crate) fn joined(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
 
 /// Whether any of the sorted `ranges` contains `key`.
 pub(crate) fn contains(ranges: &[KeyRange], key: &[u8]) -> bool {
+    containing(ranges, key).is_some()
+}
+
+/// Returns the one of the sorted `ranges` that contains `key`.
+pub(crate) fn containing<'r>(ranges: &'r [KeyRange], key: &[u8]) -> Option<&'r KeyRange> {
     let after = ranges.partition_point(|range| *range.start <= *key);
-    after.checked_sub(1).is_some_and(|at| ranges[at].contains(key))
+    ranges[..after].last().filter(|range| range.contains(key))
 }
 
 #[cfg(test)]

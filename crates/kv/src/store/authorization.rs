@@ -7,11 +7,11 @@ use bytes::Bytes;
 use lograft_types::{LeaseId, mark};
 
 use super::Store;
-use crate::access::{Access, AccessChange, Privilege, owner_id};
+use crate::access::{Access, AccessChange, KeySet, Privilege, owner_id};
 use crate::command::{Command, UserRef};
 use crate::effect::Refusal;
 use crate::lease::Lease;
-use crate::selection::{KeyRange, contains};
+use crate::selection::KeyRange;
 use crate::txn::{CompareTarget, Op, Operand, Txn};
 
 impl Store {
@@ -39,27 +39,28 @@ impl Store {
         let own = user.map(owner_id);
         let has_all =
             self.enabled_access().is_none_or(|access| user.is_some_and(|user| access.is_operator(user)));
-        let readable = match user {
-            Some(user) if self.access().etcd_rules => Some(self.access().granted(user, |keys| keys.read)),
+        let grants = match user {
+            Some(user) if self.access().etcd_rules => Some(self.access().grants(user)),
             Some(_) | None => None,
         };
-        self.leases_after(after).filter(move |(id, lease)| match &readable {
+        self.leases_after(after).filter(move |(id, lease)| match &grants {
             _ if has_all => true,
-            Some(readable) => self.has_keys_within(*id, readable),
+            Some(grants) => self.has_keys_within(*id, &grants.readable),
             None => lease.owner == 0 || Some(lease.owner) == own,
         })
     }
 
-    /// Whether all keys of a lease lie in these sorted, non-adjacent ranges. Only the first key and the first one
-    /// beyond each range are visited, so that attaching a key does not take longer with each key.
-    fn has_keys_within(&self, lease: LeaseId, ranges: &[KeyRange]) -> bool {
-        let is_within = |key: &[u8]| contains(ranges, key);
-        let mut ends = ranges.iter().filter_map(|range| range.end.as_deref());
-        self.attached_keys(lease).next().is_none_or(is_within)
-            && ends.all(|end| {
-                self.get(end).is_none_or(|stored| stored.lease() != lease)
-                    && self.attached_keys_after(lease, end).next().is_none_or(is_within)
-            })
+    /// Whether all keys of a lease lie in a set. Only the first key in each range is visited, so that attaching a key
+    /// does not take longer with each key.
+    fn has_keys_within(&self, lease: LeaseId, allowed: &KeySet) -> bool {
+        let mut next = self.attached_keys(lease).next();
+        while let Some(key) = next {
+            let Some(range) = allowed.range_at(key) else { return false };
+            let Some(end) = range.end.as_deref() else { return true };
+            let is_attached = self.get(end).is_some_and(|stored| stored.lease() == lease);
+            next = if is_attached { Some(end) } else { self.attached_keys_after(lease, end).next() };
+        }
+        true
     }
 
     /// Returns a lease if it exists and is visible to the user; see [`Self::may_use`].
@@ -71,21 +72,21 @@ impl Store {
     /// lease one key is enough: otherwise any user could block keep-alives by attaching a key of their own.
     /// etcd's rules do not let them attach one.
     pub fn may_keep_alive(&self, user: &str, lease: LeaseId) -> bool {
-        let writable = self.access().granted(user, |keys| keys.write);
+        let grants = self.access().grants(user);
         let is_unowned = self.lease(lease).is_some_and(|lease| lease.owner == 0);
         if is_unowned
             && !self.access().etcd_rules
-            && self.attached_keys(lease).any(|key| contains(&writable, key))
+            && self.attached_keys(lease).any(|key| grants.writable.contains(key))
         {
             return true;
         }
-        self.attached_keys(lease).all(|key| contains(&writable, key))
+        self.attached_keys(lease).all(|key| grants.writable.contains(key))
     }
 
     /// Whether a user may read the metadata of all keys attached to a lease.
     pub fn can_list_lease_keys(&self, user: &str, lease: LeaseId) -> bool {
-        let known = self.access().granted(user, |keys| self.access().reveals_metadata(keys));
-        self.attached_keys(lease).all(|key| contains(&known, key))
+        let grants = self.access().grants(user);
+        self.attached_keys(lease).all(|key| self.access().reveals_metadata(&grants, key))
     }
 
     /// Whether a user may attach keys to a lease that is visible to them. For an unowned lease, this requires an
@@ -93,7 +94,7 @@ impl Store {
     pub(super) fn may_attach(&self, user: Option<&str>, lease: &Lease, id: LeaseId) -> bool {
         let (Some(access), Some(user)) = (self.enabled_access(), user) else { return true };
         if access.etcd_rules {
-            return self.has_keys_within(id, &access.granted(user, |keys| keys.write));
+            return self.has_keys_within(id, &access.grants(user).writable);
         }
         if lease.owner != 0 {
             return true;
@@ -117,8 +118,8 @@ impl Store {
                 return Some(Refusal::NoLease(*lease));
             }
             Command::Revoke { lease, .. } => {
-                let writable = access.granted(user, |keys| keys.write);
-                self.attached_keys(*lease).all(|key| contains(&writable, key))
+                let grants = access.grants(user);
+                self.attached_keys(*lease).all(|key| grants.writable.contains(key))
             }
             _ => true,
         };
@@ -136,7 +137,7 @@ impl Access {
     /// applied.
     pub fn missing_any_write(&self, user: &str, command: &Command) -> Option<Privilege> {
         let command = if let Command::Idempotent(_, command) = command { command } else { command };
-        let writes = || self.roles_of(user).flat_map(|role| &role.keys).any(|keys| keys.write);
+        let writes = || self.grants(user).writable.has_ranges();
         (matches!(command, Command::Txn(_)) && !writes()).then(|| Privilege::Write(KeyRange::default()))
     }
 

@@ -166,9 +166,12 @@ impl Store {
         names: &KeyRange,
         limit: usize,
     ) -> BTreeMap<&[u8], Vec<LockCandidate<'_>>> {
-        let visible = user.map(|user| self.access().granted(user, |keys| keys.read || keys.write));
-        let is_visible =
-            |key| visible.as_ref().is_none_or(|ranges| ranges.iter().any(|range| range.contains(key)));
+        let grants = user.map(|user| self.access().grants(user));
+        let is_visible = |key: &[u8]| {
+            grants
+                .as_ref()
+                .is_none_or(|grants| grants.readable.contains(key) || grants.writable.contains(key))
+        };
         let mut locks = BTreeMap::<_, Vec<_>>::new();
         for (lease, _) in self.leases_after(LeaseId::NONE) {
             for key in self.attached_keys(lease) {

@@ -1,7 +1,7 @@
 //! Quotas of roles, and the capacity: how much a command may add to the store.
 //!
 //! A command is checked by what it would add, before it changes anything. A refusal therefore costs only a pass over
-//! the user's roles, however much the command would have changed.
+//! the user's quotas, however much the command would have changed.
 
 use std::collections::BTreeMap;
 
@@ -161,11 +161,9 @@ impl Store {
         user: Option<&str>,
         growth: impl FnOnce() -> Growth<'c>,
     ) -> (Option<Refusal>, usize) {
-        let roles = user
-            .zip(self.enabled_access())
-            .and_then(|(user, access)| access.users.get(user))
-            .map(|user| &user.roles);
-        let quotas = roles.into_iter().flatten().filter_map(|role| Some((role, self.auth.quota(role)?)));
+        let Some((user, access)) = user.zip(self.enabled_access()) else { return (None, 0) };
+        let grants = access.grants(user);
+        let quotas = grants.quota_roles.iter().filter_map(|role| Some((role, self.auth.quota(role)?)));
         let mut quotas = quotas.peekable();
         if quotas.peek().is_none() {
             return (None, 0);
