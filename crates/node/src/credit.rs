@@ -11,6 +11,9 @@ use lograft_types::{Entry, EntryKind, LogWrite, Membership, WriteSeq, mark};
 /// 256 KiB: a few thousand single-key deletes.
 const DELETES_BYTES: u64 = 256 << 10;
 
+/// The last part of [`DELETES_BYTES`], which is for operators: a few hundred commands.
+const OPERATORS_BYTES: u64 = 64 << 10;
+
 /// Tracks how many more bytes of entries the log can accept.
 ///
 /// # Invariants
@@ -204,6 +207,11 @@ impl LogCredit {
     /// Whether an entry of `cost` bytes fits without using the log space that is reserved for deletes on a full disk.
     pub(crate) fn leaves_the_reserve(&self, cost: u64, left_bytes: u64) -> bool {
         !self.disk_full || left_bytes.saturating_sub(cost) >= DELETES_BYTES
+    }
+
+    /// Whether an entry of `cost` bytes fits without using the end of a full log, which is reserved for operators.
+    pub(crate) fn leaves_the_end(&self, cost: u64, left_bytes: u64) -> bool {
+        !self.disk_full || left_bytes.saturating_sub(cost) >= OPERATORS_BYTES.min(self.segment_bytes / 4)
     }
 
     /// Sets whether the remaining space is reserved for the next snapshot. Returns whether the flag changed.

@@ -15,7 +15,7 @@
 //!
 //! | Component | State |
 //! |---|---|
-//! | `cache`, `credit` | the recent entries, and the remaining log space |
+//! | `cache`, `credit`, `disk_reserve` | the recent entries, the remaining log space, and who may use it |
 //! | `applier` | the store, the commit index, and the apply work in progress |
 //! | `snapshots` | the snapshots, when the next one is due, and their transfers |
 //! | `pending`, `forwarding` | the pending requests, and whether the leader accepts forwarded requests |
@@ -53,6 +53,7 @@ mod comparison;
 mod config;
 mod credit;
 mod disk_probe;
+mod disk_reserve;
 mod event;
 mod failure;
 mod failure_detector;

@@ -43,6 +43,7 @@ use crate::commit_monitor::CommitMonitor;
 use crate::comparison::Comparison;
 use crate::config::{NodeConfig, StartState};
 use crate::credit::LogCredit;
+use crate::disk_reserve::DiskReserve;
 use crate::event::{Effects, Event, ForwardId};
 use crate::failure::refuse;
 use crate::failure_detector::{FailureDetector, MAX_COALESCED_TICKS};
@@ -75,6 +76,8 @@ pub struct Node {
     raft: Raft,
     cache: EntryCache,
     credit: LogCredit,
+    /// Exists from the first write that this leader considers on a full disk, until there is space again.
+    disk_reserve: Option<DiskReserve>,
     applier: Applier,
     snapshots: Snapshots,
     pending: Pending,
@@ -127,6 +130,7 @@ impl Node {
         Self {
             cache: EntryCache::new(config.limits.entry_cache_bytes),
             credit: LogCredit::new(report),
+            disk_reserve: None,
             snapshots,
             comparison: Comparison::new(&config, &store, disputed),
             incidents,

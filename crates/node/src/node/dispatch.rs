@@ -15,6 +15,7 @@ use super::Node;
 use super::step::StepPayloads;
 use crate::credit;
 use crate::credit::Admission;
+use crate::disk_reserve::{Candidate, DiskReserve};
 use crate::event::{Effects, ForwardFailure, ForwardRequest, ForwardToken};
 use crate::memberships::names;
 use crate::pending::{Kind, Operation, Origin, Read};
@@ -253,6 +254,10 @@ impl Node {
         let mut left_bytes = self.credit.available_bytes();
         let blocker = self.space_blocker();
         let takes_commands = blocker.is_none();
+        let term = self.raft.term();
+        let has_space = takes_commands && !self.credit.disk_full();
+        self.disk_reserve.take_if(|reserve| has_space || reserve.term() != term);
+
         let mut waiters = Vec::new();
         let mut payloads = Vec::new();
         let mut refused = Vec::new();
@@ -261,17 +266,35 @@ impl Node {
             let payload = self.entry_payload(payload.clone(), &payloads);
             let cost = credit::cost(EntryKind::Normal, &payload);
             let is_free = takes_commands && self.credit.leaves_the_reserve(cost, left_bytes);
-            if !is_free && !Command::decode(&payload).is_ok_and(|command| command.only_deletes()) {
+            let delete =
+                if is_free { None } else { Command::decode(&payload).ok().filter(Command::only_deletes) };
+            if !is_free && delete.is_none() {
                 refused.push(id);
                 continue;
             }
             match self.credit.admit(cost, left_bytes) {
                 Admission::Now => {
-                    left_bytes -= cost;
-                    waiters.push(id);
-                    if !is_free {
+                    if let Some(command) = &delete {
+                        let store = self.applier.store();
+                        let segment_bytes =
+                            if self.credit.disk_full() { self.credit.segment_bytes() } else { 0 };
+                        let candidate = Candidate {
+                            command,
+                            cost_bytes: cost,
+                            leaves_the_end: self.credit.leaves_the_end(cost, left_bytes),
+                            is_next: payloads.is_empty() && store.applied() == self.raft.last().index,
+                        };
+                        let reserve = self
+                            .disk_reserve
+                            .get_or_insert_with(|| DiskReserve::new(term, store, segment_bytes));
+                        if !reserve.try_spend(store, candidate) {
+                            refused.push(id);
+                            continue;
+                        }
                         self.history_eviction.deleted_on_full_disk();
                     }
+                    left_bytes -= cost;
+                    waiters.push(id);
                     payloads.push(payload);
                 }
                 Admission::Soon => break,
@@ -324,9 +347,16 @@ impl Node {
                 || command.only_deletes()
                 || matches!(command, Command::Bump { .. } | Command::Upgrade { .. })
                 || matches!(&command, Command::Checkpoint(checkpoint) if checkpoint.is_renewal());
+            // Clients decide how many leases expire or are renewed, so those must leave the operators' space alone. An
+            // operator's deletes need the eviction to free any space.
+            let fits = self.credit.leaves_the_end(cost, left_bytes)
+                || matches!(
+                    command,
+                    Command::EvictHistory { .. } | Command::Bump { .. } | Command::Upgrade { .. }
+                );
             // A state that is in dispute must not decide which leases expire.
             let is_held = self.has_alarm() && matches!(command, Command::Revoke { .. });
-            if is_held || !is_free || self.credit.admit(cost, left_bytes) != Admission::Now {
+            if is_held || !is_free || !fits || self.credit.admit(cost, left_bytes) != Admission::Now {
                 break;
             }
             left_bytes -= cost;

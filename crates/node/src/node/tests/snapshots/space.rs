@@ -1,6 +1,6 @@
 //! Tests of a node whose own disk, or whose followers' disks, are nearly full.
 
-use lograft_kv::Command;
+use lograft_kv::{AccessChange, Command, Op, Txn, UserRef};
 
 use super::*;
 use crate::WriteBlocker;
@@ -83,4 +83,71 @@ fn a_disk_that_is_nearly_full_keeps_one_snapshot_and_the_log_after_it() {
     bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: 1 }]);
     assert_eq!(bench.retained_snapshots.take(), Some(vec![LogIndex::new(6)]));
     assert_eq!(bench.compact.take(), Some(LogIndex::new(6)));
+}
+
+fn by(user: &str, command: Command) -> Command {
+    Command::Authenticated(UserRef::User(user.to_owned()), Box::new(command))
+}
+
+/// A leader with the keys 0 to 999 and a nearly full disk. The users ann and eve may write, and root is the operator.
+fn nearly_full(auth: AccessChange) -> Bench {
+    let mut bench = alone();
+    for key in 0..1000 {
+        bench.ask(set(&key.to_string(), "v"));
+        bench.persist();
+    }
+    let role = lograft_kv::Role { operator: false, ..lograft_kv::Role::root() };
+    let mut changes = vec![AccessChange::SetRole { name: "app".to_owned(), role }];
+    for (name, role) in [("root", "root"), ("ann", "app"), ("eve", "app")] {
+        changes.push(AccessChange::SetUser { name: name.to_owned(), roles: [role.to_owned()].into() });
+    }
+    changes.push(auth);
+    assert_eq!(accepted(&mut bench, changes.into_iter().map(Command::Access)), 5);
+    bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: 1 }]);
+    bench
+}
+
+/// Sends all commands before any is applied. Returns how many are not rejected.
+fn accepted(bench: &mut Bench, commands: impl IntoIterator<Item = Command>) -> usize {
+    let tokens: Vec<_> =
+        commands.into_iter().map(|command| bench.ask(ClientRequest::Write(command))).collect();
+    bench.persist();
+    tokens.into_iter().filter(|token| !matches!(bench.response_to(*token), Some(Err(_)))).count()
+}
+
+#[test]
+fn a_full_disk_takes_few_writes_that_free_nothing_and_still_takes_deletes() {
+    let padding =
+        ["0".to_owned(), "x".repeat(3000)].map(|key| Op::Delete { key: key.into(), prev_kv: false });
+    for useless in [
+        delete("missing"),
+        delete("0"),
+        Command::Delete { key: "1".into(), if_mod_revision: Some(Revision::new(1)) },
+        Command::Txn(Txn { success: padding.into(), ..Txn::default() }),
+        Command::Revoke { lease: lograft_types::LeaseId::new(7), granted: None },
+        Command::Compact { revision: Revision::new(1 << 40) },
+        Command::Access(AccessChange::RemoveUser { name: "nobody".to_owned() }),
+    ] {
+        for auth in [AccessChange::Enable, AccessChange::Disable] {
+            let mut bench = nearly_full(auth);
+            let count = accepted(&mut bench, vec![by("eve", useless.clone()); 700]);
+            assert!((1..700).contains(&count), "{count} of {useless:?}");
+            assert_eq!(accepted(&mut bench, (1..1000).map(|key| by("eve", delete(&key.to_string())))), 999);
+            assert_eq!(accepted(&mut bench, [by("ann", delete("missing"))]), 1);
+        }
+    }
+}
+
+#[test]
+fn the_end_of_a_full_log_is_for_operators() {
+    let mut bench = nearly_full(AccessChange::Enable);
+    bench.report_credit(32 << 10, true);
+    assert_eq!(accepted(&mut bench, [by("eve", delete("0")), by("root", delete("missing"))]), 0);
+    let login = lograft_kv::Login { user: "root".to_owned(), expires_s: 2 };
+    let remedies = [
+        Command::Access(AccessChange::Login { sha256: "ab".to_owned(), login, now_s: 1, epoch: 0 }),
+        delete("0"),
+        Command::Access(AccessChange::RemoveUser { name: "eve".to_owned() }),
+    ];
+    assert_eq!(accepted(&mut bench, remedies.map(|command| by("root", command))), 3);
 }
