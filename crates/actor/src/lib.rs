@@ -229,8 +229,9 @@ impl Actor {
             peers,
             job_results,
             jobs,
-            space_due_in: SPACE_TICKS,
             memory: MemoryGauge::new(&limits),
+            // A node that restarts on a full disk accepts all writes until the first measurement.
+            space_due_in: 1,
             clients,
             leaving: handle.leaving(),
             feed,
