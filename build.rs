@@ -47,7 +47,8 @@ const OMITTED_IF_DEFAULT: Fields = &[
     ("StatusResponse", &["leader_id", "others", "write_blockers", "incidents"]),
     ("OtherMember", &["error"]),
     ("Role", &["ranges"]),
-    ("ShowAuthResponse", &["users_with_password"]),
+    ("ShowAuthResponse", &["users_with_password", "rate_limits"]),
+    ("RateLimit", &["user", "address", "refusals"]),
     ("NodeSamples", &["error"]),
     ("TreeEntry", &["keys", "lease"]),
     ("LockCandidate", &["since_ms", "lease_name", "owner"]),
@@ -85,6 +86,7 @@ const REFUSED: Fields = &[
     ("DeleteRequest", &["if_mod_revision", "if_lease", "request_id", "issued_revision"]),
     ("DeleteRangeRequest", &["limit", "if_lease", "request_id", "issued_revision"]),
     ("Token", &["created_s", "expires_s"]),
+    ("RateLimit", &["refusals"]),
 ];
 
 /// Request fields for which `null` is accepted and means "absent".

@@ -24,6 +24,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::rate_limiter::RateLimiter;
 use crate::tenants::{Pool, PoolPermit, Tenant};
 
 /// If one turn applies more revisions than this, as when it installs a snapshot, all watches are woken instead of
@@ -42,6 +43,7 @@ pub struct ChangeFeed {
     is_auth_enabled: AtomicBool,
     /// Notifies streams when the auth state changes.
     auth_changes: watch::Sender<()>,
+    rate_limiter: Arc<RateLimiter>,
     leader: watch::Sender<LeaderState>,
     /// Whether the node cannot keep up with the committed entries.
     is_lagging: watch::Sender<bool>,
@@ -57,6 +59,8 @@ struct State {
     /// The node's term and revision when changes were last published to the feed.
     present: Header,
     auth_state: Option<Arc<Access>>,
+    /// The state from which the rate limiter was last configured, whether or not auth is enabled.
+    rate_limit_source: Arc<Access>,
     /// The store at the revision of `present`; `None` if no watch was awake when it was published.
     store: Option<Store>,
     /// The store before the last compaction, the last watch id at that time, and the end of [`COMPACTION_GRACE`].
@@ -166,6 +170,7 @@ impl ChangeFeed {
         let state = State {
             present,
             auth_state: None,
+            rate_limit_source: Arc::default(),
             store: None,
             before_compaction: None,
             history: Store::new().history_status(),
@@ -180,6 +185,7 @@ impl ChangeFeed {
             state: Mutex::new(state),
             is_auth_enabled: AtomicBool::new(false),
             auth_changes: watch::Sender::default(),
+            rate_limiter: Arc::default(),
             leader: watch::Sender::new(LeaderState::Known),
             is_lagging: watch::Sender::default(),
             is_short_of_memory: watch::Sender::default(),
@@ -215,6 +221,12 @@ impl ChangeFeed {
             if !is_same {
                 self.auth_changes.send_replace(());
             }
+        }
+        if let Some(access) = store.map(Store::access)
+            && !Arc::ptr_eq(access, &state.rate_limit_source)
+        {
+            self.rate_limiter.configure(&access.rate_limits);
+            state.rate_limit_source = Arc::clone(access);
         }
         if present.revision > known && state.sleeping > 0 {
             state.wake_affected(known, store);
@@ -302,6 +314,11 @@ impl ChangeFeed {
     /// Returns the users and roles that the actor last published to the feed; `None` if auth is disabled.
     pub fn auth_state(&self) -> Option<Arc<Access>> {
         if self.is_auth_enabled.load(Ordering::Acquire) { self.state().auth_state.clone() } else { None }
+    }
+
+    /// The buckets for the rate limits that the actor last published.
+    pub const fn rate_limiter(&self) -> &Arc<RateLimiter> {
+        &self.rate_limiter
     }
 
     /// Subscribes to changes of [`Self::auth_state`].

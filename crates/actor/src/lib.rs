@@ -31,6 +31,7 @@ mod outbox;
 mod peer_queues;
 mod peers;
 pub mod rate_limited_log;
+pub mod rate_limiter;
 pub mod sanitize;
 pub mod single_flight;
 mod slow_requests;

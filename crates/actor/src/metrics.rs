@@ -399,6 +399,11 @@ impl Metrics {
         self.registry.register(Box::new(gauge)).expect("metric names must be unique");
     }
 
+    /// Registers metrics whose series are determined at each scrape.
+    pub fn register_collector(&self, collector: Box<dyn Collector>) {
+        self.registry.register(collector).expect("metric names must be unique");
+    }
+
     /// Registers a labeled gauge whose values the caller sets.
     pub fn gauge_vec(&self, name: &str, help: &str, labels: &[&str]) -> GaugeVec {
         debug_assert!(!name.ends_with("_total"), "the gauge {name} must not end in _total");

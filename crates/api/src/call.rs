@@ -19,6 +19,7 @@ use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::code_name;
+use crate::rate_limit::{self, metering};
 use crate::session::{FrontEnd, Served, Session};
 
 /// The memory overhead of a header map entry, in addition to its name and value.
@@ -48,6 +49,8 @@ pub(crate) enum Audience {
 pub(crate) struct Admit {
     /// The value of the `method` label in metrics, and the name of the trace span.
     pub(crate) label: &'static str,
+    /// The gRPC path or the HTTP operation id; `None` for an unknown method.
+    pub(crate) name: Option<&'static str>,
     pub(crate) audience: Audience,
     pub(crate) is_stream: bool,
     /// Memory to reserve for the method in addition to its request and response.
@@ -111,10 +114,21 @@ impl Session {
             trace: trace.clone(),
         };
         let (result, reservation) = match service.admit(&self.connection, head).await {
-            Ok(context) => {
-                let reservation = context.reservation().clone();
-                let call = Call { front_end: Arc::clone(&self.front_end), context };
-                (handler(call, parts, body).await, Some(reservation))
+            Ok(mut context) => {
+                match service.check_rate(&mut context, || metering(admit.name, admit.audience)) {
+                    Ok(()) => {
+                        let reservation = context.reservation().clone();
+                        let call = Call { front_end: Arc::clone(&self.front_end), context };
+                        (handler(call, parts, body).await, Some(reservation))
+                    }
+                    Err(refusal) => {
+                        drop((context, parts));
+                        let max_bytes = service.limits().max_request_bytes;
+                        let (error, reservation) =
+                            Box::pin(rate_limit::delay(*refusal, body, max_bytes)).await;
+                        (Err(error), reservation)
+                    }
+                }
             }
             Err(error) => (Err(error), None),
         };

@@ -1,6 +1,8 @@
 //! How errors appear on the wire. One table maps error reasons to gRPC codes, and the HTTP status is derived from the
 //! code.
 
+use std::time::Duration;
+
 use lograft_proto::{CLUSTER_ID, FOUND_MOD_REVISION, OUTCOME, v1};
 use lograft_service::{Detail, Error, MAX_QUOTED_BYTES, Reason};
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -60,6 +62,7 @@ pub(crate) const fn code(error: &Error) -> Code {
         Reason::AuthStateFull
         | Reason::Overloaded
         | Reason::TooManyWatches
+        | Reason::RateLimited
         | Reason::DiskFull
         | Reason::MemoryFull => Code::ResourceExhausted,
         Reason::TooManyConnections
@@ -93,6 +96,9 @@ pub(crate) fn metadata(error: &Error) -> MetadataMap {
     match error.detail {
         Some(Detail::ModRevision(found)) => drop(metadata.insert(FOUND_MOD_REVISION, found.get().into())),
         Some(Detail::Cluster(own)) => drop(metadata.insert(CLUSTER_ID, own.get().into())),
+        Some(Detail::RetryAfterMs(wait_ms)) => {
+            metadata.insert("retry-after", wait_ms.div_ceil(1000).into());
+        }
         Some(
             Detail::OldestRevision(_)
             | Detail::NoCredentials
@@ -111,6 +117,7 @@ pub(crate) const fn oldest_revision(error: &Error) -> Option<u64> {
         Some(Detail::OldestRevision(oldest)) => Some(oldest.get()),
         Some(
             Detail::ModRevision(_)
+            | Detail::RetryAfterMs(_)
             | Detail::Cluster(_)
             | Detail::NoCredentials
             | Detail::InsecureToken
@@ -121,16 +128,23 @@ pub(crate) const fn oldest_revision(error: &Error) -> Option<u64> {
     }
 }
 
-/// The gRPC status, with the reason as `google.rpc.ErrorInfo`.
+const fn retry_after_ms(error: &Error) -> Option<u64> {
+    if let Some(Detail::RetryAfterMs(wait_ms)) = error.detail { Some(wait_ms) } else { None }
+}
+
+/// The gRPC status, with the reason as `google.rpc.ErrorInfo`, and any time to wait as `google.rpc.RetryInfo`.
 pub(crate) fn status(error: &Error) -> Status {
     let reason = error.reason.as_str();
-    let details = match oldest_revision(error) {
+    let mut details = match oldest_revision(error) {
         Some(oldest) => {
             let info = [("oldest_revision".to_owned(), oldest.to_string())];
             ErrorDetails::with_error_info(reason, Reason::DOMAIN, info)
         }
         None => ErrorDetails::with_error_info(reason, Reason::DOMAIN, []),
     };
+    if let Some(wait_ms) = retry_after_ms(error) {
+        details.set_retry_info(Some(Duration::from_millis(wait_ms)));
+    }
     Status::with_error_details_and_metadata(code(error), error.message(), details, metadata(error))
 }
 
@@ -145,6 +159,7 @@ pub(crate) fn pipeline_error(error: &Error) -> v1::PipelineError {
             Some(Detail::ModRevision(found)) => Some(found.get()),
             Some(
                 Detail::OldestRevision(_)
+                | Detail::RetryAfterMs(_)
                 | Detail::Cluster(_)
                 | Detail::NoCredentials
                 | Detail::InsecureToken
@@ -154,6 +169,7 @@ pub(crate) fn pipeline_error(error: &Error) -> v1::PipelineError {
             | None => None,
         },
         oldest_revision: oldest_revision(error),
+        retry_after_ms: retry_after_ms(error),
     }
 }
 

@@ -167,6 +167,11 @@ pub(crate) fn paths() -> impl Iterator<Item = (Method, &'static str)> {
     ROUTES.iter().map(|route| (route.method.clone(), route.path))
 }
 
+#[cfg(test)]
+pub(crate) fn has_operation(id: &str) -> bool {
+    ROUTES.iter().any(|route| route.operation.id == id)
+}
+
 pub(crate) fn router() -> Router {
     let paths = ROUTES.chunk_by(|one, next| one.path == next.path);
     let router = paths.fold(Router::new(), |router, routes| {
@@ -206,6 +211,7 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
     };
     let admit = Admit {
         label: METRIC_LABEL,
+        name: route.map(|route| route.operation.id),
         audience,
         is_stream: route.is_some_and(|route| route.kind == Kind::Stream),
         extra_bytes: 0,

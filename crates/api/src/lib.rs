@@ -18,6 +18,7 @@ pub mod http;
 mod method;
 mod methods;
 mod output;
+mod rate_limit;
 mod session;
 #[cfg(any(test, fuzzing, feature = "testing"))]
 pub mod testing;
@@ -35,7 +36,7 @@ use lograft_service::{Admission, Error, Reason, Service};
 pub use etcd::gateway::GatewayInput;
 use method::Api;
 pub use session::{FrontEnd, PeerStatus, Served, Session, WholeFrames};
-pub use v1::{node_samples, status_response, top_rows};
+pub use v1::{node_samples, rate_limit_rows, status_response, top_rows};
 
 impl FrontEnd {
     /// Creates the front ends of a port.

@@ -82,6 +82,7 @@ impl Api {
         let is_reflection = method.is_some_and(|method| matches!(method.handler, Handler::Reflection));
         Admit {
             label: method.map_or("other", |method| method.label),
+            name: method.map(|method| method.path),
             audience: method.map_or(Audience::Public, |method| method.audience),
             is_stream: kind != Kind::Unary,
             extra_bytes: if is_reflection { REFLECTION_BYTES } else { 0 },

@@ -24,7 +24,7 @@ use lograft_types::Revision;
 
 pub use cluster::status_response;
 pub use samples::node_samples;
-pub use top::top_rows;
+pub use top::{rate_limit_rows, top_rows};
 pub(crate) use watch::watch_response;
 
 /// The text and bytes variants of a field, such as `key` and `key_bytes`.

@@ -19,6 +19,7 @@
 mod change;
 mod grants;
 mod permission;
+mod rate_limit;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -31,6 +32,7 @@ use crate::selection::{KeyRange, joined};
 pub use change::AccessChange;
 pub(crate) use grants::{GrantCache, Grants, KeySet};
 pub use permission::KeyPermission;
+pub use rate_limit::{LimitedClient, MAX_RATE_LIMITS, RateLimit};
 
 /// The maximum size of all roles and users in a snapshot, without their logins, in bytes. Must never change: nodes with
 /// different limits would diverge.
@@ -73,6 +75,9 @@ pub struct Access {
     pub base_epoch: u64,
     #[serde(skip)]
     pub(crate) cache: GrantCache,
+    /// The rate limits, ordered by client. Those of addresses also apply while auth is disabled.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rate_limits: Vec<RateLimit>,
 }
 
 /// A token that a user has received in exchange for their current password.
@@ -197,9 +202,19 @@ impl Access {
         self.base_epoch.saturating_add(self.logouts.get(user).copied().unwrap_or(0))
     }
 
-    /// Whether the states differ at most in logins that were stored, have expired or were evicted.
+    /// Whether the states differ at most in rate limits, and in logins that were stored, have expired or were evicted.
     pub fn has_same_permissions(&self, other: &Self) -> bool {
-        let Self { enabled, roles, users, logins: _, etcd_rules, logouts, base_epoch, cache: _ } = self;
+        let Self {
+            enabled,
+            roles,
+            users,
+            logins: _,
+            etcd_rules,
+            logouts,
+            base_epoch,
+            cache: _,
+            rate_limits: _,
+        } = self;
         (*enabled, *etcd_rules, *base_epoch) == (other.enabled, other.etcd_rules, other.base_epoch)
             && (roles, users, logouts) == (&other.roles, &other.users, &other.logouts)
     }

@@ -79,10 +79,17 @@ impl AuthState {
         if is_full { Err(Refusal::AccessFull) } else { Ok(changed) }
     }
 
-    /// The size without the logins and their epochs, which have their own bounds.
+    /// The size without the logins, their epochs and the rate limits, which have their own bounds.
     fn limited_bytes(&self) -> u64 {
         let (logins, logouts) = (BTreeMap::new(), BTreeMap::new());
-        Self::new(Access { logins, logouts, base_epoch: 0, ..Access::clone(&self.access) }).size_bytes()
+        Self::new(Access {
+            logins,
+            logouts,
+            base_epoch: 0,
+            rate_limits: Vec::new(),
+            ..Access::clone(&self.access)
+        })
+        .size_bytes()
     }
 }
 

@@ -160,6 +160,9 @@ impl Command {
             Self::Txn(txn) if txn.is_large() => Some(Feature::LargeTxns),
             Self::Access(AccessChange::EtcdRules(_)) => Some(Feature::EtcdRules),
             Self::Access(AccessChange::Logout { .. }) => Some(Feature::Logout),
+            Self::Access(AccessChange::SetRateLimit(_) | AccessChange::RemoveRateLimit(_)) => {
+                Some(Feature::RateLimits)
+            }
             Self::Set { .. }
             | Self::Delete { .. }
             | Self::Txn(_)
@@ -237,7 +240,7 @@ impl Command {
         }
     }
 
-    /// Whether the command can only shrink the state, apart from passwords and logins, whose size is bounded.
+    /// Whether the command can only shrink the state, apart from passwords, logins and rate limits, whose size is bounded.
     pub fn only_deletes(&self) -> bool {
         match self {
             Self::Delete { .. } | Self::Revoke { .. } | Self::CompactTombstones { .. } => true,
@@ -245,6 +248,8 @@ impl Command {
             Self::Compact { .. } | Self::EvictHistory { .. } | Self::LimitHistory { .. } => true,
             Self::Txn(txn) => txn.only_deletes(),
             Self::Authenticated(_, command) | Self::Idempotent(_, command) => command.only_deletes(),
+            // An operator must be able to slow down the client that has filled the store.
+            Self::Access(AccessChange::SetRateLimit(_) | AccessChange::RemoveRateLimit(_)) => true,
             // Leaked credentials must be revocable even when the store is full, and who deletes may have to log in first.
             Self::Access(
                 AccessChange::RemoveToken { .. }

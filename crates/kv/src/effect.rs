@@ -136,6 +136,10 @@ pub enum Refusal {
     },
     /// All roles and users together are too large. See [`MAX_ACCESS_BYTES`](crate::MAX_ACCESS_BYTES).
     AccessFull,
+    /// There are [`MAX_RATE_LIMITS`](crate::MAX_RATE_LIMITS) rate limits already.
+    RateLimitsFull,
+    /// The user or address has no rate limit.
+    NoRateLimit,
     /// The command needs a higher feature level than the store's.
     UpgradeRequired,
 }

@@ -9,6 +9,7 @@
 //! | requests | the head and the body of a request, the encoded copy of a write, a small response, and the messages that a stream has queued | the request is rejected, or the stream ends |
 //! | responses | larger responses, from before they are encoded | the request waits |
 //! | anonymous | all of the above for unauthenticated clients | as above |
+//! | refusals | requests beyond a rate limit, while their refusal is delayed | a call is refused at once |
 //!
 //! Requests wait for response memory while they hold request memory, so a single pool for both could deadlock. Streams
 //! may stay open indefinitely and must not starve unary calls, so streams have their own three pools. One more pool
@@ -77,6 +78,9 @@ const FRAME_BYTES: usize = KIB;
 /// health checks, or 80 reflection streams.
 const ANONYMOUS_POOL_BYTES: usize = 16 * MIB;
 
+/// The memory that the delayed refusals of one user or client address may hold. 16 MiB is enough for 2,048.
+const REFUSAL_POOL_BYTES: usize = 16 * MIB;
+
 /// How many keys the pending writes of one user or client address may touch: enough for two maximum-size transactions.
 /// Every node applies transactions serially, so large ones delay all other writes.
 const WORK_POOL_KEYS: usize = 2 * MAX_TOUCHED_KEYS;
@@ -87,6 +91,7 @@ pub struct Admission {
     calls: Pools,
     streams: Pools,
     pipelines: Arc<Pool>,
+    refusals: Arc<Pool>,
     work: Arc<Pool>,
     /// The request memory that one user or client address may hold.
     request_pool_bytes: usize,
@@ -209,6 +214,7 @@ impl Admission {
             calls: pools(request_pool_bytes),
             streams: pools(stream_pool_bytes),
             pipelines: Pool::new(PIPELINE_POOL_BYTES),
+            refusals: Pool::new(REFUSAL_POOL_BYTES),
             work: Pool::new(WORK_POOL_KEYS),
             request_pool_bytes,
             stream_pool_bytes,
@@ -242,7 +248,7 @@ impl Admission {
     /// The total memory that is currently reserved for requests and responses, in bytes.
     pub fn reserved_bytes(&self) -> usize {
         let used = |pools: &Pools| pools.requests.used() + pools.responses.used() + pools.anonymous.used();
-        used(&self.calls) + used(&self.streams) + self.pipelines.used()
+        used(&self.calls) + used(&self.streams) + self.pipelines.used() + self.refusals.used()
     }
 
     /// How many operations pipelines have started.
@@ -314,6 +320,10 @@ impl Connection {
         head_bytes: usize,
     ) -> Result<Reservation, Error> {
         let request = self.take(account, REQUEST_OVERHEAD_BYTES + head_bytes)?;
+        Ok(self.reservation(account, request))
+    }
+
+    fn reservation(self: &Arc<Self>, account: Account, request: PoolPermit) -> Reservation {
         self.calls.fetch_add(usize::from(!account.is_stream()), Ordering::Relaxed);
         let held = Mutex::new(Held {
             request,
@@ -321,7 +331,7 @@ impl Connection {
             response: ResponsePermit::default(),
             is_revoked: false,
         });
-        Ok(Reservation(Arc::new(ReservationState { connection: Arc::clone(self), account, held })))
+        Reservation(Arc::new(ReservationState { connection: Arc::clone(self), account, held }))
     }
 
     fn take(&self, account: Account, bytes: usize) -> Result<PoolPermit, Error> {
@@ -412,6 +422,14 @@ impl Reservation {
                 input.await;
             }
         }
+    }
+
+    /// Reserves memory to replace this reservation while the request's refusal is delayed.
+    pub(crate) fn for_delayed_refusal(&self) -> Option<Self> {
+        let connection = &self.0.connection;
+        let memory = connection.admission.refusals.take(self.tenant(), REQUEST_OVERHEAD_BYTES)?;
+        // Like a stream, it is not among the connection's open calls, for which others may have to wait.
+        Some(connection.reservation(Account { kind: RequestKind::Stream, ..self.0.account }, memory))
     }
 
     pub(crate) fn connection(&self) -> &Arc<Connection> {

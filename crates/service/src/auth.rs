@@ -224,6 +224,8 @@ impl Service {
             | AccessChange::AddRole { .. }
             | AccessChange::GrantPermission { .. }
             | AccessChange::RevokePermission { .. }
+            | AccessChange::SetRateLimit(_)
+            | AccessChange::RemoveRateLimit(_)
             | AccessChange::EtcdRules(_)
             | AccessChange::Logout { .. }
             | AccessChange::Login { .. } => {}
@@ -327,6 +329,9 @@ impl Service {
             AccessChange::EtcdRules(_) => {
                 Err(Error::invalid("the rules follow from how the nodes are started"))
             }
+            AccessChange::SetRateLimit(limit) if limit.requests_per_s == 0 && limit.bytes_per_s == 0 => {
+                Err(Error::invalid("a rate limit needs requests_per_s, bytes_per_s or both"))
+            }
             AccessChange::Logout { .. } => Err(Error::invalid("a logout needs the login's token")),
             AccessChange::Login { .. } => Err(Error::invalid("a login needs the user's password")),
             AccessChange::SetUser { name, .. }
@@ -341,6 +346,8 @@ impl Service {
             | AccessChange::SetPassword { .. }
             | AccessChange::GrantRole { .. }
             | AccessChange::RevokeRole { .. }
+            | AccessChange::SetRateLimit(_)
+            | AccessChange::RemoveRateLimit(_)
             | AccessChange::RevokePermission { .. } => Ok(()),
         }
     }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::admission::{Account, RequestKind};
 use crate::authorizer::Permission;
 use crate::principal::Principal;
-use crate::{Connection, Error, Reason, Reservation, Service, WriteOutcome};
+use crate::{Connection, Error, Metering, Reason, Reservation, Service, WriteOutcome};
 
 /// How much of a request is read from an unauthenticated client, as received and after decompression. Requests up to
 /// this size are decoded before they are denied, so that the error has a precise write outcome and the audit log names
@@ -66,6 +66,8 @@ pub struct RequestContext {
     /// The user that the request authenticated as when it arrived. If the token is later removed while a stream is
     /// open, the audit log records the denial under this name.
     pub(crate) admitted_user: Option<Arc<str>>,
+    /// How the request counts against rate limits; exempt if there were none when it arrived.
+    pub(crate) metering: Metering,
     /// The authentication error, if authentication failed and the method needs it.
     unauthenticated: Option<Box<Error>>,
     /// Whether authentication failed, even if the method is public.
@@ -136,6 +138,7 @@ impl Service {
             reservation,
             trace: head.trace.clone(),
             audit_line: self.0.audit.is_logged().then(|| format!("{} {}", head.line.0, head.line.1).into()),
+            metering: Metering::Exempt,
             admitted_user: identity.user,
             is_restricted,
             // This error reports an unknown write outcome, because it is used to reject a large body without decoding
@@ -171,6 +174,7 @@ impl Service {
             requires_leader: false,
             trace: None,
             audit_line: stream.audit_line.clone(),
+            metering: Metering::Exempt,
             admitted_user: identity.user.or_else(|| stream.admitted_user.clone()),
             // No majority has confirmed a denial, so the operation must not be denied early.
             unauthenticated: None,

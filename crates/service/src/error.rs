@@ -2,7 +2,9 @@
 
 use std::fmt::Write as _;
 
-use lograft_kv::{MAX_ACCESS_BYTES, MAX_LEASE_KEYS, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Refusal};
+use lograft_kv::{
+    MAX_ACCESS_BYTES, MAX_LEASE_KEYS, MAX_RATE_LIMITS, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Refusal,
+};
 use lograft_node::RequestError;
 use lograft_types::{ClusterId, LeaseId, Reason, Revision};
 
@@ -49,6 +51,8 @@ pub enum Detail {
     UnknownCertificate,
     /// With [`Reason::NoLeader`]: the client asked for the request to fail if the node has no leader.
     LeaderRequired,
+    /// With [`Reason::RateLimited`]: how long the client should wait before it retries, in milliseconds; at least 1.
+    RetryAfterMs(u64),
 }
 
 /// The error of a request. See the [module](self).
@@ -299,6 +303,13 @@ impl From<&Refusal> for Error {
                 Reason::AuthStateFull,
                 format!("all roles and users together would take more than {MAX_ACCESS_BYTES} bytes"),
             ),
+            Refusal::RateLimitsFull => Self::new(
+                Reason::AuthStateFull,
+                format!("there are {MAX_RATE_LIMITS} rate limits already: remove one first"),
+            ),
+            Refusal::NoRateLimit => {
+                Self::new(Reason::NotFound, "there is no such rate limit: see `lograft limit list`")
+            }
             Refusal::Compacted { compacted } => {
                 let message = format!(
                     "nothing was discarded: the history was already compacted, or the cluster was restored, at \

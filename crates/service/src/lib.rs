@@ -6,6 +6,7 @@
 //! | Step | Performed by |
 //! |---|---|
 //! | authenticate, reserve | [`Service::admit`], which returns the [`RequestContext`] |
+//! | count against rate limits | [`Service::check_rate`] |
 //! | read and decode | the front end, which reports the bytes to [`Service::receive`] |
 //! | authorize, execute | a method of [`Service`]; it also validates the request and reserves memory for the response |
 //! | respond | the front end; the listener holds the [`Reservation`] until the last byte is written |
@@ -41,6 +42,7 @@ mod parked;
 mod pipeline;
 mod principal;
 mod range;
+mod rate_limit;
 mod scrub;
 mod session;
 mod snapshots;
@@ -81,6 +83,7 @@ pub use monitor::{Event, Recording, SAMPLE_INTERVAL_MS, Sample};
 pub use offload::offload;
 pub use principal::Remote;
 pub use range::{Measure, Read, Scan};
+pub use rate_limit::{DelayedRefusal, Metering};
 pub use scrub::{Pass, RewriteMeta};
 pub use snapshots::{Backup, BackupOptions, Encoded, MAX_BACKUPS};
 pub use traffic::{Counts, Hit, Top};

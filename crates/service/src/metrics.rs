@@ -12,6 +12,7 @@ use lograft_types::uploads::BackupStatus;
 use prometheus::GaugeVec;
 
 use crate::authorizer::{Freshness, Permission};
+use crate::rate_limit::RateLimitMetrics;
 use crate::{Error, Parts, PortStatus, RequestContext, Service};
 
 /// The quotas of at most this many roles are exported.
@@ -145,6 +146,7 @@ impl Service {
         gauge("lograft_backup_failing", help, backup(|status| (!status.errors.is_empty()).into()));
         let help = "When the cluster last found its backup restorable, in Unix time; 0 if never.";
         gauge("lograft_backup_checked_timestamp_seconds", help, backup(|status| status.checked_ms / 1000));
+        metrics.register_collector(Box::new(RateLimitMetrics::new(Arc::clone(self.rate_limiter()))));
         let denials = |parts: &Parts| parts.audit.denials();
         counter("lograft_denials_total", "Requests denied by authentication or authorization.", denials);
         let failures = |parts: &Parts| parts.audit.failures();

@@ -39,6 +39,7 @@ impl Service {
         command: Command,
     ) -> Result<Reply<Effect>, Error> {
         let command = self.0.authorizer.authorize_write(context, command).await?;
+        self.charge_write(context, &command)?;
         self.0.traffic.write(context, &command);
         let reply = self.attempt(context, &command).await?;
         match reply.value {

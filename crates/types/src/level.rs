@@ -66,6 +66,8 @@ pub enum Feature {
     Logout,
     /// A user can have 1,024 logins instead of 64.
     ManyLogins,
+    /// Users and client addresses can have rate limits.
+    RateLimits,
 }
 
 impl Feature {
@@ -80,6 +82,7 @@ impl Feature {
             | Self::BackupEncryption
             | Self::EtcdRules
             | Self::Logout
+            | Self::RateLimits
             | Self::ManyLogins => 2,
         }
     }

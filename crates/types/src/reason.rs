@@ -45,7 +45,7 @@ reasons! {
     RequestTimeout = "REQUEST_TIMEOUT",
     /// The port requires TLS.
     TlsRequired = "TLS_REQUIRED",
-    /// No such HTTP path, or no such service in a health check.
+    /// No such HTTP path, or no such service in a health check, or the rate limit does not exist.
     NotFound = "NOT_FOUND",
     /// The port or HTTP path does not support the method.
     UnknownMethod = "UNKNOWN_METHOD",
@@ -107,7 +107,7 @@ reasons! {
     AuthDisabled = "AUTH_DISABLED",
     /// The change would lock out the caller or all operators.
     WouldLockOut = "WOULD_LOCK_OUT",
-    /// Roles, users and tokens have reached their size limit.
+    /// Roles, users and tokens have reached their size limit, or there would be too many rate limits.
     AuthStateFull = "AUTH_STATE_FULL",
     /// The member does not exist.
     MemberNotFound = "MEMBER_NOT_FOUND",
@@ -118,6 +118,8 @@ reasons! {
 
     /// A limit on memory or concurrency is reached.
     Overloaded = "OVERLOADED",
+    /// The user or the client address has exceeded its rate limit.
+    RateLimited = "RATE_LIMITED",
     /// The node, or one of the user's roles, has reached its limit of watches.
     TooManyWatches = "TOO_MANY_WATCHES",
     /// The node has reached `--max-connections`.

@@ -319,6 +319,8 @@ impl Model {
             | AccessChange::AddRole { .. }
             | AccessChange::GrantPermission { .. }
             | AccessChange::RevokePermission { .. }
+            | AccessChange::SetRateLimit(_)
+            | AccessChange::RemoveRateLimit(_)
             | AccessChange::EtcdRules(_)
             | AccessChange::Logout { .. }
             | AccessChange::Login { .. } => {

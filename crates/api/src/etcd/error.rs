@@ -135,7 +135,9 @@ fn equivalent(error: &Error) -> Option<(Code, &'static str)> {
         Reason::PermissionDenied => (Code::PermissionDenied, PERMISSION_DENIED),
         // In etcd, "too many requests" means that the write was not applied.
         Reason::Overloaded if error.outcome == Some(WriteOutcome::Unknown) => (Code::Unavailable, TIMED_OUT),
-        Reason::Overloaded => (Code::ResourceExhausted, "etcdserver: too many requests"),
+        Reason::Overloaded | Reason::RateLimited => {
+            (Code::ResourceExhausted, "etcdserver: too many requests")
+        }
         Reason::DiskFull | Reason::MemoryFull | Reason::QuotaExceeded => {
             (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
         }

@@ -26,7 +26,7 @@ use lograft_node::limits::{KIB, MIB};
 use lograft_proto::pipeline::{MAX_REQUEST_BYTES, Operation, Payload, Request};
 use lograft_proto::v1;
 use lograft_proto::v1::pipeline_result::Response;
-use lograft_service::{Error, Reason, RequestContext, Reservation};
+use lograft_service::{DelayedRefusal, Error, Metering, Reason, RequestContext, Reservation};
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::coop::unconstrained;
@@ -291,7 +291,23 @@ impl Pipeline {
         self.running.push(std::future::ready((result, Either::Right(memory))).boxed());
     }
 
-    fn start(&self, operation: &Operation, context: RequestContext) {
+    /// Fails an operation that exceeds a rate limit, once its refusal is due.
+    fn refuse(&self, operation: &Operation, context: &RequestContext, refusal: DelayedRefusal) {
+        let DelayedRefusal { error, send_at, reservation } = refusal;
+        // If the operation keeps its own reservation, later ones have to wait, and flow control stops the client.
+        let memory: Memory = Either::Left(reservation.unwrap_or_else(|| context.reservation().clone()));
+        let delay = send_at.saturating_duration_since(Instant::now());
+        let metrics = self.call.service().handle().metrics();
+        metrics.record_request(label(operation), code_name(code(&error)), delay);
+        let response = Some(Response::Error(pipeline_error(&error)));
+        let result = v1::PipelineResult { id: operation.id, response };
+        self.running.push(sleep_until(send_at).map(move |()| (result, memory)).boxed());
+    }
+
+    fn start(&self, operation: &Operation, mut context: RequestContext) {
+        if let Err(refusal) = self.call.service().check_rate(&mut context, || metering(operation)) {
+            return self.refuse(operation, &context, *refusal);
+        }
         let (id, label) = (operation.id, label(operation));
         let call = Call { front_end: Arc::clone(&self.call.front_end), context };
         self.running.push(match &operation.request {
@@ -345,6 +361,13 @@ const fn label(operation: &Operation) -> &'static str {
         Some(Payload::Delete(_)) => "Kv/Delete",
         Some(Payload::Txn(_)) => "Kv/Txn",
         None => "Kv/Pipeline",
+    }
+}
+
+const fn metering(operation: &Operation) -> Metering {
+    match operation.request {
+        Some(Payload::Set(_) | Payload::Txn(_)) => Metering::Write,
+        Some(Payload::Get(_) | Payload::Delete(_)) | None => Metering::Request,
     }
 }
 

@@ -1,11 +1,14 @@
-//! Roles, users and tokens.
+//! Roles, users, tokens and rate limits.
 
 use std::collections::BTreeSet;
 
-use lograft_kv::{AccessChange, KeyPermission, KeyRange, Resources, Role, Token, User};
+use lograft_actor::tenants::network;
+use lograft_kv::{
+    AccessChange, KeyPermission, KeyRange, LimitedClient, RateLimit, Resources, Role, Token, User,
+};
 use lograft_os::clock::unix_time_ms;
 use lograft_proto::v1;
-use lograft_service::{AuthOverview, Caller, Error, TokenSharing};
+use lograft_service::{AuthOverview, Caller, Error, TokenSharing, quote};
 
 use super::{either, header, text_or_bytes};
 use crate::call::Call;
@@ -23,6 +26,7 @@ impl Call {
         Ok(v1::ShowAuthResponse {
             header: header(reply.header),
             enabled: access.enabled,
+            rate_limits: access.rate_limits.iter().map(rate_limit).collect(),
             roles: roles.collect(),
             users: access.users.iter().map(|(name, stored)| user(name, stored)).collect(),
             tokens: access.users.iter().flat_map(|(name, stored)| tokens(name, stored)).collect(),
@@ -124,8 +128,37 @@ async fn access_change(call: &Call, request: v1::ChangeAuthRequest) -> Result<Ac
             let password = Some(call.service().hash_password(&call.context, password).await?);
             AccessChange::SetPassword { user, password }
         }
+        Some(Change::SetRateLimit(limit)) => AccessChange::SetRateLimit(parse_rate_limit(limit)?),
+        Some(Change::RemoveRateLimit(limit)) => {
+            AccessChange::RemoveRateLimit(parse_rate_limit(limit)?.client)
+        }
         None => return Err(Error::invalid("the auth change is missing, or unknown to this server version")),
     })
+}
+
+fn parse_rate_limit(limit: v1::RateLimit) -> Result<RateLimit, Error> {
+    let v1::RateLimit { user, address, requests_per_s, bytes_per_s, refusals: _ } = limit;
+    if user.is_empty() == address.is_empty() {
+        return Err(Error::invalid("a rate limit needs either a user or an address"));
+    }
+    let client = if address.is_empty() {
+        LimitedClient::User(user)
+    } else {
+        let Ok(parsed) = address.parse() else {
+            return Err(Error::invalid(format!("{} is not an IP address, such as 10.0.0.7", quote(address))));
+        };
+        LimitedClient::Address(network(parsed))
+    };
+    Ok(RateLimit { client, requests_per_s, bytes_per_s })
+}
+
+pub(super) fn rate_limit(limit: &RateLimit) -> v1::RateLimit {
+    let &RateLimit { ref client, requests_per_s, bytes_per_s } = limit;
+    let rates = v1::RateLimit { requests_per_s, bytes_per_s, ..Default::default() };
+    match client {
+        LimitedClient::User(name) => v1::RateLimit { user: name.clone(), ..rates },
+        LimitedClient::Address(address) => v1::RateLimit { address: address.to_string(), ..rates },
+    }
 }
 
 fn parse_prefix(

@@ -1,10 +1,13 @@
 //! The busiest keys, users and clients of all members.
 
+use std::cmp::Reverse;
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 use lograft_proto::v1;
-use lograft_service::{Error, Hit, Top};
+use lograft_service::{Error, Hit, Service, Top};
 
+use super::auth::rate_limit;
 use super::text_or_bytes;
 use crate::call::Call;
 
@@ -24,6 +27,15 @@ impl Call {
                 .filter(|(_, fetched)| fetched.is_err())
                 .map(|(member, _)| member.name)
                 .collect();
+            let mut rate_limits = rate_limit_rows(&service);
+            for other in fetched.iter().flatten().flat_map(|traffic| &traffic.rate_limits) {
+                let own =
+                    rate_limits.iter_mut().find(|own| own.user == other.user && own.address == other.address);
+                if let Some(own) = own {
+                    own.refusals = own.refusals.saturating_add(other.refusals);
+                }
+            }
+            rate_limits.sort_by_key(|limit| Reverse(limit.refusals));
             let hits: Vec<_> = fetched
                 .into_iter()
                 .flatten()
@@ -33,10 +45,16 @@ impl Call {
                 .collect();
             let Top { keys, prefixes, users, clients } = Top::new(&hits, may_read);
             let [keys, prefixes, users, clients] = [keys, prefixes, users, clients].map(top_rows);
-            v1::TopResponse { keys, prefixes, users, clients, unreachable }
+            v1::TopResponse { keys, prefixes, users, clients, unreachable, rate_limits }
         };
         Ok(self.offload(usize::MAX, rank).await)
     }
+}
+
+/// Returns the rate limits with this node's refusals.
+pub fn rate_limit_rows(service: &Service) -> Vec<v1::RateLimit> {
+    let limits = service.rate_limiter().refusals().into_iter();
+    limits.map(|(limit, refusals)| v1::RateLimit { refusals, ..rate_limit(&limit) }).collect()
 }
 
 /// Converts samples or a ranking.

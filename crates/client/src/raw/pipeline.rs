@@ -381,7 +381,15 @@ fn unary_result(result: OperationResult) -> Result<Bytes, Status> {
 }
 
 fn status(error: v1::PipelineError) -> Status {
-    let v1::PipelineError { code, message, reason, outcome, found_mod_revision, oldest_revision } = error;
+    let v1::PipelineError {
+        code,
+        message,
+        reason,
+        outcome,
+        found_mod_revision,
+        oldest_revision,
+        retry_after_ms,
+    } = error;
     let mut metadata = MetadataMap::new();
     if let Some(outcome) = outcome.parse().ok().filter(|_| !outcome.is_empty()) {
         metadata.insert(OUTCOME, outcome);
@@ -389,13 +397,16 @@ fn status(error: v1::PipelineError) -> Status {
     if let Some(found) = found_mod_revision {
         metadata.insert(FOUND_MOD_REVISION, found.into());
     }
-    let details = match oldest_revision {
+    let mut details = match oldest_revision {
         Some(oldest) => {
             let info = [("oldest_revision".to_owned(), oldest.to_string())];
             ErrorDetails::with_error_info(reason, Reason::DOMAIN, info)
         }
         None => ErrorDetails::with_error_info(reason, Reason::DOMAIN, []),
     };
+    if let Some(wait_ms) = retry_after_ms {
+        details.set_retry_info(Some(Duration::from_millis(wait_ms)));
+    }
     Status::with_error_details_and_metadata(Code::from_i32(code), message, details, metadata)
 }
 

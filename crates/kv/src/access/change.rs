@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use lograft_types::level::{self, Feature};
 use serde::{Deserialize, Serialize};
 
-use super::{Access, KeyPermission, Login, ROOT, Role, Token, User, is_zero};
+use super::{Access, KeyPermission, LimitedClient, Login, ROOT, RateLimit, Role, Token, User, is_zero};
 use crate::effect::Refusal;
 use crate::selection::KeyRange;
 
@@ -41,7 +41,7 @@ pub enum AccessChange {
         /// The user's roles, all of which must exist.
         roles: BTreeSet<String>,
     },
-    /// Removes a user.
+    /// Removes a user, with their rate limit.
     RemoveUser {
         /// The user's name.
         name: String,
@@ -134,6 +134,10 @@ pub enum AccessChange {
     },
     /// Sets [`Access::etcd_rules`].
     EtcdRules(bool),
+    /// Adds a client's rate limit, or replaces it. A user must exist.
+    SetRateLimit(RateLimit),
+    /// Removes a client's rate limit.
+    RemoveRateLimit(LimitedClient),
 }
 
 impl Access {
@@ -174,6 +178,7 @@ impl Access {
             }
             AccessChange::RemoveUser { name } => {
                 let removed = self.users.remove(name).ok_or_else(|| Refusal::NoUser(name.clone()))?;
+                self.remove_rate_limit(&LimitedClient::User(name.clone()));
                 // A later user of this name must not start in an earlier epoch.
                 self.base_epoch += self.logouts.remove(name).unwrap_or(0);
                 if has_epochs && removed.password.is_some() {
@@ -232,6 +237,10 @@ impl Access {
                 {
                     return Err(Refusal::PermissionNotGranted);
                 }
+            }
+            AccessChange::SetRateLimit(limit) => self.set_rate_limit(limit)?,
+            AccessChange::RemoveRateLimit(client) => {
+                self.remove_rate_limit(client).ok_or(Refusal::NoRateLimit)?;
             }
             AccessChange::EtcdRules(apply) => self.etcd_rules = *apply,
             AccessChange::Login { sha256, login, now_s, epoch } => {

@@ -7,7 +7,7 @@ use crate::peer::{Neighbours, StatusSource};
 use crate::port::Audience;
 use crate::tls::Tls;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
-use lograft_api::{PeerStatus, node_samples, status_response, top_rows};
+use lograft_api::{PeerStatus, node_samples, rate_limit_rows, status_response, top_rows};
 use lograft_config::HttpUrl;
 use lograft_node::{Header, MemberStatus};
 use lograft_proto::v1;
@@ -120,7 +120,11 @@ impl StatusSource for Service {
     }
 
     fn traffic(&self) -> v1::TopResponse {
-        v1::TopResponse { keys: top_rows(self.traffic()), ..Default::default() }
+        v1::TopResponse {
+            keys: top_rows(self.traffic()),
+            rate_limits: rate_limit_rows(self),
+            ..Default::default()
+        }
     }
 }
 

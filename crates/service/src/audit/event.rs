@@ -33,6 +33,11 @@ pub(crate) struct AuditEvent {
     /// The permissions that a role was given.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) granted: Vec<Grant>,
+    /// The rates of a new rate limit.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) requests_per_s: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) bytes_per_s: u64,
     /// The action that was denied, if it is known. The path does not show it for an operation in a pipeline.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub(super) attempted: &'static str,
@@ -287,6 +292,12 @@ impl AuditEvent {
             AccessChange::RevokePermission { role, keys } => {
                 on("role revoke-permission", role).starting_with(&keys.range)
             }
+            AccessChange::SetRateLimit(limit) => Self {
+                requests_per_s: limit.requests_per_s,
+                bytes_per_s: limit.bytes_per_s,
+                ..on("limit set", &limit.client.to_string())
+            },
+            AccessChange::RemoveRateLimit(client) => on("limit remove", &client.to_string()),
             AccessChange::EtcdRules(_) => Self { change: "auth rules", ..Self::default() },
             AccessChange::Logout { .. } => Self { change: "logout", ..Self::default() },
             AccessChange::Login { login, .. } => Self::login(&login.user),

@@ -22,7 +22,7 @@ use super::large_revision::{FRAGMENT_BYTES, Fragment, LargeRevision, MeasureEven
 use super::{POLL_COST_BYTES, Watch, WatchOptions, WatchStart};
 use crate::offload::KEY_BYTES;
 use crate::stream::StreamPermission;
-use crate::{Detail, Error, RequestContext, ResponsePermit, Service};
+use crate::{Detail, Error, RequestContext, ResponsePermit, Service, rate_limit};
 
 /// The memory reserved for each watch of a stream, in addition to its range. Covers a response too small for a permit.
 const WATCH_BYTES: usize = 5 * KIB;
@@ -141,10 +141,24 @@ impl Service {
         commands: BoxStream<'static, Result<WatchCommand<T>, Error>>,
         measure: MeasureEvent,
     ) -> BoxStream<'static, Result<Update<T>, Error>> {
+        // A creation beyond a rate limit waits, while the other watches continue. The client would give up a refused
+        // watch, and would create all its watches again if the stream failed.
+        let limiter = Arc::clone(self.rate_limiter());
+        let clients = Arc::new(rate_limit::clients(context));
+        let commands = commands.then(move |command| {
+            let limiter = Arc::clone(&limiter);
+            let clients = Arc::clone(&clients);
+            async move {
+                if matches!(command, Ok(WatchCommand::Create { .. })) {
+                    rate_limit::await_request(&limiter, &clients).await;
+                }
+                command
+            }
+        });
         let set = WatchSet {
             service: self.clone(),
             context: context.next_step(),
-            commands: Some(commands),
+            commands: Some(commands.boxed()),
             group: Arc::default(),
             members: BTreeMap::new(),
             subscriptions: BTreeMap::new(),

@@ -1,0 +1,76 @@
+//! How the methods count against rate limits, and the delay of a refused call.
+
+use axum::body::Body;
+use futures_util::StreamExt;
+use lograft_service::{DelayedRefusal, Error, Metering, Reservation};
+use tokio::time::{sleep_until, timeout_at};
+
+use crate::call::Audience;
+
+/// The methods that do not simply count as one request, by their gRPC path or HTTP operation id.
+const SPECIAL: &[(Metering, &[&str])] = &[
+    // A limit must not cost a client its leases.
+    (Metering::Exempt, &["/lograft.v1.Lease/KeepAlive", "/etcdserverpb.Lease/LeaseKeepAlive", "renewLease"]),
+    // The operations and watches on these streams count instead.
+    (Metering::Exempt, &["/lograft.v1.Kv/Pipeline", "/etcdserverpb.Watch/Watch"]),
+    // An operator must be able to see and lift a limit, even their own.
+    (Metering::Exempt, &["/lograft.v1.Auth/Show", "getAuth", "/lograft.v1.Auth/Change", "changeAuth"]),
+    (Metering::Exempt, &["/lograft.v1.Auth/WhoAmI", "whoAmI", "/lograft.v1.Auth/Logout", "logout"]),
+    (Metering::Exempt, &["/lograft.v1.Cluster/Top", "getTop", "/lograft.v1.Cluster/Samples", "getSamples"]),
+    (Metering::Exempt, &["/etcdserverpb.Maintenance/Status", "getCluster"]),
+    (Metering::Write, &["/lograft.v1.Kv/Set", "/etcdserverpb.KV/Put", "set"]),
+    (Metering::Write, &["/lograft.v1.Kv/Txn", "/etcdserverpb.KV/Txn", "txn"]),
+    (Metering::MultiWrite, &["/v3electionpb.Election/Campaign", "/v3electionpb.Election/Proclaim"]),
+    (Metering::MultiWrite, &["/v3lockpb.Lock/Lock", "/lograft.v1.History/Undo", "undo"]),
+];
+
+/// Returns how a method counts. `name` is `None` for an unknown one.
+pub(crate) fn metering(name: Option<&'static str>, audience: Audience) -> Metering {
+    let Some(name) = name else { return Metering::Request };
+    match audience {
+        // Status, metrics, probes, logins and the console's files.
+        Audience::Observers | Audience::Probes | Audience::Public => Metering::Exempt,
+        Audience::Users => {
+            let special = SPECIAL.iter().find(|(_, names)| names.contains(&name));
+            special.map_or(Metering::Request, |(metering, _)| *metering)
+        }
+    }
+}
+
+/// Waits until a refusal is due, and discards up to `max_bytes` of the body meanwhile. Unread bodies would use up the
+/// connection's flow-control window, and so stall its keep-alives.
+pub(crate) async fn delay(
+    refusal: DelayedRefusal,
+    body: Body,
+    max_bytes: usize,
+) -> (Error, Option<Reservation>) {
+    // The port throttles a connection whose responses have no reservation.
+    if refusal.reservation.is_none() {
+        return (refusal.error, None);
+    }
+    let discard = async move {
+        let mut frames = body.into_data_stream();
+        let mut total_bytes = 0;
+        while total_bytes <= max_bytes {
+            let Some(Ok(frame)) = frames.next().await else { break };
+            total_bytes += frame.len();
+        }
+    };
+    if timeout_at(refusal.send_at, discard).await.is_ok() {
+        sleep_until(refusal.send_at).await;
+    }
+    (refusal.error, refusal.reservation)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{http, methods};
+
+    #[test]
+    fn every_method_with_special_metering_exists() {
+        for &name in SPECIAL.iter().flat_map(|(_, names)| *names) {
+            assert!(methods::find(name).is_some() || http::has_operation(name), "{name}");
+        }
+    }
+}

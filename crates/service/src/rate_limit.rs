@@ -1,0 +1,165 @@
+//! Enforces the rate limits of users and client addresses.
+//!
+//! A request is checked before its body is decoded. Its refusal is delayed, because clients that retry at once would
+//! otherwise use as much CPU as without a limit. Meanwhile it holds memory from a pool that serves nothing else.
+//!
+//! The bytes of a write are charged once it is decoded, and checked again, because many bodies may have been under way
+//! together. That refusal is not delayed, but a retry is.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lograft_actor::rate_limiter::{Charge, Excess, RateLimiter};
+use lograft_actor::tenants::network;
+use lograft_kv::{Command, LimitedClient};
+use prometheus::core::{Collector, Desc};
+use prometheus::proto::MetricFamily;
+use prometheus::{GaugeVec, IntCounterVec, Opts};
+use tokio::time::{Instant, sleep};
+
+use crate::{Detail, Error, Reason, RequestContext, Reservation, Service};
+
+/// How long a refusal is delayed. It is shorter than the burst, so that a sequential client still reaches its rate, and
+/// than the 300 ms after which the client library tries another node.
+const REFUSAL_DELAY: Duration = Duration::from_millis(250);
+
+/// How a method counts against rate limits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Metering {
+    /// It does not count.
+    Exempt,
+    /// It counts as a request.
+    Request,
+    /// It counts as a request, and with the bytes of its only write.
+    Write,
+    /// Like [`Self::Write`] for several writes, which are not refused once the request has begun.
+    MultiWrite,
+}
+
+/// The refusal of a request that exceeds a rate limit.
+#[derive(Debug)]
+pub struct DelayedRefusal {
+    /// The error to send.
+    pub error: Error,
+    /// When to send it. This is well before the request's deadline.
+    pub send_at: Instant,
+    /// The memory to hold instead of the request's; `None` if the client has too many delayed refusals.
+    pub reservation: Option<Reservation>,
+}
+
+impl Service {
+    /// This node's buckets for the rate limits.
+    pub fn rate_limiter(&self) -> &Arc<RateLimiter> {
+        self.handle().feed().rate_limiter()
+    }
+
+    /// Counts an admitted request against the rate limits of its user and its address. `metering` is called only if
+    /// some client is limited.
+    ///
+    /// # Errors
+    /// Fails if a limit is exceeded. The caller must drop the context before it waits.
+    pub fn check_rate(
+        &self,
+        context: &mut RequestContext,
+        metering: impl FnOnce() -> Metering,
+    ) -> Result<(), Box<DelayedRefusal>> {
+        if !self.rate_limiter().has_limits() {
+            return Ok(());
+        }
+        context.metering = metering();
+        self.charge_request(context)
+    }
+
+    fn charge_request(&self, context: &RequestContext) -> Result<(), Box<DelayedRefusal>> {
+        let charge = match context.metering {
+            Metering::Exempt => return Ok(()),
+            Metering::Request => Charge::Request,
+            Metering::Write | Metering::MultiWrite => Charge::WriteRequest,
+        };
+        let Err(excess) = self.rate_limiter().charge(&clients(context), charge) else { return Ok(()) };
+
+        let now = Instant::now();
+        let send_at = now + REFUSAL_DELAY.min(context.deadline.saturating_duration_since(now) / 2);
+        let reservation = context.reservation.for_delayed_refusal();
+        Err(Box::new(DelayedRefusal { error: rate_limited(&excess, send_at), send_at, reservation }))
+    }
+
+    /// Counts the bytes of a write against the caller's rate limits.
+    pub(crate) fn charge_write(&self, context: &RequestContext, command: &Command) -> Result<(), Error> {
+        let charge = match context.metering {
+            Metering::Exempt | Metering::Request => return Ok(()),
+            Metering::Write => Charge::Bytes(command.inner().size_bytes()),
+            Metering::MultiWrite => Charge::ForcedBytes(command.inner().size_bytes()),
+        };
+        self.rate_limiter()
+            .charge(&clients(context), charge)
+            .map_err(|excess| rate_limited(&excess, Instant::now()))
+    }
+}
+
+/// Waits until the rate limits of `clients` allow one more request, and counts it.
+pub(crate) async fn await_request(limiter: &RateLimiter, clients: &[LimitedClient]) {
+    while limiter.has_limits() && limiter.charge(clients, Charge::Request).is_err() {
+        sleep(REFUSAL_DELAY).await;
+    }
+}
+
+/// The user and the address whose limits apply to a request.
+pub(crate) fn clients(context: &RequestContext) -> Vec<LimitedClient> {
+    let user = context.admitted_user.as_deref().map(|name| LimitedClient::User(name.to_owned()));
+    let address =
+        context.reservation.remote().address.map(|address| LimitedClient::Address(network(address)));
+    user.into_iter().chain(address).collect()
+}
+
+fn rate_limited(excess: &Excess, send_at: Instant) -> Error {
+    let wait_ms = excess.retry_at.saturating_duration_since(send_at).as_millis() as u64 + 1;
+    let client = &excess.client;
+    let message = format!("not applied: the {client} has exceeded its rate limit: retry in {wait_ms} ms");
+    Error::rejected(Reason::RateLimited, message).with_detail(Detail::RetryAfterMs(wait_ms))
+}
+
+/// Exports the current limits and their refusals.
+pub(crate) struct RateLimitMetrics {
+    limiter: Arc<RateLimiter>,
+    descriptions: Vec<Desc>,
+}
+
+impl RateLimitMetrics {
+    pub(crate) fn new(limiter: Arc<RateLimiter>) -> Self {
+        let (rates, refusals) = Self::empty_families();
+        let descriptions = rates.desc().into_iter().chain(refusals.desc()).cloned().collect();
+        Self { limiter, descriptions }
+    }
+
+    fn empty_families() -> (GaugeVec, IntCounterVec) {
+        let rates =
+            Opts::new("lograft_rate_limit", "A client's limit of requests or written bytes per second.");
+        let refusals =
+            Opts::new("lograft_rate_limited_total", "Requests that exceeded a client's rate limit.");
+        (
+            GaugeVec::new(rates, &["client", "resource"]).expect("the names should be valid"),
+            IntCounterVec::new(refusals, &["client"]).expect("the names should be valid"),
+        )
+    }
+}
+
+impl Collector for RateLimitMetrics {
+    fn desc(&self) -> Vec<&Desc> {
+        self.descriptions.iter().collect()
+    }
+
+    fn collect(&self) -> Vec<MetricFamily> {
+        let (rates, refusals) = Self::empty_families();
+        for (limit, count) in self.limiter.refusals() {
+            let client = limit.client.to_string();
+            refusals.with_label_values(&[client.as_str()]).inc_by(count);
+            for (resource, rate) in [("requests", limit.requests_per_s), ("bytes", limit.bytes_per_s)] {
+                if rate > 0 {
+                    rates.with_label_values(&[client.as_str(), resource]).set(rate as f64);
+                }
+            }
+        }
+        [rates.collect(), refusals.collect()].concat()
+    }
+}
