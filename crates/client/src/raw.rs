@@ -1,5 +1,6 @@
 //! The client for the messages of the gRPC API, with failover and retries.
 
+mod backoff;
 mod call;
 mod endpoint;
 mod failure;
@@ -27,6 +28,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Streaming};
 
+use backoff::Backoff;
 use call::{Call, decode, next_message};
 use endpoint::{Connection, Endpoint};
 use failure::Failure;
@@ -39,14 +41,6 @@ use crate::{CLUSTER_ID, Cause, Error, Reason, TlsFiles, v1};
 /// After this delay, an attempt is also started on the next endpoint. A healthy endpoint responds in a tenth of this
 /// time, and an election takes several times as long.
 const SLOW_AFTER: Duration = Duration::from_millis(300);
-
-/// The initial and maximum backoff before retrying a temporarily rejected request. An election or a leader shutdown
-/// takes at least tens of milliseconds.
-const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(320));
-
-/// How often a request is retried because its connection broke. Behind a load balancer, each new connection may reach
-/// another node. The pauses add up to 1.3 s, which is how long it takes to report a rejected client certificate.
-const MAX_RECONNECTS: u32 = 8;
 
 /// Longer timeouts are reduced to this, so that deadlines cannot overflow. gRPC cannot express much more.
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
@@ -363,6 +357,9 @@ impl RawClient {
                     }
                     Err(failures) => failures,
                 };
+                for (_, failure) in &failures {
+                    backoff.note_hint(failure);
+                }
                 // Retry only if some node has rejected the read temporarily, or a connection broke.
                 was_refused |= failures.iter().any(|(_, failure)| failure.is_transient_rejection());
                 if !(was_refused || backoff.may_reconnect(&failures)) || !backoff.next().await {
@@ -395,6 +392,11 @@ impl RawClient {
             match self.ask(at, call, message.clone(), deadline).await {
                 Ok(answer) => return Ok((at, answer)),
                 Err(failure) => {
+                    backoff.note_hint(&failure);
+                    if failure.is_rate_limited() && backoff.next().await {
+                        asked.pop();
+                        continue;
+                    }
                     let should_continue = failure.another_may_serve();
                     failures.push((self.endpoints[at].address(), failure));
                     if !should_continue || deadline <= Instant::now() {
@@ -584,46 +586,6 @@ impl RawClient {
         let next = (at + 1) % self.endpoints.len();
         // The exchange fails if another call has already failed over.
         let _ = self.in_use.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
-    }
-}
-
-/// Exponential backoff between the attempts of one call.
-#[derive(Debug)]
-struct Backoff {
-    next: Duration,
-    deadline: Instant,
-    /// The minimum time that must remain for an attempt.
-    attempt: Duration,
-    reconnects: u32,
-}
-
-impl Backoff {
-    fn new(deadline: Instant) -> Self {
-        // A node responds up to a fifth of the timeout early. Retrying in that margin would replace its error with a
-        // timeout.
-        let attempt = deadline.saturating_duration_since(Instant::now()) / 5;
-        Self { next: BACKOFF_RANGE.0, deadline, attempt: attempt.min(SLOW_AFTER), reconnects: 0 }
-    }
-
-    /// Whether one of the failures is a broken connection, and the limit of reconnections allows another.
-    fn may_reconnect(&mut self, failures: &[(&str, Failure)]) -> bool {
-        self.reconnects += 1;
-        self.reconnects <= MAX_RECONNECTS && failures.iter().any(|(_, failure)| failure.is_interruption())
-    }
-
-    /// Whether there is time for another pause and an attempt after it.
-    fn has_time(&self) -> bool {
-        Instant::now() + 2 * self.next + self.attempt < self.deadline
-    }
-
-    /// Sleeps for the next backoff and returns `true`, or returns `false` if no time remains for another attempt.
-    async fn next(&mut self) -> bool {
-        let has_time = self.has_time();
-        if has_time {
-            tokio::time::sleep(self.next).await;
-            self.next = (2 * self.next).min(BACKOFF_RANGE.1);
-        }
-        has_time
     }
 }
 

@@ -66,6 +66,8 @@ impl Failure {
         match self {
             Self::NotConnected { .. } | Self::Silent(_) => true,
             Self::Queued(_) => false,
+            // Each node counts by itself, so trying the others would multiply the limit.
+            Self::Status(_) if self.is_rate_limited() => false,
             // If one node is overloaded or at its watch limit, another node may still have capacity.
             Self::Status(status) => {
                 is_local(status) || matches!(status.code(), Code::Unavailable | Code::ResourceExhausted)
@@ -76,7 +78,17 @@ impl Failure {
     /// Whether the node rejected the request temporarily. The request had no effect and can be retried.
     pub(super) fn is_transient_rejection(&self) -> bool {
         let Self::Status(status) = self else { return false };
-        status.code() == Code::Unavailable && !is_local(status) && is_not_applied(status)
+        let is_temporary = status.code() == Code::Unavailable || self.is_rate_limited();
+        is_temporary && !is_local(status) && is_not_applied(status)
+    }
+
+    pub(super) fn is_rate_limited(&self) -> bool {
+        self.status().and_then(reason) == Some(Reason::RateLimited)
+    }
+
+    /// How long the node has asked to wait before a retry.
+    pub(super) fn retry_delay(&self) -> Option<Duration> {
+        self.status()?.get_details_retry_info()?.retry_delay
     }
 
     /// Whether a retry cannot reveal any more about the request's outcome.

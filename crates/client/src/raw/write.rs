@@ -232,7 +232,7 @@ impl RawClient {
                 Err(failure) => {
                     let retry = attempts.record(address, &failure);
                     // Even if this write ends here, the next request must not wait for the same node again.
-                    if retry.is_ok() || failure.another_may_serve() {
+                    if (retry.is_ok() && !failure.is_rate_limited()) || failure.another_may_serve() {
                         self.fail_over(at);
                     }
                     retry?;
@@ -305,6 +305,7 @@ impl<'a> Attempts<'a> {
 
     /// Records a failed attempt on a connection. Returns the error of the write if no other attempt may follow.
     fn record(&mut self, address: &str, failure: &Failure) -> Result<(), Error> {
+        self.backoff.note_hint(failure);
         let has_time = self.backoff.has_time();
         match Error::from_write(address, failure) {
             // The attempt was not applied, and never will be.
