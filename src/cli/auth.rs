@@ -213,7 +213,7 @@ pub enum TokenCommand {
 }
 
 /// Parses a positive size in bytes.
-fn size(text: &str) -> Result<u64, String> {
+pub(super) fn size(text: &str) -> Result<u64, String> {
     let size = parse_size(text).filter(|size| *size > 0);
     size.ok_or_else(|| format!("{text:?} is not a positive size: use a value such as 1000000, 64MiB or 1GiB"))
 }
@@ -332,13 +332,13 @@ pub fn token(subcommand: &TokenCommand) -> Result<(), Failure> {
     }
 }
 
-fn show(args: &ClientArgs) -> Result<v1::ShowAuthResponse, Failure> {
+pub(super) fn show(args: &ClientArgs) -> Result<v1::ShowAuthResponse, Failure> {
     let client = raw_client(args)?;
     run(async { Ok(client.show_auth().await?) }, "interrupted")
 }
 
 /// Applies an auth change and prints OK.
-fn change(args: &ClientArgs, change: Change) -> Result<(), Failure> {
+pub(super) fn change(args: &ClientArgs, change: Change) -> Result<(), Failure> {
     let changed = request(args, change)?;
     output::print(&render::auth::changed(args.write_out, changed))
 }

@@ -42,6 +42,7 @@ use super::import::copy::{COPY_NOTES, CopyArgs};
 use super::import::{IMPORT_NOTES, ImportArgs};
 use super::keys::KeyCommand;
 use super::lease::{LEASE_NOTES, LeaseCommand};
+use super::limit::{LIMIT_NOTES, LimitCommand};
 use super::lock::{ELECT_NOTES, ElectArgs, GIVE_UP, LOCK_NOTES, LockArgs};
 use super::locks::{LOCKS_NOTES, LocksArgs};
 use super::member::{MEMBER_NOTES, MemberCommand};
@@ -268,6 +269,9 @@ pub enum CliCommand {
     /// Create, list or revoke authentication tokens
     #[command(subcommand, after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
     Token(TokenCommand),
+    /// Limit the requests and written bytes per second of a user or a client address
+    #[command(subcommand, after_help = format!("{LIMIT_NOTES}\n\n{EXIT_CODES}"))]
+    Limit(LimitCommand),
     /// Generate TLS keys and certificates
     #[command(subcommand, after_help = format!("{CERT_NOTES}\n\n{EXIT_CODES}"))]
     Cert(CertCommand),

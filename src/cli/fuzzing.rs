@@ -60,7 +60,11 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         CliCommand::Elect(args) => client(&args.client),
         CliCommand::Backup(args) => client(&args.client),
         CliCommand::Restore(args) => settings(&args.settings.flags),
-        CliCommand::Auth(_) | CliCommand::Role(_) | CliCommand::User(_) | CliCommand::Token(_) => "auth",
+        CliCommand::Auth(_)
+        | CliCommand::Role(_)
+        | CliCommand::User(_)
+        | CliCommand::Token(_)
+        | CliCommand::Limit(_) => "auth",
         CliCommand::Log(_)
         | CliCommand::Verify(_)
         | CliCommand::Backups(_)

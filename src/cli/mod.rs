@@ -41,6 +41,7 @@ pub mod history;
 pub mod import;
 pub mod keys;
 pub mod lease;
+pub mod limit;
 pub mod lock;
 pub mod locks;
 mod log;
@@ -125,6 +126,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Role(subcommand) => auth::role(&subcommand),
         CliCommand::User(subcommand) => auth::user(&subcommand),
         CliCommand::Token(subcommand) => auth::token(&subcommand),
+        CliCommand::Limit(subcommand) => limit::run(&subcommand),
         CliCommand::Cert(subcommand) => cert::run(&subcommand),
         CliCommand::Log(args) => log::run(&args),
         CliCommand::Completions(args) => docs::completions(args.shell),

@@ -16,6 +16,7 @@ use super::output::visible;
 pub mod auth;
 pub mod history;
 pub mod lease;
+pub mod limit;
 pub mod locks;
 #[cfg(test)]
 mod tests;

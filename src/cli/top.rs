@@ -30,7 +30,8 @@ Examples:
   lograft top             a live dashboard; Tab switches between the overview and all rankings
   lograft top -w table    print the rankings once, as happens without a terminal
 Reads, writes and watch events of the last four to five minutes are counted over all members. Large counts are
-estimates. A * marks a prefix. Only keys that you may read are named.";
+estimates. A * marks a prefix. Only keys that you may read are named.
+`lograft limit set` slows a client down. Limited clients are listed first, with their refused requests.";
 
 /// How often the members are polled.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -221,7 +222,8 @@ impl View {
         frame.render_widget(head_line, head);
         let other =
             if self.shows_rankings { "overview" } else { "busiest keys, prefixes, users and clients" };
-        frame.render_widget(Line::from(format!("q: quit   Tab: {other}")).dim(), foot);
+        let help = format!("q: quit   Tab: {other}   `lograft limit` slows a client down");
+        frame.render_widget(Line::from(help).dim(), foot);
         if self.shows_rankings {
             return self.draw_rankings(frame, table.union(events));
         }

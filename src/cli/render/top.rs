@@ -22,6 +22,9 @@ pub fn rankings(format: Format, top: &v1::TopResponse, rows: usize) -> String {
         .iter()
         .map(|name| format!("the traffic of {name} is missing: it does not respond\n"))
         .collect();
+    if !top.rate_limits.is_empty() {
+        parts.push(super::limit::refusals(format, &top.rate_limits, rows));
+    }
     for (title, list) in lists.into_iter().filter(|(_, list)| !list.is_empty()) {
         parts.push(columns(
             format,

@@ -2,7 +2,7 @@
 
 import { get, href, keyHref, poll } from "./api.js";
 import { h, patch } from "./dom.js";
-import { count, keyOf, showKey } from "./format.js";
+import { count, keyOf, showKey, size } from "./format.js";
 import { card, empty, heading, loading, notice, outdated, segmented, table } from "./widgets.js";
 
 const POLL_MS = 5000;
@@ -15,6 +15,19 @@ function keyLink(row) {
   return h("a", { href: link }, h("code.key", showKey(key), row.is_prefix && "*"));
 }
 
+function rateLimits(limits) {
+  const row = ({ user, address, requests_per_s, bytes_per_s, refusals = 0 }) => ({
+    cells: [
+      user ? `User ${user}` : address,
+      requests_per_s ? `${count(requests_per_s)}/s` : "–",
+      bytes_per_s ? `${size(bytes_per_s)}/s` : "–",
+      count(refusals),
+    ],
+  });
+  const list = table("Rate limits", ["Client", ">Requests", ">Written", ">Refused"], limits.map(row));
+  return card("Rate limits", {}, null, list);
+}
+
 export function trafficView(root, route, signal) {
   const kind = KINDS.find((one) => one === route.query.get("by"));
   const link = ([by, label]) => [label, href("traffic", "", { by: by || undefined }), by === (kind ?? "")];
@@ -22,6 +35,7 @@ export function trafficView(root, route, signal) {
   root.append(
     heading("Traffic", segmented("Order", Object.entries(ORDERS).map(link))),
     h("p.soft", "The last five minutes, on all members. Large counts are estimates. You see the keys that you may read."),
+    h("p.soft", "To slow a client down, use ", h("code", "lograft limit set"), "."),
     problem,
     lists,
   );
@@ -33,10 +47,11 @@ export function trafficView(root, route, signal) {
     return card(title, {}, null, rows.length ? list : empty("ok", "None stands out"));
   };
   const load = async () => {
-    const { keys, prefixes, users, clients, unreachable } = await get("/v1/top", {}, signal);
+    const { keys, prefixes, users, clients, unreachable, rate_limits } = await get("/v1/top", {}, signal);
     patch(problem, unreachable.length > 0 && notice("warning", `The traffic of ${unreachable.join(", ")} is missing.`));
     patch(
       lists,
+      rate_limits?.length > 0 && rateLimits(rate_limits),
       ranking("Keys", keys, keyLink),
       ranking("Prefixes", prefixes, keyLink),
       users.length > 0 && ranking("Users", users),
