@@ -65,7 +65,8 @@ fn assert_covers(methods: Vec<MethodDescriptor>, calls: impl IntoIterator<Item =
 
 #[test]
 fn the_permission_table_covers_the_api() {
-    let only_in_responses = ["Role.used", "User.tokens", "Token.created_s", "Token.expires_s"];
+    let only_in_responses =
+        ["Role.used", "User.tokens", "Token.created_s", "Token.expires_s", "RateLimit.refusals"];
     assert_covers(
         methods(),
         permissions::cases("position").into_iter().map(|case| case.call),

@@ -14,5 +14,6 @@ mod history;
 mod http;
 mod model;
 mod permissions;
+mod rate_limits;
 mod watches;
 mod writes;

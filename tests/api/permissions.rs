@@ -347,6 +347,9 @@ fn admin_cases() -> Vec<Case> {
             ..case("Auth/Login", "user:'u' password:'guess'", ANY_USER)
         },
         auth(&format!("remove_token{{sha256:'{}'}}", &sha256[..12])).after(&[("Auth/Change", &token)]),
+        auth("set_rate_limit{user:'u' requests_per_s:1 bytes_per_s:1}").after(&[("Auth/Change", user)]),
+        auth("remove_rate_limit{address:'10.0.0.7'}")
+            .after(&[("Auth/Change", "set_rate_limit{address:'10.0.0.7' requests_per_s:1}")]),
         auth("remove_user:'u'").after(&[("Auth/Change", user)]),
         auth("remove_role:'r'").after(&[("Auth/Change", role)]),
         members(add),

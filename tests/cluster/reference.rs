@@ -11,10 +11,11 @@ use serde_json::json;
 use tokio::time::Instant;
 
 /// A metric with labels is exported only while it has a series. The test must create one for each such metric.
-const CONDITIONAL: [&str; 4] = [
+const CONDITIONAL: [&str; 5] = [
     "lograft_disk_free_bytes",
     "lograft_member_lag_entries",
     "lograft_peer_round_trip_seconds",
+    "lograft_rate_limit",
     "lograft_role_quota",
 ];
 
@@ -41,6 +42,7 @@ async fn the_reference_lists_every_metric() {
         json!({"set_role": {"name": "admin", "operator": true, "quota": {"leases": 1}}}),
         json!({"set_user": {"name": "ann", "roles": ["admin"]}}),
         json!({"add_token": {"user": "ann", "sha256": token::digest(&token).expect("the token is valid")}}),
+        json!({"set_rate_limit": {"user": "ann", "requests_per_s": 1}}),
         json!({"enabled": true}),
     ] {
         let request = Request::new("POST", "/v1/auth").headers(&headers).body(change.to_string());

@@ -31,6 +31,7 @@ mod member_commands;
 mod members;
 mod memory;
 mod quorum;
+mod rate_limits;
 mod recover;
 mod refused;
 mod repair;

@@ -163,6 +163,11 @@ async fn every_method_that_changes_something_has_its_line() {
         ),
         (&format!("Auth/Change add_token{{user:'bob' sha256:'{sha256}'}}"), target("token new", "bob")),
         (&format!("Auth/Change remove_token{{sha256:'{}'}}", &sha256[..12]), target("token remove", "bob")),
+        (
+            "Auth/Change set_rate_limit{user:'bob' requests_per_s:5}",
+            json!({"change": "limit set", "target": "user bob", "requests_per_s": 5}),
+        ),
+        ("Auth/Change remove_rate_limit{user:'bob'}", target("limit remove", "user bob")),
         ("Auth/Change remove_user:'bob'", target("user remove", "bob")),
         ("Auth/Change remove_role:'staff'", target("role remove", "staff")),
         (
