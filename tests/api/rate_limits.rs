@@ -1,10 +1,11 @@
 //! Rate limits, over every protocol.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lograft::proto::v1;
 use lograft::proto::v1::pipeline_result::Response;
 use lograft_harness::until;
+use tokio::time::Instant;
 use tonic::Code;
 
 use crate::api::call::Protocol::{Grpc, Http};

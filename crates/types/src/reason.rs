@@ -45,7 +45,7 @@ reasons! {
     RequestTimeout = "REQUEST_TIMEOUT",
     /// The port requires TLS.
     TlsRequired = "TLS_REQUIRED",
-    /// No such HTTP path, or no such service in a health check, or the rate limit does not exist.
+    /// No such HTTP path, rate limit, or service in a health check.
     NotFound = "NOT_FOUND",
     /// The port or HTTP path does not support the method.
     UnknownMethod = "UNKNOWN_METHOD",
