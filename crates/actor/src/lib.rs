@@ -208,6 +208,7 @@ impl Actor {
         let identity = config.identity;
         let tick = Duration::from_millis(config.tick_ms);
         let (peer_handle, peers) = PeerHandle::new(identity, config.incarnation);
+        let peer_handle = peer_handle.within(config.limits.shares().peer_lane_bytes);
         let (peer_queues, begins) = PeerQueues::new(config.limits, peer_handle.known());
         let (limits, election_timeout) = (config.limits, tick * config.raft.election_timeout_ticks);
         let report = reports.borrow().clone();

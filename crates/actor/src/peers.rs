@@ -89,6 +89,7 @@ pub(super) type KnownPeers = watch::Sender<Option<Arc<[Member]>>>;
 pub struct PeerHandle {
     lane: mpsc::Sender<PeerEvent>,
     kibibytes: Arc<Semaphore>,
+    max_kibibytes: usize,
     calls: Arc<Semaphore>,
     streams: Arc<AtomicU64>,
     identity: Identity,
@@ -123,6 +124,7 @@ impl PeerHandle {
         let handle = Self {
             lane,
             kibibytes: Arc::new(Semaphore::new(PEER_LANE_BYTES / KIB)),
+            max_kibibytes: PEER_LANE_BYTES / KIB,
             calls: Arc::new(Semaphore::new(PEER_CALLS)),
             streams: Arc::new(AtomicU64::new(1)),
             identity,
@@ -133,6 +135,12 @@ impl PeerHandle {
             has_clients: Arc::default(),
         };
         (handle, peers)
+    }
+
+    /// Lowers the limit on queued entries, before the handle is cloned. A larger message is queued alone.
+    pub(super) fn within(self, lane_bytes: usize) -> Self {
+        let max_kibibytes = self.max_kibibytes.min(lane_bytes / KIB);
+        Self { kibibytes: Arc::new(Semaphore::new(max_kibibytes)), max_kibibytes, ..self }
     }
 
     /// Returns the channel on which the actor publishes the node's peers.
@@ -231,7 +239,7 @@ impl PeerHandle {
         reply_to: ReplyTo,
         request: PeerRequest,
     ) -> Result<(), ActorGone> {
-        let kibibytes = request.size_bytes().div_ceil(KIB).clamp(1, PEER_LANE_BYTES / KIB);
+        let kibibytes = request.size_bytes().div_ceil(KIB).clamp(1, self.max_kibibytes);
         let kibibytes = u32::try_from(kibibytes).expect("the peer queue limit in KiB should fit in a u32");
         let weight =
             Arc::clone(&self.kibibytes).acquire_many_owned(kibibytes).await.map_err(|_| ActorGone)?;

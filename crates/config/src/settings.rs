@@ -485,7 +485,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "CONNECTIONS",
         kind: Kind::Number,
         default: Some("auto"),
-        help: "Maximum number of client connections; auto: half of the file descriptor limit, at most 10000",
+        help: "Maximum number of client connections; auto: half of the file descriptor limit, at most 10000, and fewer with little memory",
     },
     Setting {
         group: LIMITS,

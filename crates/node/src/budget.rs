@@ -86,6 +86,7 @@ pub struct OutOfMemory {
 
 impl Budget {
     /// The memory for buffers, in bytes.
+    #[inline]
     pub fn buffer_bytes(self) -> u64 {
         match self.limit_bytes {
             0 => MAX_BUFFER_BYTES,

@@ -44,6 +44,7 @@
 
 mod applier;
 pub mod budget;
+pub mod buffers;
 mod cache;
 mod client_urls;
 pub mod cluster_events;

@@ -51,7 +51,7 @@ pub struct Limits {
     pub quota_bytes: u64,
     /// `--memory-limit` in bytes; `None` if only the cgroup and the machine limit the memory.
     pub max_memory_bytes: Option<u64>,
-    /// The lowest of those limits when the node started.
+    /// The lowest of those limits when the node started. See [`Self::within`].
     pub budget: Budget,
     /// How much history the leader keeps when it compacts; `None` if it never does.
     pub auto_compaction: Option<AutoCompaction>,
@@ -226,6 +226,9 @@ impl Default for Limits {
         }
     }
 }
+
+/// The default of `max_watches` under `lograft etcd`.
+pub const ETCD_MAX_WATCHES: usize = 1_000_000;
 
 /// The most that `max_key_bytes` can be set to.
 pub const LARGEST_KEY_BYTES: usize = MIB;

@@ -32,6 +32,7 @@ use lograft_actor::metrics::Metrics;
 use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
 use lograft_kv::MAX_TOUCHED_KEYS;
 use lograft_node::RequestError;
+use lograft_node::buffers::BufferShares;
 use lograft_node::limits::{KIB, Limits, MIB};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
@@ -97,6 +98,9 @@ pub struct Admission {
     request_pool_bytes: usize,
     /// The request memory that the streams of one user or client address may hold.
     stream_pool_bytes: usize,
+    pipeline_pool_bytes: usize,
+    anonymous_pool_bytes: usize,
+    shares: BufferShares,
     max_watches: usize,
     /// The response memory that one connection may hold: a quarter of the per-user limit. A client that stops reading
     /// therefore blocks only its own connection, and not the user's other connections.
@@ -120,7 +124,7 @@ struct Pools {
 /// One client connection, with its limits on response memory and concurrent requests.
 #[derive(Debug)]
 pub struct Connection {
-    admission: Arc<Admission>,
+    pub(crate) admission: Arc<Admission>,
     pub(crate) remote: Remote,
     response_bytes: Arc<Semaphore>,
     executing: Arc<Semaphore>,
@@ -193,7 +197,7 @@ pub(crate) enum Work {
 }
 
 impl Admission {
-    /// Creates the memory pools, sized from `--max-pending-bytes` and `--max-pending-requests`.
+    /// Creates the memory pools, sized from `--max-pending-bytes`, `--max-pending-requests` and the memory budget.
     pub fn new(limits: &Limits) -> Arc<Self> {
         // The pool covers all requests that may be pending in the node, plus one maximum-size request.
         let request_pool_bytes = limits.max_pending_bytes
@@ -205,19 +209,29 @@ impl Admission {
         let response_pool_bytes = limits.max_pending_bytes.max(largest_response_bytes);
         let stream_pool_bytes =
             STREAM_POOL_BYTES * limits.max_watches.div_ceil(Limits::default().max_watches);
+
+        let shares = limits.shares();
+        let request_pool_bytes = request_pool_bytes.min(shares.request_bytes);
+        let stream_pool_bytes = stream_pool_bytes.min(shares.stream_bytes);
+        let pipeline_pool_bytes = PIPELINE_POOL_BYTES.min(shares.pipeline_bytes);
+        let anonymous_pool_bytes = ANONYMOUS_POOL_BYTES.min(shares.anonymous_bytes);
+
         let pools = |request_pool_bytes| Pools {
             requests: Pool::new(request_pool_bytes),
             responses: Pool::new(response_pool_bytes),
-            anonymous: Pool::new(ANONYMOUS_POOL_BYTES),
+            anonymous: Pool::new(anonymous_pool_bytes),
         };
         Arc::new(Self {
             calls: pools(request_pool_bytes),
             streams: pools(stream_pool_bytes),
-            pipelines: Pool::new(PIPELINE_POOL_BYTES),
-            refusals: Pool::new(REFUSAL_POOL_BYTES),
+            pipelines: Pool::new(pipeline_pool_bytes),
+            refusals: Pool::new(REFUSAL_POOL_BYTES.min(shares.pipeline_bytes)),
             work: Pool::new(WORK_POOL_KEYS),
             request_pool_bytes,
             stream_pool_bytes,
+            pipeline_pool_bytes,
+            anonymous_pool_bytes,
+            shares,
             max_watches: limits.max_watches,
             connection_response_bytes: (response_pool_bytes / 4).max(largest_response_bytes),
             max_pending_bytes: limits.max_pending_bytes,
@@ -229,6 +243,11 @@ impl Admission {
     /// The most watches of one user or client address.
     pub const fn max_watches(&self) -> usize {
         self.max_watches
+    }
+
+    /// What the memory budget allows.
+    pub const fn shares(&self) -> &BufferShares {
+        &self.shares
     }
 
     /// Registers a new connection.
@@ -338,8 +357,12 @@ impl Connection {
         let (admission, tenant) = (&self.admission, account.tenant);
         let pools = admission.pools(account);
         if account.is_anonymous {
-            let exhausted =
-                || Error::overloaded("the memory limit for unauthenticated requests", ANONYMOUS_POOL_BYTES);
+            let exhausted = || {
+                Error::overloaded(
+                    "the memory limit for unauthenticated requests",
+                    admission.anonymous_pool_bytes,
+                )
+            };
             return pools.anonymous.take(tenant, bytes).ok_or_else(exhausted);
         }
         if account.is_stream() {
@@ -349,7 +372,7 @@ impl Connection {
         // The more calls a connection has open, the more memory it must leave for its user's other connections.
         let headroom_bytes = match self.calls.load(Ordering::Relaxed) {
             ..=FEW_CALLS => 0,
-            calls if calls <= MAX_EXECUTING => HEADROOM_BYTES,
+            calls if calls <= MAX_EXECUTING => HEADROOM_BYTES.min(admission.shares.headroom_bytes),
             _ => admission.request_pool_bytes / 4 * 3,
         };
         pools.requests.take_leaving(tenant, bytes, headroom_bytes).ok_or_else(|| admission.exhausted())
@@ -394,8 +417,9 @@ impl Reservation {
         if self.0.account.is_anonymous {
             return self.reserve_queued(bytes);
         }
-        let exhausted = || Error::overloaded("the pipeline memory limit", PIPELINE_POOL_BYTES);
-        self.0.connection.admission.pipelines.take(self.tenant(), bytes).ok_or_else(exhausted)
+        let admission = &self.0.connection.admission;
+        let exhausted = || Error::overloaded("the pipeline memory limit", admission.pipeline_pool_bytes);
+        admission.pipelines.take(self.tenant(), bytes).ok_or_else(exhausted)
     }
 
     /// Reserves memory for the frames that a pipeline leaves in the HTTP library from now on, and completes when that
@@ -407,8 +431,9 @@ impl Reservation {
         let (connection, account) = (Arc::clone(&self.0.connection), self.0.account);
         let pool = &connection.admission.pipelines;
         // Leave memory for the frames that have to be read.
+        let spare_bytes = (2 * MAX_UNREAD_INPUT_BYTES).min(connection.admission.pipeline_pool_bytes / 4);
         let memory = (!account.is_anonymous)
-            .then(|| pool.take_leaving(account.tenant, MAX_UNREAD_INPUT_BYTES, 2 * MAX_UNREAD_INPUT_BYTES));
+            .then(|| pool.take_leaving(account.tenant, MAX_UNREAD_INPUT_BYTES, spare_bytes));
         let before = connection.input_bytes.load(Ordering::Relaxed);
         async move {
             let Some(_memory) = memory.flatten() else { return };
@@ -584,7 +609,8 @@ impl Reservation {
         let pools = admission.pools(self.0.account);
         let limited = bytes.min(admission.connection_response_bytes);
         (bytes > SMALL_BYTES).then(|| match self.0.account.is_anonymous {
-            true => (&pools.anonymous, limited.min(ANONYMOUS_POOL_BYTES)),
+            // The request itself holds a part of the same pool.
+            true => (&pools.anonymous, limited.min(admission.anonymous_pool_bytes / 2)),
             false => (&pools.responses, limited),
         })
     }

@@ -18,6 +18,9 @@ use crate::{Connection, Error, Metering, Reason, Reservation, Service, WriteOutc
 /// the keys.
 const MAX_UNAUTHENTICATED_BODY_BYTES: usize = 16 * KIB;
 
+/// A request up to this size is admitted while the process is short of memory.
+const SMALL_REQUEST_BYTES: usize = 16 * KIB;
+
 /// The admission policy of an API method. There is no default: each front end must declare it for every method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MethodPolicy {
@@ -160,6 +163,9 @@ impl Service {
         received: Instant,
         timeout: Option<Duration>,
     ) -> Option<RequestContext> {
+        if size_bytes > SMALL_REQUEST_BYTES {
+            self.admit_large_work(stream).ok()?;
+        }
         let (connection, request_timeout) = (stream.reservation.connection(), stream.request_timeout);
         let principal = stream.principal.for_new_request();
         let identity = self.0.authorizer.authenticate(&principal, &connection.remote);
@@ -202,7 +208,26 @@ impl Service {
     /// body.
     pub fn receive(&self, context: &RequestContext, total_bytes: usize) -> Result<(), Error> {
         self.check_allowance(context, total_bytes)?;
+        if total_bytes > SMALL_REQUEST_BYTES {
+            self.admit_large_work(context)?;
+        }
         context.reservation.cover_body(total_bytes)
+    }
+
+    /// Refuses work that would hold much memory, or hold it for long, if buffers contribute to a shortage. A shortage with
+    /// another cause, such as a snapshot, thus leaves a moderate load alone.
+    pub(crate) fn admit_large_work(&self, context: &RequestContext) -> Result<(), Error> {
+        let admission = &context.reservation.connection().admission;
+        let limit_bytes = admission.shares().shortage_bytes;
+        if self.lacks_memory() && admission.reserved_bytes() > limit_bytes {
+            return Err(Error::overloaded("the buffer memory of a node near its memory limit", limit_bytes));
+        }
+        Ok(())
+    }
+
+    /// Whether the process is near its memory limit.
+    pub(crate) fn lacks_memory(&self) -> bool {
+        *self.handle().feed().memory_shortage().borrow()
     }
 
     /// Checks that `total_bytes` of a request, or of all messages of a stream, may be read.

@@ -194,7 +194,10 @@ impl Scanner {
         let (cost_bytes, mut cursor) = (self.cursor.cost_bytes(&store), self.cursor.clone());
         let read = move || (cursor.next(&store), cursor, store);
         let (pairs, cursor, store) = offload(&self.context, cost_bytes, read).await;
-        self.view.put(store);
+        // A view keeps replaced values alive.
+        if !self.service.lacks_memory() {
+            self.view.put(store);
+        }
         let compacted = |Compacted| {
             let revision = cursor.revision;
             let message =
@@ -219,6 +222,8 @@ struct Reader {
     inline_bytes: usize,
     /// The memory that the sorted results so far hold.
     held_bytes: usize,
+    /// What the memory budget allows them to hold, including the last one.
+    share_bytes: usize,
     /// The start and the encoded size of each result, if it is large.
     large: Vec<Option<(Cursor, usize)>>,
 }
@@ -227,7 +232,7 @@ struct Reader {
 enum Unreadable {
     Compacted(KeyRange, Revision),
     Future,
-    /// The earlier results hold too much memory.
+    /// The sorted results hold too much memory.
     TooLarge,
     /// The client has disconnected.
     Abandoned,
@@ -248,7 +253,7 @@ impl Reader {
         Ok(TxnEffect { succeeded, effects: effects.collect::<Result<_, _>>()? })
     }
 
-    fn list(&mut self, selection: Selection) -> Result<Page, Unreadable> {
+    fn list(&mut self, mut selection: Selection) -> Result<Page, Unreadable> {
         let (range, revision) =
             (selection.range.clone(), selection.revision.unwrap_or(self.store.revision()));
         if revision > self.store.revision() {
@@ -260,7 +265,18 @@ impl Reader {
         if self.held_bytes > MAX_HELD_BYTES {
             return Err(Unreadable::TooLarge);
         }
-        self.page(selection, revision).map_err(|Compacted| Unreadable::Compacted(range, revision))
+
+        if selection.sort != Sort::Key {
+            // A result with this many keys fails below, so no more need to be collected.
+            let too_many = u32::try_from(self.share_bytes / PAIR_OVERHEAD_BYTES + 1).unwrap_or(u32::MAX);
+            selection.limit = selection.limit.min(too_many);
+        }
+        let page =
+            self.page(selection, revision).map_err(|Compacted| Unreadable::Compacted(range, revision))?;
+        if self.held_bytes > self.share_bytes {
+            return Err(Unreadable::TooLarge);
+        }
+        Ok(page)
     }
 
     fn page(&mut self, selection: Selection, revision: Revision) -> Result<Page, Compacted> {
@@ -367,8 +383,16 @@ impl Service {
         }
         let (cost_bytes, alive) = (usize::try_from(total * VISIT_BYTES).unwrap_or(usize::MAX), Arc::new(()));
         let request = Arc::downgrade(&alive);
-        let mut reader =
-            Reader { store, measure, request, inline_bytes: 0, held_bytes: 0, large: Vec::new() };
+        let share_bytes = self.limits().shares().request_bytes;
+        let mut reader = Reader {
+            store,
+            measure,
+            request,
+            inline_bytes: 0,
+            held_bytes: 0,
+            share_bytes,
+            large: Vec::new(),
+        };
         let (effect, reader) = search(context, cost_bytes, move || (reader.txn(txn), reader)).await?;
         let Reader { store, inline_bytes, held_bytes, large, .. } = reader;
         let effect = match effect {
@@ -376,7 +400,10 @@ impl Service {
             Err(Unreadable::Future) => return Err(Error::future_revision(store.revision())),
             Err(Unreadable::Abandoned) => unreachable!("the request should be alive"),
             Err(Unreadable::TooLarge) => {
-                return Err(Error::overloaded("the memory limit for sorted ranges", MAX_HELD_BYTES));
+                return Err(Error::overloaded(
+                    "the memory limit for sorted ranges",
+                    MAX_HELD_BYTES.min(share_bytes),
+                ));
             }
             Err(Unreadable::Compacted(range, revision)) => {
                 let problem = format!("revision {revision} has been compacted");
@@ -384,6 +411,9 @@ impl Service {
             }
         };
         let view = large.iter().any(Option::is_some).then(|| Parked::new(store));
+        if view.is_some() {
+            self.admit_large_work(context)?;
+        }
         context.reservation.cover_body(memory_bytes + held_bytes)?;
         context.reserve_response(inline_bytes).await?;
         let scan = |((cursor, encoded_bytes), view): ((Cursor, usize), _)| {
@@ -407,8 +437,15 @@ mod tests {
     fn a_read_stops_once_its_request_is_dropped() {
         let read = |request| {
             let (store, measure) = (Store::new(), KeyValue::size_bytes);
-            let mut reader =
-                Reader { store, measure, request, inline_bytes: 0, held_bytes: 0, large: Vec::new() };
+            let mut reader = Reader {
+                store,
+                measure,
+                request,
+                inline_bytes: 0,
+                held_bytes: 0,
+                share_bytes: MAX_HELD_BYTES,
+                large: Vec::new(),
+            };
             reader.txn(Txn { success: vec![Op::Get { key: "k".into() }], ..Txn::default() })
         };
         let alive = Arc::new(());

@@ -1,5 +1,7 @@
 //! The permits of writes, keep-alives and watches. Most tests of the service go through a front end, in `lograft-api`.
 
+mod budget;
+
 use std::path::Path;
 
 use futures_util::future::{BoxFuture, join_all};

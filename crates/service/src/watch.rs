@@ -119,6 +119,7 @@ impl Service {
     ) -> Result<Watch, Error> {
         validate::range(&range, self.limits())?;
         self.check_current()?;
+        self.admit_large_work(context)?;
         // Copy the bounds: a slice would keep the whole request in memory for as long as the watch lasts.
         let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         let range = KeyRange { start: copy(&range.start), end: range.end.as_ref().map(copy) };
@@ -411,7 +412,7 @@ impl From<FeedError> for Error {
         match error {
             FeedError::Full => Self::new(
                 Reason::TooManyWatches,
-                "too many watches: cancel a watch, use another node, or raise --max-watches",
+                "too many watches: cancel a watch, use another node, or raise --max-watches or the memory limit",
             ),
             FeedError::Closed => Self::new(
                 Reason::ShuttingDown,

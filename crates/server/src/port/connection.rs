@@ -208,6 +208,10 @@ async fn serve_stream(
     let max_streams = port.audience.max_streams(&port.routes).min(port.etcd_rules.max_streams());
     let mut http = http(max_streams, &usage, timeouts.unread);
     http.http1().header_read_timeout(HEAD.min(timeouts.idle));
+    if let Routes::Api(front_end) = &port.routes {
+        http.http2()
+            .max_send_buf_size(SEND_BUFFER_BYTES.min(front_end.admission().shares().send_buffer_bytes));
+    }
     if port.http_version < Version::HTTP_2 {
         http = http.http1_only();
     }

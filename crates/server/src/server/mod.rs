@@ -5,6 +5,7 @@
 //! module names the phases.
 
 mod address;
+mod budget;
 mod directory;
 mod disable_auth;
 mod environment;
@@ -149,7 +150,7 @@ impl Server {
         // Box the future, so that the node's async code is compiled in this crate and not in the calling crate, which
         // is built with less optimisation.
         Box::pin(async {
-            config.limits.budget = lograft_actor::memory::detect_budget(config.limits.max_memory_bytes);
+            budget::fit_limits(&mut config);
             let lifecycle = Lifecycle::new(&config)?;
             let audit = open_audit(&config)?;
             Self::assemble(Process { config, lifecycle, audit, incidents: None }).await

@@ -289,5 +289,5 @@ fn connection_limits(config: &ServerConfig) -> ConnectionLimits {
             "there are not enough file descriptors for --max-connections: raise the limit of the process (ulimit -n)"
         );
     }
-    limits
+    ConnectionLimits { clients: limits.clients.min(config.limits.shares().connections), ..limits }
 }

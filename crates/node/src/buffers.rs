@@ -1,0 +1,115 @@
+//! Divides the [buffer part](Budget::buffer_bytes) of the memory budget.
+//!
+//! The shares add up to about twice that part, because they are rarely full together. If they are, the process runs short
+//! of memory, and then refuses new large work beyond [`BufferShares::shortage_bytes`].
+//!
+//! Each share has a floor, so that one request, response or entry of the largest size always passes.
+
+use crate::budget::{Budget, MAX_BUFFER_BYTES};
+use crate::limits::{KIB, Limits, MIB};
+
+/// Ceilings on buffers, which apply in addition to their own limits. Those of memory pools are for one user: all users
+/// together get a third more.
+#[derive(Clone, Copy, Debug)]
+pub struct BufferShares {
+    /// The pool of unary requests, which also holds the keys of sorted ranges.
+    pub request_bytes: usize,
+    /// The part of that pool which busy connections leave to others.
+    pub headroom_bytes: usize,
+    /// The pool of open streams and their watches.
+    pub stream_bytes: usize,
+    /// The pool of pipelines.
+    pub pipeline_bytes: usize,
+    /// Each pool of unauthenticated requests.
+    pub anonymous_bytes: usize,
+    /// What all pools of a port may hold while the process is short of memory, before large work is refused.
+    pub shortage_bytes: usize,
+    /// The client connections, of about 30 KiB each.
+    pub connections: usize,
+    /// What the HTTP library buffers of one unread response.
+    pub send_buffer_bytes: usize,
+    /// The entries from peers that wait for the event loop.
+    pub peer_lane_bytes: usize,
+    /// The entries between two snapshots. The Raft core keeps four bytes for each entry of the log.
+    pub snapshot_entries: u64,
+}
+
+impl Limits {
+    /// Sets the budget, and lowers the limits that exceed their share of it.
+    #[must_use]
+    pub fn within(self, budget: Budget) -> Self {
+        let bytes = divisible_bytes(budget);
+        // This also sizes the response pools. With two responses, one stalled connection does not block the others.
+        let largest_response_bytes = self.max_list_bytes.max(self.max_key_bytes + self.max_value_bytes);
+        let pending_bytes = (bytes / 8).max(2 * largest_response_bytes).max(self.max_request_bytes);
+        // A user's keep-alives alone may take 512.
+        let pending_requests = (bytes / (64 * KIB)).max(1024);
+        let inflight_bytes = (bytes / 32).max(self.max_append_bytes);
+        // A segment bounds the entries that wait for the log thread, and the dirty pages, which a cgroup counts.
+        let segment_bytes = 1_u64 << (bytes / 8).max(4 * MIB).ilog2();
+
+        Self {
+            budget,
+            max_pending_bytes: self.max_pending_bytes.min(pending_bytes),
+            max_pending_requests: self.max_pending_requests.min(pending_requests),
+            max_watches: self.max_watches.min(bytes / (32 * KIB)),
+            max_inflight_bytes: self.max_inflight_bytes.min(inflight_bytes),
+            entry_cache_bytes: self.entry_cache_bytes.min(2 * inflight_bytes),
+            max_segment_bytes: self.max_segment_bytes.min(segment_bytes),
+            min_segment_bytes: self.min_segment_bytes.min(segment_bytes),
+            ..self
+        }
+    }
+
+    /// The shares of the buffers that have no field here.
+    #[inline]
+    pub fn shares(&self) -> BufferShares {
+        let bytes = divisible_bytes(self.budget);
+        let headroom_bytes = bytes / 64;
+        // A pending write is held twice, and has a head.
+        let largest_write_bytes = 2 * self.max_request_bytes + MIB;
+
+        BufferShares {
+            request_bytes: (bytes / 4).max(largest_write_bytes + headroom_bytes),
+            headroom_bytes,
+            stream_bytes: (bytes / 4).max(largest_write_bytes),
+            // Flow control needs this much to pause one pipeline.
+            pipeline_bytes: (bytes / 8).max(8 * MIB),
+            anonymous_bytes: (bytes / 64).max(2 * MIB),
+            shortage_bytes: (self.budget.buffer_bytes() as usize / 4).max(largest_write_bytes),
+            connections: bytes / (96 * KIB),
+            send_buffer_bytes: (bytes / 4096).max(16 * KIB),
+            peer_lane_bytes: bytes / 16,
+            snapshot_entries: bytes as u64 / 64,
+        }
+    }
+}
+
+/// The memory to divide. A full budget lowers nothing, so that flags can put a large machine to use.
+#[inline]
+fn divisible_bytes(budget: Budget) -> usize {
+    match budget.buffer_bytes() {
+        MAX_BUFFER_BYTES => usize::MAX,
+        bytes => bytes as usize,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::ETCD_MAX_WATCHES;
+
+    #[test]
+    fn only_a_small_budget_lowers_the_limits() {
+        let asked = Limits { max_watches: ETCD_MAX_WATCHES, ..Limits::default() };
+        for limit_bytes in [0, 4 << 30] {
+            let budget = Budget { limit_bytes, ..Budget::default() };
+            assert_eq!(asked.within(budget), Limits { budget, ..asked });
+        }
+
+        let small = asked.within(Budget { limit_bytes: 320 << 20, ..Budget::default() });
+        assert_eq!(small.max_pending_bytes, 10 * MIB);
+        assert_eq!(small.max_watches, 2560);
+        assert_eq!(small.max_segment_bytes, 8 << 20, "a power of two");
+    }
+}

@@ -1,0 +1,35 @@
+//! Fits the configured limits into the memory budget.
+
+use lograft_actor::memory::detect_budget;
+use lograft_config::ServerConfig;
+use lograft_node::limits::{ETCD_MAX_WATCHES, Limits};
+use tracing::warn;
+
+/// Finds the budget, and lowers the limits to it. Warns of each lowered flag that does not have its default.
+pub(super) fn fit_limits(config: &mut ServerConfig) {
+    let asked = config.limits;
+    config.limits = asked.within(detect_budget(asked.max_memory_bytes));
+
+    let mut defaults = Limits::default();
+    if config.is_etcd {
+        defaults.max_watches = ETCD_MAX_WATCHES;
+    }
+    let check = |flag: &str, value: fn(&Limits) -> u64| {
+        if value(&asked) != value(&defaults) {
+            warn_if_lowered(flag, value(&asked), value(&config.limits));
+        }
+    };
+    check("--max-pending-bytes", |limits| limits.max_pending_bytes as u64);
+    check("--max-pending-requests", |limits| limits.max_pending_requests as u64);
+    check("--max-watches", |limits| limits.max_watches as u64);
+    check("--max-segment-bytes", |limits| limits.max_segment_bytes);
+    if let Some(connections) = config.max_connections {
+        warn_if_lowered("--max-connections", connections as u64, config.limits.shares().connections as u64);
+    }
+}
+
+fn warn_if_lowered(flag: &str, asked: u64, allowed: u64) {
+    if allowed < asked {
+        warn!(flag, asked, allowed, "a flag was lowered to fit the memory limit: give the node more memory");
+    }
+}

@@ -1,0 +1,38 @@
+//! Admission within a small memory budget.
+
+use lograft_node::budget::{Budget, MIN_MEMORY_LIMIT_BYTES};
+
+use super::*;
+
+async fn smallest_node(limits: Limits) -> Fixture {
+    let budget = Budget { limit_bytes: MIN_MEMORY_LIMIT_BYTES, ..Budget::default() };
+    Fixture::with_limits(&Limits { request_timeout_ms: LONG_MS, ..limits }.within(budget)).await
+}
+
+#[tokio::test]
+async fn the_largest_value_passes_in_the_smallest_budget() {
+    let limits = Limits { max_value_bytes: 8 << 20, max_request_bytes: 8 << 20, ..Limits::default() };
+    let fixture = smallest_node(limits).await;
+    fixture.swap(limits.max_value_bytes).await.unwrap();
+    let context = fixture.context("").await;
+    let read = fixture.service.get(&context, "k".into(), Consistency::Linearizable).await;
+    assert!(read.unwrap().value.is_some());
+}
+
+#[tokio::test]
+async fn a_node_that_is_short_of_memory_refuses_large_work_until_its_buffers_drain() {
+    let fixture = smallest_node(Limits::default()).await;
+    let service = &fixture.service;
+    let busy = fixture.context("").await;
+    let backlog = busy.reservation().reserve_for_pipeline(7 << 20).unwrap();
+    service.receive(&fixture.context("").await, 50_000).unwrap();
+
+    service.handle().feed().set_short_of_memory(true);
+    let context = fixture.context("").await;
+    assert_eq!(service.receive(&context, 50_000).unwrap_err().reason, Reason::Overloaded);
+    service.receive(&context, 1000).unwrap();
+    fixture.delete_all().await.unwrap();
+
+    drop(backlog);
+    service.receive(&context, 50_000).unwrap();
+}
