@@ -63,7 +63,7 @@ pub fn etcd_snapshot(bytes: &[u8]) -> &'static str {
 /// A segment of etcd's log, replayed on an empty database. It is read twice: as it is, and regardless of its checksums,
 /// so that mutations reach the requests. It is also tried as a `.snap` file.
 pub fn etcd_log(bytes: &[u8]) -> &'static str {
-    let is_intact = Wal::after(0).read(bytes, true).is_ok();
+    let is_intact = Wal::after(0).read(&InMemory(bytes.to_vec()), true).is_ok();
     let (mut wal, mut rest) = (Wal::after(0), bytes);
     while let Some((head, frames)) = rest.split_first_chunk::<8>() {
         let length = usize::from(u16::from_le_bytes([head[0], head[1]]));

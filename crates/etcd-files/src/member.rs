@@ -138,7 +138,7 @@ fn read_log(
         first.ok_or_else(|| corrupt(format!("the start of the log is not in {}", wal_dir.display())))?;
     let mut wal = Wal::after(state.index);
     for (number, (path, _)) in segments.iter().enumerate().skip(first) {
-        wal.read(&read_file(os, path)?, number + 1 == segments.len())?;
+        wal.read(&open_file(os, path)?, number + 1 == segments.len())?;
         state.data.time_ms = written_ms(path);
     }
     Ok((roster, wal))
@@ -154,8 +154,9 @@ pub(super) fn replay(
     assert_eq!(state.index + tail.len() as u64, last.index.get(), "the log should continue the database");
 
     let mut committed_revision = state.data.revision;
-    for entry in &tail {
-        state.replay(entry)?;
+    let replayed = tail.len();
+    for entry in tail {
+        state.replay(&entry)?;
         if entry.index <= commit {
             committed_revision = state.data.revision;
         }
@@ -164,7 +165,7 @@ pub(super) fn replay(
 
     let members = roster.after(&member_changes, &state)?;
     let (store, warnings) = convert(state, last.index, limits)?;
-    Ok(MemberData { identity, members, last, committed_revision, replayed: tail.len(), store, warnings })
+    Ok(MemberData { identity, members, last, committed_revision, replayed, store, warnings })
 }
 
 fn check_alarms(state: &State) -> Result<(), EtcdError> {
@@ -185,10 +186,16 @@ fn written_ms(path: &Path) -> u64 {
     minutes.saturating_mul(60_000).min(lograft_os::clock::unix_time_ms())
 }
 
-fn read_file(os: &impl Os, path: &Path) -> Result<Vec<u8>, EtcdError> {
-    if os.open(path)?.size_bytes()? > MAX_FILE_BYTES {
+fn open_file<O: Os>(os: &O, path: &Path) -> Result<O::File, EtcdError> {
+    let file = os.open(path)?;
+    if file.size_bytes()? > MAX_FILE_BYTES {
         return Err(corrupt(format!("{} is too large", path.display())));
     }
+    Ok(file)
+}
+
+fn read_file(os: &impl Os, path: &Path) -> Result<Vec<u8>, EtcdError> {
+    open_file(os, path)?;
     Ok(os.read_file(path, MAX_FILE_BYTES as usize)?)
 }
 

@@ -8,6 +8,10 @@
 //!
 //! The files are untrusted. Work is linear in their size.
 
+use std::io;
+use std::ops::Range;
+
+use lograft_os::ReadFile;
 use lograft_types::{ClusterId, EntryId, Identity, LogIndex, MAX_COUNTER, NodeId, Term};
 use prost::Message;
 
@@ -16,6 +20,8 @@ use super::{EtcdError, corrupt, v2};
 
 const LENGTH_BYTES: usize = 8;
 const SECTOR_BYTES: usize = 512;
+/// How much of a segment is in memory, unless a record is larger.
+const WINDOW_BYTES: usize = 256 << 10;
 
 /// The last term and index must be below this, so that the log can continue.
 const COUNTER_LIMIT: u64 = MAX_COUNTER / 2;
@@ -120,11 +126,21 @@ impl Wal {
     }
 
     /// Reads the next segment. Only the last one may end with a torn write.
-    pub(super) fn read(&mut self, segment: &[u8], is_last: bool) -> Result<(), EtcdError> {
+    pub(super) fn read(&mut self, file: &dyn ReadFile, is_last: bool) -> Result<(), EtcdError> {
+        let mut segment =
+            Segment { file, size_bytes: file.size_bytes()? as usize, start: 0, window: Vec::new() };
         let mut offset = 0;
-        while let Some(frame) = Frame::at(segment, offset) {
-            let Some(record) = frame.record(self.crc) else {
-                return match frame.diagnose() {
+        while let Some(frame) = Frame::at(&mut segment, offset)? {
+            let Some(record) = frame.record(&mut segment, self.crc)? else {
+                let diagnosis = frame.diagnose(&mut segment)?;
+                // A running etcd may have written this frame and later ones between the two reads.
+                segment.window.clear();
+                if let Some(frame) = Frame::at(&mut segment, offset)?
+                    && frame.record(&mut segment, self.crc)?.is_some()
+                {
+                    continue;
+                }
+                return match diagnosis {
                     InvalidFrame::Unused => Ok(()),
                     InvalidFrame::Torn if is_last => Ok(()),
                     InvalidFrame::Torn | InvalidFrame::Corrupt => {
@@ -252,9 +268,44 @@ impl Wal {
     }
 }
 
+/// A file of the log, of which only a window is in memory.
+struct Segment<'a> {
+    file: &'a dyn ReadFile,
+    size_bytes: usize,
+    /// The offset of the window.
+    start: usize,
+    window: Vec<u8>,
+}
+
+impl Segment<'_> {
+    /// Returns `None` if the range extends beyond the file.
+    fn get(&mut self, range: Range<usize>) -> io::Result<Option<&[u8]>> {
+        if range.end > self.size_bytes {
+            return Ok(None);
+        }
+        if range.start < self.start || range.end > self.start + self.window.len() {
+            self.start = range.start;
+            self.window = vec![0; range.len().max(WINDOW_BYTES).min(self.size_bytes - range.start)];
+            self.file.read_at(range.start as u64, &mut self.window)?;
+        }
+        Ok(Some(&self.window[range.start - self.start..range.end - self.start]))
+    }
+
+    /// Whether the frame of an entry or a hard state begins at `offset` or later.
+    fn has_frame_from(&mut self, offset: usize) -> io::Result<bool> {
+        for start in (offset..self.size_bytes).step_by(WINDOW_BYTES) {
+            // The windows overlap, for a frame that begins at the end of one.
+            let end = self.size_bytes.min(start + WINDOW_BYTES + SECTOR_BYTES);
+            if self.get(start..end)?.is_some_and(has_frame) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
 /// A frame as its length field describes it. It may extend beyond its segment.
-struct Frame<'a> {
-    segment: &'a [u8],
+struct Frame {
     start: usize,
     record_bytes: usize,
     /// The offset after the padding.
@@ -271,24 +322,25 @@ enum InvalidFrame {
     Corrupt,
 }
 
-impl<'a> Frame<'a> {
+impl Frame {
     /// Returns `None` at the end of the segment.
-    fn at(segment: &'a [u8], start: usize) -> Option<Self> {
-        let field = segment[start..].first_chunk::<LENGTH_BYTES>()?;
+    fn at(segment: &mut Segment<'_>, start: usize) -> io::Result<Option<Self>> {
+        let field = segment.get(start..start + LENGTH_BYTES)?;
+        let Some(field) = field.and_then(<[u8]>::first_chunk::<LENGTH_BYTES>) else { return Ok(None) };
         let length = u64::from_le_bytes(*field) & 0x00ff_ffff_ffff_ffff;
         let record_bytes = usize::try_from(length).unwrap_or(usize::MAX);
         let padding_bytes = usize::from(field[7] & 0b111);
         let end = (start + LENGTH_BYTES + padding_bytes).saturating_add(record_bytes);
-        Some(Self { segment, start, record_bytes, end })
+        Ok(Some(Self { start, record_bytes, end }))
     }
 
     /// Returns the record, if it is complete and its checksum continues that of the previous one.
-    fn record(&self, previous_crc: Option<u32>) -> Option<Record> {
+    fn record(&self, segment: &mut Segment<'_>, previous_crc: Option<u32>) -> io::Result<Option<Record>> {
         if self.record_bytes == 0 {
-            return None;
+            return Ok(None);
         }
-        let padded = self.segment.get(self.start + LENGTH_BYTES..self.end)?;
-        let record = Record::decode(&padded[..self.record_bytes]).ok()?;
+        let Some(padded) = segment.get(self.start + LENGTH_BYTES..self.end)? else { return Ok(None) };
+        let Ok(record) = Record::decode(&padded[..self.record_bytes]) else { return Ok(None) };
 
         let expected_crc = if record.kind == CHECKSUM {
             // The first segment that is read need not be the first that was written.
@@ -296,22 +348,22 @@ impl<'a> Frame<'a> {
         } else {
             crc32c::crc32c_append(previous_crc.unwrap_or(0), &record.data)
         };
-        if record.crc == expected_crc { Some(record) } else { None }
+        Ok(if record.crc == expected_crc { Some(record) } else { None })
     }
 
     /// Decides why [`Self::record`] has found none.
-    fn diagnose(&self) -> InvalidFrame {
+    fn diagnose(&self, segment: &mut Segment<'_>) -> io::Result<InvalidFrame> {
         let last_sector = (self.end - 1) / SECTOR_BYTES * SECTOR_BYTES;
-        let last_part = self.segment.get(last_sector.max(self.start)..self.end);
+        let last_part = segment.get(last_sector.max(self.start)..self.end)?;
         let is_end_written = last_part.is_some_and(|part| part.iter().any(|byte| *byte != 0));
 
-        if is_end_written || has_frame(&self.segment[self.start + LENGTH_BYTES..]) {
+        Ok(if is_end_written || segment.has_frame_from(self.start + LENGTH_BYTES)? {
             InvalidFrame::Corrupt
         } else if self.record_bytes == 0 {
             InvalidFrame::Unused
         } else {
             InvalidFrame::Torn
-        }
+        })
     }
 }
 

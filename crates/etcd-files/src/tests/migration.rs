@@ -27,7 +27,7 @@ fn state(database: &[u8]) -> State {
 
 fn replayed(state: State, log: &[u8]) -> Result<member::MemberData, EtcdError> {
     let mut wal = Wal::after(state.index);
-    wal.read(log, true)?;
+    wal.read(&InMemory(log.to_vec()), true)?;
     member::replay(state, roster::Roster::default(), wal, &Limits::default())
 }
 

@@ -1,6 +1,7 @@
 //! Hand-built logs: what is dropped, and what is refused.
 
 use super::*;
+use crate::fuzzing::InMemory;
 use crate::tests::assert_refused;
 
 fn record(kind: i64, message: &impl Message) -> Record {
@@ -37,7 +38,7 @@ fn segment(crc: &mut u32, records: impl IntoIterator<Item = Record>) -> Vec<u8> 
 fn read(applied: u64, segments: &[&[u8]]) -> Result<Log, EtcdError> {
     let mut wal = Wal::after(applied);
     for (number, segment) in segments.iter().enumerate() {
-        wal.read(segment, number + 1 == segments.len())?;
+        wal.read(&InMemory(segment.to_vec()), number + 1 == segments.len())?;
     }
     wal.finish()
 }
@@ -127,4 +128,13 @@ fn an_invalid_frame_is_refused_unless_it_is_the_torn_end_of_the_last_segment() {
     for lost in [within_last..within_last + 1, 0..SECTOR_BYTES] {
         assert_refused(read(0, &[&zeroed(lost)]), "invalid record");
     }
+}
+
+#[test]
+fn a_segment_may_span_many_windows() {
+    let entries = (1..=1000).map(|index| entry(1, index));
+    let mut bytes = segment(&mut 0, [member(1, 1)].into_iter().chain(entries));
+    assert_eq!(read(0, &[&bytes]).unwrap().tail.len(), 1000);
+    bytes[SECTOR_BYTES..3 * WINDOW_BYTES].fill(0);
+    assert_refused(read(0, &[&bytes]), "invalid record");
 }
