@@ -57,7 +57,7 @@ impl From<RestoreError> for Failure {
             ) => Self::new(Code::InvalidInput, format!("nothing was restored: {error}")),
             RestoreError::Directory(_)
             | RestoreError::Snapshot(_)
-            | RestoreError::Etcd(EtcdError::Corrupt(_) | EtcdError::TooLarge(_))
+            | RestoreError::Etcd(EtcdError::Corrupt(_) | EtcdError::TooLarge(_) | EtcdError::Memory(_))
             | RestoreError::Members(_)
             | RestoreError::UnknownFormat { .. } => {
                 Self::new(Code::Error, format!("nothing was restored: {error}"))

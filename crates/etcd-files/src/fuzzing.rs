@@ -45,12 +45,12 @@ pub fn etcd_snapshot(bytes: &[u8]) -> &'static str {
     let (store, facts) = match read(&file, &Limits::default(), &mut |done, total| assert!(done <= total)) {
         Ok(imported) => imported,
         Err(EtcdError::Corrupt(_)) => return "corrupt",
-        Err(EtcdError::TooLarge(_)) => return "too large",
+        Err(EtcdError::TooLarge(_) | EtcdError::Memory(_)) => return "too large",
         Err(EtcdError::Io(error)) => unreachable!("reading from memory failed: {error}"),
     };
     assert_loads(&store);
     if let Ok(state) = Database::open(&file, &mut |_, _| {})
-        .and_then(|mut database| State::read(&mut database, HISTORY_BYTES))
+        .and_then(|mut database| State::read(&mut database, HISTORY_BYTES, Limits::default().budget))
     {
         let (with_history, _) =
             convert(state, store.applied(), &Limits::default()).expect("the history has no limits");

@@ -30,6 +30,7 @@ use std::path::Path;
 
 use lograft_kv::Store;
 use lograft_node::Limits;
+use lograft_node::budget::OutOfMemory;
 use lograft_os::{HostOs, Os, ReadFile};
 use lograft_types::{EntryId, LogIndex, Revision, Term};
 
@@ -53,6 +54,9 @@ pub enum EtcdError {
         "the etcd snapshot exceeds Lograft's limits: {0}; remove these from etcd, and save a new snapshot"
     )]
     TooLarge(String),
+    /// The live keys do not fit into the budget.
+    #[error(transparent)]
+    Memory(#[from] OutOfMemory),
 }
 
 fn corrupt(reason: impl Into<String>) -> EtcdError {
@@ -116,7 +120,7 @@ fn read(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<(Store, EtcdFacts), EtcdError> {
     let mut database = Database::open(input, progress)?;
-    let mut state = State::read(&mut database, 0)?;
+    let mut state = State::read(&mut database, 0, limits.budget)?;
     // The first leader raises the revision, which ends every watch from this one. The cluster id depends on both fields.
     state.data.compacted = Revision::default();
     if state.data.revision > Revision::EMPTY_STORE {

@@ -6,7 +6,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use lograft_kv::{MIN_RECENT_HISTORY_BYTES, Store, Usage};
+use lograft_kv::{MIN_RECENT_HISTORY_BYTES, StateMemory, Store, Usage};
 use lograft_node::Limits;
 use lograft_os::{HostOs, Os, ReadFile};
 use lograft_proto::etcd::etcdserverpb::AlarmType;
@@ -56,17 +56,22 @@ pub struct Survey {
     pub members: Vec<Member>,
     /// The live keys in the database. Writes that are only in the log are not counted.
     pub data: Usage,
-    /// The approximate size of the history that [`read`] would keep.
-    pub history_bytes: u64,
+    /// The approximate memory of the store that [`read`] would return without a memory limit.
+    pub memory: StateMemory,
     /// The keys of the v2 API, including those whose deletion is uncertain.
     pub v2_keys: Vec<String>,
     /// The limits that the data exceeds, one sentence each.
     pub warnings: Vec<String>,
 }
 
-/// Examines a member's files, without holding its values in memory. etcd may be running.
-pub fn survey(snap_dir: &Path, wal_dir: &Path, limits: &Limits) -> Result<Survey, EtcdError> {
-    let mut state = State::read_sizes(&HostOs.open(&snap_dir.join("db"))?)?;
+/// Examines a member's files, without holding its values in memory. etcd may be running. `progress` is as for [`read`].
+pub fn survey(
+    snap_dir: &Path,
+    wal_dir: &Path,
+    limits: &Limits,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Survey, EtcdError> {
+    let mut state = State::read_sizes(&HostOs.open(&snap_dir.join("db"))?, limits.budget, progress)?;
     let (mut roster, log) = retry(LOG_RETRIES, || {
         let (roster, wal) = read_log(&HostOs, snap_dir, wal_dir, &mut state)?;
         Ok((roster, wal.finish()?))
@@ -82,13 +87,15 @@ pub fn survey(snap_dir: &Path, wal_dir: &Path, limits: &Limits) -> Result<Survey
     }
     let v2_keys = roster.v2_keys.names();
 
-    let pairs = &state.data.pairs;
-    let bytes: u64 = pairs.iter().map(|(key, stored)| (key.len() + stored.value.len()) as u64).sum();
     Ok(Survey {
         identity: log.identity,
         members: roster.after(&log.member_changes, &state)?,
-        data: Usage { keys: pairs.len() as u64, bytes },
-        history_bytes: state.version_bytes.saturating_sub(bytes).min(MIN_RECENT_HISTORY_BYTES),
+        data: state.memory.pairs,
+        memory: StateMemory {
+            data_bytes: state.memory.data_bytes(),
+            history_bytes: state.memory.all_changes_bytes.min(MIN_RECENT_HISTORY_BYTES),
+            records_bytes: 0,
+        },
         v2_keys,
         warnings: crate::limits::check(&state.data, limits)?,
     })
@@ -114,8 +121,11 @@ pub(super) fn read_from(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<MemberData, EtcdError> {
     let database = os.open(&snap_dir.join("db"))?;
-    let mut state =
-        State::read(&mut Database::open(&database, progress)?, MIN_RECENT_HISTORY_BYTES as usize)?;
+    let mut state = State::read(
+        &mut Database::open(&database, progress)?,
+        MIN_RECENT_HISTORY_BYTES as usize,
+        limits.budget,
+    )?;
     let (roster, wal) = read_log(os, snap_dir, wal_dir, &mut state)?;
     replay(state, roster, wal, limits)
 }

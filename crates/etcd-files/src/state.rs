@@ -1,9 +1,11 @@
 //! etcd's state, as its database has it.
 
+mod memory;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use lograft_kv::{Import, ImportedChange, Key, Lease, MAX_TOUCHED_KEYS, User, VersionedValue};
+use lograft_node::budget::Budget;
 use lograft_node::limits::{LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES};
 use lograft_os::ReadFile;
 use lograft_proto::etcd::authpb;
@@ -18,6 +20,7 @@ use super::access::parse_permission;
 use super::bolt::reader::{Bucket, Database};
 use super::snapshot::LeaseRecord;
 use super::{EtcdError, IMPORT_ENTRY, corrupt, retry};
+use memory::Memory;
 
 /// The longest TTL that etcd grants, in seconds.
 pub(super) const MAX_TTL_S: u64 = 9_000_000_000;
@@ -46,10 +49,7 @@ pub(super) struct State {
     floor: Revision,
     /// The keys that the current revision has changed.
     changed: BTreeSet<Key>,
-    /// The size of all versions of all keys in the database.
-    pub(super) version_bytes: u64,
-    /// If only the sizes of values are needed: the zeros that all values share.
-    zeros: Option<Bytes>,
+    pub(super) memory: Memory,
 }
 
 /// A value of the bucket `members`.
@@ -99,10 +99,14 @@ impl State {
         state
     }
 
-    /// Reads a database, with as many of its latest changes as fit into `max_history_bytes`.
-    pub(super) fn read(database: &mut Database<'_>, max_history_bytes: usize) -> Result<Self, EtcdError> {
+    /// Reads a database, with as many of its latest changes as fit into `max_history_bytes`, and into the budget.
+    pub(super) fn read(
+        database: &mut Database<'_>,
+        max_history_bytes: usize,
+        budget: Budget,
+    ) -> Result<Self, EtcdError> {
         let mut found = find_buckets(database)?;
-        let mut state = Self::new(max_history_bytes);
+        let mut state = Self { memory: Memory::new(budget), ..Self::new(max_history_bytes) };
         for (name, add) in BUCKETS {
             if let Some(bucket) = found.remove(name) {
                 database.scan(bucket, &mut |key, value| add(&mut state, key, value))?;
@@ -112,7 +116,26 @@ impl State {
         if state.data.revision < state.data.compacted {
             state.skip_to(state.data.compacted);
         }
+
+        state.memory.check_values()?;
+        if state.memory.has_omitted_values() {
+            database.rewind();
+            let bucket = find_buckets(database)?.remove("key").expect("the bucket is required");
+            database.scan(bucket, &mut |_, value| state.fill_in(value))?;
+        }
         Ok(state)
+    }
+
+    /// Restores the value of a version, if that is the current one.
+    fn fill_in(&mut self, version: &[u8]) -> Result<(), EtcdError> {
+        let pair: KeyValue = decode("a key", version)?;
+        if let Some(current) = self.data.pairs.get_mut(&Key::from(&pair.key[..]))
+            && current.mod_revision.get() == pair.mod_revision.cast_unsigned()
+            && current.value.len() == pair.value.len()
+        {
+            current.value = pair.value;
+        }
+        Ok(())
     }
 
     /// Reads a database that etcd may be writing, without history, and with zeros for values. The result may mix
@@ -120,12 +143,17 @@ impl State {
     ///
     /// etcd soon reuses the pages that it has replaced, so a scan of a large database would fail however often it
     /// restarted. Instead, it resumes in the newest transaction.
-    pub(super) fn read_sizes(file: &dyn ReadFile) -> Result<Self, EtcdError> {
-        let mut state = Self { zeros: Some(Bytes::new()), ..Self::new(0) };
+    pub(super) fn read_sizes(
+        file: &dyn ReadFile,
+        budget: Budget,
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> Result<Self, EtcdError> {
+        let mut state = Self { memory: Memory::without_values(budget), ..Self::new(0) };
         for (name, add) in BUCKETS {
             let mut last = Vec::new();
-            retry(MAX_RESUMES, || state.resume(file, name, add, &mut last))?;
+            retry(MAX_RESUMES, || state.resume(file, name, add, &mut last, progress))?;
         }
+        state.memory.check_keys()?;
         Ok(state)
     }
 
@@ -136,9 +164,9 @@ impl State {
         name: &str,
         add: Add,
         last: &mut Vec<u8>,
+        progress: &mut dyn FnMut(u64, u64),
     ) -> Result<(), EtcdError> {
-        let mut progress = |_: u64, _: u64| {};
-        let mut database = Database::open(file, &mut progress)?;
+        let mut database = Database::open(file, progress)?;
         let Some(bucket) = find_buckets(&mut database)?.remove(name) else { return Ok(()) };
         let start = last.clone();
         database.scan_after(bucket, &start, &mut |key, value| {
@@ -147,14 +175,6 @@ impl State {
             last.extend_from_slice(key);
             Ok(())
         })
-    }
-
-    fn stored_value(&mut self, value: Bytes) -> Bytes {
-        let Some(zeros) = &mut self.zeros else { return value };
-        if zeros.len() < value.len() {
-            *zeros = Bytes::from(vec![0_u8; value.len().next_power_of_two()]);
-        }
-        zeros.slice(..value.len())
     }
 
     fn add_alarm(&mut self, key: &[u8], _: &[u8]) -> Result<(), EtcdError> {
@@ -217,6 +237,7 @@ impl State {
         if id == LeaseId::NONE || !(1..=MAX_TTL_S).contains(&ttl_s) {
             return Err(corrupt(format!("lease {id} has an invalid id or TTL")));
         }
+        self.memory.add_lease();
         let ttl_ms = ttl_s * 1000;
         self.data
             .leases
@@ -227,7 +248,6 @@ impl State {
     /// Applies one version of a key. The bucket is sorted by revision, so the last version wins.
     fn add_version(&mut self, position: &[u8], value: &[u8]) -> Result<(), EtcdError> {
         let (revision, is_tombstone) = decode_revision(position)?;
-        self.version_bytes += value.len() as u64;
 
         // `etcdutl snapshot restore --bump-revision` raises the revision with an empty record.
         if value.is_empty() {
@@ -243,7 +263,7 @@ impl State {
             return Ok(());
         }
         let versioned = VersionedValue {
-            value: self.stored_value(pair.value),
+            value: self.memory.keep_or_omit(pair.value),
             create_revision: Revision::new(pair.create_revision.cast_unsigned()),
             mod_revision: Revision::new(pair.mod_revision.cast_unsigned()),
             version: pair.version.cast_unsigned(),
@@ -259,6 +279,10 @@ impl State {
                 "revision {revision}: key {key} is empty or has impossible metadata"
             )));
         }
+        if self.memory.is_full_of_keys() && !self.data.pairs.contains_key(&key) {
+            self.memory.omit_key(&key, &versioned);
+            return Ok(());
+        }
         self.change(revision, key, Some(versioned));
         Ok(())
     }
@@ -273,6 +297,10 @@ impl State {
             self.changed.clear();
         }
         let mut before = self.data.pairs.remove(&key);
+        self.memory.replace(&key, before.as_ref(), after.as_ref());
+        if revision > self.data.compacted {
+            self.memory.note_change(&key, before.as_ref());
+        }
         if before.is_none() && revision == self.data.compacted {
             before = compacted_version(revision, after.as_ref());
         }
@@ -282,7 +310,9 @@ impl State {
             (after.create_revision, after.version) == expected && after.mod_revision == revision
         });
         let fits = key.len() <= LARGEST_KEY_BYTES
-            && before.as_ref().is_none_or(|before| before.value.len() <= LARGEST_VALUE_BYTES);
+            && before.as_ref().is_none_or(|before| {
+                before.value.len() <= LARGEST_VALUE_BYTES && !self.memory.is_omitted(&before.value)
+            });
         if let Some(before) = &before {
             self.attached.remove(&(before.lease, key.clone()));
         }
@@ -300,9 +330,12 @@ impl State {
         }
         let change = ImportedChange { revision, key, before };
         self.history_bytes += change_bytes(&change);
+        self.memory.add_change(&change);
         self.data.history.push_back(change);
-        while self.history_bytes > self.max_history_bytes {
-            self.skip_to(self.data.history[0].revision);
+        while (self.history_bytes > self.max_history_bytes || self.memory.is_exceeded())
+            && let Some(oldest) = self.data.history.front()
+        {
+            self.skip_to(oldest.revision);
         }
     }
 
@@ -317,6 +350,7 @@ impl State {
         (self.floor, self.data.revision) = (self.floor.max(revision), self.data.revision.max(revision));
         while let Some(change) = self.data.history.pop_front_if(|change| change.revision <= revision) {
             self.history_bytes -= change_bytes(&change);
+            self.memory.remove_change(&change);
         }
     }
 }

@@ -5,6 +5,7 @@
 use std::fs;
 
 use lograft_kv::MAX_LEASE_KEYS;
+use lograft_node::budget::Budget;
 use lograft_node::limits::LARGEST_KEY_BYTES;
 use lograft_proto::etcd::mvccpb::KeyValue;
 use lograft_types::LeaseId;
@@ -17,6 +18,7 @@ use crate::snapshot::LeaseRecord;
 
 mod directory;
 mod live_copy;
+mod memory;
 mod migration;
 mod survey;
 

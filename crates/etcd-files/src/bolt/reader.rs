@@ -141,6 +141,11 @@ impl<'a> Database<'a> {
         Ok(Self { input, meta, has_sha256, pages_read: 0, progress })
     }
 
+    /// Allows each bucket to be scanned once more.
+    pub(crate) const fn rewind(&mut self) {
+        self.pages_read = 0;
+    }
+
     /// The bucket whose keys are the names of the other buckets.
     pub(crate) const fn root(&self) -> Bucket {
         Bucket::Paged(self.meta.root)

@@ -21,8 +21,12 @@ fn member_files() -> [Vec<u8>; 2] {
 }
 
 fn state(database: &[u8]) -> State {
-    State::read(&mut Database::open(&InMemory(database.to_vec()), &mut |_, _| {}).unwrap(), usize::MAX)
-        .unwrap()
+    State::read(
+        &mut Database::open(&InMemory(database.to_vec()), &mut |_, _| {}).unwrap(),
+        usize::MAX,
+        Budget::default(),
+    )
+    .unwrap()
 }
 
 fn replayed(state: State, log: &[u8]) -> Result<member::MemberData, EtcdError> {

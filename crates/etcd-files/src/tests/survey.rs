@@ -26,7 +26,10 @@ fn a_scan_resumes_after_any_key() {
 #[test]
 fn the_sizes_are_those_of_the_imported_store() {
     let (store, _) = imported(&fixture("keys.db")).unwrap();
-    let pairs = State::read_sizes(&InMemory(fixture("keys.db"))).unwrap().data.pairs;
+    let pairs = State::read_sizes(&InMemory(fixture("keys.db")), Budget::default(), &mut |_, _| {})
+        .unwrap()
+        .data
+        .pairs;
     let bytes: usize = pairs.iter().map(|(key, stored)| key.len() + stored.value.len()).sum();
     assert_eq!(pairs.len(), store.len());
     assert_eq!(bytes as u64, store.usage(&lograft_kv::KeyRange::default()).bytes);

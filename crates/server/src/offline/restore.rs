@@ -35,6 +35,7 @@ use lograft_types::{ClusterId, EntryId, LogIndex, Membership, MembershipError, R
 use crate::offline::receiver::parent_of;
 use crate::offline::source::{STDIN, Source, SourceError};
 use crate::server::new_meta;
+use lograft_actor::memory::detect_budget;
 use lograft_actor::snapshot_files::{drive, load_threads};
 use lograft_config::{ConfigError, ServerConfig};
 
@@ -122,7 +123,9 @@ pub fn restore(
     let keys = Keys::load(config.backup_key_file.as_deref()).map_err(RestoreError::KeyFile)?;
     let source = Source::new(file, &keys)?;
     let backup = if etcd::is_snapshot(&source.path) {
-        let (store, facts) = etcd::import(&source.path, &config.limits, &mut progress)?;
+        let limits =
+            lograft_node::Limits { budget: detect_budget(config.limits.max_memory_bytes), ..config.limits };
+        let (store, facts) = etcd::import(&source.path, &limits, &mut progress)?;
         Backup { etcd: Some(facts), ..Backup::from_store(&store, IMPORT_ENTRY, None) }
     } else if source.has_snapshot_prefix {
         Backup::open(&source)?

@@ -1,11 +1,13 @@
 //! The stage of a start in which the members [agree](crate::peer::repair::agreement) on their cluster's first state.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use lograft_actor::snapshot_files::load_threads;
 use lograft_actor::tasks::blocking;
 use lograft_config::ServerConfig;
+use lograft_os::{process, threads};
 use lograft_storage::{Directory, HostOs, Meta, snapshot};
 use lograft_types::Member;
 use tokio::time::{Instant, sleep};
@@ -24,6 +26,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a node keeps answering after it has found a conflict, so that the others report it too, and do not wait.
 const CONFLICT_LINGER: Duration = Duration::from_secs(2);
+/// How long a node waits for the connections that still share its offered state.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const MAJORITY_ADVICE: &str =
     "A majority of restored members continues without the others after a few seconds";
@@ -52,6 +56,29 @@ async fn load_restored(dir: &Path, meta: &Meta) -> Result<Contents, StartError> 
     // A backup has only committed entries.
     let committed = store.revision();
     Ok(Contents::from_lograft(store, committed))
+}
+
+/// Runs `work` on a thread that ends with it. The allocator keeps memory for the thread that allocated it, so an idle
+/// thread of a pool would hold that of a dropped store while the next one is loaded.
+pub(super) async fn on_own_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let (sender, result) = tokio::sync::oneshot::channel();
+    let thread = threads::spawn("lograft-convert", move || {
+        let output = work();
+        process::release_all_free_memory();
+        // The caller may have been cancelled.
+        drop(sender.send(output));
+    });
+    blocking(move || thread.join()).await;
+    result.await.expect("the thread should have sent a result")
+}
+
+/// Frees a state that is no longer offered, because there may be no room for a second one.
+async fn release(own: Arc<Agreement>) {
+    let deadline = Instant::now() + RELEASE_TIMEOUT;
+    while Arc::strong_count(&own) > 1 && Instant::now() < deadline {
+        sleep(PAUSE / 10).await;
+    }
+    on_own_thread(move || drop(own)).await;
 }
 
 /// A node in one of the phases that choose its first state.
@@ -130,6 +157,7 @@ impl<'a> Stage<'a> {
             sleep(PAUSE).await;
         };
         self.lifecycle.enter(self.phase, "storing the chosen state");
+        release(own).await;
         Ok(copied.map(|chosen| {
             let restored_from = Some(chosen.state_id());
             let members = chosen.membership.members.into_iter().map(|member| Member {

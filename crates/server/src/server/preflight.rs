@@ -2,12 +2,16 @@
 //!
 //! They write nothing, bind no port, and keep no values in memory, so they can run beside etcd.
 
+use lograft_actor::memory::detect_budget;
 use lograft_config::{HttpUrl, ServerConfig};
 use lograft_etcd_files::member::{self, Survey};
+use lograft_kv::{StateMemory, Usage};
+use lograft_node::Limits;
+use lograft_node::budget::Budget;
 use lograft_node::limits::MIB;
 use lograft_os::clock::system_time;
-use lograft_os::{cgroup, file_system, process};
-use lograft_service::{memory, quote};
+use lograft_os::file_system;
+use lograft_service::quote;
 use lograft_storage::ETCD_SNAP_DIR;
 
 use super::in_memory_warning;
@@ -21,8 +25,6 @@ const MIN_LOG_BYTES: u64 = 4 << 20;
 /// The disk space that "Sizing" in `docs/PERFORMANCE.md` recommends, in snapshots.
 const RECOMMENDED_COPIES: u64 = 7;
 const MIN_RECOMMENDED_DISK_BYTES: u64 = 1_000_000_000;
-/// A takeover holds one segment of etcd's log in memory, besides the store.
-const SEGMENT_BYTES: u64 = 64_000_000;
 
 /// What a finding means for the takeover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,10 +57,12 @@ impl Finding {
 
 /// Runs all checks. Blocks while it reads etcd's files.
 pub fn check(config: &ServerConfig) -> Vec<Finding> {
-    match PortsTls::open(config) {
-        Ok(tls) => check_with(config, Some(&tls)),
+    let mut config = config.clone();
+    config.limits.budget = detect_budget(config.limits.max_memory_bytes);
+    match PortsTls::open(&config) {
+        Ok(tls) => check_with(&config, Some(&tls), &mut |_, _| {}),
         Err(error) => {
-            let mut findings = check_with(config, None);
+            let mut findings = check_with(&config, None, &mut |_, _| {});
             findings.push(Finding::new(Grade::Error, "certificates", error.to_string()));
             findings
         }
@@ -66,10 +70,14 @@ pub fn check(config: &ServerConfig) -> Vec<Finding> {
 }
 
 /// Like [`check`], with TLS files that are already loaded. Without them, it skips the certificates.
-pub(super) fn check_with(config: &ServerConfig, tls: Option<&PortsTls>) -> Vec<Finding> {
+pub(super) fn check_with(
+    config: &ServerConfig,
+    tls: Option<&PortsTls>,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut own_urls = Vec::new();
-    match survey(config) {
+    match survey(config, progress) {
         Ok(survey) => {
             own_urls = dialed_urls(config, &survey);
             findings.extend(check_data(config, &survey));
@@ -85,7 +93,7 @@ pub(super) fn check_with(config: &ServerConfig, tls: Option<&PortsTls>) -> Vec<F
     findings
 }
 
-fn survey(config: &ServerConfig) -> Result<Survey, String> {
+fn survey(config: &ServerConfig, progress: &mut dyn FnMut(u64, u64)) -> Result<Survey, String> {
     let dir = config.data_dir.display();
     match Owner::find(&config.data_dir) {
         Owner::Etcd => {}
@@ -101,8 +109,8 @@ fn survey(config: &ServerConfig) -> Result<Survey, String> {
     }
 
     let snap_dir = config.data_dir.join(ETCD_SNAP_DIR);
-    let mut survey =
-        member::survey(&snap_dir, &takeover::wal_dir(config), &config.limits).map_err(takeover::explain)?;
+    let mut survey = member::survey(&snap_dir, &takeover::wal_dir(config), &config.limits, progress)
+        .map_err(takeover::explain)?;
     if config.force_new_cluster {
         let own = survey.identity.node.get();
         survey.members.retain(|member| member.id == own);
@@ -166,25 +174,39 @@ fn check_members(config: &ServerConfig, survey: &Survey) -> Vec<Finding> {
 fn check_resources(config: &ServerConfig, survey: &Survey) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(free_bytes) = file_system::free_bytes(&config.data_dir) {
-        let value_bytes = survey.data.bytes + survey.history_bytes;
+        let history_bytes = kept_history_bytes(config.limits.budget, survey.memory);
+        let value_bytes = survey.data.bytes + history_bytes;
         findings.push(check_disk(free_bytes, value_bytes + survey.data.keys * LINE_OVERHEAD_BYTES));
     }
     if let Some(warning) = in_memory_warning(&config.data_dir) {
         findings.push(Finding::new(Grade::Warning, "disk", warning));
     }
 
-    let limits = [cgroup::memory_limit_bytes(), process::machine_memory_bytes()];
-    if let Some(limit_bytes) = limits.into_iter().flatten().min() {
-        let full_history_bytes = match config.limits.quota_bytes {
-            0 => survey.data.bytes.max(lograft_kv::MIN_RECENT_HISTORY_BYTES),
-            quota_bytes => quota_bytes.saturating_sub(survey.data.bytes),
-        };
-        let needed_bytes = memory::min_bytes(survey.data, survey.history_bytes);
-        let padded_bytes = memory::needed_bytes(survey.data, survey.history_bytes) + SEGMENT_BYTES;
-        let later_bytes = memory::needed_bytes(survey.data, full_history_bytes).max(padded_bytes);
-        findings.push(check_memory(limit_bytes, needed_bytes, later_bytes));
+    findings.extend(check_space(&config.limits, survey.data, survey.memory));
+    findings
+}
+
+/// Checks that a node with this state would fit into its memory, and accept writes.
+pub(super) fn check_space(limits: &Limits, pairs: Usage, state: StateMemory) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if limits.budget.limit_bytes > 0 {
+        findings.push(check_memory(limits.budget, state));
+    }
+    if limits.quota_bytes > 0 && pairs.quota_bytes() >= limits.quota_bytes {
+        let text = format!(
+            "the data fills the space quota: raise --quota-backend-bytes above {}, or delete keys",
+            pairs.quota_bytes()
+        );
+        findings.push(Finding::new(Grade::Error, "data", text));
     }
     findings
+}
+
+fn kept_history_bytes(budget: Budget, state: StateMemory) -> u64 {
+    match budget.capacity_bytes() {
+        0 => state.history_bytes,
+        capacity_bytes => state.history_bytes.min(capacity_bytes.saturating_sub(state.data_bytes)),
+    }
 }
 
 fn check_disk(free_bytes: u64, snapshot_bytes: u64) -> Finding {
@@ -200,16 +222,24 @@ fn check_disk(free_bytes: u64, snapshot_bytes: u64) -> Finding {
     Finding::new(grade, "disk", text)
 }
 
-fn check_memory(limit_bytes: u64, needed_bytes: u64, later_bytes: u64) -> Finding {
-    let grade = grade_capacity(limit_bytes, needed_bytes, later_bytes);
-    let [limit, needed, later] = [limit_bytes, needed_bytes, later_bytes].map(mebibytes);
+fn check_memory(budget: Budget, state: StateMemory) -> Finding {
+    let data = StateMemory { data_bytes: state.data_bytes, ..StateMemory::default() };
+    let needed_bytes = Budget::needed_bytes(data);
+    let later_bytes = Budget::needed_bytes(state);
+    let grade = grade_capacity(budget.limit_bytes, needed_bytes, later_bytes);
+
+    let [limit, needed, later] = [budget.limit_bytes, needed_bytes, later_bytes].map(mebibytes);
     let remedy = match grade {
-        Grade::Ok => "",
-        Grade::Warning => ": raise the memory limit, lower --quota-backend-bytes, or compact regularly",
-        Grade::Error => ": raise the memory limit, or delete keys and run `etcdctl compact`",
+        Grade::Ok => String::new(),
+        Grade::Warning => {
+            let kept = mebibytes(kept_history_bytes(budget, state));
+            format!(": only the latest {kept} of history are kept, unless you raise the memory limit")
+        }
+        Grade::Error => ": raise the memory limit, or delete keys".to_owned(),
     };
+    let source = budget.source.name();
     let text = format!(
-        "the limit is {limit}; the takeover needs at least {needed}, and a full history up to {later}{remedy}"
+        "the limit is {limit} ({source}); the data needs {needed}, and with its history {later}{remedy}"
     );
     Finding::new(grade, "memory", text)
 }
@@ -262,7 +292,21 @@ mod tests {
     fn a_shortage_is_an_error_only_if_the_takeover_does_not_fit() {
         for (bytes, grade) in [(1 << 30, Grade::Error), (2 << 30, Grade::Warning), (10 << 30, Grade::Ok)] {
             assert_eq!(check_disk(bytes, 1 << 30).grade, grade);
-            assert_eq!(check_memory(bytes, 2 << 30, 5 << 30).grade, grade);
+        }
+    }
+
+    #[test]
+    fn data_that_could_not_grow_is_an_error_and_a_shorter_history_a_warning() {
+        let budget = Budget { limit_bytes: 256 << 20, ..Budget::default() };
+        for (data_mib, history_mib, grade) in
+            [(89_u64, 30_u64, Grade::Ok), (1, 250, Grade::Warning), (90, 0, Grade::Error)]
+        {
+            let state = StateMemory {
+                data_bytes: data_mib << 20,
+                history_bytes: history_mib << 20,
+                records_bytes: 0,
+            };
+            assert_eq!(check_memory(budget, state).grade, grade);
         }
     }
 }

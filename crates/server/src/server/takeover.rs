@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use lograft_actor::tasks::blocking;
 use lograft_config::ServerConfig;
 use lograft_etcd_files::EtcdError;
 use lograft_etcd_files::member::{self, MemberData};
+use lograft_node::budget::OutOfMemory;
 use lograft_os::Os as _;
 use lograft_service::quote;
 use lograft_storage::etcd_layout::{self, DATABASE_FILE, Database, WAL_DIR};
@@ -24,7 +24,7 @@ use lograft_storage::{Directory, DirectoryError, ETCD_SNAP_DIR, HostOs, MemberSt
 use lograft_types::{Member, NodeId, check_name, check_peer_urls};
 use tracing::{info, warn};
 
-use super::first_state::Stage;
+use super::first_state::{Stage, on_own_thread};
 use super::lifecycle::{Lifecycle, Origin, Phase};
 use super::ports::PortsTls;
 use super::preflight::{self, Grade};
@@ -158,13 +158,14 @@ async fn choose(
 ) -> Result<PathBuf, StartError> {
     let (own_dir, copy_dir) = (staging.join("own"), staging.join("copy"));
     let mut stage = Stage::open(config, lifecycle, Phase::TakingOver).await?;
-    check(config, stage.lifecycle.tls.clone()).await?;
+    let checking = stage.lifecycle.progress("checking etcd's database");
+    check(config, stage.lifecycle.tls.clone(), checking).await?;
 
     let settings = config.clone();
     let target = own_dir.clone();
     let reading = stage.lifecycle.progress("reading etcd's database");
     let writing = stage.lifecycle.progress("writing the snapshot");
-    let (meta, contents) = blocking(move || convert(&settings, &target, reading, writing))
+    let (meta, contents) = on_own_thread(move || convert(&settings, &target, reading, writing))
         .await
         .map_err(|why| refusal(config, why))?;
     let mut copy = Directory::open_for_restore(&copy_dir)?;
@@ -180,10 +181,14 @@ async fn choose(
 }
 
 /// Logs the warnings of the checks, and fails with all their errors.
-async fn check(config: &ServerConfig, tls: PortsTls) -> Result<(), StartError> {
+async fn check(
+    config: &ServerConfig,
+    tls: PortsTls,
+    mut progress: impl FnMut(u64, u64) + Send + 'static,
+) -> Result<(), StartError> {
     let settings = config.clone();
     let mut errors = Vec::new();
-    for finding in blocking(move || preflight::check_with(&settings, Some(&tls))).await {
+    for finding in on_own_thread(move || preflight::check_with(&settings, Some(&tls), &mut progress)).await {
         match finding.grade {
             Grade::Ok => {}
             Grade::Warning => warn!(check = finding.topic, "{}", finding.text),
@@ -200,6 +205,12 @@ pub(super) fn explain(error: EtcdError) -> String {
             format!("cannot read etcd's files: {error}: check the disk, and run as etcd's user")
         }
         EtcdError::Corrupt(why) => format!("{why}: if that persists, replace this member in etcd"),
+        EtcdError::Memory(OutOfMemory { needed_bytes, budget }) => format!(
+            "the data needs a memory limit of {} MiB, but has {} MiB: raise the limit, or delete keys and run \
+             `etcdctl compact`",
+            needed_bytes >> 20,
+            budget.limit_bytes >> 20
+        ),
         EtcdError::TooLarge(what) => {
             format!("the data exceeds Lograft's limits: {what}: remove these from etcd")
         }
@@ -217,6 +228,11 @@ fn convert(
         member::read(&config.data_dir.join(ETCD_SNAP_DIR), &wal_dir(config), &config.limits, &mut reading);
     let MemberData { identity, mut members, last, committed_revision, replayed, store, warnings, .. } =
         read.map_err(explain)?;
+    // The earlier check did not count the writes that are only in the log.
+    let findings = preflight::check_space(&config.limits, store.total_usage(), store.memory());
+    if let Some(error) = findings.into_iter().find(|finding| finding.grade == Grade::Error) {
+        return Err(error.text);
+    }
     warnings.iter().for_each(|warning| warn!("{warning}"));
     let (index, revision, keys) = (last.index.get(), store.revision().get(), store.len());
     info!(index, revision, keys, replayed, "read etcd's database and log");

@@ -26,8 +26,11 @@ fn compaction(revision: i64) -> (&'static str, Record) {
 fn take_over(contents: &[(&str, Record)], max_history_bytes: usize) -> Store {
     let mut file = LiveFile::new(4096);
     file.commit(contents);
-    let state =
-        State::read(&mut Database::open(&InMemory(file.bytes), &mut |_, _| {}).unwrap(), max_history_bytes);
+    let state = State::read(
+        &mut Database::open(&InMemory(file.bytes), &mut |_, _| {}).unwrap(),
+        max_history_bytes,
+        Budget::default(),
+    );
     let (store, _) = convert(state.unwrap(), IMPORT_ENTRY.index, &Limits::default()).unwrap();
     fuzzing::assert_loads(&store);
     assert!(store.range(&KeyRange::default()).eq(copy_of(contents).0.range(&KeyRange::default())));
