@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lograft_kv::{KeyRange, Store};
+use lograft_node::budget::Budget;
 use lograft_types::{EntryId, LeaseId, LogIndex, Revision, Term};
 use ring::digest::{SHA256, digest};
 
@@ -21,12 +22,22 @@ pub(crate) struct Contents {
     store: Store,
     committed: Revision,
     hash: u128,
+    pub(crate) footprint: Footprint,
+}
+
+/// The memory of a state that can be converted again, with less history. Zero for any other state.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Footprint {
+    /// The memory limit within which it was converted.
+    pub(crate) limit_bytes: u64,
+    /// The memory limit that it needs.
+    pub(crate) needed_bytes: u64,
 }
 
 impl Contents {
     /// A state that Lograft's log has produced. `committed` is the last revision that is known to be committed.
     pub(crate) fn from_lograft(store: Store, committed: Revision) -> Self {
-        Self { hash: store.state_hash(), store, committed }
+        Self { hash: store.state_hash(), store, committed, footprint: Footprint::default() }
     }
 
     /// A converted state of etcd. The comparison omits what differs between healthy members: the extent and the times
@@ -56,7 +67,13 @@ impl Contents {
         let encoded = serde_json::to_vec(&(keys, leases, access.enabled, users, permissions));
         let sha256 = digest(&SHA256, &encoded.expect("lists of strings and numbers should be valid JSON"));
         let hash = u128::from_be_bytes(*sha256.as_ref().first_chunk().expect("a SHA-256 has 32 bytes"));
-        Self { store, committed, hash }
+        Self { store, committed, hash, footprint: Footprint::default() }
+    }
+
+    /// Records the budget within which the state was converted.
+    pub(crate) fn within(self, budget: Budget) -> Self {
+        let needed_bytes = Budget::needed_bytes(self.store.memory());
+        Self { footprint: Footprint { limit_bytes: budget.limit_bytes, needed_bytes }, ..self }
     }
 
     /// Describes the state, whose last entry is `last`. Scans the history for each of `revisions`.

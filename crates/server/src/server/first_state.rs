@@ -45,7 +45,11 @@ pub(super) async fn settle(
         (directory.path(), "Restore the same URL with the same flags for every member, and start them");
     let mut stage = Stage::open(config, lifecycle, Phase::Agreeing).await?;
     let contents = load_restored(dir, &own).await?;
-    let meta = stage.agree(dir, own.clone(), contents, dir, advice).await?.unwrap_or(own);
+    let meta = match stage.agree(dir, own.clone(), contents, dir, advice).await? {
+        Outcome::Own => own,
+        Outcome::Other(meta) => *meta,
+        Outcome::TooLarge { .. } => unreachable!("a restored state has no footprint"),
+    };
     Ok(directory.update(Meta { is_provisional: false, ..meta })?)
 }
 
@@ -81,6 +85,16 @@ async fn release(own: Arc<Agreement>) {
     on_own_thread(move || drop(own)).await;
 }
 
+/// How the offer of a state has ended.
+pub(super) enum Outcome {
+    /// It is chosen.
+    Own,
+    /// Another state is chosen, and the node gets this metadata.
+    Other(Box<Meta>),
+    /// It must be converted again, within the memory limit of another member.
+    TooLarge { limit_bytes: u64 },
+}
+
 /// A node in one of the phases that choose its first state.
 pub(super) struct Stage<'a> {
     config: &'a ServerConfig,
@@ -99,8 +113,7 @@ impl<'a> Stage<'a> {
         Ok(Self { config, lifecycle, phase })
     }
 
-    /// Offers the snapshot in `dir` until the members have agreed. Returns new metadata unless that snapshot is
-    /// chosen. Another member's is copied to `copy_dir`.
+    /// Offers the snapshot in `dir` until the members have agreed. Another member's is copied to `copy_dir`.
     pub(super) async fn agree(
         &mut self,
         dir: &Path,
@@ -108,7 +121,7 @@ impl<'a> Stage<'a> {
         contents: Contents,
         copy_dir: &Path,
         advice: &str,
-    ) -> Result<Option<Meta>, StartError> {
+    ) -> Result<Outcome, StartError> {
         let moved = match Origin::of(&meta) {
             Origin::Etcd => Vec::new(),
             Origin::Backup | Origin::Empty => restored_with(self.config, &meta)?,
@@ -126,7 +139,12 @@ impl<'a> Stage<'a> {
         let mut reminder = Instant::now() + 10 * PAUSE;
         let copied = loop {
             let (text, reasons) = match own.round(&dialer, &mut question, absence.as_mut()).await {
-                Round::Late => return Ok(Some(late_member_meta(meta))),
+                Round::Late => return Ok(Outcome::Other(Box::new(late_member_meta(meta)))),
+                Round::TooLarge(limit_bytes) => {
+                    self.lifecycle.enter(self.phase, "shortening the history");
+                    release(own).await;
+                    return Ok(Outcome::TooLarge { limit_bytes });
+                }
                 Round::Superseded => (SUPERSEDED.to_owned(), String::new()),
                 Round::Conflict(why) => {
                     sleep(CONFLICT_LINGER).await;
@@ -158,14 +176,14 @@ impl<'a> Stage<'a> {
         };
         self.lifecycle.enter(self.phase, "storing the chosen state");
         release(own).await;
-        Ok(copied.map(|chosen| {
+        Ok(copied.map_or(Outcome::Own, |chosen| {
             let restored_from = Some(chosen.state_id());
             let members = chosen.membership.members.into_iter().map(|member| Member {
                 id: member.id,
                 name: member.name,
                 peer_urls: member.peer_urls,
             });
-            Meta { members: members.collect(), restored_from, ..meta }
+            Outcome::Other(Box::new(Meta { members: members.collect(), restored_from, ..meta }))
         }))
     }
 }

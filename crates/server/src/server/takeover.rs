@@ -24,7 +24,7 @@ use lograft_storage::{Directory, DirectoryError, ETCD_SNAP_DIR, HostOs, MemberSt
 use lograft_types::{Member, NodeId, check_name, check_peer_urls};
 use tracing::{info, warn};
 
-use super::first_state::{Stage, on_own_thread};
+use super::first_state::{Outcome, Stage, on_own_thread};
 use super::lifecycle::{Lifecycle, Origin, Phase};
 use super::ports::PortsTls;
 use super::preflight::{self, Grade};
@@ -161,22 +161,37 @@ async fn choose(
     let checking = stage.lifecycle.progress("checking etcd's database");
     check(config, stage.lifecycle.tls.clone(), checking).await?;
 
-    let settings = config.clone();
-    let target = own_dir.clone();
-    let reading = stage.lifecycle.progress("reading etcd's database");
-    let writing = stage.lifecycle.progress("writing the snapshot");
-    let (meta, contents) = on_own_thread(move || convert(&settings, &target, reading, writing))
-        .await
-        .map_err(|why| refusal(config, why))?;
-    let mut copy = Directory::open_for_restore(&copy_dir)?;
     let advice = "Lograft cannot join a running etcd cluster: stop etcd on every member, and start Lograft there. \
                   Until then, etcd can still use this data directory. If a member has lost its data, remove it in \
                   etcd first";
-    match stage.agree(&own_dir, meta, contents, &copy_dir, advice).await {
-        Ok(Some(meta)) => Ok(copy.initialize(meta).map(|()| copy_dir)?),
-        Ok(None) => Ok(own_dir),
-        Err(StartError::Disagreement(why)) => Err(refusal(config, why)),
-        Err(error) => Err(error),
+    let mut budget = config.limits.budget;
+    loop {
+        let mut settings = config.clone();
+        settings.limits.budget = budget;
+        let target = own_dir.clone();
+        let reading = stage.lifecycle.progress("reading etcd's database");
+        let writing = stage.lifecycle.progress("writing the snapshot");
+        let converted = on_own_thread(move || convert(&settings, &target, reading, writing)).await;
+        let whose = if budget == config.limits.budget { "" } else { "within the smallest member's memory: " };
+        let (meta, contents) = converted.map_err(|why| refusal(config, format!("{whose}{why}")))?;
+
+        let mut copy = Directory::open_for_restore(&copy_dir)?;
+        match stage.agree(&own_dir, meta, contents.within(budget), &copy_dir, advice).await {
+            Ok(Outcome::Own) => return Ok(own_dir),
+            Ok(Outcome::Other(meta)) => return Ok(copy.initialize(*meta).map(|()| copy_dir)?),
+            Ok(Outcome::TooLarge { limit_bytes }) => budget.limit_bytes = limit_bytes,
+            Err(StartError::Disagreement(why)) => return Err(refusal(config, why)),
+            Err(error) => return Err(error),
+        }
+
+        warn!(limit_bytes = budget.limit_bytes, "another member has less memory: keeping less history");
+        drop(copy);
+        let removed = HostOs.remove_tree(staging);
+        removed.map_err(|source| DirectoryError::Io {
+            action: "remove",
+            path: staging.to_owned(),
+            source,
+        })?;
     }
 }
 

@@ -26,7 +26,7 @@ use tracing::warn;
 
 use super::fetch::{connect, download, in_time};
 use super::{RepairService, Source};
-use crate::fingerprint::{Contents, Fingerprint, Verdict};
+use crate::fingerprint::{Contents, Fingerprint, Footprint, Verdict};
 use crate::offline::restore::state_id;
 use crate::peer::Dialer;
 use crate::peer::dialer::NoAnswer;
@@ -35,7 +35,7 @@ use crate::peer::service::refused;
 use crate::peer::wire::repair::offer_from_wire;
 use crate::server::Origin;
 use crate::tls::Certificate;
-use decision::{Answer, Cause, Decision, decide, foremost};
+use decision::{Answer, Cause, Decision, decide, foremost, lower_limit};
 
 /// The most revisions that are hashed for one request. A round needs at most two for each member.
 const MAX_HASHED_REVISIONS: usize = 64;
@@ -84,6 +84,8 @@ pub(crate) struct Question {
 pub(crate) enum Round {
     /// This is the state to start with.
     Chosen(Box<Candidate>),
+    /// This node's state needs more than the memory limit of another member, which is this many bytes.
+    TooLarge(u64),
     /// The cluster has started without this node.
     Late,
     /// The others were restored, and this node has data from before that.
@@ -130,6 +132,7 @@ impl Agreement {
             is_chosen: contents.is_none(),
             state_hash: header.state_hash,
             keys: header.keys,
+            footprint: contents.as_ref().map(|contents| contents.footprint).unwrap_or_default(),
             fingerprint: Fingerprint {
                 last: header.last,
                 revision: header.revision,
@@ -289,7 +292,10 @@ impl Agreement {
                 log_outvoted(&candidates);
                 Round::Chosen(Box::new(candidates[&id].clone()))
             }
-            Decision::Wait => Round::Waiting(reasons),
+            Decision::Wait => match lower_limit(&self.candidate.answer, &answers) {
+                Some(limit_bytes) => Round::TooLarge(limit_bytes),
+                None => Round::Waiting(reasons),
+            },
             Decision::Conflict(one, other, cause) => {
                 Round::Conflict(explain_conflict(&candidates[&one], &candidates[&other], cause))
             }
@@ -402,7 +408,7 @@ fn explain_conflict(one: &Candidate, other: &Candidate, cause: Cause) -> String 
     format!("{} and {} have different data: {cause}", one.describe(), other.describe())
 }
 
-fn answer_to_wire(Answer { is_chosen, state_hash, fingerprint, .. }: &Answer) -> v1::Agreement {
+fn answer_to_wire(Answer { is_chosen, state_hash, fingerprint, footprint, .. }: &Answer) -> v1::Agreement {
     let encode = |hash: u128| Bytes::copy_from_slice(&hash.to_be_bytes());
     let key_hashes = fingerprint
         .key_hashes
@@ -415,6 +421,8 @@ fn answer_to_wire(Answer { is_chosen, state_hash, fingerprint, .. }: &Answer) ->
         content_hash: fingerprint.content_hash.map(encode).unwrap_or_default(),
         committed_revision: fingerprint.committed.get(),
         key_hashes: key_hashes.collect(),
+        memory_limit_bytes: footprint.limit_bytes,
+        needed_memory_bytes: footprint.needed_bytes,
     }
 }
 
@@ -436,6 +444,10 @@ fn answer_from_wire(from: NodeId, snapshot: &SnapshotInfo, state: &v1::Agreement
     }
     Ok(Answer {
         keys: snapshot.keys,
+        footprint: Footprint {
+            limit_bytes: state.memory_limit_bytes,
+            needed_bytes: state.needed_memory_bytes,
+        },
         from,
         is_chosen: state.is_chosen,
         state_hash: decode(&state.state_hash)?,

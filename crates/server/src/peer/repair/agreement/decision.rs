@@ -8,6 +8,7 @@
 //! | The most advanced logs are equal, but their revisions are not | conflict |
 //! | A member is missing | wait |
 //! | A member has chosen | its state |
+//! | A state is [too large](lower_limit) for a member | wait until it has less history |
 //! | A state with the most advanced log is [trusted](Verdict::Trusted) | the most common of those |
 //! | Otherwise | conflict |
 //!
@@ -25,7 +26,7 @@ use std::collections::BTreeSet;
 
 use lograft_types::NodeId;
 
-use crate::fingerprint::{Fingerprint, Verdict};
+use crate::fingerprint::{Fingerprint, Footprint, Verdict};
 
 /// What a member reports about its state.
 #[derive(Clone, Debug)]
@@ -37,6 +38,7 @@ pub(super) struct Answer {
     pub(super) state_hash: u128,
     pub(super) keys: u64,
     pub(super) fingerprint: Fingerprint,
+    pub(super) footprint: Footprint,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +74,7 @@ pub(super) fn decide(answers: &[Answer], missing: &BTreeSet<NodeId>) -> Decision
     if let Some(other) = answers.iter().find(|other| has_other_history(other, foremost)) {
         return Decision::Conflict(foremost.from, other.from, Cause::OtherHistory);
     }
-    if !missing.is_empty() {
+    if !missing.is_empty() || answers.iter().any(|answer| lower_limit(answer, answers).is_some()) {
         return Decision::Wait;
     }
 
@@ -91,6 +93,17 @@ pub(super) fn decide(answers: &[Answer], missing: &BTreeSet<NodeId>) -> Decision
         assert!(!answer.is_chosen || answer.state_hash == chosen.state_hash, "a choice is final");
     }
     Decision::Choose(chosen.from)
+}
+
+/// Returns the memory limit within which a state must be converted again, if some member could not load it.
+pub(super) fn lower_limit(answer: &Answer, answers: &[Answer]) -> Option<u64> {
+    if answers.iter().any(|other| other.is_chosen) {
+        return None;
+    }
+    let limits = answers.iter().map(|other| other.footprint.limit_bytes);
+    let lowest_bytes = limits.filter(|bytes| *bytes > 0).min()?;
+    let Footprint { limit_bytes, needed_bytes } = answer.footprint;
+    if limit_bytes != lowest_bytes && needed_bytes > lowest_bytes { Some(lowest_bytes) } else { None }
 }
 
 fn has_other_history(other: &Answer, foremost: &Answer) -> bool {

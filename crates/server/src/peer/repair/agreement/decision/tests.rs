@@ -23,7 +23,14 @@ fn answer(from: NodeId, text: &str) -> Answer {
     }
     let state_hash = hash(count) + u128::from(flags == "other-password");
     let keys = writes.matches(char::is_alphabetic).count() as u64;
-    Answer { from, is_chosen: flags == "chosen", state_hash, keys, fingerprint }
+    Answer {
+        from,
+        is_chosen: flags == "chosen",
+        state_hash,
+        keys,
+        fingerprint,
+        footprint: Footprint::default(),
+    }
 }
 
 #[test]
@@ -83,4 +90,22 @@ fn each_case_is_decided_alike_by_all_members() {
             assert_eq!(decision, expected, "{members}");
         }
     }
+}
+
+#[test]
+fn no_state_is_chosen_until_all_fit_the_smallest_member() {
+    let member = |id, limit_bytes, needed_bytes| Answer {
+        from: NodeId::new(id),
+        is_chosen: false,
+        state_hash: 0,
+        keys: 0,
+        fingerprint: Fingerprint::default(),
+        footprint: Footprint { limit_bytes, needed_bytes },
+    };
+    let mut answers = [member(1, 900, 500), member(2, 256, 257), member(3, 900, 200)];
+    assert_eq!(answers.each_ref().map(|one| lower_limit(one, &answers)), [Some(256), None, None]);
+    assert_eq!(decide(&answers, &BTreeSet::new()), Decision::Wait);
+
+    answers[0] = member(1, 256, 257);
+    assert_eq!(decide(&answers, &BTreeSet::new()), Decision::Choose(NodeId::new(1)));
 }
