@@ -5,6 +5,8 @@
 //!
 //! Caveat: etcd orders keys by revision, so a sorted list of references to all keys is kept in memory.
 
+use std::sync::{Arc, Mutex, PoisonError};
+
 use bytes::Bytes;
 use lograft_kv::{ChangePosition, Key, KeyRange, Store, StoredValue};
 use lograft_proto::etcd::mvccpb::KeyValue;
@@ -81,7 +83,12 @@ fn versions(store: &Store) -> Bucket {
     if versions.last().map_or(Revision::EMPTY_STORE, |last| last.0) < current {
         versions.push((current, Key::from(&[][..]), None));
     }
-    Bucket::new(versions.len(), move |number| {
+
+    let len = versions.len();
+    let versions = Arc::new(Mutex::new(versions));
+    let written = Arc::clone(&versions);
+    let bucket = Bucket::new(len, move |number| {
+        let versions = versions.lock().unwrap_or_else(PoisonError::into_inner);
         let (revision, key, stored) = &versions[number];
         let (mut position, key) = (position(*revision, number as u64), Bytes::copy_from_slice(key));
         position.extend((stored.is_none() && !key.is_empty()).then_some(b't'));
@@ -90,7 +97,9 @@ fn versions(store: &Store) -> Bucket {
             None => KeyValue { key, ..KeyValue::default() },
         };
         (position, pair.encode_to_vec())
-    })
+    });
+    // The store may have replaced a value since, so that only this list keeps it alive.
+    bucket.releasing(move |number| written.lock().unwrap_or_else(PoisonError::into_inner)[number].2 = None)
 }
 
 /// Encodes a position in etcd's history. `number` orders the changes of one revision.

@@ -5,10 +5,13 @@
 //! backups at a time, and aborts a backup whose client stalls.
 //!
 //! If no snapshot can be written because the disk is full or failing, the backup is encoded from a clone of the
-//! in-memory store instead. That is when a backup is needed most.
+//! in-memory store instead. That is when a backup is needed most. So is a backup in etcd's format. Both go through a
+//! temporary file if memory may run short (`snapshots/spool.rs`).
 //!
 //! The last bytes are sent only if the file's checksum matches. Otherwise the backup ends with an error, and the node
 //! writes a new snapshot. The client must still verify the backup that it received, as the CLI does.
+
+mod spool;
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -17,9 +20,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use lograft_actor::memory::{detect_budget, used_bytes};
 use lograft_actor::snapshot_files::Pace;
 use lograft_actor::tasks::{blocking, spawn};
 use lograft_kv::Store;
+use lograft_node::budget::Pressure;
 use lograft_node::{
     ClientRequest, ClientResponse, Event, Header, RequestError, ResponseBody, SnapshotInfo, rehash,
     snapshot_lines,
@@ -37,6 +42,7 @@ use tracing::{debug, warn};
 use crate::authorizer::{Freshness, Permission};
 use crate::stream::StreamPermission;
 use crate::{Error, Reply, RequestContext, Service};
+use spool::Spool;
 
 /// How many backups a node serves concurrently. The limit is low because backups compete with the Raft log for disk
 /// I/O.
@@ -50,6 +56,9 @@ const QUEUED_CHUNKS: usize = 2;
 
 /// The rate limit for reading a backup: about a third of a modest disk's throughput.
 const BYTES_PER_SECOND: u64 = 96 << 20;
+
+/// How often a backup from memory checks for a shortage while it waits for its client.
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How many times a backup tries to open a snapshot. If a newer one has replaced it, the next attempt uses that one.
 const OPEN_ATTEMPTS: usize = 3;
@@ -132,14 +141,14 @@ struct Contents {
 
 enum Source {
     File(SnapshotId, SnapshotBytes<HostOs>),
-    Memory(Encoded),
+    Memory(Spool),
 }
 
 impl Source {
     fn next_chunk(&mut self) -> Result<Vec<u8>, SnapshotError> {
         match self {
             Self::File(_, file) => file.next(CHUNK_BYTES),
-            Self::Memory(encoded) => encoded.chunks.next().expect("the chunks should add up to the size"),
+            Self::Memory(spool) => spool.next_chunk(),
         }
     }
 }
@@ -277,6 +286,7 @@ impl Service {
             self.handle().report_corruption(Event::StateCorrupt).await?;
             return Err(Error::new(Reason::Repairing, "the state of this node is corrupt: use another node"));
         }
+        let dir = self.0.files.dir().to_owned();
         let contents = blocking_with(permit, move || {
             let (header, store) = *exported;
             let encoded =
@@ -285,10 +295,45 @@ impl Service {
                 index: header.last.index,
                 revision: header.revision,
                 size_bytes: encoded.size_bytes,
-                source: Source::Memory(encoded),
+                source: Source::Memory(Spool::new(dir, encoded)),
             })
         });
         Ok((response, contents.await.map_err(|error: SnapshotError| failed(&error))?))
+    }
+
+    /// Keeps a backup from exhausting the memory, until the client can take a chunk or `deadline` has passed.
+    async fn await_client(
+        &self,
+        mut spool: Spool,
+        is_tight: bool,
+        chunks: &mpsc::Sender<Result<Bytes, Error>>,
+        deadline: Instant,
+    ) -> Result<Spool, Error> {
+        let shortage = self.handle().feed().memory_shortage();
+        while spool.held_bytes() > 0 && Instant::now() < deadline {
+            let is_short = *shortage.borrow();
+            if is_short && self.is_out_of_memory() {
+                let message = "backup aborted: the node is out of memory; retry, or use another node";
+                return Err(Error::new(Reason::BackupAborted, message));
+            }
+
+            let mut patience = MEMORY_CHECK_INTERVAL;
+            if (is_tight || is_short) && spool.can_spill() {
+                let spilled = blocking(move || spool.spill().map(|()| spool)).await;
+                spool = spilled.map_err(|error| failed(&error))?;
+                patience = Duration::ZERO;
+            }
+            if timeout(patience, chunks.reserve()).await.is_ok() {
+                break;
+            }
+        }
+        Ok(spool)
+    }
+
+    fn is_out_of_memory(&self) -> bool {
+        // The limit may have changed since the start.
+        let budget = detect_budget(self.limits().max_memory_bytes);
+        budget.pressure(used_bytes(budget)) == Pressure::Exhausted
     }
 
     /// Sends the snapshot followed by the backup stamp (time and version). Stops early if the client disconnects or
@@ -301,7 +346,23 @@ impl Service {
     ) {
         let (mut pace, mut offset, stall) = (Pace::new(BYTES_PER_SECOND), 0, self.0.timing.backup_stall);
         let Contents { size_bytes, mut source, .. } = contents;
+        // If there is no room for replacing every value, waiting for the shortage could be too late.
+        let budget = self.limits().budget;
+        let is_tight = budget.pressure(used_bytes(budget) + size_bytes) > Pressure::None;
         while offset < size_bytes {
+            let deadline = Instant::now() + stall;
+            if let Source::Memory(spool) = source {
+                source = match self.await_client(spool, is_tight, &chunks, deadline).await {
+                    Ok(spool) => Source::Memory(spool),
+                    Err(error) => {
+                        warn!(offset, "{error}");
+                        // The client may be gone.
+                        let _ = timeout(stall, chunks.send(Err(error))).await;
+                        return;
+                    }
+                };
+            }
+
             let read;
             (read, source) = blocking(move || (source.next_chunk(), source)).await;
             let chunk = match read {
@@ -329,7 +390,7 @@ impl Service {
                 }
             };
             let read_bytes = chunk.as_ref().map_or(0, |data| data.len() as u64);
-            match timeout(stall, chunks.send(chunk)).await {
+            match timeout_at(deadline, chunks.send(chunk)).await {
                 Ok(Ok(())) => sleep(pace.pause_after(read_bytes)).await,
                 Ok(Err(_)) => return,
                 Err(_) => return warn!(offset, "{}", aborted(stall)),

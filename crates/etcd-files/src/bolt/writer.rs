@@ -25,11 +25,17 @@ type Record = (Vec<u8>, Vec<u8>);
 pub(crate) struct Bucket {
     len: usize,
     record: Arc<dyn Fn(usize) -> Record + Send + Sync>,
+    release: Option<Arc<dyn Fn(usize) + Send + Sync>>,
 }
 
 impl Bucket {
     pub(crate) fn new(len: usize, record: impl Fn(usize) -> Record + Send + Sync + 'static) -> Self {
-        Self { len, record: Arc::new(record) }
+        Self { len, record: Arc::new(record), release: None }
+    }
+
+    /// Calls `release` with the number of each record once it has been written.
+    pub(crate) fn releasing(self, release: impl Fn(usize) + Send + Sync + 'static) -> Self {
+        Self { release: Some(Arc::new(release)), ..self }
     }
 
     pub(crate) fn listed(records: impl IntoIterator<Item = (impl AsRef<[u8]>, Vec<u8>)>) -> Self {
@@ -117,6 +123,9 @@ impl Node {
         let short = |number: usize| (number as u32).to_le_bytes();
         for number in self.records.clone() {
             let (key, value) = (self.level.record)(number);
+            if let Some(release) = &self.level.release {
+                release(number);
+            }
             // The offset of the key from its element.
             let offset = (self.records.end - number) * ELEMENT_BYTES + data.len();
             data.extend_from_slice(&key);
