@@ -6,6 +6,7 @@ mod attacks;
 mod auth;
 mod backup;
 mod bootstrap;
+mod budget_start;
 mod by_hand;
 mod client;
 mod cluster_life;

@@ -170,6 +170,10 @@ impl Output for Box<dyn Output> {
 }
 
 impl ReadFile for Box<dyn ReadFile> {
+    fn view(&self) -> Option<crate::FileView> {
+        (**self).view()
+    }
+
     fn size_bytes(&self) -> io::Result<u64> {
         (**self).size_bytes()
     }

@@ -39,6 +39,7 @@ mod real;
 pub mod threads;
 
 pub use host::HostOs;
+pub use mmap::FileView;
 pub use real::{RealFile, RealOs, RealOutput, RealSegment};
 
 /// The size of a page: the unit in which unflushed writes are lost.
@@ -300,4 +301,11 @@ pub trait ReadFile: Debug + Send + Sync + 'static {
 
     /// Asks the kernel to start reading the whole file, so that later reads wait less. This is only a hint.
     fn read_ahead(&self);
+
+    /// Maps the file, which must not change meanwhile. `None` if it cannot be mapped, or a part of it cannot be read.
+    ///
+    /// Caveat: a page that is evicted and only then becomes unreadable raises SIGBUS.
+    fn view(&self) -> Option<FileView> {
+        None
+    }
 }

@@ -19,7 +19,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 
-use memmap2::{Advice, MmapMut};
+use memmap2::{Advice, Mmap, MmapMut};
 
 use crate::PAGE_BYTES;
 
@@ -37,6 +37,23 @@ const WRITE_AHEAD_BYTES: usize = 16 * PAGE_BYTES;
 const MIN_PREFAULT_BYTES: usize = 4 * PAGE_BYTES;
 
 static ZEROS: [u8; 64 * PAGE_BYTES] = [0; _];
+
+/// The contents of a file in the page cache, which the kernel can evict.
+#[derive(Debug)]
+pub struct FileView(Mmap);
+
+impl FileView {
+    pub(crate) fn new(file: &File) -> io::Result<Self> {
+        // SAFETY: callers hold the lock on the data directory, and do not change the file while they have a view of it.
+        unsafe { Mmap::map(file) }.map(Self)
+    }
+}
+
+impl AsRef<[u8]> for FileView {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
 
 /// A file that is written through its mapping and flushed by its descriptor.
 #[derive(Debug)]

@@ -410,6 +410,17 @@ impl ReadFile for RealFile {
     fn read_ahead(&self) {
         let _ = fadvise(&self.0, 0, None, Advice::WillNeed);
     }
+
+    fn view(&self) -> Option<crate::FileView> {
+        // Through the mapping, a bad sector would end the process.
+        let size_bytes = self.size_bytes().ok()?;
+        let mut buffer = vec![0; 256 << 10];
+        for offset in (0..size_bytes).step_by(buffer.len()) {
+            let count = (size_bytes - offset).min(buffer.len() as u64) as usize;
+            self.read_at(offset, &mut buffer[..count]).ok()?;
+        }
+        crate::FileView::new(&self.0).ok()
+    }
 }
 
 #[cfg(test)]

@@ -93,7 +93,7 @@ pub struct RecoveredLog {
     pub log_start: EntryId,
     /// The entries after the log start.
     pub entries: Vec<EntryMeta>,
-    /// The entries after the snapshot, with their payloads, so that startup need not read them again.
+    /// Of the entries after the snapshot: the first few megabytes, and all configurations.
     pub replay: Vec<Entry>,
     /// The last known commit index: at least the snapshot's index, at most the log's last index.
     pub committed: LogIndex,

@@ -13,7 +13,7 @@
 //!
 //! A crash during recovery does not change the outcome: a cut zeroes only bytes that nothing proved durable.
 //!
-//! Caveat: each segment is read into memory as a whole: 64 MiB by default, at most 1 GiB.
+//! The state is in memory already, and the log may be far larger. So large segments are mapped, and few payloads are kept.
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -33,12 +33,18 @@ use super::segment::{
 use super::state::{LogChange, State};
 use super::summary::{Copies, Position, summary_path};
 use lograft_os::{Os, PAGE_BYTES, ReadFile};
-use lograft_types::{Entry, EntryId, EntryMeta, Identity, LogIndex, mark};
+use lograft_types::{Entry, EntryId, EntryKind, EntryMeta, Identity, LogIndex, mark};
 
 mod fit;
 mod table;
 
 use table::{Begin, Decision, Next, Role, Stop};
+
+/// The most bytes of segments that are copied into memory at a time, unless they cannot be mapped.
+pub(super) const MAX_COPIED_BYTES: u64 = 8 << 20;
+
+/// The size of the records whose entries recovery keeps. The node reads the others again when it applies them.
+const MAX_REPLAY_BYTES: u64 = 4 << 20;
 
 /// A torn write at the end of the log that recovery truncates.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,8 +62,10 @@ pub struct Repair {
 pub(super) struct Scan<F> {
     pub(super) state: State,
     pub(super) entries: Vec<EntryMeta>,
-    /// The entries that the snapshot does not cover, with their payloads.
+    /// See [`RecoveredLog::replay`](crate::RecoveredLog::replay).
     pub(super) replay: Vec<Entry>,
+    /// The size of the entry records so far that the snapshot does not cover.
+    uncovered_bytes: u64,
     pub(super) index: Index<F>,
     /// The segment with the log's end; `None` if no segment was ever started.
     pub(super) tail: Option<Tail>,
@@ -96,6 +104,7 @@ impl<F> Default for Scan<F> {
             state: State::default(),
             entries: Vec::new(),
             replay: Vec::new(),
+            uncovered_bytes: 0,
             index: Index::default(),
             tail: None,
             prepared: Vec::new(),
@@ -166,7 +175,7 @@ pub(super) fn examine<O: Os>(
     for (position, probe) in probes.iter().enumerate() {
         match table::role(probe.begin, position < started, probe.proof) {
             Role::Part => {
-                let image = load(os, dir, probe.header.id, Some(identity))?;
+                let image = load_as(os, dir, probe.header.id, Some(identity), Reading::View)?;
                 replay(&mut found, &image, &probes[position + 1..], snapshot.index)?;
             }
             Role::Prepared => found.prepared.push((probe.header, None)),
@@ -244,16 +253,25 @@ pub(super) fn load<O: Os>(
     id: u64,
     identity: Option<Identity>,
 ) -> Result<Image<O::File>, LogError> {
-    load_up_to(os, dir, id, identity, u64::MAX)
+    load_as(os, dir, id, identity, Reading::Copy)
 }
 
-/// Like [`load`], but reads at most `max_bytes` of the segment.
-fn load_up_to<O: Os>(
+/// How to read a segment.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reading {
+    /// Only the first [`HEAD_BYTES`].
+    Head,
+    Copy,
+    /// Map it if it is large. No node may be writing it.
+    View,
+}
+
+fn load_as<O: Os>(
     os: &O,
     dir: &Path,
     id: u64,
     identity: Option<Identity>,
-    max_bytes: u64,
+    reading: Reading,
 ) -> Result<Image<O::File>, LogError> {
     let path = segment_path(dir, id);
     let file = os.open(&path).map_err(LogError::io("open", &path))?;
@@ -262,10 +280,15 @@ fn load_up_to<O: Os>(
     if !(FIRST_RECORD..=MAX_SEGMENT_BYTES).contains(&size) {
         return Err(refuse("the file is too small or too large for a segment"));
     }
-    let wanted = usize::try_from(size.min(max_bytes));
-    let mut bytes = vec![0; wanted.map_err(|_| refuse("the file does not fit into memory"))?];
-    file.read_at(0, &mut bytes).map_err(LogError::io("read", &path))?;
-    let bytes = Bytes::from(bytes);
+    let view = if reading == Reading::View && size > MAX_COPIED_BYTES { file.view() } else { None };
+    let bytes = if let Some(view) = view {
+        Bytes::from_owner(view)
+    } else {
+        let wanted = usize::try_from(if reading == Reading::Head { size.min(HEAD_BYTES) } else { size });
+        let mut bytes = vec![0; wanted.map_err(|_| refuse("the file does not fit into memory"))?];
+        file.read_at(0, &mut bytes).map_err(LogError::io("read", &path))?;
+        Bytes::from(bytes)
+    };
     let header = match SegmentHeader::decode(&bytes) {
         Ok(header) => header,
         Err(HeaderDefect::Broken) => return Err(refuse("the header of the segment is corrupt")),
@@ -338,9 +361,9 @@ impl<F> Image<F> {
 /// Looks at the beginning of a segment. Reads all of it only if the start record is missing, as in the one or two
 /// segments that are prepared.
 fn probe<O: Os>(os: &O, dir: &Path, id: u64, identity: Identity) -> Result<Probe, LogError> {
-    let mut image = load_up_to(os, dir, id, Some(identity), HEAD_BYTES)?;
+    let mut image = load_as(os, dir, id, Some(identity), Reading::Head)?;
     if image.start().is_none() {
-        image = load(os, dir, id, Some(identity))?;
+        image = load_as(os, dir, id, Some(identity), Reading::View)?;
     }
     let start = image.start().map(|(start, ..)| start);
     let begin = match start {
@@ -354,7 +377,7 @@ fn probe<O: Os>(os: &O, dir: &Path, id: u64, identity: Identity) -> Result<Probe
     Ok(Probe { header: image.header, begin, start, proof, rest })
 }
 
-/// Reads the records of a started segment. Keeps the payloads of entries after `covered`.
+/// Reads the records of a started segment. The snapshot holds the entries up to `covered`.
 fn replay<F>(
     found: &mut Scan<F>,
     image: &Image<F>,
@@ -448,7 +471,7 @@ impl SegmentCursor {
                 RecordRead::Broken if image.is_zero_from(self.offset) => return (Stop::Zeros, None),
                 RecordRead::Broken => return (Stop::Broken, None),
             };
-            if let Err(reason) = self.take(found, image, &record, segment) {
+            if let Err(reason) = self.take(found, &record, segment) {
                 return (Stop::Contradiction, Some(reason));
             }
             self.advance(&record, crc);
@@ -456,13 +479,7 @@ impl SegmentCursor {
         (Stop::SegmentEnd, None)
     }
 
-    fn take<F>(
-        &self,
-        found: &mut Scan<F>,
-        image: &Image<F>,
-        record: &Record<'_>,
-        segment: u32,
-    ) -> Result<(), String> {
+    fn take<F>(&self, found: &mut Scan<F>, record: &Record<'_>, segment: u32) -> Result<(), String> {
         if record.prev_crc != self.last_crc {
             return Err(
                 "the checksum chain is broken: the record does not contain the previous record's checksum"
@@ -484,7 +501,14 @@ impl SegmentCursor {
                 let kept = found.replay.partition_point(|entry| entry.id.index < id.index);
                 found.replay.truncate(kept);
                 if id.index > self.covered {
-                    found.replay.push(Entry { id, kind, payload: image.bytes.slice_ref(record.payload) });
+                    found.uncovered_bytes += record.size_bytes();
+                    if found.uncovered_bytes <= MAX_REPLAY_BYTES || kind == EntryKind::Configuration {
+                        found.replay.push(Entry {
+                            id,
+                            kind,
+                            payload: Bytes::copy_from_slice(record.payload),
+                        });
+                    }
                 }
             }
             LogChange::Reset(log_start) => {

@@ -4,7 +4,7 @@
 //! log, so an entry that was replaced is left out even if the record that replaced it is lost. The summary itself may be
 //! old, so it is first checked against the records after it: see [`mod@reconcile`]. Nothing is changed.
 //!
-//! Caveat: all intact entries are held in memory.
+//! Caveat: the payloads of a long log stay in mapped files, but each record takes about 200 bytes of memory.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use crate::error::LogError;
 use crate::record::{
     ALIGNMENT, HEADER_BYTES, Record, RecordKind, RecordRead, SegmentStart, decode_hard_state,
 };
-use crate::recovery::{corrupt, segment_ids};
+use crate::recovery::{MAX_COPIED_BYTES, corrupt, segment_ids};
 use crate::segment::{FIRST_RECORD, MAX_SEGMENT_BYTES, SegmentHeader, seed, segment_path};
 use crate::summary::{Copies, Position, Summary, summary_path};
 
@@ -84,9 +84,12 @@ impl Salvage {
             return Err(corrupt(summary_path(dir), 0, LogIndex::ZERO, reason));
         };
         let mut segments = Segments::new();
+        let mut read_bytes = 0;
         for id in segment_ids(os, dir)? {
             let path = segment_path(dir, id);
-            let bytes = read_around_bad_sectors(os, &path).map_err(LogError::io("read", &path))?;
+            let bytes =
+                read_around_bad_sectors(os, &path, read_bytes).map_err(LogError::io("read", &path))?;
+            read_bytes += bytes.len() as u64;
             segments.insert(id, bytes);
         }
         let mut records = Vec::new();
@@ -279,9 +282,19 @@ fn find_records<'a>(
 }
 
 /// Reads a segment, with ones for the pages that cannot be read. Zeros would look like unused space.
-fn read_around_bad_sectors<O: Os>(os: &O, path: &Path) -> std::io::Result<Bytes> {
+/// `earlier_bytes` is the size of the segments before it.
+fn read_around_bad_sectors<O: Os>(os: &O, path: &Path, earlier_bytes: u64) -> std::io::Result<Bytes> {
     let file = os.open(path)?;
-    let mut bytes = vec![0; file.size_bytes()?.min(MAX_SEGMENT_BYTES) as usize];
+    let size_bytes = file.size_bytes()?.min(MAX_SEGMENT_BYTES);
+    if earlier_bytes + size_bytes > MAX_COPIED_BYTES
+        && let Some(view) = file.view()
+    {
+        let mut bytes = Bytes::from_owner(view);
+        bytes.truncate(size_bytes as usize);
+        return Ok(bytes);
+    }
+
+    let mut bytes = vec![0; size_bytes as usize];
     if file.read_at(0, &mut bytes).is_err() {
         for (page, offset) in bytes.chunks_mut(PAGE_BYTES).zip((0..).step_by(PAGE_BYTES)) {
             match file.read_at(offset, page) {

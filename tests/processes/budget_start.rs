@@ -1,0 +1,90 @@
+//! A node starts and installs snapshots within its memory limit, or says how much it needs.
+
+use lograft_harness::process::{Cluster, Node, run};
+
+const LOWEST_LIMIT_MIB: u64 = 96;
+
+fn limit_memory(node: &mut Node, mebibytes: u64) {
+    node.flags.retain(|flag| !flag.starts_with("--memory-limit="));
+    node.flags.push(format!("--memory-limit={}", mebibytes << 20));
+}
+
+async fn fill(node: &Node, mebibytes: u64) {
+    let value = "v".repeat(512 << 10);
+    for number in 0..2 * mebibytes {
+        node.eventually_sets(&format!("k{number}"), &value).await;
+    }
+}
+
+/// Writes two snapshots, so that only they hold the earlier writes.
+async fn compact(node: &Node) {
+    for value in ["older", "newest"] {
+        node.eventually_sets("marker", value).await;
+        let (code, _, errors) = run(&["snapshot", "--endpoints", &node.endpoint()]);
+        assert_eq!(code, 0, "{errors}");
+    }
+}
+
+/// Starts a node that is too small, and returns the limit that it asks for, in MiB.
+fn refused_start(node: &mut Node) -> u64 {
+    limit_memory(node, LOWEST_LIMIT_MIB);
+    node.start();
+    assert_eq!(node.wait().code(), Some(1), "{}", node.log_tail());
+    for mistake in ["is corrupt", "skipping an unusable snapshot", "to repair it"] {
+        assert!(node.logged(mistake).is_empty(), "{}", node.log_tail());
+    }
+
+    let line = node.logged("not enough memory").pop().expect("the reason");
+    let (_, rest) = line.split_once("need a limit of ").expect("the remedy");
+    rest.split(' ').next().and_then(|number| number.parse().ok()).expect("a number")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_cannot_hold_a_snapshot_names_a_limit_that_suffices() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.nodes[2].terminate();
+    fill(&cluster.nodes[0], LOWEST_LIMIT_MIB).await;
+    tokio::join!(compact(&cluster.nodes[0]), compact(&cluster.nodes[1]));
+
+    let node = &mut cluster.nodes[2];
+    let needed_mib = refused_start(node);
+    assert!(!node.logged("installing a snapshot").is_empty(), "{}", node.log_tail());
+
+    // This start finds the snapshot on its disk.
+    let snapshots = node.files("db");
+    assert_eq!(refused_start(node), needed_mib);
+    assert!(node.logged("loaded snapshot").is_empty(), "{}", node.log_tail());
+    assert_eq!(node.files("db"), snapshots);
+
+    limit_memory(node, needed_mib);
+    node.start();
+    node.eventually_gets("marker", |value| value == Some("newest")).await;
+    assert!(node.anonymous_bytes() < needed_mib << 20);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_replays_a_log_that_does_not_fit_beside_its_state() {
+    let mut cluster = Cluster::new(1);
+    limit_memory(&mut cluster.nodes[0], LOWEST_LIMIT_MIB);
+    let mut cluster = cluster.started().await;
+    let node = &mut cluster.nodes[0];
+    for _ in 0..6 {
+        fill(node, 10).await;
+    }
+    node.eventually_sets("marker", "last").await;
+    node.kill();
+
+    node.start();
+    let mut peak_bytes = 0;
+    let measure = async {
+        loop {
+            peak_bytes = node.anonymous_bytes().max(peak_bytes);
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        () = node.eventually_gets("marker", |value| value == Some("last")) => {}
+        () = measure => {}
+    }
+    assert!(peak_bytes < LOWEST_LIMIT_MIB << 20, "{} MiB", peak_bytes >> 20);
+}
