@@ -91,6 +91,8 @@ pub(crate) struct History {
 }
 
 impl History {
+    const INDEX_ENTRY_BYTES: u64 = 128;
+
     /// Returns an empty history for a store at revision `present`.
     pub(crate) fn new(settings: HistoryLine, present: Revision) -> Self {
         Self {
@@ -138,7 +140,13 @@ impl History {
 
     /// Returns the estimated memory of the index, in bytes. It is part of the state machine's rules.
     pub(crate) const fn index_bytes(&self) -> u64 {
-        self.index.len() as u64 * 128
+        self.index.len() as u64 * Self::INDEX_ENTRY_BYTES
+    }
+
+    /// Adds the memory that a changeset would take in a history.
+    pub(crate) fn tally(memory: &mut crate::StateMemory, revision: Revision, changeset: &Changeset) {
+        memory.history_bytes += changeset.size().total_bytes();
+        memory.records_bytes += index_keys(revision, changeset).count() as u64 * Self::INDEX_ENTRY_BYTES;
     }
 
     /// Returns the oldest revision from which on all values can be read.

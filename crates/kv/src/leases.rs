@@ -62,13 +62,16 @@ impl MapValue for () {
 }
 
 impl Leases {
+    /// The memory that attaching a key takes, besides a copy of the key.
+    pub(crate) const ATTACHMENT_BYTES: u64 = 64;
+
     pub(crate) fn get(&self, id: LeaseId) -> Option<&Lease> {
         self.by_id.get(&id.get().to_be_bytes()).map(|entry| &entry.lease)
     }
 
     /// The estimated memory, including the leader's timers. It is part of the state machine's rules.
     pub(crate) const fn memory_bytes(&self) -> u64 {
-        let attached_bytes = self.attached.len() as u64 * 64 + self.attached_bytes;
+        let attached_bytes = self.attached.len() as u64 * Self::ATTACHMENT_BYTES + self.attached_bytes;
         self.by_id.len() as u64 * 224 + self.size_bytes + attached_bytes
     }
 

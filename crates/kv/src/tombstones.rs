@@ -22,6 +22,9 @@ pub const MAX_TOMBSTONES: usize = 100_000;
 /// The maximum total size of the tombstones' keys in bytes, unless the history needs more. Must never change.
 pub const MAX_TOMBSTONES_BYTES: usize = 8 << 20;
 
+/// The memory of a tombstone besides its key.
+pub(crate) const TOMBSTONE_BYTES: u64 = 160;
+
 /// The tombstones of a store. Cloning is O(1).
 ///
 /// # Invariants
@@ -67,6 +70,11 @@ impl Tombstones {
     pub(crate) fn insert(&mut self, key: &[u8], revision: Revision) {
         self.by_key.insert(key, revision);
         self.by_revision.insert(&revision_key(revision, key), revision);
+        self.tally(key, revision);
+    }
+
+    /// Adds a tombstone to the sums without storing it, for verification.
+    pub(crate) fn tally(&mut self, key: &[u8], revision: Revision) {
         self.key_bytes += key.len();
         self.hash_sum = self.hash_sum.wrapping_add(tombstone_hash(key, revision));
         self.size_bytes += tombstone_line_bytes(key, revision);
@@ -74,7 +82,7 @@ impl Tombstones {
 
     /// The estimated memory. It is part of the state machine's rules.
     pub(crate) const fn memory_bytes(&self) -> u64 {
-        (self.len() * 160 + 2 * self.key_bytes) as u64
+        self.len() as u64 * TOMBSTONE_BYTES + 2 * self.key_bytes as u64
     }
 
     pub(crate) fn is_over_limit(&self) -> bool {

@@ -117,7 +117,8 @@ fn parse_plain(lines: &[u8]) -> Option<ParsedLine> {
     let value = take_field(&mut rest, "value")?;
     let metadata = take_metadata(&mut rest).filter(|_| !key.is_empty())?;
     skip(&mut rest, b"}\n")?;
-    let versioned = VersionedValue { value: Box::<[u8]>::from(value).into(), ..metadata };
+    // A decoder's buffer may be in a larger size class, and shrinking it would not move it.
+    let versioned = VersionedValue { value: Bytes::copy_from_slice(&value), ..metadata };
     let length = lines.len() - rest.len();
     Some((Line::Pair(Key::from(key), StoredValue::with_line(key, versioned, length as u64)), length))
 }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use lograft_types::Revision;
 use serde::de::IgnoredAny;
 
@@ -32,7 +33,7 @@ pub(super) fn take_change(rest: &mut &[u8]) -> Option<ChangeLine<'static>> {
         let size_bytes = u32::try_from(take_number(rest)?).ok()?;
         Before::Dropped(Metadata { size_bytes, ..Metadata::new(&take_metadata(rest)?) })
     } else {
-        let value = Box::<[u8]>::from(take_field(rest, "value")?).into();
+        let value = Bytes::copy_from_slice(&take_field(rest, "value")?);
         let versioned = VersionedValue { value, ..take_metadata(rest)? };
         let line_bytes = u32::try_from(state_start - rest.len() + "}\n".len()).ok()?;
         let stored = StoredValue::with_line(&key, versioned, line_bytes.into());

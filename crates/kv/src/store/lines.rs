@@ -32,20 +32,25 @@
 use std::hint::black_box;
 use std::ops::Bound;
 
+use bytes::Bytes;
 use lograft_types::{LeaseId, LogIndex, Revision};
 
 use super::{Pair, Store};
 use crate::auth_state::AuthState;
+use crate::capacity::StateMemory;
+use crate::effect::VersionedValue;
 use crate::history::History;
 use crate::history::changeset::{Author, Before, Changeset, Record};
 use crate::key::Key;
+use crate::leases::Leases;
 use crate::line::change::{ChangeLine, HistoryLine};
 use crate::line::parse::{LineError, parse_line};
 use crate::line::{BorrowedLine, Line, OwnedLine, SortKey};
-use crate::ordered_map::OrderedMap;
+use crate::ordered_map::{OrderedMap, Usage};
 use crate::requests::MAX_REQUESTS;
 use crate::state_hash::pair_hash;
 use crate::stored_value::StoredValue;
+use crate::tombstones::TOMBSTONE_BYTES;
 
 /// [`StoreLines::next`] stops after the line that brings its output to this many bytes.
 const FILL_BYTES: usize = 64 << 10;
@@ -203,7 +208,7 @@ impl Store {
     }
 
     /// Builds a store from its snapshot blocks. The caller must check that [`Self::state_hash`] and [`Self::len`] are
-    /// as expected.
+    /// as expected. Takes one block at a time, so that they need not all be in memory.
     ///
     /// # Errors
     /// Fails if the blocks are out of order or inconsistent, or if a key was changed after `revision`.
@@ -213,12 +218,13 @@ impl Store {
         revision: Revision,
     ) -> Result<Self, LineError> {
         let mut check = StoreCheck { keeps_records: true, ..StoreCheck::default() };
-        let blocks = blocks.into_iter().map(|block| {
-            check.add(block.check)?;
-            Ok(block.pairs)
+        let mut added = Ok(());
+        let blocks = blocks.into_iter().map_while(|block| {
+            added = check.add(block.check);
+            added.is_ok().then_some(block.pairs)
         });
-        let pairs: Vec<Vec<Pair>> = blocks.collect::<Result<_, LineError>>()?;
-        let map = OrderedMap::from_sorted(pairs.into_iter().flatten());
+        let map = OrderedMap::from_sorted(blocks.flatten());
+        added?;
         let map = map.map_err(|_| LineError::BlocksOutOfOrder)?;
         let pair_bytes = map.usage(&[], None).bytes;
         Ok(Self { map, applied, pair_bytes, ..check.finish(revision)? })
@@ -257,6 +263,8 @@ pub struct BlockCheck {
     hash_sum: u128,
     /// The total length of the pairs' lines.
     size_bytes: u64,
+    /// The total length of the keys and values.
+    pair_bytes: u64,
     keys: u64,
 }
 
@@ -299,6 +307,7 @@ impl BlockCheck {
             }
             block.hash_sum = block.hash_sum.wrapping_add(pair_hash(&key, &stored));
             block.size_bytes += length as u64;
+            block.pair_bytes += (key.len() + stored.value().len()) as u64;
             block.keys += 1;
             take((key, stored));
         }
@@ -313,9 +322,13 @@ pub struct StoreCheck {
     newest: Option<Revision>,
     /// The state built from the lines so far, without the key-value pairs.
     store: Store,
-    /// Whether to keep request records and the history in `store`. Verification does not need them, and they may be as
-    /// large as the keys.
+    /// Whether to keep request records, tombstones, the keys of leases and the history in `store`. Verification does not
+    /// need them, and they may be as large as the keys.
     keeps_records: bool,
+    /// The memory of those that `store` neither keeps nor counts.
+    omitted: StateMemory,
+    /// The total length of the keys and values.
+    pair_bytes: u64,
     /// The revision whose change lines are being read, with its author and its records so far.
     open: Option<(Revision, Author, Vec<Record>)>,
     /// The hash and length of the change lines so far.
@@ -339,13 +352,18 @@ impl StoreCheck {
         self.store.hash_sum = self.store.hash_sum.wrapping_add(next.hash_sum);
         self.store.size_bytes += next.size_bytes;
         self.keys += next.keys;
+        self.pair_bytes += next.pair_bytes;
         next.others.into_iter().try_for_each(|line| self.add_line(line))?;
         // The leases came before the keys.
         for (lease, key) in next.attached {
             if self.store.leases.get(lease).is_none() {
                 return Err(LineError::NoLease { lease });
             }
-            self.store.leases.move_key(&key, LeaseId::NONE, lease);
+            if self.keeps_records {
+                self.store.leases.move_key(&key, LeaseId::NONE, lease);
+            } else {
+                self.omitted.data_bytes += Leases::ATTACHMENT_BYTES + key.len() as u64;
+            }
         }
         Ok(())
     }
@@ -361,7 +379,11 @@ impl StoreCheck {
             Line::CompactedThrough(compacted_through) => {
                 store.tombstones.set_compacted_through(compacted_through)
             }
-            Line::Tombstone(key, revision) => store.tombstones.insert(&key, revision),
+            Line::Tombstone(key, revision) if self.keeps_records => store.tombstones.insert(&key, revision),
+            Line::Tombstone(key, revision) => {
+                store.tombstones.tally(&key, revision);
+                self.omitted.records_bytes += TOMBSTONE_BYTES;
+            }
             Line::LeaseClock(clock_ms) => store.leases.set_clock(clock_ms),
             Line::Lease(id, lease) => store.leases.put(id, lease),
             Line::ExpiredRequests(user, through) => store.requests.set_expired_through(user, through),
@@ -400,7 +422,16 @@ impl StoreCheck {
         let open =
             self.open.as_mut().filter(|(open, _, records)| (*open, records.len()) == (revision, op as usize));
         let (_, _, records) = open.ok_or(LineError::History { revision })?;
-        records.push(record.into_owned());
+        let mut record = record.into_owned();
+        // One revision may have deleted all values of the store.
+        if !self.keeps_records
+            && op > 0
+            && let Before::Retained { stored, .. } = &mut record.before
+        {
+            self.omitted.history_bytes += stored.value().len() as u64;
+            *stored = VersionedValue { value: Bytes::new(), ..stored.to_versioned() }.into();
+        }
+        records.push(record);
         Ok(())
     }
 
@@ -415,6 +446,8 @@ impl StoreCheck {
         }
         if self.keeps_records {
             self.store.history.load(revision, changeset);
+        } else {
+            History::tally(&mut self.omitted, revision, &changeset);
         }
         Ok(())
     }
@@ -427,6 +460,21 @@ impl StoreCheck {
     /// The feature level, which is known after the first block.
     pub const fn feature_level(&self) -> u32 {
         self.store.feature_level()
+    }
+
+    /// Returns the [`Store::memory`] of a store with the lines added so far.
+    ///
+    /// # Errors
+    /// Fails if the last revision of the history is invalid.
+    pub fn memory(mut self) -> Result<StateMemory, LineError> {
+        self.close_changeset()?;
+        let kept = self.store.memory();
+        let pairs = Usage { keys: self.keys, bytes: self.pair_bytes };
+        Ok(StateMemory {
+            data_bytes: kept.data_bytes + self.omitted.data_bytes + pairs.memory_bytes(),
+            history_bytes: self.omitted.history_bytes,
+            records_bytes: kept.records_bytes + self.omitted.records_bytes,
+        })
     }
 
     /// Returns the state hash of the lines added so far, at this revision.
