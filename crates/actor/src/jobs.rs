@@ -5,15 +5,17 @@
 use std::sync::Arc;
 
 use lograft_kv::Store;
+use lograft_node::budget::Budget;
 use lograft_node::{Effects, Event, Load};
+use lograft_storage::snapshot::SnapshotId;
 use lograft_storage::{HostOs, LogReader};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::metrics::Metrics;
 use crate::snapshot_files::SnapshotFiles;
-use crate::tasks::{blocking, done, spawn};
+use crate::tasks::{blocking, spawn};
 
 /// The capacity of the queue of results. It is small, because few jobs run at a time.
 const QUEUE_CAPACITY: usize = 16;
@@ -25,9 +27,10 @@ pub(crate) struct Jobs {
     files: SnapshotFiles,
     metrics: Arc<Metrics>,
     done: mpsc::Sender<Event>,
-    /// The latest snapshot write.
-    writing: Option<JoinHandle<()>>,
-    /// Every other job that may change a file holds a receiver.
+    memory_shortage: watch::Receiver<bool>,
+    /// Cancelled when a snapshot is installed, which makes writing or loading an older one useless.
+    superseded: CancellationToken,
+    /// Every job that may change a file or hold a store has a receiver, or is awaited by a job that has one.
     running: watch::Sender<()>,
 }
 
@@ -37,30 +40,37 @@ impl Jobs {
         reader: LogReader<HostOs>,
         files: SnapshotFiles,
         metrics: Arc<Metrics>,
+        memory_shortage: watch::Receiver<bool>,
     ) -> (Self, mpsc::Receiver<Event>) {
         let (done, results) = mpsc::channel(QUEUE_CAPACITY);
-        (Self { reader, files, metrics, done, writing: None, running: watch::Sender::default() }, results)
+        let superseded = CancellationToken::new();
+        let running = watch::Sender::default();
+        (Self { reader, files, metrics, done, memory_shortage, superseded, running }, results)
     }
 
     /// Starts the jobs in `effects` that work on the store or on snapshot files.
-    pub(crate) fn start(&mut self, effects: Effects, now: Instant) {
+    pub(crate) fn start(&mut self, effects: Effects, budget: Budget, now: Instant) {
+        if let Some(store) = effects.discarded {
+            self.discard(store);
+        }
         if let Some(order) = effects.snapshot {
             let (done, metrics) = (self.done.clone(), Arc::clone(&self.metrics));
-            let queue = done.clone();
-            let written = self.files.write(order, move || !queue.is_closed());
-            self.writing = Some(spawn(async move {
+            let shortage = self.memory_shortage.clone();
+            let written = self.files.write(order, self.is_wanted(), move || *shortage.borrow());
+            let running = self.running.subscribe();
+            spawn(async move {
                 let event = written.await;
+                drop(running);
                 metrics.snapshot_seconds.observe(now.elapsed().as_secs_f64());
                 // Ignore the error: the actor may have stopped.
                 drop(done.send(event).await);
-            }));
+            });
         }
         if let Some(entry) = effects.long_entry {
             self.spawn_job(move || Some(Event::Applied(entry.apply())));
         }
         if let Some(id) = effects.load_snapshot {
-            let files = self.files.clone();
-            self.spawn_job(move || Some(Event::SnapshotLoaded { id, store: files.load(id).map(Box::new) }));
+            self.load(id, budget);
         }
         if let Some(indexes) = effects.retained_snapshots {
             let files = self.files.clone();
@@ -69,16 +79,31 @@ impl Jobs {
                 None
             });
         }
-        if let Some(store) = effects.discarded {
-            self.discard(store);
-        }
+    }
+
+    /// Loads an installed snapshot once all earlier jobs have ended, because two states may not fit into memory.
+    fn load(&mut self, id: SnapshotId, budget: Budget) {
+        std::mem::take(&mut self.superseded).cancel();
+        let earlier = std::mem::take(&mut self.running);
+
+        let files = self.files.clone();
+        let is_wanted = self.is_wanted();
+        let job = self.job(move || files.load(id, budget, is_wanted));
+        spawn(async move {
+            earlier.closed().await;
+            job.await;
+        });
+    }
+
+    /// Returns a test whether the node still needs a snapshot job that starts now.
+    fn is_wanted(&self) -> impl Fn() -> bool + Send + use<> {
+        let queue = self.done.clone();
+        let superseded = self.superseded.clone();
+        move || !queue.is_closed() && !superseded.is_cancelled()
     }
 
     /// Waits for the jobs, and returns the files. A snapshot write gives up once the queue of results is dropped.
     pub(crate) async fn finish(self) -> SnapshotFiles {
-        if let Some(writing) = self.writing {
-            done(writing).await;
-        }
         self.running.closed().await;
         self.files
     }
@@ -118,15 +143,22 @@ impl Jobs {
 
     /// Runs `work` on a thread that may block, and passes the resulting event to the node.
     fn spawn_job(&self, work: impl FnOnce() -> Option<Event> + Send + 'static) {
+        spawn(self.job(work));
+    }
+
+    fn job<W: FnOnce() -> Option<Event> + Send + 'static>(
+        &self,
+        work: W,
+    ) -> impl Future<Output = ()> + Send + use<W> {
         let done = self.done.clone();
         let running = self.running.subscribe();
-        spawn(async move {
+        async move {
             let event = blocking(work).await;
             drop(running);
             if let Some(event) = event {
                 // Ignore the error: the actor may have stopped.
                 drop(done.send(event).await);
             }
-        });
+        }
     }
 }

@@ -219,7 +219,7 @@ impl Actor {
         // Publish the auth state before any request can be served.
         feed.publish(node.current_header(), node.store().enabled_access(), node.loaded_store());
         let (handle, clients) = NodeHandle::new(limits, Arc::clone(&feed), Arc::clone(&metrics));
-        let (jobs, job_results) = Jobs::new(reader, files, Arc::clone(&metrics));
+        let (jobs, job_results) = Jobs::new(reader, files, Arc::clone(&metrics), feed.memory_shortage());
         let actor = Self {
             identity,
             incidents: watch::Sender::new(node.incidents().clone()),
@@ -641,7 +641,7 @@ impl Actor {
         if let Some(through) = effects.compact {
             self.log.release().compact(through);
         }
-        self.jobs.start(effects, now);
+        self.jobs.start(effects, self.memory.budget(), now);
     }
 
     fn respond_to_peer(&mut self, reply_to: ReplyTo, result: PeerResult) {

@@ -1,14 +1,20 @@
 //! Finds the memory limit of the process, and measures its use.
 
+use std::time::Duration;
+
 use lograft_node::budget::{Budget, LimitSource, Pressure};
-use lograft_node::{Event, Limits};
-use lograft_os::{cgroup, process};
+use lograft_node::{Event, Limits, LoadLimit};
+use lograft_os::{cgroup, process, threads};
 use lograft_types::LogIndex;
 
 use crate::TICK_MS;
 
 /// The most ticks between two measurements, and between two readings of the limit: one second.
 const IDLE_TICKS: u32 = 1000 / TICK_MS as u32;
+
+/// A load without memory waits this many ticks for an old state to be freed. The actor notices the shortage within one
+/// second.
+const LOAD_PATIENCE_TICKS: u32 = 3 * IDLE_TICKS;
 
 /// Returns the lowest limit of the machine, the cgroup and `--memory-limit`.
 pub fn detect_budget(max_memory_bytes: Option<u64>) -> Budget {
@@ -32,6 +38,21 @@ pub fn used_bytes(budget: Budget) -> u64 {
     process::anonymous_bytes()
 }
 
+/// Returns the limit for loading a snapshot in this process.
+pub fn load_limit(budget: Budget) -> LoadLimit {
+    LoadLimit { budget, has_room }
+}
+
+fn has_room(budget: Budget) -> bool {
+    for _ in 0..LOAD_PATIENCE_TICKS {
+        if budget.pressure(used_bytes(budget)) < Pressure::Exhausted {
+            return true;
+        }
+        threads::sleep(Duration::from_millis(TICK_MS));
+    }
+    false
+}
+
 /// Measures at every tick while the state changes or memory is short, and otherwise every second.
 #[derive(Debug)]
 pub(crate) struct MemoryGauge {
@@ -50,6 +71,10 @@ impl MemoryGauge {
             due_in: 0,
             applied: LogIndex::ZERO,
         }
+    }
+
+    pub(crate) const fn budget(&self) -> Budget {
+        self.budget
     }
 
     /// Returns a measurement, if one is due after `ticks`. The files that it reads are not on a disk, and never block.

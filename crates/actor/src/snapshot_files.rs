@@ -3,13 +3,16 @@
 //! The node decides what to do (`crates/node/src/snapshots.rs`), and `crates/storage/src/snapshot` implements the
 //! steps. This module drives them. It throttles snapshot writes, so that they do not delay log flushes.
 
+use std::cell::Cell;
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
 
 use lograft_kv::Store;
-use lograft_node::{Event, RETAINED_SNAPSHOTS, SnapshotInfo, SnapshotOrder, StartState};
+use lograft_node::budget::Budget;
+use lograft_node::{Event, LoadError, RETAINED_SNAPSHOTS, SnapshotInfo, SnapshotOrder, StartState};
 use lograft_os::{Os as _, Output as _, threads};
 use lograft_storage::incidents::Incidents;
 use lograft_storage::snapshot::{
@@ -21,11 +24,15 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use crate::memory::load_limit;
+
 /// A new snapshot is read back for verification at this multiple of the write rate limit. Reads may be faster than
 /// writes because they do not delay log flushes.
 const READ_BACK_SPEEDUP: u64 = 3;
 /// The maximum number of threads that load a snapshot, so that the other cores remain free to serve requests.
 const MAX_LOAD_THREADS: usize = 4;
+/// How often the progress of loading an installed snapshot is logged.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The snapshots in a data directory. Clones refer to the same files.
 #[derive(Clone, Debug)]
@@ -43,26 +50,37 @@ impl SnapshotFiles {
     /// Loads the state from the newest valid snapshot. Removes temporary files left by interrupted work.
     ///
     /// # Errors
-    /// Fails if the directory is unreadable, or a snapshot was written by a newer version of Lograft.
+    /// Fails if the directory is unreadable, a snapshot was written by a newer version of Lograft, or the state exceeds
+    /// the budget.
     pub fn open(
         &self,
         members: &[Member],
+        budget: Budget,
         progress: &(dyn Fn(u64, u64) + Sync),
-    ) -> Result<StartState, SnapshotError> {
+    ) -> Result<StartState, LoadError> {
         snapshot::remove_leftovers(&HostOs, &self.dir)?;
         let begun = Instant::now();
+        let report = |done, total| {
+            progress(done, total);
+            ControlFlow::Continue(())
+        };
         let newest = snapshot::open_newest(&HostOs, &self.dir, self.cluster, |file| {
-            lograft_node::load_with_progress(file, load_threads(), progress)
+            match lograft_node::load_within(file, load_threads(), load_limit(budget), &report) {
+                Err(LoadError::Snapshot(error)) => Err(error),
+                // A lack of memory ends the search: the log would lead from an older snapshot to the same state.
+                loaded @ (Ok(_) | Err(LoadError::OutOfMemory(_))) => Ok(loaded),
+            }
         })?;
         let Newest { found, refused } = newest;
         for error in refused {
             // If a newer Lograft version wrote this snapshot, fail instead of falling back to an older snapshot.
             if matches!(error, SnapshotError::Newer { .. }) {
-                return Err(error);
+                return Err(error.into());
             }
             warn!(%error, "skipping an unusable snapshot; recovering from the previous snapshot and the log");
         }
         let Some((file, store)) = found else { return Ok(StartState::empty(members)) };
+        let store = store?;
         let header = file.header();
         let ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
         info!(index = header.last.index.get(), keys = header.keys, ms, "loaded snapshot");
@@ -105,18 +123,19 @@ impl SnapshotFiles {
         verified.err().filter(SnapshotError::is_permanent)
     }
 
-    /// Writes a snapshot on a dedicated thread, which starts immediately, and gives up unless `is_wanted`. Returns the
-    /// event for the node.
-    pub fn write<W: Fn() -> bool + Send + 'static>(
+    /// Writes a snapshot on a dedicated thread, which starts immediately, and gives up unless `is_wanted`. It ignores
+    /// its rate limit while `is_urgent`. Returns the event for the node.
+    pub fn write<W: Fn() -> bool + Send + 'static, U: Fn() -> bool + Send + 'static>(
         &self,
         order: SnapshotOrder,
         is_wanted: W,
-    ) -> impl Future<Output = Event> + use<W> {
+        is_urgent: U,
+    ) -> impl Future<Output = Event> + use<W, U> {
         let dir = Arc::clone(&self.dir);
         let (done, written) = oneshot::channel();
         // Ignore a send error: the actor may have stopped.
         threads::spawn_in_background("lograft-snapshot", move || {
-            drop(done.send(write(&dir, order, is_wanted)))
+            drop(done.send(write(&dir, order, is_wanted, is_urgent)))
         });
         async {
             match written.await {
@@ -159,13 +178,28 @@ impl SnapshotFiles {
         file.sync()
     }
 
-    /// Loads the store from a snapshot. Blocks while it reads the whole file.
-    ///
-    /// # Errors
-    /// Returns a description of the error if the snapshot is missing, unreadable or corrupt.
-    pub fn load(&self, id: SnapshotId) -> Result<Store, String> {
-        let loaded = self.open_file(id).and_then(|file| lograft_node::load(&file, load_threads()));
-        loaded.map_err(|error| error.to_string())
+    /// Loads an installed snapshot, and returns the event for the node; `None` unless it still `is_wanted`. Blocks while
+    /// it reads the whole file.
+    pub(crate) fn load(&self, id: SnapshotId, budget: Budget, is_wanted: impl Fn() -> bool) -> Option<Event> {
+        let logged = Cell::new(Instant::now());
+        let progress = |done: u64, total: u64| {
+            if logged.get().elapsed() >= PROGRESS_INTERVAL {
+                logged.set(Instant::now());
+                info!(percent = 100 * done / total, "loading the installed snapshot");
+            }
+            if is_wanted() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        let file = self.open_file(id).map_err(LoadError::Snapshot);
+        let loaded = file
+            .and_then(|file| lograft_node::load_within(&file, load_threads(), load_limit(budget), &progress));
+        if !is_wanted() {
+            return None;
+        }
+        Some(match loaded {
+            Ok(store) => Event::SnapshotLoaded { id, store: Ok(Box::new(store)) },
+            Err(LoadError::Snapshot(error)) => Event::SnapshotLoaded { id, store: Err(error.to_string()) },
+            Err(LoadError::OutOfMemory(error)) => Event::SnapshotTooLarge { id, error },
+        })
     }
 
     /// Deletes old snapshots, keeping those at `indexes`. Newer snapshots are also kept, because they may have been
@@ -209,6 +243,7 @@ fn write(
     dir: &Path,
     order: SnapshotOrder,
     is_wanted: impl Fn() -> bool,
+    is_urgent: impl Fn() -> bool,
 ) -> Result<SnapshotInfo, SnapshotError> {
     let SnapshotOrder { header, lines, bytes_per_second } = order;
     let writer = lograft_node::snapshot_writer(HostOs, dir, header, lograft_node::snapshot_lines(lines));
@@ -219,7 +254,9 @@ fn write(
             return Err(SnapshotError::Io { action: "write", path: dir.to_owned(), source });
         }
         let speedup = if writer.is_reading_back() { READ_BACK_SPEEDUP } else { 1 };
-        threads::sleep(pace.pause_after(bytes / speedup));
+        if !is_urgent() {
+            threads::sleep(pace.pause_after(bytes / speedup));
+        }
         Ok(())
     })?;
     Ok(SnapshotInfo::from(&file))
@@ -305,18 +342,18 @@ mod tests {
         let files = SnapshotFiles::new(dir.path(), CLUSTER);
         let older = snapshot_file(dir.path(), 3, 1);
         let newest = snapshot_file(dir.path(), 5, 1);
-        assert_eq!(files.open(&[], &|_, _| {}).unwrap().last(), newest.header().last);
+        assert_eq!(files.open(&[], Budget::default(), &|_, _| {}).unwrap().last(), newest.header().last);
 
         add_line(dir.path(), &newest, b"{\"forgotten\":1}\n");
         assert_eq!(
-            files.open(&[], &|_, _| {}).unwrap().last(),
+            files.open(&[], Budget::default(), &|_, _| {}).unwrap().last(),
             older.header().last,
             "a misplaced line makes the snapshot corrupt"
         );
 
         add_line(dir.path(), &newest, b"{\"quota\":7}\n");
-        let error = files.open(&[], &|_, _| {}).unwrap_err();
-        assert!(matches!(error, SnapshotError::Newer { .. }), "{error}");
+        let error = files.open(&[], Budget::default(), &|_, _| {}).unwrap_err();
+        assert!(matches!(error, LoadError::Snapshot(SnapshotError::Newer { .. })), "{error}");
         assert!(error.to_string().contains("use a newer lograft"), "{error}");
     }
 }

@@ -11,7 +11,7 @@ use lograft_types::{
 };
 
 use crate::applier::{AppliedEntry, Load, LongEntry};
-use crate::budget::Budget;
+use crate::budget::{Budget, OutOfMemory};
 use crate::halt::HaltReason;
 use crate::memory_monitor::MemoryReport;
 use crate::peer::{Envelope, PeerMessage, PeerRequest, PeerResponse};
@@ -149,6 +149,13 @@ pub enum Event {
         id: SnapshotId,
         /// The store loaded from the snapshot and verified against the snapshot's state hash, or the load error.
         store: Result<Box<Store>, String>,
+    },
+    /// The snapshot of [`Effects::load_snapshot`] does not fit into memory.
+    SnapshotTooLarge {
+        /// The snapshot that was read.
+        id: SnapshotId,
+        /// How much memory it needs.
+        error: OutOfMemory,
     },
     /// Sending a snapshot to a peer (see [`Effects::transfers`]) failed, so no response from the peer will arrive.
     TransferFailed {

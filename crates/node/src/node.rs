@@ -273,6 +273,7 @@ impl Node {
             Event::Applied(applied) => self.on_applied(applied, effects),
             Event::SnapshotWritten(result) => self.on_snapshot_written(result, effects),
             Event::SnapshotLoaded { id, store } => self.on_snapshot_loaded(id, store, effects),
+            Event::SnapshotTooLarge { id, error } => self.on_snapshot_too_large(id, error, effects),
             Event::TransferFailed { to, term } => self.on_transfer_failed(to, term, effects),
             Event::SnapshotCorrupt { id, reason } => self.on_snapshot_corrupt(id, reason, effects),
             Event::LogCorrupt { reason } => self.on_log_corrupt(reason, effects),

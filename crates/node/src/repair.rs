@@ -16,7 +16,7 @@
 //! decides whom to ask.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::path::{Path, PathBuf};
 
 use lograft_kv::Store;
@@ -26,8 +26,9 @@ use lograft_storage::{Evidence, Log, LogError, LogOptions, Os, Salvage};
 use lograft_types::{Entry, EntryId, EntryKind, Identity, LogIndex, Member, Membership, NodeId};
 use tracing::warn;
 
+use crate::budget::OutOfMemory;
 use crate::peer::check_payload;
-use crate::snapshot_file::{SnapshotInfo, load, verify};
+use crate::snapshot_file::{LoadError, LoadLimit, SnapshotInfo, load_within, verify};
 
 mod offer;
 mod rounds;
@@ -51,6 +52,18 @@ pub enum RepairError {
     /// An entry holds an unknown command.
     #[error("entry {0} cannot be applied: {1}")]
     UnknownCommand(EntryId, String),
+    /// The state does not fit into the memory limit.
+    #[error(transparent)]
+    OutOfMemory(OutOfMemory),
+}
+
+impl From<LoadError> for RepairError {
+    fn from(error: LoadError) -> Self {
+        match error {
+            LoadError::Snapshot(error) => Self::Snapshot(error),
+            LoadError::OutOfMemory(error) => Self::OutOfMemory(error),
+        }
+    }
 }
 
 /// A repair in progress. See the [module](self).
@@ -78,6 +91,7 @@ pub struct Repair<O: Os> {
     expected: Option<IndexedHash>,
     /// Whether all voters answered the previous round, and none was the leader.
     was_leaderless: bool,
+    limit: LoadLimit,
 }
 
 impl<O: Os> Repair<O> {
@@ -123,10 +137,17 @@ impl<O: Os> Repair<O> {
             newest: Membership { index: added_index, ..first },
             expected: None,
             was_leaderless: false,
+            limit: LoadLimit::default(),
         };
         repair.find_snapshot()?;
         repair.update_newest();
         Ok(repair)
+    }
+
+    /// Limits the memory for loading a snapshot.
+    #[must_use]
+    pub fn within(self, limit: LoadLimit) -> Self {
+        Self { limit, ..self }
     }
 
     fn find_snapshot(&mut self) -> Result<(), SnapshotError> {
@@ -370,7 +391,7 @@ impl<O: Os> Repair<O> {
     /// Fails if the snapshot cannot be loaded, or an entry cannot be applied.
     pub fn replay(&self, last: LogIndex) -> Result<(Store, EntryId), RepairError> {
         let mut store = match &self.snapshot {
-            Some(file) => load(file, 1)?,
+            Some(file) => load_within(file, 1, self.limit, &|_, _| ControlFlow::Continue(()))?,
             None => Store::default(),
         };
         let mut applied = self.base();

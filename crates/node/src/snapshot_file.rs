@@ -1,8 +1,9 @@
 //! Snapshot files: loading a store from one, verifying one, and writing one with verification.
 
+use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc;
 
 use lograft_kv::{BlockCheck, LineError, Store, StoreBlock, StoreCheck, StoreLines};
 use lograft_storage::Os;
@@ -10,6 +11,37 @@ use lograft_storage::snapshot::{
     CheckLines, Lines, SnapshotBlock, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId, SnapshotWriter,
 };
 use lograft_types::EntryId;
+
+use crate::budget::{Budget, OutOfMemory};
+
+/// A load uses at most one thread for this much of the buffer memory, because each thread holds a parsed block.
+const THREAD_BUFFER_BYTES: u64 = 24 << 20;
+
+/// The memory that a process may fill by loading a snapshot. The default has no limit.
+#[derive(Clone, Copy, Debug)]
+pub struct LoadLimit {
+    /// The limit of the process.
+    pub budget: Budget,
+    /// Measures whether another block fits. It may wait for memory to be freed.
+    pub has_room: fn(Budget) -> bool,
+}
+
+impl Default for LoadLimit {
+    fn default() -> Self {
+        Self { budget: Budget::default(), has_room: |_| true }
+    }
+}
+
+/// Why a snapshot was not loaded.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    /// The file cannot be used.
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+    /// The file's checksums are valid, but its state does not fit.
+    #[error(transparent)]
+    OutOfMemory(OutOfMemory),
+}
 
 /// Describes a complete snapshot file, which has been flushed and renamed to its final name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,9 +64,14 @@ impl<O: Os> From<&SnapshotFile<O>> for SnapshotInfo {
 }
 
 /// Adapts a store's serialized lines to the callback from which a snapshot writer reads its input.
-pub fn snapshot_lines(mut lines: StoreLines) -> Lines {
+pub fn snapshot_lines(lines: StoreLines) -> Lines {
+    let mut rest = Some(lines);
     Box::new(move |out| {
-        lines.next(out);
+        let count = rest.as_mut().map_or(0, |lines| lines.next(out));
+        if count == 0 {
+            // Reading the file back must not keep the old state alive.
+            rest = None;
+        }
         Ok(())
     })
 }
@@ -45,21 +82,56 @@ pub fn snapshot_lines(mut lines: StoreLines) -> Lines {
 /// # Errors
 /// Fails if the snapshot is unreadable or corrupt, or was written by a newer version.
 pub fn load<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<Store, SnapshotError> {
-    load_with_progress(file, threads, &|_, _| {})
+    read_blocks(file, threads, WITH_PAIRS, |blocks| assemble(file, blocks))
 }
 
-/// Like [`load`], but calls `progress` with the number of blocks read and their total.
+/// Like [`load`], but stops before it exceeds `limit`. Calls `progress` with the number of blocks read and their total.
 ///
 /// # Errors
-/// Fails like [`load`].
-pub fn load_with_progress<O: Os>(
+/// Fails like [`load`], if the state does not fit, or with an I/O error if `progress` ends the load.
+pub fn load_within<O: Os>(
     file: &SnapshotFile<O>,
     threads: usize,
-    progress: &(dyn Fn(u64, u64) + Sync),
-) -> Result<Store, SnapshotError> {
-    let blocks = read_blocks(file, threads, WITH_PAIRS, progress)?;
+    limit: LoadLimit,
+    progress: &dyn Fn(u64, u64) -> ControlFlow<()>,
+) -> Result<Store, LoadError> {
+    let LoadLimit { budget, has_room } = limit;
+    let threads = threads.min((budget.buffer_bytes() / THREAD_BUFFER_BYTES) as usize);
+    let mut fits = true;
+    let loaded = read_blocks(file, threads, WITH_PAIRS, |blocks| {
+        let mut admitted = blocks.zip(0..).map(|(block, number)| {
+            fits = has_room(budget);
+            if fits && progress(number, file.blocks() as u64).is_continue() {
+                return block;
+            }
+            let source = io::Error::from(io::ErrorKind::Interrupted);
+            Err(SnapshotError::Io { action: "load", path: file.path().to_owned(), source })
+        });
+        assemble(file, &mut admitted)
+    });
+    if fits {
+        return Ok(loaded?);
+    }
+
+    let state = sum_blocks(file, 1)?.memory().map_err(|error| file.corrupt(error.to_string()))?;
+    // The size of a state is an estimate, but the present limit is known to be too low.
+    let needed_bytes = Budget::needed_bytes(state).max(budget.limit_bytes / 4 * 5);
+    Err(LoadError::OutOfMemory(OutOfMemory { needed_bytes, budget }))
+}
+
+fn assemble<O: Os>(file: &SnapshotFile<O>, blocks: Blocks<'_, StoreBlock>) -> Result<Store, SnapshotError> {
     let header = file.header();
+    let mut read = Ok(());
+    let blocks = blocks.map_while(|block| match block {
+        Ok(block) => Some(block),
+        Err(error) => {
+            read = Err(error);
+            None
+        }
+    });
     let store = Store::assemble(blocks, header.last.index, header.revision);
+    read?;
+
     let store = store.map_err(|error| file.corrupt(error.to_string()))?;
     check(file, store.len() as u64, store.state_hash())?;
     Ok(store)
@@ -70,11 +142,17 @@ pub fn load_with_progress<O: Os>(
 /// # Errors
 /// Fails if the snapshot is unreadable or corrupt, or was written by a newer version.
 pub fn verify<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<(), SnapshotError> {
-    let mut sums = StoreCheck::default();
-    for block in read_blocks(file, threads, WITHOUT_PAIRS, &|_, _| {})? {
-        sums.add(block).map_err(|error| file.corrupt(error.to_string()))?;
-    }
-    check_sums(file, sums)
+    check_sums(file, sum_blocks(file, threads)?)
+}
+
+fn sum_blocks<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<StoreCheck, SnapshotError> {
+    read_blocks(file, threads, WITHOUT_PAIRS, |blocks| {
+        let mut sums = StoreCheck::default();
+        for block in blocks {
+            sums.add(block?).map_err(|error| file.corrupt(error.to_string()))?;
+        }
+        Ok(sums)
+    })
 }
 
 /// Returns the feature level of a snapshot's state. Reads only the first block.
@@ -155,38 +233,38 @@ type Parser<T> = fn(&[u8]) -> Result<(u64, T), LineError>;
 const WITH_PAIRS: Parser<StoreBlock> = |lines| StoreBlock::parse(lines).map(|block| (block.keys(), block));
 const WITHOUT_PAIRS: Parser<BlockCheck> = |lines| BlockCheck::parse(lines).map(|block| (block.keys(), block));
 
-/// Reads and parses the blocks of a file on several threads.
-fn read_blocks<O: Os, T: Send>(
+/// The parsed blocks of a file, in order.
+type Blocks<'a, T> = &'a mut dyn Iterator<Item = Result<T, SnapshotError>>;
+
+/// Reads and parses the blocks of a file on several threads. Each is at most one block ahead of `consume`.
+fn read_blocks<O: Os, T: Send, R>(
     file: &SnapshotFile<O>,
     threads: usize,
     parser: Parser<T>,
-    progress: &(dyn Fn(u64, u64) + Sync),
-) -> Result<Vec<T>, SnapshotError> {
+    consume: impl FnOnce(Blocks<'_, T>) -> Result<R, SnapshotError>,
+) -> Result<R, SnapshotError> {
     let blocks = file.blocks();
-    let begun = AtomicU64::new(0);
-    let read = |number: usize| {
-        progress(begun.fetch_add(1, Ordering::Relaxed), blocks as u64);
-        parse(file, number, &file.read_block(number)?, parser)
-    };
-    if threads <= 1 || blocks == 1 {
-        return (0..blocks).map(read).collect();
+    let threads = threads.min(blocks);
+    let read = |number: usize| parse(file, number, &file.read_block(number)?, parser);
+    if threads <= 1 {
+        return consume(&mut (0..blocks).map(read));
     }
-    let blocks_per_thread = blocks.div_ceil(threads);
     std::thread::scope(|scope| {
         let read = &read;
-        let workers: Vec<_> = (0..blocks)
-            .step_by(blocks_per_thread)
-            .map(|first| {
-                let numbers = first..(first + blocks_per_thread).min(blocks);
-                scope.spawn(move || numbers.map(read).collect::<Result<Vec<T>, SnapshotError>>())
-            })
-            .collect();
-        let mut all = Vec::with_capacity(blocks);
-        for worker in workers {
-            let made = worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            all.extend(made?);
+        let mut queues = Vec::new();
+        for first in 0..threads {
+            let (parsed, queue) = mpsc::sync_channel(0);
+            queues.push(queue);
+            scope.spawn(move || {
+                for number in (first..blocks).step_by(threads) {
+                    if parsed.send(read(number)).is_err() {
+                        break;
+                    }
+                }
+            });
         }
-        Ok(all)
+        let receive = |number: usize| queues[number % threads].recv().expect("a parser should not panic");
+        consume(&mut (0..blocks).map(receive))
     })
 }
 

@@ -372,6 +372,16 @@ impl Snapshots {
         self.pause_ticks = RETRY_MS / config.tick_ms;
     }
 
+    /// Whether a newer snapshot was installed during the write in progress, which is then cancelled.
+    pub(crate) fn is_write_superseded(&self) -> bool {
+        let SnapshotStage::Writing { last, .. } = &self.stage else { return false };
+        self.newest().is_some_and(|newest| newest.last.index > last.index)
+    }
+
+    pub(crate) fn write_cancelled(&mut self) {
+        self.end_writing();
+    }
+
     fn end_writing(&mut self) -> (EntryId, Growth) {
         let SnapshotStage::Writing { last, before } = std::mem::replace(&mut self.stage, SnapshotStage::Idle)
         else {

@@ -7,6 +7,7 @@ use lograft_types::{Entry, EntryId, EntryKind, mark};
 use super::Node;
 use super::step::StepPayloads;
 use crate::applier::{AppliedCommand, AppliedEntry, Progress};
+use crate::budget::OutOfMemory;
 use crate::cache;
 use crate::event::Effects;
 use crate::halt::HaltReason;
@@ -153,6 +154,12 @@ impl Node {
         effects.discarded = Some(self.applier.begin_replacing(file.id));
         effects.load_snapshot = Some(file.id);
         self.snapshots.installed(*file, view!(self), &self.credit);
+    }
+
+    pub(super) fn on_snapshot_too_large(&self, id: SnapshotId, error: OutOfMemory, effects: &mut Effects) {
+        if self.applier.awaits(id) {
+            effects.halt = Some(HaltReason::OutOfMemory(error));
+        }
     }
 
     /// Handles the result of loading an installed snapshot.

@@ -45,6 +45,7 @@ impl Node {
     ) {
         match result {
             Ok(info) => self.snapshots.written(info, view!(self), &self.credit),
+            Err(_) if self.snapshots.is_write_superseded() => self.snapshots.write_cancelled(),
             Err(reason) => {
                 self.snapshots.not_written(&reason, &self.config);
                 self.fail_snapshot_requests(&reason, effects);

@@ -10,6 +10,7 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
+use lograft_actor::memory::{detect_budget, load_limit};
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_kv::Store;
 use lograft_node::{Repair, RepairError};
@@ -118,7 +119,8 @@ impl Survivor {
         };
         let newest_intact = salvage.newest_intact;
         let repair =
-            Repair::with_salvage(HostOs, dir, meta.identity(), &meta.members, meta.added_index, salvage)?;
+            Repair::with_salvage(HostOs, dir, meta.identity(), &meta.members, meta.added_index, salvage)?
+                .within(load_limit(detect_budget(None)));
         let mut newest = repair.last();
         if ambiguity == Some(Ambiguity::Entries) {
             newest = max_by_key(newest, newest_intact, |id| (id.term, id.index));
@@ -288,7 +290,7 @@ impl Recovery {
             return Ok(None);
         };
         let state = SnapshotFiles::new(dir, old.cluster_id)
-            .open(&old.members, &|_, _| {})
+            .open(&old.members, detect_budget(None), &|_, _| {})
             .map_err(RepairError::from)?;
         let last = state.files.first().ok_or_else(|| RecoverError::NoState(dir.to_owned()))?.last;
         let others = old.members.iter().filter(|member| member.id != old.node_id);

@@ -86,7 +86,7 @@ pub(super) async fn write(dir: &Path, keys: u64) -> (SnapshotFile<HostOs>, Snaps
     };
     let files = SnapshotFiles::new(dir, CLUSTER);
     let order = SnapshotOrder { header, lines: store.lines(), bytes_per_second: u64::MAX };
-    let Event::SnapshotWritten(Ok(info)) = files.write(order, || true).await else {
+    let Event::SnapshotWritten(Ok(info)) = files.write(order, || true, || false).await else {
         panic!("the disk works")
     };
     (files.open_file(info.id).expect("the snapshot was just written"), info)

@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lograft_node::StartState;
+use lograft_node::budget::Budget;
 use lograft_storage::snapshot::{self, SnapshotError, SnapshotFile};
 use lograft_storage::{Directory, FORMAT_VERSION, HostOs, Log, LogOptions, MemberState, Meta, RecoveredLog};
 use lograft_types::file::check_symlinks;
@@ -419,6 +420,7 @@ pub(super) async fn in_background<T: Send + 'static>(
 /// Opens the directory, loads the newest snapshot, and recovers and flushes the log.
 pub(super) fn open(
     options: LogOptions,
+    budget: Budget,
     directory: &mut Directory,
     progress: &(dyn Fn(u64, u64) + Sync),
 ) -> Result<OpenDirectory, StartError> {
@@ -428,7 +430,7 @@ pub(super) fn open(
     let files = SnapshotFiles::new(directory.path(), identity.cluster);
     // Read the log from disk in the background while the CPU loads the snapshot.
     let fresh = Log::refresh(HostOs, directory.path());
-    let mut start_state = files.open(&meta.members, progress)?;
+    let mut start_state = files.open(&meta.members, budget, progress)?;
     start_state.membership = start_state.membership.with_initial_members(&meta.initial_members);
     let (log, recovered) = fresh?.open(identity, options, start_state.last())?;
     directory.log_begun()?;

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use lograft_node::LoadError;
+use lograft_node::budget::OutOfMemory;
 use lograft_storage::snapshot::SnapshotError;
 use lograft_storage::{DirectoryError, LogError};
 
@@ -24,6 +26,9 @@ pub enum StartError {
     /// The snapshots cannot be loaded.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
+    /// The state does not fit into the memory limit.
+    #[error(transparent)]
+    OutOfMemory(OutOfMemory),
     /// The log cannot be used.
     #[error(transparent)]
     Log(#[from] LogError),
@@ -167,4 +172,13 @@ pub enum StartError {
         /// The error of the operating system.
         source: std::io::Error,
     },
+}
+
+impl From<LoadError> for StartError {
+    fn from(error: LoadError) -> Self {
+        match error {
+            LoadError::Snapshot(error) => Self::Snapshot(error),
+            LoadError::OutOfMemory(error) => Self::OutOfMemory(error),
+        }
+    }
 }

@@ -1,12 +1,15 @@
 //! The stage of a start in which the members [agree](crate::peer::repair::agreement) on their cluster's first state.
 
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lograft_actor::memory::load_limit;
 use lograft_actor::snapshot_files::load_threads;
 use lograft_actor::tasks::blocking;
 use lograft_config::ServerConfig;
+use lograft_node::{LoadLimit, load_within};
 use lograft_os::{process, threads};
 use lograft_storage::{Directory, HostOs, Meta, snapshot};
 use lograft_types::Member;
@@ -44,7 +47,7 @@ pub(super) async fn settle(
     let (dir, advice) =
         (directory.path(), "Restore the same URL with the same flags for every member, and start them");
     let mut stage = Stage::open(config, lifecycle, Phase::Agreeing).await?;
-    let contents = load_restored(dir, &own).await?;
+    let contents = load_restored(dir, &own, load_limit(config.limits.budget)).await?;
     let meta = match stage.agree(dir, own.clone(), contents, dir, advice).await? {
         Outcome::Own => own,
         Outcome::Other(meta) => *meta,
@@ -53,10 +56,12 @@ pub(super) async fn settle(
     Ok(directory.update(Meta { is_provisional: false, ..meta })?)
 }
 
-async fn load_restored(dir: &Path, meta: &Meta) -> Result<Contents, StartError> {
+async fn load_restored(dir: &Path, meta: &Meta, limit: LoadLimit) -> Result<Contents, StartError> {
     let index = meta.restored_from.map(|id| id.index).unwrap_or_default();
     let file = snapshot::open_at(&HostOs, dir, index, meta.cluster_id)?;
-    let store = blocking(move || lograft_node::load(&file, load_threads())).await?;
+    let store =
+        blocking(move || load_within(&file, load_threads(), limit, &|_, _| ControlFlow::Continue(())))
+            .await?;
     // A backup has only committed entries.
     let committed = store.revision();
     Ok(Contents::from_lograft(store, committed))

@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use lograft_actor::memory::load_limit;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::tasks::blocking;
 use lograft_config::ServerConfig;
-use lograft_node::Repair;
+use lograft_node::{Repair, RepairError};
 use lograft_os::clock::unix_time_ms;
 use lograft_storage::incidents::{INCIDENTS_FILE, IncidentKind, Incidents, IndexedHash, MAX_REBUILDS};
 use lograft_storage::{Directory, HostOs, LogError, Meta, Summary};
@@ -123,8 +124,9 @@ struct Startup<'a> {
 impl Startup<'_> {
     async fn load(&mut self, directory: Directory) -> (Directory, Result<OpenDirectory, StartError>) {
         let options = log_options(self.config);
+        let budget = self.config.limits.budget;
         let progress = self.lifecycle.progress(LOADING);
-        in_background(directory, move |directory| open(options, directory, &progress)).await
+        in_background(directory, move |directory| open(options, budget, directory, &progress)).await
     }
 
     async fn repair(&mut self, expected: Option<IndexedHash>, corruption: &str) -> Result<(), StartError> {
@@ -142,7 +144,7 @@ impl Startup<'_> {
             }
             Ok(repair)
         });
-        let repair = scanned.await.map_err(failed)?;
+        let repair = scanned.await.map_err(failed)?.within(load_limit(self.config.limits.budget));
         let (dialer, listed) = (
             Dialer::new(self.lifecycle.tls.peers.clone(), Some(meta.cluster_id)),
             address::listed_peers(self.config, meta),
@@ -175,6 +177,7 @@ impl Startup<'_> {
                     sleep(pause).await;
                     pause = (2 * pause).min(RETRY.1);
                 }
+                Err(RepairError::OutOfMemory(error)) => break Err(StartError::OutOfMemory(error)),
                 Err(error) => break Err(failed(error)),
             }
         };
