@@ -262,6 +262,9 @@ impl ChangeFeed {
         let known = state.present.revision;
         state.wake_affected(known, None);
         state.early.values().for_each(|alarm| alarm.ring());
+        // The feed may outlive its node, while the process loads the state again.
+        state.store = None;
+        state.before_compaction = None;
     }
 
     /// Records whether the node has a leader.
@@ -295,10 +298,29 @@ impl ChangeFeed {
         self.is_short_of_memory.send_if_modified(|known| std::mem::replace(known, is_short) != is_short);
     }
 
-    /// Follows whether the process is near its memory limit. While it is, whoever holds a clone of the store must hurry or
-    /// give it up.
+    /// Follows whether the process is near its memory limit or loads an installed snapshot. Meanwhile, whoever holds a
+    /// clone of the store must hurry or give it up.
     pub fn memory_shortage(&self) -> watch::Receiver<bool> {
         self.is_short_of_memory.subscribe()
+    }
+
+    /// Runs `work`. If there is a [shortage](Self::memory_shortage) meanwhile, drops `held` on another thread.
+    pub async fn holding<H: Send + 'static, T>(
+        &self,
+        held: &mut Option<H>,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let mut work = std::pin::pin!(work);
+        let mut shortage = self.memory_shortage();
+        let is_short = async { shortage.wait_for(|is_short| *is_short).await.is_ok() };
+        tokio::select! {
+            biased;
+            _ = is_short => {}
+            done = &mut work => return done,
+        }
+        let released = held.take();
+        crate::tasks::blocking(move || drop(released)).await;
+        work.await
     }
 
     /// Waits until the node is about to stop.

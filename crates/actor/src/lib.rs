@@ -571,7 +571,9 @@ impl Actor {
             self.jobs.discard(store);
         }
         self.feed.set_lagging(self.node.is_lagging());
-        self.feed.set_short_of_memory(self.node.memory_pressure() > lograft_node::budget::Pressure::None);
+        let is_near_limit = self.node.memory_pressure() > lograft_node::budget::Pressure::None;
+        // During an install, any clone of the store is a second state.
+        self.feed.set_short_of_memory(is_near_limit || self.node.loaded_store().is_none());
         self.publish_leader(now);
         for (token, result) in take(&mut effects.client_responses) {
             let request =

@@ -249,6 +249,11 @@ impl Uploader {
             ));
         }
 
+        let head = Head::with_state(header.last.term, &store);
+        // The target may be slow, and only a snapshot needs the store.
+        let mut store = Some(store);
+        let feed = self.node.feed();
+
         if let Some(ended) = shift.snapshot.try_join_next() {
             raise(ended);
             shift.listed = None;
@@ -256,15 +261,17 @@ impl Uploader {
         let is_idle = shift.cursor.as_ref().is_some_and(|cursor| cursor.end.revision == header.revision);
         let least_rest = if is_idle { IDLE_LISTING.min(self.retention) } else { Duration::ZERO };
         if shift.listed.is_none_or(|(listed, rest)| listed.elapsed() >= rest.max(least_rest)) {
-            self.examine(shift, &header).await?;
+            feed.holding(&mut store, self.examine(shift, &header)).await?;
         }
 
         let may_wait = !self.is_snapshot_due(shift);
-        let head = Head::with_state(header.last.term, &store);
-        let is_continued = self.send_entries(shift, &header, head, may_wait).await?;
+        let is_continued =
+            feed.holding(&mut store, self.send_entries(shift, &header, head, may_wait)).await?;
         if leads && !is_continued {
-            self.restart(shift, header, store).await?;
-        } else if self.is_snapshot_due(shift) {
+            self.restart(shift, header, store.ok_or_else(Error::short_of_memory)?).await?;
+        } else if self.is_snapshot_due(shift)
+            && let Some(store) = store
+        {
             self.start_snapshot(shift, header, store);
         }
         Ok(())

@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use lograft_actor::RequestOptions;
 use lograft_actor::snapshot_files::Pace;
+use lograft_kv::Store;
 use lograft_node::{ClientRequest, Event, RequestError, ResponseBody, Status, WriteBlocker, rehash};
 use lograft_os::clock::unix_time_ms;
 use lograft_os::threads;
 use lograft_storage::snapshot::SnapshotFile;
 use lograft_storage::{Directory, HostOs, LogReader};
-use lograft_types::Identity;
+use lograft_types::{Identity, Reason};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::warn;
@@ -157,12 +158,26 @@ impl Service {
             .await
             .map(|response| response.body)
         {
-            Ok(ResponseBody::Exported(state)) => {
-                Ok(self.paced(move |progress| rehash(state.1, progress)).await)
-            }
+            Ok(ResponseBody::Exported(state)) => self.rehash_while_memory_lasts(state.1).await,
             Err(RequestError::NothingApplied) => Ok(true),
             other => Err(other.map_or_else(Error::from, |_| Error::unexpected_response())),
         }
+    }
+
+    /// A clone keeps alive all that is overwritten meanwhile, so the check gives way, and is repeated later.
+    async fn rehash_while_memory_lasts(&self, store: Store) -> Result<bool, Error> {
+        let shortage = self.handle().feed().memory_shortage();
+        let checked = self.paced(move |progress| {
+            let mut is_short = false;
+            let is_intact = rehash(store, &mut |bytes| {
+                is_short = *shortage.borrow();
+                if is_short { ControlFlow::Break(()) } else { progress(bytes) }
+            });
+            (!is_short).then_some(is_intact)
+        });
+        checked
+            .await
+            .ok_or_else(|| Error::new(Reason::Overloaded, "this node is short of memory: try again later"))
     }
 
     async fn scrub_files(

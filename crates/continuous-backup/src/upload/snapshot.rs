@@ -104,7 +104,9 @@ async fn upload_parts(
         match part {
             Some(Ok(part)) => {
                 paths.push(series.path(&part.0));
-                put(series, part).await?;
+                let mut held = Some(lines);
+                uploader.node.feed().holding(&mut held, put(series, part)).await?;
+                lines = held.ok_or_else(Error::short_of_memory)?;
                 sleep(pace.pause_after(OBJECT_BYTES as u64)).await;
             }
             Some(Err(_)) => break false,
