@@ -639,6 +639,8 @@ fn decode_bytes(
         (Some(_), Some(_)) => Err(CommandError::Ambiguous { command, field }),
         (Some(Text(text)), None) => Ok(Some(Bytes::from(text.into_owned().into_bytes().into_boxed_slice()))),
         (None, Some(Text(base64))) => match BASE64.decode(base64.as_bytes()) {
+            // The decoder allocates up to two bytes more, which puts a round size into the next size class.
+            Ok(bytes) if bytes.len().is_multiple_of(256) => Ok(Some(Bytes::copy_from_slice(&bytes))),
             Ok(bytes) => Ok(Some(Bytes::from(bytes.into_boxed_slice()))),
             Err(error) => Err(CommandError::Base64 { field, reason: error.to_string() }),
         },
