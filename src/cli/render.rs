@@ -329,6 +329,8 @@ pub fn status(format: Format, answers: &[(String, Result<v1::StatusResponse, Err
                 "LOG BYTES",
                 "SNAPSHOT",
                 "SNAPSHOT BYTES",
+                "MEMORY",
+                "DATA",
                 "DISK",
                 "VERSION",
             ];
@@ -351,6 +353,8 @@ pub fn status(format: Format, answers: &[(String, Result<v1::StatusResponse, Err
                     answer.log_size_bytes.to_string(),
                     answer.snapshot_index.to_string(),
                     answer.snapshot_size_bytes.to_string(),
+                    answer.memory.as_ref().map(used_memory).unwrap_or_default(),
+                    answer.memory.as_ref().map(data_memory).unwrap_or_default(),
                     disk(answer, good().map(|(_, other)| other)).to_owned(),
                     answer.version.clone(),
                 ]
@@ -441,7 +445,7 @@ pub fn health(format: Format, answers: &[(String, Result<v1::HealthResponse, Err
 
 fn status_line(endpoint: &str, answer: &v1::StatusResponse) -> String {
     format!(
-        "{endpoint}, {}, {}, leader {}, term {}, last {}, commit {}, applied {}, keys {}, version {}{}\n",
+        "{endpoint}, {}, {}, leader {}, term {}, last {}, commit {}, applied {}, keys {}, {}version {}{}\n",
         answer.name,
         answer.role,
         leader_name(answer),
@@ -450,6 +454,7 @@ fn status_line(endpoint: &str, answer: &v1::StatusResponse) -> String {
         answer.commit_index,
         answer.applied_index,
         answer.keys,
+        answer.memory.as_ref().map(memory_by_purpose).unwrap_or_default(),
         answer.version,
         [
             if answer.disk_full { ", DISK FULL" } else { "" }.to_owned(),
@@ -458,6 +463,33 @@ fn status_line(endpoint: &str, answer: &v1::StatusResponse) -> String {
         ]
         .concat(),
     )
+}
+
+fn memory_by_purpose(memory: &v1::MemoryStatus) -> String {
+    format!(
+        "memory {} (data {}; history {}; records {}; buffers {}; other {}), ",
+        used_memory(memory),
+        data_memory(memory),
+        history::size(memory.history_bytes),
+        history::size(memory.records_bytes),
+        history::size(memory.buffers_bytes),
+        history::size(memory.other_bytes),
+    )
+}
+
+fn used_memory(memory: &v1::MemoryStatus) -> String {
+    size_and_limit(memory.used_bytes, memory.limit_bytes)
+}
+
+fn data_memory(memory: &v1::MemoryStatus) -> String {
+    size_and_limit(memory.data_bytes, memory.data_limit_bytes)
+}
+
+fn size_and_limit(bytes: u64, limit_bytes: u64) -> String {
+    match limit_bytes {
+        0 => history::size(bytes),
+        _ => format!("{} of {}", history::size(bytes), history::size(limit_bytes)),
+    }
 }
 
 /// The state of the continuous backup, if the node has one.

@@ -72,7 +72,8 @@ def test_members_and_verdict(page, cluster):
     page.find(".banner.ok")
     page.wait_for_text(f".member[data-key={cluster.leader()}]", "Leader")
     assert page.texts(".member h2") == NAMES
-    until("free disk and memory", lambda: len(re.findall(r"\d [KMGT]iB", page.text("#members"))) == 6)
+    until("free disk and memory", lambda: len(re.findall(r"\d [KMGT]iB", " ".join(page.texts(".member dd")))) == 6)
+    page.wait_for_text(".member .memory", "history")
     assert page.find("#events time").get_attribute("title")
 
 

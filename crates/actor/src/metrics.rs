@@ -105,7 +105,7 @@ impl Stage {
 /// A gauge derived from the status: its name, help text and getter.
 type StatusMetric = (&'static str, &'static str, fn(&Status) -> u64);
 
-const STATUS_METRICS: [StatusMetric; 15] = [
+const STATUS_METRICS: [StatusMetric; 20] = [
     ("lograft_has_leader", "Whether the node has a leader.", |status| status.leader.is_some().into()),
     ("lograft_is_leader", "Whether the node is the leader.", |status| {
         (status.leader == Some(status.header.node)).into()
@@ -129,6 +129,25 @@ const STATUS_METRICS: [StatusMetric; 15] = [
         |status| status.feature_level.into(),
     ),
     ("lograft_disk_full", "Whether writes are refused for lack of space.", |status| status.disk_full.into()),
+    ("lograft_memory_limit_bytes", "The node's memory limit.", |status| status.memory.budget.limit_bytes),
+    ("lograft_memory_used_bytes", "The memory of the process, without pages of files.", |status| {
+        status.memory.used_bytes
+    }),
+    (
+        "lograft_memory_capacity_bytes",
+        "What the cluster allows for data, history and records; 0 for no limit.",
+        |status| status.memory.capacity.memory_bytes,
+    ),
+    (
+        "lograft_memory_data_limit_bytes",
+        "The memory of the data from which on it cannot grow; 0 for no limit.",
+        |status| status.memory.capacity.data_limit_bytes().unwrap_or(0),
+    ),
+    (
+        "lograft_memory_withheld_bytes",
+        "How far this node has lowered its capacity, because it is short of memory.",
+        |status| status.memory.own.nominal_bytes - status.memory.own.memory_bytes,
+    ),
 ];
 
 /// The metrics of one node.

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::http::{Request, Response};
 use futures_util::future::BoxFuture;
-use lograft_service::{Admission, Error, Reason, Service};
+use lograft_service::{Error, Reason, Service};
 
 pub use etcd::gateway::GatewayInput;
 use method::Api;
@@ -43,7 +43,7 @@ impl FrontEnd {
     pub fn new(service: Service, peers: Arc<dyn PeerStatus>, etcd_version: String) -> Arc<Self> {
         service.handle().metrics().etcd().inspect(|metrics| etcd::metrics::register(metrics));
         Arc::new(Self {
-            admission: Admission::new(service.limits()),
+            admission: service.new_admission(),
             standard_services: grpc::client_port_services(service.handle().clone()),
             http: http::router(),
             service,

@@ -1,8 +1,8 @@
 //! Status, health, membership and leadership.
 //!
 //! A node is ready if it serves linearizable reads. It is healthy if it also accepts writes (has no [`WriteBlocker`]).
-//! A node with a full disk stays ready, because it must remain reachable for the reads and deletes that it still
-//! serves.
+//! A node with a full disk or memory stays ready, because it must remain reachable for the reads and deletes that it
+//! still serves.
 
 use std::fmt::Debug;
 use std::time::{Duration, SystemTime};
@@ -13,7 +13,6 @@ use lograft_actor::single_flight::SingleFlight;
 use lograft_actor::tasks::blocking;
 use lograft_kv::HistoryStatus;
 use lograft_node::{ClientRequest, Header, MemberStatus, RequestError, ResponseBody, Status, WriteBlocker};
-use lograft_os::cgroup;
 use lograft_os::clock::system_time;
 use lograft_os::file_system::{self, Usage};
 use lograft_types::uploads::BackupStatus;
@@ -22,7 +21,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::audit::AuditEvent;
 use crate::authorizer::{Freshness, Permission};
-use crate::{Error, Reply, RequestContext, Service, auth, memory, quote, validate};
+use crate::{Error, MemoryUsage, Reply, RequestContext, Service, auth, quote, validate};
 
 /// The approximate size of one member's entry in a response.
 const MEMBER_BYTES: usize = 400;
@@ -73,6 +72,8 @@ pub struct NodeStatus {
     pub node: Status,
     /// The size and extent of the history.
     pub history: HistoryStatus,
+    /// The memory besides that of the state.
+    pub memory: MemoryUsage,
     /// The continuous backup, if there is one.
     pub backup: Option<BackupStatus>,
     /// The program's version.
@@ -145,11 +146,7 @@ impl Service {
                 "passwords and tokens are accepted without TLS, so anyone on the network can read them";
             warnings.push(format!("{warning}; use https://"));
         }
-        let data = lograft_kv::Usage { keys: node.keys, bytes: node.data_bytes };
-        let history_limit_bytes = self.handle().feed().history().limit_bytes;
-        warnings.extend(
-            cgroup::memory_limit_bytes().and_then(|limit| memory::warning(limit, data, history_limit_bytes)),
-        );
+        let memory = self.memory_usage(&node);
         let latencies =
             Stage::ALL.into_iter().map(|stage| (stage, self.handle().metrics().p99(stage))).collect();
         let (version, ports) = (self.version(), self.0.environment.ports());
@@ -157,6 +154,7 @@ impl Service {
         Ok(NodeStatus {
             node,
             history,
+            memory,
             backup: self.0.environment.backup(),
             version,
             ports,

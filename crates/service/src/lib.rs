@@ -33,7 +33,7 @@ mod kv;
 mod lease;
 mod login;
 mod maintenance;
-pub mod memory;
+mod memory_usage;
 mod metrics;
 mod monitor;
 mod node_client;
@@ -55,7 +55,7 @@ pub mod validate;
 mod watch;
 mod write;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use lograft_actor::NodeHandle;
@@ -79,6 +79,7 @@ pub use kv::{DeleteRange, RangeDeleted, WriteOptions};
 pub use lease::{LeaseInfo, LeaseStatus, Listed};
 pub use login::{TokenSharing, parse_password_hash};
 pub use maintenance::{NodeSummary, PairsHash};
+pub use memory_usage::MemoryUsage;
 pub use monitor::{Event, Recording, SAMPLE_INTERVAL_MS, Sample};
 pub use offload::offload;
 pub use principal::Remote;
@@ -121,6 +122,8 @@ struct Parts {
     campaigns_end: tokio::sync::watch::Sender<bool>,
     leader_blockers: cluster::LeaderBlockers,
     quota_gauges: metrics::QuotaGauges,
+    memory_gauges: prometheus::GaugeVec,
+    admissions: Mutex<Vec<Weak<Admission>>>,
     monitor: monitor::Monitor,
     traffic: traffic::Traffic,
     scrubber: scrub::Scrubber,
@@ -174,6 +177,7 @@ impl Service {
     pub fn new(config: ServiceConfig) -> Self {
         let ServiceConfig { handle, files, audit_log, environment, version, timing } = config;
         let quota_gauges = metrics::QuotaGauges::new(handle.metrics());
+        let memory_gauges = metrics::memory_gauges(handle.metrics());
         let node = Arc::new(NodeClient::new(handle));
         let audit = Arc::new(Audit::new(audit_log, Arc::clone(&node)));
         let service = Self(Arc::new(Parts {
@@ -189,6 +193,8 @@ impl Service {
             campaigns_end: tokio::sync::watch::Sender::default(),
             leader_blockers: cluster::LeaderBlockers::default(),
             quota_gauges,
+            memory_gauges,
+            admissions: Mutex::default(),
             monitor: monitor::Monitor::default(),
             traffic: traffic::Traffic::default(),
             scrubber: scrub::Scrubber::default(),

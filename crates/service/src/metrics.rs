@@ -41,6 +41,11 @@ impl QuotaGauges {
     }
 }
 
+pub(crate) fn memory_gauges(metrics: &Metrics) -> GaugeVec {
+    let help = "Estimated memory by purpose: data, history, records, buffers and other.";
+    metrics.gauge_vec("lograft_memory_bytes", help, &["purpose"])
+}
+
 impl Service {
     /// All metrics, in the text format of Prometheus.
     ///
@@ -62,6 +67,17 @@ impl Service {
             let own = ["lograft_", "# HELP lograft_", "# TYPE lograft_"];
             let lines = text.split_inclusive('\n');
             return Ok(lines.filter(|line| !own.iter().any(|start| line.starts_with(start))).collect());
+        }
+
+        let usage = self.memory_usage(&status);
+        for (purpose, bytes) in [
+            ("data", status.memory.state.data_bytes),
+            ("history", status.memory.state.history_bytes),
+            ("records", status.memory.state.records_bytes),
+            ("buffers", usage.buffers_bytes),
+            ("other", usage.other_bytes),
+        ] {
+            self.0.memory_gauges.with_label_values(&[purpose]).set(bytes as f64);
         }
 
         let has_quotas =

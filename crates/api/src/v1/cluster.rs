@@ -4,7 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use futures_util::future::join_all;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
-use lograft_node::{MemberStatus, WriteBlocker};
+use lograft_node::{MemberStatus, MemoryStatus, WriteBlocker};
 use lograft_proto::v1;
 use lograft_service::{BackupOptions, Error, Incident, Members, NodeStatus, PortStatus, Reply};
 use lograft_types::uploads::{BackupStatus, BackupTask};
@@ -178,7 +178,8 @@ fn member_list(reply: Reply<Members>) -> v1::MemberListResponse {
 
 /// Converts a node's own status to a Status response, without the status of the other members.
 pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
-    let NodeStatus { node, history, backup, version, ports, warnings, latencies, clock, disk_usage } = status;
+    let NodeStatus { node, history, memory, backup, version, ports, warnings, latencies, clock, disk_usage } =
+        status;
     let port = |port: PortStatus| v1::PortStatus {
         audience: port.audience.to_owned(),
         tls: port.is_tls,
@@ -233,6 +234,26 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
         others: Vec::new(),
         incidents: node.incidents.all().iter().map(incident).collect(),
         backup: backup.map(backup_status),
+        memory: Some(memory_status(node.memory, memory)),
+    }
+}
+
+fn memory_status(status: MemoryStatus, usage: lograft_service::MemoryUsage) -> v1::MemoryStatus {
+    let MemoryStatus { budget, used_bytes, state, own, capacity } = status;
+    v1::MemoryStatus {
+        limit_bytes: budget.limit_bytes,
+        limit_source: budget.source.name().to_owned(),
+        used_bytes,
+        data_bytes: state.data_bytes,
+        history_bytes: state.history_bytes,
+        records_bytes: state.records_bytes,
+        buffers_bytes: usage.buffers_bytes,
+        other_bytes: usage.other_bytes,
+        capacity_bytes: capacity.memory_bytes,
+        data_limit_bytes: capacity.data_limit_bytes().unwrap_or(0),
+        own_data_limit_bytes: lograft_kv::Capacity::new(own.nominal_bytes).data_limit_bytes().unwrap_or(0),
+        withheld_bytes: own.nominal_bytes - own.memory_bytes,
+        history_capped_by: usage.history_capped_by.unwrap_or_default().to_owned(),
     }
 }
 

@@ -116,11 +116,22 @@ function banner() {
   );
 }
 
+const sizeOf = (bytes, limit) => (limit ? `${size(bytes)} of ${size(limit)}` : size(bytes));
+
+function memoryByPurpose(memory) {
+  const rest = ["history", "records", "buffers", "other"].map((name) => `${name} ${size(memory[`${name}_bytes`])}`);
+  const state = sizeOf(memory.data_bytes + memory.history_bytes + memory.records_bytes, memory.capacity_bytes);
+  const limit = memory.limit_bytes ? `Memory limit ${size(memory.limit_bytes)} (${memory.limit_source})` : "Memory";
+  const text = `${limit}: data ${sizeOf(memory.data_bytes, memory.data_limit_bytes)}, ${rest.join(", ")}`;
+  return h("p.soft.memory", { title: `Data, history and records take ${state}` }, text);
+}
+
 function memberCard({ name, status, error, role }, sample) {
   const head = h("div.card-head", h("h2", name), badge(role));
   if (!status) return h("section.card.member.unreachable", { "data-key": name }, head, h("p.error", sentence(error)));
   const flushUs = status.p99_us.flush;
   const lag = Math.max(newestStatus().commit_index - status.applied_index, 0);
+  const memoryBytes = status.memory?.used_bytes ?? sample?.memory_bytes;
   const numbers = facts("", [
     ["Lag", plural(lag, "entry", "entries")],
     [h("span", { title: "Over the last 30 to 60 seconds" }, "Flush p99"), flushUs ? latency(flushUs) : "idle"],
@@ -132,13 +143,14 @@ function memberCard({ name, status, error, role }, sample) {
           ? "–"
           : size(sample.free_disk_bytes),
     ],
-    ["Memory", sample?.memory_bytes ? size(sample.memory_bytes) : "–"],
+    ["Memory", memoryBytes ? size(memoryBytes) : "–"],
   ]);
   const newest = status.backup?.newest_write_ms;
   const backup = newest ? h("p.soft", { title: status.backup.url }, "Newest backed-up write: ", time(newest)) : null;
   const checked = status.backup?.checked_ms;
   const check = newest ? h("p.soft", {}, "Last good check of the backup: ", checked ? time(checked) : "none yet") : null;
-  return h("section.card.member", { "data-key": name }, head, numbers, backup, check);
+  const memory = status.memory ? memoryByPurpose(status.memory) : null;
+  return h("section.card.member", { "data-key": name }, head, numbers, memory, backup, check);
 }
 
 function eventList(events) {
