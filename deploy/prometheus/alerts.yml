@@ -40,6 +40,26 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is full"
           description: "Free up disk space. Writes resume automatically."
+      - alert: LograftDataNearLimit
+        expr: max by (job) (lograft_memory_bytes{purpose="data"} / ignoring (purpose) (lograft_memory_data_limit_bytes > 0)) > 0.8
+        for: 1m
+        annotations:
+          summary: "The data takes over 80% of its memory: delete keys, or raise the memory limits"
+      - alert: LograftDataGrowing
+        expr: max by (job) (predict_linear(lograft_memory_bytes{purpose="data"}[1h], 4 * 3600) / ignoring (purpose) (lograft_memory_data_limit_bytes > 0)) > 1
+        for: 10m
+        annotations:
+          summary: "The data will fill its memory within four hours"
+      - alert: LograftMemoryFull
+        expr: max by (job) (lograft_memory_bytes{purpose="data"} / ignoring (purpose) (lograft_memory_data_limit_bytes > 0)) >= 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Writes that add data are refused: delete keys, or raise the memory limits"
+      - alert: LograftShortOfMemory
+        expr: lograft_memory_used_bytes / (lograft_memory_limit_bytes > 0) > 0.85 or lograft_memory_withheld_bytes > 0
+        for: 2m
+        annotations:
+          summary: "{{ $labels.instance }} is near its memory limit: raise the limit, or restart the node"
       - alert: LograftDiskLostData
         expr: lograft_member_data_loss_total > 0
         labels: {severity: critical}

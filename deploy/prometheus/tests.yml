@@ -116,3 +116,39 @@ tests:
         exp_alerts:
           - exp_labels: {job: stale}
             exp_annotations: {summary: "The backup has not passed its daily check, and may not be restorable"}
+  - interval: 1m
+    input_series:
+      - {series: 'lograft_memory_bytes{job="growing", purpose="data"}', values: "0+2x60"}
+      - {series: 'lograft_memory_data_limit_bytes{job="growing"}', values: "100x60"}
+      - {series: 'lograft_memory_bytes{job="steady", purpose="data"}', values: "50x60"}
+      - {series: 'lograft_memory_data_limit_bytes{job="steady"}', values: "100x60"}
+      - {series: 'lograft_memory_bytes{job="unlimited", purpose="data"}', values: "50x60"}
+      - {series: 'lograft_memory_data_limit_bytes{job="unlimited"}', values: "0x60"}
+      - {series: 'lograft_memory_bytes{job="steady", purpose="history"}', values: "0+2x60"}
+      - {series: 'lograft_memory_used_bytes{instance="n1"}', values: "70x20 90x20"}
+      - {series: 'lograft_memory_limit_bytes{instance="n1"}', values: "100x40"}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: LograftDataGrowing}
+      - eval_time: 20m
+        alertname: LograftDataGrowing
+        exp_alerts:
+          - exp_labels: {job: growing}
+            exp_annotations: {summary: "The data will fill its memory within four hours"}
+      - {eval_time: 39m, alertname: LograftDataNearLimit}
+      - eval_time: 43m
+        alertname: LograftDataNearLimit
+        exp_alerts:
+          - exp_labels: {job: growing}
+            exp_annotations: {summary: "The data takes over 80% of its memory: delete keys, or raise the memory limits"}
+      - {eval_time: 49m, alertname: LograftMemoryFull}
+      - eval_time: 50m
+        alertname: LograftMemoryFull
+        exp_alerts:
+          - exp_labels: {job: growing, severity: critical}
+            exp_annotations: {summary: "Writes that add data are refused: delete keys, or raise the memory limits"}
+      - {eval_time: 20m, alertname: LograftShortOfMemory}
+      - eval_time: 25m
+        alertname: LograftShortOfMemory
+        exp_alerts:
+          - exp_labels: {instance: n1}
+            exp_annotations: {summary: "n1 is near its memory limit: raise the limit, or restart the node"}

@@ -48,6 +48,18 @@ pub struct MemoryStatus {
     pub capacity: Capacity,
 }
 
+impl MemoryStatus {
+    /// The space quota to report to etcd's tools, beside a size of `size_bytes`; 0 if there is no quota.
+    ///
+    /// They take the difference for the room that is left, so it must not exceed what the data can still grow by. The
+    /// history adds to both numbers, because it gives way.
+    pub fn effective_quota_bytes(&self, quota_bytes: u64, size_bytes: u64) -> u64 {
+        let Some(limit_bytes) = self.capacity.data_limit_bytes() else { return quota_bytes };
+        let room_bytes = limit_bytes.saturating_sub(self.state.data_bytes);
+        quota_bytes.min(size_bytes.max(1).saturating_add(room_bytes))
+    }
+}
+
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(crate) struct MemoryMonitor {

@@ -24,6 +24,8 @@ pub struct NodeSummary {
     pub is_learner: bool,
     /// The size of the data and the history, as the space quota counts it.
     pub used_bytes: u64,
+    /// The space quota, or less if the memory will be full before; 0 without a quota.
+    pub quota_bytes: u64,
     /// The reasons for which the node rejects writes.
     pub write_blockers: Vec<WriteBlocker>,
 }
@@ -47,7 +49,15 @@ impl Service {
     pub async fn summary(&self, context: &RequestContext) -> Result<NodeSummary, Error> {
         self.0.authorizer.authorize(context, Permission::Authenticated, Freshness::Local).await?;
         let Status {
-            header, leader, commit_index, applied_index, used_bytes, write_blockers, members, ..
+            header,
+            leader,
+            commit_index,
+            applied_index,
+            used_bytes,
+            write_blockers,
+            members,
+            memory,
+            ..
         } = self.status_with_blockers().await?;
         Ok(NodeSummary {
             header,
@@ -58,6 +68,7 @@ impl Service {
                 .iter()
                 .any(|member| member.id == header.node && member.learner && member.no_auto_promote),
             used_bytes,
+            quota_bytes: memory.effective_quota_bytes(self.limits().quota_bytes, used_bytes),
             write_blockers,
         })
     }

@@ -40,6 +40,8 @@ pub struct EtcdMetrics {
     pub(crate) failed_proposals: IntCounter,
     pub(super) flushes: [Histogram; 2],
     status_gauges: [IntGauge; STATUS_METRICS.len()],
+    quota_bytes: u64,
+    quota: IntGauge,
     leader_changes: IntCounter,
     peer_round_trips: HistogramVec,
     peer_failures: IntCounterVec,
@@ -85,9 +87,6 @@ impl EtcdMetrics {
         let histograms = |name, help, labels: &[&str]| {
             registered(registry, HistogramVec::new(histogram(name, help), labels))
         };
-        // Alerts divide by the quota.
-        let quota = if quota_bytes == 0 { i64::MAX } else { quota_bytes.cast_signed() };
-        gauge("etcd_server_quota_backend_bytes", "The space quota; 2^63 if there is none.").set(quota);
         let labels = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
         let flushes = [
             ("etcd_disk_wal_fsync_duration_seconds", "Flushes of the log."),
@@ -129,6 +128,12 @@ impl EtcdMetrics {
             flushes: flushes
                 .map(|(name, help)| registered(registry, Histogram::with_opts(histogram(name, help)))),
             status_gauges: STATUS_METRICS.map(|(name, help, _)| gauge(name, help)),
+            // Alerts divide by the quota.
+            quota_bytes: if quota_bytes == 0 { i64::MAX.cast_unsigned() } else { quota_bytes },
+            quota: gauge(
+                "etcd_server_quota_backend_bytes",
+                "The space quota, or the total size plus the memory left for data if that is less.",
+            ),
             leader_changes: counter(
                 "etcd_server_leader_changes_seen_total",
                 "The number of leader changes seen by the node.",
@@ -182,6 +187,8 @@ impl EtcdMetrics {
         for (gauge, (.., value)) in self.status_gauges.iter().zip(&STATUS_METRICS) {
             gauge.set(value(status).cast_signed());
         }
+        self.quota
+            .set(status.memory.effective_quota_bytes(self.quota_bytes, status.used_bytes).cast_signed());
         self.leader_changes.inc_by(leader_changes - self.leader_changes.get());
     }
 }

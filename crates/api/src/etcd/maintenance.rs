@@ -29,7 +29,7 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
         version: call.front_end.etcd_version.clone(),
         db_size: size,
         db_size_in_use: size,
-        db_size_quota: call.limits().quota_bytes.cast_signed(),
+        db_size_quota: summary.quota_bytes.cast_signed(),
         leader: summary.leader.map_or(0, NodeId::get),
         raft_index: summary.commit_index.get(),
         raft_term: summary.header.term.get(),
