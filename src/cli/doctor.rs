@@ -130,14 +130,27 @@ fn asked(given: usize, answers: &Statuses) -> Vec<Inquiry<'_>> {
 fn check_history(status: &v1::StatusResponse) -> Option<Finding> {
     let history = status.history.as_ref().filter(|history| history.oldest_time_ms > 0)?;
     let (since, revision) = (date(history.oldest_time_ms / 1000), history.oldest_revision);
-    let text = format!("the history has all values since {since} (revision {revision})");
-    let is_short =
-        Duration::from_millis(status.clock_ms.saturating_sub(history.oldest_time_ms)) < SHORT_HISTORY;
+    let age = Duration::from_secs(status.clock_ms.saturating_sub(history.oldest_time_ms) / 1000);
     let is_full = revision > 1 && history.size_bytes > history.limit_bytes / 10 * 9;
-    Some(if is_short && is_full {
+    let cap = status.memory.as_ref().map_or("", |memory| memory.history_capped_by.as_str());
+
+    let mut text = format!("the history has all values since {since} (revision {revision})");
+    if !cap.is_empty() {
+        text += &format!(
+            "; it takes {} of the {} that the {cap} leaves, and covers {}",
+            render::history::size(history.size_bytes),
+            render::history::size(history.limit_bytes),
+            humantime::format_duration(age)
+        );
+    }
+    let remedy = match cap {
+        "memory" => "raise the voters' memory limits",
+        "quota" => "raise --quota-backend-bytes on all members",
+        _ => "raise the limit with `lograft history keep SIZE`",
+    };
+    Some(if age < SHORT_HISTORY && is_full {
         Finding::warning(format!(
-            "{text}, less than five minutes: slow watches, paginated lists and undos may fail as compacted; raise \
-             the limit with `lograft history keep SIZE`"
+            "{text}, less than five minutes: slow watches, paginated lists and undos may fail as compacted; {remedy}"
         ))
     } else {
         Finding::ok(text)

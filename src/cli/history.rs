@@ -34,7 +34,7 @@ Times are in UTC. The user is \"-\" if auth was disabled, or if a lease expired.
 const KEEP_NOTES: &str = "\
 Examples:
   lograft history keep            show the size of the history, and how far back it reaches
-  lograft history keep 1GiB       set a hard limit for the cluster; each node needs 1.3 times this in memory
+  lograft history keep 1GiB       set a hard limit for the cluster, within what memory and the quota leave
   lograft history keep default    keep the last ten minutes and some older changes: 288 MiB for small data
 
 At the limit, the prefix that uses the most loses its oldest changes first.";
@@ -377,6 +377,12 @@ fn keep(args: &KeepArgs) -> Result<(), Failure> {
         Ok(client.history_status().await?)
     };
     let status = run(status, if args.limit_bytes.is_some() { INTERRUPTED_WRITE } else { "interrupted" })?;
+    if args.limit_bytes.is_some_and(|limit_bytes| limit_bytes > status.limit_bytes) {
+        print_stderr(&format!(
+            "the limit is set, but memory or the quota leaves only {} for now: see `lograft doctor`",
+            render::size(status.limit_bytes)
+        ));
+    }
     output::print(&render::status(args.client.write_out, &status))
 }
 

@@ -75,6 +75,34 @@ async fn the_quota_refuses_writes_until_keys_are_deleted() {
 }
 
 #[tokio::test]
+async fn a_full_memory_is_announced_and_its_remedies_work() {
+    let cluster = start(1, &[("memory-limit", "128MiB")]).await;
+    let node = &cluster.nodes[0];
+    let etcd = cluster.etcd(0);
+    let status = async || {
+        etcd.call::<pb::StatusResponse>("Maintenance/Status", pb::StatusRequest::default()).await.unwrap()
+    };
+    until("the capacity is published", async || status().await.db_size_quota < 128 << 20).await;
+
+    let value = "v".repeat(500_000);
+    let mut keys = 0;
+    while status().await.errors.is_empty() {
+        etcd.put(&format!("k/{keys}"), &value, 0).await.unwrap();
+        keys += 1;
+    }
+    let full = status().await;
+    assert_eq!(full.db_size, full.db_size_quota);
+    assert!(full.errors[0].contains("NOSPACE"), "{full:?}");
+    let (_, findings) = node.doctor();
+    assert!(findings.contains("delete keys") && findings.contains("that the memory leaves"), "{findings}");
+
+    let (code, _, note) = run(&["history", "keep", "1GiB", "--endpoints", &node.endpoint()]);
+    assert!(code == 0 && note.contains("leaves only"), "{note}");
+    etcd.apply([delete("k/0")]).await;
+    until("the alarm clears", async || status().await.errors.is_empty()).await;
+}
+
+#[tokio::test]
 async fn the_history_is_compacted_automatically_also_with_auth() {
     let cluster = start(1, &[("auto-compaction-retention", "200ms")]).await;
     cluster.enable_auth().await;

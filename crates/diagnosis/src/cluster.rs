@@ -160,6 +160,7 @@ impl<'a> Cluster<'a> {
         findings.extend(self.check_clock_skew());
         findings.extend(self.check_trusted_cas("clients", "--trusted-ca-file"));
         findings.extend(self.check_trusted_cas("peers", "--peer-trusted-ca-file"));
+        findings.extend(super::memory::findings(self));
         findings.extend(Upgrade::new(self).finding());
         let running: Vec<_> = members.iter().filter_map(|member| self.member_status(member.id)).collect();
         findings.extend(super::uploads::findings(&running));
@@ -382,7 +383,7 @@ impl<'a> Cluster<'a> {
                 "{name} lags by {lag} entries: check its disk, CPU and network"
             )));
         }
-        if member.learner {
+        if member.learner && super::memory::unmet_need(self, member).is_none() {
             let vote = if member.no_auto_promote {
                 format!("promote it with `lograft member promote {name}`")
             } else {

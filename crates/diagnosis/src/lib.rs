@@ -13,6 +13,7 @@
 
 mod cluster;
 mod incidents;
+mod memory;
 mod upgrade;
 mod uploads;
 mod write_blockers;
@@ -41,6 +42,7 @@ pub const LOG_CORRUPT: &str = "A log is corrupt";
 pub const CORRUPTION: &str = "A node reports corruption";
 pub const STATES_DIFFER: &str = "The members disagree";
 pub const DISK_FULL: &str = "A disk is full";
+pub const MEMORY_FULL: &str = "Memory is full";
 pub const AUDIT_LOG: &str = "The audit log cannot be written";
 pub const BACKUP_BEHIND: &str = "The backup is behind";
 pub const DISK_SLOW: &str = "A disk is slow";

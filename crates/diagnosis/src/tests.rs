@@ -393,6 +393,36 @@ fn a_replacement_that_has_not_run_yet_is_named_once() {
 }
 
 #[test]
+fn memory_is_a_problem_only_if_the_data_or_a_member_nears_its_limit() {
+    let with_memory = |id, limit_mib: u64, data_mib: u64| {
+        let memory = v1::MemoryStatus {
+            limit_bytes: limit_mib << 20,
+            data_bytes: data_mib << 20,
+            history_bytes: (120 - data_mib) << 20,
+            data_limit_bytes: 90 << 20,
+            own_data_limit_bytes: 90 << 20,
+            ..Default::default()
+        };
+        v1::StatusResponse { memory: Some(memory), ..node(id) }
+    };
+    let uneven = [at_home(with_memory(1, 512, 1)), at_home(with_memory(2, 256, 1))];
+    assert_eq!(found(&uneven), "");
+    let findings = diagnose(&Inquiry::named(&uneven));
+    assert!(findings.iter().any(|finding| finding.text.starts_with("n2 is the smallest voter")));
+
+    let mut status = with_memory(1, 256, 80);
+    assert_found(&[at_home(status.clone())], &["Warning", "80 MiB", "beyond 90 MiB"]);
+
+    status.feature_level = 1;
+    status.memory.as_mut().unwrap().withheld_bytes = 8 << 20;
+    status.members[2].waits_for = "more memory: it needs 230 MiB".to_owned();
+    let answers = [at_home(status)];
+    assert_found(&answers, &["partly enforced", "cannot be finalized"]);
+    assert_found(&answers, &["n1 is short of memory", "restart it"]);
+    assert_found(&answers, &["learner n3", "230 MiB"]);
+}
+
+#[test]
 fn the_linked_troubleshooting_sections_exist() {
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guide/troubleshooting.md");
     let page = std::fs::read_to_string(page).unwrap();
@@ -405,6 +435,7 @@ fn the_linked_troubleshooting_sections_exist() {
         TWO_CLUSTERS,
         LOG_CORRUPT,
         DISK_FULL,
+        MEMORY_FULL,
         AUDIT_LOG,
         DISK_SLOW,
         CERTIFICATE_EXPIRED,

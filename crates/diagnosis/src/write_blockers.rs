@@ -1,6 +1,8 @@
 //! Findings for the reasons why a node rejects writes.
 
-use super::{AUDIT_LOG, COMMIT_STALLED, DISK_FULL, DISK_SLOW, Finding, STATES_DIFFER, see};
+use super::{
+    AUDIT_LOG, COMMIT_STALLED, DISK_FULL, DISK_SLOW, Finding, MEMORY_FULL, STATES_DIFFER, memory, see,
+};
 use crate::v1;
 use crate::v1::write_blocker::Reason;
 
@@ -20,8 +22,10 @@ pub(super) fn findings(name: &str, status: &v1::StatusResponse) -> Vec<Finding> 
             Reason::QuorumDiskFull => {
                 format!("{rejects}: free space on the members whose disks are full{}", see(DISK_FULL))
             }
-            Reason::MemoryFull => format!("{rejects}: delete keys, or give the smallest voter more memory"),
-            Reason::QuotaExceeded => format!("{rejects}: delete keys, or raise --quota-backend-bytes"),
+            Reason::MemoryFull => format!("{rejects}: {}{}", memory::REMEDY, see(MEMORY_FULL)),
+            Reason::QuotaExceeded => {
+                format!("{rejects}: delete keys, or raise --quota-backend-bytes on all members")
+            }
             Reason::DiskStuck => format!(
                 "the disk of {name} does not finish a flush, so {name} cannot acknowledge log entries: check that \
                  disk and its file \

@@ -1,0 +1,107 @@
+//! Findings about the members' memory. A full history is no problem, because it gives way to the data.
+
+use crate::cluster::Cluster;
+use crate::{Finding, MEMORY_FULL, see, v1};
+
+/// The share of the data limit from which on there is a warning, as in the Prometheus alert.
+const NEAR_PERCENT: u64 = 80;
+
+pub(super) const REMEDY: &str =
+    "delete keys (`lograft du` finds the largest), or raise the voters' memory limits";
+
+pub(super) fn findings(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut voters = Vec::new();
+    for member in cluster.members() {
+        let name = member.name.as_str();
+        if let Some(need) = unmet_need(cluster, member) {
+            let text = format!(
+                "the learner {name} waits for {need}; start it with such a limit, or run `lograft member remove {name}`"
+            );
+            findings.push(Finding::warning(text).for_member(name));
+        }
+
+        let Some(memory) = cluster.member_status(member.id).and_then(|status| status.memory.as_ref()) else {
+            continue;
+        };
+        findings.extend(check_shortage(name, memory));
+        if !member.learner && memory.limit_bytes > 0 {
+            voters.push((name, memory));
+        }
+    }
+
+    voters.sort_by_key(|(_, memory)| memory.limit_bytes);
+    if let [(name, smallest), .., (_, largest)] = voters.as_slice()
+        // Machines of the same type differ slightly in their memory.
+        && smallest.limit_bytes < largest.limit_bytes / 32 * 31
+    {
+        let text = format!(
+            "{name} is the smallest voter: its memory limit of {} ({}) allows the cluster {} of data",
+            mebibytes(smallest.limit_bytes),
+            smallest.limit_source,
+            mebibytes(smallest.own_data_limit_bytes)
+        );
+        findings.push(Finding::ok(text).for_member(name));
+    }
+    if let Some((name, smallest)) = voters.first() {
+        let is_unenforced = cluster.statuses().all(|status| status.feature_level == 1);
+        findings.extend(if is_unenforced {
+            Some(check_unenforced(name, smallest))
+        } else {
+            check_data(smallest)
+        });
+    }
+    findings
+}
+
+/// What a learner waits for, if that is memory. Such a learner stops, so the other members report it.
+pub(super) fn unmet_need<'a>(cluster: &Cluster<'a>, member: &v1::Member) -> Option<&'a str> {
+    let known = cluster.statuses().flat_map(|status| &status.members).filter(|known| known.id == member.id);
+    known.map(|known| known.waits_for.as_str()).find(|need| need.starts_with("more memory"))
+}
+
+fn check_shortage(name: &str, memory: &v1::MemoryStatus) -> Option<Finding> {
+    if memory.withheld_bytes == 0 {
+        return None;
+    }
+    let text = format!(
+        "{name} is short of memory, and holds {} less data and history: it uses {} of {}; if this outlasts the load, \
+         its heap is fragmented, so restart it; otherwise raise its limit{}",
+        mebibytes(memory.withheld_bytes),
+        mebibytes(memory.used_bytes),
+        mebibytes(memory.limit_bytes),
+        see(MEMORY_FULL)
+    );
+    Some(Finding::warning(text).for_member(name))
+}
+
+/// Warns of data that is near its limit. At the limit, the write blocker reports it.
+fn check_data(memory: &v1::MemoryStatus) -> Option<Finding> {
+    let near = memory.data_limit_bytes / 100 * NEAR_PERCENT..memory.data_limit_bytes;
+    if !near.contains(&memory.data_bytes) {
+        return None;
+    }
+    Some(Finding::warning(format!(
+        "the data takes {} of memory, and cannot grow beyond {}: {REMEDY}{}",
+        mebibytes(memory.data_bytes),
+        mebibytes(memory.data_limit_bytes),
+        see(MEMORY_FULL)
+    )))
+}
+
+fn check_unenforced(name: &str, memory: &v1::MemoryStatus) -> Finding {
+    let text = format!(
+        "at feature level 1, the memory budget is only partly enforced: the data takes {}, and may outgrow the {} that \
+         {name} has for it",
+        mebibytes(memory.data_bytes),
+        mebibytes(memory.own_data_limit_bytes)
+    );
+    if memory.data_bytes < memory.own_data_limit_bytes / 100 * NEAR_PERCENT {
+        return Finding::ok(text);
+    }
+    Finding::warning(format!("{text}. Beyond that, the upgrade cannot be finalized; {REMEDY}"))
+}
+
+fn mebibytes(bytes: u64) -> String {
+    format!("{} MiB", bytes >> 20)
+}
