@@ -390,13 +390,16 @@ impl Service {
             None => store.can_undo_delete(&range),
         })
         .await?;
-        // Deleting while the leader rejects other writes evicts the history.
+        // Deleting on a full disk evicts the history.
         let is_full = |blocker: &WriteBlocker| {
             matches!(blocker, WriteBlocker::DiskFull | WriteBlocker::QuorumDiskFull { .. })
         };
         let status = self.handle().status().await?;
         let at_leader = timeout_at(context.deadline, self.leader_blockers(&status)).await.unwrap_or_default();
-        Ok(fits && !status.write_blockers.iter().any(is_full) && at_leader.is_empty())
+        // The store has accounted for these two in `fits`.
+        let harmless = [WriteBlocker::MemoryFull.to_string(), WriteBlocker::QuotaExceeded.to_string()];
+        let is_harmless = |blocker: &String| harmless.iter().any(|text| blocker.ends_with(text.as_str()));
+        Ok(fits && !status.write_blockers.iter().any(is_full) && at_leader.iter().all(is_harmless))
     }
 
     /// Sets the limit of the history for the whole cluster, in bytes; 0 restores the default.

@@ -197,6 +197,7 @@ async fn the_nospace_alarm_is_listed_only_while_a_full_disk_blocks_writes() {
     for (blocker, alarms) in [
         (WriteBlocker::DiskFull, nospace),
         (WriteBlocker::QuorumDiskFull { nodes: "n2".to_owned() }, nospace),
+        (WriteBlocker::MemoryFull, nospace),
         (WriteBlocker::DiskStuck, ""),
     ] {
         api.script.report_write_blockers(vec![blocker]);

@@ -68,6 +68,8 @@ impl Failure {
             Self::Queued(_) => false,
             // Each node counts by itself, so trying the others would multiply the limit.
             Self::Status(_) if self.is_rate_limited() => false,
+            // All nodes have the same data limit.
+            Self::Status(status) if reason(status) == Some(Reason::MemoryFull) => false,
             // If one node is overloaded or at its watch limit, another node may still have capacity.
             Self::Status(status) => {
                 is_local(status) || matches!(status.code(), Code::Unavailable | Code::ResourceExhausted)
