@@ -98,6 +98,9 @@ impl Node {
                     .to_owned(),
             );
         }
+        if changes.contains(&MemberChange::FinalizeUpgrade) {
+            self.check_first_capacity()?;
+        }
         let plan = self.reconfiguration.plan(view!(self), changes)?;
         if let Plan::Change(next) = &plan
             && self.promotes_too_small(next)

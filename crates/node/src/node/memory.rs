@@ -1,6 +1,6 @@
 //! Acts on the measurements of the [`MemoryMonitor`](crate::memory_monitor::MemoryMonitor).
 
-use lograft_kv::StateMemory;
+use lograft_kv::{Capacity, StateMemory};
 use lograft_types::level::Feature;
 use tracing::{info, warn};
 
@@ -88,6 +88,23 @@ impl Node {
             growth_bytes = growth_bytes.min(nominal_bytes.saturating_sub(state.total_bytes()));
         }
         StateMemory { history_bytes: state.history_bytes + growth_bytes, ..state }
+    }
+
+    /// Fails if a finalization would introduce a data limit that is already reached.
+    pub(super) fn check_first_capacity(&self) -> Result<(), String> {
+        if Feature::Capacity.is_enabled_at(self.memberships.latest().feature_level) {
+            return Ok(());
+        }
+        let nominal_bytes = self.memory.capacity(view!(self), self.store().capacity()).nominal_bytes;
+        let data_bytes = self.store().memory().data_bytes;
+        if Capacity::new(nominal_bytes).data_limit_bytes().is_none_or(|limit_bytes| data_bytes < limit_bytes)
+        {
+            return Ok(());
+        }
+        Err(format!(
+            "writes that add data would be refused at once: delete keys, or give every voter more than {} MiB of memory",
+            Budget::needed_bytes(StateMemory { data_bytes, ..StateMemory::default() }) >> 20
+        ))
     }
 
     /// Whether applying must wait for a snapshot, which keeps alive all that later entries replace.
