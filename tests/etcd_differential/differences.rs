@@ -31,9 +31,9 @@ macro_rules! differences {
 differences! {
     /// The differences that an operator should check before replacing etcd.
     NOTABLE {
-        MEMORY: "All keys, values and history must fit into memory. Defragment has nothing to do.",
+        MEMORY: "All data must fit into memory, so NOSPACE can come before the quota. Defragment has nothing to do.",
             "Lograft serves from memory, and keeps a log and snapshots on disk.";
-        HISTORY_LIMIT: "Near the [quota](limits.md#space-quota), the oldest revisions are compacted without a Compact.",
+        HISTORY_LIMIT: "Near the [quota](limits.md#space-quota) or the memory limit, the oldest revisions are compacted without a Compact.",
             "etcd would stop all writes with NOSPACE.";
         ALARMS: "NOSPACE and CORRUPT clear themselves with their cause. A client cannot activate an alarm.",
             "Writes resume without an operator.";

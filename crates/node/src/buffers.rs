@@ -52,7 +52,7 @@ impl Limits {
             budget,
             max_pending_bytes: self.max_pending_bytes.min(pending_bytes),
             max_pending_requests: self.max_pending_requests.min(pending_requests),
-            max_watches: self.max_watches.min(bytes / (32 * KIB)),
+            max_watches: self.max_watches.min(bytes / (8 * KIB)),
             max_inflight_bytes: self.max_inflight_bytes.min(inflight_bytes),
             entry_cache_bytes: self.entry_cache_bytes.min(2 * inflight_bytes),
             max_segment_bytes: self.max_segment_bytes.min(segment_bytes),
@@ -109,7 +109,7 @@ mod tests {
 
         let small = asked.within(Budget { limit_bytes: 320 << 20, ..Budget::default() });
         assert_eq!(small.max_pending_bytes, 10 * MIB);
-        assert_eq!(small.max_watches, 2560);
+        assert_eq!(small.max_watches, 10_240);
         assert_eq!(small.max_segment_bytes, 8 << 20, "a power of two");
     }
 }
