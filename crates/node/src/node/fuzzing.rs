@@ -142,7 +142,8 @@ impl Harness {
     }
 
     fn event(&mut self, choices: &mut Unstructured<'_>) -> Event {
-        match choices.byte() % 16 {
+        let kind = choices.byte();
+        match kind % 16 {
             0 | 1 => Event::Ticks(1),
             2 | 3 => self.flush(choices),
             4 => {
@@ -172,7 +173,7 @@ impl Harness {
             _ => match choices.byte() % 8 {
                 0 => Event::StreamLost { from: peer(choices) },
                 1 => Event::LinkLost { to: peer(choices) },
-                2 => Event::Refused,
+                2 => memory(kind / 16),
                 3 => self.handshake(choices),
                 4 => self.install(choices),
                 5 => self.snapshot_written(choices),
@@ -538,6 +539,20 @@ impl Harness {
 /// A peer: a member, or a node that this one does not know.
 fn peer(choices: &mut Unstructured<'_>) -> NodeId {
     NodeId::new(2 + u64::from(choices.byte() % 5))
+}
+
+/// Generates a measurement of this node's memory or a peer's report, or else a refused message.
+fn memory(shape: u8) -> Event {
+    let budget = budget::Budget { limit_bytes: 100 << 20, ..Default::default() };
+    let sizes = [0, 1, u64::MAX];
+    match usize::from(shape) {
+        shape @ 1..=4 => Event::Memory { budget, used_bytes: [0, 85 << 20, 90 << 20, u64::MAX][shape - 1] },
+        shape @ 5..=13 => {
+            let report = MemoryReport { nominal_bytes: sizes[shape / 3 % 3], memory_bytes: sizes[shape % 3] };
+            Event::PeerMemory { envelope: envelope(NodeId::new(2)), report }
+        }
+        _ => Event::Refused,
+    }
 }
 
 fn member(id: u64) -> Member {

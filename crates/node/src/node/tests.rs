@@ -7,6 +7,7 @@ mod identity;
 mod install;
 mod leases;
 mod log_space;
+mod memory;
 mod peers;
 mod reconfiguration;
 mod replication;
