@@ -6,6 +6,7 @@ mod attacks;
 mod auth;
 mod backup;
 mod bootstrap;
+mod budget;
 mod budget_start;
 mod by_hand;
 mod client;
