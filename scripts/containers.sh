@@ -138,3 +138,88 @@ start_containers() {
     [[ -z ${LOGRAFT_CACERT:-} ]] || docker cp "$(container certificates):/var/lib/certs/admin/." "$work/certs" >/dev/null
     wait_until 20 "a leader" leader_among "${nodes[@]}"
 }
+
+# Writes that must be acknowledged through a node before it counts as serving.
+readonly WRITES=10
+
+# load NODE: sets distinct keys through that node until the stop file exists, and records the acknowledged writes. The
+# outcome of the other writes is unknown.
+load() {
+    local node=$1 number
+    for ((number = 1; ; number++)); do
+        [[ -d $work && ! -e $work/stop ]] || return 0
+        if "$lograft" set "load/$node/$number" "$node.$number" --endpoints "${endpoint[$node]}" \
+            --dial-timeout 1s --command-timeout 2s >/dev/null 2>>"$work/refused-$node"; then
+            echo "load/$node/$number" >>"$work/acknowledged-$node"
+        else
+            # An unreachable node fails at once, hundreds of times per second.
+            sleep 0.1
+        fi
+    done
+}
+
+acknowledged() { wc -l <"$work/acknowledged-$1"; }
+
+# has_acknowledged NODE COUNT: that many writes were acknowledged through that node.
+has_acknowledged() { (($(acknowledged "$1") >= $2)); }
+
+# expect_progress NODE…: each node acknowledges writes from now on.
+expect_progress() {
+    local node
+    for node in "$@"; do
+        wait_until 30 "$WRITES writes through $node" has_acknowledged "$node" "$(($(acknowledged "$node") + WRITES))"
+    done
+}
+
+# current_leader: prints the name of the leader.
+current_leader() {
+    wait_until 30 "a leader" leader_among "${nodes[@]}"
+    leader_among "${nodes[@]}"
+}
+
+# expect_all_acknowledged NODE: this node lists every acknowledged write of all nodes, with its value.
+expect_all_acknowledged() {
+    local missing
+    "$lograft" list --prefix load/ --command-timeout 20s --endpoints "${endpoint[$1]}" |
+        paste - - | sort >"$work/found"
+    sort "$work"/acknowledged-* | awk -F/ '{ print $0 "\t" $2 "." $3 }' | sort >"$work/wanted"
+    missing="$(comm -23 "$work/wanted" "$work/found")"
+    [[ -z $missing ]] || die "acknowledged writes are missing when read through $1: $missing"
+}
+
+# start_load: runs `load` on every node.
+start_load() {
+    local node
+    jobs_of_load=()
+    for node in "${nodes[@]}"; do
+        touch "$work/acknowledged-$node" "$work/refused-$node"
+        load "$node" &
+        jobs_of_load+=("$!")
+    done
+    expect_progress "${nodes[@]}"
+}
+
+# stop_load: ends the load, and reads every acknowledged write through every node.
+stop_load() {
+    local node
+    touch "$work/stop"
+    wait "${jobs_of_load[@]}"
+    wait_until 60 "equal applied indexes and state hashes" caught_up
+    caught_up
+    for node in "${nodes[@]}"; do expect_all_acknowledged "$node"; done
+}
+
+# votes NODE: whether that member is a voter and its data directory is pinned.
+votes() { "$lograft" member list --endpoints "$(all_endpoints)" | grep -q "^[0-9]*, $1, voter.*, pinned"; }
+
+all_endpoints() { echo "${endpoint[n1]},${endpoint[n2]},${endpoint[n3]}"; }
+
+# replace NODE: deletes its container and its volume, and starts a new member in its place.
+replace() {
+    local node=$1 others
+    docker rm --force "$(container "$node")" >/dev/null
+    docker volume rm "${COMPOSE_PROJECT_NAME}_$node" >/dev/null
+    mapfile -t others < <(without "$node")
+    try member replace "$node" --command-timeout 15s --endpoints "${endpoint[${others[0]}]},${endpoint[${others[1]}]}" >/dev/null
+    compose up --detach --no-deps "$node" >"$work/up.log" 2>&1 || { cat "$work/up.log" >&2; exit 1; }
+}

@@ -42,6 +42,18 @@ wait_until() {
     done
 }
 
+# sample_memory PID: prints the anonymous memory of a process in KiB, 20 times per second, until it exits.
+sample_memory() {
+    local resident shared page_kib=$(($(getconf PAGESIZE) / 1024))
+    while read -r _ resident shared _ 2>/dev/null <"/proc/$1/statm"; do
+        echo $(((resident - shared) * page_kib))
+        sleep 0.05
+    done
+}
+
+# peak_mib FILE: the largest of the samples in KiB that begin the file's lines, in MiB.
+peak_mib() { awk '$1 > peak { peak = $1 } END { print int(peak / 1024) }' "$1"; }
+
 # port_free PORT: no program listens there on this machine.
 port_free() { ! (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 
