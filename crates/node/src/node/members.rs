@@ -17,7 +17,7 @@ use crate::memberships::configuration;
 use crate::pending::{Kind, Operation, Stage, WaiterId};
 use crate::reconfiguration::Plan;
 use crate::request::RequestError;
-use crate::{client_urls, handover, identity, operator_log, reconfiguration};
+use crate::{client_urls, handover, history_eviction, identity, operator_log, reconfiguration};
 
 impl Node {
     /// On a leader: appends the cluster's first configuration, or the final one after a joint configuration, if due.
@@ -137,9 +137,12 @@ impl Node {
         if self.store().feature_level() < feature_level {
             commands.push(Command::Upgrade { feature_level });
         }
+        let capacity = self.memory.capacity(view!(self), self.store().capacity());
         if Feature::ClientUrls.is_enabled_at(feature_level) {
-            let capacity = self.memory.capacity(view!(self), self.store().capacity());
             commands.extend(client_urls::publication(view!(self), self.store(), capacity));
+        }
+        if !Feature::Capacity.is_enabled_at(feature_level) && !self.has_alarm() {
+            commands.extend(history_eviction::halve_beyond(capacity, self.store()));
         }
 
         // A leader that was rolled back during a finalization must not write a level that it does not support.
