@@ -457,6 +457,7 @@ impl Actor {
                 let timing = Timing::client(&request, origin, sent_at);
                 let open = OpenRequest { respond, permit, turn: self.turn, timing, trace };
                 let token = ClientToken(self.requests.insert(open));
+                self.memory.has_requests = true;
                 turn.sent_at.push(sent_at);
                 turn.events.push(Event::Client { token, request, timeout_ms });
             }

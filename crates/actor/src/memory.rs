@@ -53,7 +53,7 @@ fn has_room(budget: Budget) -> bool {
     false
 }
 
-/// Measures at every tick while the state changes or memory is short, and otherwise every second.
+/// Measures at every tick while the node is busy or memory is short, and otherwise every second.
 #[derive(Debug)]
 pub(crate) struct MemoryGauge {
     max_memory_bytes: Option<u64>,
@@ -61,6 +61,8 @@ pub(crate) struct MemoryGauge {
     due_in: u32,
     /// The applied index at the last measurement.
     applied: LogIndex,
+    /// Whether a client request has arrived since.
+    pub(crate) has_requests: bool,
 }
 
 impl MemoryGauge {
@@ -70,6 +72,7 @@ impl MemoryGauge {
             budget: limits.budget,
             due_in: 0,
             applied: LogIndex::ZERO,
+            has_requests: false,
         }
     }
 
@@ -85,15 +88,16 @@ impl MemoryGauge {
         self.due_in = self.due_in.saturating_sub(ticks);
         if self.due_in == 0 {
             self.due_in = IDLE_TICKS;
+            // Without a free file descriptor, nothing can be read, and a limit would seem to have gone.
             let budget = detect_budget(self.max_memory_bytes);
-            // Without a free file descriptor, no limit can be read.
-            if budget.limit_bytes > 0 {
+            if budget.limit_bytes > 0 && process::anonymous_bytes() > 0 {
                 self.budget = budget;
             }
-        } else if applied == self.applied && pressure == Pressure::None {
+        } else if applied == self.applied && pressure == Pressure::None && !self.has_requests {
             return None;
         }
         self.applied = applied;
+        self.has_requests = false;
         Some(Event::Memory { budget: self.budget, used_bytes: used_bytes(self.budget) })
     }
 }
