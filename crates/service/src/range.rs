@@ -17,7 +17,7 @@ use lograft_kv::{
     Compacted, KeyRange, KeyValue, Op, OpEffect, Operand, Page, Selection, Sort, Store, Txn, TxnEffect, Usage,
 };
 use lograft_node::Consistency;
-use lograft_node::limits::{KIB, MIB};
+use lograft_node::limits::{KIB, LARGEST_KEY_BYTES, MIB};
 use lograft_types::{Reason, Revision};
 
 use crate::admission::Work;
@@ -267,9 +267,10 @@ impl Reader {
         }
 
         if selection.sort != Sort::Key {
-            // A result with this many keys fails below, so no more need to be collected.
+            // A result with this many keys or bytes fails below, so no more need to be collected.
             let too_many = u32::try_from(self.share_bytes / PAIR_OVERHEAD_BYTES + 1).unwrap_or(u32::MAX);
             selection.limit = selection.limit.min(too_many);
+            selection.max_bytes = selection.max_bytes.min(self.share_bytes.saturating_add(LARGEST_KEY_BYTES));
         }
         let page =
             self.page(selection, revision).map_err(|Compacted| Unreadable::Compacted(range, revision))?;
