@@ -69,7 +69,7 @@ impl Node {
     fn state_fits(&self, state: StateMemory) -> bool {
         let id = self.config.identity.node;
         let is_current_learner = self.memberships.latest().learners.contains(&id)
-            && self.applier.due() == 0
+            && self.applied() == self.applier.commit()
             && self.raft.leader().is_some();
         if is_current_learner && self.memory.is_too_small(view!(self), id, self.store()) {
             return false;
