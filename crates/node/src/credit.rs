@@ -11,7 +11,7 @@ use lograft_types::{Entry, EntryKind, LogWrite, Membership, WriteSeq, mark};
 /// 256 KiB: a few thousand single-key deletes.
 const DELETES_BYTES: u64 = 256 << 10;
 
-/// The last part of [`DELETES_BYTES`], which is for operators: a few hundred commands.
+/// The last part of [`DELETES_BYTES`], which is for operators: a few hundred commands. Leases may use half of it.
 const OPERATORS_BYTES: u64 = 64 << 10;
 
 /// Tracks how many more bytes of entries the log can accept.
@@ -211,7 +211,16 @@ impl LogCredit {
 
     /// Whether an entry of `cost` bytes fits without using the end of a full log, which is reserved for operators.
     pub(crate) fn leaves_the_end(&self, cost: u64, left_bytes: u64) -> bool {
-        !self.disk_full || left_bytes.saturating_sub(cost) >= OPERATORS_BYTES.min(self.segment_bytes / 4)
+        !self.disk_full || left_bytes.saturating_sub(cost) >= self.end_bytes()
+    }
+
+    /// Like [`Self::leaves_the_end`], for the last half of that space.
+    pub(crate) fn leaves_half_the_end(&self, cost: u64, left_bytes: u64) -> bool {
+        !self.disk_full || left_bytes.saturating_sub(cost) >= self.end_bytes() / 2
+    }
+
+    fn end_bytes(&self) -> u64 {
+        OPERATORS_BYTES.min(self.segment_bytes / 4)
     }
 
     /// Sets whether the remaining space is reserved for the next snapshot. Returns whether the flag changed.

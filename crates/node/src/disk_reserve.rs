@@ -13,11 +13,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lograft_kv::{Command, CompareTarget, Key, Op, Store, Txn, UserRef};
+use lograft_kv::{AccessChange, Command, CompareTarget, Op, Store, StoredValue, Txn, UserRef};
 use lograft_types::{LeaseId, Revision, Term};
 
 /// The log space for one user's writes that are not useful: about a hundred logins.
 const ALLOWANCE_BYTES: u64 = 32 << 10;
+
+/// The log space for changes of rate limits without auth: a few dozen. They may use the end of the log.
+const RATE_LIMITS_BYTES: u64 = 8 << 10;
 
 /// The smallest shared budget: half of a log's first segment, or a few thousand deletes of small keys.
 const MIN_BUDGET_BYTES: u64 = 512 << 10;
@@ -32,7 +35,10 @@ const KEY_FACTOR: u64 = 6;
 /// How many keys of a deleted range are considered.
 const RANGE_TARGETS: usize = 16;
 
-/// How many targets are remembered for a user.
+/// How much of a key's end is hashed.
+const HASHED_KEY_BYTES: usize = 256;
+
+/// How many targets are remembered for a user, and considered in a transaction.
 const MAX_CLAIMS: usize = 4096;
 
 /// What was spent since the disk became full, in one term.
@@ -43,6 +49,8 @@ pub(crate) struct DiskReserve {
     data_bytes: u64,
     budget_bytes: u64,
     spent_bytes: u64,
+    /// The part of [`RATE_LIMITS_BYTES`] that is spent.
+    rate_limits_bytes: u64,
     accounts: BTreeMap<String, Account>,
 }
 
@@ -56,7 +64,12 @@ struct Account {
 /// Something that a command removes.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Target {
-    Key(Key),
+    /// A fingerprint, because keys can be large. A collision only makes a write count as not useful.
+    Key {
+        mod_revision: Revision,
+        size_bytes: u64,
+        hash: u32,
+    },
     Lease(LeaseId),
     HistoryBefore(Revision),
     HistoryBeyond(u64),
@@ -78,7 +91,14 @@ impl DiskReserve {
     /// less than two of them beyond its next snapshot.
     pub(crate) fn new(term: Term, store: &Store, segment_bytes: u64) -> Self {
         let budget_bytes = MIN_BUDGET_BYTES.max(segment_bytes / 2);
-        Self { term, data_bytes: data_bytes(store), budget_bytes, spent_bytes: 0, accounts: BTreeMap::new() }
+        Self {
+            term,
+            data_bytes: data_bytes(store),
+            budget_bytes,
+            spent_bytes: 0,
+            rate_limits_bytes: 0,
+            accounts: BTreeMap::new(),
+        }
     }
 
     pub(crate) const fn term(&self) -> Term {
@@ -92,6 +112,16 @@ impl DiskReserve {
         let access = store.enabled_access();
         let is_operator = access.is_none_or(|access| user.is_some_and(|user| access.is_operator(user)));
         if is_operator && access.is_some() && matches!(command.inner(), Command::Access(_)) {
+            return true;
+        }
+
+        // Without auth, the operator shares an account with the client that needs a limit.
+        let changes_limit = matches!(
+            command.inner(),
+            Command::Access(AccessChange::SetRateLimit(_) | AccessChange::RemoveRateLimit(_))
+        );
+        if is_operator && changes_limit && self.rate_limits_bytes + cost_bytes <= RATE_LIMITS_BYTES {
+            self.rate_limits_bytes += cost_bytes;
             return true;
         }
 
@@ -124,9 +154,14 @@ impl DiskReserve {
 }
 
 impl Target {
+    fn for_key(key: &[u8], stored: &StoredValue) -> Self {
+        let hash = crc32c::crc32c(&key[key.len().saturating_sub(HASHED_KEY_BYTES)..]);
+        Self::Key { mod_revision: stored.mod_revision, size_bytes: key.len() as u64, hash }
+    }
+
     fn justified_bytes(&self) -> u64 {
         match self {
-            Self::Key(key) => TARGET_BYTES + KEY_FACTOR * key.len() as u64,
+            Self::Key { size_bytes, .. } => TARGET_BYTES + KEY_FACTOR * size_bytes,
             Self::Lease(_) | Self::HistoryBefore(_) | Self::HistoryBeyond(_) => TARGET_BYTES,
         }
     }
@@ -140,11 +175,15 @@ fn data_bytes(store: &Store) -> u64 {
 fn targets(store: &Store, user: Option<&str>, command: &Command) -> BTreeSet<Target> {
     let history = store.history_status();
     let target = match command.inner() {
-        Command::Txn(txn) => return txn_targets(store, txn),
+        Command::Txn(txn) => {
+            let mut targets = Vec::new();
+            add_txn_targets(store, txn, &mut targets);
+            return targets.into_iter().collect();
+        }
         Command::Delete { key, if_mod_revision } => store
             .get(key)
             .filter(|stored| if_mod_revision.is_none_or(|wanted| wanted == stored.mod_revision))
-            .map(|_| Target::Key(Key::from(&key[..]))),
+            .map(|stored| Target::for_key(key, stored)),
         Command::Revoke { lease, .. } => store.lease_for(user, *lease).map(|_| Target::Lease(*lease)),
         Command::Compact { revision } => {
             let is_retained =
@@ -169,25 +208,47 @@ fn targets(store: &Store, user: Option<&str>, command: &Command) -> BTreeSet<Tar
     target.into_iter().collect()
 }
 
-fn txn_targets(store: &Store, txn: &Txn) -> BTreeSet<Target> {
-    let mut targets = BTreeSet::new();
+fn add_txn_targets(store: &Store, txn: &Txn, targets: &mut Vec<Target>) {
     // Comparing ranges could hold up the node, so such a transaction never counts as useful.
     let compares_ranges = txn.compare.iter().any(|compare| matches!(compare.keys, CompareTarget::Range(_)));
     if compares_ranges || txn.if_lease.is_some_and(|lease| store.lease(lease).is_none()) {
-        return targets;
+        return;
     }
     for operation in if store.compare(&txn.compare) { &txn.success } else { &txn.failure } {
+        if targets.len() >= MAX_CLAIMS {
+            return;
+        }
         match operation {
-            Op::Delete { key, .. } if store.get(key).is_some() => {
-                targets.insert(Target::Key(Key::from(&key[..])));
+            Op::Delete { key, .. } => {
+                targets.extend(store.get(key).map(|stored| Target::for_key(key, stored)))
             }
             Op::DeleteRange { range, .. } => {
-                targets
-                    .extend(store.range(range).take(RANGE_TARGETS).map(|(key, _)| Target::Key(key.into())));
+                let pairs = store.range(range).take(RANGE_TARGETS);
+                targets.extend(pairs.map(|(key, stored)| Target::for_key(key, stored)));
             }
-            Op::Txn(inner) => targets.extend(txn_targets(store, inner)),
-            Op::Delete { .. } | Op::Set { .. } | Op::Get { .. } | Op::List(_) => {}
+            Op::Txn(inner) => add_txn_targets(store, inner, targets),
+            Op::Set { .. } | Op::Get { .. } | Op::List(_) => {}
         }
     }
-    targets
+}
+
+#[cfg(test)]
+mod tests {
+    use lograft_kv::LimitedClient;
+
+    use super::*;
+
+    #[test]
+    fn without_auth_rate_limits_have_their_own_allowance() {
+        let store = Store::new();
+        let mut reserve = DiskReserve::new(Term::new(1), &store, 0);
+        let mut accepted = |command: Command| {
+            let candidate =
+                Candidate { command: &command, cost_bytes: 1024, leaves_the_end: true, is_next: true };
+            (0..100).filter(|_| reserve.try_spend(&store, candidate)).count()
+        };
+        assert_eq!(accepted(Command::Delete { key: "missing".into(), if_mod_revision: None }), 32);
+        let client = LimitedClient::Address([10_u8, 0, 0, 7].into());
+        assert_eq!(accepted(Command::Access(AccessChange::RemoveRateLimit(client))), 8);
+    }
 }

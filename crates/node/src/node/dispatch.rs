@@ -347,9 +347,10 @@ impl Node {
                 || command.only_deletes()
                 || matches!(command, Command::Bump { .. } | Command::Upgrade { .. })
                 || matches!(&command, Command::Checkpoint(checkpoint) if checkpoint.is_renewal());
-            // Clients decide how many leases expire or are renewed, so those must leave the operators' space alone. An
-            // operator's deletes need the eviction to free any space.
-            let fits = self.credit.leaves_the_end(cost, left_bytes)
+            // Clients decide how many leases expire or are renewed, so those must leave space for operators. But
+            // they go further than users' writes, or one user could cost the others their leases. An operator's deletes
+            // need the eviction to free any space.
+            let fits = self.credit.leaves_half_the_end(cost, left_bytes)
                 || matches!(
                     command,
                     Command::EvictHistory { .. } | Command::Bump { .. } | Command::Upgrade { .. }
