@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use lograft_actor::RequestOptions;
 use lograft_kv::{Access, AccessChange, Command, Login, User, UserRef};
-use lograft_node::ClientRequest;
+use lograft_node::{ClientRequest, WriteBlocker};
 use tokio::time::{sleep, timeout};
 
 use crate::Service;
@@ -157,6 +157,11 @@ impl Service {
     /// Stores the logins that would end earlier on the other members than on this one. Stops at the first failure.
     async fn store_sessions(&self) {
         let tokens: Vec<_> = lock(&self.0.sessions.0).keys().cloned().collect();
+        // On a full disk, extensions would use up the space that users need to log in and delete.
+        let is_due = tokens.iter().any(|sha256| self.due_extension(sha256).is_some());
+        if !is_due || self.lacks_disk_space().await {
+            return;
+        }
         for sha256 in tokens {
             let Some((request, used_s)) = self.due_extension(&sha256) else { continue };
             if self.handle().request(request, RequestOptions::default()).await.is_err() {
@@ -166,6 +171,15 @@ impl Service {
                 usage.next_store_s = used_s + self.login_margin_s();
             }
         }
+    }
+
+    /// Whether this node or its leader reports a full disk.
+    async fn lacks_disk_space(&self) -> bool {
+        let Ok(status) = self.handle().status().await else { return false };
+        let mut blockers = timeout(INTERVAL, self.leader_blockers(&status)).await.unwrap_or_default();
+        blockers.extend(status.write_blockers.iter().map(ToString::to_string));
+        let full = [WriteBlocker::DiskFull, WriteBlocker::QuorumDiskFull { nodes: String::new() }];
+        full.iter().any(|full| blockers.iter().any(|blocker| blocker.ends_with(&full.to_string())))
     }
 
     /// Returns the request that stores a login and the time of its last use, if that is due.
