@@ -113,4 +113,11 @@ async fn reads_and_watches_count_but_keep_alives_and_operators_calls_do_not() {
             assert_eq!(code(&node.send(protocol, &call(method, request)).await), Code::Ok, "{method}");
         }
     }
+
+    let change = call("Auth/Change", "remove_user:'nobody'");
+    until("another change is refused", async || {
+        code(&node.send(Grpc, &change).await) == Code::ResourceExhausted
+    })
+    .await;
+    node.expect::<()>(&call("Lease/Revoke", "id:7")).await;
 }

@@ -11,6 +11,9 @@ use std::time::Duration;
 use lograft_kv::{LimitedClient, RateLimit};
 use tokio::time::Instant;
 
+/// How many tokens a [`Charge::Release`] may borrow beyond those of queued requests.
+const RELEASE_TOKENS: u64 = 32;
+
 /// The buckets of all limited clients. See the [module](self).
 #[derive(Debug, Default)]
 pub struct RateLimiter {
@@ -24,6 +27,10 @@ pub struct RateLimiter {
 pub enum Charge {
     /// A request, whatever the client has written.
     Request,
+    /// A request that waits for its turn afterwards. It may borrow one second's worth of tokens.
+    QueuedRequest,
+    /// A request that releases something. It may borrow more than a queued one.
+    Release,
     /// A request that is going to write, which needs the debt of earlier writes to be paid.
     WriteRequest,
     /// Bytes to write, unless there is a debt.
@@ -95,11 +102,20 @@ impl RateLimiter {
         for client in clients {
             let Some(meter) = meters.get_mut(client) else { continue };
             match charge {
-                Charge::Request | Charge::WriteRequest => meter.requests.take(1, now),
+                Charge::Request | Charge::QueuedRequest | Charge::Release | Charge::WriteRequest => {
+                    meter.requests.take(1, now)
+                }
                 Charge::Bytes(bytes) | Charge::ForcedBytes(bytes) => meter.bytes.take(bytes, now),
             }
         }
         Ok(())
+    }
+
+    /// How long it takes until `charge` would be accepted; `None` if it would be now.
+    pub fn wait(&self, clients: &[LimitedClient], charge: Charge) -> Option<Duration> {
+        let meters = self.meters();
+        let now = Instant::now();
+        clients.iter().filter_map(|client| meters.get(client)?.wait(charge, now)).max()
     }
 
     /// Returns each limit with the number of its refusals on this node.
@@ -126,9 +142,13 @@ impl Meter {
 
     fn wait(&self, charge: Charge, now: Instant) -> Option<Duration> {
         match charge {
-            Charge::Request => self.requests.wait(now),
-            Charge::WriteRequest => self.requests.wait(now).max(self.bytes.wait(now)),
-            Charge::Bytes(_) => self.bytes.wait(now),
+            Charge::Request => self.requests.wait(0, now),
+            Charge::QueuedRequest => self.requests.wait(self.limit.requests_per_s, now),
+            Charge::Release => {
+                self.requests.wait(self.limit.requests_per_s.saturating_add(RELEASE_TOKENS), now)
+            }
+            Charge::WriteRequest => self.requests.wait(0, now).max(self.bytes.wait(0, now)),
+            Charge::Bytes(_) => self.bytes.wait(0, now),
             Charge::ForcedBytes(_) => None,
         }
     }
@@ -140,9 +160,9 @@ impl Bucket {
         rate.min(self.tokens + rate * now.saturating_duration_since(self.updated).as_secs_f64())
     }
 
-    /// The time until the bucket has a token; `None` if it has one now.
-    fn wait(&self, now: Instant) -> Option<Duration> {
-        let missing = 1.0 - self.tokens_at(now);
+    /// The time until the bucket has a token, counting `borrowed` more; `None` if it has one now.
+    fn wait(&self, borrowed: u64, now: Instant) -> Option<Duration> {
+        let missing = 1.0 - self.tokens_at(now) - borrowed as f64;
         if self.per_second == 0 || missing <= 0.0 {
             return None;
         }
@@ -180,6 +200,17 @@ mod tests {
         limiter.configure(&limits);
         advance(Duration::from_millis(500)).await;
         assert_eq!(accepted(&clients), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_leaves_a_bounded_loan_for_watches_and_another_for_releases() {
+        let limiter = RateLimiter::default();
+        let limits = [limit("a", 10, 0)];
+        limiter.configure(&limits);
+        let clients = limits.map(|limit| limit.client);
+        let accepted = |charge| (0..100).filter(|_| limiter.charge(&clients, charge).is_ok()).count();
+        assert_eq!([Charge::Request, Charge::QueuedRequest, Charge::Release].map(accepted), [10, 10, 32]);
+        assert!(limiter.wait(&clients, Charge::Request) > Some(Duration::from_secs(4)));
     }
 
     #[tokio::test(start_paused = true)]

@@ -14,10 +14,15 @@ const SPECIAL: &[(Metering, &[&str])] = &[
     // The operations and watches on these streams count instead.
     (Metering::Exempt, &["/lograft.v1.Kv/Pipeline", "/etcdserverpb.Watch/Watch"]),
     // An operator must be able to see and lift a limit, even their own.
-    (Metering::Exempt, &["/lograft.v1.Auth/Show", "getAuth", "/lograft.v1.Auth/Change", "changeAuth"]),
-    (Metering::Exempt, &["/lograft.v1.Auth/WhoAmI", "whoAmI", "/lograft.v1.Auth/Logout", "logout"]),
-    (Metering::Exempt, &["/lograft.v1.Cluster/Top", "getTop", "/lograft.v1.Cluster/Samples", "getSamples"]),
+    (Metering::ExemptForOperators, &["/lograft.v1.Auth/Show", "getAuth"]),
+    (Metering::ExemptForOperators, &["/lograft.v1.Auth/Change", "changeAuth"]),
+    (Metering::ExemptForOperators, &["/lograft.v1.Cluster/Top", "getTop"]),
+    (Metering::ExemptForOperators, &["/lograft.v1.Cluster/Samples", "getSamples"]),
+    (Metering::Exempt, &["/lograft.v1.Auth/WhoAmI", "whoAmI"]),
     (Metering::Exempt, &["/etcdserverpb.Maintenance/Status", "getCluster"]),
+    (Metering::Release, &["/lograft.v1.Lease/Revoke", "/etcdserverpb.Lease/LeaseRevoke", "revokeLease"]),
+    (Metering::Release, &["/v3lockpb.Lock/Unlock", "/v3electionpb.Election/Resign"]),
+    (Metering::Release, &["/lograft.v1.Auth/Logout", "logout"]),
     (Metering::Write, &["/lograft.v1.Kv/Set", "/etcdserverpb.KV/Put", "set"]),
     (Metering::Write, &["/lograft.v1.Kv/Txn", "/etcdserverpb.KV/Txn", "txn"]),
     (Metering::MultiWrite, &["/v3electionpb.Election/Campaign", "/v3electionpb.Election/Proclaim"]),

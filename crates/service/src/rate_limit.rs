@@ -15,8 +15,9 @@ use lograft_kv::{Command, LimitedClient};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{GaugeVec, IntCounterVec, Opts};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::authorizer::Permission;
 use crate::{Detail, Error, Reason, RequestContext, Reservation, Service};
 
 /// How long a refusal is delayed. It is shorter than the burst, so that a sequential client still reaches its rate, and
@@ -28,6 +29,10 @@ const REFUSAL_DELAY: Duration = Duration::from_millis(250);
 pub enum Metering {
     /// It does not count.
     Exempt,
+    /// It counts as a request, unless the caller is an operator. Without auth, every caller is.
+    ExemptForOperators,
+    /// It counts as a request, but may borrow tokens, because others may wait for what it releases.
+    Release,
     /// It counts as a request.
     Request,
     /// It counts as a request, and with the bytes of its only write.
@@ -67,19 +72,65 @@ impl Service {
             return Ok(());
         }
         context.metering = metering();
+        if context.metering == Metering::ExemptForOperators
+            && Permission::Operate.check(context, self.0.node.auth().as_ref()).is_err()
+        {
+            context.metering = Metering::Request;
+        }
         self.charge_request(context)
+    }
+
+    /// Counts an operator's request after all, if [`Metering::ExemptForOperators`] has exempted it.
+    ///
+    /// # Errors
+    /// Fails, after the usual delay, if a limit is exceeded.
+    pub async fn check_operator_rate(&self, context: &RequestContext) -> Result<(), Error> {
+        if context.metering != Metering::ExemptForOperators {
+            return Ok(());
+        }
+        let Err(excess) = self.rate_limiter().charge(&clients(context), Charge::Request) else {
+            return Ok(());
+        };
+        let send_at = refusal_time(context);
+        sleep_until(send_at).await;
+        Err(rate_limited(&excess, send_at))
+    }
+
+    /// Counts a request on `stream`, and waits for its turn. It borrows its token first, so that the client's later
+    /// requests cannot take it.
+    pub(crate) async fn await_rate(&self, stream: &RequestContext) {
+        let limiter = self.rate_limiter();
+        if !limiter.has_limits() {
+            return;
+        }
+        // Auth may have been enabled or disabled since the stream was opened.
+        let mut context = stream.next_request();
+        context.admitted_user =
+            self.0.authorizer.authenticate(&context.principal, context.reservation.remote()).user;
+        let clients = clients(&context);
+
+        let turn = loop {
+            let turn = limiter.wait(&clients, Charge::Request);
+            if limiter.charge(&clients, Charge::QueuedRequest).is_ok() {
+                break turn;
+            }
+            sleep(REFUSAL_DELAY).await;
+        };
+        if let Some(wait) = turn {
+            sleep(wait).await;
+        }
     }
 
     fn charge_request(&self, context: &RequestContext) -> Result<(), Box<DelayedRefusal>> {
         let charge = match context.metering {
-            Metering::Exempt => return Ok(()),
+            Metering::Exempt | Metering::ExemptForOperators => return Ok(()),
+            Metering::Release => Charge::Release,
             Metering::Request => Charge::Request,
             Metering::Write | Metering::MultiWrite => Charge::WriteRequest,
         };
         let Err(excess) = self.rate_limiter().charge(&clients(context), charge) else { return Ok(()) };
 
-        let now = Instant::now();
-        let send_at = now + REFUSAL_DELAY.min(context.deadline.saturating_duration_since(now) / 2);
+        let send_at = refusal_time(context);
         let reservation = context.reservation.for_delayed_refusal();
         Err(Box::new(DelayedRefusal { error: rate_limited(&excess, send_at), send_at, reservation }))
     }
@@ -87,7 +138,9 @@ impl Service {
     /// Counts the bytes of a write against the caller's rate limits.
     pub(crate) fn charge_write(&self, context: &RequestContext, command: &Command) -> Result<(), Error> {
         let charge = match context.metering {
-            Metering::Exempt | Metering::Request => return Ok(()),
+            Metering::Exempt | Metering::ExemptForOperators | Metering::Release | Metering::Request => {
+                return Ok(());
+            }
             Metering::Write => Charge::Bytes(command.inner().size_bytes()),
             Metering::MultiWrite => Charge::ForcedBytes(command.inner().size_bytes()),
         };
@@ -97,15 +150,13 @@ impl Service {
     }
 }
 
-/// Waits until the rate limits of `clients` allow one more request, and counts it.
-pub(crate) async fn await_request(limiter: &RateLimiter, clients: &[LimitedClient]) {
-    while limiter.has_limits() && limiter.charge(clients, Charge::Request).is_err() {
-        sleep(REFUSAL_DELAY).await;
-    }
+fn refusal_time(context: &RequestContext) -> Instant {
+    let now = Instant::now();
+    now + REFUSAL_DELAY.min(context.deadline.saturating_duration_since(now) / 2)
 }
 
 /// The user and the address whose limits apply to a request.
-pub(crate) fn clients(context: &RequestContext) -> Vec<LimitedClient> {
+fn clients(context: &RequestContext) -> Vec<LimitedClient> {
     let user = context.admitted_user.as_deref().map(|name| LimitedClient::User(name.to_owned()));
     let address =
         context.reservation.remote().address.map(|address| LimitedClient::Address(network(address)));

@@ -8,6 +8,7 @@ use lograft_kv::{
 };
 use lograft_os::clock::unix_time_ms;
 use lograft_proto::v1;
+use lograft_proto::v1::change_auth_request::Change;
 use lograft_service::{AuthOverview, Caller, Error, TokenSharing, quote};
 
 use super::{either, header, text_or_bytes};
@@ -76,6 +77,9 @@ impl Call {
         self,
         request: v1::ChangeAuthRequest,
     ) -> Result<v1::ChangeAuthResponse, Error> {
+        if !matches!(request.change, Some(Change::SetRateLimit(_) | Change::RemoveRateLimit(_))) {
+            self.service().check_operator_rate(&self.context).await?;
+        }
         let reply_header =
             self.service().change_auth(&self.context, access_change(&self, request).await?).await?;
         Ok(v1::ChangeAuthResponse { header: header(reply_header) })
@@ -83,7 +87,6 @@ impl Call {
 }
 
 async fn access_change(call: &Call, request: v1::ChangeAuthRequest) -> Result<AccessChange, Error> {
-    use v1::change_auth_request::Change;
     Ok(match request.change {
         Some(Change::Enabled(true)) => AccessChange::Enable,
         Some(Change::Enabled(false)) => AccessChange::Disable,

@@ -22,7 +22,7 @@ use super::large_revision::{FRAGMENT_BYTES, Fragment, LargeRevision, MeasureEven
 use super::{POLL_COST_BYTES, Watch, WatchOptions, WatchStart};
 use crate::offload::KEY_BYTES;
 use crate::stream::StreamPermission;
-use crate::{Detail, Error, RequestContext, ResponsePermit, Service, rate_limit};
+use crate::{Detail, Error, RequestContext, ResponsePermit, Service};
 
 /// The memory reserved for each watch of a stream, in addition to its range. Covers a response too small for a permit.
 const WATCH_BYTES: usize = 5 * KIB;
@@ -143,14 +143,14 @@ impl Service {
     ) -> BoxStream<'static, Result<Update<T>, Error>> {
         // A creation beyond a rate limit waits, while the other watches continue. The client would give up a refused
         // watch, and would create all its watches again if the stream failed.
-        let limiter = Arc::clone(self.rate_limiter());
-        let clients = Arc::new(rate_limit::clients(context));
+        let service = self.clone();
+        let caller = Arc::new(context.next_step());
         let commands = commands.then(move |command| {
-            let limiter = Arc::clone(&limiter);
-            let clients = Arc::clone(&clients);
+            let service = service.clone();
+            let caller = Arc::clone(&caller);
             async move {
                 if matches!(command, Ok(WatchCommand::Create { .. })) {
-                    rate_limit::await_request(&limiter, &clients).await;
+                    service.await_rate(&caller).await;
                 }
                 command
             }
