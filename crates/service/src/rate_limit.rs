@@ -135,6 +135,11 @@ impl Service {
         Err(Box::new(DelayedRefusal { error: rate_limited(&excess, send_at), send_at, reservation }))
     }
 
+    /// How long the caller's rate limits need to cover its earlier writes.
+    pub(crate) fn write_debt(&self, context: &RequestContext) -> Duration {
+        self.rate_limiter().wait(&clients(context), Charge::Bytes(0)).unwrap_or_default()
+    }
+
     /// Counts the bytes of a write against the caller's rate limits.
     pub(crate) fn charge_write(&self, context: &RequestContext, command: &Command) -> Result<(), Error> {
         let charge = match context.metering {

@@ -6,6 +6,7 @@
 //! at a time.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
@@ -17,6 +18,7 @@ use lograft_kv::{
 use lograft_node::limits::MIB;
 use lograft_node::{Consistency, Header};
 use lograft_types::{LeaseId, Reason, Revision};
+use tokio::time::sleep;
 
 use crate::authorizer::Permission;
 use crate::history::{Since, View};
@@ -30,6 +32,9 @@ const MAX_TXN_KEYS: usize = 1000;
 
 /// The most bytes of keys and values in one transaction of an undo. A single larger pair is written alone.
 const MAX_TXN_BYTES: usize = MIB;
+
+/// How often an undo responds while it waits for a rate limit. Clients give up on a silent stream.
+const WAITING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How many undos one user or client address may run at a time. Each keeps a view of the store in memory.
 pub(crate) const UNDOS_PER_TENANT: usize = 8;
@@ -47,7 +52,8 @@ pub struct Undo {
     pub dry_run: bool,
 }
 
-/// One response of an undo. The first has no keys; each later one reports one transaction.
+/// One response of an undo. The first has no keys; each later one reports one transaction, or has no keys
+/// because the undo waits for a rate limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UndoProgress {
     /// The header of the last transaction, or of the view that the plan was computed from.
@@ -337,6 +343,7 @@ impl Service {
             progress,
             dry_run,
             reported: 0,
+            debt: Duration::ZERO,
             passes: if is_atomic { ATOMIC_PASSES } else { PASSES },
         })
     }
@@ -362,6 +369,8 @@ struct Run {
     dry_run: bool,
     /// The number of keys reported so far.
     reported: u64,
+    /// How much longer the next transaction waits for a rate limit.
+    debt: Duration,
     /// The current pass over the range, and the later ones.
     passes: &'static [Pass],
 }
@@ -372,6 +381,14 @@ impl Run {
         while self.reported < self.progress.total_keys
             && let Some((&pass, later)) = self.passes.split_first()
         {
+            // The limit may have been lifted. The wait can be long, so it costs the view, like a client's pause.
+            self.debt = self.debt.min(self.service.write_debt(&self.context));
+            if !self.debt.is_zero() {
+                sleep(self.debt.min(WAITING_INTERVAL)).await;
+                self.debt = self.debt.saturating_sub(WAITING_INTERVAL);
+                return Ok(Some(self.progress.clone()));
+            }
+
             let (view, slot) = self.take_view().await.map_err(|error| self.interrupted(error))?;
             let (context, plan) = (self.context.next_step(), self.plan.clone());
             let read = move |store: &Store, range: &KeyRange| plan.next_steps(store, range, pass);
@@ -434,6 +451,9 @@ impl Run {
                         }
                     }
                     self.progress.header = reply.header;
+                    if !self.progress.is_atomic {
+                        self.debt = self.service.write_debt(&context);
+                    }
                     return Ok(());
                 }
                 // A lease has expired since the plan was made. Try again without its keys.

@@ -158,6 +158,12 @@ impl Undo {
             };
             let (at, waited) = (*at, self.client.command_timeout);
             let failure = match timeout(waited, next_message(stream)).await {
+                // The undo waits for a rate limit.
+                Ok(Ok(Some(v1::UndoResponse { keys, .. })))
+                    if keys.is_empty() && self.keys_left.is_some() =>
+                {
+                    continue;
+                }
                 Ok(Ok(Some(response))) => return Ok(Some(self.record(response))),
                 _ if self.keys_left == Some(0) => return Ok(None),
                 Ok(Ok(None)) => Failure::Status(tonic::Status::unavailable("the undo ended early")),
