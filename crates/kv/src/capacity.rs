@@ -120,7 +120,7 @@ impl Capacity {
         if self.memory_bytes == 0 {
             return u64::MAX;
         }
-        self.memory_bytes.saturating_sub(state.total_bytes()).saturating_add(self.nominal_bytes / 8)
+        self.memory_bytes.saturating_sub(state.total_bytes()).saturating_add(self.nominal_bytes / 4)
     }
 }
 

@@ -86,13 +86,13 @@ pub(crate) struct History {
     /// A sample of the retained changes, keyed by their key and revision. It shortens reads, and is
     /// derived from the changesets.
     index: OrderedMap<Revision>,
+    /// The estimated memory of `index`.
+    index_bytes: u64,
     hash_sum: u128,
     line_bytes: u64,
 }
 
 impl History {
-    const INDEX_ENTRY_BYTES: u64 = 128;
-
     /// Returns an empty history for a store at revision `present`.
     pub(crate) fn new(settings: HistoryLine, present: Revision) -> Self {
         Self {
@@ -105,6 +105,7 @@ impl History {
             accounts: Arc::default(),
             last_dropped: present,
             index: OrderedMap::default(),
+            index_bytes: 0,
             hash_sum: 0,
             line_bytes: 0,
         }
@@ -140,13 +141,14 @@ impl History {
 
     /// Returns the estimated memory of the index, in bytes. It is part of the state machine's rules.
     pub(crate) const fn index_bytes(&self) -> u64 {
-        self.index.len() as u64 * Self::INDEX_ENTRY_BYTES
+        self.index_bytes
     }
 
     /// Adds the memory that a changeset would take in a history.
     pub(crate) fn tally(memory: &mut crate::StateMemory, revision: Revision, changeset: &Changeset) {
         memory.history_bytes += changeset.size().total_bytes();
-        memory.records_bytes += index_keys(revision, changeset).count() as u64 * Self::INDEX_ENTRY_BYTES;
+        memory.records_bytes +=
+            index_keys(revision, changeset).map(|key| index_entry_bytes(&key)).sum::<u64>();
     }
 
     /// Returns the oldest revision from which on all values can be read.
@@ -333,6 +335,7 @@ impl History {
         }
         for key in index_keys(revision, changeset) {
             self.index.insert(&key, revision);
+            self.index_bytes += index_entry_bytes(&key);
         }
     }
 
@@ -344,6 +347,7 @@ impl History {
         }
         for key in index_keys(revision, changeset) {
             self.index.remove(&key);
+            self.index_bytes -= index_entry_bytes(&key);
         }
     }
 
@@ -393,6 +397,10 @@ fn index_keys(revision: Revision, changeset: &Changeset) -> impl Iterator<Item =
             || record.before.metadata().is_some_and(|old| old.version.is_multiple_of(INDEX_INTERVAL))
     };
     changeset.records().iter().filter(is_sampled).map(move |record| index_key(&record.key, revision))
+}
+
+const fn index_entry_bytes(key: &[u8]) -> u64 {
+    96 + key.len() as u64
 }
 
 /// Returns a key of the index. It contains the key itself, because a writer could make hashes collide. The length comes

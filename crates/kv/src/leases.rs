@@ -62,6 +62,11 @@ impl MapValue for () {
 }
 
 impl Leases {
+    /// Returns a copy for a store that has given up its keys.
+    pub(crate) fn without_keys(&self) -> Self {
+        Self { attached: OrderedMap::default(), ..self.clone() }
+    }
+
     /// The memory that attaching a key takes, besides a copy of the key.
     pub(crate) const ATTACHMENT_BYTES: u64 = 64;
 

@@ -185,7 +185,13 @@ impl Store {
     /// index, revision and hash, because nodes compare their hashes at equal indexes.
     #[must_use]
     pub fn emptied(&self) -> Self {
-        Self { map: OrderedMap::default(), history: self.history.emptied(), ..self.clone() }
+        Self {
+            map: OrderedMap::default(),
+            history: self.history.emptied(),
+            tombstones: self.tombstones.emptied(),
+            leases: self.leases.without_keys(),
+            ..self.clone()
+        }
     }
 
     /// Flips the lowest bit of one byte of a value without updating the state hash, as failing memory would. For

@@ -44,6 +44,16 @@ pub(crate) struct Tombstones {
 }
 
 impl Tombstones {
+    /// Returns a copy without tombstones that still reports the same hash and snapshot size.
+    pub(crate) fn emptied(&self) -> Self {
+        Self {
+            by_key: OrderedMap::default(),
+            by_revision: OrderedMap::default(),
+            key_bytes: 0,
+            ..self.clone()
+        }
+    }
+
     /// Returns the revision up to which tombstones may be missing; 0 if none was compacted.
     pub(crate) const fn compacted_through(&self) -> Revision {
         self.compacted_through

@@ -6,11 +6,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use lograft_types::LeaseId;
 
 use super::Store;
 use crate::access::Resources;
 use crate::auth_state::Quota;
 use crate::effect::Refusal;
+use crate::lease::Attachment;
+use crate::leases::Leases;
 use crate::ordered_map::Usage;
 use crate::selection::{KeyRange, contains, joined};
 use crate::txn::{Op, Txn};
@@ -23,6 +26,8 @@ pub(super) struct Growth<'c> {
     /// The ranges that the command deletes.
     removed: Vec<KeyRange>,
     leases: u64,
+    /// The memory for attaching keys that have no lease yet.
+    attached_bytes: u64,
 }
 
 impl Quota {
@@ -87,7 +92,12 @@ impl<'c> Growth<'c> {
             decisions.next().expect("every executed transaction should have a precomputed comparison result");
         for operation in if succeeds { &txn.success } else { &txn.failure } {
             match operation {
-                Op::Set { key, value, .. } => {
+                Op::Set { key, value, lease, .. } => {
+                    if matches!(lease, Attachment::To(_))
+                        && store.get(key).is_none_or(|stored| stored.lease() == LeaseId::NONE)
+                    {
+                        self.attached_bytes += Leases::ATTACHMENT_BYTES + key.len() as u64;
+                    }
                     let known = || self.keys.get(key).copied();
                     let stored = || store.get(key).map(|stored| stored.value().len());
                     let kept = || known().unwrap_or_else(stored).unwrap_or(0);
@@ -142,7 +152,10 @@ impl Store {
         }
         let growth = growth();
         let (added, removed) = growth.within(&[KeyRange::default()], self, &mut 0);
-        if growth.leases == 0 && added.memory_bytes() <= removed.memory_bytes() {
+        // The estimate is not additive, so only totals can be compared.
+        let before = self.total_usage();
+        let after_bytes = (before + added - removed).memory_bytes() + growth.attached_bytes;
+        if growth.leases == 0 && after_bytes <= before.memory_bytes() {
             return None;
         }
         Some(Refusal::MemoryFull { limit_bytes: self.capacity().data_limit_bytes()? })

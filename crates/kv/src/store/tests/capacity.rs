@@ -3,7 +3,7 @@
 use lograft_types::{LeaseId, level};
 
 use super::*;
-use crate::{Capacity, Compacted, Op, Publication, Refusal, RequestId, StoreBlock, Txn};
+use crate::{Attachment, Capacity, Compacted, Op, Publication, Refusal, RequestId, StoreBlock, Txn};
 
 const CAPACITY_BYTES: u64 = 16 << 20;
 
@@ -71,6 +71,24 @@ fn the_history_gives_way_and_then_only_growth_is_refused() {
     assert!(apply(&mut store, &delete_prefix("hot")).is_change());
     let retry = with_id(refused, set(&format!("k/{refused}"), &value));
     assert!(apply(&mut store, &retry).is_change(), "the refusal is not recorded");
+}
+
+#[test]
+fn no_transaction_adds_to_full_data() {
+    let mut store = small_store();
+    let lease = LeaseId::new(1);
+    apply(&mut store, &Command::Grant { lease, ttl_ms: 1000, label: None });
+    fill(&mut store, &"v".repeat(13_000));
+    let put = |key: String, value, lease| Op::Set { key: key.into(), value, lease, prev_kv: false };
+
+    let attach = vec![put("k/0".to_owned(), None, Attachment::To(lease))];
+    let mut swap: Vec<_> =
+        (0..120).map(|key| put(key.to_string(), Some(bytes("")), Attachment::None)).collect();
+    swap.push(Op::Delete { key: "k/0".into(), prev_kv: false });
+    for success in [attach, swap] {
+        let effect = apply(&mut store, &Command::Txn(Txn { success, ..Txn::default() }));
+        assert!(matches!(effect, Effect::Refused(Refusal::MemoryFull { .. })), "{effect:?}");
+    }
 }
 
 #[test]
