@@ -38,6 +38,7 @@ Operate:
   backup-key                 Generate a key that encrypts backups
   verify, restore, recover   Check data; start again from a backup, or from a survivor
   auth, user, role, token    Manage authentication and permissions
+  limit                      Limit the request rate of a user or an address
   cert                       Generate TLS certificates
 
 Get help:
