@@ -76,7 +76,11 @@ async fn the_quota_refuses_writes_until_keys_are_deleted() {
 
 #[tokio::test]
 async fn a_full_memory_is_announced_and_its_remedies_work() {
-    let cluster = start(1, &[("memory-limit", "128MiB")]).await;
+    let mut cluster = Cluster::new(1);
+    let mut command = Command::new(program());
+    command.arg("etcd").args(cluster.nodes[0].etcd_arguments()).env("LOGRAFT_MEMORY_LIMIT", "128MiB");
+    cluster.nodes[0].start_as(command);
+    cluster.ready().await;
     let node = &cluster.nodes[0];
     let etcd = cluster.etcd(0);
     let status = async || {
