@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use futures_util::future::FutureExt;
-use lograft_os::process::{raise_descriptor_limit, release_free_memory};
+use lograft_os::process::{disable_huge_pages, raise_descriptor_limit, release_free_memory};
 use tokio::runtime::Runtime;
 use tracing::{error, warn};
 
 use lograft_actor::ActorEnd;
+use lograft_actor::memory::detect_budget;
 use lograft_config::{LogFormat, ServerConfig};
 use lograft_node::HaltReason;
 use lograft_server::etcd_log::REMOVED;
@@ -23,6 +24,9 @@ const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often free memory is returned to the operating system.
 const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The lowest memory limit with which huge pages are worth what they waste.
+const HUGE_PAGES_BYTES: u64 = 2 << 30;
+
 /// Runs a node in the foreground until a signal stops it ([`signals`]); returns after a graceful shutdown.
 ///
 /// The node uses a single-threaded runtime. With so few tasks, that is faster than handing them between threads.
@@ -33,6 +37,9 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
     let stop = signals::wait()?.boxed();
     if let Err(error) = raise_descriptor_limit() {
         warn!(%error, "cannot raise the file descriptor limit");
+    }
+    if detect_budget(config.limits.max_memory_bytes).limit_bytes < HUGE_PAGES_BYTES {
+        disable_huge_pages();
     }
     let is_etcd = config.is_etcd;
     // After a fatal line, Bitnami's script deletes the data directory. A refused takeover must leave it to etcd.

@@ -58,6 +58,14 @@ pub fn release_all_free_memory() {
     unsafe { libmimalloc_sys::mi_collect(true) }
 }
 
+/// Turns off transparent huge pages for this process. They speed up a large heap, but waste tens of megabytes.
+#[expect(unsafe_code, reason = "rustix offers this only with a large feature")]
+pub fn disable_huge_pages() {
+    let [on, unused]: [libc::c_ulong; 2] = [1, 0];
+    // SAFETY: this operation takes only integers. If it fails, huge pages stay in use.
+    unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, on, unused, unused, unused) };
+}
+
 /// The CPU time that this process has used; 0 on a simulated machine.
 pub fn cpu_time() -> Duration {
     if crate::host::is_simulated() {
