@@ -332,6 +332,7 @@ impl Node {
         self.cache.tick();
         self.report_hashes(effects);
         self.operator_log.tick(view!(self));
+        self.operator_log.check_data_limit(view!(self), self.applier.store());
     }
 
     /// Fails all pending requests at shutdown, each with an error that reflects its known outcome.

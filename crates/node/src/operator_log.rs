@@ -1,5 +1,6 @@
-//! Log messages for the operator: leadership changes, missing leaders, and members that lost data.
+//! Log messages for the operator: leadership changes, missing leaders, the data limit, and members that lost data.
 
+use lograft_kv::Store;
 use lograft_raft as raft;
 use lograft_raft::{Raft, RoleName};
 use lograft_types::{Membership, NodeId, Term};
@@ -11,6 +12,9 @@ use crate::memberships::names;
 
 /// Warn after this many election timeouts without a leader. A normal election takes one or two.
 const LEADERLESS_WARN_TIMEOUTS: u32 = 5;
+
+/// The minimum interval between two warnings about the data limit, which clients can cross with every write.
+const DATA_LIMIT_WARN_MS: u64 = 60_000;
 
 /// The states that were last logged for the operator, kept to avoid repeating log messages.
 #[derive(Debug)]
@@ -24,12 +28,24 @@ pub(crate) struct OperatorLog {
     successor: Option<NodeId>,
     /// Whether this node is still the leader although it cannot write.
     is_ineligible_leader: bool,
+    /// Whether the data is at its limit.
+    is_memory_full: bool,
+    /// The earliest time for the next warning about the data limit.
+    next_data_warning_ms: u64,
 }
 
 impl OperatorLog {
     pub(crate) fn new(raft: &Raft) -> Self {
         let role = (raft.role(), raft.term());
-        Self { role, leaderless_ticks: 0, second_leader: None, successor: None, is_ineligible_leader: false }
+        Self {
+            role,
+            leaderless_ticks: 0,
+            second_leader: None,
+            successor: None,
+            is_ineligible_leader: false,
+            is_memory_full: false,
+            next_data_warning_ms: 0,
+        }
     }
 
     /// Logs a change of role, term or leader.
@@ -73,6 +89,30 @@ impl OperatorLog {
                 "no leader: writes and linearizable reads cannot be served; check that a majority of the members is \
                  running and that they can reach each other"
             );
+        }
+    }
+
+    /// Called every tick. Logs when the data reaches its limit, and when it is below it again.
+    pub(crate) fn check_data_limit(&mut self, view: ClusterView<'_>, store: &Store) {
+        let is_full = store.is_memory_full();
+        if is_full == self.is_memory_full || (is_full && view.now_ms < self.next_data_warning_ms) {
+            return;
+        }
+        self.is_memory_full = is_full;
+
+        let data_bytes = store.memory().data_bytes;
+        let data_limit_bytes = store.capacity().data_limit_bytes();
+        if is_full {
+            self.next_data_warning_ms = view.now_ms + DATA_LIMIT_WARN_MS;
+            warn!(
+                node = %view.config.name,
+                data_bytes,
+                data_limit_bytes,
+                "the data has reached the limit that memory allows, so writes that add data are refused: delete \
+                 keys, or raise the voters' memory limits"
+            );
+        } else {
+            info!(node = %view.config.name, data_bytes, data_limit_bytes, "the data is below its limit again");
         }
     }
 
