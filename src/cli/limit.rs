@@ -2,13 +2,13 @@
 
 use std::net::IpAddr;
 
-use clap::{Args, Subcommand, value_parser};
+use clap::{ArgGroup, Args, Subcommand};
 use lograft_client::v1;
 use lograft_client::v1::change_auth_request::Change;
 
 use super::args::ClientArgs;
 use super::auth::{change, show, size};
-use super::exit::Failure;
+use super::exit::{Failure, print_stderr};
 use super::{output, render};
 
 pub const LIMIT_NOTES: &str = "\
@@ -22,12 +22,12 @@ Each member counts by itself. Keep-alives, status, top and these commands are ne
 #[derive(Debug, Subcommand)]
 pub enum LimitCommand {
     /// Create or replace a rate limit
+    #[command(group(ArgGroup::new("rate").args(["requests", "bytes"]).required(true).multiple(true)))]
     Set {
         #[command(flatten)]
         limited: LimitedArgs,
         /// Maximum number of requests per second
-        #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
-        #[arg(required_unless_present = "bytes")]
+        #[arg(long, value_name = "N", value_parser = parse_rate)]
         requests: Option<u64>,
         /// Maximum size of the keys and values written per second, such as 1MiB
         #[arg(long, value_name = "BYTES", value_parser = size)]
@@ -69,6 +69,11 @@ impl LimitedArgs {
     }
 }
 
+fn parse_rate(text: &str) -> Result<u64, String> {
+    let rate = text.parse::<u64>().ok().filter(|rate| *rate > 0);
+    rate.ok_or_else(|| "use a positive whole number, or `lograft limit remove` to lift a limit".to_owned())
+}
+
 /// Runs a subcommand of `limit`.
 pub fn run(subcommand: &LimitCommand) -> Result<(), Failure> {
     match subcommand {
@@ -78,7 +83,12 @@ pub fn run(subcommand: &LimitCommand) -> Result<(), Failure> {
                 bytes_per_s: bytes.unwrap_or(0),
                 ..limited.limit()
             };
-            change(client, Change::SetRateLimit(limit))
+            change(client, Change::SetRateLimit(limit))?;
+            // The limit is set, so a failure of this check must not fail the command.
+            if limited.user.is_some() && show(client).is_ok_and(|auth| !auth.enabled) {
+                print_stderr("note: this limit is inactive until auth is enabled: see `lograft auth enable`");
+            }
+            Ok(())
         }
         LimitCommand::List(args) => output::print(&render::limit::list(args.write_out, &show(args)?)),
         LimitCommand::Remove { limited, client } => change(client, Change::RemoveRateLimit(limited.limit())),
