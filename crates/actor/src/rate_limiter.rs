@@ -44,8 +44,19 @@ pub enum Charge {
 pub struct Excess {
     /// Whose limit is exceeded.
     pub client: LimitedClient,
+    /// Which of its rates is exceeded. If both are, the one with the longer wait.
+    pub rate: Rate,
     /// When the charge would be accepted, unless others come first.
     pub retry_at: Instant,
+}
+
+/// One of the two rates of a limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rate {
+    /// Requests per second.
+    Requests(u64),
+    /// Written bytes per second.
+    Bytes(u64),
 }
 
 #[derive(Debug)]
@@ -92,11 +103,11 @@ impl RateLimiter {
 
         let waits =
             clients.iter().filter_map(|client| Some((meters.get(client)?.wait(charge, now)?, client)));
-        if let Some((wait, client)) = waits.max() {
+        if let Some(((wait, rate), client)) = waits.max() {
             if let Some(meter) = meters.get_mut(client) {
                 meter.refusals += 1;
             }
-            return Err(Excess { client: client.clone(), retry_at: now + wait });
+            return Err(Excess { client: client.clone(), rate, retry_at: now + wait });
         }
 
         for client in clients {
@@ -115,7 +126,7 @@ impl RateLimiter {
     pub fn wait(&self, clients: &[LimitedClient], charge: Charge) -> Option<Duration> {
         let meters = self.meters();
         let now = Instant::now();
-        clients.iter().filter_map(|client| meters.get(client)?.wait(charge, now)).max()
+        clients.iter().filter_map(|client| meters.get(client)?.wait(charge, now)).map(|(wait, _)| wait).max()
     }
 
     /// Returns each limit with the number of its refusals on this node.
@@ -140,15 +151,17 @@ impl Meter {
         }
     }
 
-    fn wait(&self, charge: Charge, now: Instant) -> Option<Duration> {
+    fn wait(&self, charge: Charge, now: Instant) -> Option<(Duration, Rate)> {
+        let RateLimit { requests_per_s, bytes_per_s, .. } = self.limit;
+        let requests =
+            |borrowed| self.requests.wait(borrowed, now).map(|wait| (wait, Rate::Requests(requests_per_s)));
+        let bytes = self.bytes.wait(0, now).map(|wait| (wait, Rate::Bytes(bytes_per_s)));
         match charge {
-            Charge::Request => self.requests.wait(0, now),
-            Charge::QueuedRequest => self.requests.wait(self.limit.requests_per_s, now),
-            Charge::Release => {
-                self.requests.wait(self.limit.requests_per_s.saturating_add(RELEASE_TOKENS), now)
-            }
-            Charge::WriteRequest => self.requests.wait(0, now).max(self.bytes.wait(0, now)),
-            Charge::Bytes(_) => self.bytes.wait(0, now),
+            Charge::Request => requests(0),
+            Charge::QueuedRequest => requests(requests_per_s),
+            Charge::Release => requests(requests_per_s.saturating_add(RELEASE_TOKENS)),
+            Charge::WriteRequest => requests(0).max(bytes),
+            Charge::Bytes(_) => bytes,
             Charge::ForcedBytes(_) => None,
         }
     }

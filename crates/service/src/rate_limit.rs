@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lograft_actor::rate_limiter::{Charge, Excess, RateLimiter};
+use lograft_actor::rate_limiter::{Charge, Excess, Rate, RateLimiter};
 use lograft_actor::tenants::network;
 use lograft_kv::{Command, LimitedClient};
 use prometheus::core::{Collector, Desc};
@@ -171,7 +171,13 @@ fn clients(context: &RequestContext) -> Vec<LimitedClient> {
 fn rate_limited(excess: &Excess, send_at: Instant) -> Error {
     let wait_ms = excess.retry_at.saturating_duration_since(send_at).as_millis() as u64 + 1;
     let client = &excess.client;
-    let message = format!("not applied: the {client} has exceeded its rate limit: retry in {wait_ms} ms");
+    let rate = match excess.rate {
+        Rate::Requests(1) => "1 request per second".to_owned(),
+        Rate::Requests(requests) => format!("{requests} requests per second"),
+        Rate::Bytes(bytes) => format!("{bytes} written bytes per second"),
+    };
+    let message =
+        format!("not applied: the {client} has exceeded its rate limit of {rate}: retry in {wait_ms} ms");
     Error::rejected(Reason::RateLimited, message).with_detail(Detail::RetryAfterMs(wait_ms))
 }
 
