@@ -1,13 +1,13 @@
 //! Findings about the members' memory. A full history is no problem, because it gives way to the data.
 
 use crate::cluster::Cluster;
+use crate::v1::write_blocker::Reason;
 use crate::{Finding, MEMORY_FULL, see, v1};
 
 /// The share of the data limit from which on there is a warning, as in the Prometheus alert.
 const NEAR_PERCENT: u64 = 80;
 
-pub(super) const REMEDY: &str =
-    "delete keys (`lograft du` finds the largest), or raise the voters' memory limits";
+const REMEDY: &str = "delete keys (`lograft du` finds the largest), or raise the voters' memory limits";
 
 pub(super) fn findings(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -29,6 +29,8 @@ pub(super) fn findings(cluster: &Cluster<'_>) -> Vec<Finding> {
             voters.push((name, memory));
         }
     }
+
+    findings.extend(cluster.statuses().find_map(check_full));
 
     voters.sort_by_key(|(_, memory)| memory.limit_bytes);
     if let [(name, smallest), .., (_, largest)] = voters.as_slice()
@@ -75,7 +77,19 @@ fn check_shortage(name: &str, memory: &v1::MemoryStatus) -> Option<Finding> {
     Some(Finding::warning(text).for_member(name))
 }
 
-/// Warns of data that is near its limit. At the limit, the write blocker reports it.
+fn check_full(status: &v1::StatusResponse) -> Option<Finding> {
+    let blocker = status.write_blockers.iter().find(|blocker| blocker.reason() == Reason::MemoryFull)?;
+    let figures = status.memory.as_ref().map_or_else(String::new, |memory| {
+        format!(", and takes {} of {}", mebibytes(memory.data_bytes), mebibytes(memory.data_limit_bytes))
+    });
+    Some(Finding::error(format!(
+        "the cluster rejects writes that add data: {}{figures}; {REMEDY}{}",
+        blocker.message,
+        see(MEMORY_FULL)
+    )))
+}
+
+/// Warns of data that is near its limit. At the limit, [`check_full`] reports it.
 fn check_data(memory: &v1::MemoryStatus) -> Option<Finding> {
     let near = memory.data_limit_bytes / 100 * NEAR_PERCENT..memory.data_limit_bytes;
     if !near.contains(&memory.data_bytes) {

@@ -1,8 +1,6 @@
 //! Findings for the reasons why a node rejects writes.
 
-use super::{
-    AUDIT_LOG, COMMIT_STALLED, DISK_FULL, DISK_SLOW, Finding, MEMORY_FULL, STATES_DIFFER, memory, see,
-};
+use super::{AUDIT_LOG, COMMIT_STALLED, DISK_FULL, DISK_SLOW, Finding, STATES_DIFFER, see};
 use crate::v1;
 use crate::v1::write_blocker::Reason;
 
@@ -22,7 +20,8 @@ pub(super) fn findings(name: &str, status: &v1::StatusResponse) -> Vec<Finding> 
             Reason::QuorumDiskFull => {
                 format!("{rejects}: free space on the members whose disks are full{}", see(DISK_FULL))
             }
-            Reason::MemoryFull => format!("{rejects}: {}{}", memory::REMEDY, see(MEMORY_FULL)),
+            // All members share the data limit, so the memory checks report it once.
+            Reason::MemoryFull => return None,
             Reason::QuotaExceeded => {
                 format!("{rejects}: delete keys, or raise --quota-backend-bytes on all members")
             }

@@ -32,7 +32,7 @@ pub enum WriteBlocker {
     #[error("the data has reached the space quota (ALARM NOSPACE)")]
     QuotaExceeded,
     /// Writes that add data are refused, because the data fills the memory of the smallest voter.
-    #[error("the data has reached the memory limit (ALARM NOSPACE)")]
+    #[error("the data has reached the limit that memory allows (ALARM NOSPACE)")]
     MemoryFull,
     /// A flush of the log has not finished within an election timeout.
     #[error("the disk is stalled: a log flush has not completed")]
