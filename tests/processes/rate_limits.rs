@@ -28,7 +28,7 @@ async fn a_rate_limit_survives_a_restart_and_the_client_waits_as_long_as_it_is_t
     ok(&format!("set k {}", "v".repeat(200)));
     ok(&format!("set k {}", "v".repeat(100_000)));
     let (code, _, stderr) = lograft("set k v");
-    assert!(code != 0 && stderr.contains("rate limit"), "{stderr}");
+    assert!(code != 0 && stderr.contains("rate limit of 100 written bytes per second"), "{stderr}");
     assert!((1.0..=2.0).contains(&node.metric(series).await));
     assert_eq!(node.http("PUT", "/v1/kv/k", "v").await.0, 429);
     assert_eq!(node.http("POST", "/v3/kv/put", r#"{"key":"aw=="}"#).await.0, 429);
@@ -37,4 +37,11 @@ async fn a_rate_limit_survives_a_restart_and_the_client_waits_as_long_as_it_is_t
     ok("limit remove --address 127.0.0.1");
     ok("set k v");
     assert_eq!(ok("limit list"), "");
+
+    ok("user set batch");
+    for (flags, text) in [("--bytes 1", "inactive"), ("--requests 0", "positive"), ("-w simple", "|--bytes")]
+    {
+        let (_, _, stderr) = lograft(&format!("limit set --user batch {flags}"));
+        assert!(stderr.contains(text), "{flags}: {stderr}");
+    }
 }

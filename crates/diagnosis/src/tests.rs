@@ -410,6 +410,15 @@ fn memory_is_a_problem_only_if_the_data_or_a_member_nears_its_limit() {
     let findings = diagnose(&Inquiry::named(&uneven));
     assert!(findings.iter().any(|finding| finding.text.starts_with("n2 is the smallest voter")));
 
+    let full = [1, 2, 3].map(|id| {
+        at_home(v1::StatusResponse {
+            memory: with_memory(id, 256, 91).memory,
+            ..blocked(id, Reason::MemoryFull)
+        })
+    });
+    assert_found(&full, &["Error", "91 MiB of 90 MiB"]);
+    assert_eq!(found(&full).lines().count(), 1);
+
     let mut status = with_memory(1, 256, 80);
     assert_found(&[at_home(status.clone())], &["Warning", "80 MiB", "beyond 90 MiB"]);
 
