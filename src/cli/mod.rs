@@ -70,6 +70,8 @@ pub use exit::{Code, Failure};
 
 /// Runs the program with the process's arguments.
 pub fn main() -> ExitCode {
+    // A restore runs in the container of its node.
+    node::tune_allocator(None);
     let mut arguments = etcd::route(std::env::args_os().collect());
     if arguments.len() == 1 {
         arguments.push("--help".into());

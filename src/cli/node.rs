@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::FutureExt;
-use lograft_os::process::{disable_huge_pages, raise_descriptor_limit, release_free_memory};
+use lograft_os::process::{conserve_memory, raise_descriptor_limit, release_free_memory};
 use tokio::runtime::Runtime;
 use tracing::{error, warn};
 
@@ -24,8 +24,15 @@ const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often free memory is returned to the operating system.
 const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The lowest memory limit with which huge pages are worth what they waste.
-const HUGE_PAGES_BYTES: u64 = 2 << 30;
+/// Below this memory limit, the allocator must not hold memory in reserve.
+const SMALL_LIMIT_BYTES: u64 = 1 << 30;
+
+/// Adapts the allocator to the memory limit of the process.
+pub(super) fn tune_allocator(max_memory_bytes: Option<u64>) {
+    if (1..SMALL_LIMIT_BYTES).contains(&detect_budget(max_memory_bytes).limit_bytes) {
+        conserve_memory();
+    }
+}
 
 /// Runs a node in the foreground until a signal stops it ([`signals`]); returns after a graceful shutdown.
 ///
@@ -38,9 +45,7 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
     if let Err(error) = raise_descriptor_limit() {
         warn!(%error, "cannot raise the file descriptor limit");
     }
-    if detect_budget(config.limits.max_memory_bytes).limit_bytes < HUGE_PAGES_BYTES {
-        disable_huge_pages();
-    }
+    tune_allocator(config.limits.max_memory_bytes);
     let is_etcd = config.is_etcd;
     // After a fatal line, Bitnami's script deletes the data directory. A refused takeover must leave it to etcd.
     let logs_fatal =

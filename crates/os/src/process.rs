@@ -58,9 +58,15 @@ pub fn release_all_free_memory() {
     unsafe { libmimalloc_sys::mi_collect(true) }
 }
 
-/// Turns off transparent huge pages for this process. They speed up a large heap, but waste tens of megabytes.
-#[expect(unsafe_code, reason = "rustix offers this only with a large feature")]
-pub fn disable_huge_pages() {
+/// Trades speed for memory: turns off transparent huge pages, and makes the allocator return free pages at once. Each
+/// would waste tens of megabytes.
+#[expect(unsafe_code, reason = "neither call has a safe wrapper")]
+pub fn conserve_memory() {
+    /// `mi_option_purge_delay`, which the bindings lack.
+    const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
+    // SAFETY: the call only stores an integer.
+    unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, 0) };
+
     let [on, unused]: [libc::c_ulong; 2] = [1, 0];
     // SAFETY: this operation takes only integers. If it fails, huge pages stay in use.
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, on, unused, unused, unused) };
