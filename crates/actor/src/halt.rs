@@ -36,7 +36,7 @@ impl Actor {
 
     /// Fails all open requests, ends all streams, and closes the actor's queues.
     fn stop_serving(mut self, halt: &HaltReason) -> (LogOutbox, Jobs, Store) {
-        info!(waiting = self.requests.len() + self.forwards.len(), "halting the node");
+        info!(waiting = self.requests.len() + self.forwards.len(), reason = %halt, "halting the node");
         self.feed.close();
         self.leads.send_replace(false);
         let unknown = RequestError::UnknownOutcome { reason: format!("the node had to stop: {halt}") };

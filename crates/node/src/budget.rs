@@ -62,7 +62,7 @@ pub enum Pressure {
     None,
     /// From 85%: background work that keeps an old state alive must hurry or give up.
     High,
-    /// From 90%: the state must not change while a snapshot keeps an old one alive.
+    /// From 90%: the state must not grow, nor change while a snapshot keeps an old one alive.
     Critical,
     /// From 95%: the kernel is about to end the process.
     Exhausted,
@@ -72,7 +72,8 @@ pub enum Pressure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "not enough memory: the data and history need a limit of {} MiB, but this node has {} MiB ({}): raise the \
-     limit. No data is lost. To need less, see docs/guide/memory.md",
+     limit. No data is lost. For a new member, `lograft doctor` has the current figure. To need less, see \
+     docs/guide/memory.md",
     needed_bytes.div_ceil(MIB),
     budget.limit_bytes / MIB,
     budget.source.name()

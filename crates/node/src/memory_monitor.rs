@@ -117,12 +117,15 @@ impl MemoryMonitor {
         let MemoryReport { nominal_bytes, memory_bytes } = self.report();
         let step_bytes = nominal_bytes / STEPS;
         let elapsed_ms = now_ms - self.since_ms;
+        let lowest_bytes = state.data_bytes.max(MIN_STEPS * step_bytes);
 
-        if self.pressure == Pressure::None && elapsed_ms >= RAISE_MS {
+        if self.pressure >= Pressure::Critical {
+            // In a fragmented heap, evicting small values makes no room for large ones. Steps would be too slow.
+            self.withheld_bytes = nominal_bytes - lowest_bytes.min(memory_bytes);
+        } else if self.pressure == Pressure::None && elapsed_ms >= RAISE_MS {
             self.withheld_bytes = self.withheld_bytes.saturating_sub(step_bytes);
             self.since_ms = now_ms;
         } else if self.pressure > Pressure::None && elapsed_ms >= LOWER_MS {
-            let lowest_bytes = state.data_bytes.max(MIN_STEPS * step_bytes);
             let wanted_bytes = state.total_bytes().saturating_sub(step_bytes).max(lowest_bytes);
             self.withheld_bytes = nominal_bytes - wanted_bytes.min(memory_bytes);
             self.since_ms = now_ms;
@@ -204,5 +207,6 @@ mod tests {
         assert_eq!(run(230, 5000), 50);
         assert_eq!(run(100, RAISE_MS + 10), 57);
         assert_eq!(run(100, STEPS * RAISE_MS), 120);
+        assert_eq!(run(235, 10), 50, "critical pressure stops growth at once");
     }
 }

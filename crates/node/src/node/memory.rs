@@ -68,10 +68,11 @@ impl Node {
     /// Whether the node may go on. An estimate alone never stops a voter, because the quorum may depend on it.
     fn state_fits(&self, state: StateMemory) -> bool {
         let id = self.config.identity.node;
-        let is_current_learner = self.memberships.latest().learners.contains(&id)
-            && self.applied() == self.applier.commit()
-            && self.raft.leader().is_some();
-        if is_current_learner && self.memory.is_too_small(view!(self), id, self.store()) {
+        let is_learner = self.memberships.latest().learners.contains(&id);
+        // Later entries may still shrink the state, so a learner goes on for as long as that is safe.
+        let is_current = self.applied() == self.applier.commit() && self.raft.leader().is_some();
+        let is_decided = is_current || self.memory.pressure() > Pressure::None;
+        if is_learner && is_decided && self.memory.is_too_small(view!(self), id, self.store()) {
             return false;
         }
         self.memory.pressure() < Pressure::Exhausted || !self.memory.is_oversized(state)
@@ -87,7 +88,8 @@ impl Node {
         if nominal_bytes > 0 {
             growth_bytes = growth_bytes.min(nominal_bytes.saturating_sub(state.total_bytes()));
         }
-        StateMemory { history_bytes: state.history_bytes + growth_bytes, ..state }
+        // Data needs more room than history.
+        StateMemory { data_bytes: state.data_bytes + growth_bytes, ..state }
     }
 
     /// Fails if a finalization would introduce a data limit that is already reached.
