@@ -58,6 +58,9 @@ const LARGE_HISTORY_FACTOR: u64 = 2;
 const TAIL_DIVISOR: u64 = 5;
 /// The lowest rate limit for writing a snapshot, in bytes per second: a fraction of a modest disk's throughput.
 const MIN_FILE_BYTES_PER_S: u64 = 32 << 20;
+/// The rate limit lets any snapshot be written within this many seconds. A load that begins meanwhile would otherwise
+/// leave a long log to replay.
+const MAX_FILE_S: u64 = 30;
 /// The write rate limit of a snapshot is at least this multiple of the log's growth rate. At a lower rate, the next
 /// snapshot could become due before the current one is written and verified.
 const FILE_SPEEDUP: u64 = 6;
@@ -269,8 +272,9 @@ impl Snapshots {
     fn take(&mut self, turn: u64, view: ClusterView<'_>, store: &Store) {
         let header = snapshot_header(view, store);
         let growth = self.growth_per_second();
-        let bytes_per_second = growth.saturating_mul(FILE_SPEEDUP).max(MIN_FILE_BYTES_PER_S);
         let state_bytes = store.size_bytes();
+        let min_bytes_per_second = MIN_FILE_BYTES_PER_S.max(state_bytes / MAX_FILE_S);
+        let bytes_per_second = growth.saturating_mul(FILE_SPEEDUP).max(min_bytes_per_second);
         let file_ms = state_bytes * 1000 / bytes_per_second;
         let interval_ms =
             growth_threshold_bytes(state_bytes, &view.config.limits).saturating_mul(1000) / growth.max(1);
