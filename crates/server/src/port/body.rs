@@ -13,7 +13,7 @@ use lograft_service::{Reservation, ResponsePermit};
 
 use super::usage::{ConnectionUsage, OpenRequest, Unread};
 
-/// A large response is passed to the HTTP library in parts of this size, because the library copies each part.
+/// A large response is passed to the HTTP library in parts of this size, because a WebSocket copies each part.
 const PART_BYTES: usize = 64 * KIB;
 
 /// The size assumed for a response body that is waiting to be polled by the HTTP library. It is added to the

@@ -119,7 +119,9 @@ type Http = auto::Builder<StreamExecutor>;
 /// Builds a server for HTTP/1.1 and HTTP/2, which it distinguishes by a connection's first bytes.
 fn http(max_streams: u32, usage: &Arc<ConnectionUsage>, unread_timeout: Duration) -> Http {
     let mut http = auto::Builder::new(StreamExecutor { usage: Arc::clone(usage), unread_timeout });
-    // Keep the HTTP library's buffer small. Admission control counts response bytes only until they enter that buffer.
+    // Make the HTTP library queue the chunks of a response, which own their reservation. Otherwise it copies them into
+    // a buffer that nothing counts, and that never shrinks.
+    http.http1().writev(true);
     http.http1().timer(TokioTimer::new()).header_read_timeout(HEAD).max_buf_size(2 * MAX_HEAD_BYTES);
     http.http2()
         .timer(TokioTimer::new())

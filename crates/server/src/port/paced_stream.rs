@@ -210,6 +210,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PacedStream<S> {
         if inner.unsent.len() >= MAX_UNSENT_BYTES {
             ready!(inner.send(context))?;
         }
+        // No reservation covers this copy, so the rest of a large write stays with its owner.
+        let bytes = &bytes[..bytes.len().min(MAX_UNSENT_BYTES)];
         inner.unsent.extend_from_slice(bytes);
         Poll::Ready(Ok(bytes.len()))
     }
@@ -299,6 +301,13 @@ mod tests {
             .await
         };
         assert_eq!((turn().await, turn().await), (CROWDED_TURN_BYTES, TURN_BYTES));
+    }
+
+    #[tokio::test]
+    async fn a_large_write_is_not_copied_whole() {
+        let (_client, server) = duplex(16);
+        let (mut gathered, _) = gathered(server);
+        assert_eq!(gathered.write(&vec![0; 1 << 20]).await.unwrap(), MAX_UNSENT_BYTES);
     }
 
     #[tokio::test]
