@@ -26,6 +26,8 @@ pub struct BufferShares {
     pub shortage_bytes: usize,
     /// The client connections, of about 30 KiB each.
     pub connections: usize,
+    /// The connections that are throttled for a flood. The HTTP library keeps memory for their refused streams.
+    pub throttled_connections: usize,
     /// What the HTTP library buffers of one unread response.
     pub send_buffer_bytes: usize,
     /// The entries from peers that wait for the event loop.
@@ -78,6 +80,7 @@ impl Limits {
             anonymous_bytes: (bytes / 64).max(2 * MIB),
             shortage_bytes: (self.budget.buffer_bytes() as usize / 4).max(largest_write_bytes),
             connections: bytes / (96 * KIB),
+            throttled_connections: bytes / (2 * MIB),
             send_buffer_bytes: (bytes / 4096).max(16 * KIB),
             peer_lane_bytes: bytes / 16,
             snapshot_entries: bytes as u64 / 64,

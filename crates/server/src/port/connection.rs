@@ -206,7 +206,8 @@ async fn serve_stream(
     mut stopping: watch::Receiver<()>,
 ) {
     let timeouts = port.timeouts;
-    let usage = Arc::new(ConnectionUsage::new(remote.from, Arc::clone(&port.throttled)));
+    let usage =
+        Arc::new(ConnectionUsage::new(remote.from, Arc::clone(&port.throttled), Arc::clone(&port.usage)));
     let max_streams = port.audience.max_streams(&port.routes).min(port.etcd_rules.max_streams());
     let mut http = http(max_streams, &usage, timeouts.unread);
     http.http1().header_read_timeout(HEAD.min(timeouts.idle));

@@ -57,6 +57,7 @@ use connection_limit::{ConnectionSlots, SlotResult};
 use etcd_rules::EtcdRules;
 use handshakes::Handshakes;
 use hosts::Hosts;
+use usage::PortUsage;
 
 use crate::tls::Tls;
 use lograft_actor::metrics::Metrics;
@@ -129,6 +130,7 @@ pub(crate) struct Port {
     etcd_api: Option<Arc<FrontEnd>>,
     /// Counts and logs the times that a connection was throttled for an HTTP/2 frame flood.
     throttled: Arc<RateLimitedLog>,
+    usage: Arc<PortUsage>,
     timeouts: Timeouts,
     tls: Option<Arc<Tls>>,
     /// Whether plaintext connections are served even with `tls`.
@@ -157,11 +159,16 @@ impl Port {
                 Timeouts { unread: OBSERVER_TIMEOUT, idle: OBSERVER_TIMEOUT, ..Timeouts::default() }
             }
         };
+        let usage = match &routes {
+            Routes::Api(front_end) => PortUsage::new(front_end.admission().shares().throttled_connections),
+            Routes::Router(_) => PortUsage::default(),
+        };
         Self {
             audience,
             routes,
             etcd_api: None,
             throttled: Arc::default(),
+            usage: Arc::new(usage),
             timeouts,
             tls: None,
             accepts_plaintext: false,

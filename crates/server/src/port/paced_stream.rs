@@ -3,12 +3,14 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Sleep, sleep};
 
 use super::authority::AuthorityRepair;
@@ -49,6 +51,11 @@ const TURN_REQUESTS: usize = 32;
 /// 8 KiB holds about seventy requests without a body.
 const CROWDED_TURN_BYTES: usize = 8 << 10;
 
+/// While this many streams of the port wait for their task to start, connections that send many requests are not read.
+///
+/// 512 streams keep all threads busy, and take a few MiB.
+const MAX_UNSTARTED_STREAMS: usize = 512;
+
 /// A send buffer larger than this is freed once it is empty, because most connections are idle.
 const KEPT_BYTES: usize = 4 << 10;
 
@@ -75,7 +82,7 @@ struct Inner<S> {
     /// reading [`CROWDED_TURN_BYTES`] instead of [`TURN_BYTES`].
     is_crowded: bool,
     turn: Turn,
-    pause: Option<Pin<Box<Sleep>>>,
+    pause: Option<(Pin<Box<Sleep>>, OwnedSemaphorePermit)>,
     authority: AuthorityRepair,
 }
 
@@ -160,6 +167,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for PacedStream<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut inner = self.inner();
+        ready!(inner.throttle(context))?;
         ready!(inner.wait(context));
         let before = buffer.filled().len();
         let max_bytes = if inner.is_crowded { CROWDED_TURN_BYTES as u64 } else { u64::MAX };
@@ -172,14 +180,28 @@ impl<S: AsyncRead + Unpin> AsyncRead for PacedStream<S> {
 }
 
 impl<S> Inner<S> {
-    /// Returns `Ready` if the connection may read: it is not throttled, and need not yield to other connections.
-    fn wait(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if let Some(pause) = &mut self.pause {
+    /// Pauses a flooding connection. Fails, which closes the connection, if too many others are paused.
+    fn throttle(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some((pause, _)) = &mut self.pause {
             ready!(pause.as_mut().poll(context));
             self.pause = None;
         }
         if self.usage.is_flooding(FLOOD_FRAMES, TURN_FRAMES) {
-            return self.pause.insert(Box::pin(sleep(PAUSE))).as_mut().poll(context);
+            let Ok(slot) = Arc::clone(&self.usage.port.throttle_slots).try_acquire_owned() else {
+                return Poll::Ready(Err(io::Error::other("too many connections are flooding the port")));
+            };
+            let (pause, _) = self.pause.insert((Box::pin(sleep(PAUSE)), slot));
+            ready!(pause.as_mut().poll(context));
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Returns `Ready` if the connection need not yield to other tasks.
+    fn wait(&mut self, context: &Context<'_>) -> Poll<()> {
+        if self.is_crowded && self.usage.port.unstarted.load(Ordering::Relaxed) >= MAX_UNSTARTED_STREAMS {
+            // Those tasks are ready to run, so no client can prolong this wait by stalling.
+            context.waker().wake_by_ref();
+            return Poll::Pending;
         }
         let (_, begun) = self.usage.requests();
         let requests = begun - self.begun;
@@ -233,6 +255,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
     use super::*;
+    use crate::port::usage::PortUsage;
 
     fn gathered(stream: DuplexStream) -> (PacedStream<DuplexStream>, Arc<ConnectionUsage>) {
         let usage = Arc::new(ConnectionUsage::default());
@@ -308,6 +331,17 @@ mod tests {
         let (_client, server) = duplex(16);
         let (mut gathered, _) = gathered(server);
         assert_eq!(gathered.write(&vec![0; 1 << 20]).await.unwrap(), MAX_UNSENT_BYTES);
+    }
+
+    #[tokio::test]
+    async fn a_flooding_connection_is_closed_if_no_more_can_be_throttled() {
+        let (mut client, server) = duplex(16);
+        let usage = Arc::new(ConnectionUsage::new(None, Arc::default(), Arc::new(PortUsage::new(0))));
+        let mut stream = PacedStream::new(server, Arc::clone(&usage));
+        client.write_all(b"xy").await.unwrap();
+        stream.read_u8().await.unwrap();
+        usage.count_frames(FLOOD_FRAMES + 1);
+        stream.read_u8().await.unwrap_err();
     }
 
     #[tokio::test]

@@ -5,6 +5,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
@@ -31,7 +32,12 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamE
         let (request, period) = (self.usage.last_request(), self.unread_timeout / 2);
         let (interval, mut waited) = (period.min(CHECK_INTERVAL), Duration::ZERO);
         let (mut stream, mut timer, mut was_revoked) = (Box::pin(stream), None, false);
+        self.usage.port.unstarted.fetch_add(1, Ordering::Relaxed);
+        let mut counted_in = Some(Arc::clone(&self.usage.port));
         tokio::spawn(poll_fn(move |context| {
+            if let Some(port) = counted_in.take() {
+                port.unstarted.fetch_sub(1, Ordering::Relaxed);
+            }
             if stream.as_mut().poll(context).is_ready() {
                 return Poll::Ready(());
             }

@@ -7,7 +7,30 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use futures_util::task::AtomicWaker;
 use lograft_actor::rate_limited_log::RateLimitedLog;
 use lograft_service::Reservation;
+use tokio::sync::Semaphore;
 use tracing::warn;
+
+/// Bounds the HTTP/2 streams of a port that hold memory without a reservation: those that have not reached admission
+/// control yet, and those that it has refused.
+#[derive(Debug)]
+pub(super) struct PortUsage {
+    /// The streams whose task has not run yet.
+    pub(super) unstarted: AtomicUsize,
+    /// One permit for each connection that may be throttled at a time. A series of refusals counts as a flood.
+    pub(super) throttle_slots: Arc<Semaphore>,
+}
+
+impl PortUsage {
+    pub(super) fn new(max_throttled: usize) -> Self {
+        Self { unstarted: AtomicUsize::new(0), throttle_slots: Arc::new(Semaphore::new(max_throttled)) }
+    }
+}
+
+impl Default for PortUsage {
+    fn default() -> Self {
+        Self::new(Semaphore::MAX_PERMITS)
+    }
+}
 
 /// The counters of one connection.
 #[derive(Debug, Default)]
@@ -15,6 +38,7 @@ pub(crate) struct ConnectionUsage {
     from: Option<IpAddr>,
     /// How often connections of this port were throttled.
     pub(super) throttled: Arc<RateLimitedLog>,
+    pub(super) port: Arc<PortUsage>,
     open: AtomicUsize,
     begun: AtomicUsize,
     /// The HTTP/2 frames received since the connection last did useful work, such as delivering a request body.
@@ -57,8 +81,8 @@ pub(super) struct Unread {
 }
 
 impl ConnectionUsage {
-    pub(super) fn new(from: Option<IpAddr>, throttled: Arc<RateLimitedLog>) -> Self {
-        Self { from, throttled, ..Self::default() }
+    pub(super) fn new(from: Option<IpAddr>, throttled: Arc<RateLimitedLog>, port: Arc<PortUsage>) -> Self {
+        Self { from, throttled, port, ..Self::default() }
     }
 
     pub(super) fn begin(self: &Arc<Self>) -> OpenRequest {
