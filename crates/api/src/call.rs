@@ -177,11 +177,12 @@ impl Call {
         metered.boxed()
     }
 
-    /// Reads a whole request body within `--request-timeout`. The memory reservation grows with the bytes received, not
-    /// with the declared length. `check` is called after each frame with the bytes received so far.
+    /// Reads a whole request body within `--request-timeout`. The memory reservation grows with the bytes received.
+    /// `declared_bytes` and `check` are called after each frame with the bytes received so far.
     pub(crate) async fn read_body(
         &mut self,
         body: &mut axum::body::BodyDataStream,
+        declared_bytes: impl Fn(&[u8]) -> Option<usize>,
         check: impl Fn(&[u8]) -> Result<(), Error>,
     ) -> Result<Bytes, Error> {
         let timeout_ms = self.limits().request_timeout_ms;
@@ -210,7 +211,11 @@ impl Call {
                 joined.extend_from_slice(&frame);
             }
             let received = if joined.is_empty() { &first[..] } else { &joined[..] };
-            self.service().receive(&self.context, received.len())?;
+            self.service().receive_part(
+                &self.context,
+                received.len(),
+                declared_bytes(received).unwrap_or(0),
+            )?;
             check(received)?;
         }
         if deadline.is_some() {

@@ -483,6 +483,13 @@ impl Reservation {
         Ok(())
     }
 
+    /// Whether other calls hold more than a quarter of the request memory that one user may take.
+    pub(crate) fn is_contended(&self) -> bool {
+        let admission = &self.0.connection.admission;
+        let own_bytes = self.held().request.amount();
+        admission.calls.requests.used() > own_bytes + admission.request_pool_bytes / 4
+    }
+
     /// Grows the reservation to cover both copies of a pending write of `size_bytes`: the command, which is kept for
     /// the audit log and for a retry, and the node's encoding of it. The fixed overhead covers those of a small write.
     pub(crate) fn cover_write(&self, size_bytes: usize) -> Result<(), Error> {

@@ -214,6 +214,26 @@ impl Service {
         context.reservation.cover_body(total_bytes)
     }
 
+    /// Like [`Self::receive`], for the first `received_bytes` of a body whose length is declared.
+    ///
+    /// While requests compete for memory, a large body reserves all that it will need as a write. Otherwise, partial
+    /// bodies would fill the pool, and none could finish.
+    ///
+    /// # Errors
+    /// See [`Self::receive`].
+    pub fn receive_part(
+        &self,
+        context: &RequestContext,
+        received_bytes: usize,
+        declared_bytes: usize,
+    ) -> Result<(), Error> {
+        self.receive(context, received_bytes)?;
+        if received_bytes > SMALL_REQUEST_BYTES && context.reservation.is_contended() {
+            context.reservation.cover_write(declared_bytes.min(self.limits().max_request_bytes))?;
+        }
+        Ok(())
+    }
+
     /// Refuses work that would hold much memory, or hold it for long, if buffers contribute to a shortage. A shortage with
     /// another cause, such as a snapshot, thus leaves a moderate load alone.
     pub(crate) fn admit_large_work(&self, context: &RequestContext) -> Result<(), Error> {

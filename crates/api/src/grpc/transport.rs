@@ -210,7 +210,8 @@ pub(super) async fn read_message(
         None => Ok(()),
     };
     let is_gzip = encoding(headers)?.is_some();
-    let received = call.read_body(&mut body.into_data_stream(), check).await?;
+    let declared_bytes = |received: &[u8]| split_prefix(received).map(|(_, length, _)| length);
+    let received = call.read_body(&mut body.into_data_stream(), declared_bytes, check).await?;
     let incomplete = || Error::invalid("the request cannot be read: its message is missing or incomplete");
     let (flag, _, message) =
         split_prefix(&received).filter(|(_, length, rest)| rest.len() == *length).ok_or_else(incomplete)?;

@@ -71,7 +71,10 @@ pub(crate) async fn read(
             return Err(error);
         }
         Err(error) => error,
-        Ok(()) => match call.read_body(&mut body, |received| limit.check(received.len(), &limits)).await {
+        Ok(()) => match call
+            .read_body(&mut body, |_| declared, |received| limit.check(received.len(), &limits))
+            .await
+        {
             // A value stays in memory while its write waits. Copy it out of its buffer, which may be much larger.
             Ok(body) if limit == BodyLimit::Value => return Ok(Bytes::copy_from_slice(&body)),
             Ok(body) => return Ok(body),

@@ -36,3 +36,19 @@ async fn a_node_that_is_short_of_memory_refuses_large_work_until_its_buffers_dra
     drop(backlog);
     service.receive(&context, 50_000).unwrap();
 }
+
+#[tokio::test]
+async fn some_of_many_interleaved_bodies_can_be_written() {
+    let fixture = smallest_node(Limits::default()).await;
+    let mut writers = Vec::new();
+    for _ in 0..64 {
+        writers.push(fixture.context("").await);
+    }
+    for part in 1..=20 {
+        writers.retain(|writer| fixture.service.receive_part(writer, part * 50_000, 1_000_000).is_ok());
+    }
+    assert!(!writers.is_empty());
+    for writer in &writers {
+        writer.reservation().cover_write(1_000_000).unwrap();
+    }
+}
