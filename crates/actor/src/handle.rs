@@ -399,8 +399,10 @@ impl NodeHandle {
         // size, so that the request can still be admitted when no other request is pending.
         let kibibytes = size_bytes.div_ceil(KIB).clamp(1, self.limits.max_pending_bytes / KIB);
         let one = self.requests.take(tenant, 1).ok_or_else(|| self.overloaded_requests())?;
-        let too_many =
-            RequestError::Overloaded { what: "max-pending-bytes", limit: self.limits.max_pending_bytes };
+        let too_many = RequestError::Overloaded {
+            what: self.limits.pending_bytes_name(),
+            limit: self.limits.max_pending_bytes,
+        };
         let kibibytes = self.kibibytes.take(tenant, kibibytes).ok_or(too_many)?;
         Ok(Permit { request: one, _kibibytes: kibibytes })
     }

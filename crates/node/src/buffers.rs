@@ -14,7 +14,7 @@ use crate::limits::{KIB, Limits, MIB};
 pub struct BufferShares {
     /// The pool of unary requests, which also holds the keys of sorted ranges.
     pub request_bytes: usize,
-    /// The part of that pool which busy connections leave to others.
+    /// The part of that pool which large requests and busy connections leave to others.
     pub headroom_bytes: usize,
     /// The pool of open streams and their watches.
     pub stream_bytes: usize,
@@ -41,9 +41,7 @@ impl Limits {
     #[must_use]
     pub fn within(self, budget: Budget) -> Self {
         let bytes = divisible_bytes(budget);
-        // This also sizes the response pools. With two responses, one stalled connection does not block the others.
-        let largest_response_bytes = self.max_list_bytes.max(self.max_key_bytes + self.max_value_bytes);
-        let pending_bytes = (bytes / 8).max(2 * largest_response_bytes).max(self.max_request_bytes);
+        let pending_bytes = self.pending_share_bytes(budget);
         // A user's keep-alives alone may take 512.
         let pending_requests = (bytes / (64 * KIB)).max(1024);
         let inflight_bytes = (bytes / 32).max(self.max_append_bytes);
@@ -61,6 +59,21 @@ impl Limits {
             min_segment_bytes: self.min_segment_bytes.min(segment_bytes),
             ..self
         }
+    }
+
+    /// What errors call `max_pending_bytes`. They name the flag only if raising it would help.
+    pub fn pending_bytes_name(&self) -> &'static str {
+        if self.max_pending_bytes < self.pending_share_bytes(self.budget) {
+            "max-pending-bytes"
+        } else {
+            "the share of the node's memory limit for requests"
+        }
+    }
+
+    fn pending_share_bytes(&self, budget: Budget) -> usize {
+        // This also sizes the response pools. With two responses, one stalled connection does not block the others.
+        let largest_response_bytes = self.max_list_bytes.max(self.max_key_bytes + self.max_value_bytes);
+        (divisible_bytes(budget) / 8).max(2 * largest_response_bytes).max(self.max_request_bytes)
     }
 
     /// The shares of the buffers that have no field here.

@@ -45,6 +45,9 @@ const REQUEST_OVERHEAD_BYTES: usize = 8 * KIB;
 /// A body or a response up to this size is covered by the request's fixed overhead.
 const SMALL_BYTES: usize = 4 * KIB;
 
+/// A request up to this size may use [`HEADROOM_BYTES`], and is admitted while the process is short of memory.
+pub(crate) const SMALL_REQUEST_BYTES: usize = 16 * KIB;
+
 /// The maximum size of a request's head: its request line and headers.
 pub const MAX_HEAD_BYTES: usize = 64 * KIB;
 
@@ -56,7 +59,7 @@ pub const MAX_EXECUTING: usize = 256;
 /// A connection with at most this many open unary calls may use the memory set aside by [`HEADROOM_BYTES`].
 const FEW_CALLS: usize = 8;
 
-/// Request memory that is set aside for connections with few open calls. 4 MiB is enough to admit 500 small requests.
+/// Request memory that is set aside for small requests of connections with few open calls. 4 MiB is enough for 500.
 const HEADROOM_BYTES: usize = 4 * MIB;
 
 /// The request memory that the streams of one user or client address may hold. 192 MiB is enough for 10,000 watches
@@ -106,6 +109,7 @@ pub struct Admission {
     /// therefore blocks only its own connection, and not the user's other connections.
     connection_response_bytes: usize,
     max_pending_bytes: usize,
+    pending_bytes_name: &'static str,
     /// The pipelines of a connection start no operation while it has this many open requests. It is a quarter of
     /// `--max-pending-requests`, and at least [`MAX_EXECUTING`].
     max_pipelined: usize,
@@ -200,7 +204,7 @@ impl Admission {
     /// Creates the memory pools, sized from `--max-pending-bytes`, `--max-pending-requests` and the memory budget.
     pub fn new(limits: &Limits) -> Arc<Self> {
         // The pool covers all requests that may be pending in the node, plus one maximum-size request.
-        let request_pool_bytes = limits.max_pending_bytes
+        let request_pool_bytes = limits.max_pending_bytes.max(limits.max_request_bytes)
             + limits.max_pending_requests * REQUEST_OVERHEAD_BYTES
             + limits.max_request_bytes
             + MAX_HEAD_BYTES
@@ -235,6 +239,7 @@ impl Admission {
             max_watches: limits.max_watches,
             connection_response_bytes: (response_pool_bytes / 4).max(largest_response_bytes),
             max_pending_bytes: limits.max_pending_bytes,
+            pending_bytes_name: limits.pending_bytes_name(),
             max_pipelined: (limits.max_pending_requests / 4).max(MAX_EXECUTING),
             pipelined_total: AtomicU64::new(0),
         })
@@ -289,7 +294,7 @@ impl Admission {
     }
 
     fn exhausted(&self) -> Error {
-        Error::overloaded("max-pending-bytes", self.max_pending_bytes)
+        Error::overloaded(self.pending_bytes_name, self.max_pending_bytes)
     }
 }
 
@@ -338,7 +343,7 @@ impl Connection {
         account: Account,
         head_bytes: usize,
     ) -> Result<Reservation, Error> {
-        let request = self.take(account, REQUEST_OVERHEAD_BYTES + head_bytes)?;
+        let request = self.take(account, REQUEST_OVERHEAD_BYTES + head_bytes, head_bytes)?;
         Ok(self.reservation(account, request))
     }
 
@@ -353,7 +358,8 @@ impl Connection {
         Reservation(Arc::new(ReservationState { connection: Arc::clone(self), account, held }))
     }
 
-    fn take(&self, account: Account, bytes: usize) -> Result<PoolPermit, Error> {
+    /// Takes `bytes` more for a head, a body or a buffer of `total_bytes`.
+    fn take(&self, account: Account, bytes: usize, total_bytes: usize) -> Result<PoolPermit, Error> {
         let (admission, tenant) = (&self.admission, account.tenant);
         let pools = admission.pools(account);
         if account.is_anonymous {
@@ -371,7 +377,7 @@ impl Connection {
         }
         // The more calls a connection has open, the more memory it must leave for its user's other connections.
         let headroom_bytes = match self.calls.load(Ordering::Relaxed) {
-            ..=FEW_CALLS => 0,
+            ..=FEW_CALLS if total_bytes <= SMALL_REQUEST_BYTES => 0,
             calls if calls <= MAX_EXECUTING => HEADROOM_BYTES.min(admission.shares.headroom_bytes),
             _ => admission.request_pool_bytes / 4 * 3,
         };
@@ -393,7 +399,7 @@ impl Reservation {
     /// # Errors
     /// Fails with [`crate::Reason::Overloaded`] if the user or client address has reached its memory limit.
     pub fn reserve_queued(&self, bytes: usize) -> Result<PoolPermit, Error> {
-        self.0.connection.take(self.0.account, bytes)
+        self.0.connection.take(self.0.account, bytes, bytes)
     }
 
     /// Reserves memory so that a stream can execute one more of its requests concurrently.
@@ -476,7 +482,7 @@ impl Reservation {
         }
         let mut held = self.held();
         if total_bytes > held.body_bytes {
-            let more = self.0.connection.take(self.0.account, total_bytes - held.body_bytes)?;
+            let more = self.0.connection.take(self.0.account, total_bytes - held.body_bytes, total_bytes)?;
             held.request.merge(more);
             held.body_bytes = total_bytes;
         }
@@ -499,9 +505,13 @@ impl Reservation {
     /// Releases the request memory of a stream whose caller has lost permission. The client may never read the error,
     /// so the release cannot wait for the stream to close.
     pub(crate) fn revoke(&self) {
-        let mut held = self.held();
-        held.is_revoked = true;
-        drop(held.request.split(usize::MAX));
+        self.held().is_revoked = true;
+        self.release_request();
+    }
+
+    /// Releases the request memory of a request that has failed, and whose input was dropped.
+    pub fn release_request(&self) {
+        drop(self.held().request.split(usize::MAX));
     }
 
     /// Whether the request is a stream whose caller has lost permission. Its unread responses should be dropped.

@@ -8,7 +8,7 @@ use lograft_actor::traces::Trace;
 use lograft_node::limits::KIB;
 use tokio::time::{Instant, timeout_at};
 
-use crate::admission::{Account, RequestKind};
+use crate::admission::{Account, RequestKind, SMALL_REQUEST_BYTES};
 use crate::authorizer::Permission;
 use crate::principal::Principal;
 use crate::{Connection, Error, Metering, Reason, Reservation, Service, WriteOutcome};
@@ -17,9 +17,6 @@ use crate::{Connection, Error, Metering, Reason, Reservation, Service, WriteOutc
 /// this size are decoded before they are denied, so that the error has a precise write outcome and the audit log names
 /// the keys.
 const MAX_UNAUTHENTICATED_BODY_BYTES: usize = 16 * KIB;
-
-/// A request up to this size is admitted while the process is short of memory.
-const SMALL_REQUEST_BYTES: usize = 16 * KIB;
 
 /// The admission policy of an API method. There is no default: each front end must declare it for every method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

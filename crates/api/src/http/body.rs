@@ -82,6 +82,10 @@ pub(crate) async fn read(
         },
     };
     if parts.version < Version::HTTP_2 && error.reason != Reason::RequestTimeout {
+        if error.reason == Reason::Overloaded {
+            // Refused requests must not keep the pool full. The connection limit bounds how many are drained.
+            call.context.reservation().release_request();
+        }
         let _ = tokio::time::timeout(Duration::from_millis(limits.request_timeout_ms), drain(body)).await;
     }
     Err(error)

@@ -52,3 +52,12 @@ async fn some_of_many_interleaved_bodies_can_be_written() {
         writer.reservation().cover_write(1_000_000).unwrap();
     }
 }
+
+#[tokio::test]
+async fn large_bodies_leave_memory_for_small_requests() {
+    let fixture = smallest_node(Limits::default()).await;
+    let large = fixture.context("").await;
+    let refusal = (1..10_000).find_map(|part| fixture.service.receive(&large, part * 4096).err()).unwrap();
+    assert!(refusal.to_string().contains("memory limit"), "{refusal}");
+    fixture.service.receive(&fixture.context("").await, 10_000).unwrap();
+}
