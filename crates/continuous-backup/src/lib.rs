@@ -59,7 +59,7 @@ pub enum Error {
     /// The backup does not have what was asked for.
     #[error("{0}")]
     NotFound(String),
-    /// The node cannot supply its state or its log.
+    /// The node cannot supply its state or its log, or lacks memory.
     #[error("{0}")]
     Node(String),
 }

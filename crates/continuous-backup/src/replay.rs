@@ -5,17 +5,26 @@
 //! - A replay ends only after it has read, to its end, every chunk that has an entry of the result. So the hashes and
 //!   links of those chunks vouch for it, and a second history is noticed.
 
+use std::sync::mpsc;
+
+use futures_util::future::join;
 use futures_util::{StreamExt, stream};
-use lograft_kv::{Store, StoreBlock, time_of};
+use lograft_actor::memory::{detect_budget, used_bytes};
+use lograft_actor::tasks::blocking;
+use lograft_kv::{BlockCheck, StateMemory, Store, StoreBlock, StoreCheck, time_of};
+use lograft_node::budget::{Budget, OutOfMemory, Pressure};
+use lograft_os::host::is_simulated;
 use lograft_types::{Entry, EntryId, EntryKind, LogIndex, Revision, Term, level};
 
 use crate::Error;
 use crate::catalog::{Catalog, Gap};
 use crate::link::{self, Link};
-use crate::object::{Head, Object, Point, Series, decode_entries, format_time};
+use crate::object::{Head, OBJECT_BYTES, Object, Point, Series, decode_entries, format_time};
 
-/// How many objects are read at a time.
-const READ_AHEAD: usize = 8;
+/// The most objects that are read at a time.
+const MAX_READ_AHEAD: u64 = 8;
+/// The buffers for one of them: it is stored, unpacked and parsed.
+const READ_BYTES: u64 = 8 * OBJECT_BYTES as u64;
 
 const ACCEPT_ADVICE: &str = "`lograft restore --accept-hash-mismatch` uses it anyway";
 
@@ -103,18 +112,9 @@ impl State {
         let series = &catalog.series;
         let head = series.read_head(manifest).await?;
         let parts = catalog.parts_of(&manifest)?;
-        let read =
-            |part| series.read(part, |_, lines| StoreBlock::parse(&lines).map_err(|error| error.to_string()));
-        let mut parsed = stream::iter(parts.clone()).map(read).buffered(READ_AHEAD);
-        let mut blocks = Vec::new();
-        while let Some(part) = parsed.next().await {
-            on_read(parts[blocks.len()].size_bytes);
-            blocks.push(part?.1);
-        }
-
         let at = manifest.label.point();
         let mismatch = format!("{} does not match its state hash", series.path(&manifest));
-        let Ok(store) = Store::assemble(blocks, at.index, at.revision) else {
+        let Some(store) = load_parts(series, &parts, at, on_read).await? else {
             return Err(Error::Corrupt(mismatch));
         };
         let mut warnings = Vec::new();
@@ -139,9 +139,10 @@ impl State {
         if stop == Stop::Index(self.last.index) {
             return Ok(self);
         }
+        let budget = detect_budget(None);
         let chunks = catalog.chunks_after(self.last.index);
         let read = |position: usize| catalog.series.read(chunks[position], decode_entries);
-        let mut contents = stream::iter(0..chunks.len()).map(read).buffered(READ_AHEAD);
+        let mut contents = stream::iter(0..chunks.len()).map(read).buffered(read_ahead(budget));
 
         let mut replay = Replay {
             stop,
@@ -154,6 +155,9 @@ impl State {
         for (position, chunk) in chunks.iter().enumerate() {
             if !chunks[position..].iter().any(|chunk| replay.needs(chunk)) {
                 break;
+            }
+            if !has_room(budget) {
+                return Err(ReplayError::Other(out_of_memory(budget, replay.state.store.memory())));
             }
             match contents.next().await.expect("each chunk should be read") {
                 Ok(_) if chunk.after() > replay.state.last.index => {}
@@ -191,6 +195,78 @@ impl State {
         self.warnings.push(format!("the entries after index {} {fate}", self.last.index));
         ReplayError::Stuck { why: self.warnings.join("; "), last: self.point() }
     }
+}
+
+/// Builds a store while its parts are read; `None` if they do not fit together.
+async fn load_parts(
+    series: &Series,
+    parts: &[Object],
+    at: Point,
+    on_read: OnRead<'_>,
+) -> Result<Option<Store>, Error> {
+    let budget = detect_budget(None);
+    let (sender, blocks) = mpsc::channel::<StoreBlock>();
+    let read_all = async move {
+        let read = |position: usize| {
+            series.read(parts[position], |_, lines| {
+                StoreBlock::parse(&lines).map_err(|error| error.to_string())
+            })
+        };
+        let mut parsed = stream::iter(0..parts.len()).map(read).buffered(read_ahead(budget));
+        for part in parts {
+            if !has_room(budget) {
+                return Ok(false);
+            }
+            let (_, block) = parsed.next().await.expect("each part should be read")?;
+            on_read(part.size_bytes);
+            if sender.send(block).is_err() {
+                break;
+            }
+        }
+        Ok::<_, Error>(true)
+    };
+    let assemble = blocking(move || Store::assemble(blocks, at.index, at.revision).ok());
+    // A simulated thread must not wait for a real channel.
+    let (fits, store) =
+        if is_simulated() { (read_all.await, assemble.await) } else { join(read_all, assemble).await };
+    if fits? {
+        return Ok(store);
+    }
+
+    drop(store);
+    match measure_parts(series, parts).await? {
+        Some(state) => Err(out_of_memory(budget, state)),
+        None => Ok(None),
+    }
+}
+
+/// The memory that [`load_parts`] would fill; `None` if the parts do not fit together.
+async fn measure_parts(series: &Series, parts: &[Object]) -> Result<Option<StateMemory>, Error> {
+    let mut sums = StoreCheck::default();
+    for part in parts {
+        let read =
+            series.read(*part, |_, lines| BlockCheck::parse(&lines).map_err(|error| error.to_string()));
+        let (_, block) = read.await?;
+        if sums.add(block).is_err() {
+            return Ok(None);
+        }
+    }
+    Ok(sums.memory().ok())
+}
+
+fn read_ahead(budget: Budget) -> usize {
+    (budget.buffer_bytes() / READ_BYTES).clamp(1, MAX_READ_AHEAD) as usize
+}
+
+/// Whether another object can be read.
+fn has_room(budget: Budget) -> bool {
+    budget.pressure(used_bytes(budget) + 2 * OBJECT_BYTES as u64) < Pressure::Exhausted
+}
+
+fn out_of_memory(budget: Budget, state: StateMemory) -> Error {
+    // The size of a state is an estimate, but the present limit is known to be too low.
+    let needed_bytes = Budget::needed_bytes(state).max(budget.limit_bytes / 4 * 5);
+    Error::node(OutOfMemory { needed_bytes, budget })
 }
 
 /// A replay in progress.
