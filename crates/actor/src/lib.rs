@@ -37,6 +37,7 @@ pub mod single_flight;
 mod slow_requests;
 pub mod snapshot_files;
 pub mod tasks;
+pub mod temporary_file;
 pub mod tenants;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

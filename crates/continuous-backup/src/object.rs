@@ -20,7 +20,7 @@ use crate::link::Link;
 
 const FORMAT: u32 = 1;
 
-/// An object ends once its contents have this size.
+/// An object ends once its contents have this size, or earlier on a node with little memory.
 pub(crate) const OBJECT_BYTES: usize = 4 << 20;
 /// More than the largest entry.
 const MAX_OBJECT_BYTES: u64 = 1 << 30;

@@ -6,6 +6,7 @@
 
 mod chunks;
 mod cursor;
+mod parts;
 mod probe;
 mod snapshot;
 
@@ -15,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use lograft_actor::memory::detect_budget;
 use lograft_actor::tasks::{blocking, raise};
 use lograft_actor::{NodeHandle, RequestOptions};
 use lograft_kv::Store;
@@ -36,7 +38,7 @@ use crate::catalog::Catalog;
 use crate::check::Checker;
 use crate::expiry::{Expiry, Members};
 use crate::keys::Keys;
-use crate::object::{Head, Object, Point, Series};
+use crate::object::{Head, OBJECT_BYTES, Object, Point, Series};
 use crate::report::{Backoff, Reporter};
 use cursor::{Cursor, End, Verdicts};
 use snapshot::Start;
@@ -61,6 +63,8 @@ const MAX_CHUNKS: u64 = 5000;
 /// It is also due once the chunks are this many times as large as the last one, or as [`MIN_SNAPSHOT_BYTES`].
 const GROWTH_FACTOR: u64 = 4;
 const MIN_SNAPSHOT_BYTES: u64 = 64 << 20;
+/// An object takes at most this fraction of the buffers. The uploads and the check each hold several copies of one.
+const OBJECTS_PER_BUFFER: u64 = 64;
 
 /// What the task needs. See the [crate](crate).
 #[derive(Clone, Debug)]
@@ -69,6 +73,10 @@ pub struct Uploader {
     pub node: NodeHandle,
     /// Its log.
     pub log: LogReader<HostOs>,
+    /// Its `--memory-limit`.
+    pub max_memory_bytes: Option<u64>,
+    /// Where a snapshot waits for its upload if memory is tight.
+    pub spool_dir: PathBuf,
     /// Where the backup is.
     pub bucket: Arc<dyn Bucket>,
     /// For how long every point stays restorable.
@@ -120,6 +128,8 @@ impl Uploader {
         let mut resend = RESEND;
         let mut had_leader = true;
         let mut is_last = false;
+        // The end of the log with which the node has started.
+        let mut replay_end = LogIndex::new(u64::MAX);
         while let Ok(node) = self.node.status().await {
             let duty = match node.leader {
                 _ if node.role == RoleName::Leader => Duty::Leader,
@@ -128,6 +138,17 @@ impl Uploader {
                 Some(_) | None => Duty::Follower,
             };
             had_leader = node.leader.is_some();
+            replay_end = replay_end.min(node.last_index);
+            let is_replaying = match duty {
+                Duty::Leader => node.applied_index < replay_end,
+                Duty::Stranded => node.applied_index < replay_end.min(node.commit_index),
+                Duty::Follower => false,
+            };
+            // A clone of the store would keep alive all that the replay replaces.
+            if is_replaying && !is_last {
+                is_last = timeout(PAUSE / 20, stopping.changed()).await.is_ok();
+                continue;
+            }
             self.reload(&mut keys).await;
 
             let result = self.round(&mut shift, duty, &node, &keys).await;
@@ -229,17 +250,28 @@ impl Uploader {
         }
     }
 
+    /// Clones the node's state; `None` if this round has nothing to upload.
+    async fn export(&self, shift: &Shift) -> Result<Option<(SnapshotHeader, Store)>, Error> {
+        let exported = self.node.request(ClientRequest::Export, RequestOptions::default()).await;
+        match exported.map(|response| response.body) {
+            Ok(ResponseBody::Exported(state)) if state.0.configuration.lineage == shift.series.lineage => {
+                Ok(Some(*state))
+            }
+            Err(error) if shift.duty == Duty::Leader => Err(Error::node(error)),
+            Ok(_) | Err(_) => Ok(None),
+        }
+    }
+
+    /// The size at which an object ends.
+    fn object_bytes(&self) -> usize {
+        let buffer_bytes = detect_budget(self.max_memory_bytes).buffer_bytes();
+        OBJECT_BYTES.min((buffer_bytes / OBJECTS_PER_BUFFER) as usize)
+    }
+
     /// Brings the backup up to the node's current state.
     async fn catch_up(&self, shift: &mut Shift) -> Result<(), Error> {
         let leads = shift.duty == Duty::Leader;
-        let exported = self.node.request(ClientRequest::Export, RequestOptions::default()).await;
-        let (header, store) = match exported.map(|response| response.body) {
-            Ok(ResponseBody::Exported(state)) if state.0.configuration.lineage == shift.series.lineage => {
-                *state
-            }
-            Err(error) if leads => return Err(Error::node(error)),
-            Ok(_) | Err(_) => return Ok(()),
-        };
+        let Some((header, store)) = self.export(shift).await? else { return Ok(()) };
         if self.key_file.is_some()
             && !Feature::BackupEncryption.is_enabled_at(header.configuration.feature_level)
         {
@@ -268,7 +300,8 @@ impl Uploader {
         let is_continued =
             feed.holding(&mut store, self.send_entries(shift, &header, head, may_wait)).await?;
         if leads && !is_continued {
-            self.restart(shift, header, store.ok_or_else(Error::short_of_memory)?).await?;
+            blocking(move || drop(store)).await;
+            self.restart(shift).await?;
         } else if self.is_snapshot_due(shift)
             && let Some(store) = store
         {
@@ -358,7 +391,7 @@ impl Uploader {
     }
 
     /// Uploads a snapshot that no entries lead to.
-    async fn restart(&self, shift: &mut Shift, header: SnapshotHeader, store: Store) -> Result<(), Error> {
+    async fn restart(&self, shift: &mut Shift) -> Result<(), Error> {
         if shift.cursor.is_some() {
             warn!(after = %shift.end(), "the backup has a gap, because the log was compacted; uploading a snapshot");
         } else if self.key_file.is_none() && self.members.any_has_key().await {
@@ -366,6 +399,7 @@ impl Uploader {
             return Err(Error::Key("the key is missing: other members have --backup-key-file".to_owned()));
         }
         shift.snapshot.shutdown().await;
+        let Some((header, store)) = self.export(shift).await? else { return Ok(()) };
         // A first snapshot records a gap too, because an interrupted one may precede it.
         let start = Start::AfterGap(shift.end().index.max(LogIndex::new(1)));
         self.publish(snapshot::upload(self, &shift.series, header, store, start).await?);

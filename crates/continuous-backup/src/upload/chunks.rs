@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::cursor::Verdict;
 use super::{PAUSE, Shift, Uploader, age};
 use crate::Error;
-use crate::object::{Head, Label, OBJECT_BYTES, Point, encode_entries};
+use crate::object::{Head, Label, Point, encode_entries};
 
 /// How long entries that record only the passing of time may wait.
 const IDLE_PERIOD: Duration = Duration::from_secs(600);
@@ -96,7 +96,8 @@ impl Uploader {
     /// Reads entries for one chunk; `None` if the first was compacted.
     async fn read_log(&self, first: LogIndex, last: LogIndex) -> Result<Option<Vec<Entry>>, Error> {
         let log = self.log.clone();
-        match blocking(move || log.read(first, last, OBJECT_BYTES)).await {
+        let object_bytes = self.object_bytes();
+        match blocking(move || log.read(first, last, object_bytes)).await {
             Ok(entries) => Ok(Some(entries)),
             Err(ReadError::Gone { .. }) => Ok(None),
             Err(error) => {

@@ -12,7 +12,7 @@ use twox_hash::XxHash3_64;
 use super::Uploader;
 use crate::catalog::Catalog;
 use crate::link::Link;
-use crate::object::{Label, OBJECT_BYTES, Object, ObjectId, Point, command, decode_entries, encode_entries};
+use crate::object::{Label, Object, ObjectId, Point, command, decode_entries, encode_entries};
 use crate::{Error, unless_corrupt};
 
 /// The last point that can be restored, and what a restore of it needs.
@@ -177,10 +177,11 @@ impl Uploader {
 
     async fn contradicts_log(&self, entries: Vec<Entry>) -> bool {
         let log = self.log.clone();
+        let object_bytes = self.object_bytes();
         let compare = move || {
             let mut rest = &entries[..];
             while let Some((first, last)) = rest.first().zip(rest.last()) {
-                let own = log.read(first.id.index, last.id.index, OBJECT_BYTES).unwrap_or_default();
+                let own = log.read(first.id.index, last.id.index, object_bytes).unwrap_or_default();
                 if own
                     .iter()
                     .zip(rest)

@@ -1,6 +1,10 @@
-//! Uploads a snapshot straight from memory, in parts, so that it needs no disk space and a failure repeats only one part.
+//! Uploads a snapshot in parts, so that a failure repeats only one part. It needs disk space only if memory is tight.
+
+use std::pin::pin;
 
 use bytes::Bytes;
+use futures_util::future::join;
+use lograft_actor::memory::detect_budget;
 use lograft_actor::snapshot_files::Pace;
 use lograft_actor::tasks::blocking;
 use lograft_kv::{BlockCheck, Store, StoreCheck};
@@ -11,10 +15,11 @@ use lograft_types::LogIndex;
 use tokio::time::sleep;
 use tracing::info;
 
+use super::parts::Parts;
 use super::{PAUSE, Uploader};
 use crate::Error;
 use crate::link::Link;
-use crate::object::{Head, Label, MANIFESTS, OBJECT_BYTES, Object, Point, Series};
+use crate::object::{Head, Label, MANIFESTS, Object, Point, Series};
 
 /// The rate limit, before compression. It leaves most of a core to the requests.
 const BYTES_PER_SECOND: u64 = 64 << 20;
@@ -46,10 +51,16 @@ pub(super) async fn upload(
     let upload = rand::random::<u32>().into();
     let mut head = Head::with_state(header.last.term, &store);
     head.link = Some(link);
+
+    let parts = Parts::new(store, uploader.object_bytes());
+    let dir = uploader.spool_dir.clone();
+    let budget = detect_budget(uploader.max_memory_bytes);
+    let parts = blocking(move || parts.spill_if_tight(&dir, budget)).await?;
+
     head.entry_hash = uploader.entry_hash(at.index).await;
     let mut paths = Vec::new();
     let store_all = async {
-        upload_parts(uploader, series, &header, store, upload, &mut paths).await?;
+        upload_parts(uploader, series, &header, parts, upload, &mut paths).await?;
         let label = Label::Manifest { at, upload, parts: paths.len() as u64, restart_after };
         let (manifest, data) = series.encode(label, &head, &[]);
         paths.push(series.path(&manifest));
@@ -78,48 +89,66 @@ async fn upload_parts(
     uploader: &Uploader,
     series: &Series,
     header: &SnapshotHeader,
-    store: Store,
+    mut parts: Parts,
     upload: u64,
     paths: &mut Vec<String>,
 ) -> Result<(), Error> {
-    let (mut lines, mut check, mut pace) =
-        (store.lines(), StoreCheck::default(), Pace::new(BYTES_PER_SECOND));
-    // The lines release the history as they pass it.
-    drop(store);
+    let mut check = StoreCheck::default();
+    let mut pace = Pace::new(BYTES_PER_SECOND);
+    let part_bytes = uploader.object_bytes() as u64;
     let is_intact = loop {
         let label = Label::Part { index: header.last.index, upload, number: paths.len() as u64 };
         let (own, head) = (series.clone(), Head::new(header.last.term));
         let part;
-        (part, lines, check) = blocking(move || {
-            let mut body = Vec::new();
-            while body.len() < OBJECT_BYTES && lines.next(&mut body) > 0 {}
-            let part = (!body.is_empty()).then(|| {
+        (part, parts, check) = blocking(move || {
+            let part = parts.next_part()?.map(|body| {
                 BlockCheck::parse(&body)
                     .and_then(|block| check.add(block))
                     .map(|()| own.encode(label, &head, &body))
             });
-            (part, lines, check)
+            Ok::<_, Error>((part, parts, check))
         })
-        .await;
+        .await?;
         match part {
             Some(Ok(part)) => {
                 paths.push(series.path(&part.0));
-                let mut held = Some(lines);
-                uploader.node.feed().holding(&mut held, put(series, part)).await?;
-                lines = held.ok_or_else(Error::short_of_memory)?;
-                sleep(pace.pause_after(OBJECT_BYTES as u64)).await;
+                parts = put_part(uploader, series, part, parts).await?;
+                sleep(pace.pause_after(part_bytes)).await;
             }
             Some(Err(_)) => break false,
             None => break check.state_hash(header.revision).is_ok_and(|hash| hash == header.state_hash),
         }
     };
     // This may be the last reference to many old values.
-    blocking(move || drop(lines)).await;
+    blocking(move || drop(parts)).await;
     if !is_intact {
         uploader.node.report_corruption(Event::StateCorrupt).await.map_err(Error::node)?;
         return Err(Error::node("the state of this node is corrupt"));
     }
     Ok(())
+}
+
+/// Uploads one part. If memory runs short meanwhile, moves the `rest` to the disk.
+async fn put_part(
+    uploader: &Uploader,
+    series: &Series,
+    part: (Object, Bytes),
+    rest: Parts,
+) -> Result<Parts, Error> {
+    let mut sending = pin!(put(series, part));
+    let mut shortage = uploader.node.feed().memory_shortage();
+    let is_short = async { shortage.wait_for(|is_short| *is_short).await.is_ok() };
+    let is_in_memory = rest.is_in_memory();
+    tokio::select! {
+        biased;
+        _ = is_short, if is_in_memory => {}
+        sent = &mut sending => return sent.map(|()| rest),
+    }
+
+    let dir = uploader.spool_dir.clone();
+    let budget = detect_budget(uploader.max_memory_bytes);
+    let (sent, spilled) = join(sending, blocking(move || rest.spill(&dir, budget))).await;
+    sent.and(spilled)
 }
 
 async fn put(series: &Series, (object, data): (Object, Bytes)) -> Result<(), Error> {

@@ -51,8 +51,17 @@ impl Uploads {
 
         let uploads = Self { status: Some(status), ..Self::default() };
         let members = Arc::new(Voters { node: node.clone(), neighbours });
-        let uploader =
-            Uploader { node, log, bucket, retention: config.backup_retention, key_file, members, reporter };
+        let uploader = Uploader {
+            node,
+            log,
+            max_memory_bytes: config.limits.max_memory_bytes,
+            spool_dir: config.data_dir.clone(),
+            bucket,
+            retention: config.backup_retention,
+            key_file,
+            members,
+            reporter,
+        };
         tasks.spawn(uploader.run(keys, uploads.stop.subscribe()).boxed());
         Ok(uploads)
     }

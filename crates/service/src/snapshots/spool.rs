@@ -3,22 +3,14 @@
 //! The encoder keeps alive every value that it has not written, even if the store has replaced it. With a file in
 //! between, that lasts as long as the disk takes, and not as long as the client does.
 
-use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use lograft_os::{HostOs, Os, Output, ReadFile, file_system};
+use lograft_actor::temporary_file::{STEP_BYTES, TemporaryFile};
 use lograft_storage::snapshot::SnapshotError;
 use tracing::warn;
 
 use super::Encoded;
-
-/// How much is written between two syncs, so that the file's dirty pages neither fill the memory nor delay the log.
-const STEP_BYTES: u64 = 16 << 20;
-
-/// The file leaves this much of the disk for the log, and its own size for the node's next snapshot.
-const MIN_FREE_BYTES: u64 = 128 << 20;
 
 /// The rest of a backup: first what is unread in the file, and then what the encoder has left.
 pub(super) struct Spool {
@@ -27,31 +19,6 @@ pub(super) struct Spool {
     /// Its size is that of the remaining chunks.
     rest: Encoded,
     has_failed: bool,
-}
-
-/// A file without a name, so that it disappears with the backup.
-struct TemporaryFile {
-    output: Box<dyn Output>,
-    input: Box<dyn ReadFile>,
-    /// The lengths of the unread chunks. etcd's clients expect the checksum as a chunk of its own.
-    lengths: VecDeque<usize>,
-    read_bytes: u64,
-}
-
-impl TemporaryFile {
-    fn create(dir: &Path, size_bytes: u64) -> io::Result<Self> {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        if file_system::is_in_memory(dir) || HostOs.free_bytes(dir)? < 2 * size_bytes + MIN_FREE_BYTES {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-
-        // A start removes files with this suffix.
-        let path = dir.join(format!("backup-{}.db.tmp", NEXT.fetch_add(1, Ordering::Relaxed)));
-        let output = HostOs.create(&path)?;
-        let input = HostOs.open(&path);
-        HostOs.remove(&path)?;
-        Ok(Self { output, input: input?, lengths: VecDeque::new(), read_bytes: 0 })
-    }
 }
 
 impl Spool {
@@ -83,21 +50,19 @@ impl Spool {
         let left_bytes = self.held_bytes().saturating_sub(STEP_BYTES);
         while self.held_bytes() > left_bytes {
             let chunk = self.encode()?;
-            file.output.append(&chunk).map_err(|error| io_error(&self.dir, error))?;
-            file.lengths.push_back(chunk.len());
+            file.push(&chunk).map_err(|error| io_error(&self.dir, error))?;
         }
-        file.output.sync().map_err(|error| io_error(&self.dir, error))?;
+        file.sync().map_err(|error| io_error(&self.dir, error))?;
         self.file = Some(file);
         Ok(())
     }
 
     pub(super) fn next_chunk(&mut self) -> Result<Vec<u8>, SnapshotError> {
         let Some(file) = &mut self.file else { return self.encode() };
-        let Some(length) = file.lengths.pop_front() else { return self.encode() };
-        let mut chunk = vec![0; length];
-        file.input.read_at(file.read_bytes, &mut chunk).map_err(|error| io_error(&self.dir, error))?;
-        file.read_bytes += chunk.len() as u64;
-        Ok(chunk)
+        match file.pop().map_err(|error| io_error(&self.dir, error))? {
+            Some(chunk) => Ok(chunk),
+            None => self.encode(),
+        }
     }
 
     fn encode(&mut self) -> Result<Vec<u8>, SnapshotError> {
@@ -117,6 +82,8 @@ fn io_error(dir: &Path, source: io::Error) -> SnapshotError {
 
 #[cfg(test)]
 mod tests {
+    use lograft_os::{HostOs, Os, file_system};
+
     use super::*;
 
     #[test]
