@@ -237,6 +237,10 @@ impl<'a> Cluster<'a> {
     }
 
     fn check_unreachable(&self, member: &v1::Member, is_lost: bool) -> Option<Finding> {
+        // The findings about memory name the cause.
+        if super::memory::unmet_need(self, member).is_some() {
+            return None;
+        }
         let (probe_failure, name) = (self.probe_failure(member)?, &member.name);
         let text = if has_not_run(member) {
             format!(

@@ -18,7 +18,10 @@ pub(super) fn findings(cluster: &Cluster<'_>) -> Vec<Finding> {
             let text = format!(
                 "the learner {name} waits for {need}; start it with such a limit, or run `lograft member remove {name}`"
             );
-            findings.push(Finding::warning(text).for_member(name));
+            let has_stopped =
+                cluster.member_status(member.id).is_none() && cluster.probe_failure(member).is_some();
+            let finding = if has_stopped { Finding::error(text) } else { Finding::warning(text) };
+            findings.push(finding.for_member(name));
         }
 
         let Some(memory) = cluster.member_status(member.id).and_then(|status| status.memory.as_ref()) else {
@@ -69,7 +72,7 @@ fn check_shortage(name: &str, memory: &v1::MemoryStatus) -> Option<Finding> {
     let text = format!(
         "{name} is short of memory, and holds {} less data and history: it uses {} of {}; if this outlasts the load, \
          its heap is fragmented, so restart it; otherwise raise its limit{}",
-        mebibytes(memory.withheld_bytes),
+        mebibytes(memory.withheld_bytes.max(1 << 20)),
         mebibytes(memory.used_bytes),
         mebibytes(memory.limit_bytes),
         see(MEMORY_FULL)

@@ -423,11 +423,11 @@ fn memory_is_a_problem_only_if_the_data_or_a_member_nears_its_limit() {
     assert_found(&[at_home(status.clone())], &["Warning", "80 MiB", "beyond 90 MiB"]);
 
     status.feature_level = 1;
-    status.memory.as_mut().unwrap().withheld_bytes = 8 << 20;
+    status.memory.as_mut().unwrap().withheld_bytes = 8 << 10;
     status.members[2].waits_for = "more memory: it needs 230 MiB".to_owned();
     let answers = [at_home(status)];
     assert_found(&answers, &["partly enforced", "cannot be finalized"]);
-    assert_found(&answers, &["n1 is short of memory", "restart it"]);
+    assert_found(&answers, &["n1 is short of memory", "holds 1 MiB less", "restart it"]);
     assert_found(&answers, &["learner n3", "230 MiB"]);
 }
 
