@@ -30,6 +30,8 @@ pub struct BufferShares {
     pub throttled_connections: usize,
     /// What the HTTP library buffers of one unread response.
     pub send_buffer_bytes: usize,
+    /// What the HTTP library reads from a connection at a time.
+    pub read_bytes: usize,
     /// The entries from peers that wait for the event loop.
     pub peer_lane_bytes: usize,
     /// The entries between two snapshots. The Raft core keeps four bytes for each entry of the log.
@@ -95,6 +97,8 @@ impl Limits {
             connections: bytes / (96 * KIB),
             throttled_connections: bytes / (2 * MIB),
             send_buffer_bytes: (bytes / 4096).max(16 * KIB),
+            // Just below a power of two, at which the library would double its buffer.
+            read_bytes: if bytes == usize::MAX { bytes } else { 16 * KIB - 1 },
             peer_lane_bytes: bytes / 16,
             snapshot_entries: bytes as u64 / 64,
         }

@@ -160,7 +160,13 @@ impl Port {
             }
         };
         let usage = match &routes {
-            Routes::Api(front_end) => PortUsage::new(front_end.admission().shares().throttled_connections),
+            Routes::Api(front_end) => {
+                let shares = front_end.admission().shares();
+                PortUsage {
+                    max_read_bytes: shares.read_bytes as u64,
+                    ..PortUsage::new(shares.throttled_connections)
+                }
+            }
             Routes::Router(_) => PortUsage::default(),
         };
         Self {

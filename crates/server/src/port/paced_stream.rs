@@ -170,7 +170,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for PacedStream<S> {
         ready!(inner.throttle(context))?;
         ready!(inner.wait(context));
         let before = buffer.filled().len();
-        let max_bytes = if inner.is_crowded { CROWDED_TURN_BYTES as u64 } else { u64::MAX };
+        let max_bytes =
+            if inner.is_crowded { CROWDED_TURN_BYTES as u64 } else { inner.usage.port.max_read_bytes };
         let result = Pin::new(&mut (&mut inner.stream).take(max_bytes)).poll_read(context, buffer);
         inner.authority.apply(&mut buffer.filled_mut()[before..]);
         let read = buffer.filled().len() - before;

@@ -18,11 +18,17 @@ pub(super) struct PortUsage {
     pub(super) unstarted: AtomicUsize,
     /// One permit for each connection that may be throttled at a time. A series of refusals counts as a flood.
     pub(super) throttle_slots: Arc<Semaphore>,
+    /// The size limit of one read. The HTTP library grows a connection's buffer whenever a read fills it.
+    pub(super) max_read_bytes: u64,
 }
 
 impl PortUsage {
     pub(super) fn new(max_throttled: usize) -> Self {
-        Self { unstarted: AtomicUsize::new(0), throttle_slots: Arc::new(Semaphore::new(max_throttled)) }
+        Self {
+            unstarted: AtomicUsize::new(0),
+            throttle_slots: Arc::new(Semaphore::new(max_throttled)),
+            max_read_bytes: u64::MAX,
+        }
     }
 }
 
