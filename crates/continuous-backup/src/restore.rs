@@ -192,10 +192,18 @@ pub async fn verify(catalog: &Catalog, progress: Progress<'_>) -> Result<Vec<Str
     let mut problems = Vec::new();
     // The state at the next snapshot. It stands in for a corrupt one, so that the later chunks are still checked.
     let mut replayed: Option<State> = None;
+    let capacity_bytes = lograft_actor::memory::detect_budget(None).capacity_bytes();
     for (number, manifest) in catalog.manifests.iter().enumerate() {
+        let replayed_hash = replayed.as_ref().map(|replayed| replayed.store.state_hash());
+        let state_bytes = replayed.as_ref().map_or(0, |replayed| replayed.store.memory().total_bytes());
+        if capacity_bytes > 0 && 2 * state_bytes > capacity_bytes {
+            // Two states do not fit.
+            replayed = None;
+        }
+
         match State::load(catalog, *manifest, OnMismatch::Fail, &mut on_read).await {
             Ok(loaded) => {
-                if replayed.is_some_and(|replayed| replayed.store.state_hash() != loaded.store.state_hash()) {
+                if replayed_hash.is_some_and(|hash| hash != loaded.store.state_hash()) {
                     problems.push(format!("the entries do not lead to {}", catalog.series.path(manifest)));
                 }
                 replayed = Some(loaded);
