@@ -21,6 +21,9 @@ const MIN_STEPS: u64 = 2;
 /// The time under pressure between two steps down: enough for the previous step to take effect.
 const LOWER_MS: u64 = 200;
 
+/// After this long, critical pressure is no brief peak, and takes all steps at once.
+const CRITICAL_MS: u64 = 50;
+
 /// The time without pressure between two steps up.
 const RAISE_MS: u64 = 2000;
 
@@ -70,6 +73,8 @@ pub(crate) struct MemoryMonitor {
     withheld_bytes: u64,
     /// When the capacity last changed, or the pressure began or ended.
     since_ms: u64,
+    /// When the pressure became critical; `None` while it is lower.
+    critical_ms: Option<u64>,
     /// Whether the state has been larger than the capacity, so that a start from the files may not fit.
     was_oversized: bool,
     peers: BTreeMap<NodeId, MemoryReport>,
@@ -107,6 +112,8 @@ impl MemoryMonitor {
         if (pressure == Pressure::None) != (self.pressure == Pressure::None) {
             self.since_ms = now_ms;
         }
+        self.critical_ms =
+            if pressure >= Pressure::Critical { self.critical_ms.or(Some(now_ms)) } else { None };
         self.budget = budget;
         self.used_bytes = used_bytes;
         self.pressure = pressure;
@@ -118,8 +125,9 @@ impl MemoryMonitor {
         let step_bytes = nominal_bytes / STEPS;
         let elapsed_ms = now_ms - self.since_ms;
         let lowest_bytes = state.data_bytes.max(MIN_STEPS * step_bytes);
+        let stays_critical = self.critical_ms.is_some_and(|since_ms| now_ms - since_ms >= CRITICAL_MS);
 
-        if self.pressure >= Pressure::Critical {
+        if stays_critical || self.pressure == Pressure::Exhausted {
             // In a fragmented heap, evicting small values makes no room for large ones. Steps would be too slow.
             self.withheld_bytes = nominal_bytes - lowest_bytes.min(memory_bytes);
         } else if self.pressure == Pressure::None && elapsed_ms >= RAISE_MS {
@@ -207,6 +215,7 @@ mod tests {
         assert_eq!(run(230, 5000), 50);
         assert_eq!(run(100, RAISE_MS + 10), 57);
         assert_eq!(run(100, STEPS * RAISE_MS), 120);
+        assert_eq!(run(235, CRITICAL_MS), 120);
         assert_eq!(run(235, 10), 50, "critical pressure stops growth at once");
     }
 }
