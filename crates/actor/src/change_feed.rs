@@ -49,6 +49,8 @@ pub struct ChangeFeed {
     is_lagging: watch::Sender<bool>,
     /// Whether the process is near its memory limit.
     is_short_of_memory: watch::Sender<bool>,
+    /// See [`Self::spare_bytes`].
+    pub(crate) spare_bytes: AtomicU64,
     slots: Arc<Pool>,
     /// Cancelled when the node is about to stop.
     closing: CancellationToken,
@@ -189,6 +191,7 @@ impl ChangeFeed {
             leader: watch::Sender::new(LeaderState::Known),
             is_lagging: watch::Sender::default(),
             is_short_of_memory: watch::Sender::default(),
+            spare_bytes: AtomicU64::new(u64::MAX),
             slots: Pool::new(max_watches),
             closing: CancellationToken::new(),
         }
@@ -321,6 +324,11 @@ impl ChangeFeed {
         let released = held.take();
         crate::tasks::blocking(move || drop(released)).await;
         work.await
+    }
+
+    /// How much more memory the process could safely take at the last measurement.
+    pub fn spare_bytes(&self) -> u64 {
+        self.spare_bytes.load(Ordering::Relaxed)
     }
 
     /// Waits until the node is about to stop.

@@ -431,7 +431,11 @@ impl Actor {
             let received = active.filter_map(|stream| stream.from).map(|from| Event::PeerActivity { from });
             turn.events.splice(before_clients..before_clients, received.chain([Event::Ticks(ticks)]));
             self.peer_queues.tick();
-            turn.events.extend(self.memory.tick(ticks, self.node.applied(), self.node.memory_pressure()));
+            let measured = self.memory.tick(ticks, self.node.applied(), self.node.memory_pressure());
+            if let Some(Event::Memory { budget, used_bytes }) = measured {
+                self.feed.spare_bytes.store(budget.spare_bytes(used_bytes), Ordering::Relaxed);
+            }
+            turn.events.extend(measured);
             self.space_due_in = self.space_due_in.saturating_sub(ticks);
             if self.space_due_in == 0 {
                 self.space_due_in = SPACE_TICKS;

@@ -117,14 +117,22 @@ impl Budget {
         OutOfMemory { needed_bytes: Self::needed_bytes(state), budget: self }
     }
 
+    /// How much more a process may use before its memory is [exhausted](Pressure::Exhausted).
+    pub fn spare_bytes(self, used_bytes: u64) -> u64 {
+        self.limit_bytes.saturating_sub(used_bytes + self.step_bytes())
+    }
+
+    /// A small limit needs larger steps of pressure, for what is allocated between two measurements.
+    fn step_bytes(self) -> u64 {
+        (self.limit_bytes / 20).max(6 * MIB)
+    }
+
     /// The pressure on a process that uses this much anonymous memory.
     pub fn pressure(self, used_bytes: u64) -> Pressure {
         if self.limit_bytes == 0 {
             return Pressure::None;
         }
-        // A small limit needs larger steps, for what is allocated between two measurements.
-        let step_bytes = (self.limit_bytes / 20).max(6 * MIB);
-        match self.limit_bytes.saturating_sub(used_bytes) / step_bytes {
+        match self.limit_bytes.saturating_sub(used_bytes) / self.step_bytes() {
             0 => Pressure::Exhausted,
             1 => Pressure::Critical,
             2 => Pressure::High,

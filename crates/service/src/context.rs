@@ -235,7 +235,9 @@ impl Service {
     /// another cause, such as a snapshot, thus leaves a moderate load alone.
     pub(crate) fn admit_large_work(&self, context: &RequestContext) -> Result<(), Error> {
         let admission = &context.reservation.connection().admission;
-        let limit_bytes = admission.shares().shortage_bytes;
+        // On its way through the log to the store, a write takes more than it has reserved.
+        let spare_bytes = usize::try_from(self.handle().feed().spare_bytes() / 3).unwrap_or(usize::MAX);
+        let limit_bytes = admission.shares().shortage_bytes.min(spare_bytes);
         if self.lacks_memory() && admission.reserved_bytes() > limit_bytes {
             return Err(Error::overloaded("the buffer memory of a node near its memory limit", limit_bytes));
         }
