@@ -56,15 +56,33 @@ fn is_too_wide(name: &str, line: &str) -> bool {
         && !line.contains("](")
 }
 
-/// The names of the crates that a package needs at run time, directly or not.
-fn dependencies(package: &str) -> BTreeSet<String> {
+/// The distinct lines of `cargo tree`.
+fn tree(arguments: &[&str]) -> BTreeSet<String> {
     let output = Command::new(env!("CARGO"))
-        .args(["tree", "--frozen", "--edges", "normal", "--prefix", "none", "--package", package])
+        .args(["tree", "--frozen", "--prefix", "none"])
+        .args(arguments)
         .output()
         .expect("cargo runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let tree = String::from_utf8(output.stdout).expect("cargo prints text");
-    tree.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
+    tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+/// The names of the crates that a package needs at run time, directly or not.
+fn dependencies(package: &str) -> BTreeSet<String> {
+    let lines = tree(&["--edges", "normal", "--package", package]);
+    lines.iter().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
+}
+
+#[test]
+fn the_tests_reuse_the_build_of_the_program() {
+    let program = tree(&["--format", "{p} {f}", "--edges", "normal,no-proc-macro"]);
+    let tests = tree(&["--format", "{p} {f}", "--edges", "normal,dev,no-proc-macro", "--workspace"]);
+    let rebuilt: Vec<_> = program.difference(&tests).collect();
+    assert!(
+        rebuilt.is_empty(),
+        "the tests add features to these: add them to testing/features: {rebuilt:#?}"
+    );
 }
 
 #[test]
