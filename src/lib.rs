@@ -1,19 +1,27 @@
 //! Lograft: a Raft-replicated key-value store.
 //!
-//! This package is the program: [`cli`] is its command line. The node, the client and everything below them are in
-//! `crates/`, and are re-exported here for the tests, benchmarks and examples. `docs/ARCHITECTURE.md` is the map of the code.
+//! [`Node`] runs a node inside your program, [`Cluster`] runs several for a test, and [`Client`] talks to any cluster.
+//! `docs/guide/library.md` is the guide, and `docs/ARCHITECTURE.md` is the map of the code.
+//!
+//! The default feature `cli` builds the `lograft` program. Applications turn it off with `default-features = false`.
 
 #![forbid(unsafe_code)]
 
-pub use lograft_actor as actor;
-pub use lograft_bench as bench;
 pub use lograft_client as client;
-pub use lograft_config as config;
-pub use lograft_net as net;
-pub use lograft_proto as proto;
-pub use lograft_server::{offline, server};
+pub use lograft_client::Client;
+pub use lograft_embed::{Cluster, Error, Node, NodeBuilder};
 
+// For this package's tests and benchmarks.
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub use {
+    lograft_actor as actor, lograft_bench as bench, lograft_config as config, lograft_net as net,
+    lograft_proto as proto, lograft_server::offline, lograft_server::server,
+};
+
+#[cfg(feature = "cli")]
+#[doc(hidden)]
 pub mod cli;
-#[cfg(any(test, fuzzing))]
+#[cfg(all(feature = "cli", any(test, fuzzing)))]
 #[doc(hidden)]
 pub mod fuzzing;

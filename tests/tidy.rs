@@ -68,9 +68,9 @@ fn tree(arguments: &[&str]) -> BTreeSet<String> {
     tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
 }
 
-/// The names of the crates that a package needs at run time, directly or not.
+/// The names of the crates that a package needs at run time, directly or not, without its default features.
 fn dependencies(package: &str) -> BTreeSet<String> {
-    let lines = tree(&["--edges", "normal", "--package", package]);
+    let lines = tree(&["--edges", "normal", "--no-default-features", "--package", package]);
     lines.iter().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
 }
 
@@ -101,6 +101,28 @@ fn dependencies_point_one_way() {
             assert!(!needed.contains(*name), "{package} depends on {name}");
         }
     }
+}
+
+#[test]
+fn the_library_needs_none_of_the_command_lines_dependencies() {
+    let mut needed = dependencies("lograft");
+    for name in [
+        "clap",
+        "comfy-table",
+        "indicatif",
+        "libmimalloc-sys",
+        "lograft-bench",
+        "ratatui",
+        "tracing-subscriber",
+    ] {
+        assert!(!needed.contains(name), "the library depends on {name}");
+    }
+    needed.remove("lograft");
+    assert_eq!(
+        needed,
+        dependencies("lograft-embed"),
+        "the program's dependencies belong to the feature `cli`"
+    );
 }
 
 #[test]

@@ -73,6 +73,8 @@ pub struct ServerConfig {
     pub backup_retention: Duration,
     /// Whether to disable auth for the whole cluster, to recover from lost operator credentials.
     pub disable_auth: bool,
+    /// Whether the node reports its status to systemd. A node inside another program must not speak for that program.
+    pub notifies_systemd: bool,
     /// The version that etcd's API reports: three numbers, separated by dots.
     pub etcd_version: String,
     /// Whether the node was started with [etcd's settings](crate::etcd).
@@ -291,6 +293,7 @@ impl ServerConfig {
                 Duration::from_secs(1)..=Duration::from_hours(100 * 8766),
             )?),
             disable_auth: layers.is_on("disable-auth")?,
+            notifies_systemd: true,
             etcd_version: etcd_version(layers)?,
             is_etcd: false,
             etcd_wal_dir: None,

@@ -45,21 +45,34 @@ pub fn lower_thread_priority() {
 
 /// Returns memory that has been free for a while to the operating system. The allocator does that by itself only while
 /// the program keeps allocating.
-#[expect(unsafe_code, reason = "the mimalloc crate has no safe wrapper for this function")]
+#[cfg_attr(
+    feature = "mimalloc",
+    expect(unsafe_code, reason = "the mimalloc crate has no safe wrapper for this function")
+)]
 pub fn release_free_memory() {
+    #[cfg(feature = "mimalloc")]
     // SAFETY: the function has no preconditions, and frees only memory that is not in use.
-    unsafe { libmimalloc_sys::mi_collect(false) }
+    unsafe {
+        libmimalloc_sys::mi_collect(false)
+    }
 }
 
 /// Like [`release_free_memory`], but also for memory that was just freed.
-#[expect(unsafe_code, reason = "the mimalloc crate has no safe wrapper for this function")]
+#[cfg_attr(
+    feature = "mimalloc",
+    expect(unsafe_code, reason = "the mimalloc crate has no safe wrapper for this function")
+)]
 pub fn release_all_free_memory() {
+    #[cfg(feature = "mimalloc")]
     // SAFETY: the function has no preconditions, and frees only memory that is not in use.
-    unsafe { libmimalloc_sys::mi_collect(true) }
+    unsafe {
+        libmimalloc_sys::mi_collect(true)
+    }
 }
 
 /// Trades speed for memory: turns off transparent huge pages, and makes the allocator return free pages at once. Each
 /// would waste tens of megabytes.
+#[cfg(feature = "mimalloc")]
 #[expect(unsafe_code, reason = "neither call has a safe wrapper")]
 pub fn conserve_memory() {
     /// `mi_option_purge_delay`, which the bindings lack.

@@ -19,7 +19,7 @@ use crate::http::Request;
 use crate::ports::{endpoint, url};
 use crate::{TIMEOUT, Wait, free_ports, until};
 
-/// How a node runs: as a [`Task`](crate::in_process::Task) or as a [`Process`](crate::process::Process).
+/// How a node runs: as a [`Thread`](crate::in_process::Thread) or as a [`Process`](crate::process::Process).
 pub trait Runner: Default {
     /// See [`Node::is_started`].
     fn is_started(&self) -> bool;

@@ -1,61 +1,52 @@
-//! Nodes that run as [`Server`]s on the test's runtime. They shut down on drop.
+//! Nodes that run on threads of the test's process, as the library runs them. They stop on drop.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard};
 
 use lograft_actor::ActorEnd;
 use lograft_config::ServerConfig;
+use lograft_embed::internal::{NodeThread, is_free, is_ready_leader};
 use lograft_os::process::raise_descriptor_limit;
-use lograft_proto::v1;
 use lograft_proto::v1::cluster_client::ClusterClient;
 use lograft_proto::v1::kv_client::KvClient;
 use lograft_proto::v1::raft_client::RaftClient;
-use lograft_server::server::{Server, bootstrap_directory};
-use tokio::sync::Notify;
-use tokio::task::JoinHandle;
+use lograft_server::server::bootstrap_directory;
 use tonic::transport::Channel;
 
 use crate::cluster::{self, Runner, kv_client};
-use crate::ports::{endpoint, is_free};
+use crate::ports::endpoint;
 use crate::{in_time, until};
 
 /// A cluster in this process.
-pub type Cluster = cluster::Cluster<Task>;
+pub type Cluster = cluster::Cluster<Thread>;
 
 /// A node in this process.
-pub type Node = cluster::Node<Task>;
+pub type Node = cluster::Node<Thread>;
 
 /// Changes the internal limits that have no flag.
 pub type Adjust = fn(&mut ServerConfig);
 
-/// Runs a node as a task.
+/// Runs a node on a thread.
 #[derive(Default)]
-pub struct Task {
+pub struct Thread {
     adjust: Option<Adjust>,
     client_threads: Option<usize>,
     channel: Option<Channel>,
-    stop: Arc<Notify>,
-    server: Mutex<Option<JoinHandle<ActorEnd>>>,
+    server: Mutex<Option<NodeThread>>,
 }
 
-impl Task {
-    fn server(&self) -> MutexGuard<'_, Option<JoinHandle<ActorEnd>>> {
+impl Thread {
+    fn server(&self) -> MutexGuard<'_, Option<NodeThread>> {
         self.server.lock().expect("the mutex is not poisoned")
     }
 }
 
-impl Runner for Task {
+impl Runner for Thread {
     fn is_started(&self) -> bool {
         self.server().is_some()
     }
 
     fn shared_channel(&self) -> Option<Channel> {
         self.channel.clone()
-    }
-}
-
-impl Drop for Task {
-    fn drop(&mut self) {
-        self.stop.notify_one();
     }
 }
 
@@ -121,14 +112,6 @@ impl Cluster {
     }
 }
 
-/// Whether this is the status of a leader that accepts every kind of request.
-pub fn is_ready_leader(status: &v1::StatusResponse) -> bool {
-    // Until all members have agreed on a feature level, the cluster rejects some writes.
-    let level = status.feature_level;
-    let is_agreed = level > 0 && status.members.iter().all(|member| member.feature_level == level);
-    status.role == "leader" && status.all_pinned && is_agreed
-}
-
 impl Node {
     /// Starts or restarts the node, and returns when it listens. A flag overrides earlier ones and the node's layout,
     /// so `listen-client-urls` can turn on TLS. The node's own client methods use plaintext.
@@ -145,27 +128,27 @@ impl Node {
         bootstrap_directory(&config).expect("the directory is new, or this node's");
         // Between fork and exec, another test's child process holds the listeners of this node's previous run.
         until("the ports are free", async || is_free(self.client_port) && is_free(self.peer_port)).await;
-        let server = Server::start(config).await.expect("the server starts");
+        let (server, _) = NodeThread::start(config).await.expect("the server starts");
         self.runner.channel = Some(endpoint(self.client_port).connect_lazy());
-        self.runner.stop = Arc::default();
-        let stop = Arc::clone(&self.runner.stop);
-        *self.runner.server() = Some(tokio::spawn(server.run(stop.notified_owned())));
+        *self.runner.server() = Some(server);
     }
 
     /// Signals the node to shut down, without waiting.
     pub fn begin_stop(&self) {
-        self.runner.stop.notify_one();
+        if let Some(server) = self.runner.server().as_ref() {
+            server.begin_stop();
+        }
     }
 
     /// Stops the node without a graceful shutdown.
     pub fn kill(&self) {
-        self.runner.server().take().expect("the node runs").abort();
+        drop(self.runner.server().take().expect("the node runs"));
     }
 
     /// Waits until the node has shut down.
     pub async fn ended(&self) -> ActorEnd {
         let server = self.runner.server().take().expect("the node runs");
-        in_time("the node to shut down", server).await.expect("the node does not panic")
+        in_time("the node to shut down", server.ended()).await.expect("the node does not panic")
     }
 
     /// Returns a client of the Kv service, on the shared connection.

@@ -23,7 +23,6 @@ use crate::peer::join::{
     InitialMemberInfo, JoinResult, JoinedMember, JoiningNode, JoiningNodeService, MAX_CALLERS,
 };
 use crate::peer::repair::agreement::Agreement;
-use crate::server::systemd;
 use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
 use lograft_actor::tasks::blocking;
 use lograft_config::{ConfigError, NewIdentity, ServerConfig, StoredIdentity};
@@ -210,7 +209,7 @@ pub(super) async fn become_member(
     };
     let routes = bootstrap_peer_router(service, agreement.as_ref().map(Agreement::server));
     lifecycle.enter_with_peers(Phase::Joining, &waiting_for(&names), routes);
-    systemd::ready(&lifecycle.status().borrow());
+    lifecycle.notify_ready(&lifecycle.status().borrow());
 
     let (awaited, mut missing) = watch::channel(names);
     let mut asking = pin!(joining_node.ask(&mut called, &awaited));

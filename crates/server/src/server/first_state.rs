@@ -16,10 +16,10 @@ use lograft_types::Member;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
+use super::StartError;
 use super::directory::{accepts_majority, late_member_meta, restored_with};
 use super::lifecycle::{Lifecycle, Origin, Phase};
 use super::routes::agreement_peer_router;
-use super::{StartError, systemd};
 use crate::fingerprint::Contents;
 use crate::peer::Dialer;
 use crate::peer::majority::Absence;
@@ -175,7 +175,7 @@ impl<'a> Stage<'a> {
             if Instant::now() >= reminder {
                 reminder = Instant::now() + REMINDER_INTERVAL;
                 warn!(reasons, "{text}");
-                systemd::ready(&text);
+                self.lifecycle.notify_ready(&text);
             }
             sleep(PAUSE).await;
         };

@@ -20,9 +20,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-use super::StartError;
 use super::ports::{GRACE, Ports, PortsTls};
 use super::routes::{unavailable_client_router, unavailable_peer_router};
+use super::{StartError, systemd};
 use crate::port::{Audience, Grace, Routes};
 
 /// How long a node that reads its files lets connections wait, because most starts are over by then.
@@ -123,6 +123,7 @@ pub(super) struct Lifecycle {
     /// Since when the node has been in phases that only read its files.
     reading_since: Option<Instant>,
     is_etcd: bool,
+    notifies_systemd: bool,
 }
 
 impl Lifecycle {
@@ -134,6 +135,7 @@ impl Lifecycle {
             ports: None,
             reading_since: None,
             is_etcd: config.is_etcd,
+            notifies_systemd: config.notifies_systemd,
         })
     }
 
@@ -212,6 +214,13 @@ impl Lifecycle {
         let status = format!("{}: {progress}", self.phase.activity());
         self.status.send_replace(status.clone());
         status
+    }
+
+    /// Tells systemd that the process is ready, unless the node is part of another program.
+    pub(super) fn notify_ready(&self, status: &str) {
+        if self.notifies_systemd {
+            systemd::ready(status);
+        }
     }
 
     /// Returns a function that reports how much of `step` is done, from any thread. It takes a part and the total.

@@ -78,8 +78,25 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// # Errors
 /// Fails like [`Server::start`].
 pub fn serve(config: ServerConfig, stop: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<ActorEnd, StartError>> {
-    Box::pin(async {
-        let mut stop = stop.map(|()| systemd::stopping());
+    serve_observed(config, stop, Box::new(|_| {}))
+}
+
+/// Like [`serve`], and calls `on_serving` whenever the node begins to serve: after its start, and after each repair.
+///
+/// # Errors
+/// Fails like [`Server::start`].
+pub fn serve_observed(
+    config: ServerConfig,
+    stop: BoxFuture<'_, ()>,
+    on_serving: Box<dyn Fn(&Server) + Send>,
+) -> BoxFuture<'_, Result<ActorEnd, StartError>> {
+    Box::pin(async move {
+        let notifies_systemd = config.notifies_systemd;
+        let mut stop = stop.map(move |()| {
+            if notifies_systemd {
+                systemd::stopping();
+            }
+        });
         let mut starting = Server::start(config);
         loop {
             let mut server = tokio::select! {
@@ -88,7 +105,9 @@ pub fn serve(config: ServerConfig, stop: BoxFuture<'_, ()>) -> BoxFuture<'_, Res
                 () = &mut stop => return Ok(ActorEnd::ShutDown),
                 started = starting => started?,
             };
-            systemd::ready(&format!("listening for clients at {}", joined(&server.client_addresses)));
+            let status = format!("listening for clients at {}", joined(&server.client_addresses));
+            server.process.lifecycle.notify_ready(&status);
+            on_serving(&server);
             match server.run_actor(&mut stop).await {
                 ActorEnd::Corrupt(reason) if !stop.is_terminated() => {
                     warn!(%reason, "restarting the node to repair it");

@@ -26,7 +26,7 @@ use tracing::{error, warn};
 use super::directory::{OpenDirectory, in_background, log_options, open};
 use super::lifecycle::{Lifecycle, Phase};
 use super::routes::repair_peer_router;
-use super::{StartError, address, systemd};
+use super::{StartError, address};
 use crate::peer::Dialer;
 use crate::peer::repair::{Fetcher, Round};
 
@@ -154,7 +154,7 @@ impl Startup<'_> {
         let status = self.lifecycle.status();
         let peers = repair_peer_router(status.clone(), Arc::clone(&fetcher), self.files.clone());
         self.lifecycle.enter_with_peers(Phase::Repairing, fetching, peers);
-        systemd::ready(&status.borrow());
+        self.lifecycle.notify_ready(&status.borrow());
         let (begun, mut pause) = (Instant::now(), RETRY.0);
         let outcome = loop {
             match fetcher.round(log_options(self.config)).await {
@@ -194,7 +194,7 @@ impl Startup<'_> {
         self.lifecycle.enter(Phase::OutOfService, &text);
         let status = self.lifecycle.status().borrow().clone();
         error!("{status}");
-        systemd::ready(&status);
+        self.lifecycle.notify_ready(&status);
         std::future::pending().await
     }
 }
