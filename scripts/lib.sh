@@ -112,6 +112,6 @@ build_release() { (cd "$REPO" && cargo build --quiet --locked --release -p logra
 # Prints the path of the binary: LOGRAFT if set, otherwise the release build, rebuilt if necessary.
 release_binary() {
     [[ -z ${LOGRAFT:-} ]] || { echo "$LOGRAFT" && return; }
-    (cd "$REPO" && cargo build --quiet --locked --release --bin lograft >&2) || die "the release build failed"
+    (cd "$REPO" && cargo build --quiet --locked --release -p lograft --bin lograft >&2) || die "the release build failed"
     echo "$(target_dir)/release/lograft"
 }

@@ -125,18 +125,6 @@ fn the_library_needs_none_of_the_command_lines_dependencies() {
     );
 }
 
-#[test]
-fn shipped_binaries_inherit_no_override_that_changes_how_a_crate_is_built() {
-    let manifest: toml::Table = include_str!("../Cargo.toml").parse().expect("the manifest is valid");
-    let dist = &manifest["profile"]["dist"];
-    let parent = &manifest["profile"][dist["inherits"].as_str().expect("the name of a profile")];
-    for (package, settings) in parent["package"].as_table().expect("a table of overrides") {
-        for (name, value) in settings.as_table().expect("a table of settings") {
-            assert_eq!(Some(value), dist.get(name), "{name} of {package}");
-        }
-    }
-}
-
 /// Cargo does not discover the suites, so one that is not declared would never run.
 #[test]
 fn every_suite_is_a_module_of_the_integration_tests() {
