@@ -3,7 +3,7 @@
 #     docker build -t lograft .
 #     docker run -p 127.0.0.1:2379:2379 -e LOGRAFT_LISTEN_PEER_URLS=http://127.0.0.1:2380 \
 #         -v lograft:/var/lib/lograft lograft                                  # a cluster of one node, without peers
-#     docker-compose up -d --build                                             # three nodes
+#     docker-compose up -d --build                                             # three nodes, of a debug build
 #
 # It needs no BuildKit. If no image registry can be reached, scripts/stand-in-image builds the base image.
 
@@ -23,26 +23,29 @@ WORKDIR /build
 
 # With an explicit target, the flags apply only to the program. Build scripts and procedural macros must stay dynamic.
 ENV RUSTFLAGS="-C target-feature=+crt-static" CARGO_TERM_COLOR=never
-ENV CARGO_PROFILE_RELEASE_DEBUG=line-tables-only
+ENV CARGO_PROFILE_RELEASE_DEBUG=line-tables-only CARGO_INCREMENTAL=0
+
+# Cargo's profile. `dev` builds sooner, but is not for production or measurements.
+ARG PROFILE=release
 
 # Build the dependencies first, with the empty sources: only a change of a manifest or the lock file rebuilds this layer.
 # A manifest must give the `path` of each bench, test or example that it declares, or cargo looks for the file here.
 # Then remove the artefacts of the empty crates, or cargo would consider them newer than the sources that come next.
 COPY --from=manifests /build ./
 RUN target="$(rustc -vV | sed -n 's/^host: //p')" \
-    && cargo build --locked --release -p lograft --bin lograft --target "$target" \
+    && cargo build --locked --profile "$PROFILE" -p lograft --bin lograft --target "$target" \
     && for crate in $(sed -n 's/^name = "\(lograft[a-z-]*\)"$/\1/p' Cargo.toml crates/*/Cargo.toml | sort -u); do \
-           cargo clean --release --package "$crate" --target "$target" \
-           && cargo clean --release --package "$crate"; \
+           cargo clean --profile "$PROFILE" --package "$crate" --target "$target" \
+           && cargo clean --profile "$PROFILE" --package "$crate"; \
        done \
     && rm -r src crates testing
 
 # The debug symbols stay in this stage, as /lograft.debug. To reach them, build with `--target build`.
 COPY . .
 RUN target="$(rustc -vV | sed -n 's/^host: //p')" \
-    && cargo build --locked --release -p lograft --bin lograft --target "$target" \
-    && objcopy --only-keep-debug "target/$target/release/lograft" /lograft.debug \
-    && objcopy --strip-all --add-gnu-debuglink=/lograft.debug "target/$target/release/lograft" /lograft \
+    && cargo build --locked --profile "$PROFILE" -p lograft --bin lograft --target "$target" \
+    && objcopy --only-keep-debug target/"$target"/*/lograft /lograft.debug \
+    && objcopy --strip-all --add-gnu-debuglink=/lograft.debug target/"$target"/*/lograft /lograft \
     && mkdir -p -m 700 /data/lograft /data/certs \
     && mkdir -m 700 /data/certs/n1 /data/certs/n2 /data/certs/n3 /data/certs/admin
 

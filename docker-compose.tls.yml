@@ -27,8 +27,11 @@ x-tls: &tls
 
 services:
   certificates:
-    image: lograft
-    build: .
+    image: lograft:${LOGRAFT_PROFILE:-dev}
+    build:
+      context: .
+      args:
+        PROFILE: ${LOGRAFT_PROFILE:-dev}
     container_name: ${LOGRAFT_CONTAINER_PREFIX:-lograft}-certificates
     command: ["cert", "all", "n1", "n2", "n3", "--folders", "--dir", "/var/lib/certs"]
     read_only: true

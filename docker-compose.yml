@@ -3,6 +3,9 @@
 #     docker-compose up -d --build
 #     docker-compose down            # stops the nodes; --volumes also deletes their data
 #
+# The image is lograft:dev, a debug build that compiles quickly. For production and measurements, put
+# LOGRAFT_PROFILE=release into .env, which selects the optimized image lograft:release.
+#
 # LOGRAFT_CONTAINER_PREFIX and LOGRAFT_N1_PORT, LOGRAFT_N2_PORT, LOGRAFT_N3_PORT change the names of the containers and
 # the ports on this machine, so that a second cluster can run beside the first.
 #
@@ -13,8 +16,11 @@
 # TLS and authentication are off, so the ports are bound to the loopback interface only.
 
 x-node: &node
-  image: lograft
-  build: .
+  image: lograft:${LOGRAFT_PROFILE:-dev}
+  build:
+    context: .
+    args:
+      PROFILE: ${LOGRAFT_PROFILE:-dev}
   restart: unless-stopped
   # On SIGTERM, the node drains requests and flushes its log. That takes well under a second unless the disk is slow.
   stop_grace_period: 30s

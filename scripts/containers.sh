@@ -8,6 +8,8 @@
 
 export COMPOSE_PROJECT_NAME="lograft-test-$$"
 export LOGRAFT_CONTAINER_PREFIX=$COMPOSE_PROJECT_NAME
+# Only selects the tag, because scripts/image builds the image. The images of other clusters stay as they are.
+export LOGRAFT_PROFILE=test
 export LOGRAFT_N1_PORT=12379 LOGRAFT_N2_PORT=13379 LOGRAFT_N3_PORT=14379
 readonly nodes=(n1 n2 n3)
 declare -A endpoint=(
@@ -129,8 +131,8 @@ start_containers() {
     done
 
     step "the image, which runs as a numeric user"
-    "$REPO/scripts/image" ${LOGRAFT_DYNAMIC:+--libraries} "$lograft" ${LOGRAFT:+"$LOGRAFT"}
-    [[ "$(docker inspect --format '{{.Config.User}}' lograft)" == 65532:65532 ]]
+    "$REPO/scripts/image" --tag "$LOGRAFT_PROFILE" ${LOGRAFT_DYNAMIC:+--libraries} "$lograft" ${LOGRAFT:+"$LOGRAFT"}
+    [[ "$(docker inspect --format '{{.Config.User}}' "lograft:$LOGRAFT_PROFILE")" == 65532:65532 ]]
 
     step "docker-compose up: three nodes become healthy"
     compose up --detach >"$work/up.log" 2>&1 || { cat "$work/up.log" >&2; exit 1; }
