@@ -1,6 +1,7 @@
 //! Rounds of fault injection on clusters of three and five nodes.
 
 use lograft_fuzzing::chance::Chance;
+use lograft_fuzzing::sized;
 
 use crate::faults::bench::Bench;
 use crate::faults::check::{Kind, Verdict};
@@ -29,7 +30,7 @@ struct Settings {
 
 impl Settings {
     fn from_env() -> Self {
-        let rounds = setting("LOGRAFT_FAULT_ROUNDS").unwrap_or(6);
+        let rounds = setting("LOGRAFT_FAULT_ROUNDS").unwrap_or_else(|| sized(3, 6));
         let sizes = match std::env::var("LOGRAFT_FAULT_NODES").as_deref() {
             Err(_) | Ok("3") => vec![3],
             Ok("5") => vec![5],

@@ -9,6 +9,7 @@ use std::time::Duration;
 use lograft::proto::v1;
 use lograft_client::tls::provider;
 use lograft_client::{Options, RawClient};
+use lograft_fuzzing::sized;
 use lograft_harness::process::Cluster;
 use lograft_harness::set_request;
 use lograft_os::process::raise_descriptor_limit;
@@ -21,9 +22,6 @@ use tokio_rustls::rustls;
 
 use crate::processes::supervisor::{Supervisor, six_ports};
 use crate::processes::tls::files;
-
-/// The minimum duration of an attack.
-const ATTACK: Duration = Duration::from_millis(200);
 
 /// The latency at which the normal client counts as starved. An attack continues until that client is served, and a new
 /// TLS handshake queues behind the attackers', which takes minutes on a slow machine.
@@ -346,7 +344,8 @@ fn over_tls() -> Vec<Attack> {
 async fn normal(set: impl AsyncFn(v1::SetRequest)) -> Duration {
     let mut times = Vec::new();
     let begun = Instant::now();
-    while begun.elapsed() < ATTACK {
+    let attack_duration = Duration::from_millis(sized(50, 200));
+    while times.is_empty() || begun.elapsed() < attack_duration {
         let sent = Instant::now();
         timeout(STARVED, set(set_request("beside", "an attack")))
             .await

@@ -7,6 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use lograft_client::Client;
+use lograft_fuzzing::sized;
 use lograft_harness::process::{Cluster, program, run};
 use lograft_harness::{TIMEOUT, pause};
 use serde_json::Value;
@@ -238,13 +239,13 @@ async fn deleting_a_prefix_asks_on_a_terminal_and_prints_the_undo_command() {
 
 #[tokio::test]
 async fn the_undo_command_covers_all_batches_or_is_not_offered() {
-    const KEYS: usize = 50_001;
+    let keys: usize = sized(5001, 50_001);
     let shell = Shell::start().await;
     shell.ok("lograft history keep 256MiB").await;
-    shell.fill("big/", KEYS, 0).await;
+    shell.fill("big/", keys, 0).await;
     let (_, advice) = shell.exits(0, "lograft del --prefix big/ --command-timeout 60s").await;
     let plan = shell.json(&format!("{} --dry-run --command-timeout 60s", suggested(&advice))).await;
-    assert_eq!(plan["total_keys"], KEYS, "{advice}");
+    assert_eq!(plan["total_keys"], keys, "{advice}");
 
     shell.ok("lograft history keep 1MiB").await;
     shell.fill("lost/", 5000, 0).await;

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use lograft_fuzzing::reference;
+use lograft_fuzzing::sized;
 use lograft_harness::etcd::{Etcd, always, assert_fails, delete, next, prefix, put};
 use lograft_harness::process::{Cluster, program, run};
 use lograft_harness::until;
@@ -151,8 +152,8 @@ async fn a_transaction_may_have_max_txn_ops_and_survives_a_restart() {
 
 #[tokio::test]
 async fn a_client_may_have_long_keys_and_many_watches() {
-    // More than both the slots and the stream memory that `serve` has by default.
-    const WATCHES: usize = 40_000;
+    // The full size exceeds both the slots and the stream memory that `serve` has by default.
+    let watches = sized(2000, 40_000);
     let cluster = start(1, &[]).await;
     let etcd = cluster.etcd(0);
     let key = "k".repeat(100_000);
@@ -162,7 +163,7 @@ async fn a_client_may_have_long_keys_and_many_watches() {
     let (requests, mut responses) = etcd.stream("Watch/Watch").await.unwrap();
     let create = pb::WatchCreateRequest { key: "w".into(), ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    for _ in 0..WATCHES / 1000 {
+    for _ in 0..watches / 1000 {
         for _ in 0..1000 {
             requests.send(request.clone()).unwrap();
         }
@@ -186,7 +187,9 @@ async fn transactions_and_leases_may_have_any_number_of_keys() {
         })
     };
     let nested = |group: usize| Request::RequestTxn(always((50 * group..50 * (group + 1)).map(attach)));
-    for batch in 0..41 {
+    // The full size exceeds the limits of `serve`.
+    let batches = sized(2, 41);
+    for batch in 0..batches {
         etcd.apply((50 * batch..50 * (batch + 1)).map(nested)).await;
     }
     let scan = Request::RequestRange(pb::RangeRequest { min_mod_revision: 1 << 40, ..prefix("k/") });
@@ -195,7 +198,7 @@ async fn transactions_and_leases_may_have_any_number_of_keys() {
     let pb::RangeRequest { key, range_end, .. } = prefix("k/");
     let request = pb::DeleteRangeRequest { key, range_end, prev_kv: true };
     let response: pb::DeleteRangeResponse = etcd.call("KV/DeleteRange", request).await.unwrap();
-    assert_eq!((response.deleted, response.prev_kvs.len()), (102_500, 102_500));
+    assert_eq!((response.deleted as usize, response.prev_kvs.len()), (2500 * batches, 2500 * batches));
     assert_eq!(etcd.list("k/").await, []);
 }
 

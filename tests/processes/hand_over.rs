@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use lograft::client::{Options, RawClient};
 use lograft::proto::v1;
+use lograft_fuzzing::sized;
 use lograft_harness::process::{Cluster, run};
 use lograft_harness::{TIMEOUT, pause};
 use tokio::task::JoinSet;
@@ -132,9 +133,9 @@ async fn all_is_there(cluster: &Cluster, written: &Written) {
     }
 }
 
-/// How often leadership moves under load: `LOGRAFT_HANDOVER_ROUNDS`, by default 3.
+/// How often leadership moves under load: `LOGRAFT_HANDOVER_ROUNDS`, if set.
 fn rounds() -> usize {
-    std::env::var("LOGRAFT_HANDOVER_ROUNDS").map_or(3, |rounds| rounds.parse().expect("a number"))
+    std::env::var("LOGRAFT_HANDOVER_ROUNDS").map_or(sized(2, 3), |rounds| rounds.parse().expect("a number"))
 }
 
 /// Prints each round's highest write latency, and the median of these.

@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use lograft_client::Client;
+use lograft_fuzzing::sized;
 use lograft_harness::TIMEOUT;
 use lograft_harness::process::{Cluster, program};
 use proptest::collection::{btree_map, vec};
@@ -229,7 +230,8 @@ async fn any_bytes_round_trip_through_jsonl_and_the_other_formats_round_trip_or_
         }
     };
     let runtime = tokio::runtime::Handle::current();
-    let config = Config { cases: 24, max_shrink_iters: 100, failure_persistence: None, ..Config::default() };
+    let config =
+        Config { cases: sized(6, 24), max_shrink_iters: 100, failure_persistence: None, ..Config::default() };
     let result = block_in_place(|| {
         TestRunner::new(config).run(&cases, |case| {
             runtime.block_on(check(case));

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use lograft::proto::v1;
 use lograft::proto::v1::cluster_client::ClusterClient;
 use lograft::proto::v1::kv_client::KvClient;
+use lograft_fuzzing::sized;
 use lograft_harness::process::Cluster;
 use lograft_harness::{TIMEOUT, Watchers, pause};
 use tokio::time::Instant;
@@ -59,7 +60,8 @@ async fn a_node_alone_keeps_what_it_acknowledged() {
 /// of rounds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_killed_under_load_lose_no_acknowledged_write_or_watch_event() {
-    let rounds = std::env::var("LOGRAFT_KILL_ROUNDS").map_or(3, |rounds| rounds.parse().expect("a number"));
+    let rounds =
+        std::env::var("LOGRAFT_KILL_ROUNDS").map_or(sized(1, 3), |rounds| rounds.parse().expect("a number"));
     let mut cluster = Cluster::start(3).await;
     let watchers = Watchers::start(&cluster, &["", "load/1", "load/", "after the kill"]);
     let load = Load::start(cluster.nodes.iter().map(|node| node.client_port).collect());

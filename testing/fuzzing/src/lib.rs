@@ -19,6 +19,11 @@ use std::path::{Path, PathBuf};
 use arbitrary::Result;
 pub use arbitrary::Unstructured;
 
+/// Picks a test's number of seeds, rounds or keys: `full` if `LOGRAFT_FULL_SIZE=1`, as in `scripts/soak`.
+pub fn sized<T>(small: T, full: T) -> T {
+    if std::env::var("LOGRAFT_FULL_SIZE").is_ok_and(|value| value == "1") { full } else { small }
+}
+
 /// Draws values from the remaining fuzzer input. Once the input is exhausted, every value is 0.
 pub trait Choices<'a> {
     /// Consumes up to `count` bytes.

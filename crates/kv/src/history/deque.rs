@@ -104,7 +104,6 @@ mod tests {
     use super::*;
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(32))]
         #[test]
         fn the_deque_matches_a_vec_deque_and_its_clones_are_independent(
             steps in prop::collection::vec((0..6000_usize, 0..6000_usize), 1..6),

@@ -178,8 +178,6 @@ fn range_since_skips_most_older_entries() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
-
     /// The map behaves like a `BTreeMap`, and changes never affect an earlier clone.
     #[test]
     fn agrees_with_a_standard_map_and_keeps_clones_apart(steps in steps()) {

@@ -371,6 +371,17 @@ fn round(seed: u64, size: u64) {
 }
 
 #[test]
+fn clusters_stay_safe_and_recover_from_faults() {
+    for seed in 0..100 {
+        round(seed, 3);
+    }
+    for seed in 1000..1030 {
+        round(seed, 5);
+    }
+}
+
+#[test]
+#[ignore = "many seeds: scripts/soak --quick"]
 fn three_nodes_stay_safe_and_recover_from_any_mix_of_faults() {
     marks::take();
     for seed in 0..1000 {
@@ -396,6 +407,7 @@ fn three_nodes_stay_safe_and_recover_from_any_mix_of_faults() {
 }
 
 #[test]
+#[ignore = "many seeds: scripts/soak --quick"]
 fn five_nodes_stay_safe_and_recover_from_any_mix_of_faults() {
     for seed in 1000..1300 {
         round(seed, 5);

@@ -4,11 +4,11 @@
 //! A failing seed prints how to replay it: `LOGRAFT_SIM_SEED=7 cargo test -p lograft-sim --test simulation one_seed`.
 //! The `lograft-sim` binary runs more seeds, and shrinks failures.
 
+use lograft_fuzzing::sized;
 use lograft_sim::{Scenario, Summary, Trace, attempt, run};
 use lograft_types::marks::Mark;
 
-/// The number of seeds under `cargo test`, and in `scripts/soak --quick`.
-const EVERYDAY_SEEDS: u64 = 40;
+/// The number of seeds in `scripts/soak --quick`.
 const SOAK_SEEDS: u64 = 800;
 
 /// Runs a seed. If it fails, replays it with a readable trace.
@@ -62,7 +62,7 @@ fn assert_marks(summaries: &[Summary], may_miss: usize) {
 
 #[test]
 fn clusters_stay_safe_and_recover_from_faults() {
-    assert_lively(&play_all(0..EVERYDAY_SEEDS));
+    assert_lively(&play_all(0..sized(16, 40)));
 }
 
 #[test]
@@ -99,14 +99,13 @@ fn assert_repairs(lost_write_percent: u64) {
             Scenario { corruption_gap_us: 400_000, lost_write_percent, ..Scenario::from_seed(seed) };
         run(&scenario, &mut Trace::hashed()).unwrap_or_else(|what| panic!("seed {seed}: {what}"))
     };
-    let recovered =
-        (0..EVERYDAY_SEEDS).map(play).filter(|run| run.repairs > 0 && !run.needs_operator).count();
-    assert!(recovered as u64 > EVERYDAY_SEEDS / 2, "only {recovered} runs have recovered through a repair");
+    let recovered = (0..sized(8, 40)).map(play).filter(|run| run.repairs > 0 && !run.needs_operator).count();
+    assert!(recovered > sized(1, 20), "only {recovered} runs have recovered through a repair");
 }
 
 #[test]
 fn spare_machines_do_not_delay_convergence() {
-    for seed in 0..16 {
+    for seed in 0..sized(4, 16) {
         let scenario = Scenario { spare_machines: 2, ..Scenario::from_seed(seed) };
         run(&scenario, &mut Trace::hashed()).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
@@ -114,7 +113,7 @@ fn spare_machines_do_not_delay_convergence() {
 
 #[test]
 fn a_seed_replays_to_the_same_trace() {
-    for seed in 0..6 {
+    for seed in 0..sized(2, 6) {
         let (mut first, mut second) = (Trace::hashed(), Trace::readable());
         let scenario = Scenario::from_seed(seed);
         assert_eq!(run(&scenario, &mut first), run(&scenario, &mut second), "seed {seed}");

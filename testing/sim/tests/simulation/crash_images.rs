@@ -3,6 +3,7 @@
 //! These tests are short versions of `lograft-sim crashes` and `lograft-sim flips`, with the same seeds. A failure
 //! prints the command that reproduces it.
 
+use lograft_fuzzing::sized;
 use lograft_sim::{bits, images};
 use lograft_types::marks::Mark;
 
@@ -49,9 +50,10 @@ fn durable_writes_survive_power_cuts_in_every_rare_state_of_the_log() {
 
 #[test]
 fn crash_images_are_the_same_however_many_threads_make_them() {
-    let (one, failure) = images::run(3, 2_000, 1);
+    let recoveries = sized(500, 2_000);
+    let (one, failure) = images::run(3, recoveries, 1);
     assert_eq!(failure, None);
-    assert_eq!((one, None), images::run(3, 2_000, 3));
+    assert_eq!((one, None), images::run(3, recoveries, 3));
 }
 
 fn check_bit_flips(seed: u64) {

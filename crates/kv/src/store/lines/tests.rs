@@ -404,8 +404,6 @@ fn history() -> impl Strategy<Value = Vec<Command>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
-
     /// A store round-trips through its lines, whatever bytes it holds and however the lines are split into blocks.
     #[test]
     fn a_store_round_trips_through_its_lines(history in history(), limit_bytes in prop_oneof![Just(0), 1..5000_u64], block_bytes in 1_usize..2000) {

@@ -1,5 +1,7 @@
 //! Tests of what the history keeps: recent revisions by default, and the past of quiet keys beside a heavy writer.
 
+use lograft_fuzzing::sized;
+
 use super::*;
 use crate::{
     Attachment, ChangePosition, Compacted, EventFilter, MAX_TOMBSTONES, MIN_OLD_HISTORY_BYTES,
@@ -251,7 +253,7 @@ fn assert_flood_spares_quiet_keys(flood: impl FnOnce(&mut Store)) {
 
 #[test]
 fn a_flood_of_small_changes_under_another_prefix_spares_quiet_keys() {
-    for txn_keys in [1, 10, 128] {
+    for txn_keys in sized(vec![10], vec![1, 10, 128]) {
         assert_flood_spares_quiet_keys(|store| {
             set_all(store, (0..30_000).map(|number| format!("/bulk/{number}")), "value", txn_keys);
             delete_prefix(store, "/bulk/");

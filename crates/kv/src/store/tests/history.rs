@@ -1,5 +1,7 @@
 //! Tests of reads of past revisions: against the model, and at the boundaries of the history.
 
+use lograft_fuzzing::sized;
+
 use super::*;
 use crate::testing::{Step, keys, selections, steps};
 use crate::{
@@ -243,12 +245,13 @@ fn a_retry_with_another_time_is_a_duplicate() {
 }
 
 #[test]
-fn every_version_of_a_key_that_was_overwritten_100_000_times_can_be_read() {
+fn every_version_of_a_key_that_was_overwritten_many_times_can_be_read() {
+    let end = sized(10_002, 100_002);
     let mut store = Store::new();
-    for revision in 2..100_002 {
+    for revision in 2..end {
         store.run(&set("a", &revision.to_string()));
     }
-    for revision in 2..100_002 {
+    for revision in 2..end {
         assert_eq!(value_at(&store, "a", revision), Ok(Some(revision.to_string().into())));
     }
     assert_eq!(value_at(&store, "a", 1), Ok(None));
