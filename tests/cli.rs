@@ -477,7 +477,9 @@ async fn a_bench_measures_and_checks_a_running_node() {
     for extra in [&[][..], &["--rate", "200", "--distribution", "zipf", "--warm-up", "100ms"]] {
         let output = node.run(&[&["bench", "--keep"], &flags[..], extra].concat());
         assert_eq!(output.status.code(), Some(OK), "{output:?}");
-        assert!(output.stderr.is_empty(), "no progress bar in a pipe: {output:?}");
+        let notes = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(notes.contains("not for production"), cfg!(debug_assertions), "{notes}");
+        assert_eq!(notes.lines().count(), usize::from(cfg!(debug_assertions)), "no progress bar: {notes}");
         let document: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(document["fill"]["writes"]["ok"], 1000, "{document}");
         let none = serde_json::json!({"not_applied": 0, "unknown": 0, "other": 0});

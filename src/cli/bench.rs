@@ -18,8 +18,8 @@ use crate::cli::command_line::BenchArgs;
 use render::Report;
 
 use super::exit::{Code, Failure, cannot_start, print_stderr};
-use super::output;
 use super::subcommands::{CtrlC, client};
+use super::{DEBUG_BUILD_NOTE, output};
 
 /// How often the progress bar is updated.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,6 +33,9 @@ pub(super) fn run(args: &BenchArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
     let result = runtime.block_on(async {
         load.connect().await?;
+        if cfg!(debug_assertions) {
+            print_stderr(DEBUG_BUILD_NOTE);
+        }
         let writes = plan.fill > 0 || plan.reads_percent < 100;
         let start_revision =
             if writes && !args.keep { Some(cleanup::revision(&client).await?) } else { None };

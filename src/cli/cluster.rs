@@ -25,6 +25,7 @@ use humantime::format_duration;
 use lograft_storage::Directory;
 use tokio::sync::{mpsc, watch};
 
+use super::DEBUG_BUILD_NOTE;
 use super::exit::{Code, Failure, cannot_start};
 use super::output::{self, quoted};
 use super::signals::Signals;
@@ -74,6 +75,9 @@ fn lock(dir: &Path) -> Result<File, Failure> {
 async fn supervise(plan: Arc<Plan>, is_new: bool, restart: bool) -> Result<(), Failure> {
     let mut signals = Signals::without_hangup().map_err(cannot_start)?;
     let executable = std::env::current_exe().map_err(cannot_start)?;
+    if cfg!(debug_assertions) {
+        report(DEBUG_BUILD_NOTE);
+    }
     report(&format!("nodes: {}; logs in {}", plan.nodes.len(), plan.logs()));
     systemd::ready(&format!("supervising {} nodes; logs in {}", plan.nodes.len(), plan.logs()));
     let (events, mut happened) = mpsc::channel(64);

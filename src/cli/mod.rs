@@ -68,6 +68,9 @@ use std::process::ExitCode;
 use command_line::{Cli, CliCommand};
 pub use exit::{Code, Failure};
 
+/// What a build with debug assertions says when it starts a node, a cluster or a benchmark.
+const DEBUG_BUILD_NOTE: &str = "this debug build is not for production or measurements: build with --release";
+
 /// Runs the program with the process's arguments.
 pub fn main() -> ExitCode {
     // A restore runs in the container of its node.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::FutureExt;
 use lograft_os::process::{conserve_memory, raise_descriptor_limit, release_free_memory};
 use tokio::runtime::Runtime;
-use tracing::{error, warn};
+use tracing::{error, info, warn};
 
 use lograft_actor::ActorEnd;
 use lograft_actor::memory::detect_budget;
@@ -16,7 +16,7 @@ use lograft_server::server::{StartError, serve};
 use lograft_storage::etcd_layout::Database;
 
 use super::exit::{Code, Failure, print_stderr};
-use super::{logging, signals};
+use super::{DEBUG_BUILD_NOTE, logging, signals};
 
 /// How long to wait for the last log lines to be written before the process aborts.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,6 +42,9 @@ pub(super) fn tune_allocator(max_memory_bytes: Option<u64>) {
 /// Fails if the node cannot start, or halts on an error.
 pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
     let stop = signals::wait()?.boxed();
+    if cfg!(debug_assertions) {
+        info!("{DEBUG_BUILD_NOTE}");
+    }
     if let Err(error) = raise_descriptor_limit() {
         warn!(%error, "cannot raise the file descriptor limit");
     }
