@@ -33,6 +33,7 @@ mod peers;
 pub mod rate_limited_log;
 pub mod rate_limiter;
 pub mod sanitize;
+pub mod shared_runtime;
 pub mod single_flight;
 mod slow_requests;
 pub mod snapshot_files;

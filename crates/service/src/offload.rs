@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use lograft_actor::shared_runtime::SharedRuntime;
 use lograft_actor::tasks::{Job, JobOutput, done, job};
 use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
 use lograft_kv::{KeyRange, Store, Usage};
 use lograft_os::host::is_simulated;
 use rustix::process::nice;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Builder;
 use tokio::time::Instant;
 
 use crate::{Error, RequestContext};
@@ -34,7 +35,7 @@ const NICENESS: i32 = 10;
 
 static SLOTS: LazyLock<Arc<Pool>> = LazyLock::new(|| Pool::new(JOBS_PER_TENANT));
 
-static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
+static THREADS: SharedRuntime = SharedRuntime::new(|| {
     let mut threads = Builder::new_multi_thread();
     threads.worker_threads(Pool::size(JOBS_PER_TENANT)).thread_name("lograft-offload").on_thread_start(
         || {
@@ -43,7 +44,7 @@ static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
             let _ = nice(NICENESS);
         },
     );
-    threads.build().expect("the offload threads should start")
+    threads.build()
 });
 
 /// Runs `work`, which processes `cost_bytes` bytes. Small jobs run inline. Large jobs run on a thread pool that is
@@ -121,7 +122,11 @@ impl Slot {
             let _permit = self.0;
             job()
         };
-        done(THREADS.spawn(task)).boxed()
+        async move {
+            let threads = THREADS.acquire().expect("the offload threads should start");
+            done(threads.handle().spawn(task)).await
+        }
+        .boxed()
     }
 }
 

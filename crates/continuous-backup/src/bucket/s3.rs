@@ -3,29 +3,25 @@
 mod http;
 
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::{env, fs, io};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
+use lograft_actor::shared_runtime::SharedRuntime;
 use lograft_net::wording;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential, Checksum};
 use object_store::path::Path;
 use object_store::{CredentialProvider, ObjectStore, ObjectStoreExt, RetryConfig};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Builder;
 
 use super::{Bucket, Listed, Pending};
 use http::{Http, SILENCE};
 
 /// Signing and encrypting megabytes would delay the node's own thread.
-static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
-    Builder::new_multi_thread()
-        .worker_threads(1)
-        .thread_name("lograft-s3")
-        .enable_all()
-        .build()
-        .expect("failed to start the S3 runtime")
+static RUNTIME: SharedRuntime = SharedRuntime::new(|| {
+    Builder::new_multi_thread().worker_threads(1).thread_name("lograft-s3").enable_all().build()
 });
 
 #[derive(Debug)]
@@ -85,7 +81,10 @@ impl S3 {
         let path: Path = self.prefix.parts().chain(Path::from(path).parts()).collect();
         let operation = format!("{operation} /{path}");
         let work = work(self.client.clone(), path);
-        Box::pin(async move { RUNTIME.spawn(work).await?.map_err(|error| explain(&operation, error)) })
+        Box::pin(async move {
+            let runtime = RUNTIME.acquire()?;
+            runtime.handle().spawn(work).await?.map_err(|error| explain(&operation, error))
+        })
     }
 }
 

@@ -14,10 +14,11 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt};
+use lograft_actor::shared_runtime::SharedRuntime;
 use lograft_net::wording;
 use lograft_node::Envelope;
 use lograft_os::host::is_simulated;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
@@ -38,15 +39,14 @@ const INTERVAL: Duration = Duration::from_millis(50);
 /// The delay before a failed liveness stream is reopened.
 const RETRY: Duration = Duration::from_millis(250);
 
-/// The single-thread runtime that sends all liveness heartbeats. `None` if it failed to start, in which case the
-/// heartbeats are sent from the runtime of each peer link.
-///
-/// All intervals count from the same instant, so that the thread wakes up once for all peers.
-static THREAD: LazyLock<Option<(Runtime, Instant)>> = LazyLock::new(|| {
-    let runtime =
-        Builder::new_multi_thread().worker_threads(1).thread_name("lograft-liveness").enable_all().build();
-    Some((runtime.ok()?, Instant::now()))
+/// The single-thread runtime that sends all liveness heartbeats. If it fails to start, they are sent from the
+/// runtime of each peer link.
+static THREAD: SharedRuntime = SharedRuntime::new(|| {
+    Builder::new_multi_thread().worker_threads(1).thread_name("lograft-liveness").enable_all().build()
 });
+
+/// All intervals count from the same instant, so that the thread wakes up once for all peers.
+static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Sends liveness heartbeats to one peer.
 #[derive(Clone, Debug)]
@@ -65,9 +65,9 @@ impl LivenessSender {
     /// Sends liveness heartbeats whenever this node is the leader, until the future is dropped.
     pub(super) async fn while_leading(self, mut leads: watch::Receiver<bool>) -> Infallible {
         while leads.wait_for(|leads| *leads).await.is_ok() {
-            let thread = (!is_simulated()).then(|| THREAD.as_ref()).flatten();
-            let (thread, epoch) = match thread {
-                Some((thread, epoch)) => (thread.handle().clone(), *epoch),
+            let guard = if is_simulated() { None } else { THREAD.acquire().ok() };
+            let (thread, epoch) = match &guard {
+                Some(guard) => (guard.handle().clone(), *EPOCH),
                 None => (Handle::current(), Instant::now()),
             };
             // Dropping the set aborts the task.
