@@ -32,6 +32,7 @@ mod majority;
 mod member_commands;
 mod members;
 mod memory;
+mod port_zero;
 mod quorum;
 mod rate_limits;
 mod recover;

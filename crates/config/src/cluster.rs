@@ -72,13 +72,15 @@ pub(super) fn peer_url(
         ))),
         (Some(own), _) => Ok(own),
         (None, Some(listed)) => Ok(listed.clone()),
-        (None, None) => match listen.iter().find(|url| !url.is_unspecified()) {
-            Some(url) => Ok(url.clone()),
-            None => Err(ConfigError::Contradiction(
-                "no peer URL to advertise: every URL in --listen-peer-urls uses 0.0.0.0, [::] or port 0, which \
+        (None, None) => {
+            match listen.iter().filter(|url| !url.is_wildcard()).min_by_key(|url| url.port() == 0) {
+                Some(url) => Ok(url.clone()),
+                None => Err(ConfigError::Contradiction(
+                    "no peer URL to advertise: every URL in --listen-peer-urls uses 0.0.0.0 or [::], which \
                  peers cannot connect to; give --initial-advertise-peer-urls http://HOST:PORT"
-                    .to_owned(),
-            )),
-        },
+                        .to_owned(),
+                )),
+            }
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The validated configuration of a node.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -24,7 +25,8 @@ use lograft_types::{check_name, parse_advertised_url};
 ///
 /// # Invariants
 /// - Every listening URL has an address to bind to ([`HttpUrl::socket_addr`]).
-/// - Unless `is_etcd`, no list of URLs is empty, and no advertised one is 0.0.0.0, \[::\] or without a port.
+/// - Unless `is_etcd`, no list of URLs is empty, and no advertised one is 0.0.0.0 or \[::\]. One that comes from a
+///   listen URL can have port 0 until [`Self::advertise_bound_ports`].
 /// - The name is in the initial cluster, if there is one, with `peer_url`.
 /// - The limits fit each other, and the election timeout is at least five heartbeats.
 #[derive(Clone, Debug)]
@@ -192,9 +194,30 @@ pub enum LogFormat {
 }
 
 impl ServerConfig {
-    /// The advertised peer URL, if `--initial-advertise-peer-urls` was set explicitly.
+    /// The advertised peer URL, if `--initial-advertise-peer-urls` was set explicitly or port 0 was replaced.
     pub fn given_peer_url(&self) -> Option<&HttpUrl> {
         self.initial_given.contains(&ADVERTISE_PEER).then_some(&self.peer_url)
+    }
+
+    /// Replaces port 0 in the advertised URLs. `clients` and `peers` are the addresses that the listen URLs were bound
+    /// to, in their order.
+    pub fn advertise_bound_ports(&mut self, clients: &[SocketAddr], peers: &[SocketAddr]) {
+        // With etcd's settings, URLs share sockets, and are advertised as given.
+        if self.is_etcd {
+            return;
+        }
+        for (url, bound) in self.advertise_client_urls.iter_mut().zip(clients) {
+            if url.port() == 0 {
+                *url = url.with_port(bound.port());
+            }
+        }
+        for (url, bound) in self.listen_peer_urls.iter().zip(peers) {
+            if url.port() == 0 && *url == self.peer_url {
+                self.peer_url = url.with_port(bound.port());
+                // The port differs at each start, so the member must announce it like a move.
+                self.initial_given.push(ADVERTISE_PEER);
+            }
+        }
     }
 
     /// The TLS files for the metrics listener; `None` if it does not use TLS. Only etcd's needs client certificates.
@@ -254,6 +277,10 @@ impl ServerConfig {
         let initial_cluster = initial_cluster(layers)?;
         let peer_url = peer_url(layers, &name, &listen_peer_urls, initial_cluster.as_ref())?;
         same_scheme("--listen-peer-urls", &listen_peer_urls, std::slice::from_ref(&peer_url))?;
+        if !will_serve && peer_url.port() == 0 {
+            let why = "a restore records the peer URL, which cannot have port 0: choose a port";
+            return Err(layers.invalid("listen-peer-urls", why));
+        }
         let members = initial_cluster.iter().flat_map(InitialCluster::values);
         let peer_urls = listen_peer_urls.iter().chain(members).filter(|_| will_serve);
         let peer_tls = peer_tls(layers, peer_urls)?;
@@ -413,7 +440,7 @@ fn advertise_client_urls(layers: &Layers, listen: &[HttpUrl]) -> Result<Vec<Http
         let urls = given.text.split(',').map(parse_advertised_url);
         return urls.collect::<Result<_, _>>().map_err(|message| layers.invalid(NAME, message));
     }
-    if let Some(url) = listen.iter().find(|url| url.is_unspecified()) {
+    if let Some(url) = listen.iter().find(|url| url.is_wildcard()) {
         return Err(ConfigError::Contradiction(format!(
             "clients cannot connect to {url}, the wildcard address in --listen-client-urls: \
              give --advertise-client-urls http://HOST:PORT"

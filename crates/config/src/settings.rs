@@ -77,7 +77,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "URLS",
         kind: Kind::List,
         default: Some("http://127.0.0.1:2379"),
-        help: "URLs to listen on for client traffic (gRPC and HTTP); http://0.0.0.0:2379 listens on every address",
+        help: "URLs to listen on for client traffic (gRPC and HTTP); http://0.0.0.0:2379 listens on every address, and port 0 on a free port",
     },
     Setting {
         group: NODE,
@@ -101,7 +101,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "URLS",
         kind: Kind::List,
         default: Some("http://127.0.0.1:2380"),
-        help: "URLs to listen on for peer traffic",
+        help: "URLs to listen on for peer traffic; a single node can use port 0 for a free port",
     },
     Setting {
         group: NODE,

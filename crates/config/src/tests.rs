@@ -251,6 +251,8 @@ fn a_wildcard_address_is_never_advertised() {
         for flag in ["advertise-client-urls", "initial-advertise-peer-urls"] {
             assert_contains(&refused(&[(flag, url)]), &[flag, "advertise"]);
         }
+    }
+    for url in ["http://0.0.0.0:2379", "http://[::]:2379", "http://0.0.0.0:0"] {
         let line = refused(&[("listen-client-urls", url)]);
         assert_contains(&line, &["give --advertise-client-urls"]);
         let line = refused(&[("listen-peer-urls", url), ("listen-client-urls", "http://127.0.0.1:1")]);

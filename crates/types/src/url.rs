@@ -102,7 +102,12 @@ impl HttpUrl {
 
     /// Whether the URL has a wildcard address (0.0.0.0, \[::\]) or port 0: valid for listening, but not for connecting.
     pub fn is_unspecified(&self) -> bool {
-        self.port == 0 || matches!(self.host, Host::Address(address) if address.is_unspecified())
+        self.port == 0 || self.is_wildcard()
+    }
+
+    /// Whether the host is 0.0.0.0 or \[::\].
+    pub fn is_wildcard(&self) -> bool {
+        matches!(self.host, Host::Address(address) if address.is_unspecified())
     }
 
     /// Returns the socket address to bind. `None` for a host name other than localhost, which may not be this machine.

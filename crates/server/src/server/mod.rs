@@ -183,7 +183,7 @@ impl Server {
         if let Some(renewal) = tls.keep_fresh() {
             background.spawn(renewal);
         }
-        let directory = members_directory(&config, &mut lifecycle).await?;
+        let directory = members_directory(&mut config, &mut lifecycle).await?;
         // A restart after corruption must keep the members that were added meanwhile.
         config.force_new_cluster = false;
         let incidents = incidents
@@ -401,7 +401,7 @@ impl Server {
 
 /// Locks the data directory. If it is new or restored, bootstraps or joins the cluster.
 async fn members_directory(
-    config: &ServerConfig,
+    config: &mut ServerConfig,
     lifecycle: &mut Lifecycle,
 ) -> Result<Directory, StartError> {
     if config.force_new_cluster && Directory::is_initialized(&config.data_dir) {
@@ -414,6 +414,8 @@ async fn members_directory(
     // Probes need the files while the node waits for other members. Until a takeover has ended, the files are etcd's.
     lifecycle.tls.save_generated();
     lifecycle.bind(config).await?;
+    let ports = lifecycle.ports();
+    config.advertise_bound_ports(&ports.addresses(Audience::Clients), &ports.addresses(Audience::Peers));
     lifecycle.enter(Phase::Opening, "checking the data directory");
     let (mut directory, checked) = in_background(directory, |directory| check_backup(directory)).await;
     checked?;

@@ -14,7 +14,7 @@ use lograft_storage::etcd_layout::Database;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::error::StartError;
 use crate::port::connection_limit::ConnectionLimits;
@@ -176,6 +176,9 @@ impl Ports {
                 runtime,
                 listener: Arc::new(Mutex::new(listener)),
             });
+        }
+        for address in ports.addresses(Audience::Observers) {
+            info!(%address, "bound the metrics port");
         }
         Ok(ports)
     }
