@@ -13,6 +13,7 @@ mod bootstrap;
 mod child;
 mod observer;
 mod plan;
+mod temporary;
 
 use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
@@ -24,6 +25,7 @@ use futures_util::future;
 use humantime::format_duration;
 use lograft_storage::Directory;
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 
 use super::DEBUG_BUILD_NOTE;
 use super::exit::{Code, Failure, cannot_start};
@@ -41,6 +43,9 @@ const RESTART_AFTER: Duration = Duration::from_secs(2);
 
 /// Runs a cluster until it is interrupted.
 pub(super) fn run(args: &ClusterArgs) -> Result<(), Failure> {
+    if args.temporary {
+        return temporary::run(args);
+    }
     let plan = Plan::new(args).map_err(|message| Failure::new(Code::BadArguments, message))?;
     let failure = |message| Failure::new(Code::Error, message);
     check_symlinks(&args.data_dir)?;
@@ -55,7 +60,10 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), Failure> {
     let is_new = !plan.nodes.iter().any(|node| Directory::is_begun(&node.data_dir));
     plan.bootstrap().map_err(failure)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
-    runtime.block_on(supervise(Arc::new(plan), is_new, !args.no_restart))
+    runtime.block_on(async {
+        let signals = Signals::without_hangup().map_err(cannot_start)?;
+        supervise(Arc::new(plan), is_new, !args.no_restart, signals).await
+    })
 }
 
 /// Locks the cluster's directory until the file is dropped. Otherwise two supervisors could compete for the same nodes.
@@ -72,36 +80,70 @@ fn lock(dir: &Path) -> Result<File, Failure> {
     Ok(file)
 }
 
-async fn supervise(plan: Arc<Plan>, is_new: bool, restart: bool) -> Result<(), Failure> {
-    let mut signals = Signals::without_hangup().map_err(cannot_start)?;
-    let executable = std::env::current_exe().map_err(cannot_start)?;
+/// The tasks that run and observe the nodes.
+struct Nodes {
+    happened: mpsc::Receiver<Event>,
+    stop: watch::Sender<Stop>,
+    supervisors: Vec<JoinHandle<()>>,
+    observer: JoinHandle<()>,
+}
+
+impl Nodes {
+    fn start(plan: &Arc<Plan>, restart: bool) -> Result<Self, Failure> {
+        let executable = std::env::current_exe().map_err(cannot_start)?;
+        let (events, happened) = mpsc::channel(64);
+        let (stop, stopping) = watch::channel(Stop::No);
+        let supervisors: Vec<_> = (0..plan.nodes.len())
+            .map(|node| {
+                let supervisor = NodeSupervisor {
+                    plan: Arc::clone(plan),
+                    node,
+                    executable: executable.clone(),
+                    restart_after: restart.then_some(RESTART_AFTER),
+                    events: events.clone(),
+                    stop: stopping.clone(),
+                };
+                tokio::spawn(supervisor.run())
+            })
+            .collect();
+        let observer = tokio::spawn(observer::observe(Arc::clone(plan), events));
+        Ok(Self { happened, stop, supervisors, observer })
+    }
+
+    /// Stops the nodes and waits for them. A signal kills them.
+    async fn end(mut self, how: Stop, signals: &mut Signals) {
+        self.observer.abort();
+        // Events are no longer received. Close the channel, so that no task blocks on sending.
+        self.happened.close();
+        self.stop.send_replace(how);
+        let mut ended = std::pin::pin!(future::join_all(self.supervisors));
+        loop {
+            tokio::select! {
+                _ = &mut ended => break,
+                _ = signals.any() => { self.stop.send_replace(Stop::Immediate); }
+            }
+        }
+    }
+}
+
+async fn supervise(
+    plan: Arc<Plan>,
+    is_new: bool,
+    restart: bool,
+    mut signals: Signals,
+) -> Result<(), Failure> {
+    let mut nodes = Nodes::start(&plan, restart)?;
     if cfg!(debug_assertions) {
         report(DEBUG_BUILD_NOTE);
     }
     report(&format!("nodes: {}; logs in {}", plan.nodes.len(), plan.logs()));
     systemd::ready(&format!("supervising {} nodes; logs in {}", plan.nodes.len(), plan.logs()));
-    let (events, mut happened) = mpsc::channel(64);
-    let (stop, stopping) = watch::channel(Stop::No);
-    let supervisors: Vec<_> = (0..plan.nodes.len())
-        .map(|node| {
-            let supervisor = NodeSupervisor {
-                plan: Arc::clone(&plan),
-                node,
-                executable: executable.clone(),
-                restart_after: restart.then_some(RESTART_AFTER),
-                events: events.clone(),
-                stop: stopping.clone(),
-            };
-            tokio::spawn(supervisor.run())
-        })
-        .collect();
-    let observer = tokio::spawn(observer::observe(Arc::clone(&plan), events));
     let mut ready = false;
     let mut failed = BTreeSet::new();
     let result = loop {
         tokio::select! {
             _ = signals.any() => break Ok(()),
-            Some(event) = happened.recv() => {
+            Some(event) = nodes.happened.recv() => {
                 ready |= matches!(event, Event::Ready);
                 if let (false, Some((node, failure))) = (ready, failed_to_start(&plan, &event)) {
                     failed.insert(node);
@@ -114,21 +156,11 @@ async fn supervise(plan: Arc<Plan>, is_new: bool, restart: bool) -> Result<(), F
             }
         }
     };
-    observer.abort();
     systemd::stopping();
     if result.is_ok() {
         report("stopping; interrupt again to kill the nodes");
     }
-    // Events are no longer received. Close the channel, so that no task blocks on sending.
-    happened.close();
-    stop.send_replace(Stop::Graceful);
-    let mut ended = std::pin::pin!(future::join_all(supervisors));
-    loop {
-        tokio::select! {
-            _ = &mut ended => break,
-            _ = signals.any() => { stop.send_replace(Stop::Immediate); }
-        }
-    }
+    nodes.end(Stop::Graceful, &mut signals).await;
     if result.is_ok() {
         report("all nodes have stopped");
     }

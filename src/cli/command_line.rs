@@ -346,15 +346,18 @@ pub struct LogArgs {
     pub records: bool,
 }
 
-/// Arguments of `lograft cluster`. Flags after `--` are passed to each node.
-#[derive(Debug, Args)]
+/// Arguments of `lograft cluster`. The words after `--` are flags for each node, or a command.
+#[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Ports: node 1 serves clients on 2379 and peers on 2380. Nodes 2 to 6 prefix these ports with their
 number (node 2: 22379 and 22380). Nodes 7 to 9 add 100 times their number (node 7: 3079 and 3080).
 With --base-client-port P, node i serves clients on P + 2(i − 1) and peers on the next
 port.
 
-Each node logs to DIR/NAME.log. The nodes stop when this process exits, even if it is killed.")]
+Each node logs to DIR/NAME.log. The nodes stop when this process exits, even if it is killed.
+
+With --temporary, COMMAND starts once the cluster is ready, and finds it in LOGRAFT_ENDPOINTS,
+ETCDCTL_ENDPOINTS and LOGRAFT_URL. The cluster ends with the command, and returns its exit code.")]
 pub struct ClusterArgs {
     /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
@@ -371,8 +374,11 @@ pub struct ClusterArgs {
     /// Assign consecutive ports starting at PORT instead of the default ports
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub base_client_port: Option<u16>,
-    /// Flags passed to each node, as in: lograft cluster -- --log-level debug
-    #[arg(last = true, value_name = "SERVE-FLAGS")]
+    /// Use free ports, and a temporary directory that is removed at the end
+    #[arg(long, conflicts_with_all = ["data_dir", "base_client_port"])]
+    pub temporary: bool,
+    /// Flags for each node, as in `-- --log-level debug`; with --temporary, a command to run, as in `-- pytest`
+    #[arg(last = true, value_name = "SERVE-FLAGS|COMMAND")]
     pub serve_flags: Vec<String>,
 }
 

@@ -33,7 +33,7 @@ const LOG_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 const TERMINAL_CHECK: Duration = Duration::from_secs(1);
 
 /// If a signal ends the process, its exit code is this plus the signal's number, as in a shell.
-const BY_SIGNAL: i32 = 128;
+pub(super) const BY_SIGNAL: i32 = 128;
 
 /// The signals that stop a node, a cluster, or the holder of a lock.
 pub(super) struct Signals {

@@ -45,6 +45,7 @@ mod strace;
 mod supervisor;
 mod systemd;
 mod takeover;
+mod temporary;
 mod threads;
 mod tls;
 mod top;

@@ -161,6 +161,7 @@ mod tests {
             nodes: 3,
             data_dir: dir.into(),
             tls: false,
+            temporary: false,
             no_restart: false,
             base_client_port: Some(41_000),
             serve_flags: Vec::new(),

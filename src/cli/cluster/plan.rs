@@ -269,6 +269,7 @@ mod tests {
             nodes,
             data_dir: dir.into(),
             tls: false,
+            temporary: false,
             no_restart: false,
             base_client_port: base,
             serve_flags: vec!["--log-level".to_owned(), "debug".to_owned()],

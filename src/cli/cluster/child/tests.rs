@@ -33,6 +33,7 @@ fn keep(script: &str, restart_after: Option<Duration>) -> Kept {
         nodes: 1,
         tls: false,
         data_dir: dir.path().to_owned(),
+        temporary: false,
         no_restart: false,
         base_client_port: None,
         serve_flags: Vec::new(),
