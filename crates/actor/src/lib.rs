@@ -303,12 +303,15 @@ impl Actor {
         }
         let last = self.node.shut_down();
         self.execute_effects(last, Instant::now());
-        let Self { log, reports, removed, .. } = self;
+        let Self { log, reports, removed, jobs, job_results, .. } = self;
         blocking(move || log.shutdown()).await;
-        match HaltReason::from_log_report(&reports.borrow()) {
-            None => removed.map_or(ActorEnd::ShutDown, ActorEnd::Removed),
-            Some(reason) => ActorEnd::Halted(reason),
+        if let Some(reason) = HaltReason::from_log_report(&reports.borrow()) {
+            return ActorEnd::Halted(reason);
         }
+        // The process may live on, so a snapshot write must give up before the data directory is unlocked.
+        drop(job_results);
+        jobs.finish().await;
+        removed.map_or(ActorEnd::ShutDown, ActorEnd::Removed)
     }
 
     /// Transfers leadership to another node, if there is one, before this node stops. During the transfer, this node
