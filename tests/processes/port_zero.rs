@@ -40,3 +40,16 @@ async fn a_node_on_port_zero_advertises_the_ports_of_each_start() {
         node.kill().await.unwrap();
     }
 }
+
+#[test]
+fn a_member_with_peers_needs_a_fixed_peer_port() {
+    let dir = tempfile::tempdir().unwrap();
+    let (code, _, errors) = run(&[
+        "serve",
+        "--listen-peer-urls=http://127.0.0.1:0",
+        "--initial-cluster=default=http://127.0.0.1:1,n2=http://127.0.0.1:2",
+        "--data-dir",
+        dir.path().to_str().unwrap(),
+    ]);
+    assert!(code != 0 && errors.contains("has port 0"), "{errors}");
+}

@@ -43,6 +43,11 @@ const PROBATION_S: u64 = 24 * 3600;
 pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
     check_symlinks(&config.data_dir).map_err(StartError::DanglingSymlink)?;
     let is_alone = config.others().is_empty();
+    if !is_alone && !config.is_etcd && config.listen_peer_urls.iter().all(|url| url.port() == 0) {
+        let why =
+            "--listen-peer-urls has port 0, where the other members cannot find this node: choose a port";
+        return Err(ConfigError::Contradiction(why.to_owned()).into());
+    }
     if is_alone && !config.may_bootstrap() && !Directory::is_initialized(&config.data_dir) {
         // Fail before creating the data directory. If the operator has only moved the real directory away, a new one
         // would be in the way of moving it back.
