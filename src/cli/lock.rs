@@ -11,6 +11,7 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use lograft_client::{Client, Error, Lock};
+use lograft_os::IS_LINUX;
 use lograft_os::process::{has_group, kill_group, terminate, terminate_group, terminate_on_parent_exit};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
@@ -139,7 +140,7 @@ async fn run_command(
     if is_alone {
         command.process_group(0);
     }
-    let mut sentinel = is_alone.then(Sentinel::start).flatten();
+    let mut sentinel = if is_alone || !IS_LINUX { Sentinel::start() } else { None };
     let child = match command.spawn() {
         Ok(child) => child,
         Err(error) => {
@@ -150,10 +151,14 @@ async fn run_command(
     // Dropping the lock would release it. After an error or a panic the command may still run, so the lease is then
     // left to expire.
     let lock = ManuallyDrop::new(lock);
-    if let (Some(sentinel), Some(group)) = (&mut sentinel, child.id()) {
-        sentinel.guard(group).await;
+    if let (Some(sentinel), Some(pid)) = (&mut sentinel, child.id()) {
+        sentinel.guard(pid, is_alone).await;
     }
     let ended = run_locked(child, is_alone, &lock, stop).await?;
+    if !is_alone {
+        // Another process may now get the command's id.
+        drop(sentinel);
+    }
     release(ManuallyDrop::into_inner(lock)).await;
     match ended.code().or(ended.signal().map(|signal| 128 + signal)) {
         None | Some(0) => Ok(()),
@@ -278,22 +283,23 @@ async fn run_locked(
 
 /// A helper process that sends SIGTERM to the command's process group when this process is killed, which it detects by
 /// its pipe closing. The kernel's parent-death signal reaches only the command, not its children. A dropped sentinel
-/// sends no signal.
+/// sends no signal. Where the kernel has no such signal, the sentinel also guards a command without its own group.
 struct Sentinel(Child);
 
 impl Sentinel {
     /// Returns `None` if `/bin/sh` cannot be started, in which case the command cannot be a shell script either.
     fn start() -> Option<Self> {
         let mut shell = Command::new("/bin/sh");
-        shell.args(["-c", r#"read -r group && { read -r _; kill -TERM "-$group"; }"#]);
+        shell.args(["-c", r#"read -r target && { read -r _; kill -TERM "$target"; }"#]);
         shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         shell.process_group(0).kill_on_drop(true).spawn().ok().map(Self)
     }
 
-    async fn guard(&mut self, group: u32) {
+    async fn guard(&mut self, pid: u32, is_group: bool) {
+        let sign = if is_group { "-" } else { "" };
         let pipe = self.0.stdin.as_mut().expect("stdin should be piped");
         // If the sentinel has exited, the command itself still gets the parent-death signal.
-        let _ = pipe.write_all(format!("{group}\n").as_bytes()).await;
+        let _ = pipe.write_all(format!("{sign}{pid}\n").as_bytes()).await;
     }
 }
 

@@ -387,7 +387,7 @@ async fn run_plaintext_attacks(attackers: &Handle) {
         let begun = Instant::now();
         set(set_request("after", attack.name)).await;
         let after = begun.elapsed();
-        let memory = node.anonymous_bytes();
+        let memory = if cfg!(target_os = "linux") { node.anonymous_bytes() } else { 0 };
         println!("{:>45}  p99 {p99:?}, {after:?} after it, {} MiB", attack.name, memory >> 20);
         assert!(memory < MAX_BYTES, "{}: {memory} bytes\n{}", attack.name, node.log_tail());
     }

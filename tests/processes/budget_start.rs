@@ -40,6 +40,7 @@ fn refused_start(node: &mut Node) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn a_node_that_cannot_hold_a_snapshot_names_a_limit_that_suffices() {
     let mut cluster = Cluster::start(3).await;
     cluster.nodes[2].terminate();
@@ -63,6 +64,7 @@ async fn a_node_that_cannot_hold_a_snapshot_names_a_limit_that_suffices() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn a_node_replays_a_log_that_does_not_fit_beside_its_state() {
     let mut cluster = Cluster::new(1);
     limit_memory(&mut cluster.nodes[0], LOWEST_LIMIT_MIB);

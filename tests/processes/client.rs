@@ -118,6 +118,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 ";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 async fn a_lock_holder_counts_the_time_for_which_its_machine_is_suspended() {
     let cluster = Cluster::start(1).await;
     let [source, library] = ["c", "so"].map(|end| cluster.nodes[0].data_dir.with_extension(end));

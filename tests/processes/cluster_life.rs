@@ -6,6 +6,7 @@ use std::process::Command;
 use lograft_harness::process::program;
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc and GNU tools")]
 fn a_cluster_grows_is_repaired_replaced_restarted_and_shrinks_under_load_and_loses_nothing() {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cluster-life");
     let output = Command::new(script).env("LOGRAFT", program()).output().expect("the script runs");

@@ -207,6 +207,7 @@ async fn edit_keeps_the_draft_if_it_cannot_save() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs util-linux")]
 async fn deleting_a_prefix_asks_on_a_terminal_and_prints_the_undo_command() {
     let shell = Shell::start().await;
     shell.ok("lograft set 'a b/1' one && lograft set 'a b/2' two").await;

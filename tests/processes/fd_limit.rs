@@ -8,8 +8,6 @@ use lograft_harness::http::{Connection, Request};
 use lograft_harness::process::Cluster;
 use lograft_harness::{TIMEOUT, pause};
 use lograft_os::process::raise_descriptor_limit;
-use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -75,8 +73,12 @@ async fn a_node_with_few_descriptors_stays_up_among_many_clients_and_hears_its_p
     assert!(connections.clone().count() <= 4, "{:#?}", connections.collect::<Vec<_>>());
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn descriptor_exhaustion_is_survived_and_logged_twice() {
+    use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
+    use tokio::net::TcpStream;
+
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
     let open = || {

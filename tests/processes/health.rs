@@ -22,6 +22,7 @@ async fn eventually(condition: impl Fn() -> bool, node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 async fn a_required_audit_log_that_fails_makes_the_node_unhealthy_until_it_recovers() {
     let mut cluster = Cluster::new(1);
     let node = &mut cluster.nodes[0];
@@ -40,6 +41,7 @@ async fn a_required_audit_log_that_fails_makes_the_node_unhealthy_until_it_recov
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs tmpfs")]
 async fn the_doctor_reports_disable_auth_and_a_data_directory_in_memory() {
     let memory = tempfile::tempdir_in("/dev/shm").expect("a tmpfs");
     let mut cluster = Cluster::new(1);

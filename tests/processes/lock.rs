@@ -189,7 +189,7 @@ async fn a_command_does_not_outlive_the_lock_that_runs_it() {
     let cluster = Cluster::start(1).await;
     // With a terminal, only the command itself is signalled. Without one, its child processes are signalled too.
     let script = if std::fs::File::open("/dev/tty").is_ok() {
-        "echo it runs; exec sleep 300"
+        "sleep 0.2; echo it runs; exec sleep 300"
     } else {
         "sleep 0.2; echo it runs; sleep 300; :"
     };
@@ -206,6 +206,7 @@ async fn a_command_does_not_outlive_the_lock_that_runs_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs util-linux")]
 async fn a_killed_script_leaves_no_process_running_when_the_next_holder_starts() {
     let cluster = Cluster::start(1).await;
     let endpoint = format!("--endpoints=127.0.0.1:{}", cluster.nodes[0].client_port);

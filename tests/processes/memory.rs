@@ -67,6 +67,7 @@ async fn watch<T: 'static>(node: &Node, mut requests: JoinSet<T>) -> (u64, Vec<T
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn half_sent_requests_take_little_memory_and_end_in_time() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
@@ -93,6 +94,7 @@ async fn half_sent_requests_take_little_memory_and_end_in_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn unread_responses_take_little_memory() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
@@ -134,6 +136,7 @@ async fn unread_responses_take_little_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn unread_watches_take_little_memory_and_block_no_other_client() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
@@ -174,6 +177,7 @@ async fn unread_watches_take_little_memory_and_block_no_other_client() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn an_idle_watch_keeps_no_memory_of_its_last_response() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
@@ -189,6 +193,7 @@ async fn an_idle_watch_keeps_no_memory_of_its_last_response() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn keep_alives_that_wait_take_little_memory() {
     // Without a quorum, each keep-alive waits until it times out.
     let mut cluster = Cluster::start(3).await;
@@ -210,6 +215,7 @@ async fn keep_alives_that_wait_take_little_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn writes_that_wait_for_a_leader_take_little_memory() {
     let mut cluster = Cluster::start(3).await;
     cluster.nodes[0].set("k", "v").await.expect("a first write confirms that auth is disabled");

@@ -218,6 +218,7 @@ async fn verify_heals_every_file_of_a_running_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn a_leader_with_corrupt_memory_rebuilds_its_state_until_it_has_done_so_too_often() {
     let mut cluster = filled(3).await;
     let leader = cluster.leader().await;

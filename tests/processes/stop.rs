@@ -29,6 +29,7 @@ async fn sigterm_stops_a_node_gracefully() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs GNU env")]
 async fn a_renamed_audit_log_continues_in_a_new_file_and_sighup_stops_no_node() {
     let mut cluster = Cluster::new(1);
     let node = &mut cluster.nodes[0];
@@ -54,6 +55,7 @@ async fn a_renamed_audit_log_continues_in_a_new_file_and_sighup_stops_no_node() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs GNU env")]
 async fn a_terminal_hangup_stops_a_node_gracefully() {
     let mut cluster = Cluster::new(1);
     let node = &mut cluster.nodes[0];

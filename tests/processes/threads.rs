@@ -12,6 +12,7 @@ fn client_threads(node: &Node) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn a_test_cluster_has_nodes_with_and_without_client_threads() {
     let mut cluster = Cluster::new(3);
     cluster.nodes[2].add_flags(&[("client-threads", "7")]);

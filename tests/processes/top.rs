@@ -8,6 +8,7 @@ use lograft_harness::process::{Cluster, program, run};
 use lograft_harness::until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs util-linux")]
 async fn top_shows_the_cluster_until_q_is_pressed() {
     let cluster = Cluster::start(1).await;
     cluster.leader().await;

@@ -30,10 +30,12 @@ use std::time::Duration;
 
 pub mod cgroup;
 pub mod clock;
+pub mod descriptors;
 pub mod dns;
 pub mod file_system;
 pub mod host;
 mod mmap;
+mod platform;
 pub mod process;
 mod real;
 pub mod threads;
@@ -41,6 +43,9 @@ pub mod threads;
 pub use host::HostOs;
 pub use mmap::FileView;
 pub use real::{RealFile, RealOs, RealOutput, RealSegment};
+
+/// Whether this build uses the calls that only Linux has. False on macOS, and with the feature `portable`.
+pub const IS_LINUX: bool = cfg!(all(target_os = "linux", not(feature = "portable")));
 
 /// The size of a page: the unit in which unflushed writes are lost.
 pub const PAGE_BYTES: usize = 4096;
@@ -72,9 +77,7 @@ pub fn is_out_of_resources(error: &io::Error) -> bool {
 pub fn is_unreadable(error: &io::Error) -> bool {
     use rustix::io::Errno;
     error.kind() == io::ErrorKind::UnexpectedEof
-        || Errno::from_io_error(error).is_some_and(|errno| {
-            [Errno::IO, Errno::BADMSG, Errno::NODATA, Errno::ILSEQ, Errno::UCLEAN].contains(&errno)
-        })
+        || Errno::from_io_error(error).is_some_and(|errno| platform::UNREADABLE.contains(&errno))
 }
 
 /// A guard that releases a file lock when dropped.

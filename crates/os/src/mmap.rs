@@ -1,4 +1,4 @@
-//! Memory-mapped files, and a check whether a file is open elsewhere.
+//! Memory-mapped files.
 //!
 //! Caveat: the kernel raises SIGBUS at a store into a page that it cannot provide: past the end of a file
 //! that was shrunk, or in a hole when the disk is full. So segments are really allocated before they are
@@ -9,22 +9,17 @@
 //! segments with zeros in advance would double the bytes written, and stall a busy log.
 #![expect(
     unsafe_code,
-    reason = "mapping a file is unsafe, because another process could change or shrink it; Linux file leases \
-        (fcntl) have no safe wrapper"
+    reason = "mapping a file is unsafe, because another process could change or shrink it"
 )]
 
 use std::fs::File;
 use std::hint::black_box;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 
 use memmap2::{Advice, Mmap, MmapMut};
 
-use crate::PAGE_BYTES;
-
-/// The `fcntl` command that selects the signal for a lease break (`fcntl.h`). The crate `libc` lacks it.
-const F_SETSIG: i32 = 10;
+use crate::{PAGE_BYTES, platform};
 
 /// A flush of at most this many bytes is small. For a larger one, writing each block twice costs more than the journal
 /// commit that it saves.
@@ -113,10 +108,10 @@ impl MappedFile {
             .clone()
             .step_by(ZEROS.len())
             .try_for_each(zero)
-            .and_then(|()| self.map.advise_range(Advice::PopulateWrite, pages.start, pages.len()));
+            .and_then(|()| platform::populate(&self.map, pages.clone()));
     }
 
-    /// Makes the copied bytes durable: `fdatasync` of a mapped file covers the pages of its mapping.
+    /// Makes the copied bytes durable.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         let is_small = std::mem::take(&mut self.unflushed_bytes) <= SMALL_FLUSH_BYTES;
         if self.end > self.written_end {
@@ -127,28 +122,13 @@ impl MappedFile {
                 self.map[offset] = black_box(self.map[offset]);
             }
         }
-        self.file.sync_data()
+        platform::sync_mapped(&self.map, &self.file)
     }
 
     /// Whether the file was unlinked.
     pub(crate) fn is_removed(&self) -> io::Result<bool> {
         Ok(self.file.metadata()?.nlink() == 0)
     }
-}
-
-/// Whether this file, which is open for writing, may also be open elsewhere, in this or another process. Always true on
-/// file systems without leases.
-pub(crate) fn may_be_open_elsewhere(file: &File) -> bool {
-    let descriptor = file.as_raw_fd();
-    // SAFETY: these calls take only numbers, and the descriptor is open as long as `file` lives.
-    let call = |command, argument: i32| unsafe { libc::fcntl(descriptor, command, argument) } != -1;
-    // The kernel grants a write lease only if the file is not open elsewhere. An open during the lease signals this
-    // process, so select SIGURG, which is ignored, instead of SIGIO, which would kill it.
-    let is_alone = call(F_SETSIG, libc::SIGURG) && call(libc::F_SETLEASE, libc::F_WRLCK);
-    if is_alone {
-        call(libc::F_SETLEASE, libc::F_UNLCK);
-    }
-    !is_alone
 }
 
 #[cfg(test)]

@@ -1,17 +1,19 @@
 //! Process control: file descriptor limits, priorities, resource usage and signals.
 
-use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
-use rustix::param::page_size;
 use rustix::process::{
-    Pid, Resource, Rlimit, Signal, getpid, getppid, getpriority_process, getrlimit, kill_process,
-    kill_process_group, set_parent_process_death_signal, setpriority_process, setrlimit,
-    test_kill_process_group,
+    Pid, Resource, Rlimit, Signal, getpriority_process, getrlimit, kill_process, kill_process_group,
+    setpriority_process, setrlimit, test_kill_process_group,
 };
 use rustix::time::{ClockId, clock_gettime};
+
+use crate::{IS_LINUX, platform};
+
+/// The most descriptors that every version of macOS grants, although it reports no hard limit. Linux always has one.
+const OPEN_MAX: u64 = 10_240;
 
 /// The nice value of background threads. On Linux, nice values are per thread.
 const BACKGROUND_NICE: i32 = 10;
@@ -22,8 +24,9 @@ const BACKGROUND_NICE: i32 = 10;
 /// Fails if the limit cannot be raised; it is then unchanged.
 pub fn raise_descriptor_limit() -> io::Result<u64> {
     let limit = getrlimit(Resource::Nofile);
-    if limit.current != limit.maximum {
-        setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
+    let highest = limit.maximum.unwrap_or(OPEN_MAX);
+    if limit.current.is_some_and(|current| current < highest) {
+        setrlimit(Resource::Nofile, Rlimit { current: Some(highest), maximum: limit.maximum })?;
     }
     Ok(descriptor_limit())
 }
@@ -34,10 +37,10 @@ pub fn descriptor_limit() -> u64 {
 }
 
 /// Permanently lowers the priority of the calling thread, for long work that is not urgent. On a busy core, the
-/// thread still gets about a tenth of the time.
+/// thread still gets about a tenth of the time. Does nothing unless [`IS_LINUX`]: it would slow the whole process.
 pub fn lower_thread_priority() {
     // Never raise the priority: the whole process may already have a lower one, and root is allowed to raise it.
-    if getpriority_process(None).is_ok_and(|nice| nice < BACKGROUND_NICE) {
+    if IS_LINUX && getpriority_process(None).is_ok_and(|nice| nice < BACKGROUND_NICE) {
         // Lowering a priority needs no privilege. If it fails anyway, the thread keeps its priority.
         let _ = setpriority_process(None, BACKGROUND_NICE);
     }
@@ -73,16 +76,14 @@ pub fn release_all_free_memory() {
 /// Trades speed for memory: turns off transparent huge pages, and makes the allocator return free pages at once. Each
 /// would waste tens of megabytes.
 #[cfg(feature = "mimalloc")]
-#[expect(unsafe_code, reason = "neither call has a safe wrapper")]
+#[expect(unsafe_code, reason = "the mimalloc crate has no safe wrapper for this function")]
 pub fn conserve_memory() {
     /// `mi_option_purge_delay`, which the bindings lack.
     const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
     // SAFETY: the call only stores an integer.
     unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, 0) };
 
-    let [on, unused]: [libc::c_ulong; 2] = [1, 0];
-    // SAFETY: this operation takes only integers. If it fails, huge pages stay in use.
-    unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, on, unused, unused, unused) };
+    platform::disable_huge_pages();
 }
 
 /// The CPU time that this process has used; 0 on a simulated machine.
@@ -105,6 +106,19 @@ pub fn anonymous_bytes() -> u64 {
     resident_bytes.saturating_sub(shared_bytes)
 }
 
+#[cfg(target_os = "macos")]
+#[expect(unsafe_code, reason = "rustix does not wrap `proc_pid_rusage`")]
+fn resident_and_shared_bytes() -> (u64, u64) {
+    // SAFETY: the structure holds only integers, and is of the requested version. After a failure, they stay 0.
+    let usage = unsafe {
+        let mut usage: libc::rusage_info_v0 = std::mem::zeroed();
+        libc::proc_pid_rusage(libc::getpid(), libc::RUSAGE_INFO_V0, (&raw mut usage).cast());
+        usage
+    };
+    (usage.ri_resident_size, usage.ri_resident_size.saturating_sub(usage.ri_phys_footprint))
+}
+
+#[cfg(not(target_os = "macos"))]
 fn resident_and_shared_bytes() -> (u64, u64) {
     if crate::host::is_simulated() {
         return (0, 0);
@@ -112,7 +126,7 @@ fn resident_and_shared_bytes() -> (u64, u64) {
     let text = fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let bytes = |field| {
         let pages = text.split(' ').nth(field).and_then(|pages| pages.parse::<u64>().ok());
-        pages.unwrap_or(0) * page_size() as u64
+        pages.unwrap_or(0) * rustix::param::page_size() as u64
     };
     (bytes(1), bytes(2))
 }
@@ -122,10 +136,7 @@ pub fn machine_memory_bytes() -> Option<u64> {
     if crate::host::is_simulated() {
         return None;
     }
-    let text = fs::read_to_string("/proc/meminfo").ok()?;
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let kibibytes: u64 = total.split_whitespace().next()?.parse().ok()?;
-    Some(kibibytes << 10)
+    platform::machine_memory_bytes()
 }
 
 /// How many file descriptors this process has open; 0 on a simulated machine.
@@ -133,7 +144,7 @@ pub fn open_descriptors() -> usize {
     if crate::host::is_simulated() {
         return 0;
     }
-    fs::read_dir("/proc/self/fd").map_or(0, Iterator::count)
+    fs::read_dir(platform::DESCRIPTORS_DIR).map_or(0, Iterator::count)
 }
 
 /// Sends SIGTERM to a child process. The caller must not have reaped the child yet.
@@ -171,25 +182,21 @@ pub fn has_group(child: u32) -> bool {
 
 /// Arranges for the child to receive SIGTERM when the thread that spawns it exits, for any reason. Spawn it from the
 /// main thread, which lives as long as the process.
-#[expect(unsafe_code, reason = "`pre_exec` is unsafe: its closure runs between fork and exec")]
+///
+/// Does nothing unless [`IS_LINUX`].
 pub fn terminate_on_parent_exit(command: &mut Command) {
-    let parent = getpid();
-    let ask = move || {
-        set_parent_process_death_signal(Some(Signal::TERM))?;
-        // The parent may have exited before the death signal was set.
-        if getppid() == Some(parent) { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
-    };
-    // SAFETY: the closure only makes two system calls. It neither locks nor allocates, so it cannot block on a lock
-    // that another thread held at the fork.
-    unsafe { command.pre_exec(ask) };
+    platform::terminate_on_parent_exit(command);
 }
 
 /// Whether the process was started with SIGHUP ignored, as by `nohup`. Installing a handler would undo that.
+#[expect(unsafe_code, reason = "rustix has no safe wrapper for `sigaction`")]
 pub fn ignores_hangup() -> bool {
-    // In the mask, the lowest bit stands for signal 1: SIGHUP.
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
+    // SAFETY: zeros are a valid `sigaction`. Without a new action, the call only fills in the current one.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(libc::SIGHUP, std::ptr::null(), &raw mut action) == 0
+            && action.sa_sigaction == libc::SIG_IGN
+    }
 }
 
 #[cfg(test)]
@@ -197,6 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(any(not(target_os = "linux"), feature = "portable"), ignore = "needs Linux")]
     fn lowering_the_priority_affects_only_the_calling_thread() {
         let nice = || getpriority_process(None).unwrap();
         let before = nice();
@@ -208,6 +216,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     fn an_already_lower_priority_is_kept() {
         let lowered = std::thread::spawn(|| {
             setpriority_process(None, 19).unwrap();
@@ -218,6 +227,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     fn the_descriptor_limit_is_raised_to_the_hard_limit() {
         let hard_limit = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
         assert_eq!(raise_descriptor_limit().unwrap(), hard_limit);

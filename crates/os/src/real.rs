@@ -12,14 +12,12 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use rustix::fs::{
-    Access, Advice, AtFlags, CWD, FallocateFlags, IFlags, OFlags, StatxFlags, access, fadvise, fallocate,
-    fcntl_setfl, ioctl_getflags, ioctl_setflags, makedev, statvfs, statx,
-};
+use rustix::fs::{Access, FallocateFlags, access, fallocate, statvfs};
 use rustix::io::Errno;
 
-use crate::mmap::{MappedFile, may_be_open_elsewhere};
-use crate::{Lock, Os, Output, PAGE_BYTES, ReadFile, Segment};
+use crate::mmap::MappedFile;
+use crate::platform::{self, may_be_open_elsewhere, overwrite_in_place};
+use crate::{IS_LINUX, Lock, Os, Output, PAGE_BYTES, ReadFile, Segment};
 
 /// A removed file is freed in pieces of this size.
 const FREE_BURST_BYTES: u64 = 4 << 20;
@@ -162,11 +160,11 @@ impl Os for RealOs {
 
     fn open_uncached(&self, path: &Path) -> io::Result<RealFile> {
         let RealFile(file, _) = self.open(path)?;
-        if fcntl_setfl(&file, OFlags::DIRECT).is_ok() {
+        if platform::enable_direct_io(&file).is_ok() {
             return Ok(RealFile(file, Caching::Direct));
         }
         // Without direct I/O, evict what can be evicted: the pages that are clean and not mapped.
-        fadvise(&file, 0, None, Advice::DontNeed)?;
+        platform::drop_cache(&file)?;
         Ok(RealFile(file, Caching::Cached))
     }
 
@@ -232,13 +230,6 @@ fn make_dir(path: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<(
     Ok(())
 }
 
-/// Disables copy-on-write for new files in this directory on btrfs. Otherwise even writes to a preallocated segment
-/// need new blocks, and a full disk kills the process with SIGBUS.
-fn overwrite_in_place(path: &Path) {
-    // File systems without copy-on-write reject the flag.
-    let _ = File::open(path).map(|dir| ioctl_setflags(&dir, ioctl_getflags(&dir)? | IFlags::NOCOW));
-}
-
 /// An exclusive lock, which is released explicitly: closing the file is not enough while a forked child that has not
 /// called `exec` yet holds a copy of the descriptor.
 #[derive(Debug)]
@@ -298,9 +289,12 @@ fn allocate(path: &Path, header: &[u8], size_bytes: u64) -> io::Result<()> {
 
 /// Allocates the holes of a sparse file, such as a segment that was copied with `cp` or `rsync --sparse`.
 fn fill_holes(file: &File, size_bytes: u64) -> io::Result<()> {
-    match fallocate(file, FallocateFlags::empty(), 0, size_bytes) {
-        Err(Errno::OPNOTSUPP) => {}
-        allocated => return Ok(allocated?),
+    // macOS allocates only at the end of a file.
+    if IS_LINUX {
+        match fallocate(file, FallocateFlags::empty(), 0, size_bytes) {
+            Err(Errno::OPNOTSUPP) => {}
+            allocated => return Ok(allocated?),
+        }
     }
     let mut page = [0; PAGE_BYTES];
     for offset in (0..size_bytes).step_by(PAGE_BYTES) {
@@ -346,13 +340,10 @@ impl RealSegment {
     /// Checks that a restart would find this segment: the data directory may have been removed or replaced. A directory
     /// that was only moved passes, because it still receives the writes and can be moved back.
     fn check_name(&self) -> io::Result<()> {
-        // Request only the inode: querying timestamps makes the kernel track them precisely, which slows each write.
-        let what = match statx(CWD, &self.path, AtFlags::empty(), StatxFlags::INO) {
-            Ok(there) if (makedev(there.stx_dev_major, there.stx_dev_minor), there.stx_ino) != self.id => {
-                "the segment file was replaced by another file"
-            }
-            Err(Errno::NOENT) if self.file.is_removed()? => "the segment file was removed",
-            Err(Errno::NOENT) if self.path.parent().is_some_and(Path::exists) => {
+        let what = match platform::file_id(&self.path).map_err(|error| error.kind()) {
+            Ok(there) if there != self.id => "the segment file was replaced by another file",
+            Err(io::ErrorKind::NotFound) if self.file.is_removed()? => "the segment file was removed",
+            Err(io::ErrorKind::NotFound) if self.path.parent().is_some_and(Path::exists) => {
                 "the data directory was replaced by one without this segment file"
             }
             Ok(_) | Err(_) => return Ok(()),
@@ -404,11 +395,11 @@ impl ReadFile for RealFile {
 
     fn sync_and_drop_cache(&self) -> io::Result<()> {
         self.0.sync_all()?;
-        fadvise(&self.0, 0, None, Advice::DontNeed).map_err(io::Error::from)
+        platform::drop_cache(&self.0)
     }
 
     fn read_ahead(&self) {
-        let _ = fadvise(&self.0, 0, None, Advice::WillNeed);
+        platform::read_ahead(&self.0);
     }
 
     fn view(&self) -> Option<crate::FileView> {

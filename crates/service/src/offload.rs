@@ -41,7 +41,9 @@ static THREADS: SharedRuntime = SharedRuntime::new(|| {
         || {
             // Ignore the error: if the thread's priority cannot be lowered, the only effect is higher latency for other
             // requests.
-            let _ = nice(NICENESS);
+            if lograft_os::IS_LINUX {
+                let _ = nice(NICENESS);
+            }
         },
     );
     threads.build()

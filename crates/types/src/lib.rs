@@ -8,6 +8,11 @@
 
 #![forbid(unsafe_code)]
 
+#[cfg(windows)]
+compile_error!(
+    "Lograft does not build on Windows: use WSL (https://learn.microsoft.com/windows/wsl/install)."
+);
+
 pub mod file;
 pub mod level;
 pub mod lock_key;

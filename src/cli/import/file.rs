@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
-use std::os::fd::AsRawFd;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -14,12 +13,12 @@ use lograft_actor::snapshot_files::load_threads;
 use lograft_continuous_backup::format_time;
 use lograft_continuous_backup::keys::Keys;
 use lograft_kv::{KeyRange, Store};
+use lograft_os::descriptors::{anonymous_file, path_of};
 use lograft_server::offline::archive::Unpacked;
 use lograft_storage::HostOs;
 use lograft_storage::snapshot::SnapshotFile;
 use lograft_types::LeaseId;
 use lograft_types::file::check_symlinks;
-use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::{env, json, nested, quote_key, yaml};
 use crate::cli::exit::{Code, Failure, print_stderr};
@@ -119,7 +118,7 @@ impl Contents {
                 Some(path) => contents.read_backup(path)?,
                 None => {
                     let copy = seekable(input.into_reader()).map_err(|error| unreadable(&contents, error))?;
-                    contents.read_backup(Path::new(&format!("/proc/self/fd/{}", copy.as_raw_fd())))?;
+                    contents.read_backup(&path_of(&copy))?;
                 }
             }
         } else {
@@ -239,9 +238,9 @@ fn is_backup(head: &[u8]) -> bool {
     rest[digits..].starts_with(br#","cluster":"#)
 }
 
-/// Copies a stream to a file in memory, because a backup is read from its end first.
+/// Copies a stream to an anonymous file, because a backup is read from its end first.
 fn seekable(mut pipe: impl Read) -> io::Result<File> {
-    let mut file = File::from(memfd_create("backup", MemfdFlags::CLOEXEC)?);
+    let mut file = anonymous_file()?;
     io::copy(&mut pipe, &mut file)?;
     Ok(file)
 }

@@ -3,9 +3,11 @@
 //! The standard library, tokio's timers, hash map seeds and random ids all go through libc, so production code needs no
 //! hooks for them. Other threads keep the real clock and random source.
 
-#![expect(unsafe_code, reason = "functions of the C library take pointers")]
+#![cfg_attr(target_os = "linux", expect(unsafe_code, reason = "functions of the C library take pointers"))]
+#![cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "the functions are replaced only on Linux"))]
 
 use std::cell::Cell;
+#[cfg(target_os = "linux")]
 use std::ffi::{c_int, c_uint, c_void};
 use std::time::Duration;
 
@@ -57,7 +59,7 @@ pub(crate) fn simulate(seed: u64) {
     let before = RANDOM.get();
     // The keys of the first hash map of a thread are random.
     let _ = std::hash::RandomState::new();
-    assert_ne!(before, RANDOM.get(), "getrandom is not replaced");
+    assert_ne!(before, RANDOM.get(), "getrandom is not replaced, which is possible only on Linux");
 }
 
 /// Sets the calling thread's simulated time, measured from the start of the simulation.
@@ -69,6 +71,7 @@ pub(crate) fn set_clock(now: Duration) {
 ///
 /// # Safety
 /// `time` points to a `timespec`.
+#[cfg(target_os = "linux")]
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
     let Some(elapsed) = ELAPSED.get() else {
@@ -91,6 +94,7 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::time
 ///
 /// # Safety
 /// `buffer` points to `length` bytes.
+#[cfg(target_os = "linux")]
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_uint) -> isize {
     let Some(mut state) = RANDOM.get() else {

@@ -136,6 +136,7 @@ async fn an_attempt_on_the_lease_of_another_user_is_in_the_audit_log() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 async fn a_required_log_that_cannot_be_written_blocks_changes() {
     for is_required in [false, true] {
         let api = audited("/dev/full".as_ref(), is_required);
@@ -152,6 +153,7 @@ async fn a_required_log_that_cannot_be_written_blocks_changes() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 async fn a_backup_is_audited_and_is_refused_if_a_required_log_is_unwritable() {
     let (dir, log) = (tempfile::tempdir().unwrap(), NamedTempFile::new().unwrap());
     let file = lograft_actor::testing::snapshot_file(dir.path(), 1, 1);

@@ -261,12 +261,11 @@ async fn a_write_that_times_out_has_an_unknown_outcome() {
 
 #[tokio::test]
 async fn an_error_names_each_endpoint_and_what_happened_there() {
+    let refused = std::io::Error::from(rustix::io::Errno::CONNREFUSED);
     let (dead, mute) = (dead().await, MutePort::open().await);
     let client = client_with_dial_timeout(&[dead.clone(), mute.address.clone()], Duration::from_millis(100));
-    let expected = format!(
-        "{dead}: Connection refused (os error 111); {}: connected, but the node sent no response within 100ms",
-        mute.address
-    );
+    let expected =
+        format!("{dead}: {refused}; {}: connected, but the node sent no response within 100ms", mute.address);
     assert_eq!(client.set(set()).await, Err(Error::BadConnection(expected.clone())));
     assert_eq!(client.get(get()).await, Err(Error::BadConnection(expected)));
 
@@ -275,7 +274,7 @@ async fn an_error_names_each_endpoint_and_what_happened_there() {
     leaderless.script.fail_with(why.clone());
     let client =
         client_with_dial_timeout(&[leaderless.address.to_string(), dead.clone()], Duration::from_secs(30));
-    let expected = format!("{}: {why}; {dead}: Connection refused (os error 111)", leaderless.address);
+    let expected = format!("{}: {why}; {dead}: {refused}", leaderless.address);
     assert_eq!(client.get(get()).await, Err(Error::Failed(cause(Reason::NoLeader, expected))));
 }
 

@@ -38,6 +38,7 @@ fn large(path: &Path) -> Vec<u8> {
 }
 
 #[test]
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
 fn a_removed_file_is_freed_incrementally() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("f");

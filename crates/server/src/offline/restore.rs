@@ -279,7 +279,8 @@ pub(crate) fn state_id(last: EntryId, state_hash: u128) -> SnapshotId {
 /// empties that directory, so an interrupted restore would lose the backup.
 fn refuse_inside(file: &Path, dir: &Path) -> Result<(), RestoreError> {
     // Stdin may be redirected from a file in the data directory.
-    let file = if file.as_os_str() == STDIN { Path::new("/proc/self/fd/0") } else { file };
+    let stdin = lograft_os::descriptors::stdin_path();
+    let file = if file.as_os_str() == STDIN { stdin.as_path() } else { file };
     // Compare directories by device and inode: several paths or mounts may lead to the same one.
     let identity = |dir: &Path| fs::metadata(dir).ok().map(|found| (found.dev(), found.ino()));
     let Some(target) = identity(dir) else { return Ok(()) };

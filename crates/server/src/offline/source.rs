@@ -5,15 +5,14 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use lograft_continuous_backup::keys::Keys;
+use lograft_os::descriptors::{anonymous_file, path_of};
 use lograft_os::{Os, ReadFile};
 use lograft_storage::HostOs;
 use lograft_storage::snapshot::{SnapshotError, SnapshotFile, has_snapshot_prefix};
-use rustix::fs::{MemfdFlags, memfd_create};
 
 use crate::offline::archive::{ArchiveError, Unpacked};
 
@@ -91,7 +90,7 @@ impl Source {
         let dir = std::env::temp_dir();
         match spool(&dir, &mut unpacked.into_reader()).map_err(io::Error::downcast) {
             Ok(spool) => {
-                let path = PathBuf::from(format!("/proc/self/fd/{}", spool.as_raw_fd()));
+                let path = path_of(&spool);
                 Ok(Self { path, name, has_snapshot_prefix, _spool: Some(spool) })
             }
             Err(Ok(source)) => Err(SourceError::Archive { name, source }),
@@ -127,9 +126,7 @@ fn spool(dir: &Path, from: &mut impl io::Read) -> io::Result<File> {
     let mut file = match OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path) {
         Ok(file) => fs::remove_file(&path).map(|()| file)?,
         // A container may have no directory for temporary files.
-        Err(_) if std::env::var_os("TMPDIR").is_none() => {
-            File::from(memfd_create("backup", MemfdFlags::CLOEXEC)?)
-        }
+        Err(_) if std::env::var_os("TMPDIR").is_none() => anonymous_file()?,
         Err(error) => return Err(error),
     };
     io::copy(from, &mut file)?;
@@ -147,7 +144,7 @@ mod tests {
         let file = snapshot_file(dir.path(), 3000, 1000);
         let spool = spool(temporary.path(), &mut File::open(file.path()).unwrap()).unwrap();
         assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0);
-        let path = PathBuf::from(format!("/proc/self/fd/{}", spool.as_raw_fd()));
+        let path = path_of(&spool);
         let source =
             Source { path, name: PathBuf::from("stdin"), has_snapshot_prefix: true, _spool: Some(spool) };
         let opened = source.open().unwrap();

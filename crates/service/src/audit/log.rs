@@ -407,6 +407,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
     fn a_required_log_blocks_writes_until_it_recovers() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit.log");
@@ -420,6 +421,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
     fn an_unrecordable_change_is_counted_and_rejected_if_the_log_is_required() {
         let event = AuditEvent::backup();
         for is_required in [false, true] {

@@ -72,6 +72,7 @@ impl Kept {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn the_stdin_pipe_to_a_node_stays_open() {
     let mut kept = keep("echo ready; exec cat", None);
     let (pid, _) = kept.started().await;

@@ -140,6 +140,7 @@ async fn observers_need_no_user_and_see_no_key() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 async fn two_addresses_cannot_keep_probes_out() {
     let port = port().await.0.open_for_observers().await;
     let mut held = Vec::new();

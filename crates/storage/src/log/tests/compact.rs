@@ -1,7 +1,5 @@
 //! Tests of compaction, interrupted snapshot installs, and how the log records the commit index.
 
-use std::os::unix::fs::OpenOptionsExt;
-
 use super::*;
 
 fn id(index: u64, term: u64) -> EntryId {
@@ -64,9 +62,12 @@ fn compaction_removes_only_whole_segments() {
     assert_eq!(open_after(&os.crash(1), id(650, 3)).unwrap().1.replay, entries(651..=700, 3));
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 #[expect(clippy::disallowed_types, reason = "opening through `RealOs` would prevent the truncation")]
 fn a_removed_segment_frees_its_space_before_it_is_closed() {
+    use std::os::unix::fs::OpenOptionsExt;
+
     let temporary = tempfile::tempdir().unwrap();
     let options = LogOptions { min_segment_bytes: 16 << 20, max_segment_bytes: 16 << 20, ..SMALL };
     let (mut log, _) = Log::open(RealOs, temporary.path(), IDENTITY, options, EntryId::ORIGIN).unwrap();
@@ -83,7 +84,7 @@ fn a_removed_segment_frees_its_space_before_it_is_closed() {
     log.flush().unwrap();
     log.compact(LogIndex::new(20));
     log.take_removal().expect("the first segment holds nothing").run().unwrap();
-    assert!(oldest.metadata().unwrap().len() < 16 << 20);
+    assert_eq!(oldest.metadata().unwrap().len() < 16 << 20, lograft_os::IS_LINUX);
 }
 
 #[test]

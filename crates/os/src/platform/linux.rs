@@ -1,0 +1,112 @@
+//! The calls for production.
+
+use std::fs::{self, File};
+use std::io;
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use memmap2::MmapMut;
+use rustix::fs::{
+    Advice, AtFlags, CWD, IFlags, MemfdFlags, OFlags, StatxFlags, fadvise, fcntl_setfl, ioctl_getflags,
+    ioctl_setflags, makedev, memfd_create, statx,
+};
+use rustix::io::Errno;
+use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
+
+/// The directory that lists this process's file descriptors.
+pub(crate) const DESCRIPTORS_DIR: &str = "/proc/self/fd";
+
+/// The errors with which a read reports lost data.
+pub(crate) const UNREADABLE: &[Errno] =
+    &[Errno::IO, Errno::BADMSG, Errno::NODATA, Errno::ILSEQ, Errno::UCLEAN];
+
+/// The `fcntl` command that selects the signal for a lease break (`fcntl.h`). The crate `libc` lacks it.
+const F_SETSIG: i32 = 10;
+
+/// Makes reads bypass the page cache. They must then be aligned.
+pub(crate) fn enable_direct_io(file: &File) -> io::Result<()> {
+    Ok(fcntl_setfl(file, OFlags::DIRECT)?)
+}
+
+/// Evicts the pages that are clean and not mapped.
+pub(crate) fn drop_cache(file: &File) -> io::Result<()> {
+    Ok(fadvise(file, 0, None, Advice::DontNeed)?)
+}
+
+pub(crate) fn read_ahead(file: &File) {
+    let _ = fadvise(file, 0, None, Advice::WillNeed);
+}
+
+/// Maps pages for writing.
+pub(crate) fn populate(map: &MmapMut, pages: Range<usize>) -> io::Result<()> {
+    map.advise_range(memmap2::Advice::PopulateWrite, pages.start, pages.len())
+}
+
+/// `fdatasync` of a mapped file covers the pages of its mapping.
+pub(crate) fn sync_mapped(_: &MmapMut, file: &File) -> io::Result<()> {
+    file.sync_data()
+}
+
+/// The device and inode numbers of a file.
+pub(crate) fn file_id(path: &Path) -> io::Result<(u64, u64)> {
+    // Request only the inode: querying timestamps makes the kernel track them precisely, which slows each write.
+    let found = statx(CWD, path, AtFlags::empty(), StatxFlags::INO)?;
+    Ok((makedev(found.stx_dev_major, found.stx_dev_minor), found.stx_ino))
+}
+
+/// Disables copy-on-write for new files in this directory on btrfs. Otherwise even writes to a preallocated segment
+/// need new blocks, and a full disk kills the process with SIGBUS.
+pub(crate) fn overwrite_in_place(path: &Path) {
+    // File systems without copy-on-write reject the flag.
+    let _ = File::open(path).map(|dir| ioctl_setflags(&dir, ioctl_getflags(&dir)? | IFlags::NOCOW));
+}
+
+/// Whether this file, which is open for writing, may also be open elsewhere, in this or another process. Always true on
+/// file systems without leases.
+#[expect(unsafe_code, reason = "file leases have no safe wrapper")]
+pub(crate) fn may_be_open_elsewhere(file: &File) -> bool {
+    let descriptor = file.as_raw_fd();
+    // SAFETY: these calls take only numbers, and the descriptor is open as long as `file` lives.
+    let call = |command, argument: i32| unsafe { libc::fcntl(descriptor, command, argument) } != -1;
+    // The kernel grants a write lease only if the file is not open elsewhere. An open during the lease signals this
+    // process, so select SIGURG, which is ignored, instead of SIGIO, which would kill it.
+    let is_alone = call(F_SETSIG, libc::SIGURG) && call(libc::F_SETLEASE, libc::F_WRLCK);
+    if is_alone {
+        call(libc::F_SETLEASE, libc::F_UNLCK);
+    }
+    !is_alone
+}
+
+pub(crate) fn anonymous_file() -> io::Result<File> {
+    Ok(memfd_create("lograft", MemfdFlags::CLOEXEC)?.into())
+}
+
+#[expect(unsafe_code, reason = "the call has no safe wrapper")]
+pub(crate) fn disable_huge_pages() {
+    let [on, unused]: [libc::c_ulong; 2] = [1, 0];
+    // SAFETY: this operation takes only integers. If it fails, huge pages stay in use.
+    unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, on, unused, unused, unused) };
+}
+
+pub(crate) fn machine_memory_bytes() -> Option<u64> {
+    let text = fs::read_to_string("/proc/meminfo").ok()?;
+    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let kibibytes: u64 = total.split_whitespace().next()?.parse().ok()?;
+    Some(kibibytes << 10)
+}
+
+#[expect(unsafe_code, reason = "`pre_exec` is unsafe: its closure runs between fork and exec")]
+pub(crate) fn terminate_on_parent_exit(command: &mut Command) {
+    let parent = getpid();
+    let ask = move || {
+        set_parent_process_death_signal(Some(Signal::TERM))?;
+        // The parent may have exited before the death signal was set.
+        if getppid() == Some(parent) { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
+    };
+    // SAFETY: the closure only makes two system calls. It neither locks nor allocates, so it cannot block on a lock
+    // that another thread held at the fork.
+    unsafe { command.pre_exec(ask) };
+}
