@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::args::{ClientArgs, Format, parse_revision};
 use super::exit::{Code, Failure, print_stderr};
-use super::import::nested::{Document, check_folder};
+use super::import::nested::{Document, check_folder, may_be_misread};
 use super::import::{env, quote_key};
 use super::keys::Target;
 use super::output;
@@ -93,6 +93,10 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
             ExportFormat::Jsonl => Ok(jsonl_line(&entry)),
             ExportFormat::Json => json_member(&entry, keys == 0),
             ExportFormat::Yaml | ExportFormat::NestedJson => {
+                if may_be_misread(entry.value()) {
+                    let key = quote_key(entry.key());
+                    print_stderr(&format!("warning: {key} has a number that a reader may round or respell"));
+                }
                 document.add(&entry.key()[prefix.len()..], entry.value()).map(|()| String::new())
             }
             ExportFormat::Env => env::line(&entry.key()[prefix.len()..], entry.value()),

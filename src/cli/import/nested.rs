@@ -34,6 +34,16 @@ pub(super) struct Member {
 }
 
 impl Node {
+    /// Whether it holds a number that a reader may change.
+    fn has_inexact_number(&self) -> bool {
+        match self {
+            Self::Null | Self::Text(_) => false,
+            Self::Literal(text) => !is_exact(text),
+            Self::List(items) => items.iter().any(Self::has_inexact_number),
+            Self::Map(members) => members.iter().any(|member| member.value.has_inexact_number()),
+        }
+    }
+
     /// Compact JSON, unless a literal has a spelling that only YAML knows.
     fn to_json(&self) -> String {
         let member = |member: &Member| format!("{}:{}", Value::from(&*member.name), member.value.to_json());
@@ -49,11 +59,36 @@ impl Node {
     }
 }
 
-/// Whether a value is what an import stores for a number, a boolean, a list or an empty mapping.
+/// Whether a literal keeps its spelling in a reader that holds every number as a 64-bit float.
+fn is_exact(literal: &str) -> bool {
+    const MAX_EXACT_INTEGER: f64 = ((1_u64 << 53) - 1) as f64;
+    match literal {
+        "true" | "false" => true,
+        "-0" => false,
+        _ => literal
+            .parse::<f64>()
+            .is_ok_and(|number| number.abs() <= MAX_EXACT_INTEGER && number.to_string() == literal),
+    }
+}
+
+/// Whether an export writes a value as a number, a boolean, a list or an empty mapping.
 fn is_typed(value: &str) -> bool {
-    value == "{}"
-        || json::parse_nested(value)
-            .is_ok_and(|node| matches!(node, Node::Literal(_) | Node::List(_)) && node.to_json() == value)
+    let Ok(node) = json::parse_nested(value) else { return false };
+    let has_type = match &node {
+        Node::Null | Node::Text(_) => false,
+        // `1.0` is the usual spelling of a whole float, so quotes would break more files than they protect.
+        Node::Literal(text) => is_exact(text.strip_suffix(".0").unwrap_or(text)),
+        Node::List(_) => true,
+        Node::Map(members) => members.is_empty(),
+    };
+    has_type && node.to_json() == value
+}
+
+/// Whether an export leaves a number unquoted that a reader may change. Within a list, quotes would become part of the
+/// value at the next import.
+pub(in crate::cli) fn may_be_misread(value: &[u8]) -> bool {
+    let Ok(value) = str::from_utf8(value) else { return false };
+    is_typed(value) && json::parse_nested(value).is_ok_and(|node| node.has_inexact_number())
 }
 
 /// Checks that names can be appended to a prefix.

@@ -5,8 +5,10 @@ use super::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nested_files_become_keys_and_what_would_not_come_back_is_refused() {
     let store = Store::start(&[]).await;
-    store
-        .ok("import - --prefix a/", "base: &b {v: 1.10, tls: no}\ndb:\n  <<: *b\n  v: '007'\n  at: [x, 2]\n");
+    store.ok(
+        "import - --prefix a/",
+        "base: &b {v: '1.10', tls: no}\ndb:\n  <<: *b\n  v: '007'\n  at: [x, 2]\n",
+    );
     let expected = [
         ("a/base/tls", "no"),
         ("a/base/v", "1.10"),
@@ -15,7 +17,7 @@ async fn nested_files_become_keys_and_what_would_not_come_back_is_refused() {
         ("a/db/v", "007"),
     ];
     assert_eq!(store.pairs("").await, pairs(&expected));
-    assert_eq!(store.ok("export a/base/ --format yaml", ""), "tls: \"no\"\nv: 1.10\n");
+    assert_eq!(store.ok("export a/base/ --format yaml", ""), "tls: \"no\"\nv: \"1.10\"\n");
     assert!(
         store
             .ok("import - --prefix a/", store.ok("export a/ --format nested-json", ""))
@@ -25,6 +27,7 @@ async fn nested_files_become_keys_and_what_would_not_come_back_is_refused() {
     for (file, message) in [
         ("a:\n  b/c: 1", "line 2: a/a/b/c: an export would split"),
         ("a: '80'", "drop the quotes"),
+        ("a: 1.10", "would quote"),
         ("a: 0x1F", "would quote"),
         ("a:", "null cannot"),
         ("a: 1\na: {b: 1}", "twice"),
@@ -148,4 +151,25 @@ async fn a_move_that_deletes_is_not_divided_for_a_lower_request_limit() {
     store.ok("import -", numbered("s/", 4, &"v".repeat(100_000)));
     assert_ne!(finish(store.spawn("mv s/ t/ --prefix --delete", "")).0, 0);
     assert_eq!(store.pairs("s/").await.len(), 4);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_quotes_or_names_each_value_that_a_reader_would_change() {
+    let store = Store::start(&[]).await;
+    let quoted = ["1.10", "010", "1e3", "1234e56", "no", "-0", "9007199254740993"];
+    let named = ["1.0", "[1.10]", r#"[{"a":9007199254740993}]"#];
+    let plain = ["8080", "-0.25", "true", r#"[1,"1.10"]"#];
+    let values = [&quoted[..], &named[..], &plain[..]].concat();
+    for (index, value) in values.iter().enumerate() {
+        store.client.set(format!("a/k{index:02}").as_str(), *value).await.unwrap();
+    }
+    for (format, quote) in [("yaml", ""), ("nested-json", "\"")] {
+        let (_, file, warnings) = finish(store.spawn(&format!("export a/ --format {format}"), ""));
+        for (index, value) in values.iter().enumerate() {
+            let written = if quoted.contains(value) { format!("{value:?}") } else { value.to_string() };
+            assert!(file.contains(&format!("k{index:02}{quote}: {written}")), "{value}: {file}");
+            assert_eq!(warnings.contains(&format!("a/k{index:02}")), named.contains(value), "{value}");
+        }
+        assert!(store.ok("import - --prefix a/", file).contains("14 unchanged"));
+    }
 }
