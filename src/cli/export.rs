@@ -42,6 +42,9 @@ pub struct ExportArgs {
     /// File format
     #[arg(long, value_enum, default_value_t = ExportFormat::Jsonl)]
     pub format: ExportFormat,
+    /// In a nested format, write the keys NAME/0, NAME/1 and so on as a list
+    #[arg(long)]
+    pub indexed_lists: bool,
     /// Export the keys as of this revision [default: the current revision]
     #[arg(long, value_name = "REVISION", value_parser = parse_revision)]
     pub revision: Option<u64>,
@@ -67,6 +70,9 @@ pub enum ExportFormat {
 /// Writes the keys to stdout.
 pub fn export(args: &ExportArgs) -> Result<(), Failure> {
     let (Target::Key(prefix) | Target::Prefix(prefix)) = Target::parse(&args.argument, &args.prefix)?;
+    if args.indexed_lists && !matches!(args.format, ExportFormat::Yaml | ExportFormat::NestedJson) {
+        return Err(Failure::new(Code::BadArguments, "--indexed-lists needs --format yaml or nested-json"));
+    }
     let client = client(&args.client)?;
     run(write_keys(&client, args, prefix.as_bytes()), "interrupted: the export is incomplete")
 }
@@ -111,6 +117,9 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
                 return Ok(());
             }
         }
+    }
+    if args.indexed_lists {
+        document.restore_lists();
     }
     match args.format {
         ExportFormat::Json => text += "\n}\n",

@@ -14,6 +14,7 @@ mod yaml;
 
 use std::ffi::{OsStr, OsString};
 use std::io::IsTerminal;
+use std::num::NonZeroUsize;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -69,6 +70,12 @@ pub struct ImportArgs {
     /// In a nested file, accept what an export would write differently, such as "8080", null, or a name with a slash
     #[arg(long)]
     pub lossy: bool,
+    /// Of a YAML file with several documents, import this one; the first is 1
+    #[arg(long, value_name = "NUMBER")]
+    pub document: Option<NonZeroUsize>,
+    /// In a nested file, store the items of a list as the keys NAME/0, NAME/1 and so on, as Traefik reads them
+    #[arg(long)]
+    pub indexed_lists: bool,
     /// Delete the keys with the prefix that are not in the file
     #[arg(long, requires = "prefix")]
     pub prune: bool,
@@ -100,7 +107,7 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
             contents.add_store(&state.store);
             contents
         }
-        None => Contents::read(&args.file, &keys, args.format, prefix, args.lossy, args.prune)?,
+        None => Contents::read(args, &keys, prefix)?,
     };
     super::hint::missing_slash(&contents.prefix);
     check_selection(&contents, args.prune)?;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
+use std::num::NonZeroUsize;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -20,7 +21,7 @@ use lograft_storage::snapshot::SnapshotFile;
 use lograft_types::LeaseId;
 use lograft_types::file::check_symlinks;
 
-use super::{env, json, nested, quote_key, yaml};
+use super::{ImportArgs, env, json, nested, quote_key, yaml};
 use crate::cli::exit::{Code, Failure, print_stderr};
 
 /// The values of `--format`.
@@ -69,6 +70,10 @@ pub(super) struct Contents {
     pub(super) flagged: usize,
     /// Whether to accept nested values that an export would write differently.
     pub(super) is_lossy: bool,
+    /// Whether a nested list becomes a folder, and not one key.
+    pub(super) indexes_lists: bool,
+    /// The selected document of a YAML file.
+    pub(super) document: Option<NonZeroUsize>,
     /// For a move: the key that each record comes from, and its `mod_revision`.
     pub(super) sources: BTreeMap<Bytes, (Bytes, u64)>,
 }
@@ -96,21 +101,23 @@ impl From<io::Error> for Invalid {
 }
 
 impl Contents {
-    /// Reads the keys with a prefix from a file, or from stdin if `path` is "-".
-    pub(super) fn read(
-        path: &Path,
-        keys: &Keys,
-        format: Option<ImportFormat>,
-        prefix: Option<&[u8]>,
-        is_lossy: bool,
-        prunes: bool,
-    ) -> Result<Self, Failure> {
-        let format = format
+    /// Reads the keys with a prefix from a file, or from stdin if its name is "-".
+    pub(super) fn read(args: &ImportArgs, keys: &Keys, prefix: Option<&[u8]>) -> Result<Self, Failure> {
+        let path = args.file.as_path();
+        let format = args
+            .format
             .or(path.extension().filter(|end| *end == "yaml" || *end == "yml").map(|_| ImportFormat::Yaml));
         let path = Some(path).filter(|path| path.as_os_str() != "-");
         let name = path.map_or_else(|| "stdin".to_owned(), |path| path.display().to_string());
-        let mut contents =
-            Self { name, is_lossy, prunes, prefix: prefix.unwrap_or_default().to_vec(), ..Self::default() };
+        let mut contents = Self {
+            name,
+            is_lossy: args.lossy,
+            prunes: args.prune,
+            indexes_lists: args.indexed_lists,
+            document: args.document,
+            prefix: prefix.unwrap_or_default().to_vec(),
+            ..Self::default()
+        };
         let unreadable = |contents: &Self, error: io::Error| contents.failure(error.into());
         let input = open(path, keys).map_err(|error| unreadable(&contents, error))?;
         if format.map_or_else(|| is_backup(&input.head), |format| format == ImportFormat::Backup) {
@@ -176,10 +183,16 @@ impl Contents {
         })?;
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let format = format.or_else(|| json::detect(text, &self.prefix, self.prunes));
-        match format
-            .unwrap_or_else(|| if yaml::detect(text) { ImportFormat::Yaml } else { ImportFormat::Env })
-        {
-            ImportFormat::Yaml => nested::flatten(yaml::parse(text)?, self),
+        let format =
+            format.unwrap_or_else(|| if yaml::detect(text) { ImportFormat::Yaml } else { ImportFormat::Env });
+        if self.document.is_some() && format != ImportFormat::Yaml {
+            return Err(Invalid::new("--document needs --format yaml"));
+        }
+        if self.indexes_lists && !matches!(format, ImportFormat::Yaml | ImportFormat::NestedJson) {
+            return Err(Invalid::new("--indexed-lists needs --format yaml or nested-json"));
+        }
+        match format {
+            ImportFormat::Yaml => nested::flatten(yaml::parse(text, self.document)?, self),
             ImportFormat::NestedJson => nested::flatten(json::parse_nested(text)?, self),
             ImportFormat::Jsonl => json::parse_lines(text, self),
             ImportFormat::Json => json::parse_object(text, self),

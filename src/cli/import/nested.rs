@@ -144,8 +144,28 @@ fn add_folder(
         }
         let (text, is_text) = match value {
             Node::Map(members) if !members.is_empty() => {
+                if contents.indexes_lists
+                    && members.iter().all(|member| is_index(&member.name, members.len()))
+                {
+                    lose("an export would write this mapping as a list");
+                }
                 add_folder(&[&key[..], b"/"].concat(), members, contents, losses)?;
                 continue;
+            }
+            Node::List(items) if contents.indexes_lists && !items.is_empty() => {
+                let items = items.into_iter().enumerate();
+                let members = items.map(|(index, value)| Member { name: index.to_string(), line, value });
+                add_folder(&[&key[..], b"/"].concat(), members.collect(), contents, losses)?;
+                continue;
+            }
+            Node::List(_) | Node::Map(_) if contents.indexes_lists => {
+                let text = value.to_json();
+                let advice = if text == "{}" { "write true to enable it" } else { "leave it out" };
+                print_stderr(&format!(
+                    "warning: line {line}: {} is stored as the text {text}; for Traefik, {advice}",
+                    quote_key(&key)
+                ));
+                (text, false)
             }
             Node::Null => {
                 lose("null cannot be stored, so it becomes an empty value");
@@ -165,11 +185,18 @@ fn add_folder(
     Ok(())
 }
 
+/// Whether `name` is what an import calls an item of a list of this length.
+fn is_index(name: &str, length: usize) -> bool {
+    name.parse::<usize>().is_ok_and(|index| index < length && index.to_string() == name)
+}
+
 /// Collects keys for an export.
 #[derive(Debug, Default)]
 pub(in crate::cli) struct Document {
     value: Option<String>,
     members: BTreeMap<String, Document>,
+    /// The items of a list, which has no `members`.
+    items: Vec<Document>,
 }
 
 impl Document {
@@ -194,16 +221,33 @@ impl Document {
         Ok(())
     }
 
-    pub(in crate::cli) fn to_yaml(&self, indent: &str) -> String {
-        let member = |(name, member): (&String, &Self)| {
-            let name = yaml::scalar(name);
-            match &member.value {
-                Some(value) if is_typed(value) => format!("{indent}{name}: {}\n", yaml::printable(value)),
-                Some(value) => format!("{indent}{name}: {}\n", yaml::scalar(value)),
-                None => format!("{indent}{name}:\n{}", member.to_yaml(&format!("{indent}  "))),
+    /// Turns each folder whose names count from 0 without a gap into a list. The top stays a mapping, as an import needs.
+    pub(in crate::cli) fn restore_lists(&mut self) {
+        for folder in self.members.values_mut() {
+            folder.restore_lists();
+            let length = folder.members.len();
+            if folder.members.keys().all(|name| is_index(name, length)) {
+                for index in 0..length {
+                    folder.items.extend(folder.members.remove(&index.to_string()));
+                }
             }
+        }
+    }
+
+    pub(in crate::cli) fn to_yaml(&self, indent: &str) -> String {
+        let inner = format!("{indent}  ");
+        let item = |item: &Self| format!("{indent}- {}", item.to_yaml(&inner).trim_start());
+        let member = |(name, member): (&String, &Self)| {
+            let separator = if member.value.is_some() { ' ' } else { '\n' };
+            format!("{indent}{}:{separator}{}", yaml::scalar(name), member.to_yaml(&inner))
         };
-        if self.members.is_empty() { "{}\n".to_owned() } else { self.members.iter().map(member).collect() }
+        match &self.value {
+            Some(value) if is_typed(value) => yaml::printable(value) + "\n",
+            Some(value) => yaml::scalar(value) + "\n",
+            None if !self.items.is_empty() => self.items.iter().map(item).collect(),
+            None if self.members.is_empty() => "{}\n".to_owned(),
+            None => self.members.iter().map(member).collect(),
+        }
     }
 
     pub(in crate::cli) fn to_json(&self, indent: &str) -> String {
@@ -214,6 +258,10 @@ impl Document {
         match &self.value {
             Some(value) if is_typed(value) => value.clone(),
             Some(value) => Value::from(&**value).to_string(),
+            None if !self.items.is_empty() => {
+                let items = self.items.iter().map(|item| format!("\n{inner}{}", item.to_json(&inner)));
+                format!("[{}\n{indent}]", items.collect::<Vec<_>>().join(","))
+            }
             None => {
                 format!("{{{}\n{indent}}}", self.members.iter().map(member).collect::<Vec<_>>().join(","))
             }
@@ -236,7 +284,8 @@ mod tests {
             pairs.retain(|key, value| {
                 !key.split('/').any(str::is_empty) && document.add(key.as_bytes(), value.as_bytes()).is_ok()
             });
-            for node in [yaml::parse(&document.to_yaml("")), json::parse_nested(&document.to_json(""))] {
+            for node in [yaml::parse(&document.to_yaml(""), None), json::parse_nested(&document.to_json(""))]
+            {
                 let mut contents = Contents::default();
                 node.and_then(|node| flatten(node, &mut contents)).map_err(|invalid| invalid.why).unwrap();
                 let imported = contents.records.iter().map(|(key, record)| (&key[..], &record.value[..]));

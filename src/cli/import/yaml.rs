@@ -1,6 +1,7 @@
 //! YAML 1.2, read as events, which keeps the lines, and numbers exactly as they were written.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 use std::str::Chars;
 
 use serde_json::Value;
@@ -10,6 +11,9 @@ use yaml_rust2::scanner::TScalarStyle;
 
 use super::file::Invalid;
 use super::nested::{MAX_DEPTH, Member, Node};
+use super::quote_key;
+
+const MAX_LISTED_DOCUMENTS: usize = 20;
 
 /// How much anchors and aliases may copy. Nested aliases grow exponentially.
 const MAX_COPIED_BYTES: usize = 64 << 20;
@@ -24,16 +28,55 @@ pub(super) fn detect(text: &str) -> bool {
     first.starts_with(['-', '%', '"']) || first.split('=').next().is_some_and(|name| name.contains(':'))
 }
 
-pub(super) fn parse(text: &str) -> Result<Node, Invalid> {
+/// Reads the selected document, or the only one. Empty documents do not count.
+pub(super) fn parse(text: &str, selected: Option<NonZeroUsize>) -> Result<Node, Invalid> {
     let mut reader =
         Reader { parser: Parser::new_from_str(text), line: 1, anchors: BTreeMap::new(), copied_bytes: 0 };
-    let document = reader.node(0)?.unwrap_or(Node::Map(Vec::new()));
-    while let Some(next) = reader.node(0)? {
-        if !matches!(next, Node::Null) {
-            return Err(Invalid::new("it has several documents: import each with its own prefix"));
+    let mut documents = Vec::new();
+    while let Some(document) = reader.node(0)? {
+        if !matches!(document, Node::Null) {
+            documents.push(document);
         }
     }
-    Ok(document)
+
+    let problem = match selected.map(NonZeroUsize::get) {
+        None if documents.len() <= 1 => return Ok(documents.pop().unwrap_or(Node::Map(Vec::new()))),
+        Some(number) if number <= documents.len() => return Ok(documents.swap_remove(number - 1)),
+        Some(_) if documents.is_empty() => return Err(Invalid::new("it has no documents")),
+        Some(number) => format!("it has no document {number}"),
+        None => "it has several documents".to_owned(),
+    };
+    let mut choices = Vec::new();
+    for (index, document) in documents.iter().enumerate().take(MAX_LISTED_DOCUMENTS) {
+        choices.push(format!("{} ({})", index + 1, describe(document)));
+    }
+    if documents.len() > MAX_LISTED_DOCUMENTS {
+        choices.push(format!("and {} more", documents.len() - MAX_LISTED_DOCUMENTS));
+    }
+    Err(Invalid::new(format!("{problem}; select one with --document: {}", choices.join(", "))))
+}
+
+/// Tells a document from the others by its line, and its Spring profile or first name.
+fn describe(document: &Node) -> String {
+    let Node::Map(members) = document else { return "not a mapping".to_owned() };
+    let Some(Member { name, line, .. }) = members.first() else { return "no keys".to_owned() };
+    let paths = [".spring.config.activate.on-profile", ".spring.profiles"];
+    match paths.into_iter().find_map(|path| text_at(document, path)) {
+        Some(profile) => format!("line {line}, profile {}", quote_key(profile.as_bytes())),
+        None => format!("line {line}, starts with {}", quote_key(name.as_bytes())),
+    }
+}
+
+/// Follows a path that has a dot before each name. A name may itself contain dots.
+fn text_at<'a>(node: &'a Node, path: &str) -> Option<&'a str> {
+    match node {
+        Node::Text(text) if path.is_empty() => Some(text.as_str()),
+        Node::Map(members) => {
+            let path = path.strip_prefix('.')?;
+            members.iter().find_map(|member| text_at(&member.value, path.strip_prefix(member.name.as_str())?))
+        }
+        Node::Null | Node::Text(_) | Node::Literal(_) | Node::List(_) => None,
+    }
 }
 
 struct Reader<'a> {

@@ -173,3 +173,35 @@ async fn an_export_quotes_or_names_each_value_that_a_reader_would_change() {
         assert!(store.ok("import - --prefix a/", file).contains("14 unchanged"));
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_of_several_documents_is_selected() {
+    let store = Store::start(&[]).await;
+    let file = "---\n# empty\n---\nport: 1\n---\nspring.config:\n  activate: {on-profile: prod}\nport: 2\n";
+    let choices = "--document: 1 (line 4, starts with port), 2 (line 6, profile prod)";
+    store.fails("import -", file, INVALID_INPUT, choices);
+    store.fails("import - --document 3", file, INVALID_INPUT, "no document 3");
+    store.ok("import - --document 2", file);
+    assert_eq!(store.pairs("port").await, pairs(&[("port", "2")]));
+    store.ok("import -", "---\n# empty\n---\nport: 3\n---\n");
+    assert_eq!(store.pairs("port").await, pairs(&[("port", "3")]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lists_become_indexed_keys_and_come_back() {
+    let store = Store::start(&[]).await;
+    let file = json!({
+        "servers": [{"url": "a", "weight": 2}, ["1.10", []]],
+        "long": [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10],
+        "gap": {"0": "a", "2": "b"},
+    });
+    let import = "import - --prefix t/ --indexed-lists";
+    store.ok(import, file.to_string());
+    assert_eq!(store.pairs("t/servers/0/u").await, pairs(&[("t/servers/0/url", "a")]));
+    let exported = store.ok("export t/ --format nested-json --indexed-lists", "");
+    assert_eq!(serde_json::from_str::<Value>(&exported).unwrap(), file);
+    let exported = store.ok("export t/ --format yaml --indexed-lists", "");
+    assert!(store.ok(import, exported).contains("0 added, 0 changed, 17 unchanged"));
+    store.fails(import, "a: {0: x}", INVALID_INPUT, "as a list");
+    assert!(finish(store.spawn(import, "tls: {}")).2.contains("write true"));
+}
