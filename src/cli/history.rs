@@ -10,7 +10,7 @@ use super::args::{ClientArgs, EXIT_CODES, Format, parse_revision};
 use super::confirm::confirm;
 use super::exit::{Code, Failure, print_stderr};
 use super::hint;
-use super::import::copy;
+use super::import::{Exclusions, copy};
 use super::keys::{SMALL_PAGE, Target, bytes, not_empty};
 use super::output::{self, quoted_bytes};
 use super::render::history::{self as render, ChangeLines, Detail};
@@ -233,6 +233,8 @@ pub struct DiffArgs {
     #[arg(value_parser = not_empty(), conflicts_with = "to")]
     pub other: Option<OsString>,
     #[command(flatten)]
+    pub exclusions: Exclusions,
+    #[command(flatten)]
     pub period: Period,
     #[command(flatten)]
     pub client: ClientArgs,
@@ -390,10 +392,16 @@ fn keep(args: &KeepArgs) -> Result<(), Failure> {
 pub fn diff(args: &DiffArgs) -> Result<(), Failure> {
     args.selection.check()?;
     if let (Some(one), Some(other)) = (&args.selection.key, &args.other) {
-        return copy::diff([&bytes(one), &bytes(other)], args.selection.prefix.is_some(), &args.client);
+        return copy::diff(
+            [&bytes(one), &bytes(other)],
+            args.selection.prefix.is_some(),
+            &args.exclusions,
+            &args.client,
+        );
     }
     let (client, format) = (raw_client(&args.client)?, args.client.write_out);
     let (since_ms, since_time_ms) = args.period.since_fields();
+    let prefix = args.selection.prefix_bytes();
     let mut request = v1::DiffRequest {
         key_bytes: args.selection.key_bytes(),
         prefix_bytes: args.selection.prefix_bytes(),
@@ -408,6 +416,10 @@ pub fn diff(args: &DiffArgs) -> Result<(), Failure> {
         loop {
             let mut page = client.diff_page(&mut request).await.map_err(suggest_oldest_revision)?;
             is_empty &= page.diffs.is_empty();
+            page.diffs.retain(|diff| {
+                let rest = diff.raw_key().strip_prefix(&prefix[..]).unwrap_or_default();
+                !args.exclusions.covers(&[&prefix[..]], rest)
+            });
             match format {
                 Format::Simple => output::print_stored(format, render::diff(format, &page).as_bytes())?,
                 Format::Json | Format::Table => whole.diffs.append(&mut page.diffs),

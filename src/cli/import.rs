@@ -5,6 +5,7 @@
 mod apply;
 pub mod copy;
 pub(super) mod env;
+mod exclude;
 mod file;
 mod json;
 pub(super) mod nested;
@@ -30,6 +31,7 @@ use super::render::undo::count_keys;
 use super::subcommands::{CtrlC, client, run_to_completion};
 use super::undo::revert_command;
 use apply::{Applied, apply};
+pub use exclude::Exclusions;
 pub use file::ImportFormat;
 use file::{Contents, Invalid};
 use plan::{Action, Plan, count};
@@ -79,6 +81,8 @@ pub struct ImportArgs {
     /// Delete the keys with the prefix that are not in the file
     #[arg(long, requires = "prefix")]
     pub prune: bool,
+    #[command(flatten)]
+    pub exclusions: Exclusions,
     /// Print the plan, and change nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -97,11 +101,12 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
     }
     let client = client(&args.client)?;
     let keys = args.keys.load()?;
-    let contents = match args.point.replay(&args.file, &keys)? {
+    let mut contents = match args.point.replay(&args.file, &keys)? {
         Some(state) => {
             let mut contents = Contents {
                 name: args.file.display().to_string(),
                 prefix: prefix.unwrap_or_default().to_vec(),
+                exclusions: args.exclusions.clone(),
                 ..Contents::default()
             };
             contents.add_store(&state.store);
@@ -111,6 +116,7 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
     };
     super::hint::missing_slash(&contents.prefix);
     check_selection(&contents, args.prune)?;
+    contents.remove_excluded()?;
     let job = Job {
         operation: Operation::Import,
         source_guard: None,
@@ -211,8 +217,9 @@ impl Job<'_> {
             let why = "a move with --delete must fit one transaction: use `cp --delete`, then `del --prefix`";
             return Err(Failure::new(Code::InvalidInput, why));
         }
+        let skipped = contents.leased.len() + contents.excluded + plan.kept_leased + plan.kept_excluded;
         if let Some(guard) = &self.source_guard
-            && contents.records.len() + contents.leased.len() + plan.kept_leased <= MAX_GUARDED_KEYS
+            && contents.records.len() + skipped <= MAX_GUARDED_KEYS
         {
             plan.guards.push(guard.clone());
             plan.guards

@@ -11,7 +11,7 @@ use lograft_client::{Client, Entry, Error, v1};
 use super::apply::BATCH_KEYS;
 use super::file::{Contents, Record};
 use super::plan::not_written_after;
-use super::{Job, Operation, count_keys, quote_key};
+use super::{Exclusions, Job, Operation, count_keys, quote_key};
 use crate::cli::args::ClientArgs;
 use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::keys::not_empty;
@@ -22,6 +22,7 @@ pub const COPY_NOTES: &str = "\
 Examples:
   lograft cp staging/ prod/ --prefix --dry-run    print what would change; `lograft diff` shows the values
   lograft cp staging/ prod/ --prefix --delete     make prod/ equal to staging/
+  lograft cp dev/ prod/ --prefix --exclude db     leave prod/db and the keys below it alone
   lograft mv app/old app/new                      rename one key
 Up to 96 writes and 1 MiB are atomic; moving a key takes two writes, which are never separated. The command stops with
 exit code 8 if another client changes a key that the plan replaces or removes or, if it is atomic, sets a source key.
@@ -42,6 +43,8 @@ pub struct CopyArgs {
     /// Delete the keys of TARGET that SOURCE lacks
     #[arg(long, requires = "prefix")]
     delete: bool,
+    #[command(flatten)]
+    exclusions: Exclusions,
     /// Print the plan, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -61,8 +64,13 @@ pub fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
     }
     let client = client(&args.client)?;
     run_to_completion(async {
-        let mut contents =
-            Contents { name: quote_key(source), prefix: target.to_vec(), ..Contents::default() };
+        let mut contents = Contents {
+            name: quote_key(source),
+            prefix: target.to_vec(),
+            source_prefix: source.to_vec(),
+            exclusions: args.exclusions.clone(),
+            ..Contents::default()
+        };
         let entries = read(&client, source, args.prefix, 0).await?;
         let newest = entries.iter().map(Entry::revision).max().unwrap_or(0);
         let source_guard = Some(not_written_after(source, args.prefix, newest));
@@ -89,6 +97,7 @@ pub fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
                 format!("nothing was changed: {} selects no key", contents.name),
             ));
         }
+        contents.remove_excluded()?;
         let shared = &source[..source.iter().zip(target).take_while(|(one, other)| one == other).count()];
         // One undo is atomic, but needs the permission for a prefix of both. The undo of a large move selects a period,
         // in which others may have written to that prefix.
@@ -117,7 +126,12 @@ pub fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
 }
 
 /// Prints how two keys or prefixes differ, at one revision.
-pub fn diff(names: [&[u8]; 2], is_prefix: bool, args: &ClientArgs) -> Result<(), Failure> {
+pub fn diff(
+    names: [&[u8]; 2],
+    is_prefix: bool,
+    exclusions: &Exclusions,
+    args: &ClientArgs,
+) -> Result<(), Failure> {
     let (client, is_prefix) = (client(args)?, is_prefix || names.iter().any(|name| name.ends_with(b"/")));
     check_slashes(names[0], names[1], is_prefix)?;
     let compare = async {
@@ -139,6 +153,7 @@ pub fn diff(names: [&[u8]; 2], is_prefix: bool, args: &ClientArgs) -> Result<(),
                 "nothing to compare; prefixes end with a slash: `lograft diff prod/ staging/`",
             ));
         }
+        pairs.retain(|rest, _| !exclusions.covers(&names, rest));
         pairs.retain(|_, [one, other]| {
             one.as_ref().map(v1::KeyVersion::raw_value) != other.as_ref().map(v1::KeyVersion::raw_value)
         });

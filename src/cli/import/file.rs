@@ -21,7 +21,7 @@ use lograft_storage::snapshot::SnapshotFile;
 use lograft_types::LeaseId;
 use lograft_types::file::check_symlinks;
 
-use super::{ImportArgs, env, json, nested, quote_key, yaml};
+use super::{Exclusions, ImportArgs, env, json, nested, quote_key, yaml};
 use crate::cli::exit::{Code, Failure, print_stderr};
 
 /// The values of `--format`.
@@ -74,6 +74,11 @@ pub(super) struct Contents {
     pub(super) indexes_lists: bool,
     /// The selected document of a YAML file.
     pub(super) document: Option<NonZeroUsize>,
+    pub(super) exclusions: Exclusions,
+    /// How many records the exclusions have removed.
+    pub(super) excluded: usize,
+    /// For a copy or move: the prefix that the records come from.
+    pub(super) source_prefix: Vec<u8>,
     /// For a move: the key that each record comes from, and its `mod_revision`.
     pub(super) sources: BTreeMap<Bytes, (Bytes, u64)>,
 }
@@ -115,6 +120,7 @@ impl Contents {
             prunes: args.prune,
             indexes_lists: args.indexed_lists,
             document: args.document,
+            exclusions: args.exclusions.clone(),
             prefix: prefix.unwrap_or_default().to_vec(),
             ..Self::default()
         };
@@ -140,6 +146,29 @@ impl Contents {
     pub(super) fn failure(&self, Invalid { line, why }: Invalid) -> Failure {
         let line = line.map_or(String::new(), |line| format!(", line {line}"));
         Failure::new(Code::InvalidInput, format!("nothing was imported: {}{line}: {why}", self.name))
+    }
+
+    /// Whether a key must be neither written nor pruned.
+    pub(super) fn excludes(&self, key: &[u8]) -> bool {
+        let prefixes = [&self.source_prefix[..], &self.prefix[..]];
+        key.strip_prefix(&self.prefix[..]).is_some_and(|rest| self.exclusions.covers(&prefixes, rest))
+    }
+
+    /// Removes the excluded records, and fails if that leaves none.
+    pub(super) fn remove_excluded(&mut self) -> Result<(), Failure> {
+        let rests = self.records.keys().filter_map(|key| key.strip_prefix(&self.prefix[..]));
+        self.exclusions.warn_unused(&[&self.source_prefix[..], &self.prefix[..]], rests);
+
+        let excluded: Vec<Bytes> = self.records.keys().filter(|key| self.excludes(key)).cloned().collect();
+        for key in &excluded {
+            self.records.remove(key);
+            self.sources.remove(key);
+        }
+        self.excluded = excluded.len();
+        if self.excluded > 0 && self.records.is_empty() {
+            return Err(Failure::new(Code::InvalidInput, "nothing was changed: --exclude leaves no key"));
+        }
+        Ok(())
     }
 
     /// The longest prefix that all keys share.

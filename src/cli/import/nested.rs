@@ -132,7 +132,12 @@ fn add_folder(
     for Member { name, line, value } in members {
         let key = [folder, name.as_bytes()].concat();
         let refuse = |why: &str| Err(Invalid::at(line, format!("{}: {why}", quote_key(&key))));
-        let mut lose = |what: &str| losses.push(format!("line {line}: {}: {what}", quote_key(&key)));
+        let is_excluded = contents.excludes(&key);
+        let mut lose = |what: &str| {
+            if !is_excluded {
+                losses.push(format!("line {line}: {}: {what}", quote_key(&key)));
+            }
+        };
         if name.is_empty() {
             return refuse("a name is empty");
         }

@@ -205,3 +205,25 @@ async fn lists_become_indexed_keys_and_come_back() {
     store.fails(import, "a: {0: x}", INVALID_INPUT, "as a list");
     assert!(finish(store.spawn(import, "tls: {}")).2.contains("write true"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn excluded_keys_are_not_compared_written_moved_or_pruned() {
+    let store = Store::start(&[]).await;
+    store.ok("import -", "s: {db: {host: s}, dbx: 1}\np: {db: {host: p, user: p}, own: p}");
+    let expected = pairs(&[("p/db/host", "p"), ("p/db/user", "p"), ("p/dbx", "1"), ("p/own", "p")]);
+    for line in [
+        "cp s/ p/ --prefix --delete --exclude db --exclude own",
+        "import - --prefix p/ --prune --exclude db/ --exclude p/own",
+        "mv s/ p/ --prefix --delete --exclude s/db --exclude p/own",
+    ] {
+        store.ok(line, "db: {host: null}\ndbx: 1");
+        assert_eq!(store.pairs("p/").await, expected, "{line}");
+    }
+    assert_eq!(store.pairs("s/").await, pairs(&[("s/db/host", "s")]));
+    for line in ["diff s/ p/", "diff --prefix p/ --from 1"] {
+        let diff = store.ok(&format!("{line} --exclude db"), "");
+        assert!(diff.contains("p/dbx") && !diff.contains("db/"), "{diff}");
+    }
+    store.fails("cp s/ p/ --prefix --exclude db", "", INVALID_INPUT, "leaves no key");
+    assert!(finish(store.spawn("cp s/ p/ --prefix --exclude bd", "")).2.contains("matches no key"));
+}
