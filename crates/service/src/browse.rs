@@ -1,6 +1,6 @@
 //! Folders, search and locks: the reads with which the web console explores the store.
 //!
-//! Each works on one linearizable view, and returns a bounded page.
+//! Each works on one view, and returns a bounded page.
 
 use bytes::Bytes;
 use lograft_kv::{CompareTarget, KeyRange, LockCandidate, Store, TreeEntry, Usage};
@@ -129,12 +129,17 @@ impl Service {
     ///
     /// # Errors
     /// Fails if the query is invalid, the caller may not read the whole folder, or no leader responds in time.
-    pub async fn tree(&self, context: &RequestContext, query: TreeQuery) -> Result<Reply<Tree>, Error> {
+    pub async fn tree(
+        &self,
+        context: &RequestContext,
+        query: TreeQuery,
+        consistency: Consistency,
+    ) -> Result<Reply<Tree>, Error> {
         let TreeQuery { prefix, start, skips_start, reverse, limit } = query;
         let (range, mut budget) = (KeyRange::prefix(&prefix), Budget::new(limit, self.limits())?);
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
-        let (header, store, _) = self.authorized_view(context, Permission::Read(&range)).await?;
+        let (header, store, _) = self.authorized_view(context, Permission::Read(&range), consistency).await?;
         let tree = search(context, ENTRY_COST_BYTES * budget.items, move || {
             let children = store.children(&prefix, &start, reverse);
             let mut rest = children.filter(|entry| !skips_start || *entry.name() != start).peekable();
@@ -160,6 +165,7 @@ impl Service {
         prefix: Bytes,
         depth: u32,
         limit: u32,
+        consistency: Consistency,
     ) -> Result<Reply<Largest>, Error> {
         if depth > MAX_DEPTH {
             return Err(Error::invalid(format!("the depth is {depth}, the limit is {MAX_DEPTH}")));
@@ -167,7 +173,7 @@ impl Service {
         let (range, budget) = (KeyRange::prefix(&prefix), Budget::new(limit, self.limits())?);
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
-        let (header, store, _) = self.authorized_view(context, Permission::Read(&range)).await?;
+        let (header, store, _) = self.authorized_view(context, Permission::Read(&range), consistency).await?;
         let largest = search(context, scan_cost_bytes(&store, &range), move || {
             let [folders, keys] =
                 store.largest(&prefix, depth.max(1) as usize, budget.items).map(|mut ranking| {
@@ -199,12 +205,13 @@ impl Service {
         start_after: &Bytes,
         text: Bytes,
         limit: u32,
+        consistency: Consistency,
     ) -> Result<Reply<Matches>, Error> {
         let mut budget = Budget::new(limit, self.limits())?;
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let (header, store, _) =
-            self.authorized_view(context, Permission::Read(&KeyRange::prefix(prefix))).await?;
+            self.authorized_view(context, Permission::Read(&KeyRange::prefix(prefix)), consistency).await?;
         let range = KeyRange::after(prefix, start_after);
         let cost_bytes = scan_cost_bytes(&store, &range);
         let matches = search(context, cost_bytes, move || {
@@ -237,7 +244,8 @@ impl Service {
     ) -> Result<Reply<Listed<Lock>>, Error> {
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
-        let (header, store, user) = self.authorized_view(context, Permission::Authenticated).await?;
+        let (header, store, user) =
+            self.authorized_view(context, Permission::Authenticated, Consistency::Linearizable).await?;
         let (names, budget) = (KeyRange::after(prefix, start_after), Budget::new(0, self.limits())?);
         let cost_bytes = KEY_BYTES * (store.lease_count() + store.len());
         let value =
@@ -247,18 +255,19 @@ impl Service {
         Ok(Reply { header, value })
     }
 
-    /// Returns a linearizable view against which `permission` holds, and the user if auth is enabled.
+    /// Returns a view against which `permission` holds, and the user if auth is enabled.
     async fn authorized_view(
         &self,
         context: &RequestContext,
         permission: Permission<'_>,
+        consistency: Consistency,
     ) -> Result<(Header, Store, Option<String>), Error> {
         let range = if let Permission::Read(range) = permission { Some(range) } else { None };
         if let Some(range) = range {
             self.0.traffic.read(context, || range.clone());
         }
         let keys = range.cloned().map(CompareTarget::Range);
-        let (header, store) = self.0.node.view_for(context, Consistency::Linearizable, keys).await?;
+        let (header, store) = self.0.node.view_for(context, consistency, keys).await?;
         let user = self.0.authorizer.authorize_in(context, store.enabled_access(), permission)?;
         let user = user.map(str::to_owned);
         Ok((header, store, user))

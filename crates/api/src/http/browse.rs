@@ -17,6 +17,7 @@ pub(super) async fn tree(call: Call, _: Parts, query: Query, _: Bytes) -> Handle
         start_after_bytes: query.bytes("start_after"),
         reverse: query.flag("reverse")?,
         limit: validate::list_limit(query.number("limit")?.unwrap_or_default(), call.limits())?,
+        serializable: query.flag("serializable")?,
         ..Default::default()
     };
     Ok(respond::long(&call, call.clone().tree(request).await?).await)
@@ -28,6 +29,7 @@ pub(super) async fn usage(call: Call, _: Parts, query: Query, _: Bytes) -> Handl
         prefix_bytes: query.bytes("prefix"),
         depth: query.number("depth")?.unwrap_or_default().try_into().unwrap_or(u32::MAX),
         limit: validate::list_limit(query.number("limit")?.unwrap_or_default(), call.limits())?,
+        serializable: query.flag("serializable")?,
         ..Default::default()
     };
     Ok(respond::long(&call, call.clone().usage(request).await?).await)
@@ -40,6 +42,7 @@ pub(super) async fn search(call: Call, _: Parts, query: Query, _: Bytes) -> Hand
         prefix_bytes: query.bytes("prefix"),
         start_after_bytes: query.bytes("start_after"),
         limit: validate::list_limit(query.number("limit")?.unwrap_or_default(), call.limits())?,
+        serializable: query.flag("serializable")?,
         ..Default::default()
     };
     Ok(respond::long(&call, call.clone().search(request).await?).await)

@@ -130,13 +130,13 @@ pub(super) const WATCH: Operation = Operation::new("watch", "Stream changes", Re
     );
 
 pub(super) const USAGE: Operation = json("getUsage", "List the largest folders and keys", "UsageResponse")
-    .request("UsageRequest", &["prefix", "depth", "limit"]);
+    .request("UsageRequest", &["prefix", "depth", "limit", "serializable"]);
 pub(super) const TREE: Operation =
     json("listFolder", "List the keys and subfolders of a folder", "TreeResponse")
-        .request("TreeRequest", &["prefix", "start", "start_after", "reverse", "limit"]);
+        .request("TreeRequest", &["prefix", "start", "start_after", "reverse", "limit", "serializable"]);
 
 pub(super) const SEARCH: Operation = json("search", "Find keys by a part of their name", "SearchResponse")
-    .request("SearchRequest", &["text", "prefix", "start_after", "limit"]);
+    .request("SearchRequest", &["text", "prefix", "start_after", "limit", "serializable"]);
 
 pub(super) const CHANGES: Operation =
     json("listChanges", "List past changes, newest first", "ChangesResponse").request(

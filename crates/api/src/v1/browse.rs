@@ -4,7 +4,7 @@ use lograft_kv::TreeEntry;
 use lograft_proto::v1;
 use lograft_service::{Error, Lock, LockClient, Matches, Tree, TreeQuery};
 
-use super::{bound, header, text_or_bytes};
+use super::{bound, consistency, header, text_or_bytes};
 use crate::call::Call;
 
 impl Call {
@@ -19,7 +19,7 @@ impl Call {
         let (skips_start, reverse, limit) = (start.is_empty(), request.reverse, request.limit);
         let query =
             TreeQuery { prefix, start: if skips_start { after } else { start }, skips_start, reverse, limit };
-        let reply = self.service().tree(&self.context, query).await?;
+        let reply = self.service().tree(&self.context, query, consistency(request.serializable)).await?;
         let Tree { entries, usage } = reply.value;
         Ok(v1::TreeResponse {
             header: header(reply.header),
@@ -32,7 +32,10 @@ impl Call {
 
     pub(crate) async fn usage(self, request: v1::UsageRequest) -> Result<v1::UsageResponse, Error> {
         let prefix = bound("prefix", (request.prefix, request.prefix_bytes), self.limits())?;
-        let reply = self.service().largest(&self.context, prefix, request.depth, request.limit).await?;
+        let reply = self
+            .service()
+            .largest(&self.context, prefix, request.depth, request.limit, consistency(request.serializable))
+            .await?;
         Ok(v1::UsageResponse {
             header: header(reply.header),
             keys: reply.value.usage.keys,
@@ -47,7 +50,10 @@ impl Call {
         let prefix = bound("prefix", (request.prefix, request.prefix_bytes), limits)?;
         let after = bound("start_after", (request.start_after, request.start_after_bytes), limits)?;
         let text = bound("text", (request.text, request.text_bytes), limits)?;
-        let reply = self.service().search(&self.context, &prefix, &after, text, request.limit).await?;
+        let reply = self
+            .service()
+            .search(&self.context, &prefix, &after, text, request.limit, consistency(request.serializable))
+            .await?;
         let Matches { entries, resume_after } = reply.value;
         let (last_key, last_key_bytes) = resume_after.as_ref().map(text_or_bytes).unwrap_or_default();
         Ok(v1::SearchResponse {

@@ -25,6 +25,28 @@ export class ApiError extends Error {
   }
 }
 
+/** The reads that a node can serve from its own state, and those that it cannot serve without a quorum. */
+const SERIALIZABLE_READS = /^\/v1\/(kv|tree|usage|search|history)$/;
+const QUORUM_READS = /^\/v1\/(locks|leases|auth|history\/status)/;
+const KEY_WRITES = /^\/v1\/(kv|txn|undo|leases)/;
+
+/** Aborted while the node reaches no quorum, which ends the reads that wait for one. */
+let quorum = new AbortController();
+
+export const hasQuorum = () => !quorum.signal.aborted;
+
+const noQuorum = (effect) => new ApiError(503, { message: `this node cannot reach a quorum, so ${effect}` });
+
+/** Updates `hasQuorum`. The probe needs no permission, and fails much sooner than a read. */
+export async function checkQuorum() {
+  const signal = AbortSignal.timeout(READ_TIMEOUT_MS);
+  const response = await fetch("../readyz/linearizable_read", { signal }).catch(() => null);
+  if (!response) return;
+  // The status alone could come from a proxy.
+  if ((await response.text()).startsWith("[-]linearizable_read")) quorum.abort();
+  else if (!hasQuorum()) quorum = new AbortController();
+}
+
 /** Encodes query parameters. Strings are keys; undefined and false are left out. */
 function queryString(query) {
   const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== false);
@@ -40,6 +62,9 @@ export const keyHref = (view, key, query) => href(view, key, { key: key.endsWith
 
 /** Sends a request, and returns the successful response. */
 export async function request(method, path, { query = {}, body, signal } = {}) {
+  if (!hasQuorum() && method === "GET" && QUORUM_READS.test(path)) throw noQuorum("this is not available");
+  // Once sent, the write would time out with an unknown outcome.
+  if (!hasQuorum() && method !== "GET" && KEY_WRITES.test(path)) throw noQuorum("the change was not sent");
   const headers = {};
   if (token.get()) headers.authorization = `Bearer ${token.get()}`;
   // Behind a proxy that replaces `Host`, this type shows the node that a POST is not a cross-site form.
@@ -60,11 +85,15 @@ export async function request(method, path, { query = {}, body, signal } = {}) {
 
 /** Returns a JSON response. Throws once `signal` is aborted, so that a late response never reaches another view. */
 export async function get(path, query, signal) {
-  const timeout = AbortSignal.timeout(READ_TIMEOUT_MS);
+  const serializable = !hasQuorum() && SERIALIZABLE_READS.test(path);
+  const needsQuorum = hasQuorum() && (SERIALIZABLE_READS.test(path) || QUORUM_READS.test(path));
+  const lost = needsQuorum ? quorum.signal : null;
+  const ended = AbortSignal.any([signal, lost, AbortSignal.timeout(READ_TIMEOUT_MS)].filter(Boolean));
   try {
-    return await (
-      await request("GET", path, { query, signal: signal ? AbortSignal.any([signal, timeout]) : timeout })
-    ).json();
+    return await (await request("GET", path, { query: { ...query, serializable }, signal: ended })).json();
+  } catch (error) {
+    if (!lost?.aborted) throw error;
+    return await get(path, query, signal);
   } finally {
     signal?.throwIfAborted();
   }

@@ -4,7 +4,7 @@
 // once `signal` is aborted. It may return `update(route)`, to be kept when only its key or parameters change, and
 // `isDirty()`, to ask before unsaved work is left.
 
-import { ApiError, get, href, poll, polling, send, token } from "./api.js";
+import { ApiError, checkQuorum, get, hasQuorum, href, poll, polling, send, token } from "./api.js";
 import { clusterView } from "./cluster.js";
 import { h, icon, patch } from "./dom.js";
 import { keyOf, percentDecode, sentence, span } from "./format.js";
@@ -223,6 +223,7 @@ function drawHealth() {
   const ageMs = performance.now() - answeredAt;
   const isStale = !polling.isPaused && !document.hidden && Math.min(ageMs, performance.now() - visibleAt) > STALE_MS;
   document.body.classList.toggle("stale", isStale);
+  const isLocal = !polling.isPaused && !isStale && !hasQuorum();
   const why = connectionError?.status ? sentence(connectionError.message) : "This node does not answer.";
   patch(
     byId("stale"),
@@ -230,6 +231,10 @@ function drawHealth() {
       icon("warning"),
       why,
       session.me && h("span", { "aria-hidden": "true" }, ` The data is ${span(ageMs)} old.`),
+    ],
+    isLocal && [
+      icon("warning"),
+      "This node cannot reach a quorum. Its keys and values are possibly stale, and cannot be changed.",
     ],
   );
   if (polling.isPaused) return;
@@ -239,6 +244,7 @@ function drawHealth() {
   else if (clusterError) health = { label: "Status unknown" };
   else if (cluster)
     health = { ...verdict(cluster), detail: `${statuses().length} of ${cluster.nodes.length} nodes answer` };
+  else if (isLocal) health = { label: "No quorum", tone: "error" };
   patch(
     byId("health"),
     h("span.dot", { class: health.tone }),
@@ -272,6 +278,7 @@ async function pollCluster() {
 
 root.append(loading());
 poll(forever, HEARTBEAT_MS, heartbeat, () => {});
+poll(forever, HEARTBEAT_MS, checkQuorum, () => {});
 const refreshCluster = poll(forever, CLUSTER_POLL_MS, pollCluster, (error) => setCluster(null, error));
 onCluster(forever, drawHealth);
 setInterval(drawHealth, 250);

@@ -2,7 +2,7 @@
 //
 // A path that is empty or ends with a slash is a prefix. The parameters `key` and `prefix` override that.
 
-import { get, href, keyHref, poll, readKey, writeKey } from "./api.js";
+import { get, hasQuorum, href, keyHref, poll, readKey, writeKey } from "./api.js";
 import { diffView } from "./diff.js";
 import { h, icon, patch } from "./dom.js";
 import { count, keyOf, parseKey, sentence, showKey, size, valueOf } from "./format.js";
@@ -210,7 +210,7 @@ export function timeline({ key, prefix, no_locks, title, changed, folder = "" },
       tools,
       hasNew
         ? button("Show new changes", showNew, { class: "small primary" })
-        : groups && !error && h("small.live", h("span.dot.ok"), "Live"),
+        : groups && !error && hasQuorum() && h("small.live", h("span.dot.ok"), "Live"),
     );
     if (!groups) return patch(body, error ? failed(error) : loading());
     const ending = end
@@ -236,7 +236,10 @@ export function timeline({ key, prefix, no_locks, title, changed, folder = "" },
     const isForced = mustShow;
     mustShow = false;
     // After a compaction, some changes on screen are no longer kept. After a restore, `seenRevision` is unknown.
-    const { compacted_revision } = await get("/v1/history/status", {}, signal);
+    const { compacted_revision } = await get("/v1/history/status", {}, signal).catch((failure) => {
+      if (hasQuorum()) throw failure;
+      return { compacted_revision: compactedRevision };
+    });
     const unlessUnknown = (failure) => (failure.status === 400 ? null : Promise.reject(failure));
     const page = groups && (await read({ from_revision: seenRevision }).catch(unlessUnknown));
     const isReading =
