@@ -35,3 +35,18 @@ def test_a_draft_is_saved_once_the_quorum_returns(page, cluster):
         page.find("#stale:empty")
         page.press("Save")
         until("the write", lambda: cluster.get("outage/draft") == b"older")
+
+
+def test_charts_keep_the_past_of_a_member_that_is_down(page, cluster):
+    has_line = lambda: page.all(".chart:last-child path.series-2[d^=M]")
+    cluster.set("outage/flush", "")
+    page.open("overview")
+    until("the flush time of n3", has_line)
+    with cluster.hanging("n3"):
+        page.browser.refresh()
+        page.wait_for_text("#view", "For n3, the charts")
+        assert has_line()
+        page.press("Keys")
+        page.find(".tree")
+        page.press("Overview")
+        until("the same line", has_line)

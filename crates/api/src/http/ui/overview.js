@@ -15,6 +15,7 @@ import {
   failed,
   heading,
   loading,
+  notice,
   outdated,
   segmented,
   table,
@@ -193,6 +194,25 @@ function slowRequestTable(requests) {
   );
 }
 
+/** Only a member itself has its samples, so the tab keeps them for when the member is down or has restarted. */
+const SAVED_SAMPLES = `lograft-samples ${location.pathname}`;
+
+const newRecords = (samples) => ({ samples: new Map(samples), events: new Map(), slow_requests: new Map() });
+
+function restoreSamples() {
+  const saved = JSON.parse(sessionStorage.getItem(SAVED_SAMPLES)) ?? [];
+  return new Map(saved.map(([member, samples]) => [member, newRecords(samples)]));
+}
+
+function saveSamples(recorded) {
+  const saved = [...recorded].map(([member, { samples }]) => [member, [...samples]]);
+  try {
+    sessionStorage.setItem(SAVED_SAMPLES, JSON.stringify(saved));
+  } catch {
+    // The storage is full. The members that answer still have their samples.
+  }
+}
+
 export function overviewView(root, route, signal) {
   const [ranges, problem, memberCards] = [h("div"), h("div"), h("div.members", { id: "members" })];
   const [verdictBox, events, slowRequests] = [h("div", { id: "verdict" }), h("div", loading()), h("div", loading())];
@@ -215,15 +235,16 @@ export function overviewView(root, route, signal) {
   );
 
   /** The records of each member, by its name. Those of a member that restarts or fails stay until they are old. */
-  const recorded = new Map();
+  const recorded = restoreSamples();
+  signal.addEventListener("abort", () => saveSamples(recorded));
+  addEventListener("pagehide", () => saveSamples(recorded), { signal });
   let [latest, hasGap, minutes] = [null, false, 15];
   const all = (kind) =>
     [...recorded.values()].flatMap((records) => [...records[kind].values()]).sort((a, b) => a.time_ms - b.time_ms);
 
   function merge({ now_ms, nodes }) {
     for (const { name: member, ...node } of nodes) {
-      if (!recorded.has(member))
-        recorded.set(member, { samples: new Map(), events: new Map(), slow_requests: new Map() });
+      if (!recorded.has(member)) recorded.set(member, newRecords());
       for (const [kind, records] of Object.entries(recorded.get(member))) {
         for (const record of node[kind] ?? []) {
           records.set(`${record.time_ms} ${record.text ?? record.method}`, {
@@ -232,8 +253,10 @@ export function overviewView(root, route, signal) {
             member,
           });
         }
-        for (const [id, { time_ms }] of records) if (time_ms <= now_ms - HOUR_MS) records.delete(id);
       }
+    }
+    for (const records of [...recorded.values()].flatMap(Object.values)) {
+      for (const [id, { time_ms }] of records) if (time_ms <= now_ms - HOUR_MS) records.delete(id);
     }
   }
 
@@ -274,7 +297,9 @@ export function overviewView(root, route, signal) {
     hasGap = since_time_ms !== undefined && next.nodes.some((node) => !node.error && !answered(node));
     latest = next;
     merge(latest);
-    patch(problem);
+    const down = latest.nodes.filter(({ error }) => error).map(({ name }) => name);
+    const gap = `For ${down.join(", ")}, the charts have only the samples that this tab received earlier.`;
+    patch(problem, down.length > 0 && notice("warning", gap));
     patch(events, eventList(all("events")));
     patch(slowRequests, slowRequestTable(all("slow_requests")));
     drawCharts();
