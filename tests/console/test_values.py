@@ -53,3 +53,31 @@ def test_a_key_with_a_ttl(page, cluster):
     lease = f"/v1/leases/{lease_of(cluster, 'values/banner')}"
     assert 600_000 in cluster.http("GET", lease).values()
     cluster.http("DELETE", lease)
+
+
+def test_crafted_values_do_not_stall_the_page(page, cluster):
+    pod = b"k8s\0" + message(f1=message(f1=b"v1", f2=b"Pod"))
+    values = {
+        "quotes": '["' + '\\"' * 400_000,
+        "nested": "[" * 400_000 + "]" * 400_000,
+        "lines": "\n" * 800_000,
+        "comments": "a: b" + " #" * 4900 + "\u2028",
+        "marks": "a" + "\u0301\u0316" * 200_000,
+        "directions": "a\u05d0" * 250_000,
+        "fields": pod + b"\x12\x80\x80\x30" + b"\x12\x01\xff" * 2**18,
+        "d/" * 500 + "deep": "value",
+    }
+    page.open("keys/crafted/")
+    page.script("""window.tasks = [];
+        new PerformanceObserver((list) => tasks.push(...list.getEntries())).observe({ type: "longtask" })""")
+    for name, value in values.items():
+        cluster.set(key := f"crafted/{name}", value)
+        open_key(page, key)
+        page.settle()
+        page.open(f"history/{key}")
+        page.press("Diff")
+        page.find(".diff")
+        page.settle()
+        longest_ms = page.script("return Math.max(0, ...tasks.splice(0).map((task) => task.duration))")
+        cluster.delete(key)
+        assert longest_ms < 2000, (name, longest_ms)

@@ -55,15 +55,23 @@ export function compareDialog(source) {
   const run = async () => {
     const { rows } = await readBoth(source, other(), dialog);
     const different = rows.filter(differs);
+    const listed = different.slice(0, MAX_DIFFS);
     const item = ({ name, here, there }) => [
       h("h3", showKey(name), " ", !(here && there) && badge({ label: `only in ${showKey(here ? source : other())}` })),
-      diffView(here?.value ?? NOTHING, there?.value ?? NOTHING),
+      diffView(here?.value ?? NOTHING, there?.value ?? NOTHING, 1 / listed.length),
     ];
+    const items = [];
+    for (const row of listed) {
+      items.push(item(row));
+      // Large values take a while each, so let the page handle input in between.
+      await new Promise((resolve) => setTimeout(resolve));
+      dialog.signal.throwIfAborted();
+    }
     dialog.show({
       title: `From ${showKey(source)} to ${showKey(other())}`,
       body: [
         h("p", `${count(different.length)} different, ${count(rows.length - different.length)} equal.`),
-        different.slice(0, MAX_DIFFS).map(item),
+        items,
         different.length > MAX_DIFFS && h("p.soft", `These are the first ${MAX_DIFFS}.`),
       ],
       cancel: "Close",

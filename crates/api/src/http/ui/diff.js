@@ -5,9 +5,15 @@ import { decode, hex, plural, sameBytes, size } from "./format.js";
 
 /** Beyond this many differing lines, all lines between the first and the last difference count as replaced. */
 const MAX_EDITS = 1000;
+/** The same applies beyond this many comparisons, which repetitive lines multiply. */
+const MAX_COMPARISONS = 2_000_000;
 const CONTEXT_LINES = 3;
 const MAX_ROWS = 2000;
 const CONTEXT_CHARS = 150;
+const MAX_CHANGED_CHARS = 2000;
+/** The text that one diff shows. A row counts as `ROW_CHARS` more, for its elements. */
+const MAX_SHOWN_CHARS = 200_000;
+const ROW_CHARS = 40;
 
 /** Returns a value as text, or null if it is binary: not UTF-8, or with control characters that an editor would hide. */
 export function asText(bytes) {
@@ -30,6 +36,7 @@ export const endingName = (ending) => ({ "\n": "LF", "\r\n": "CRLF", "\r": "CR",
 function shortestEdits(a, b) {
   // For each number of edits: the furthest position in `a` on each diagonal, and the path to it.
   let paths = [{ x: 0, edit: null }];
+  let comparisons = 0;
   for (let edits = 0; edits <= MAX_EDITS; edits += 1) {
     const previous = paths;
     paths = [];
@@ -40,6 +47,8 @@ function shortestEdits(a, b) {
       let x = from.x + (adds ? 0 : 1);
       const edit = edits === 0 ? null : { a: from.x, b: x - diagonal - (adds ? 1 : 0), adds, earlier: from.edit };
       while (x < a.length && x - diagonal < b.length && a[x] === b[x - diagonal]) x += 1;
+      comparisons += x - from.x;
+      if (comparisons > MAX_COMPARISONS) return null;
       if (x >= a.length && x - diagonal >= b.length) {
         const list = [];
         for (let step = edit; step; step = step.earlier) list.push(step);
@@ -117,18 +126,25 @@ function elide(text) {
   return [text.slice(0, CONTEXT_CHARS), gap, text.slice(-CONTEXT_CHARS)];
 }
 
+/** Shortens text that has changed. */
+function clip(text) {
+  if (text.length <= MAX_CHANGED_CHARS) return text;
+  const gap = h("span.diff-mark", plural(text.length - MAX_CHANGED_CHARS, "more character"));
+  return [text.slice(0, MAX_CHANGED_CHARS), gap];
+}
+
 /** Marks the part of a line that differs from the line that it replaces, or that replaces it. */
 function markChange(text, other) {
   const [head, tail] = commonEnds(text, other);
   // Do not split a surrogate pair.
   const start = head - (text.codePointAt(head - 1) > 0xffff ? 1 : 0);
   const end = text.length - tail + (text.codePointAt(text.length - tail - 1) > 0xffff ? 1 : 0);
-  return [elide(text.slice(0, start)), h("mark", text.slice(start, end)), elide(text.slice(end))];
+  return [elide(text.slice(0, start)), h("mark", clip(text.slice(start, end))), elide(text.slice(end))];
 }
 
 function rowElement({ kind, number, text, other, mark }) {
   if (kind === "gap") return h("div.diff-gap", text);
-  const content = kind === "same" ? elide(text) : other === undefined ? text : markChange(text, other);
+  const content = kind === "same" ? elide(text) : other === undefined ? clip(text) : markChange(text, other);
   const tag = { same: "span", removed: "del", added: "ins" }[kind];
   return h(
     "div.diff-line",
@@ -150,12 +166,25 @@ function compare(before, after) {
   return [summary("removed", before, texts[0]), summary("added", after, texts[1])].filter(Boolean);
 }
 
-export const diffView = (before, after) => h("div.diff", compare(before, after).map(rowElement));
+function rowElements(rows, share = 1) {
+  const elements = [];
+  let chars = 0;
+  for (const row of rows) {
+    if (chars > share * MAX_SHOWN_CHARS)
+      return [elements, h("div.diff-gap", "The rest of the difference is too long to show")];
+    elements.push(rowElement(row));
+    chars += ROW_CHARS + elements.at(-1).textContent.length;
+  }
+  return elements;
+}
+
+/** Diffs that appear together each get a `share` of the size limit. */
+export const diffView = (before, after, share) => h("div.diff", rowElements(compare(before, after), share));
 
 /** Shows two versions next to each other, with the lines in which they differ marked. */
 export function sideBySide(leftTitle, left, rightTitle, right) {
   const rows = compare(left, right);
   const side = (title, without) =>
-    h("div", h("h3", title), h("div.diff", rows.filter(({ kind }) => kind !== without).map(rowElement)));
+    h("div", h("h3", title), h("div.diff", rowElements(rows.filter(({ kind }) => kind !== without))));
   return h("div.versions", side(leftTitle, "added"), side(rightTitle, "removed"));
 }

@@ -15,9 +15,23 @@ import { button, reporting } from "./widgets.js";
 const BOM = "\ufeff";
 /** Longer texts get neither line numbers nor colors, which would slow down typing. */
 const MAX_DECORATED_CHARS = 20_000;
+/** Browsers take seconds to lay out some texts beyond these limits, so only their start is shown unless the user asks. */
+const MAX_SHOWN_CHARS = 100_000;
+const MAX_SHOWN_LINES = 5000;
+const MAX_LINE_CHARS = 10_000;
+/** Indentation can make deeply nested JSON a hundred times larger. */
+const MAX_FORMATTED_CHARS = 2 << 20;
 const MAX_HEX_BYTES = 16_384;
 /** The largest file that is read at all. The node checks its own, usually lower, limit. */
 const MAX_UPLOAD_BYTES = 64 << 20;
+
+/** Returns the start of a text that is cheap to lay out. */
+function preview(source) {
+  const lines = source.slice(0, MAX_SHOWN_CHARS).split("\n", MAX_SHOWN_LINES);
+  const long = lines.findIndex((line) => line.length > MAX_LINE_CHARS);
+  if (long >= 0) lines.splice(long, Infinity, lines[long].slice(0, MAX_LINE_CHARS));
+  return lines.join("\n");
+}
 
 /** Returns `draft` with the line endings of `lines`. A new line gets the most common one. */
 function withEndings(draft, lines) {
@@ -26,14 +40,18 @@ function withEndings(draft, lines) {
   const usual = kinds[0]?.[0] ?? "\n";
   if (kinds.length < 2) return draft.replaceAll("\n", usual);
   const edited = draft.split("\n");
+  const kept = [];
+  let next = 0;
   for (const { a, removed, added } of diffLines(
     lines.map(({ text }) => text),
     edited,
-  ).reverse()) {
-    const replaced = endings.splice(a, removed);
-    for (let at = 0; at < added; at += 1) endings.splice(a + at, 0, replaced[at]);
+  )) {
+    for (; next < a; next += 1) kept.push(endings[next]);
+    for (let at = 0; at < added; at += 1) kept.push(at < removed ? endings[a + at] : usual);
+    next += removed;
   }
-  return edited.map((text, at) => (at < edited.length - 1 ? text + (endings[at] || usual) : text)).join("");
+  for (; next < endings.length; next += 1) kept.push(endings[next]);
+  return edited.map((text, at) => (at < edited.length - 1 ? text + (kept[at] || usual) : text)).join("");
 }
 
 function hexDump(bytes) {
@@ -65,6 +83,8 @@ export function createEditor({ isWritable, fileName, onchange, onsave }) {
   let isDirty = false;
   /** The easier form of the value, if it has one, and whether that is on screen. */
   let [readable, isReading] = [null, true];
+  /** The text of the draft. The textarea gets it only while it is on screen. */
+  let draftText = "";
   const colors = h("pre.colors", { "aria-hidden": "true" });
   const reader = h("pre.reader", { tabindex: 0, role: "group", "aria-label": "Formatted value" });
   const input = h("textarea", {
@@ -85,11 +105,14 @@ export function createEditor({ isWritable, fileName, onchange, onsave }) {
   }
 
   function decorate() {
-    const source = input.value;
-    const [problem, isDecorated] = [isJson(source) && jsonError(source), source.length <= MAX_DECORATED_CHARS];
+    const source = draftText;
+    const isLong = preview(source) !== source;
+    const problem = isJson(source) && jsonError(source);
+    const isDecorated = !isLong && source.length <= MAX_DECORATED_CHARS;
     text.classList.toggle("colored", isDecorated);
     colors.replaceChildren(isDecorated ? highlight(source) : "");
-    readable = isJson(source) && !problem && !source.trim().includes("\n") && (() => formatJson(source, "  "));
+    const isCompactJson = isJson(source) && !problem && !source.trim().includes("\n");
+    readable = isCompactJson ? () => formatJson(source, "  ", MAX_SHOWN_CHARS) : isLong && (() => source);
     const endings = [...new Set(shown.lines.map(({ ending }) => ending).filter(Boolean))].map(endingName).join(" and ");
     const validity =
       isJson(source) &&
@@ -109,7 +132,11 @@ export function createEditor({ isWritable, fileName, onchange, onsave }) {
     reader.hidden = !(readable && isReading);
     [text.hidden, binary.hidden] = [!reader.hidden || !shown, !reader.hidden || Boolean(shown)];
     const source = reader.hidden ? "" : readable();
-    reader.replaceChildren(source.length <= 5 * MAX_DECORATED_CHARS ? highlight(source) : source);
+    const start = preview(source);
+    if (start === source) reader.replaceChildren(highlight(source));
+    else reader.replaceChildren(h("p.soft", "This is the start of a long value. Download it to see all of it."), start);
+    // Assigning the same text would move the caret.
+    if (!text.hidden && input.value !== draftText) input.value = draftText;
     const labels = shown ? [isWritable ? "Edit" : "Raw", "View formatted"] : ["Hex", "Decoded"];
     [mode.hidden, mode.textContent] = [!readable, labels[Number(reader.hidden)]];
     format.hidden ||= !reader.hidden;
@@ -134,13 +161,15 @@ export function createEditor({ isWritable, fileName, onchange, onsave }) {
     const bom = source.startsWith(BOM) ? BOM : "";
     shown = { bom, lines: splitLines(source.slice(bom.length)) };
     const normalized = shown.lines.map((line) => line.text).join("\n");
-    // Assigning the same text would move the caret.
-    if (input.value !== normalized) input.value = normalized;
+    // Another client may replace the value that the user chose to edit.
+    if (normalized !== draftText && preview(normalized) !== normalized) isReading = true;
+    draftText = normalized;
     decorate();
   }
 
   input.oninput = () => {
     isReading = false;
+    draftText = input.value;
     setDraft(encode(shown.bom + withEndings(input.value, shown.lines)));
     decorate();
     onchange();
@@ -150,7 +179,9 @@ export function createEditor({ isWritable, fileName, onchange, onsave }) {
   };
 
   function reformat() {
-    input.value = formatJson(input.value, "  ") + (input.value.endsWith("\n") ? "\n" : "");
+    const formatted = formatJson(input.value, "  ", MAX_FORMATTED_CHARS);
+    if (formatted.length > MAX_FORMATTED_CHARS) throw new Error("this value is too large to format");
+    input.value = formatted + (input.value.endsWith("\n") ? "\n" : "");
     input.oninput();
   }
 

@@ -15,10 +15,13 @@ const POLL_MS = 2000;
 const SIZES_POLL_MS = 30_000;
 /** A folder with up to this many keys is deleted in one transaction, and a larger one in batches of this size. */
 const DELETE_BATCH_KEYS = 20_000;
+/** Each link repeats the path before it, so their total size is quadratic. */
+const MAX_CRUMBS = 32;
 
 /** The top of a pane. Each folder of the path is a link. */
 export function paneHead(key, ...actions) {
   const parts = key.match(/[^/]*\/|[^/]+/g) ?? [];
+  if (parts.length > MAX_CRUMBS) parts.push(parts.splice(MAX_CRUMBS).join(""));
   const crumb = (part, at) => {
     const prefix = parts.slice(0, at + 1).join("");
     return at < parts.length - 1 && canRead(prefix)

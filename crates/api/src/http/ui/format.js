@@ -4,17 +4,15 @@
 // for each byte, so that it sorts and compares as on the server. Only `showKey` turns a key into text for people.
 
 const encoder = new TextEncoder();
-const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 
 export const encode = (text) => encoder.encode(text);
 
 /** Returns the bytes as text, or null if they are not UTF-8. */
 export function decode(bytes) {
-  try {
-    return decoder.decode(bytes);
-  } catch {
-    return null;
-  }
+  // A decoder that throws is too slow for input with thousands of invalid parts.
+  const text = decoder.decode(bytes);
+  return !text.includes("\ufffd") || sameBytes(encode(text), bytes) ? text : null;
 }
 
 export function bytesToKey(bytes) {
@@ -52,7 +50,7 @@ const NOT_PLAIN = /[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][
 export const showKey = (key) =>
   key.replace(NOT_PLAIN, (bytes) => {
     if (bytes === "\\") return "\\\\";
-    const letter = decode(keyToBytes(bytes));
+    const letter = bytes.length === 1 ? null : decode(keyToBytes(bytes));
     return letter === null || /[\p{C}\p{Z}]/u.test(letter) ? escapeBytes(bytes, "\\x") : letter;
   });
 

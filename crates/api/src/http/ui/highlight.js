@@ -3,8 +3,11 @@
 import { h } from "./dom.js";
 import { tokens } from "./json.js";
 
+/** Each color takes an element. Later tokens stay plain. */
+const MAX_COLORED_TOKENS = 10_000;
+
 const YAML_LINE = /^(\s*(?:- +)*)(?:("[^"]*"|'[^']*'|[^\s#'"[{][^:#]*)(:(?: +|$)))?([^]*)$/;
-const YAML_VALUE = /^("(?:\\.|[^"\\])*"|'[^']*'|[^]*?)((?:^|\s)#.*)?$/;
+const YAML_VALUE = /^("(?:\\.|[^"\\])*"|'[^']*'|[^]*?)((?:^|\s)#[^]*)?$/;
 
 export const isJson = (source) => /^\s*[[{]/.test(source) && !/^\s*\[[a-zA-Z_][^\]",]*\]\s*\n/.test(source);
 export const isYaml = (source) => /^(?:#.*\n|\n)*(?:---|- |[\w."'/-]+:\s)/.test(source.slice(0, 4096));
@@ -31,7 +34,13 @@ function* yamlTokens(source) {
 export function highlight(source) {
   const lines = [h("div")];
   const all = isJson(source) ? tokens(source) : isYaml(source) ? yamlTokens(source) : [{ text: source }];
-  for (const { text, kind } of all) {
+  let plain = "";
+  const colored = [];
+  for (const token of all) {
+    if (colored.length < MAX_COLORED_TOKENS) colored.push(token);
+    else plain += token.text;
+  }
+  for (const { text, kind } of [...colored, { text: plain }]) {
     text.split("\n").forEach((part, at) => {
       if (at) lines.push(h("div"));
       if (part) lines.at(-1).append(kind ? h(`span.token-${kind}`, part) : part);

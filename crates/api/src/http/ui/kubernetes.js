@@ -5,6 +5,9 @@
 import { bytesToKey, decode } from "./format.js";
 
 const MAX_DEPTH = 24;
+/** Beyond this many fields, messages are shown as bytes. */
+const MAX_FIELDS = 20_000;
+const MAX_TITLE_CHARS = 400;
 const METADATA = {
   1: "name",
   2: "generateName",
@@ -21,7 +24,7 @@ const METADATA = {
 };
 
 /** Returns the pairs of field number and value, which is a BigInt or bytes; null if this is not a message. */
-function fields(bytes) {
+function fields(bytes, budget = { fields: MAX_FIELDS }) {
   const found = [];
   let at = 0;
   const varint = () => {
@@ -34,6 +37,8 @@ function fields(bytes) {
     return 0n;
   };
   while (at < bytes.length) {
+    if (budget.fields === 0) return null;
+    budget.fields -= 1;
     const tag = Number(varint());
     const length = tag % 8 === 2 ? Number(varint()) : { 0: 0, 1: 8, 5: 4 }[tag % 8];
     if (tag < 8 || length === undefined) return null;
@@ -46,14 +51,14 @@ const field = (bytes, wanted) =>
   fields(bytes)?.find(([number, value]) => number === wanted && value.length)?.[1] ?? new Uint8Array();
 
 /** The wire format does not tell text from a message, so this guesses. Empty fields are left out. */
-function describe(message, depth, names = {}) {
+function describe(message, depth, budget, names = {}) {
   const line = ([number, value]) => {
     const head = `${"  ".repeat(depth)}${names[number] ?? number}:`;
     if (typeof value === "bigint") return `${head} ${value}\n`;
     const text = decode(value);
     const isText = text !== null && !/^\n|[\0-\x08\x0b\x0c\x0e-\x1f]/.test(text);
-    const inner = !isText && depth < MAX_DEPTH && fields(value);
-    if (inner) return `${head}\n${describe(inner, depth + 1, names[number] === "metadata" ? METADATA : {})}`;
+    const inner = !isText && depth < MAX_DEPTH && fields(value, budget);
+    if (inner) return `${head}\n${describe(inner, depth + 1, budget, names[number] === "metadata" ? METADATA : {})}`;
     return `${head} ${text === null ? `!!binary ${btoa(bytesToKey(value))}` : JSON.stringify(text)}\n`;
   };
   return message
@@ -69,8 +74,9 @@ export function decodeKubernetes(bytes) {
   const [apiVersion, kind] = [1, 2].map((number) => decode(field(type, number)));
   if (!kind || !fields(object)) return null;
   const path = [3, 1].map((number) => decode(field(field(object, 1), number))).filter(Boolean);
+  const body = describe(fields(object), 0, { fields: MAX_FIELDS }, { 1: "metadata" });
   return {
-    title: `Kubernetes ${kind} ${path.join("/")}`,
-    text: `apiVersion: ${apiVersion}\nkind: ${kind}\n${describe(fields(object), 0, { 1: "metadata" })}`,
+    title: `Kubernetes ${kind} ${path.join("/")}`.slice(0, MAX_TITLE_CHARS),
+    text: `apiVersion: ${apiVersion}\nkind: ${kind}\n${body}`,
   };
 }

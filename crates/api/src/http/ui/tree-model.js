@@ -14,6 +14,8 @@ const MAX_WINDOW = 5000;
 /** A refresh reads this many entries more than are on screen, to find new ones. */
 const SPARE = 30;
 const MAX_MATCHES = 1000;
+/** Each level takes a request. Deeper folders are opened by hand. */
+const MAX_REVEALED_LEVELS = 32;
 
 export const rowId = (kind, key) => `${kind}:${percentEncode(key)}`;
 
@@ -147,7 +149,8 @@ export class TreeModel {
   /** Opens the folders that lead to a key or a folder, and loads the part of each that has it. */
   async reveal(key, isFolder) {
     let prefix = this.prefixes.find((readable) => key.startsWith(readable));
-    while (prefix !== undefined && !(isFolder && prefix === key)) {
+    for (let level = 0; level < MAX_REVEALED_LEVELS; level += 1) {
+      if (prefix === undefined || (isFolder && prefix === key)) return;
       const slash = key.indexOf("/", prefix.length);
       const child = slash < 0 ? key : key.slice(0, slash + 1);
       if (!this.#open.has(prefix)) this.toggle(prefix);
