@@ -88,6 +88,21 @@ fn help_and_version_go_to_stdout_and_exit_with_0() {
 }
 
 #[test]
+fn help_lists_and_prints_every_page_of_the_guide_and_the_reference() {
+    let overview = stdout(&run(&["help"]));
+    let (_, listed) = overview.split_once("Topics").expect("a list of topics");
+    for directory in ["docs/guide", "docs/reference"] {
+        for file in std::fs::read_dir(directory).expect("the pages can be listed") {
+            let path = file.expect("the pages can be listed").path();
+            let topic = path.file_stem().expect("a name").to_string_lossy().replace("README", "guide");
+            assert!(listed.contains(&topic), "add {topic} to src/cli/topics.rs");
+            let page = std::fs::read_to_string(&path).expect("the page is readable");
+            assert_eq!(stdout(&run(&["help", topic.as_str()])), page, "{topic}");
+        }
+    }
+}
+
+#[test]
 fn without_arguments_the_help_is_shown() {
     assert_eq!(run(&[]), run(&["--help"]));
 }

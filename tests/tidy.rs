@@ -149,6 +149,49 @@ fn documentation_lines_fit_the_column_limit() {
     assert_eq!(violations(&texts(), is_too_wide), Vec::<String>::new());
 }
 
+/// The files whose text can reach a user who has no copy of the documentation.
+fn shipped_texts() -> Vec<(String, String)> {
+    let mut texts = texts();
+    texts.retain(|(name, _)| ["./src/", "./crates/", "./deploy/"].iter().any(|root| name.starts_with(root)));
+    texts.retain(|(name, _)| !name.contains("tests") && !name.ends_with(".md"));
+    texts
+}
+
+fn cites_a_file(_: &str, line: &str) -> bool {
+    let is_for_maintainers = line.trim_start().starts_with("//") || line.contains("include_str!");
+    line.contains("docs/") && line.contains(".md") && !is_for_maintainers
+}
+
+#[test]
+fn advice_cites_help_topics_and_sections_that_exist() {
+    let texts = shipped_texts();
+    assert_eq!(violations(&texts, cites_a_file), Vec::<String>::new(), "cite `lograft help TOPIC`");
+
+    let mut sections = 0;
+    for (name, text) in &texts {
+        for citation in text.split("`lograft help ").skip(1) {
+            let (topic, rest) = citation.split_once('`').expect("a closing backtick");
+            if matches!(topic, "TOPIC" | "COMMAND") {
+                continue;
+            }
+            let page = fs::read_to_string(format!("docs/guide/{topic}.md"))
+                .or_else(|_| fs::read_to_string(format!("docs/reference/{topic}.md")))
+                .unwrap_or_else(|error| panic!("{name} cites {topic}: {error}"));
+
+            let Some(rest) = rest.strip_prefix(", \\\"").or_else(|| rest.strip_prefix(", '")) else {
+                continue;
+            };
+            let (section, _) = rest.split_once(['\\', '\'']).expect("a closing quote");
+            // `crates/diagnosis` checks the sections that it fills in.
+            if !section.starts_with('{') {
+                assert!(page.contains(&format!("# {section}\n")), "{name}: {topic} has no {section:?}");
+                sections += 1;
+            }
+        }
+    }
+    assert!(sections > 0, "the form of citations has changed");
+}
+
 #[test]
 fn the_tests_named_in_the_security_policy_exist() {
     let texts = texts();

@@ -14,7 +14,7 @@ storage:
   className: ""
 
 # Add `limits: {memory: ...}`, or a pod takes the whole machine for its budget. A limit of 512Mi holds 192 MiB of
-# data: see docs/guide/memory.md.
+# data: see `lograft help memory`.
 resources:
   requests: {cpu: 250m, memory: 512Mi}
 

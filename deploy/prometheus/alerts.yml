@@ -107,7 +107,7 @@ groups:
         expr: (lograft_clients_ca_expires_seconds > 0) - time() < 30 * 86400 or (lograft_peers_ca_expires_seconds > 0) - time() < 30 * 86400
         annotations:
           summary: "A CA of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "See 'Rotate the CA' in docs/guide/tls.md."
+          description: "See `lograft help tls`, 'Rotate the CA'."
       - alert: LograftAuditLogFails
         expr: increase(lograft_audit_failures_total[15m]) > 0
         annotations:

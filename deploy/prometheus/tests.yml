@@ -42,7 +42,7 @@ tests:
           - exp_labels: {instance: n2}
             exp_annotations:
               summary: "A CA of n2 expires in 19d 23h 59m 0s"
-              description: "See 'Rotate the CA' in docs/guide/tls.md."
+              description: "See `lograft help tls`, 'Rotate the CA'."
   - interval: 1m
     input_series:
       - {series: 'lograft_corruptions_total{instance="n1", kind="log"}', values: "0x4 1x30"}

@@ -15,7 +15,7 @@ use super::{logging, node, output, serve};
 const NOT_CHECKED: &str = "
 This check cannot see:
 - Clients' certificates. They must be X.509 v3, and no CA unless they are trusted themselves.
-- What clients call, such as the v2 API. Read docs/reference/etcd-compatibility.md.
+- What clients call, such as the v2 API. Read `lograft help etcd-compatibility`.
 - The other members. Check each, and compare their data with `etcdctl endpoint hashkv --cluster`.
 - etcd's own settings, permissions and memory limit. It uses those of this process.
 ";

@@ -23,7 +23,7 @@ Examples:
   lograft member remove n4
   lograft member replace n3                      n3 lost its disk: replace it with an empty node
   lograft member update n3 http://10.0.0.9:2380  n3 has moved, with its data directory
-docs/guide/membership.md explains how to grow, shrink and repair a cluster.";
+`lograft help membership` explains how to grow, shrink and repair a cluster.";
 
 const ADD_NOTES: &str = "\
 The member joins as a learner, which receives the log but does not vote. Start it with the printed command;

@@ -58,6 +58,7 @@ mod signals;
 mod snapshots;
 pub mod subcommands;
 pub mod top;
+mod topics;
 pub mod txn;
 pub mod undo;
 pub mod upgrade;
@@ -79,12 +80,19 @@ pub fn main() -> ExitCode {
     if arguments.len() == 1 {
         arguments.push("--help".into());
     }
+    if let Some(page) = topics::requested(&arguments) {
+        return exit_code(output::print(page));
+    }
     let color = color::wanted(&arguments);
     let cli = match command_line::parse(arguments, color) {
         Ok(cli) => cli,
         Err(error) => return exit::bad_arguments(&error),
     };
-    match run(cli) {
+    exit_code(run(cli))
+}
+
+fn exit_code(result: Result<(), Failure>) -> ExitCode {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
     }

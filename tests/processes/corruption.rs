@@ -64,7 +64,7 @@ async fn a_bit_flip_in_the_middle_of_the_log_prevents_startup() {
         "{reported}"
     );
     assert!(!reported.contains("new identity") && !reported.contains("from a copy"), "{reported}");
-    assert!(reported.contains("restore your newest backup (docs/guide/troubleshooting.md"), "{reported}");
+    assert!(reported.contains("restore your newest backup (`lograft help troubleshooting`"), "{reported}");
 
     flip_bit(&path, offset);
     node.start();

@@ -50,7 +50,7 @@ pub const CERTIFICATE_EXPIRED: &str = "A certificate has expired";
 
 /// Formats a parenthesized reference to a section of the troubleshooting guide.
 pub fn see(section: &str) -> String {
-    format!(" (docs/guide/troubleshooting.md, \"{section}\")")
+    format!(" (`lograft help troubleshooting`, \"{section}\")")
 }
 
 /// Formats a duration in one unit, rounded down.

@@ -73,7 +73,7 @@ pub enum Pressure {
 #[error(
     "not enough memory: the data and history need a limit of {} MiB, but this node has {} MiB ({}): raise the \
      limit. No data is lost. For a new member, `lograft doctor` has the current figure. To need less, see \
-     docs/guide/memory.md",
+     `lograft help memory`",
     needed_bytes.div_ceil(MIB),
     budget.limit_bytes / MIB,
     budget.source.name()

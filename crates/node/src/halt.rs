@@ -82,7 +82,7 @@ pub enum HaltReason {
     /// could serve stale state or bootstrap a new cluster.
     #[error(
         "the data directory was removed or replaced while the node ran ({0}): restore the original directory before \
-         restarting the node; if it is lost, see \"A data directory is lost\" in docs/guide/troubleshooting.md"
+         restarting the node; if it is lost, see `lograft help troubleshooting`, \"A data directory is lost\""
     )]
     DirectoryLost(String),
 }

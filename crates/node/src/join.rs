@@ -59,7 +59,7 @@ pub fn check_join(cluster: ClusterId, members: &Membership, joiner: Joiner<'_>) 
             JoinVerdict::Refused(format!(
                 "{name} is a member of cluster {cluster} with another data directory, and cannot rejoin with an \
                  empty one, which lacks its votes and log entries: put the original directory back, \
-                 {otherwise}{bootstrap_hint} (docs/guide/troubleshooting.md, \"A data directory is lost\")"
+                 {otherwise}{bootstrap_hint} (`lograft help troubleshooting`, \"A data directory is lost\")"
             ))
         }
         _ if members.index == LogIndex::ZERO && bootstrap_cluster == Some(cluster) => {

@@ -150,7 +150,7 @@ pub enum Refusal {
     /// Two majorities of the same initial members have each bootstrapped a cluster.
     #[error(
         "refused: these nodes belong to two clusters that were bootstrapped with the same settings, and have \
-         different data. Choose one (docs/guide/troubleshooting.md, \"A cluster was bootstrapped twice\")"
+         different data. Choose one (`lograft help troubleshooting`, \"A cluster was bootstrapped twice\")"
     )]
     OtherBootstrap,
     /// The message claims to come from the receiving node itself, or from the invalid node ID 0.

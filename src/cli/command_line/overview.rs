@@ -2,6 +2,8 @@
 
 use clap::builder::styling::Styles;
 
+use crate::cli::topics;
+
 const TEXT: &str = r#"A Raft-replicated key-value node, and its client
 
 Usage: lograft [--endpoints HOST:PORT,…] [--color WHEN] <COMMAND>
@@ -55,10 +57,11 @@ Examples:
 
 Clients read LOGRAFT_ENDPOINTS (default: 127.0.0.1:2379) and LOGRAFT_TOKEN."#;
 
-/// The text, with headings in clap's style.
+/// The text and the topics, with headings in clap's style.
 pub(super) fn styled() -> String {
     let style = *Styles::default().get_header();
-    TEXT.lines()
+    let text = format!("{TEXT}\n\nTopics of `lograft help TOPIC`:\n{}", topics::list());
+    text.lines()
         .map(
             |line| {
                 if line.ends_with(':') { format!("{style}{line}{style:#}\n") } else { format!("{line}\n") }

@@ -36,7 +36,7 @@ pub enum StartError {
     #[error(
         "cannot take over etcd's data in {path}: {why}. etcd's files are unchanged. If the files are the cause, \
          start etcd again, write any key, stop it cleanly, and retry. Or run `etcdctl snapshot save`, and restore that file for \
-         every member with `etcdutl snapshot restore` (docs/guide/migrating-from-etcd.md)"
+         every member with `etcdutl snapshot restore` (`lograft help migrating-from-etcd`)"
     )]
     Takeover {
         /// The data directory.
@@ -58,7 +58,7 @@ pub enum StartError {
         "the data is corrupt: {corruption}. This node has lost {entries}, and knows no other member that could have a \
          copy. Keep this data directory: starting without it would lose acknowledged writes. Either accept the loss with \
          `lograft recover {path}`, which keeps all earlier writes, or restore your newest backup \
-         (docs/guide/troubleshooting.md, \"A log is corrupt\")"
+         (`lograft help troubleshooting`, \"A log is corrupt\")"
     )]
     LostEntries {
         /// The kind and location of the corruption.
@@ -72,7 +72,7 @@ pub enum StartError {
     #[error(
         "the data is corrupt ({corruption}), and the repair has failed: {source}. If the disk is full, free space and \
          start the node again. Otherwise, if the other members are a majority, move the directory away and run `lograft \
-         member replace {name}` (docs/guide/troubleshooting.md, \"A log is corrupt\")"
+         member replace {name}` (`lograft help troubleshooting`, \"A log is corrupt\")"
     )]
     Repair {
         /// The kind and location of the corruption.

@@ -211,7 +211,7 @@ fn stalled(missing: &[RangeInclusive<LogIndex>], failures: &BTreeMap<String, Str
         false => format!("it waits for a copy from {}", names.join(" or ")),
     };
     format!(
-        "this node has lost {} to corruption, and {situation} (docs/guide/troubleshooting.md, \"A log is corrupt\")",
+        "this node has lost {} to corruption, and {situation} (`lograft help troubleshooting`, \"A log is corrupt\")",
         name_entries(missing)
     )
 }

@@ -1,0 +1,90 @@
+//! The pages that `lograft help TOPIC` prints. They are embedded, because advice cites them, and a binary or an
+//! image comes without the documentation.
+//!
+//! A topic is named after its file, so a link to `tls.md` in a page leads to `lograft help tls`.
+
+use std::ffi::OsString;
+
+macro_rules! page {
+    ($directory:literal, $topic:literal) => {
+        ($topic, include_str!(concat!("../../docs/", $directory, "/", $topic, ".md")))
+    };
+}
+
+/// Each topic with its Markdown.
+static PAGES: &[(&str, &str)] = &[
+    ("guide", include_str!("../../docs/guide/README.md")),
+    page!("guide", "authentication"),
+    page!("guide", "backup-and-restore"),
+    page!("guide", "clients"),
+    page!("guide", "continuous-backup"),
+    page!("guide", "corruption"),
+    page!("guide", "deployment"),
+    page!("guide", "getting-started"),
+    page!("guide", "history-and-undo"),
+    page!("guide", "import-and-export"),
+    page!("guide", "keys-and-transactions"),
+    page!("guide", "leases-and-locks"),
+    page!("guide", "membership"),
+    page!("guide", "memory"),
+    page!("guide", "migrating-from-etcd"),
+    page!("guide", "monitoring"),
+    page!("guide", "promoting-configuration"),
+    page!("guide", "proxy"),
+    page!("guide", "tls"),
+    page!("guide", "troubleshooting"),
+    page!("guide", "upgrading"),
+    page!("guide", "watches"),
+    page!("guide", "web-console"),
+    page!("reference", "errors"),
+    page!("reference", "etcd-compatibility"),
+    page!("reference", "etcd-settings"),
+    page!("reference", "flags"),
+    page!("reference", "http-api"),
+    page!("reference", "limits"),
+    page!("reference", "metrics"),
+    page!("reference", "stability"),
+];
+
+/// The width of the list of topics, which matches the rest of `lograft --help`.
+const MAX_COLUMNS: usize = 96;
+
+/// Returns the page if the command line is `lograft help TOPIC`. Clap answers `lograft help COMMAND`.
+pub(super) fn requested(arguments: &[OsString]) -> Option<&'static str> {
+    let [_, subcommand, name] = arguments else { return None };
+    if subcommand != "help" {
+        return None;
+    }
+    PAGES.iter().find(|(topic, _)| name == *topic).map(|(_, page)| *page)
+}
+
+/// Lists the topics in indented lines.
+pub(super) fn list() -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for (topic, _) in PAGES {
+        match lines.last_mut() {
+            Some(line) if line.len() + ", ,".len() + topic.len() <= MAX_COLUMNS => {
+                line.push_str(", ");
+                line.push_str(topic);
+            }
+            Some(_) | None => lines.push(format!("  {topic}")),
+        }
+    }
+    lines.join(",\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::PAGES;
+    use crate::cli::command_line::Cli;
+
+    #[test]
+    fn no_topic_hides_the_help_of_a_subcommand() {
+        let program = Cli::command();
+        for &(topic, _) in PAGES {
+            assert!(program.find_subcommand(topic).is_none(), "{topic}");
+        }
+    }
+}
