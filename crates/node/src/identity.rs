@@ -28,6 +28,7 @@ pub(crate) fn check_sender(view: ClusterView<'_>, envelope: &Envelope) -> Result
         return Err(removal);
     }
     check_pin(view.committed(), from, envelope.incarnation)
+        .map_err(|_| Refusal::OtherIncarnation { from, incarnation: envelope.incarnation })
 }
 
 /// Rejects a message from a second leader in the current term, but only if peer authentication is off, because any host

@@ -179,6 +179,18 @@ pub enum Refusal {
         /// The member's name.
         name: String,
     },
+    /// A message lacks the data directory ID of the member that it names as its sender. This says nothing about that
+    /// member: a node with another directory learns of it from its handshake, as [`Self::OtherDirectory`].
+    #[error(
+        "refused: the message has incarnation {incarnation}, which is not that of its sender {from}: `lograft member \
+         list -w json` shows each member's incarnation"
+    )]
+    OtherIncarnation {
+        /// The member that the message claims to be from.
+        from: NodeId,
+        /// The ID in the message; 0 if it has none.
+        incarnation: u64,
+    },
     /// The sender's feature level is below the cluster's.
     #[error(
         "refused: {name} supports feature level {level}, but the cluster requires {needed}: upgrade it to {}",

@@ -170,7 +170,7 @@ impl Node {
         if let Err(refusal) = fits.and_then(|()| identity::check_leader(view!(self), envelope.from, &request))
         {
             self.peers.count_refused();
-            if matches!(refusal, Refusal::OtherDirectory { .. }) {
+            if matches!(refusal, Refusal::OtherIncarnation { .. }) {
                 mark!(IncarnationMismatch);
             }
             if matches!(refusal, Refusal::Removed { .. }) {

@@ -615,6 +615,7 @@ pub(super) fn refused(refusal: &Refusal) -> Status {
         | Refusal::OtherRecipient { .. }
         | Refusal::Removed { .. }
         | Refusal::OtherDirectory { .. }
+        | Refusal::OtherIncarnation { .. }
         | Refusal::StaleIncarnation { .. }
         | Refusal::OtherBootstrap
         | Refusal::DuplicateProcess { .. }

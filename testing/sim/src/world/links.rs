@@ -235,7 +235,7 @@ impl World<'_> {
     pub(super) fn refused(&mut self, exchange: &Exchange, refusal: &Refusal) -> Result<(), Violation> {
         self.refusals_are_due = true;
         match refusal {
-            Refusal::OtherDirectory { .. } | Refusal::Removed { .. }
+            Refusal::OtherDirectory { .. } | Refusal::OtherIncarnation { .. } | Refusal::Removed { .. }
                 if exchange.sender == Sender::Impostor => {}
             Refusal::SecondLeader { .. } if exchange.sender == Sender::SecondLeader => {}
             Refusal::Removed { node, index } if *node == exchange.requester => {

@@ -44,13 +44,14 @@ fn another_directory_under_a_members_name_is_refused_once_its_pin_is_committed()
     let mut bench = with(&pinned(), 1);
     assert_eq!(bench.peer_in(from(N2, 99), vote_request(N2)), None, "the pin is not committed");
     let mut bench = with(&pinned(), 2);
-    let refusal = bench.peer_in(from(N2, 99), vote_request(N2));
-    assert_eq!(refusal, Some(Refusal::OtherDirectory { name: "n2".to_owned() }));
-    assert!(refusal.unwrap().to_string().contains("lograft member replace n2"));
-    assert_eq!(
-        bench.peer_in(from(N2, 0), vote_request(N2)),
-        Some(Refusal::OtherDirectory { name: "n2".to_owned() })
-    );
+    for incarnation in [0, 99] {
+        let refusal = bench.peer_in(from(N2, incarnation), vote_request(N2)).unwrap();
+        assert_eq!(refusal, Refusal::OtherIncarnation { from: N2, incarnation });
+        assert!(!refusal.to_string().contains("replace"), "the message may be written by hand");
+    }
+    let other = HandshakeInfo { incarnation: 99, ..HandshakeInfo::default() };
+    let refusal = bench.node.check_handshake(N2, &other, &DiskWatermark::default()).unwrap_err();
+    assert!(refusal.to_string().contains("lograft member replace n2"));
     assert_eq!(bench.peer_in(from(N2, 22), vote_request(N2)), None);
     assert_eq!(bench.peer_in(from(N3, 99), vote_request(N3)), None, "n3 is not pinned");
     let before = bench.node.status().refused_messages;
