@@ -31,6 +31,7 @@ static PAGES: &[(&str, &str)] = &[
     page!("guide", "monitoring"),
     page!("guide", "promoting-configuration"),
     page!("guide", "proxy"),
+    page!("guide", "raft-by-hand"),
     page!("guide", "tls"),
     page!("guide", "troubleshooting"),
     page!("guide", "upgrading"),
