@@ -25,6 +25,7 @@ static PAGES: &[(&str, &str)] = &[
     page!("guide", "import-and-export"),
     page!("guide", "keys-and-transactions"),
     page!("guide", "leases-and-locks"),
+    page!("guide", "library"),
     page!("guide", "membership"),
     page!("guide", "memory"),
     page!("guide", "migrating-from-etcd"),

@@ -11,6 +11,7 @@ use std::thread::{self, JoinHandle};
 
 use lograft_actor::ActorEnd;
 use lograft_config::ServerConfig;
+use lograft_os::threads;
 use lograft_server::server::{Server, StartError, serve_observed};
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -47,7 +48,9 @@ impl NodeThread {
 
         let builder = thread::Builder::new().name("lograft-node".to_owned()).stack_size(STACK_BYTES);
         let thread = builder.spawn(move || {
-            let end = catch_unwind(AssertUnwindSafe(|| run(config, &received, report_serving)));
+            // No thread may write to the data directory once the application can start the node again.
+            let end =
+                threads::scope(|| catch_unwind(AssertUnwindSafe(|| run(config, &received, report_serving))));
             report_end.send_replace(Some(end.unwrap_or_else(|panic| Err(panic_error(&*panic)))));
         });
         let node = Self { signals, end, thread: Some(thread.map_err(Error::start)?) };

@@ -7,6 +7,7 @@
 //! each operation; `scripts/schedules` tests the log thread that way. Time does not pass there, so a timed wait may
 //! expire at any moment.
 
+use std::cell::RefCell;
 use std::convert::Infallible;
 use std::sync::mpsc::{RecvError, RecvTimeoutError, TryRecvError};
 #[cfg(not(schedules))]
@@ -43,6 +44,22 @@ impl Thread {
     }
 }
 
+std::thread_local! {
+    /// Keeps the [`scope`] of this thread waiting, until the thread exits.
+    static SCOPE: RefCell<Option<std::sync::mpsc::Sender<Infallible>>> = const { RefCell::new(None) };
+}
+
+/// Runs `work`, and then waits for the threads that it has started with [`spawn`], and for those that they have started.
+pub fn scope<T>(work: impl FnOnce() -> T) -> T {
+    let (running, ended) = std::sync::mpsc::channel();
+    let outer = SCOPE.replace(Some(running));
+    let result = work();
+    SCOPE.set(outer);
+    // The channel carries no messages, and closes with its last sender.
+    let _ = ended.recv();
+    result
+}
+
 /// Starts a thread.
 ///
 /// # Panics
@@ -54,7 +71,11 @@ pub fn spawn(name: &'static str, work: impl FnOnce() + Send + 'static) -> Thread
 /// The non-generic part of [`spawn`], so that it is compiled only once.
 fn spawn_boxed(name: &'static str, work: Box<dyn FnOnce() + Send>) -> Thread {
     let Some(host) = simulated() else {
-        let thread = thread::Builder::new().name(name.to_owned()).spawn(work);
+        let scope = SCOPE.with_borrow(Clone::clone);
+        let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
+            SCOPE.set(scope);
+            work();
+        });
         return Thread(Kind::Own(thread.expect("the operating system should be able to start a thread")));
     };
     let (running, ended) = mpsc::channel();
