@@ -80,7 +80,7 @@ pub use lease::{LeaseInfo, LeaseStatus, Listed};
 pub use login::{TokenSharing, parse_password_hash};
 pub use maintenance::{NodeSummary, PairsHash};
 pub use memory_usage::MemoryUsage;
-pub use monitor::{Event, Recording, SAMPLE_INTERVAL_MS, Sample};
+pub use monitor::{Event, MAX_SAMPLES, Recording, SAMPLE_INTERVAL_MS, Sample};
 pub use offload::offload;
 pub use principal::Remote;
 pub use range::{Measure, Read, Scan};

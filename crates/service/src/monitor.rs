@@ -26,7 +26,8 @@ pub const SAMPLE_INTERVAL_MS: u64 = 5000;
 
 /// How long samples and events are kept.
 const RETENTION_MS: u64 = 3_600_000;
-const MAX_SAMPLES: usize = (RETENTION_MS / SAMPLE_INTERVAL_MS) as usize;
+/// How many samples of a member are kept.
+pub const MAX_SAMPLES: usize = (RETENTION_MS / SAMPLE_INTERVAL_MS) as usize;
 const MAX_EVENTS: usize = 200;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

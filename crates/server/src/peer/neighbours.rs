@@ -5,9 +5,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
+use lograft_actor::NodeHandle;
 use lograft_node::{Header, MemberStatus};
+use lograft_service::{MAX_SAMPLES, SAMPLE_INTERVAL_MS};
+use lograft_types::NodeId;
 use prost::Message;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
 use super::Dialer;
@@ -24,16 +28,24 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 /// peer links have already resolved and cached the host name.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How often a node copies the samples of the others.
+const COPY_INTERVAL: Duration = Duration::from_millis(3 * SAMPLE_INTERVAL_MS);
+
+/// The samples of each member, by their time.
+type Samples = BTreeMap<NodeId, BTreeMap<u64, v1::Sample>>;
+
 /// Cached connections for status requests to other members, by URL. Clones share the cache.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Neighbours {
     dialer: Dialer,
     channels: Arc<Mutex<BTreeMap<String, Channel>>>,
+    /// A member loses its own samples when it stops, which is when an operator wants to see them.
+    samples: Arc<Mutex<Samples>>,
 }
 
 impl Neighbours {
     pub(crate) fn new(dialer: Dialer) -> Self {
-        Self { dialer, channels: Arc::default() }
+        Self { dialer, channels: Arc::default(), samples: Arc::default() }
     }
 
     /// Fetches a member's `StatusResponse`, or what else `wanted` selects. `own` identifies this node.
@@ -51,6 +63,45 @@ impl Neighbours {
             self.channels().retain(|url, _| !member.peer_urls.contains(url));
         }
         M::decode(answer?).map_err(|error| error.to_string())
+    }
+
+    /// Fetches what a member has recorded after `since_ms`, and adds the samples that this node has copied earlier. If the
+    /// member does not answer, the result has those and the error.
+    pub(crate) async fn recording(self, own: Header, member: MemberStatus, since_ms: u64) -> v1::NodeSamples {
+        let id = member.id;
+        let wanted = v1::MemberStatusRequest { samples_since_ms: Some(since_ms), ..Default::default() };
+        let fetched = self.clone().fetch(own, member, wanted).await;
+        let fetched = fetched.unwrap_or_else(|error| v1::NodeSamples { error, ..Default::default() });
+
+        let mut all = self.copies();
+        let copies = all.entry(id).or_default();
+        copies.extend(fetched.samples.into_iter().map(|sample| (sample.time_ms, sample)));
+        while copies.len() > MAX_SAMPLES {
+            copies.pop_first();
+        }
+        let samples = copies.values().filter(|sample| sample.time_ms > since_ms).cloned().collect();
+        v1::NodeSamples { samples, ..fetched }
+    }
+
+    /// Copies the samples of the other members, until the node stops.
+    pub(crate) async fn copy_samples(self, node: NodeHandle) {
+        loop {
+            sleep(COPY_INTERVAL).await;
+            let Ok(status) = node.status().await else { return };
+            self.copies().retain(|id, _| status.members.iter().any(|member| member.id == *id));
+
+            let mut fetches = Vec::new();
+            for member in status.members.into_iter().filter(|member| member.id != status.header.node) {
+                let newest_ms =
+                    self.copies().get(&member.id).and_then(|copies| copies.keys().next_back().copied());
+                fetches.push(self.clone().recording(status.header, member, newest_ms.unwrap_or(0)));
+            }
+            join_all(fetches).await;
+        }
+    }
+
+    fn copies(&self) -> std::sync::MutexGuard<'_, Samples> {
+        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn ask(

@@ -87,13 +87,7 @@ impl PeerStatus for Neighbours {
         member: MemberStatus,
         since_ms: u64,
     ) -> BoxFuture<'static, Result<v1::NodeSamples, String>> {
-        self.clone()
-            .fetch(
-                own,
-                member,
-                v1::MemberStatusRequest { samples_since_ms: Some(since_ms), ..Default::default() },
-            )
-            .boxed()
+        self.clone().recording(own, member, since_ms).map(Ok).boxed()
     }
 
     fn traffic(

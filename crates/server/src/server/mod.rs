@@ -263,6 +263,7 @@ impl Server {
         };
         background.spawn(supervisor.run().boxed());
         background.spawn(service.clone().monitor().boxed());
+        background.spawn(neighbours.copy_samples(handle.clone()).boxed());
         if config.is_etcd {
             background.spawn(etcd_log::announce_ready(handle.clone()).boxed());
         }

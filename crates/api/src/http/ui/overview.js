@@ -194,24 +194,7 @@ function slowRequestTable(requests) {
   );
 }
 
-/** Only a member itself has its samples, so the tab keeps them for when the member is down or has restarted. */
-const SAVED_SAMPLES = `lograft-samples ${location.pathname}`;
-
-const newRecords = (samples) => ({ samples: new Map(samples), events: new Map(), slow_requests: new Map() });
-
-function restoreSamples() {
-  const saved = JSON.parse(sessionStorage.getItem(SAVED_SAMPLES)) ?? [];
-  return new Map(saved.map(([member, samples]) => [member, newRecords(samples)]));
-}
-
-function saveSamples(recorded) {
-  const saved = [...recorded].map(([member, { samples }]) => [member, [...samples]]);
-  try {
-    sessionStorage.setItem(SAVED_SAMPLES, JSON.stringify(saved));
-  } catch {
-    // The storage is full. The members that answer still have their samples.
-  }
-}
+const newRecords = () => ({ samples: new Map(), events: new Map(), slow_requests: new Map() });
 
 export function overviewView(root, route, signal) {
   const [ranges, problem, memberCards] = [h("div"), h("div"), h("div.members", { id: "members" })];
@@ -235,9 +218,7 @@ export function overviewView(root, route, signal) {
   );
 
   /** The records of each member, by its name. Those of a member that restarts or fails stay until they are old. */
-  const recorded = restoreSamples();
-  signal.addEventListener("abort", () => saveSamples(recorded));
-  addEventListener("pagehide", () => saveSamples(recorded), { signal });
+  const recorded = new Map();
   let [latest, hasGap, minutes] = [null, false, 15];
   const all = (kind) =>
     [...recorded.values()].flatMap((records) => [...records[kind].values()]).sort((a, b) => a.time_ms - b.time_ms);
@@ -298,7 +279,7 @@ export function overviewView(root, route, signal) {
     latest = next;
     merge(latest);
     const down = latest.nodes.filter(({ error }) => error).map(({ name }) => name);
-    const gap = `For ${down.join(", ")}, the charts have only the samples that this tab received earlier.`;
+    const gap = `For ${down.join(", ")}, the charts end with the last samples that this node has copied.`;
     patch(problem, down.length > 0 && notice("warning", gap));
     patch(events, eventList(all("events")));
     patch(slowRequests, slowRequestTable(all("slow_requests")));
