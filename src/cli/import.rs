@@ -217,7 +217,15 @@ impl Job<'_> {
             let why = "a move with --delete must fit one transaction: use `cp --delete`, then `del --prefix`";
             return Err(Failure::new(Code::InvalidInput, why));
         }
-        let skipped = contents.leased.len() + contents.excluded + plan.kept_leased + plan.kept_excluded;
+        let excluded = contents.excluded.iter().chain(&plan.kept_excluded);
+        let rests = excluded.clone().filter_map(|key| key.strip_prefix(&contents.prefix[..]));
+        let has_unused = contents.exclusions.warn_unused(&[&contents.source_prefix, &contents.prefix], rests);
+        let removes = plan.changes.iter().any(|change| change.action == Action::Remove);
+        if has_unused && removes && !self.yes && !self.dry_run {
+            let why = "nothing was changed: a misspelled --exclude protects no key from deletion: correct it, or add --yes";
+            return Err(Failure::new(Code::InvalidInput, why));
+        }
+        let skipped = contents.leased.len() + plan.kept_leased + excluded.count();
         if let Some(guard) = &self.source_guard
             && contents.records.len() + skipped <= MAX_GUARDED_KEYS
         {

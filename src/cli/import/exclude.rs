@@ -23,14 +23,24 @@ impl Exclusions {
         self.exclude.iter().any(|name| selects(name.as_bytes(), prefixes, rest))
     }
 
-    /// Warns of each name that covers none of `rests`, because a misspelled name protects nothing.
-    pub(super) fn warn_unused<'a>(&self, prefixes: &[&[u8]], rests: impl Iterator<Item = &'a [u8]> + Clone) {
+    /// Warns of each name that covers none of `rests`, and returns whether there is one.
+    pub(super) fn warn_unused<'a>(
+        &self,
+        prefixes: &[&[u8]],
+        rests: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> bool {
+        let mut has_unused = false;
         for name in &self.exclude {
             let name = name.as_bytes();
-            if !rests.clone().any(|rest| selects(name, prefixes, rest)) && !hint::wildcard(name) {
-                print_stderr(&format!("warning: --exclude {} matches no key of the source", quote_key(name)));
+            if rests.clone().any(|rest| selects(name, prefixes, rest)) {
+                continue;
+            }
+            has_unused = true;
+            if !hint::wildcard(name) {
+                print_stderr(&format!("warning: --exclude {} matches no key", quote_key(name)));
             }
         }
+        has_unused
     }
 }
 

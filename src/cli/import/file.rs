@@ -75,8 +75,8 @@ pub(super) struct Contents {
     /// The selected document of a YAML file.
     pub(super) document: Option<NonZeroUsize>,
     pub(super) exclusions: Exclusions,
-    /// How many records the exclusions have removed.
-    pub(super) excluded: usize,
+    /// The keys of the records that the exclusions have removed.
+    pub(super) excluded: Vec<Bytes>,
     /// For a copy or move: the prefix that the records come from.
     pub(super) source_prefix: Vec<u8>,
     /// For a move: the key that each record comes from, and its `mod_revision`.
@@ -156,16 +156,13 @@ impl Contents {
 
     /// Removes the excluded records, and fails if that leaves none.
     pub(super) fn remove_excluded(&mut self) -> Result<(), Failure> {
-        let rests = self.records.keys().filter_map(|key| key.strip_prefix(&self.prefix[..]));
-        self.exclusions.warn_unused(&[&self.source_prefix[..], &self.prefix[..]], rests);
-
         let excluded: Vec<Bytes> = self.records.keys().filter(|key| self.excludes(key)).cloned().collect();
         for key in &excluded {
             self.records.remove(key);
             self.sources.remove(key);
         }
-        self.excluded = excluded.len();
-        if self.excluded > 0 && self.records.is_empty() {
+        self.excluded = excluded;
+        if !self.excluded.is_empty() && self.records.is_empty() {
             return Err(Failure::new(Code::InvalidInput, "nothing was changed: --exclude leaves no key"));
         }
         Ok(())

@@ -62,8 +62,8 @@ pub(super) struct Plan {
     pub(super) is_indivisible: bool,
     /// How many keys `--prune` keeps because they have a lease.
     pub(super) kept_leased: usize,
-    /// How many keys it keeps because they are excluded.
-    pub(super) kept_excluded: usize,
+    /// The keys that it keeps because they are excluded.
+    pub(super) kept_excluded: Vec<Bytes>,
     /// The keys that are changed or removed, with their present values.
     pub(super) replaced: Usage,
     /// Whether the history could not keep those values.
@@ -119,7 +119,9 @@ impl Plan {
                 }
                 Some(value) => plan.replace(Action::Change, &entry, value),
                 None if !prune || contents.leased.contains(entry.key()) => {}
-                None if contents.excludes(entry.key()) => plan.kept_excluded += 1,
+                None if contents.excludes(entry.key()) => {
+                    plan.kept_excluded.push(Bytes::copy_from_slice(entry.key()))
+                }
                 None if entry.lease().is_some() => plan.kept_leased += 1,
                 None => plan.replace(Action::Remove, &entry, &Bytes::new()),
             }

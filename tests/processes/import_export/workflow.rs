@@ -224,6 +224,7 @@ async fn excluded_keys_are_not_compared_written_moved_or_pruned() {
         let diff = store.ok(&format!("{line} --exclude db"), "");
         assert!(diff.contains("p/dbx") && !diff.contains("db/"), "{diff}");
     }
+    store.fails("cp s/ p/ --prefix --delete --exclude onw", "", INVALID_INPUT, "misspelled");
     store.fails("cp s/ p/ --prefix --exclude db", "", INVALID_INPUT, "leaves no key");
     assert!(finish(store.spawn("cp s/ p/ --prefix --exclude bd", "")).2.contains("matches no key"));
 }
