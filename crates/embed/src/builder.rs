@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use lograft_client::ClientBuilder;
-use lograft_config::{CONFIG_FILE_SETTING, HttpUrl, Layers, SETTINGS, ServerConfig};
+use lograft_config::{HttpUrl, Layers, SETTINGS, ServerConfig};
 
 use crate::thread::NodeThread;
 use crate::{Error, Node};
@@ -161,7 +161,7 @@ impl NodeBuilder {
             return Err(Error::Config(format!("the path {} is not UTF-8", path.display())));
         }
         for name in self.flags.keys() {
-            if name != CONFIG_FILE_SETTING && !SETTINGS.iter().any(|setting| setting.name == name.as_str()) {
+            if !SETTINGS.iter().any(|setting| setting.name == name.as_str()) {
                 return Err(Error::Config(format!("`lograft serve` has no flag --{name}")));
             }
         }

@@ -26,6 +26,9 @@ pub enum StartError {
     /// The snapshots cannot be loaded.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
+    /// An embedded node was corrupt too often.
+    #[error("{0}")]
+    OutOfService(String),
     /// The state does not fit into the memory limit.
     #[error(transparent)]
     OutOfMemory(OutOfMemory),

@@ -4,7 +4,6 @@
 //! But there is no node yet: nothing votes, acknowledges or serves data.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -54,7 +53,7 @@ pub(super) async fn open_repaired(
     let (files, before) = (SnapshotFiles::new(directory.path(), meta.cluster_id), incidents.clone());
     let mut startup = Startup { config, lifecycle, meta, files };
     if incidents.is_recurring() {
-        match startup.stay_out_of_service().await {}
+        return Err(startup.stay_out_of_service().await);
     }
     let has_log = startup.meta.has_log;
     if has_log
@@ -185,12 +184,16 @@ impl Startup<'_> {
         outcome
     }
 
-    /// Waits forever. Exiting instead would make a service manager restart the node.
-    async fn stay_out_of_service(&mut self) -> Infallible {
+    /// Waits forever. Exiting instead would make a service manager restart the node. A node inside another
+    /// program has no such manager, and reports the error to that program.
+    async fn stay_out_of_service(&mut self) -> StartError {
         let text = format!(
             "this node's state was corrupt more than {MAX_REBUILDS} times within a day. Test the machine's memory; \
              then remove {INCIDENTS_FILE} from the data directory, and restart the node"
         );
+        if !self.config.notifies_systemd {
+            return StartError::OutOfService(text);
+        }
         self.lifecycle.enter(Phase::OutOfService, &text);
         let status = self.lifecycle.status().borrow().clone();
         error!("{status}");
