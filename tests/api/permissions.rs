@@ -136,6 +136,9 @@ pub(crate) fn cases(position: &str) -> Vec<Case> {
     cases.extend(product(&[&ranges[..1], &pages]).iter().map(|page| case("Kv/Tree", page, READS)));
     cases.push(case("Kv/Usage", "prefix:'k/' depth:2 limit:1", READS));
     cases.push(case("Kv/Search", "prefix:'k/' text:'e' start_after:'k/a' limit:1", READS));
+    cases.push(case("Kv/Tree", "prefix:'k/' serializable:true", READS));
+    cases.push(case("Kv/Usage", "prefix:'k/' serializable:true", READS));
+    cases.push(case("Kv/Search", "prefix:'k/' text:'e' serializable:true", READS));
     cases.push(case("History/Changes", "prefix:'k/' user:'ann' no_locks:true", READS));
     cases.extend(history_cases());
     cases.extend(lease_cases());
