@@ -39,7 +39,8 @@ async fn a_rate_limit_survives_a_restart_and_the_client_waits_as_long_as_it_is_t
     assert_eq!(ok("limit list"), "");
 
     ok("user set batch");
-    for (flags, text) in [("--bytes 1", "inactive"), ("--requests 0", "positive"), ("-w simple", "or --bytes")]
+    for (flags, text) in
+        [("--bytes 1", "inactive"), ("--requests 0", "positive"), ("-w simple", "or --bytes")]
     {
         let (_, _, stderr) = lograft(&format!("limit set --user batch {flags}"));
         assert!(stderr.contains(text), "{flags}: {stderr}");

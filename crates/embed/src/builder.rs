@@ -140,6 +140,7 @@ impl NodeBuilder {
     pub async fn start(self) -> Result<Node, Error> {
         let config = self.config()?;
         let is_tls = config.listen_client_urls.first().is_some_and(HttpUrl::is_tls);
+        crate::wait::for_ports([self.client_address.port(), self.peer_address.port()]).await;
         let (thread, addresses) = NodeThread::start(config).await?;
 
         let mut address =

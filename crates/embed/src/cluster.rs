@@ -37,7 +37,6 @@ pub struct Cluster {
 #[derive(Debug)]
 struct Member {
     builder: NodeBuilder,
-    ports: [u16; 2],
     node: Option<Node>,
 }
 
@@ -73,7 +72,7 @@ impl Cluster {
                 .name(&name)
                 .client_address(client)
                 .peer_address(peer);
-            members.push(Member { builder, ports, node: None });
+            members.push(Member { builder, node: None });
             peers.push((name, format!("http://{peer}")));
             endpoints.push(format!("http://{client}"));
         }
@@ -99,7 +98,8 @@ impl Cluster {
         &self.endpoints
     }
 
-    /// Waits until a running member is the leader, and returns its number.
+    /// Waits until a running member is the leader, and returns its number. A leader that has just lost its quorum
+    /// still counts, for about an election timeout.
     ///
     /// # Errors
     /// [`Error::Timeout`] after 30 seconds without a leader, or [`Error::Halted`] if a member has failed.
@@ -118,6 +118,11 @@ impl Cluster {
         }
     }
 
+    /// Stops a member at once, as a crash would, if it runs. It keeps its data.
+    pub fn kill(&mut self, member: usize) {
+        self.members[member].node = None;
+    }
+
     /// Starts a member again with its data and ports. If it runs, it is stopped first.
     ///
     /// # Errors
@@ -125,7 +130,6 @@ impl Cluster {
     pub async fn restart(&mut self, member: usize) -> Result<(), Error> {
         self.stop(member).await?;
         let member = &mut self.members[member];
-        wait::for_ports(member.ports).await?;
         member.node = Some(member.builder.clone().start().await?);
         Ok(())
     }

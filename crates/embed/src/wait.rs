@@ -10,6 +10,7 @@ use crate::{Error, Node};
 
 /// Long enough for several elections on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
+const PORT_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(crate) fn is_leader(status: &StatusResponse) -> bool {
@@ -51,11 +52,12 @@ pub(crate) async fn for_leader(
 }
 
 /// Waits until a stopped node's ports are free. Between fork and exec, a child process holds copies of its listeners.
-pub(crate) async fn for_ports(ports: [u16; 2]) -> Result<(), Error> {
+pub(crate) async fn for_ports(ports: [u16; 2]) {
     let freed = async {
-        while !ports.into_iter().all(is_free) {
+        while !ports.into_iter().all(|port| port == 0 || is_free(port)) {
             sleep(POLL_INTERVAL).await;
         }
     };
-    timeout(TIMEOUT, freed).await.map_err(|_| Error::Timeout("the member's ports to be free"))
+    // The start reports a port that stays in use.
+    let _ = timeout(PORT_TIMEOUT, freed).await;
 }

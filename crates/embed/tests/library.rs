@@ -23,6 +23,9 @@ async fn a_lock_outlives_the_leader() -> TestResult {
     client.set("result", "done").fenced_by(&lock).await?;
     cluster.restart(leader).await?;
 
+    cluster.kill(cluster.leader().await?);
+    assert!(client.try_lock("report").await?.is_none());
+
     lock.unlock().await?;
     let next = client.try_lock("report").await?.expect("the lock is free");
     next.unlock().await?;

@@ -58,6 +58,7 @@ pub(crate) fn anonymous_file() -> io::Result<File> {
     Ok(file)
 }
 
+#[cfg(feature = "mimalloc")]
 pub(crate) fn disable_huge_pages() {}
 
 #[expect(unsafe_code, reason = "rustix does not wrap `sysconf`")]
