@@ -57,6 +57,8 @@ pub(super) fn requested(arguments: &[OsString]) -> Option<&'static str> {
     if subcommand != "help" {
         return None;
     }
+    // The pages link to each other by file name.
+    let name = name.to_str()?.trim_end_matches(".md");
     PAGES.iter().find(|(topic, _)| name == *topic).map(|(_, page)| *page)
 }
 

@@ -2,12 +2,11 @@
 //!
 //! The command owns stdin and stdout. If this process is killed, the nodes end, but their directory remains.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{File, Permissions};
 use std::io;
 use std::net::Ipv4Addr;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use lograft_client::TlsFiles;
@@ -16,7 +15,7 @@ use rustix::process::{Pid, Signal, getpgrp, kill_process};
 use rustix::termios::tcgetpgrp;
 use tokio::net::TcpSocket;
 use tokio::process::{Child, Command};
-use tokio::signal::unix::SignalKind;
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::child::{Event, Stop};
 use super::plan::Plan;
@@ -48,8 +47,10 @@ async fn run_cluster(args: &ClusterArgs) -> Result<i32, Failure> {
     let failure = |message: String| Failure::new(Code::Error, message);
     // The handlers come first, so that an early signal does not leave the directory behind.
     let mut signals = Signals::install().map_err(cannot_start)?;
-    let dir = TemporaryDir::create().map_err(failure)?;
-    let node_args = ClusterArgs { data_dir: dir.0.clone(), serve_flags: Vec::new(), ..args.clone() };
+    let dir =
+        tempfile::Builder::new().prefix("lograft-").permissions(Permissions::from_mode(0o700)).tempdir();
+    let dir = dir.map_err(|error| failure(format!("cannot create a directory: {error}; check TMPDIR")))?;
+    let node_args = ClusterArgs { data_dir: dir.path().to_owned(), serve_flags: Vec::new(), ..args.clone() };
     let mut plan = Plan::new(&node_args).map_err(failure)?;
     let _reserved = reserve_ports(&mut plan).map_err(cannot_start)?;
     plan.certify().map_err(failure)?;
@@ -60,6 +61,8 @@ async fn run_cluster(args: &ClusterArgs) -> Result<i32, Failure> {
         supervise(plan, true, !args.no_restart, signals).await?;
         return Ok(0);
     };
+    // Ctrl-\ is meant for the command, which may survive it, as a JVM does.
+    let _quit = signal(SignalKind::quit()).map_err(cannot_start)?;
     let mut nodes = Nodes::start(&plan, !args.no_restart)?;
     let code = run_command(command(&plan, program, arguments), &plan, &mut nodes, &mut signals).await;
     nodes.end(Stop::Immediate, &mut signals).await;
@@ -159,26 +162,5 @@ fn pass_on(kind: SignalKind, child: &Child) {
     if let (Some(pid), Some(signal)) = (pid, Signal::from_named_raw(kind.as_raw_value())) {
         // The command may have just exited.
         let _ = kill_process(pid, signal);
-    }
-}
-
-/// A private directory that is removed when this value is dropped.
-struct TemporaryDir(PathBuf);
-
-impl TemporaryDir {
-    fn create() -> Result<Self, String> {
-        let path = std::env::temp_dir().join(format!("lograft-{:016x}", rand::random::<u64>()));
-        match DirBuilder::new().mode(0o700).create(&path) {
-            Ok(()) => Ok(Self(path)),
-            Err(error) => Err(format!("cannot create {}: {error}; check TMPDIR", path.display())),
-        }
-    }
-}
-
-impl Drop for TemporaryDir {
-    fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.0) {
-            print_stderr(&format!("cannot remove {}: {error}", self.0.display()));
-        }
     }
 }
