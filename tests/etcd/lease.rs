@@ -94,11 +94,11 @@ async fn lists_of_leases_and_of_their_keys_are_not_cut_at_a_page() {
 #[tokio::test]
 async fn a_refused_keep_alive_leaves_time_for_the_first_request() {
     let cluster = Cluster::start(1, &[]).await;
-    let stranger = cluster.etcd(0);
+    let outsider = cluster.etcd(0);
     cluster.enable_auth().await;
     let started = tokio::time::Instant::now();
     let stream =
-        stranger.stream::<pb::LeaseKeepAliveRequest, pb::LeaseKeepAliveResponse>("Lease/LeaseKeepAlive");
+        outsider.stream::<pb::LeaseKeepAliveRequest, pb::LeaseKeepAliveResponse>("Lease/LeaseKeepAlive");
     assert!(stream.await.is_err());
     assert!(started.elapsed().as_millis() >= 250);
 }

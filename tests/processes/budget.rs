@@ -90,7 +90,7 @@ async fn the_history_gives_way_whatever_its_own_limit() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_cluster_refuses_only_growth_until_keys_are_deleted() {
     let mut cluster = with_one_small(2).await;
-    cluster.etcd(0).grant(7, 600).await.expect("there is room for a lease");
+    cluster.etcd(0).grant(7, 600).await.expect("there is space for a lease");
     cluster.heal("flag", "0").await;
     fill(&cluster.nodes[0], FULL_KEYS).await;
     assert_growth_is_refused(&cluster).await;
@@ -157,7 +157,7 @@ async fn a_new_member_that_is_too_small_says_what_it_needs_and_shrinks_nothing()
     assert_eq!(joiner.wait().code(), Some(1), "{}", joiner.log_tail());
     let errors = joiner.logged("need a limit of");
     assert!(errors.iter().any(|line| line.contains("has 96 MiB")), "{}", joiner.log_tail());
-    first.set("more", "v").await.expect("the cluster has a quorum, and room");
+    first.set("more", "v").await.expect("the cluster has a quorum, and space");
     assert!(!is_limited(first).await);
     assert!(first.eventually_status().await.members.iter().any(|member| member.learner));
 }

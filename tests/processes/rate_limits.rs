@@ -3,7 +3,7 @@
 use lograft_harness::process::{Cluster, run};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rate_limit_survives_a_restart_and_the_client_waits_as_long_as_it_is_told() {
+async fn a_rate_limit_survives_a_restart_and_the_client_waits_for_the_retry_delay() {
     let mut cluster = Cluster::start(1).await;
     cluster.leader().await;
     let endpoint = cluster.nodes[0].endpoint();

@@ -301,7 +301,7 @@ impl ChangeFeed {
         self.is_short_of_memory.send_if_modified(|known| std::mem::replace(known, is_short) != is_short);
     }
 
-    /// Follows whether the process is near its memory limit or loads an installed snapshot. Meanwhile, whoever holds a
+    /// Follows whether the process is near its memory limit or loads an installed snapshot. Meanwhile, a task with a
     /// clone of the store must hurry or give it up.
     pub fn memory_shortage(&self) -> watch::Receiver<bool> {
         self.is_short_of_memory.subscribe()

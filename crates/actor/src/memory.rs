@@ -14,7 +14,7 @@ const IDLE_TICKS: u32 = 1000 / TICK_MS as u32;
 
 /// A load without memory waits this many ticks for an old state to be freed. The actor notices the shortage within one
 /// second.
-const LOAD_PATIENCE_TICKS: u32 = 3 * IDLE_TICKS;
+const LOAD_WAIT_TICKS: u32 = 3 * IDLE_TICKS;
 
 /// Returns the lowest limit of the machine, the cgroup and `--memory-limit`.
 pub fn detect_budget(max_memory_bytes: Option<u64>) -> Budget {
@@ -40,11 +40,11 @@ pub fn used_bytes(budget: Budget) -> u64 {
 
 /// Returns the limit for loading a snapshot in this process.
 pub fn load_limit(budget: Budget) -> LoadLimit {
-    LoadLimit { budget, has_room }
+    LoadLimit { budget, has_memory }
 }
 
-fn has_room(budget: Budget) -> bool {
-    for _ in 0..LOAD_PATIENCE_TICKS {
+fn has_memory(budget: Budget) -> bool {
+    for _ in 0..LOAD_WAIT_TICKS {
         if budget.pressure(used_bytes(budget)) < Pressure::Exhausted {
             return true;
         }

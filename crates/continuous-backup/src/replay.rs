@@ -156,7 +156,7 @@ impl State {
             if !chunks[position..].iter().any(|chunk| replay.needs(chunk)) {
                 break;
             }
-            if !has_room(budget) {
+            if !has_memory(budget) {
                 return Err(ReplayError::Other(out_of_memory(budget, replay.state.store.memory())));
             }
             match contents.next().await.expect("each chunk should be read") {
@@ -214,7 +214,7 @@ async fn load_parts(
         };
         let mut parsed = stream::iter(0..parts.len()).map(read).buffered(read_ahead(budget));
         for part in parts {
-            if !has_room(budget) {
+            if !has_memory(budget) {
                 return Ok(false);
             }
             let (_, block) = parsed.next().await.expect("each part should be read")?;
@@ -259,7 +259,7 @@ fn read_ahead(budget: Budget) -> usize {
 }
 
 /// Whether another object can be read.
-fn has_room(budget: Budget) -> bool {
+fn has_memory(budget: Budget) -> bool {
     budget.pressure(used_bytes(budget) + 2 * OBJECT_BYTES as u64) < Pressure::Exhausted
 }
 

@@ -159,7 +159,7 @@ pub enum AutoCompaction {
 
 impl Limits {
     /// The most bytes that a large transaction may return. They are reserved at once, so they must fit into a user's
-    /// response memory. Half of that leaves room for the user's other requests.
+    /// response memory. Half of that leaves space for the user's other requests.
     pub fn max_large_result_bytes(&self) -> usize {
         let largest_response_bytes = self.max_list_bytes.max(self.max_key_bytes + self.max_value_bytes);
         (self.max_pending_bytes / 2).max(largest_response_bytes).min(MAX_LARGE_RETURNED_BYTES)

@@ -54,12 +54,12 @@ pub struct MemoryStatus {
 impl MemoryStatus {
     /// The space quota to report to etcd's tools, beside a size of `size_bytes`; 0 if there is no quota.
     ///
-    /// They take the difference for the room that is left, so it must not exceed what the data can still grow by. The
+    /// They take the difference for the space that is left, so it must not exceed what the data can still grow by. The
     /// history adds to both numbers, because it gives way.
     pub fn effective_quota_bytes(&self, quota_bytes: u64, size_bytes: u64) -> u64 {
         let Some(limit_bytes) = self.capacity.data_limit_bytes() else { return quota_bytes };
-        let room_bytes = limit_bytes.saturating_sub(self.state.data_bytes);
-        quota_bytes.min(size_bytes.max(1).saturating_add(room_bytes))
+        let free_bytes = limit_bytes.saturating_sub(self.state.data_bytes);
+        quota_bytes.min(size_bytes.max(1).saturating_add(free_bytes))
     }
 }
 
@@ -128,7 +128,7 @@ impl MemoryMonitor {
         let stays_critical = self.critical_ms.is_some_and(|since_ms| now_ms - since_ms >= CRITICAL_MS);
 
         if stays_critical || self.pressure == Pressure::Exhausted {
-            // In a fragmented heap, evicting small values makes no room for large ones. Steps would be too slow.
+            // In a fragmented heap, evicting small values makes no space for large ones. Steps would be too slow.
             self.withheld_bytes = nominal_bytes - lowest_bytes.min(memory_bytes);
         } else if self.pressure == Pressure::None && elapsed_ms >= RAISE_MS {
             self.withheld_bytes = self.withheld_bytes.saturating_sub(step_bytes);

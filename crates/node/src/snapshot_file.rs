@@ -23,12 +23,12 @@ pub struct LoadLimit {
     /// The limit of the process.
     pub budget: Budget,
     /// Measures whether another block fits. It may wait for memory to be freed.
-    pub has_room: fn(Budget) -> bool,
+    pub has_memory: fn(Budget) -> bool,
 }
 
 impl Default for LoadLimit {
     fn default() -> Self {
-        Self { budget: Budget::default(), has_room: |_| true }
+        Self { budget: Budget::default(), has_memory: |_| true }
     }
 }
 
@@ -95,12 +95,12 @@ pub fn load_within<O: Os>(
     limit: LoadLimit,
     progress: &dyn Fn(u64, u64) -> ControlFlow<()>,
 ) -> Result<Store, LoadError> {
-    let LoadLimit { budget, has_room } = limit;
+    let LoadLimit { budget, has_memory } = limit;
     let threads = threads.min((budget.buffer_bytes() / THREAD_BUFFER_BYTES) as usize);
     let mut fits = true;
     let loaded = read_blocks(file, threads, WITH_PAIRS, |blocks| {
         let mut admitted = blocks.zip(0..).map(|(block, number)| {
-            fits = has_room(budget);
+            fits = has_memory(budget);
             if fits && progress(number, file.blocks() as u64).is_continue() {
                 return block;
             }

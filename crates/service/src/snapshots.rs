@@ -317,13 +317,13 @@ impl Service {
                 return Err(Error::new(Reason::BackupAborted, message));
             }
 
-            let mut patience = MEMORY_CHECK_INTERVAL;
+            let mut wait = MEMORY_CHECK_INTERVAL;
             if (is_tight || is_short) && spool.can_spill() {
                 let spilled = blocking(move || spool.spill().map(|()| spool)).await;
                 spool = spilled.map_err(|error| failed(&error))?;
-                patience = Duration::ZERO;
+                wait = Duration::ZERO;
             }
-            if timeout(patience, chunks.reserve()).await.is_ok() {
+            if timeout(wait, chunks.reserve()).await.is_ok() {
                 break;
             }
         }
@@ -346,7 +346,7 @@ impl Service {
     ) {
         let (mut pace, mut offset, stall) = (Pace::new(BYTES_PER_SECOND), 0, self.0.timing.backup_stall);
         let Contents { size_bytes, mut source, .. } = contents;
-        // If there is no room for replacing every value, waiting for the shortage could be too late.
+        // If there is no space for replacing every value, waiting for the shortage could be too late.
         let budget = self.limits().budget;
         let is_tight = budget.pressure(used_bytes(budget) + size_bytes) > Pressure::None;
         while offset < size_bytes {

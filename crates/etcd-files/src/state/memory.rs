@@ -115,10 +115,10 @@ impl Memory {
         self.replace(key, None, Some(versioned));
     }
 
-    /// Returns the value, or shared zeros in its place if there is no room for it.
+    /// Returns the value, or shared zeros in its place if there is no space for it.
     pub(super) fn keep_or_omit(&mut self, value: Bytes) -> Bytes {
-        let has_room = !self.omits_all_values && self.data_bytes() <= self.capacity_bytes();
-        if has_room || value.is_empty() {
+        let has_memory = !self.omits_all_values && self.data_bytes() <= self.capacity_bytes();
+        if has_memory || value.is_empty() {
             return value;
         }
         if self.zeros.last().is_none_or(|zeros| zeros.len() < value.len()) {

@@ -346,7 +346,7 @@ impl Store {
         if let Effect::Refused(Refusal::Forbidden | Refusal::OverQuota { .. } | Refusal::MemoryFull { .. }) =
             outcome.effect
         {
-            // Not recorded: a retry may succeed once the permission is granted or there is room.
+            // Not recorded: a retry may succeed once the permission is granted or there is space.
             return outcome;
         }
         let revision = outcome.revision;

@@ -88,7 +88,7 @@ impl Node {
         if nominal_bytes > 0 {
             growth_bytes = growth_bytes.min(nominal_bytes.saturating_sub(state.total_bytes()));
         }
-        // Data needs more room than history.
+        // Data needs more space than history.
         StateMemory { data_bytes: state.data_bytes + growth_bytes, ..state }
     }
 

@@ -81,7 +81,7 @@ pub(super) async fn on_own_thread<T: Send + 'static>(work: impl FnOnce() -> T + 
     result.await.expect("the thread should have sent a result")
 }
 
-/// Frees a state that is no longer offered, because there may be no room for a second one.
+/// Frees a state that is no longer offered, because there may be no space for a second one.
 async fn release(own: Arc<Agreement>) {
     let deadline = Instant::now() + RELEASE_TIMEOUT;
     while Arc::strong_count(&own) > 1 && Instant::now() < deadline {

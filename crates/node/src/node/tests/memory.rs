@@ -113,10 +113,10 @@ fn the_interim_quota_follows_the_smallest_voter() {
     let mut bench = three_nodes();
     bench.node.config.limits.quota_bytes = 8 << 30;
     measure(&mut bench, LOW_MIB);
-    let stranger = Envelope { cluster: ClusterId::new(1), ..bench.envelope_from(N2) };
+    let outsider = Envelope { cluster: ClusterId::new(1), ..bench.envelope_from(N2) };
 
     for (envelope, reported_bytes, expected_bytes) in [
-        (stranger, 10 << 20, BUDGET.capacity_bytes()),
+        (outsider, 10 << 20, BUDGET.capacity_bytes()),
         (bench.envelope_from(N2), 20 << 20, 20 << 20),
         // The previous release reports no limit.
         (bench.envelope_from(N3), 0, 20 << 20),
