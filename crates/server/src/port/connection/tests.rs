@@ -293,7 +293,7 @@ async fn partial_bodies_stay_within_their_memory_budget_and_release_it() {
         let (channel, half) = (channel.clone(), half.clone());
         halves.spawn(async move { status(&call(channel, "Set", half, false).await) });
     }
-    // Eight of the bodies do not fit into 4 MiB and are rejected at once. The others time out.
+    // The bodies that do not fit into 4 MiB are rejected at once. The others time out.
     let mut refused = 0;
     while let Some(status) = halves.join_next().await {
         let status = status.unwrap();
