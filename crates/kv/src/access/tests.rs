@@ -530,6 +530,29 @@ fn users_add_nothing_beyond_the_quota_of_a_role() {
 }
 
 #[test]
+fn the_work_of_many_quotas_does_not_multiply_with_the_operations() {
+    let mut bench = Bench::new();
+    let roles: BTreeSet<_> = (0..50).map(|number| format!("r{number}")).collect();
+    let quota = Resources { keys: 100, ..Resources::default() };
+    for name in &roles {
+        let role = Role { quota, ..role(vec![permission("a/", true, true)]) };
+        bench.change(AccessChange::SetRole { name: name.clone(), role });
+    }
+    bench.change(AccessChange::SetUser { name: "app".to_owned(), roles });
+    bench.change(AccessChange::Enable);
+
+    let mut success = Vec::new();
+    for number in 0..100 {
+        let key = bytes(&format!("a/new/{number}"));
+        success.push(Op::Set { key, value: Some(bytes("v")), lease: Attachment::None, prev_kv: false });
+        let range = KeyRange::prefix(&bytes(&format!("a/old/{number}/")));
+        success.push(Op::DeleteRange { range, prev_kv: false });
+    }
+    assert!(matches!(bench.run_as("app", Command::Txn(Txn { success, ..Txn::default() })), Effect::Txn(_)));
+    assert!(bench.store.work() < 1000, "{}", bench.store.work());
+}
+
+#[test]
 fn quota_checks_count_as_work() {
     let mut bench = Bench::new();
     let prefixes = (0..300).map(|number| permission(&format!("{number}/"), true, true)).collect();

@@ -1,8 +1,10 @@
 //! Quotas of roles, and the capacity: how much a command may add to the store.
 //!
 //! A command is checked by what it would add, before it changes anything. A refusal therefore costs only a pass over
-//! the user's quotas, however much the command would have changed.
+//! the user's quotas, however much the command would have changed. The costs of the command's operations and of the
+//! quotas' ranges add up, and do not multiply: see [`RunningTotals`].
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -30,6 +32,64 @@ pub(super) struct Growth<'c> {
     attached_bytes: u64,
 }
 
+/// Prefix sums of a [`Growth`] in key order. They are computed once, and give its part in any range by binary search.
+struct RunningTotals<'g> {
+    /// Each written key, with the usage that is added and removed up to and including it.
+    keys: Vec<(&'g Bytes, Usage, Usage)>,
+    /// Each deleted range, with the usage of those before it.
+    ranges: Vec<(&'g KeyRange, Usage)>,
+}
+
+impl<'g> RunningTotals<'g> {
+    fn new(growth: &'g Growth<'_>, store: &Store) -> Self {
+        let mut keys = Vec::with_capacity(growth.keys.len());
+        let (mut added, mut removed) = (Usage::default(), Usage::default());
+        for (key, value_bytes) in &growth.keys {
+            let (new, old) = growth.at_key(key, *value_bytes, store);
+            added = added + new;
+            removed = removed + old;
+            keys.push((*key, added, removed));
+        }
+
+        let mut ranges = Vec::with_capacity(growth.removed.len());
+        let mut earlier = Usage::default();
+        for range in &growth.removed {
+            ranges.push((range, earlier));
+            earlier = earlier + store.usage(range);
+        }
+        Self { keys, ranges }
+    }
+
+    /// Returns the usage that is added and removed before `end`; `None`: anywhere.
+    fn before(&self, end: Option<&Bytes>, store: &Store) -> (Usage, Usage) {
+        let is_before = |key: &Bytes| end.is_none_or(|end| key < end);
+        let keys = self.keys.partition_point(|(key, ..)| is_before(key));
+        let (added, mut removed) = match self.keys[..keys].last() {
+            Some((_, added, removed)) => (*added, *removed),
+            None => (Usage::default(), Usage::default()),
+        };
+
+        let ranges = self.ranges.partition_point(|(range, _)| is_before(&range.start));
+        if let Some((last, earlier)) = self.ranges[..ranges].last() {
+            let part = last.and(&KeyRange { start: Bytes::new(), end: end.cloned() });
+            removed = removed + *earlier + store.usage(&part);
+        }
+        (added, removed)
+    }
+
+    /// Returns the same as [`Growth::within`]. None of `ranges` may be empty.
+    fn within(&self, ranges: &[KeyRange], store: &Store) -> (Usage, Usage) {
+        let (mut added, mut removed) = (Usage::default(), Usage::default());
+        for range in ranges {
+            let (added_to_start, removed_to_start) = self.before(Some(&range.start), store);
+            let (added_to_end, removed_to_end) = self.before(range.end.as_ref(), store);
+            added = added + added_to_end - added_to_start;
+            removed = removed + removed_to_end - removed_to_start;
+        }
+        (added, removed)
+    }
+}
+
 impl Quota {
     fn usage(&self, store: &Store) -> Usage {
         self.writable.iter().map(|range| store.usage(range)).sum()
@@ -40,7 +100,13 @@ impl Quota {
     }
 
     /// Returns the resource that `growth` would exceed, with its limit. Adds the cost of the check to `work`.
-    fn exceeded(&self, store: &Store, growth: &Growth<'_>, work: &mut usize) -> Option<(&'static str, u64)> {
+    fn exceeded<'g>(
+        &self,
+        store: &Store,
+        growth: &'g Growth<'_>,
+        totals: &OnceCell<RunningTotals<'g>>,
+        work: &mut usize,
+    ) -> Option<(&'static str, u64)> {
         let Self { limit, writable, owners } = self;
         if growth.leases > 0 {
             *work += if limit.leases > 0 { owners.len() } else { 0 };
@@ -50,7 +116,15 @@ impl Quota {
         if limit.keys == 0 && limit.bytes == 0 {
             return None;
         }
-        let (added, removed) = growth.within(writable, store, work);
+        // Iterate over the shorter list. An empty range can hide deletions from `Growth::within`, and all releases must
+        // refuse alike, so a role with one does not use the totals.
+        let (added, removed) =
+            if writable.len() < growth.changes() && !writable.iter().any(KeyRange::is_empty) {
+                *work += writable.len();
+                totals.get_or_init(|| RunningTotals::new(growth, store)).within(writable, store)
+            } else {
+                growth.within(writable, store, work)
+            };
         if added.keys <= removed.keys && added.bytes <= removed.bytes {
             return None;
         }
@@ -108,7 +182,8 @@ impl<'c> Growth<'c> {
                     self.keys.insert(key, None);
                 }
                 Op::DeleteRange { range, .. } => {
-                    let set_before = self.keys.iter_mut().filter(|(key, _)| range.contains(key));
+                    let from_start = self.keys.range_mut::<&Bytes, _>(&range.start..);
+                    let set_before = from_start.take_while(|(key, _)| range.contains(key));
                     set_before.for_each(|(_, value_bytes)| *value_bytes = None);
                     self.removed.push(range.clone());
                 }
@@ -118,16 +193,30 @@ impl<'c> Growth<'c> {
         }
     }
 
+    /// The number of written keys and deleted ranges.
+    fn changes(&self) -> usize {
+        self.keys.len() + self.removed.len()
+    }
+
+    /// Returns the new usage of a written key, and its old usage unless a deleted range accounts for that.
+    fn at_key(&self, key: &Bytes, value_bytes: Option<usize>, store: &Store) -> (Usage, Usage) {
+        let new = value_bytes.map_or_else(Usage::default, |bytes| Usage::for_pair(key, bytes));
+        match store.get(key) {
+            Some(stored) if !contains(&self.removed, key) => {
+                (new, Usage::for_pair(key, stored.value().len()))
+            }
+            _ => (new, Usage::default()),
+        }
+    }
+
     /// Returns the usage that the command adds to these ranges, and the usage that it removes.
     fn within(&self, ranges: &[KeyRange], store: &Store, work: &mut usize) -> (Usage, Usage) {
+        *work += self.changes();
         let (mut added, mut removed) = (Usage::default(), Usage::default());
         for (key, value_bytes) in self.keys.iter().filter(|(key, _)| contains(ranges, key)) {
-            if let Some(value_bytes) = value_bytes {
-                added = added + Usage::for_pair(key, *value_bytes);
-            }
-            if let Some(stored) = store.get(key).filter(|_| !contains(&self.removed, key)) {
-                removed = removed + Usage::for_pair(key, stored.value().len());
-            }
+            let (new, old) = self.at_key(key, *value_bytes, store);
+            added = added + new;
+            removed = removed + old;
         }
         for range in &self.removed {
             let first =
@@ -181,11 +270,52 @@ impl Store {
         if quotas.peek().is_none() {
             return (None, 0);
         }
-        let (growth, mut work) = (growth(), 0);
+        let growth = growth();
+        let totals = OnceCell::new();
+        let mut work = 0;
         let refusal = quotas.find_map(|(role, quota)| {
-            let (resource, limit) = quota.exceeded(self, &growth, &mut work)?;
+            let (resource, limit) = quota.exceeded(self, &growth, &totals, &mut work)?;
             Some(Refusal::OverQuota { role: role.clone(), resource: resource.to_owned(), limit })
         });
         (refusal, work)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::Command;
+
+    #[test]
+    fn running_totals_agree_with_a_pass_over_the_changes() {
+        let keys = ["a", "b", "c", "d", "e"].map(Bytes::from);
+        let mut store = Store::new();
+        for (number, key) in keys.iter().enumerate().skip(1) {
+            let value = Bytes::from(vec![b'v'; 1 << number]);
+            store.apply_command(
+                store.applied().next(),
+                &Command::Set { key: key.clone(), value, if_mod_revision: None },
+            );
+        }
+        let mut ranges = Vec::new();
+        for start in &keys {
+            ranges.extend(
+                (0..=keys.len()).map(|end| KeyRange { start: start.clone(), end: keys.get(end).cloned() }),
+            );
+        }
+        let mut lists = Vec::new();
+        for (number, one) in ranges.iter().enumerate() {
+            lists.extend(ranges[number..].iter().map(|other| joined(vec![one.clone(), other.clone()])));
+        }
+
+        for removed in &lists {
+            let written = BTreeMap::from([(&keys[0], Some(100)), (&keys[2], None), (&keys[3], Some(200))]);
+            let growth = Growth { keys: written, removed: removed.clone(), ..Growth::default() };
+            let totals = RunningTotals::new(&growth, &store);
+            for writable in lists.iter().filter(|list| !list.iter().any(KeyRange::is_empty)) {
+                let expected = growth.within(writable, &store, &mut 0);
+                assert_eq!(totals.within(writable, &store), expected, "{removed:?} in {writable:?}");
+            }
+        }
     }
 }
