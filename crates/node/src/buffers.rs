@@ -28,6 +28,8 @@ pub struct BufferShares {
     pub connections: usize,
     /// The connections that are throttled for a flood. The HTTP library keeps memory for their refused streams.
     pub throttled_connections: usize,
+    /// More connections may be throttled briefly while the process uses less memory than this.
+    pub throttle_ceiling_bytes: u64,
     /// What the HTTP library buffers of one unread response.
     pub send_buffer_bytes: usize,
     /// What the HTTP library reads from a connection at a time.
@@ -96,6 +98,8 @@ impl Limits {
             shortage_bytes: (self.budget.buffer_bytes() as usize / 4).max(largest_write_bytes),
             connections: bytes / (96 * KIB),
             throttled_connections: bytes / (2 * MIB),
+            // Above the program with a full state, and well below any pressure.
+            throttle_ceiling_bytes: self.budget.limit_bytes / 3 * 2,
             send_buffer_bytes: (bytes / 4096).max(16 * KIB),
             // Just below a power of two, at which the library would double its buffer.
             read_bytes: if bytes == usize::MAX { bytes } else { 16 * KIB - 1 },

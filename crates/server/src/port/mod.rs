@@ -164,6 +164,7 @@ impl Port {
                 let shares = front_end.admission().shares();
                 PortUsage {
                     max_read_bytes: shares.read_bytes as u64,
+                    throttle_ceiling_bytes: shares.throttle_ceiling_bytes,
                     ..PortUsage::new(shares.throttled_connections)
                 }
             }

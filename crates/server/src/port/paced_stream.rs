@@ -37,6 +37,11 @@ const TURN_FRAMES: usize = 512;
 /// connections use 1 % of a CPU.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// A connection is closed after this many pauses without a throttle slot, unless it does useful work in between.
+///
+/// 30 give a client that is merely overloaded 3 s to get a response, while flooding connections hold all slots.
+const MAX_SLOTLESS_PAUSES: usize = 30;
+
 /// A connection yields to the others after sending this many bytes. That takes about as long as reading [`TURN_BYTES`].
 const TURN_SENT_BYTES: usize = 256 << 10;
 
@@ -82,7 +87,7 @@ struct Inner<S> {
     /// reading [`CROWDED_TURN_BYTES`] instead of [`TURN_BYTES`].
     is_crowded: bool,
     turn: Turn,
-    pause: Option<(Pin<Box<Sleep>>, OwnedSemaphorePermit)>,
+    pause: Option<(Pin<Box<Sleep>>, Option<OwnedSemaphorePermit>)>,
     authority: AuthorityRepair,
 }
 
@@ -181,16 +186,18 @@ impl<S: AsyncRead + Unpin> AsyncRead for PacedStream<S> {
 }
 
 impl<S> Inner<S> {
-    /// Pauses a flooding connection. Fails, which closes the connection, if too many others are paused.
+    /// Pauses a flooding connection. Fails, which closes the connection, if it gets no slot and may not pause
+    /// without one.
     fn throttle(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Some((pause, _)) = &mut self.pause {
             ready!(pause.as_mut().poll(context));
             self.pause = None;
         }
         if self.usage.is_flooding(FLOOD_FRAMES, TURN_FRAMES) {
-            let Ok(slot) = Arc::clone(&self.usage.port.throttle_slots).try_acquire_owned() else {
+            let slot = Arc::clone(&self.usage.port.throttle_slots).try_acquire_owned().ok();
+            if slot.is_none() && !self.usage.admit_slotless_pause(MAX_SLOTLESS_PAUSES) {
                 return Poll::Ready(Err(io::Error::other("too many connections are flooding the port")));
-            };
+            }
             let (pause, _) = self.pause.insert((Box::pin(sleep(PAUSE)), slot));
             ready!(pause.as_mut().poll(context));
         }
@@ -334,8 +341,24 @@ mod tests {
         assert_eq!(gathered.write(&vec![0; 1 << 20]).await.unwrap(), MAX_UNSENT_BYTES);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_without_a_throttle_slot_is_closed_only_if_it_keeps_flooding() {
+        let (mut client, server) = duplex(16);
+        let port = PortUsage { throttle_ceiling_bytes: u64::MAX, ..PortUsage::new(0) };
+        let usage = Arc::new(ConnectionUsage::new(None, Arc::default(), Arc::new(port)));
+        let mut stream = PacedStream::new(server, Arc::clone(&usage));
+        client.write_all(b"xyz").await.unwrap();
+        for _ in 0..2 {
+            usage.reset_flood_counter();
+            usage.count_frames(FLOOD_FRAMES + MAX_SLOTLESS_PAUSES * TURN_FRAMES);
+            stream.read_u8().await.unwrap();
+        }
+        usage.count_frames(1);
+        stream.read_u8().await.unwrap_err();
+    }
+
     #[tokio::test]
-    async fn a_flooding_connection_is_closed_if_no_more_can_be_throttled() {
+    async fn a_flooding_connection_is_closed_at_once_without_a_throttle_slot_or_spare_memory() {
         let (mut client, server) = duplex(16);
         let usage = Arc::new(ConnectionUsage::new(None, Arc::default(), Arc::new(PortUsage::new(0))));
         let mut stream = PacedStream::new(server, Arc::clone(&usage));

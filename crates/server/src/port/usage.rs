@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use futures_util::task::AtomicWaker;
 use lograft_actor::rate_limited_log::RateLimitedLog;
+use lograft_os::process::anonymous_bytes;
 use lograft_service::Reservation;
 use tokio::sync::Semaphore;
 use tracing::warn;
@@ -16,8 +17,10 @@ use tracing::warn;
 pub(super) struct PortUsage {
     /// The streams whose task has not run yet.
     pub(super) unstarted: AtomicUsize,
-    /// One permit for each connection that may be throttled at a time. A series of refusals counts as a flood.
+    /// One permit for each connection that may be throttled indefinitely. A series of refusals counts as a flood.
     pub(super) throttle_slots: Arc<Semaphore>,
+    /// A connection is throttled without a slot only while the process uses less memory than this.
+    pub(super) throttle_ceiling_bytes: u64,
     /// The size limit of one read. The HTTP library grows a connection's buffer whenever a read fills it.
     pub(super) max_read_bytes: u64,
 }
@@ -27,6 +30,7 @@ impl PortUsage {
         Self {
             unstarted: AtomicUsize::new(0),
             throttle_slots: Arc::new(Semaphore::new(max_throttled)),
+            throttle_ceiling_bytes: 0,
             max_read_bytes: u64::MAX,
         }
     }
@@ -49,6 +53,8 @@ pub(crate) struct ConnectionUsage {
     begun: AtomicUsize,
     /// The HTTP/2 frames received since the connection last did useful work, such as delivering a request body.
     idle_frames: AtomicUsize,
+    /// The pauses without a throttle slot since the connection last did useful work.
+    slotless_pauses: AtomicUsize,
     /// The responses of all requests.
     pub(super) unread: UnreadBytes,
     /// The request that began last.
@@ -117,6 +123,14 @@ impl ConnectionUsage {
     /// Resets the flood counter after the connection did useful work.
     pub(super) fn reset_flood_counter(&self) {
         self.idle_frames.store(0, Ordering::Relaxed);
+        self.slotless_pauses.store(0, Ordering::Relaxed);
+    }
+
+    /// Counts a pause without a throttle slot. Returns whether it is within `limit`, and memory is plentiful.
+    pub(super) fn admit_slotless_pause(&self, limit: usize) -> bool {
+        let earlier = self.slotless_pauses.fetch_add(1, Ordering::Relaxed);
+        // Refused requests do not reach the actor, so its measurement may be a second old. A failed one yields 0.
+        earlier < limit && (1..self.port.throttle_ceiling_bytes).contains(&anonymous_bytes())
     }
 
     /// Whether the connection must be throttled, because more than `limit` HTTP/2 frames have arrived since its flood
