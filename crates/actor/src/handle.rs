@@ -408,7 +408,10 @@ impl NodeHandle {
     }
 
     fn overloaded_requests(&self) -> RequestError {
-        RequestError::Overloaded { what: "max-pending-requests", limit: self.limits.max_pending_requests }
+        RequestError::Overloaded {
+            what: self.limits.pending_requests_name(),
+            limit: self.limits.max_pending_requests,
+        }
     }
 
     fn timeout_ms(&self, asked: Option<Duration>) -> u64 {

@@ -5,8 +5,13 @@
 //!
 //! Each share has a floor, so that one request, response or entry of the largest size always passes.
 
+use lograft_kv::MAX_LARGE_RETURNED_BYTES;
+
 use crate::budget::{Budget, MAX_BUFFER_BYTES};
 use crate::limits::{KIB, Limits, MIB};
+
+/// What errors call the memory for requests if the budget limits it, and not a flag.
+pub const REQUEST_SHARE_NAME: &str = "the share of the node's memory limit for requests";
 
 /// Ceilings on buffers, which apply in addition to their own limits. Those of memory pools are for one user: all users
 /// together get a third more.
@@ -46,8 +51,7 @@ impl Limits {
     pub fn within(self, budget: Budget) -> Self {
         let bytes = divisible_bytes(budget);
         let pending_bytes = self.pending_share_bytes(budget);
-        // A user's keep-alives alone may take 512.
-        let pending_requests = (bytes / (64 * KIB)).max(1024);
+        let pending_requests = pending_requests_share(budget);
         let inflight_bytes = (bytes / 32).max(self.max_append_bytes);
         // A segment bounds the entries that wait for the log thread, and the dirty pages, which a cgroup counts.
         let segment_bytes = 1_u64 << (bytes / 8).max(4 * MIB).ilog2();
@@ -70,7 +74,29 @@ impl Limits {
         if self.max_pending_bytes < self.pending_share_bytes(self.budget) {
             "max-pending-bytes"
         } else {
-            "the share of the node's memory limit for requests"
+            REQUEST_SHARE_NAME
+        }
+    }
+
+    /// What errors call `max_pending_requests`. They name the flag only if raising it would help.
+    pub fn pending_requests_name(&self) -> &'static str {
+        if self.max_pending_requests < pending_requests_share(self.budget) {
+            "max-pending-requests"
+        } else {
+            "the number of pending requests that the node's memory limit allows"
+        }
+    }
+
+    /// What errors say about the source of [`Self::max_large_result_bytes`].
+    pub fn large_result_source(&self) -> &'static str {
+        let bytes = self.max_large_result_bytes();
+        let raised = Self { max_pending_bytes: self.pending_share_bytes(self.budget), ..*self };
+        if bytes == MAX_LARGE_RETURNED_BYTES {
+            "a fixed limit"
+        } else if bytes < raised.max_large_result_bytes() {
+            "see --max-pending-bytes"
+        } else {
+            "the most that the node's memory limit allows"
         }
     }
 
@@ -109,6 +135,11 @@ impl Limits {
     }
 }
 
+fn pending_requests_share(budget: Budget) -> usize {
+    // A user's keep-alives alone may take 512.
+    (divisible_bytes(budget) / (64 * KIB)).max(1024)
+}
+
 /// The memory to divide. A full budget lowers nothing, so that flags can put a large machine to use.
 #[inline]
 fn divisible_bytes(budget: Budget) -> usize {
@@ -122,6 +153,23 @@ fn divisible_bytes(budget: Budget) -> usize {
 mod tests {
     use super::*;
     use crate::limits::ETCD_MAX_WATCHES;
+
+    #[test]
+    fn errors_name_a_flag_only_if_raising_it_helps() {
+        let budget = Budget { limit_bytes: 256 << 20, ..Budget::default() };
+        let low = Limits { max_pending_requests: 8, max_pending_bytes: 4 * MIB, ..Limits::default() };
+        for limits in [Limits::default(), low.within(budget)] {
+            assert_eq!(limits.pending_requests_name(), "max-pending-requests");
+            assert_eq!(limits.large_result_source(), "see --max-pending-bytes");
+        }
+
+        let capped = Limits::default().within(budget);
+        assert!(capped.pending_requests_name().contains("memory limit"));
+        assert!(capped.large_result_source().contains("memory limit"));
+
+        let high = Limits { max_pending_bytes: 512 * MIB, ..Limits::default() };
+        assert_eq!(high.large_result_source(), "a fixed limit");
+    }
 
     #[test]
     fn only_a_small_budget_lowers_the_limits() {

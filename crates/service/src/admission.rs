@@ -32,7 +32,7 @@ use lograft_actor::metrics::Metrics;
 use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
 use lograft_kv::MAX_TOUCHED_KEYS;
 use lograft_node::RequestError;
-use lograft_node::buffers::BufferShares;
+use lograft_node::buffers::{BufferShares, REQUEST_SHARE_NAME};
 use lograft_node::limits::{KIB, Limits, MIB};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
@@ -296,6 +296,18 @@ impl Admission {
     fn exhausted(&self) -> Error {
         Error::overloaded(self.pending_bytes_name, self.max_pending_bytes)
     }
+
+    fn requests_exhausted(&self) -> Error {
+        // The budget can cap this pool even if it does not cap the flag.
+        if self.request_pool_bytes == self.shares.request_bytes {
+            return Error::overloaded(REQUEST_SHARE_NAME, self.request_pool_bytes);
+        }
+        self.exhausted()
+    }
+
+    fn anonymous_exhausted(&self) -> Error {
+        Error::overloaded("the memory limit for unauthenticated requests", self.anonymous_pool_bytes)
+    }
 }
 
 impl Connection {
@@ -363,13 +375,7 @@ impl Connection {
         let (admission, tenant) = (&self.admission, account.tenant);
         let pools = admission.pools(account);
         if account.is_anonymous {
-            let exhausted = || {
-                Error::overloaded(
-                    "the memory limit for unauthenticated requests",
-                    admission.anonymous_pool_bytes,
-                )
-            };
-            return pools.anonymous.take(tenant, bytes).ok_or_else(exhausted);
+            return pools.anonymous.take(tenant, bytes).ok_or_else(|| admission.anonymous_exhausted());
         }
         if account.is_stream() {
             let exhausted = || Error::overloaded("the stream memory limit", admission.stream_pool_bytes);
@@ -381,7 +387,10 @@ impl Connection {
             calls if calls <= MAX_EXECUTING => HEADROOM_BYTES.min(admission.shares.headroom_bytes),
             _ => admission.request_pool_bytes / 4 * 3,
         };
-        pools.requests.take_leaving(tenant, bytes, headroom_bytes).ok_or_else(|| admission.exhausted())
+        pools
+            .requests
+            .take_leaving(tenant, bytes, headroom_bytes)
+            .ok_or_else(|| admission.requests_exhausted())
     }
 }
 
@@ -553,7 +562,13 @@ impl Reservation {
         };
         // Boxed to keep the enclosing future small, because most responses never reach this point.
         let permit = Box::pin(timeout_at(deadline, permit)).await;
-        permit.ok().flatten().ok_or_else(|| connection.admission.exhausted())
+        permit.ok().flatten().ok_or_else(|| {
+            if self.0.account.is_anonymous {
+                connection.admission.anonymous_exhausted()
+            } else {
+                connection.admission.exhausted()
+            }
+        })
     }
 
     /// Whether `permit` is enough for a response of `bytes`.

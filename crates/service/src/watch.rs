@@ -412,7 +412,8 @@ impl From<FeedError> for Error {
         match error {
             FeedError::Full => Self::new(
                 Reason::TooManyWatches,
-                "too many watches: cancel a watch, use another node, or raise --max-watches or the memory limit",
+                "too many watches: cancel a watch, use another node, or raise --max-watches (a memory limit \
+                 below 4 GiB caps it)",
             ),
             FeedError::Closed => Self::new(
                 Reason::ShuttingDown,

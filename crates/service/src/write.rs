@@ -69,8 +69,9 @@ impl Service {
         let command = self.0.authorizer.authorize_write(context, large).await?;
         let reply = self.submit(context, &command).await?;
         if matches!(reply.value, Effect::Refused(Refusal::TooLarge)) {
+            let source = self.limits().large_result_source();
             let message = format!(
-                "the write could return more than {max_bytes} bytes (see --max-pending-bytes), or would scan \
+                "the write could return more than {max_bytes} bytes ({source}), or would scan \
                  the same keys too often: process fewer keys at a time"
             );
             return Err(Error::new(Reason::TxnTooLarge, message).not_applied());

@@ -15,6 +15,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::Audience;
+
 use lograft_actor::tenants::network;
 use lograft_service::{Error, Reason};
 
@@ -171,9 +173,14 @@ impl ConnectionSlots {
         }
         match Arc::clone(&self.turned_away).try_acquire_owned() {
             Ok(permit) => {
+                let source = if audience == Audience::Peers.as_str() {
+                    "no flag raises it"
+                } else {
+                    "--max-connections, capped by its memory limit and file descriptors"
+                };
                 let message = format!(
                     "not applied: this node is at its limit of {limit} connections from {audience} \
-                     (--max-connections): use another node, or try again later"
+                     ({source}): use another node, or try again later"
                 );
                 SlotResult::TurnedAway(permit, Error::rejected(Reason::TooManyConnections, message))
             }

@@ -61,3 +61,11 @@ async fn large_bodies_leave_memory_for_small_requests() {
     assert!(refusal.to_string().contains("memory limit"), "{refusal}");
     fixture.service.receive(&fixture.context("").await, 10_000).unwrap();
 }
+
+#[tokio::test]
+async fn a_request_pool_that_the_budget_caps_does_not_name_the_flag() {
+    let fixture = smallest_node(Limits { max_pending_bytes: 4 << 20, ..Limits::default() }).await;
+    let context = fixture.context("").await;
+    let error = context.reservation().reserve_queued(64 << 20).unwrap_err();
+    assert!(error.to_string().contains("the node's memory limit"), "{error}");
+}
