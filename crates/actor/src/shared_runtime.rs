@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use tokio::runtime::{Handle, Runtime};
 
-use crate::tasks::spawn;
+use crate::tasks::{shut_down, spawn};
 
 /// A runtime that starts on demand. It ends once the runtime of the task that started it has ended, and nobody holds
 /// its [`RuntimeGuard`]. The next use starts it again.
@@ -59,16 +59,35 @@ impl Drop for RuntimeGuard {
     fn drop(&mut self) {
         // A task drops the last guard, and must not block.
         if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
+            shut_down(runtime);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use lograft_os::threads;
     use tokio::runtime::Builder;
 
     use super::*;
+
+    #[test]
+    fn the_scope_of_the_last_user_waits_for_the_threads() {
+        static STOPPED: AtomicUsize = AtomicUsize::new(0);
+        let shared = SharedRuntime::new(|| {
+            let count = || {
+                STOPPED.fetch_add(1, Ordering::SeqCst);
+            };
+            Builder::new_multi_thread().worker_threads(4).on_thread_stop(count).build()
+        });
+        threads::scope(|| {
+            let node = Builder::new_current_thread().build().unwrap();
+            node.block_on(async { drop(shared.acquire().unwrap()) });
+        });
+        assert_eq!(STOPPED.load(Ordering::SeqCst), 4);
+    }
 
     #[test]
     fn a_shared_runtime_ends_with_its_last_user_and_starts_again() {

@@ -8,12 +8,23 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use lograft_os::host::is_simulated;
 use lograft_os::threads;
+use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::task::{JoinError, JoinHandle};
 
 /// Spawns a boxed task on the current runtime.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     tokio::spawn(task.boxed())
+}
+
+/// Shuts a runtime down without blocking, so a task may call it. The caller's [`threads::scope`], if any, waits until
+/// the runtime's threads have been joined.
+pub fn shut_down(runtime: Runtime) {
+    if threads::Scope::current().is_some() {
+        threads::spawn("lograft-join", move || drop(runtime));
+    } else {
+        runtime.shutdown_background();
+    }
 }
 
 /// Runs `work` on a thread that may block. If it panics, so does the caller.

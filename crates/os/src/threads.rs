@@ -10,6 +10,7 @@
 use std::cell::RefCell;
 use std::convert::Infallible;
 use std::sync::mpsc::{RecvError, RecvTimeoutError, TryRecvError};
+use std::sync::{Arc, Weak};
 #[cfg(not(schedules))]
 pub use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, mpsc};
 #[cfg(not(schedules))]
@@ -46,18 +47,34 @@ impl Thread {
 
 std::thread_local! {
     /// Keeps the [`scope`] of this thread waiting, until the thread exits.
-    static SCOPE: RefCell<Option<std::sync::mpsc::Sender<Infallible>>> = const { RefCell::new(None) };
+    static SCOPE: RefCell<Option<Arc<std::sync::mpsc::Sender<Infallible>>>> = const { RefCell::new(None) };
 }
 
 /// Runs `work`, and then waits for the threads that it has started with [`spawn`], and for those that they have started.
 pub fn scope<T>(work: impl FnOnce() -> T) -> T {
     let (running, ended) = std::sync::mpsc::channel();
-    let outer = SCOPE.replace(Some(running));
+    let outer = SCOPE.replace(Some(Arc::new(running)));
     let result = work();
     SCOPE.set(outer);
     // The channel carries no messages, and closes with its last sender.
     let _ = ended.recv();
     result
+}
+
+/// Refers to a [`scope`], for threads that [`spawn`] does not start. It does not keep the scope waiting.
+#[derive(Debug)]
+pub struct Scope(Weak<std::sync::mpsc::Sender<Infallible>>);
+
+impl Scope {
+    /// Returns the scope of the calling thread, if it has one.
+    pub fn current() -> Option<Self> {
+        SCOPE.with_borrow(|scope| scope.as_ref().map(Arc::downgrade)).map(Self)
+    }
+
+    /// Makes the scope wait for the calling thread, and for the threads that it starts.
+    pub fn enter(&self) {
+        SCOPE.set(self.0.upgrade());
+    }
 }
 
 /// Starts a thread.

@@ -8,8 +8,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
-use lograft_actor::tasks::done;
+use lograft_actor::tasks::{done, shut_down};
 use lograft_os::process::descriptor_limit;
+use lograft_os::threads::Scope;
 use lograft_storage::etcd_layout::Database;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{Mutex, watch};
@@ -230,7 +231,7 @@ impl Ports {
 impl Drop for Ports {
     fn drop(&mut self) {
         if let Some(runtime) = self.client_runtime.take() {
-            runtime.shutdown_background();
+            shut_down(runtime);
         }
     }
 }
@@ -275,6 +276,10 @@ fn client_runtime(threads: Option<usize>) -> Option<Runtime> {
     (threads > 0).then(|| {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         runtime.worker_threads(threads).thread_name("lograft-clients").enable_all();
+        // A request may start a thread, or be the last user of a shared runtime.
+        if let Some(scope) = Scope::current() {
+            runtime.on_thread_start(move || scope.enter());
+        }
         runtime.build().expect("failed to start the client runtime")
     })
 }
