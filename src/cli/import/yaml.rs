@@ -30,25 +30,35 @@ pub(super) fn detect(text: &str) -> bool {
 
 /// Reads the selected document, or the only one. Empty documents do not count.
 pub(super) fn parse(text: &str, selected: Option<NonZeroUsize>) -> Result<Node, Invalid> {
-    let mut reader =
-        Reader { parser: Parser::new_from_str(text), line: 1, anchors: BTreeMap::new(), copied_bytes: 0 };
+    let mut reader = Reader {
+        parser: Parser::new_from_str(text),
+        line: 1,
+        anchors: BTreeMap::new(),
+        copied_bytes: 0,
+        refusal: None,
+    };
     let mut documents = Vec::new();
     while let Some(document) = reader.node(0)? {
-        if !matches!(document, Node::Null) {
-            documents.push(document);
+        if let Some(refusal) = reader.refusal.take() {
+            // The parser accepts an alias to an earlier document, which would bypass the refusal.
+            reader.anchors.clear();
+            documents.push((describe(&document), Err(refusal)));
+        } else if !matches!(document, Node::Null) {
+            documents.push((describe(&document), Ok(document)));
         }
     }
 
     let problem = match selected.map(NonZeroUsize::get) {
-        None if documents.len() <= 1 => return Ok(documents.pop().unwrap_or(Node::Map(Vec::new()))),
-        Some(number) if number <= documents.len() => return Ok(documents.swap_remove(number - 1)),
+        None if documents.is_empty() => return Ok(Node::Map(Vec::new())),
+        None if documents.len() == 1 => return documents.swap_remove(0).1,
+        Some(number) if number <= documents.len() => return documents.swap_remove(number - 1).1,
         Some(_) if documents.is_empty() => return Err(Invalid::new("it has no documents")),
         Some(number) => format!("it has no document {number}"),
         None => "it has several documents".to_owned(),
     };
     let mut choices = Vec::new();
-    for (index, document) in documents.iter().enumerate().take(MAX_LISTED_DOCUMENTS) {
-        choices.push(format!("{} ({})", index + 1, describe(document)));
+    for (index, (description, _)) in documents.iter().enumerate().take(MAX_LISTED_DOCUMENTS) {
+        choices.push(format!("{} ({description})", index + 1));
     }
     if documents.len() > MAX_LISTED_DOCUMENTS {
         choices.push(format!("and {} more", documents.len() - MAX_LISTED_DOCUMENTS));
@@ -84,6 +94,8 @@ struct Reader<'a> {
     line: usize,
     anchors: BTreeMap<usize, Node>,
     copied_bytes: usize,
+    /// The first reason why the current document cannot be imported. It matters only if that document is selected.
+    refusal: Option<Invalid>,
 }
 
 impl Reader<'_> {
@@ -92,33 +104,35 @@ impl Reader<'_> {
         let (event, marker) =
             self.parser.next_token().map_err(|error| Invalid::at(error.marker().line(), error.info()))?;
         self.line = marker.line();
+        if matches!(
+            event,
+            Event::Scalar(.., Some(_)) | Event::SequenceStart(_, Some(_)) | Event::MappingStart(_, Some(_))
+        ) {
+            self.refuse(self.line, "a tag cannot be stored");
+        }
         let (node, anchor) = match event {
             _ if depth > MAX_DEPTH => return Err(self.invalid("it is nested too deeply")),
             Event::Nothing | Event::StreamStart | Event::DocumentStart | Event::DocumentEnd => {
                 return self.node(depth);
             }
             Event::StreamEnd | Event::SequenceEnd | Event::MappingEnd => return Ok(None),
-            Event::Scalar(.., Some(_))
-            | Event::SequenceStart(_, Some(_))
-            | Event::MappingStart(_, Some(_)) => return Err(self.invalid("a tag cannot be stored")),
             Event::Alias(anchor) => {
-                let node = self
-                    .anchors
-                    .get(&anchor)
-                    .cloned()
-                    .ok_or_else(|| self.invalid("an alias contains itself"))?;
+                let Some(node) = self.anchors.get(&anchor).cloned() else {
+                    self.refuse(self.line, "an alias contains itself, or refers to another document");
+                    return Ok(Some(Node::Null));
+                };
                 self.charge(&node, depth)?;
                 (node, 0)
             }
-            Event::Scalar(text, TScalarStyle::Plain, anchor, None) => (plain(text), anchor),
-            Event::Scalar(text, _, anchor, None) => (Node::Text(text), anchor),
-            Event::SequenceStart(anchor, None) => (
+            Event::Scalar(text, TScalarStyle::Plain, anchor, _) => (plain(text), anchor),
+            Event::Scalar(text, _, anchor, _) => (Node::Text(text), anchor),
+            Event::SequenceStart(anchor, _) => (
                 Node::List(
                     std::iter::from_fn(|| self.node(depth + 1).transpose()).collect::<Result<_, _>>()?,
                 ),
                 anchor,
             ),
-            Event::MappingStart(anchor, None) => (Node::Map(self.members(depth + 1)?), anchor),
+            Event::MappingStart(anchor, _) => (Node::Map(self.members(depth + 1)?), anchor),
         };
         if anchor > 0 {
             self.charge(&node, depth)?;
@@ -136,13 +150,14 @@ impl Reader<'_> {
                     merged.extend(if let Node::List(items) = value { items } else { vec![value] })
                 }
                 Node::Text(name) | Node::Literal(name) => members.push(Member { name, line, value }),
-                Node::Null | Node::List(_) | Node::Map(_) => {
-                    return Err(Invalid::at(line, "a name must be text"));
-                }
+                Node::Null | Node::List(_) | Node::Map(_) => self.refuse(line, "a name must be text"),
             }
         }
         for defaults in merged {
-            let Node::Map(mut defaults) = defaults else { return Err(self.invalid("<< needs a mapping")) };
+            let Node::Map(mut defaults) = defaults else {
+                self.refuse(self.line, "<< needs a mapping");
+                continue;
+            };
             defaults.retain(|default| members.iter().all(|member| member.name != default.name));
             members.append(&mut defaults);
         }
@@ -167,6 +182,12 @@ impl Reader<'_> {
             }
         }
         Ok(())
+    }
+
+    fn refuse(&mut self, line: usize, why: &str) {
+        if self.refusal.is_none() {
+            self.refusal = Some(Invalid::at(line, why));
+        }
     }
 
     fn invalid(&self, why: &str) -> Invalid {

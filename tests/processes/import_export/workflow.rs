@@ -188,6 +188,17 @@ async fn one_of_several_documents_is_selected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_selected_document_must_be_storable() {
+    let store = Store::start(&[]).await;
+    let file = "a: &a !vault x\n---\nb: 1\n---\nc: *a\n---\nd: !set {[1]: x, <<: 1}\n";
+    store.fails("import -", file, INVALID_INPUT, "several documents");
+    store.fails("import - --document 1", file, INVALID_INPUT, "line 1: a tag");
+    store.fails("import - --document 3", file, INVALID_INPUT, "another document");
+    store.ok("import - --document 2", file);
+    assert_eq!(store.pairs("").await, pairs(&[("b", "1")]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_become_indexed_keys_and_come_back() {
     let store = Store::start(&[]).await;
     let file = json!({
