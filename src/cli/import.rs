@@ -9,6 +9,7 @@ mod exclude;
 mod file;
 mod json;
 pub(super) mod nested;
+mod parents;
 mod plan;
 mod render;
 mod yaml;
@@ -246,6 +247,9 @@ impl Job<'_> {
         let flag = if is_import { "--prune" } else { "--delete" };
         if plan.kept_leased > 0 {
             print_stderr(&format!("{flag} keeps {} with a lease", count_keys(plan.kept_leased)));
+        }
+        if contents.is_nested {
+            parents::warn(&self.client, contents, &plan).await;
         }
         let shows_plan = self.dry_run || !is_import && format != Format::Json;
         if shows_plan {

@@ -68,6 +68,8 @@ pub(super) struct Contents {
     pub(super) leased: BTreeSet<Bytes>,
     /// How many records lose their Consul flags.
     pub(super) flagged: usize,
+    /// Whether the file is YAML or nested JSON.
+    pub(super) is_nested: bool,
     /// Whether to accept nested values that an export would write differently.
     pub(super) is_lossy: bool,
     /// Whether a nested list becomes a folder, and not one key.
@@ -214,7 +216,8 @@ impl Contents {
         if self.document.is_some() && format != ImportFormat::Yaml {
             return Err(Invalid::new("--document needs --format yaml"));
         }
-        if self.indexes_lists && !matches!(format, ImportFormat::Yaml | ImportFormat::NestedJson) {
+        self.is_nested = matches!(format, ImportFormat::Yaml | ImportFormat::NestedJson);
+        if self.indexes_lists && !self.is_nested {
             return Err(Invalid::new("--indexed-lists needs --format yaml or nested-json"));
         }
         match format {

@@ -14,7 +14,7 @@ use super::quote_key;
 use crate::cli::exit::Failure;
 
 /// Up to this many keys are read one by one, because their common prefix may cover far more keys.
-const FEW_KEYS: usize = 128;
+pub(super) const FEW_KEYS: usize = 128;
 
 /// How many single keys are read concurrently.
 const CONCURRENT_READS: usize = 32;

@@ -218,6 +218,27 @@ async fn lists_become_indexed_keys_and_come_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_import_warns_of_a_key_that_is_also_a_folder() {
+    let store = Store::start(&[]).await;
+    for (flags, warns) in [
+        ("", false),
+        ("--indexed-lists --dry-run", true),
+        ("--indexed-lists --prune", false),
+        ("", true),
+        ("--prune --exclude a/0", true),
+        ("--prune", false),
+    ] {
+        let line = format!("import - --prefix t/ --yes {flags}");
+        let (code, _, errors) = finish(store.spawn(&line, "a: [x]\na-b: 1\nab: 1"));
+        assert_eq!(code, 0, "{line}: {errors}");
+        for message in ["t/a is both a key and a folder of t/a/0", "lograft del"] {
+            assert_eq!(errors.contains(message), warns, "{line}: {errors}");
+        }
+    }
+    store.ok("export t/ --format yaml", "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn excluded_keys_are_not_compared_written_moved_or_pruned() {
     let store = Store::start(&[]).await;
     store.ok("import -", "s: {db: {host: s}, dbx: 1}\np: {db: {host: p, user: p}, own: p}");

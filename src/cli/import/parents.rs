@@ -1,0 +1,75 @@
+//! Finds the keys that an import leaves as the parent of another key, as `a` is of `a/0`. The store allows that, but a
+//! nested export does not.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use lograft_client::Client;
+
+use super::file::Contents;
+use super::plan::{Action, FEW_KEYS, Plan};
+use super::quote_key;
+use crate::cli::exit::print_stderr;
+
+const MAX_LISTED_PARENTS: usize = 20;
+
+/// Warns of each key of the file that has a parent or a child once the plan is applied.
+pub(super) async fn warn(client: &Client, contents: &Contents, plan: &Plan) {
+    let removals = plan.changes.iter().filter(|change| change.action == Action::Remove);
+    let removed: BTreeSet<&[u8]> = removals.map(|change| &change.key[..]).collect();
+    let mut parents: BTreeMap<Vec<u8>, Vec<u8>> =
+        contents.records.keys().filter_map(|key| parent_and_child(contents, key)).collect();
+    for prefix in prefixes(contents) {
+        let mut stored = client.list(prefix).keys_only();
+        // An error must not fail the import, which needs permissions only for its own keys.
+        while let Some(Ok(entry)) = stored.next().await {
+            if !removed.contains(entry.key()) {
+                parents.extend(parent_and_child(contents, entry.key()));
+            }
+        }
+    }
+    if parents.is_empty() {
+        return;
+    }
+
+    for (parent, child) in parents.iter().take(MAX_LISTED_PARENTS) {
+        print_stderr(&format!(
+            "warning: {} is both a key and a folder of {}",
+            quote_key(parent),
+            quote_key(child)
+        ));
+    }
+    if parents.len() > MAX_LISTED_PARENTS {
+        print_stderr(&format!("and {} more", parents.len() - MAX_LISTED_PARENTS));
+    }
+    let prune = if contents.prunes || contents.prefix.is_empty() {
+        ""
+    } else {
+        ", or import with --prune to delete all keys that the file lacks"
+    };
+    print_stderr(&format!(
+        "YAML and nested JSON cannot export that: delete the key or the folder with `lograft del`{prune}"
+    ));
+}
+
+/// The prefixes to list: the file's top-level names if they are few, because its prefix may cover far more keys.
+fn prefixes(contents: &Contents) -> BTreeSet<&[u8]> {
+    let mut names = BTreeSet::new();
+    for key in contents.records.keys() {
+        let end = (contents.prefix.len()..key.len()).find(|at| key[*at] == b'/').unwrap_or(key.len());
+        names.insert(&key[..end]);
+    }
+    if names.len() > FEW_KEYS { BTreeSet::from([&contents.prefix[..]]) } else { names }
+}
+
+/// Pairs `key` with a key of the file that is above or below it.
+fn parent_and_child(contents: &Contents, key: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+    for (at, byte) in key.iter().enumerate() {
+        if *byte == b'/' && contents.records.contains_key(&key[..at]) {
+            return Some((key[..at].to_vec(), key.to_vec()));
+        }
+    }
+    let folder = Bytes::from([key, b"/"].concat());
+    let (next, _) = contents.records.range(folder.clone()..).next()?;
+    next.starts_with(&folder).then(|| (key.to_vec(), next.to_vec()))
+}
