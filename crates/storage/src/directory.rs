@@ -150,9 +150,10 @@ impl Meta {
 /// Why the directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
-    /// Another process holds the directory's lock.
+    /// Another process, or a node in this one, holds the directory's lock.
     #[error(
-        "data directory {path} is in use by another process: stop that process, or use another directory"
+        "data directory {path} is in use by another process, or by a node in this process: stop it, or use \
+         another directory"
     )]
     InUse {
         /// The data directory's path.

@@ -74,7 +74,7 @@ fn a_second_process_is_refused_and_so_is_an_inspection() {
     directory.initialize(meta()).unwrap();
     let second = Directory::open(temporary.path()).unwrap_err();
     assert!(matches!(second, DirectoryError::InUse { .. }));
-    assert!(second.to_string().contains("in use by another process"));
+    assert!(second.to_string().contains("in use by another process, or by a node in this process"));
     let inspection = Directory::open_for_inspection(temporary.path());
     assert!(matches!(inspection, Err(DirectoryError::InUse { .. })));
     drop(directory);
