@@ -12,7 +12,7 @@ use std::thread::{self, JoinHandle};
 use lograft_actor::ActorEnd;
 use lograft_config::ServerConfig;
 use lograft_os::threads;
-use lograft_server::server::{Server, StartError, serve_observed};
+use lograft_server::server::{KeptLock, Server, StartError, serve_observed};
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::Error;
@@ -48,9 +48,12 @@ impl NodeThread {
 
         let builder = thread::Builder::new().name("lograft-node".to_owned()).stack_size(STACK_BYTES);
         let thread = builder.spawn(move || {
-            // No thread may write to the data directory once the application can start the node again.
-            let end =
-                threads::scope(|| catch_unwind(AssertUnwindSafe(|| run(config, &received, report_serving))));
+            // No thread may write to the data directory once another node can lock it.
+            let lock = KeptLock::default();
+            let end = threads::scope(|| {
+                catch_unwind(AssertUnwindSafe(|| run(config, &lock, &received, report_serving)))
+            });
+            drop(lock);
             report_end.send_replace(Some(end.unwrap_or_else(|panic| Err(panic_error(&*panic)))));
         });
         let node = Self { signals, end, thread: Some(thread.map_err(Error::start)?) };
@@ -90,6 +93,7 @@ impl Drop for NodeThread {
 
 fn run(
     config: ServerConfig,
+    lock: &KeptLock,
     signals: &Signals,
     serving: mpsc::Sender<Vec<SocketAddr>>,
 ) -> Result<ActorEnd, Error> {
@@ -98,7 +102,8 @@ fn run(
         // Only the first start is awaited. A repair keeps the addresses.
         let _ = serving.try_send(server.client_addresses().to_vec());
     };
-    let served = serve_observed(config, Box::pin(signals.stop.notified()), Box::new(on_serving));
+    let served =
+        serve_observed(config, Box::pin(signals.stop.notified()), lock.clone(), Box::new(on_serving));
     let end = runtime.block_on(async {
         tokio::select! {
             end = served => end,

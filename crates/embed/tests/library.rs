@@ -1,7 +1,9 @@
 //! The library, as an application uses it.
 
+use lograft_config::{HttpUrl, Layers, ServerConfig};
 use lograft_embed::{Cluster, Error, Node};
-use tokio::sync::RwLock;
+use lograft_server::server::{KeptLock, open_directory, serve_observed};
+use tokio::sync::{RwLock, watch};
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
@@ -49,6 +51,29 @@ async fn a_durable_node_keeps_its_keys_after_a_shutdown_and_after_a_drop() -> Te
 
     let node = builder.start().await?;
     assert_eq!(node.client().count("key/").await?, 2);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_kept_lock_outlives_its_node() -> TestResult {
+    let _shared = PROCESS.read().await;
+    let directory = tempfile::tempdir()?;
+    let mut config = ServerConfig::from_layers(&Layers::load(&[], &|_| None).unwrap()).unwrap();
+    config.data_dir = directory.path().join("data");
+    config.listen_client_urls = vec![HttpUrl::parse("http://127.0.0.1:0").unwrap()];
+    config.listen_peer_urls.clone_from(&config.listen_client_urls);
+    config.notifies_systemd = false;
+
+    let lock = KeptLock::default();
+    let (report_serving, mut serving) = watch::channel(());
+    let stop = Box::pin(async move { serving.changed().await.unwrap() });
+    serve_observed(config.clone(), stop, lock.clone(), Box::new(move |_| report_serving.send_replace(())))
+        .await?;
+
+    let is_locked = || open_directory(&config).is_err_and(|error| error.to_string().contains("in use"));
+    assert!(is_locked());
+    drop(lock);
+    assert!(!is_locked());
     Ok(())
 }
 

@@ -22,6 +22,7 @@ pub(crate) mod format;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -294,7 +295,7 @@ pub enum DirectoryError {
 pub struct Directory {
     path: PathBuf,
     meta: Option<Meta>,
-    _lock: Lock,
+    lock: Arc<Lock>,
 }
 
 impl Directory {
@@ -390,7 +391,12 @@ impl Directory {
     }
 
     fn locked(path: &Path, lock: Lock) -> Result<Self, DirectoryError> {
-        Ok(Self { path: path.to_owned(), meta: read_meta(path)?, _lock: lock })
+        Ok(Self { path: path.to_owned(), meta: read_meta(path)?, lock: Arc::new(lock) })
+    }
+
+    /// Returns a guard that keeps the directory locked, even after this value is dropped.
+    pub fn share_lock(&self) -> Lock {
+        Box::new(Arc::clone(&self.lock))
     }
 
     /// Creates a directory and its missing parents. Each new level is durable on return.

@@ -23,12 +23,13 @@ mod uploads;
 
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, FusedFuture};
 use lograft_node::{HaltReason, HandshakeInfo, NodeConfig};
+use lograft_os::Lock;
 use lograft_raft as raft;
 use lograft_storage::incidents::Incidents;
 use lograft_storage::{Directory, HostOs, Log, LogReader, LogReport, LogThread, MemberState, Meta};
@@ -78,7 +79,18 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// # Errors
 /// Fails like [`Server::start`].
 pub fn serve(config: ServerConfig, stop: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<ActorEnd, StartError>> {
-    serve_observed(config, stop, Box::new(|_| {}))
+    serve_observed(config, stop, KeptLock::default(), Box::new(|_| {}))
+}
+
+/// Keeps a node's data directory locked until the last clone is dropped. The threads of a dropped node may still write,
+/// so a process that outlives its node holds this until they have ended.
+#[derive(Clone, Debug, Default)]
+pub struct KeptLock(Arc<Mutex<Option<Lock>>>);
+
+impl KeptLock {
+    fn set(&self, lock: Option<Lock>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = lock;
+    }
 }
 
 /// Like [`serve`], and calls `on_serving` whenever the node begins to serve: after its start, and after each repair.
@@ -88,6 +100,7 @@ pub fn serve(config: ServerConfig, stop: BoxFuture<'_, ()>) -> BoxFuture<'_, Res
 pub fn serve_observed(
     config: ServerConfig,
     stop: BoxFuture<'_, ()>,
+    lock: KeptLock,
     on_serving: Box<dyn Fn(&Server) + Send>,
 ) -> BoxFuture<'_, Result<ActorEnd, StartError>> {
     Box::pin(async move {
@@ -97,7 +110,7 @@ pub fn serve_observed(
                 systemd::stopping();
             }
         });
-        let mut starting = Server::start(config);
+        let mut starting = Server::start_with_lock(config, lock);
         loop {
             let mut server = tokio::select! {
                 biased;
@@ -145,6 +158,7 @@ pub struct Server {
 struct Process {
     config: ServerConfig,
     lifecycle: Lifecycle,
+    lock: KeptLock,
     audit: Option<Arc<AuditLog>>,
     /// Kept in memory, because a full disk records no incident. `None` at the first start.
     incidents: Option<watch::Receiver<Incidents>>,
@@ -165,25 +179,32 @@ impl Server {
     ///
     /// # Errors
     /// Fails if the data directory, a TLS file, the audit log or a listen address is unusable. Nothing is left running.
-    pub fn start(mut config: ServerConfig) -> BoxFuture<'static, Result<Self, StartError>> {
+    pub fn start(config: ServerConfig) -> BoxFuture<'static, Result<Self, StartError>> {
+        Self::start_with_lock(config, KeptLock::default())
+    }
+
+    fn start_with_lock(
+        mut config: ServerConfig,
+        lock: KeptLock,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
         // Box the future, so that the node's async code is compiled in this crate and not in the calling crate, which
         // is built with less optimisation.
         Box::pin(async {
             budget::fit_limits(&mut config);
             let lifecycle = Lifecycle::new(&config)?;
             let audit = open_audit(&config)?;
-            Self::assemble(Process { config, lifecycle, audit, incidents: None }).await
+            Self::assemble(Process { config, lifecycle, lock, audit, incidents: None }).await
         })
     }
 
     async fn assemble(process: Process) -> Result<Self, StartError> {
-        let Process { mut config, mut lifecycle, audit, incidents } = process;
+        let Process { mut config, mut lifecycle, lock, audit, incidents } = process;
         let tls = lifecycle.tls.clone();
         let mut background = JoinSet::new();
         if let Some(renewal) = tls.keep_fresh() {
             background.spawn(renewal);
         }
-        let directory = members_directory(&mut config, &mut lifecycle).await?;
+        let directory = members_directory(&mut config, &mut lifecycle, &lock).await?;
         // A restart after corruption must keep the members that were added meanwhile.
         config.force_new_cluster = false;
         let incidents = incidents
@@ -292,7 +313,7 @@ impl Server {
             stop_timeout: STOP_TIMEOUT + 2 * silence,
             saving,
             uploads,
-            process: Process { config, lifecycle, audit, incidents: Some(incidents) },
+            process: Process { config, lifecycle, lock, audit, incidents: Some(incidents) },
             directory,
         })
     }
@@ -404,7 +425,10 @@ impl Server {
 async fn members_directory(
     config: &mut ServerConfig,
     lifecycle: &mut Lifecycle,
+    lock: &KeptLock,
 ) -> Result<Directory, StartError> {
+    // A restart after corruption locks the directory anew.
+    lock.set(None);
     if config.force_new_cluster && Directory::is_initialized(&config.data_dir) {
         drop_other_members(config, lifecycle).await?;
     }
@@ -412,6 +436,7 @@ async fn members_directory(
         takeover::take_over(config, lifecycle).await?;
     }
     let directory = open_directory(config)?;
+    lock.set(Some(directory.share_lock()));
     // Probes need the files while the node waits for other members. Until a takeover has ended, the files are etcd's.
     lifecycle.tls.save_generated();
     lifecycle.bind(config).await?;
