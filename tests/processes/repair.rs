@@ -48,8 +48,10 @@ fn forge_entry(node: &Node, value: &str) {
     let directory = Directory::open_for_inspection(&node.data_dir).unwrap();
     let identity = directory.meta().unwrap().identity();
     let mut log = Salvage::read(&RealOs, &node.data_dir, identity).unwrap();
-    for entry in log.entries.values_mut() {
+    let original = log.entries.clone();
+    for mut entry in original.read_after(EntryId::ORIGIN.index).map(Result::unwrap) {
         entry.payload = str::from_utf8(&entry.payload).unwrap().replace(VALUES[1], value).into();
+        log.entries.insert(entry);
     }
     Log::rewrite(&RealOs, &node.data_dir, identity, LogOptions::default(), &log, EntryId::ORIGIN).unwrap();
 }

@@ -220,8 +220,8 @@ impl<O: Os> Repair<O> {
     /// The last entry before the first missing one.
     pub fn last_intact(&self) -> EntryId {
         let mut last = self.base();
-        while let Some(entry) = self.salvage.entries.get(&last.index.next()) {
-            last = entry.id;
+        while let Some(end) = self.salvage.entries.end_of_run(last.index.next()) {
+            last = end;
         }
         last
     }
@@ -229,24 +229,22 @@ impl<O: Os> Repair<O> {
     /// The ranges of the entries that the node needs and lacks, in order.
     pub fn missing(&self) -> impl Iterator<Item = RangeInclusive<LogIndex>> {
         let mut next = self.base().index.next();
-        let intact = self.salvage.entries.range(next..).map(|(index, _)| *index);
+        let intact = self.salvage.entries.present_from(next).map(RangeInclusive::into_inner);
         let end = self.salvage.summary.last_index.next();
-        intact.chain([end]).filter_map(move |index| {
-            let gap = next..=index.prev()?;
-            next = index.next();
+        intact.chain([(end, end)]).filter_map(move |(first, last)| {
+            let gap = next..=first.prev()?;
+            next = last.next();
             if gap.is_empty() { None } else { Some(gap) }
         })
     }
 
     /// The last configuration before `index` that is intact.
     fn membership_before(&self, index: LogIndex) -> Option<Membership> {
-        for (_, entry) in self.salvage.entries.range(..index).rev() {
+        for entry in self.salvage.entries.configurations_before(index) {
             if entry.id.index <= self.base().index {
                 break;
             }
-            if entry.kind == EntryKind::Configuration
-                && let Ok(membership) = Membership::decode(&entry.payload)
-            {
+            if let Ok(membership) = Membership::decode(&entry.payload) {
                 return Some(membership);
             }
         }
@@ -299,12 +297,13 @@ impl<O: Os> Repair<O> {
         let first = *range.start();
         let mut entries = Vec::new();
         let mut size_bytes = 0;
-        for (_, entry) in self.salvage.entries.range(range) {
-            size_bytes += crate::cache::weight(entry);
+        // An entry that is no longer intact is left out, like any other lost one.
+        for entry in self.salvage.entries.read(range).flatten() {
+            size_bytes += crate::cache::weight(&entry);
             if size_bytes > MAX_OFFER_BYTES && !entries.is_empty() {
                 break;
             }
-            entries.push(entry.clone());
+            entries.push(entry);
         }
 
         // After a divergence, the snapshot may hold the wrong state.
@@ -345,8 +344,11 @@ impl<O: Os> Repair<O> {
     fn fill(&mut self, copy: &Entry) {
         let summary = &self.salvage.summary;
         let contradicts = summary.id_at(copy.id.index).is_some_and(|own| own != copy.id);
-        if copy.id.index <= summary.last_index && !contradicts {
-            self.salvage.entries.entry(copy.id.index).or_insert_with(|| copy.clone());
+        if copy.id.index <= summary.last_index
+            && !contradicts
+            && !self.salvage.entries.contains(copy.id.index)
+        {
+            self.salvage.entries.insert(copy.clone());
         }
     }
 
@@ -395,10 +397,9 @@ impl<O: Os> Repair<O> {
             None => Store::default(),
         };
         let mut applied = self.base();
-        while applied.index < last {
-            let Some(Entry { id, kind, payload }) = self.salvage.entries.get(&applied.index.next()) else {
-                break;
-            };
+        let last = last.min(self.last_intact().index);
+        for entry in self.salvage.entries.read(applied.index.next()..=last) {
+            let Entry { id, kind, payload } = &entry?;
             match kind {
                 EntryKind::Normal => {
                     if let Err(error) = store.apply(id.index, payload) {
@@ -431,7 +432,8 @@ impl<O: Os> Repair<O> {
         }
 
         let log_start = self.log_start();
-        let kept = self.salvage.entries.range(log_start.index.next()..).count() as u64;
+        let present = self.salvage.entries.present_from(log_start.index.next());
+        let kept: u64 = present.map(|range| range.end().get() - range.start().get() + 1).sum();
         assert_eq!(
             log_start.index.get() + kept,
             self.salvage.summary.last_index.max(self.base().index).get(),
@@ -445,7 +447,7 @@ impl<O: Os> Repair<O> {
     fn discard_diverged(&mut self, IndexedHash { index, hash }: IndexedHash) -> Result<bool, RepairError> {
         // A snapshot after the index has come from a peer. What it covers cannot be checked, and is not needed.
         if self.base().index > index {
-            self.salvage.entries.retain(|held, _| *held > index);
+            self.salvage.entries.remove_through(index);
             return Ok(true);
         }
         let (store, _) = self.replay(index)?;
@@ -454,7 +456,7 @@ impl<O: Os> Repair<O> {
         }
 
         warn!(%index, "this node's files do not produce the majority's state; fetching it from a peer");
-        self.salvage.entries.retain(|held, _| *held > index);
+        self.salvage.entries.remove_through(index);
         self.quarantine_snapshots(LogIndex::ZERO)?;
         Ok(false)
     }
@@ -462,7 +464,7 @@ impl<O: Os> Repair<O> {
     /// Where the new log begins. It keeps the intact entries before the snapshot, for slow peers and the older snapshot.
     fn log_start(&self) -> EntryId {
         let mut log_start = self.base();
-        while self.salvage.entries.contains_key(&log_start.index) {
+        while self.salvage.entries.contains(log_start.index) {
             let before = log_start.index.prev().and_then(|index| self.salvage.summary.id_at(index));
             let Some(before) = before else { break };
             log_start = before;

@@ -48,7 +48,7 @@ pub use lograft_os::{HostOs, Os, RealOs};
 pub use reader::LogReader;
 pub use record::{RecordKind, record_size_bytes};
 pub use recovery::Repair;
-pub use salvage::{Ambiguity, Salvage};
+pub use salvage::{Ambiguity, Entries, Salvage};
 pub use segment::{Preparation, PreparedSegment};
 pub use summary::Summary;
 pub use writer::{LogFailure, LogReport, LogThread};

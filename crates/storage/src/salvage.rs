@@ -4,27 +4,31 @@
 //! log, so an entry that was replaced is left out even if the record that replaced it is lost. The summary itself may be
 //! old, so it is first checked against the records after it: see [`mod@reconcile`]. Nothing is changed.
 //!
-//! Caveat: the payloads of a long log stay in mapped files, but each record takes about 200 bytes of memory.
+//! A long log stays in mapped files, and no memory is kept for each record.
+//!
+//! Caveat: a segment with an unreadable sector cannot be mapped, and is copied into memory.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use lograft_os::{Os, PAGE_BYTES, ReadFile, is_unreadable};
-use lograft_types::{Entry, EntryId, Identity, LogIndex};
+use lograft_types::{EntryId, Identity, LogIndex};
 
 use crate::error::LogError;
-use crate::record::{
-    ALIGNMENT, HEADER_BYTES, Record, RecordKind, RecordRead, SegmentStart, decode_hard_state,
-};
+use crate::record::{HEADER_BYTES, Record, RecordKind, SegmentStart, decode_hard_state};
 use crate::recovery::{MAX_COPIED_BYTES, corrupt, segment_ids};
-use crate::segment::{FIRST_RECORD, MAX_SEGMENT_BYTES, SegmentHeader, seed, segment_path};
+use crate::segment::{FIRST_RECORD, MAX_SEGMENT_BYTES, SegmentHeader, segment_path};
 use crate::summary::{Copies, Position, Summary, summary_path};
 
+mod entries;
 mod reconcile;
+mod records;
 
+pub use entries::Entries;
 pub use reconcile::Ambiguity;
 use reconcile::{End, Fact, reconcile};
+use records::Records;
 
 /// What the first segment of a [rewritten](crate::Log::rewrite) log has in place of the previous segment's checksum.
 pub(crate) const REWRITE_CRC: u32 = 0;
@@ -35,7 +39,7 @@ pub struct Salvage {
     /// Covers every term, vote and entry that the log has reported as durable.
     pub summary: Summary,
     /// The intact entries, by index.
-    pub entries: BTreeMap<LogIndex, Entry>,
+    pub entries: Entries,
     /// The most advanced intact entry. After [`Ambiguity::Entries`], it may lie beyond the summary.
     pub newest_intact: EntryId,
     /// The first segment in which durable records are lost.
@@ -92,34 +96,37 @@ impl Salvage {
             read_bytes += bytes.len() as u64;
             segments.insert(id, bytes);
         }
-        let mut records = Vec::new();
-        for (&id, bytes) in &segments {
-            find_records(bytes, &segment_path(dir, id), id, seed(identity, id), &mut records)?;
-        }
+        let records = Records::find(&segments, dir, identity)?;
 
-        let (facts, end) = facts_after(stored.end, &records, &segments);
+        let proven = records_after(stored.end, &records, &segments);
+        let end = proven.clone().last().map_or(stored.end, |(found, _)| found.next());
+        let mut reached = stored.end;
+        let facts = proven.flat_map(|(found, follows_gap)| {
+            reached = found.next();
+            found.facts(follows_gap)
+        });
         let mut summary = stored.clone();
-        let mut ambiguity = reconcile(&mut summary, &facts, classify_end(end, &segments)).err();
+        let mut ambiguity = reconcile(&mut summary, facts, classify_end(end, &segments)).err();
+        // A failing disk may return other records in each pass.
+        if ambiguity.is_none() && reached != end {
+            ambiguity = Some(Ambiguity::End);
+        }
         // If an old summary and an old segment have come back, a log that was in use looks like an unfinished rewrite.
-        let later = records.iter().filter(|found| found.start >= stored.end);
+        let later = records.since(stored.end);
         let mut rewritten = later.skip_while(|found| !found.begins_unfinished_rewrite(&segments));
         if rewritten.any(|found| found.adds_to(&summary)) {
             ambiguity = Some(Ambiguity::Contradiction);
         }
         summary.end = end;
 
-        let mut entries = BTreeMap::new();
-        for Found { start, record, .. } in &records {
-            let id = record.id();
-            if let RecordKind::Entry(kind) = record.kind
-                && summary.id_at(id.index) == Some(id)
-            {
-                let payload = segments[&start.segment].slice_ref(record.payload);
-                entries.insert(id.index, Entry { id, kind, payload });
-            }
+        let mut entries = Entries::default();
+        for file in records.files() {
+            entries.insert_file(file, |id| summary.id_at(id.index) == Some(id));
         }
         let corrupt_segment = first_gap(&records, end).map(|gap| segment_path(dir, gap.segment));
-        let intact = records.iter().filter(|found| matches!(found.record.kind, RecordKind::Entry(_)));
+        let intact = records
+            .since(Position::default())
+            .filter(|found| matches!(found.record.kind, RecordKind::Entry(_)));
         let newest_intact = intact.map(|found| found.record.id()).max_by_key(|id| (id.term, id.index));
         let newest_intact = newest_intact.unwrap_or(EntryId::ORIGIN);
         Ok((Self { summary, entries, newest_intact, corrupt_segment }, ambiguity))
@@ -127,7 +134,7 @@ impl Salvage {
 
     /// Drops the entry at `first`, which must be above 0, and all later ones.
     pub fn truncate(&mut self, first: LogIndex) {
-        self.entries.split_off(&first);
+        self.entries.remove_from(first);
         let summary = &mut self.summary;
         summary.last_index = summary.last_index.min(first.prev().unwrap_or_default());
         summary.committed = summary.committed.min(summary.last_index);
@@ -176,8 +183,17 @@ impl Found<'_> {
         }
     }
 
-    /// Appends what the record shows. A malformed record counts as lost.
-    fn add_facts(&self, facts: &mut Vec<Fact>) {
+    /// What the record shows. A malformed record counts as lost.
+    fn facts(&self, follows_gap: bool) -> Vec<Fact> {
+        let mut facts = Vec::new();
+        if follows_gap {
+            facts.push(Fact::Gap);
+        }
+        // A roll flushes only the segment, not the summary.
+        if self.durable() == self.start && self.record.kind != RecordKind::SegmentStart {
+            facts.push(Fact::Flushed);
+        }
+
         let id = self.record.id();
         match self.record.kind {
             RecordKind::Entry(_) => facts.push(Fact::Entry(id)),
@@ -195,35 +211,31 @@ impl Found<'_> {
             },
             RecordKind::SegmentEnd => {}
         }
+        facts
     }
 }
 
-/// Lists what the records from `start` on show, up to a torn write. Also returns the position after them.
-fn facts_after(start: Position, records: &[Found<'_>], segments: &Segments) -> (Vec<Fact>, Position) {
-    let later = records.iter().filter(|found| found.start >= start);
-    let later = later.take_while(|found| !found.begins_unfinished_rewrite(segments));
-    let durable = later.clone().map(Found::durable).fold(start, Position::max);
+/// The records from `start` on, up to a torn write, and whether durable records are lost before each.
+fn records_after<'a>(
+    start: Position,
+    records: &'a Records,
+    segments: &'a Segments,
+) -> impl Iterator<Item = (Found<'a>, bool)> + Clone {
+    let later = records.since(start).take_while(move |found| !found.begins_unfinished_rewrite(segments));
+    let durable = later.clone().map(|found| found.durable()).fold(start, Position::max);
 
-    let mut facts = Vec::new();
     let mut next = start;
-    let mut last_crc = records.iter().rfind(|found| found.next() == start).map(|found| found.crc);
-    for found in later {
+    let mut last_crc = records.crc_before(start);
+    let proven = later.map_while(move |found| {
         let continues = found.start == next && last_crc.is_none_or(|crc| crc == found.prev_crc());
-        if !continues {
-            if next >= durable {
-                break;
-            }
-            facts.push(Fact::Gap);
+        if !continues && next >= durable {
+            return None;
         }
-        // A roll flushes only the segment, not the summary.
-        if found.durable() == found.start && found.record.kind != RecordKind::SegmentStart {
-            facts.push(Fact::Flushed);
-        }
-        found.add_facts(&mut facts);
         next = found.next();
         last_crc = Some(found.crc);
-    }
-    (facts, next)
+        Some((found, !continues))
+    });
+    proven.fuse()
 }
 
 fn classify_end(end: Position, segments: &Segments) -> End {
@@ -242,8 +254,9 @@ fn classify_end(end: Position, segments: &Segments) -> End {
 }
 
 /// The first position before `end` at which a record is lost.
-fn first_gap(records: &[Found<'_>], end: Position) -> Option<Position> {
-    let mut next = Position { segment: records.first()?.start.segment, offset: FIRST_RECORD };
+fn first_gap(records: &Records, end: Position) -> Option<Position> {
+    let mut records = records.since(Position::default()).peekable();
+    let mut next = Position { segment: records.peek()?.start.segment, offset: FIRST_RECORD };
     for found in records {
         if found.start != next {
             break;
@@ -251,34 +264,6 @@ fn first_gap(records: &[Found<'_>], end: Position) -> Option<Position> {
         next = found.next();
     }
     (next < end).then_some(next)
-}
-
-fn find_records<'a>(
-    bytes: &'a [u8],
-    path: &Path,
-    segment: u64,
-    seed: u32,
-    records: &mut Vec<Found<'a>>,
-) -> Result<(), LogError> {
-    let mut offset = FIRST_RECORD;
-    while let Some(rest) = bytes.get(offset as usize..) {
-        match Record::decode(rest, offset, seed) {
-            RecordRead::Record { record, crc } => {
-                records.push(Found { start: Position { segment, offset }, record, crc });
-                offset += record.size_bytes();
-            }
-            RecordRead::UnknownKind { .. } => {
-                return Err(corrupt(
-                    path.to_owned(),
-                    offset,
-                    LogIndex::ZERO,
-                    "a newer lograft wrote a record of an unknown kind",
-                ));
-            }
-            RecordRead::Broken => offset += ALIGNMENT as u64,
-        }
-    }
-    Ok(())
 }
 
 /// Reads a segment, with ones for the pages that cannot be read. Zeros would look like unused space.

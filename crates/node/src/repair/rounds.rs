@@ -153,6 +153,20 @@ impl<O: Os> RepairRounds<O> {
         peers
     }
 
+    /// Whether the fetched entries take so much memory that the caller should [spill](Self::spill) them.
+    pub const fn needs_spill(&self) -> bool {
+        self.repair.salvage.entries.needs_spill()
+    }
+
+    /// Moves the fetched entries from memory to a temporary file. No decision depends on where they are.
+    ///
+    /// # Errors
+    /// Fails on an I/O error. The next start repeats the repair.
+    pub fn spill(&mut self) -> Result<(), RepairError> {
+        let Repair { salvage, os, dir, .. } = &mut self.repair;
+        Ok(salvage.entries.spill::<O>(os, dir)?)
+    }
+
     /// Begins a round.
     pub fn begin(&mut self) -> RepairStep {
         let Some(range) = self.repair.missing().next() else { return RepairStep::Finish };

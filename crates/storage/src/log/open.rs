@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use lograft_os::threads::RwLock;
 use lograft_os::{Os, ReadFile, Segment};
-use lograft_types::{EntryId, HardState, Identity, LogWrite, WriteSeq, mark};
+use lograft_types::{Entry, EntryId, HardState, Identity, LogWrite, WriteSeq, mark};
 
 use super::{ActiveSegment, HARD_STATE_BYTES, Log, LogOptions, RESET_BYTES, RecoveredLog, SegmentHeader};
 use crate::error::LogError;
@@ -18,6 +18,9 @@ use crate::salvage::{REWRITE_CRC, Salvage};
 use crate::segment::{Preparation, PreparedSegment, SegmentSize, is_temporary, segment_path};
 use crate::state::State;
 use crate::summary::{Copies, SummaryFile, summary_path};
+
+/// The entries that a rewrite holds at a time. A batch needs no flush, so a larger one would not be faster.
+const REWRITE_BATCH_ENTRIES: usize = 32;
 
 impl<O: Os> Log<O> {
     /// Flushes the log in `dir` and drops its cached pages, so that later reads come from the disk. Also starts
@@ -53,7 +56,8 @@ impl<O: Os> Log<O> {
     /// a crash leaves in between, and [`Salvage::read`] then finds the entries of both logs.
     ///
     /// # Errors
-    /// [`LogError::OutOfOrder`] if the entries do not form a log. Any I/O error.
+    /// [`LogError::OutOfOrder`] if the entries do not form a log, and [`LogError::Corrupt`] if one is no longer
+    /// intact. Any I/O error.
     pub fn rewrite(
         os: &O,
         dir: &Path,
@@ -92,18 +96,10 @@ impl<O: Os> Log<O> {
         index.reset(log_start.index);
         let active = ActiveSegment::fresh(header, segment);
         let mut log = Self::assemble(os.clone(), dir, identity, options, (state, index), active, Vec::new());
-        let entries =
-            salvage.entries.range(log_start.index.next()..).map(|(_, entry)| entry.clone()).collect();
-        let write = LogWrite {
-            seq: WriteSeq::ZERO.next(),
-            entries,
-            committed: summary.committed,
-            ..LogWrite::default()
-        };
         log.start_segment(file, id - 1, REWRITE_CRC)?;
         // This record tells the new log from the old one, so no later record may exist without it.
         log.flush()?;
-        if let Err(error) = log.append_write(&write) {
+        if let Err(error) = log.append_all(salvage.entries.read_after(log_start.index)) {
             // Repeated attempts must not fill the disk. The first error is the one to report.
             let _ = (id..=log.last_segment().id).rev().try_for_each(|id| {
                 os.remove(&segment_path(dir, id))?;
@@ -111,6 +107,7 @@ impl<O: Os> Log<O> {
             });
             return Err(error);
         }
+        log.commit(summary.committed);
         log.write_sync_marker()?;
         log.open_summary(&Copies::default())?;
         for path in old.into_iter().map(|id| segment_path(dir, id)) {
@@ -120,6 +117,20 @@ impl<O: Os> Log<O> {
             removed.map_err(LogError::io("remove", path))?;
         }
         os.sync_dir(dir).map_err(LogError::io("sync", dir))
+    }
+
+    fn append_all(
+        &mut self,
+        mut rest: impl Iterator<Item = Result<Entry, LogError>>,
+    ) -> Result<(), LogError> {
+        loop {
+            let entries = rest.by_ref().take(REWRITE_BATCH_ENTRIES).collect::<Result<Vec<_>, _>>()?;
+            if entries.is_empty() {
+                return Ok(());
+            }
+            let write = LogWrite { seq: self.written.next(), entries, ..LogWrite::default() };
+            self.append_write(&write)?;
+        }
     }
 
     fn recover(

@@ -82,15 +82,21 @@ enum Vote {
 }
 
 /// Brings `summary` up to date with the `facts` after its end, as far as they are proof. See the [module](self).
-pub(super) fn reconcile(summary: &mut Summary, facts: &[Fact], end: End) -> Result<(), Ambiguity> {
+pub(super) fn reconcile(
+    summary: &mut Summary,
+    facts: impl Iterator<Item = Fact>,
+    end: End,
+) -> Result<(), Ambiguity> {
     let stored = summary.clone();
     let mut vote = Vote::Known;
     let mut is_outdated = false;
     let mut has_missed_a_flush = false;
     // Whether no fact has shown the last entry since a gap.
     let mut is_in_gap = false;
+    let mut has_facts = false;
 
-    for &fact in facts {
+    for fact in facts {
+        has_facts = true;
         match fact {
             Fact::Flushed => has_missed_a_flush = is_outdated,
             Fact::Gap => {
@@ -130,7 +136,7 @@ pub(super) fn reconcile(summary: &mut Summary, facts: &[Fact], end: End) -> Resu
     let is_end_unknown = match end {
         End::Clean => false,
         End::Broken => has_missed_a_flush,
-        End::Lost => !facts.is_empty(),
+        End::Lost => has_facts,
     };
     if is_end_unknown {
         return Err(Ambiguity::End);

@@ -1,9 +1,11 @@
 //! Salvaging and rewriting corrupt logs.
 
 use lograft_mem_os::MemOs;
+use lograft_types::Entry;
 
 use super::*;
 use crate::Log;
+use crate::record::ALIGNMENT;
 use crate::testing::{IDENTITY, SMALL, all, dir, entries, hard_state, open, try_open, write};
 
 /// A log of two segments in which entries of term 3 have replaced some of term 1. Also returns its entries.
@@ -19,6 +21,10 @@ fn sample() -> (MemOs, Vec<Entry>) {
 
 fn salvage(os: &MemOs) -> Salvage {
     Salvage::read(os, dir(), IDENTITY).unwrap()
+}
+
+fn intact(held: &Entries) -> Vec<Entry> {
+    held.read_after(LogIndex::ZERO).map(Result::unwrap).collect()
 }
 
 #[test]
@@ -37,8 +43,11 @@ fn no_lost_block_hides_the_vote_or_an_entrys_id_or_revives_a_replaced_entry() {
             let Salvage { summary, entries, .. } = salvage(&os);
             assert_eq!((summary.hard_state, summary.last_index.get()), (hard_state(4, 5), 70));
             assert!(live.iter().all(|entry| summary.id_at(entry.id.index) == Some(entry.id)));
-            assert!(entries.values().all(|entry| live.contains(entry)), "{path:?} at {offset}");
-            assert!(bytes != 512 || entries.len() >= live.len() - 10, "entries after the block are found");
+            assert!(intact(&entries).iter().all(|entry| live.contains(entry)), "{path:?} at {offset}");
+            assert!(
+                bytes != 512 || intact(&entries).len() >= live.len() - 10,
+                "entries after the block are found"
+            );
             match try_open(&os) {
                 Ok((log, found)) => assert_eq!(
                     (found.hard_state, all(&log, EntryId::ORIGIN)),
@@ -69,7 +78,7 @@ fn later_records_extend_a_summary_that_lags_but_a_torn_write_does_not() {
         os.overwrite(&path, offset as u64, b"x");
     }
     let Salvage { summary, entries, .. } = salvage(&os);
-    assert_eq!((summary.last_index.get(), entries.len()), (73, 72));
+    assert_eq!((summary.last_index.get(), intact(&entries).len()), (73, 72));
 }
 
 #[test]
@@ -89,10 +98,7 @@ fn a_summary_of_an_earlier_term_and_any_broken_record_cost_no_vote_and_no_id() {
         os.flip_bit(&segment_path(dir(), end.segment), 8 * offset);
         let Ok(Salvage { summary, .. }) = Salvage::read(&os, dir(), IDENTITY) else {
             let (proven, ambiguity) = Salvage::read_proven(&os, dir(), IDENTITY).unwrap();
-            assert!(
-                ambiguity.is_some()
-                    && live[..68].iter().all(|entry| proven.entries[&entry.id.index] == *entry)
-            );
+            assert!(ambiguity.is_some() && intact(&proven.entries).starts_with(&live[..68]));
             refused += 1;
             continue;
         };
@@ -159,7 +165,7 @@ fn a_power_cut_during_a_rewrite_never_leaves_a_shorter_log() {
             let os = os.crash(changes);
             let Salvage { summary, entries, .. } = salvage(&os);
             assert_eq!((summary.hard_state, summary.last_index.get()), (hard_state(4, 5), 70));
-            assert!(entries.len() >= salvage(&original).entries.len());
+            assert!(intact(&entries).len() >= intact(&salvage(&original).entries).len());
             match try_open(&os) {
                 Ok((log, _)) => assert_eq!(all(&log, EntryId::ORIGIN), live),
                 Err(error) => assert!(!is_done && error.corruption().is_some(), "{error}"),

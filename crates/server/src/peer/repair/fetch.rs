@@ -108,6 +108,12 @@ impl Fetcher {
 
     /// Runs one round.
     pub(crate) async fn round(&self, options: LogOptions) -> Result<Round, RepairError> {
+        let needs_spill = self.rounds.lock().await.needs_spill();
+        if needs_spill {
+            let mut rounds = Arc::clone(&self.rounds).lock_owned().await;
+            blocking(move || rounds.spill()).await?;
+        }
+
         let mut outstanding = FuturesUnordered::new();
         let mut clients = BTreeMap::new();
         let mut step = self.rounds.lock().await.begin();

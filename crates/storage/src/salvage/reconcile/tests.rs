@@ -60,7 +60,7 @@ fn records_bring_a_summary_up_to_date_and_nothing_is_guessed() {
     ];
     for (facts, end, expected) in cases {
         let mut summary = stored.clone();
-        let found = reconcile(&mut summary, &facts, end);
+        let found = reconcile(&mut summary, facts.iter().copied(), end);
         let found = found.map(|()| (summary.hard_state, summary.id_at(summary.last_index).unwrap()));
         assert_eq!(found, expected, "{facts:?}, {end:?}");
     }
