@@ -117,6 +117,13 @@ impl Budget {
         OutOfMemory { needed_bytes: Self::needed_bytes(state), budget: self }
     }
 
+    /// The error for a state whose load has run out of memory.
+    pub(crate) fn exhausted_by(self, state: StateMemory) -> OutOfMemory {
+        // The size of a state is an estimate, but the present limit is known to be too low.
+        let needed_bytes = Self::needed_bytes(state).max(self.limit_bytes / 4 * 5);
+        OutOfMemory { needed_bytes, budget: self }
+    }
+
     /// How much more a process may use before its memory is [exhausted](Pressure::Exhausted).
     pub fn spare_bytes(self, used_bytes: u64) -> u64 {
         self.limit_bytes.saturating_sub(used_bytes + self.step_bytes())
@@ -139,6 +146,23 @@ impl Budget {
             _ => Pressure::None,
         }
     }
+}
+
+/// Estimates the largest state while `entries` more entries are applied, whose payloads have `log_bytes`.
+pub(crate) fn grown_state(
+    state: StateMemory,
+    capacity: Capacity,
+    entries: u64,
+    log_bytes: u64,
+) -> StateMemory {
+    /// What a small entry adds to the state, beyond its own size.
+    const ENTRY_BYTES: u64 = 256;
+    let mut growth_bytes = log_bytes + entries * ENTRY_BYTES;
+    if capacity.nominal_bytes > 0 {
+        growth_bytes = growth_bytes.min(capacity.nominal_bytes.saturating_sub(state.total_bytes()));
+    }
+    // Data needs more space than history.
+    StateMemory { data_bytes: state.data_bytes + growth_bytes, ..state }
 }
 
 #[cfg(test)]

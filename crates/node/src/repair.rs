@@ -26,7 +26,7 @@ use lograft_storage::{Evidence, Log, LogError, LogOptions, Os, Salvage};
 use lograft_types::{Entry, EntryId, EntryKind, Identity, LogIndex, Member, Membership, NodeId};
 use tracing::warn;
 
-use crate::budget::OutOfMemory;
+use crate::budget::{OutOfMemory, grown_state};
 use crate::peer::check_payload;
 use crate::snapshot_file::{LoadError, LoadLimit, SnapshotInfo, load_within, verify};
 
@@ -39,6 +39,9 @@ pub use rounds::{NoOffer, RepairRounds, RepairStep, Round};
 
 use offer::MAX_OFFER_BYTES;
 use verdict::{Verdict, judge};
+
+/// A replay measures the memory after this many bytes of entries. Small ones add several times their size to the state.
+const MEASURE_INTERVAL_BYTES: usize = 256 << 10;
 
 /// Why a repair cannot continue.
 #[derive(Debug, thiserror::Error)]
@@ -144,7 +147,7 @@ impl<O: Os> Repair<O> {
         Ok(repair)
     }
 
-    /// Limits the memory for loading a snapshot.
+    /// Limits the memory for a [replay](Self::replay).
     #[must_use]
     pub fn within(self, limit: LoadLimit) -> Self {
         Self { limit, ..self }
@@ -390,7 +393,7 @@ impl<O: Os> Repair<O> {
     /// that was applied.
     ///
     /// # Errors
-    /// Fails if the snapshot cannot be loaded, or an entry cannot be applied.
+    /// Fails if the snapshot cannot be loaded, an entry cannot be read or applied, or the state does not fit.
     pub fn replay(&self, last: LogIndex) -> Result<(Store, EntryId), RepairError> {
         let mut store = match &self.snapshot {
             Some(file) => load_within(file, 1, self.limit, &|_, _| ControlFlow::Continue(()))?,
@@ -398,8 +401,16 @@ impl<O: Os> Repair<O> {
         };
         let mut applied = self.base();
         let last = last.min(self.last_intact().index);
+        let mut unmeasured_bytes = 0;
         for entry in self.salvage.entries.read(applied.index.next()..=last) {
-            let Entry { id, kind, payload } = &entry?;
+            let entry = entry?;
+            unmeasured_bytes += crate::cache::weight(&entry);
+            if unmeasured_bytes >= MEASURE_INTERVAL_BYTES {
+                unmeasured_bytes = 0;
+                self.check_memory(&store)?;
+            }
+
+            let Entry { id, kind, payload } = &entry;
             match kind {
                 EntryKind::Normal => {
                     if let Err(error) = store.apply(id.index, payload) {
@@ -411,6 +422,23 @@ impl<O: Os> Repair<O> {
             applied = *id;
         }
         Ok((store, applied))
+    }
+
+    /// Fails if `store` must not grow any more. The error names a limit for the whole log, which a start applies.
+    fn check_memory(&self, store: &Store) -> Result<(), RepairError> {
+        let LoadLimit { budget, has_memory } = self.limit;
+        if has_memory(budget) {
+            return Ok(());
+        }
+
+        let mut entries = 0;
+        let mut log_bytes = 0;
+        for entry in self.salvage.entries.read_after(store.applied()) {
+            entries += 1;
+            log_bytes += entry?.payload.len() as u64;
+        }
+        let state = grown_state(store.memory(), store.capacity(), entries, log_bytes);
+        Err(RepairError::OutOfMemory(budget.exhausted_by(state)))
     }
 
     /// Rewrites the log if nothing is missing. Returns whether it did, so that the node can start.
@@ -472,3 +500,6 @@ impl<O: Os> Repair<O> {
         log_start
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -114,9 +114,7 @@ pub fn load_within<O: Os>(
     }
 
     let state = sum_blocks(file, 1)?.memory().map_err(|error| file.corrupt(error.to_string()))?;
-    // The size of a state is an estimate, but the present limit is known to be too low.
-    let needed_bytes = Budget::needed_bytes(state).max(budget.limit_bytes / 4 * 5);
-    Err(LoadError::OutOfMemory(OutOfMemory { needed_bytes, budget }))
+    Err(LoadError::OutOfMemory(budget.exhausted_by(state)))
 }
 
 fn assemble<O: Os>(file: &SnapshotFile<O>, blocks: Blocks<'_, StoreBlock>) -> Result<Store, SnapshotError> {

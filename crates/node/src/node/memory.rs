@@ -5,7 +5,7 @@ use lograft_types::level::Feature;
 use tracing::{info, warn};
 
 use super::Node;
-use crate::budget::{Budget, Pressure};
+use crate::budget::{Budget, Pressure, grown_state};
 use crate::event::Effects;
 use crate::halt::HaltReason;
 use crate::identity;
@@ -80,16 +80,8 @@ impl Node {
 
     /// Estimates the largest state on the way to the end of the log.
     fn peak_memory(&self, state: StateMemory) -> StateMemory {
-        /// What a small entry adds to the state, beyond its own size.
-        const ENTRY_BYTES: u64 = 256;
         let entries = self.raft.last().index.get() - self.applied().get();
-        let mut growth_bytes = self.raft.log_bytes_after(self.applied()) + entries * ENTRY_BYTES;
-        let nominal_bytes = self.store().capacity().nominal_bytes;
-        if nominal_bytes > 0 {
-            growth_bytes = growth_bytes.min(nominal_bytes.saturating_sub(state.total_bytes()));
-        }
-        // Data needs more space than history.
-        StateMemory { data_bytes: state.data_bytes + growth_bytes, ..state }
+        grown_state(state, self.store().capacity(), entries, self.raft.log_bytes_after(self.applied()))
     }
 
     /// Fails if a finalization would introduce a data limit that is already reached.
