@@ -144,10 +144,15 @@ impl<R: Runner> Cluster<R> {
         }
     }
 
-    /// Waits until every running node serves linearizable reads.
+    /// Waits until every running node serves linearizable reads, and is no longer starting for its health checks.
     pub async fn ready(&self) {
         for node in self.nodes.iter().filter(|node| node.is_started()) {
             node.eventually_gets("ready", |_| true).await;
+
+            let wait = Wait::begin();
+            while node.status().await.is_ok_and(|status| is_starting(&status)) {
+                wait.pause(|| format!("{} is still starting\n{}", node.name, node.log_tail())).await;
+            }
         }
     }
 
@@ -415,4 +420,9 @@ pub fn set_request(key: &str, value: &str) -> v1::SetRequest {
 /// Returns a client that accepts the largest values that tests write.
 pub(crate) fn kv_client(channel: Channel) -> KvClient<Channel> {
     KvClient::new(channel).max_decoding_message_size(16 << 20)
+}
+
+/// Whether all initial members have started, and the first configuration is not committed yet. Reads succeed meanwhile.
+fn is_starting(status: &v1::StatusResponse) -> bool {
+    status.configuration_index == 0 && status.members.iter().all(|member| member.feature_level > 0)
 }
