@@ -56,10 +56,14 @@ const TURN_REQUESTS: usize = 32;
 /// 8 KiB holds about seventy requests without a body.
 const CROWDED_TURN_BYTES: usize = 8 << 10;
 
-/// While this many streams of the port wait for their task to start, connections that send many requests are not read.
+/// While this many streams of the port wait for their task to start, connections that send small requests are held back.
 ///
 /// 512 streams keep all threads busy, and take a few MiB.
 const MAX_UNSTARTED_STREAMS: usize = 512;
+
+/// About this many connections that are held back may read all the same in each round of the scheduler, in order. Other
+/// connections could otherwise keep the port above [`MAX_UNSTARTED_STREAMS`] forever.
+const RELEASED_PER_ROUND: usize = 2;
 
 /// A send buffer larger than this is freed once it is empty, because most connections are idle.
 const KEPT_BYTES: usize = 4 << 10;
@@ -87,6 +91,8 @@ struct Inner<S> {
     /// reading [`CROWDED_TURN_BYTES`] instead of [`TURN_BYTES`].
     is_crowded: bool,
     turn: Turn,
+    /// While the connection is held back: for how many more turns, and its part in the port's count of such connections.
+    held_back: Option<(usize, Arc<()>)>,
     pause: Option<(Pin<Box<Sleep>>, Option<OwnedSemaphorePermit>)>,
     authority: AuthorityRepair,
 }
@@ -121,6 +127,7 @@ impl<S: AsyncWrite + Unpin> PacedStream<S> {
             // Start with the smaller read budget, because a new connection may send a flood of requests at once.
             is_crowded: true,
             turn: Turn::Own,
+            held_back: None,
             pause: None,
             authority: AuthorityRepair::new(),
         })))
@@ -131,6 +138,9 @@ impl<S: AsyncWrite + Unpin> PacedStream<S> {
         let mut inner = self.inner();
         if inner.turn == Turn::Ended {
             inner.turn = Turn::Next;
+        }
+        if let Some((turns, _)) = &mut inner.held_back {
+            *turns = turns.saturating_sub(1);
         }
         inner.send(context)
     }
@@ -204,10 +214,25 @@ impl<S> Inner<S> {
         Poll::Ready(Ok(()))
     }
 
+    /// Whether the connection must let the port's streams start before it reads more requests.
+    fn hold_back(&mut self) -> bool {
+        let port = &self.usage.port;
+        if self.is_crowded && port.unstarted.load(Ordering::Relaxed) >= MAX_UNSTARTED_STREAMS {
+            let position = Arc::strong_count(&port.held_back);
+            let (turns, _) = self
+                .held_back
+                .get_or_insert_with(|| (position.div_ceil(RELEASED_PER_ROUND), Arc::clone(&port.held_back)));
+            if *turns > 0 {
+                return true;
+            }
+        }
+        self.held_back = None;
+        false
+    }
+
     /// Returns `Ready` if the connection need not yield to other tasks.
     fn wait(&mut self, context: &Context<'_>) -> Poll<()> {
-        if self.is_crowded && self.usage.port.unstarted.load(Ordering::Relaxed) >= MAX_UNSTARTED_STREAMS {
-            // Those tasks are ready to run, so no client can prolong this wait by stalling.
+        if self.hold_back() {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -332,6 +357,27 @@ mod tests {
             .await
         };
         assert_eq!((turn().await, turn().await), (CROWDED_TURN_BYTES, TURN_BYTES));
+    }
+
+    #[tokio::test]
+    async fn connections_that_are_held_back_are_read_in_order_while_the_port_stays_busy() {
+        let port = Arc::new(PortUsage::new(0));
+        port.unstarted.store(MAX_UNSTARTED_STREAMS, Ordering::Relaxed);
+        let mut waiting = Vec::new();
+        for _ in 0..3 * RELEASED_PER_ROUND {
+            let usage = ConnectionUsage::new(None, Arc::default(), Arc::clone(&port));
+            waiting.push(PacedStream::new(io::Cursor::new(vec![7]), Arc::new(usage)));
+        }
+
+        let context = &mut Context::from_waker(std::task::Waker::noop());
+        for rounds_left in (0..=3).rev() {
+            waiting.retain_mut(|stream| {
+                let read = Pin::new(&mut *stream).poll_read(context, &mut ReadBuf::new(&mut [0]));
+                assert!(stream.send(context).is_ready());
+                read.is_pending()
+            });
+            assert_eq!(waiting.len(), rounds_left * RELEASED_PER_ROUND);
+        }
     }
 
     #[tokio::test]

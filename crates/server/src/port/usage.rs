@@ -17,6 +17,8 @@ use tracing::warn;
 pub(super) struct PortUsage {
     /// The streams whose task has not run yet.
     pub(super) unstarted: AtomicUsize,
+    /// Each connection that waits for those streams to start holds a clone.
+    pub(super) held_back: Arc<()>,
     /// One permit for each connection that may be throttled indefinitely. A series of refusals counts as a flood.
     pub(super) throttle_slots: Arc<Semaphore>,
     /// A connection is throttled without a slot only while the process uses less memory than this.
@@ -29,6 +31,7 @@ impl PortUsage {
     pub(super) fn new(max_throttled: usize) -> Self {
         Self {
             unstarted: AtomicUsize::new(0),
+            held_back: Arc::default(),
             throttle_slots: Arc::new(Semaphore::new(max_throttled)),
             throttle_ceiling_bytes: 0,
             max_read_bytes: u64::MAX,
