@@ -355,3 +355,20 @@ async fn a_large_revision_is_one_line_of_a_watch() {
     assert!(events.iter().all(|event| event["prev_kv"]["value"] == BASE64_STANDARD.encode(&value)));
     assert_eq!(watch.message().await["result"]["header"]["revision"], later.to_string());
 }
+
+#[tokio::test]
+async fn each_watch_of_a_key_gets_its_own_chunk() {
+    let cluster = Cluster::start(1, &[]).await;
+    let mut watch = Chunked::post(cluster.nodes[0].client_port, "/v3/watch").await;
+    for id in ["1", "2"] {
+        watch.send(&json!({"create_request": {"key": "YQ==", "watch_id": id}}).to_string()).await;
+        assert_eq!(watch.message().await["result"]["created"], true);
+    }
+
+    cluster.etcd(0).put("a", "v", 0).await.unwrap();
+    for id in ["1", "2"] {
+        let result = &watch.message().await["result"];
+        assert_eq!(result["watch_id"], id);
+        assert_eq!(result["events"][0]["kv"]["value"], base64("v"));
+    }
+}

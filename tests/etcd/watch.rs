@@ -327,3 +327,31 @@ async fn a_caught_up_watch_receives_one_response_per_revision() {
     });
     assert_eq!(received.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
 }
+
+#[tokio::test]
+async fn watches_of_one_revision_each_get_their_own_id_keys_and_previous_values() {
+    let cluster = Cluster::start(1, &[]).await;
+    let etcd = &cluster.etcd(0);
+    let value = "v".repeat(200);
+    etcd.apply([put("ka", &value), put("kb", &value)]).await;
+    let mut watches = Watches::open(etcd).await;
+    let mut expected = Vec::new();
+    for _ in 0..30 {
+        for (range, keys) in [("ka", "ka"), ("kb", "kb"), ("k", "kakb")] {
+            for prev_kv in [false, true] {
+                let id = watches.create(pb::WatchCreateRequest { prev_kv, ..watch(range, 0) }).await;
+                expected.push((id, keys.to_owned(), prev_kv));
+            }
+        }
+    }
+
+    let written = etcd.apply([put("ka", &value), put("kb", &value)]).await;
+    let mut received = Vec::new();
+    for response in watches.drain().await {
+        assert_eq!(revision(&response), written);
+        let keys: String = events(&response).into_iter().map(|(_, key, _)| key).collect();
+        received.push((response.watch_id, keys, response.events[0].prev_kv.is_some()));
+    }
+    received.sort();
+    assert_eq!(received, expected);
+}

@@ -8,6 +8,7 @@
 pub(crate) mod auth;
 pub(crate) mod election;
 pub(crate) mod error;
+mod events;
 #[cfg(any(test, fuzzing, feature = "testing"))]
 pub mod fuzzing;
 pub(crate) mod gateway;

@@ -8,7 +8,7 @@ use prost::Message;
 use tonic::Status;
 
 use crate::error::ToStatus;
-use crate::grpc::transport::{frame, prefix};
+use crate::grpc::transport::{PREFIX_BYTES, frame, prefix, split_prefix};
 
 /// The response of a call.
 pub(crate) enum Output {
@@ -33,8 +33,8 @@ pub(crate) struct Encoded(pub(crate) Bytes);
 
 /// An item of a response stream.
 pub(crate) enum Piece {
-    /// A whole message.
-    Message(Encoded),
+    /// One or more whole messages, each with gRPC's prefix.
+    Messages(Bytes),
     /// A watch response without its events, which follow. The prefix has the length of the whole message.
     Head(Encoded),
     /// The next events of that response, encoded as a `WatchResponse` that has nothing else.
@@ -43,7 +43,17 @@ pub(crate) enum Piece {
 
 impl Piece {
     pub(crate) fn message(message: &impl Message) -> Self {
-        Self::Message(Encoded::new(message))
+        Self::Messages(frame(message))
+    }
+
+    /// Splits this into pieces of at most one message.
+    pub(crate) fn split(self) -> Vec<Self> {
+        let Self::Messages(mut rest) = self else { return vec![self] };
+        let mut pieces = Vec::new();
+        while let Some((_, length, _)) = split_prefix(&rest) {
+            pieces.push(Self::Messages(rest.split_to(PREFIX_BYTES + length)));
+        }
+        pieces
     }
 
     /// Returns the start of a response whose events take `events_bytes`.
@@ -56,8 +66,7 @@ impl Piece {
 
     /// Returns the bytes to send over gRPC.
     pub(crate) fn into_bytes(self) -> Bytes {
-        let (Self::Message(Encoded(bytes)) | Self::Head(Encoded(bytes)) | Self::Events { events: bytes, .. }) =
-            self;
+        let (Self::Messages(bytes) | Self::Head(Encoded(bytes)) | Self::Events { events: bytes, .. }) = self;
         bytes
     }
 }

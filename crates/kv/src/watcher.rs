@@ -335,8 +335,11 @@ impl Watcher {
     /// Marks the whole range as synced up to this revision.
     fn set_synced(&mut self, revision: Revision) {
         (self.newest, self.next_op) = (revision, 0);
-        self.parts.truncate(1);
-        self.parts[0] = Part { range: self.range.clone(), known: revision };
+        if self.parts.len() > 1 {
+            self.parts.truncate(1);
+            self.parts[0].range = self.range.clone();
+        }
+        self.parts[0].known = revision;
     }
 }
 

@@ -667,7 +667,7 @@ impl ResponsePermit {
         self.0.as_ref().map_or(0, |(_, pooled)| pooled.amount())
     }
 
-    fn merge(&mut self, more: Self) {
+    pub(crate) fn merge(&mut self, more: Self) {
         match (&mut self.0, more.0) {
             (Some((own, pooled)), Some((more_own, more_pooled))) => {
                 own.merge(more_own);

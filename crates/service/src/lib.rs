@@ -90,7 +90,7 @@ pub use snapshots::{Backup, BackupOptions, Encoded, MAX_BACKUPS};
 pub use traffic::{Counts, Hit, Top};
 pub use undo::{Undo, UndoAction, UndoKey, UndoProgress};
 pub use watch::large_revision::{Fragment, MeasureEvent};
-pub use watch::set::{WatchCommand, WatchRefusal, WatchUpdate};
+pub use watch::set::{WatchCommand, WatchEvents, WatchRefusal, WatchUpdate};
 pub use watch::{WatchBatch, WatchOptions, WatchStart};
 
 use audit::{Audit, AuditLog};

@@ -13,7 +13,7 @@ use axum::http::{self, Request, Response, StatusCode};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use lograft_service::{Error, Reason};
 use prost_reflect::MessageDescriptor;
 use serde_json::json;
@@ -148,8 +148,9 @@ async fn json_response(
 async fn stream_response(
     call: Call,
     descriptor: MessageDescriptor,
-    mut messages: BoxStream<'static, Result<Piece, Status>>,
+    pieces: BoxStream<'static, Result<Piece, Status>>,
 ) -> Result<Response<Body>, Status> {
+    let mut messages = pieces.map_ok(|piece| stream::iter(piece.split()).map(Ok::<_, Status>)).try_flatten();
     let messages = match messages.next().await.transpose()? {
         Some(first) => stream::iter([Ok(first)]).chain(messages).boxed(),
         None => stream::empty().boxed(),

@@ -4,12 +4,11 @@ use std::future::ready;
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use lograft_kv::{Change, EventFilter, VersionedValue};
+use lograft_kv::{Change, EventFilter};
 use lograft_node::Header;
+use lograft_proto::etcd::etcdserverpb as pb;
 use lograft_proto::etcd::etcdserverpb::watch_create_request::FilterType;
 use lograft_proto::etcd::etcdserverpb::watch_request::RequestUnion;
-use lograft_proto::etcd::mvccpb::event::EventType;
-use lograft_proto::etcd::{etcdserverpb as pb, mvccpb};
 use lograft_service::{Error, Fragment, Reason, WatchCommand, WatchRefusal, WatchUpdate};
 use lograft_types::Revision;
 use prost::Message;
@@ -17,7 +16,8 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
 use super::error::{Failure, status};
-use super::{Responses, header, key_range, key_value};
+use super::events::{encode, event, measure};
+use super::{Responses, header, key_range};
 use crate::call::{Call, Messages};
 use crate::error::ToStatus;
 use crate::output::{Output, Piece};
@@ -121,7 +121,7 @@ fn piece(at: Header, update: WatchUpdate<AcceptsFragments>) -> Result<Option<Pie
     let of = |watch_id| pb::WatchResponse { header: header(at), watch_id, ..Default::default() };
     let events = |changes: Vec<Change>| changes.iter().map(event).collect();
     Ok(Some(Piece::message(&match update {
-        WatchUpdate::Events(id, changes) => pb::WatchResponse { events: events(changes), ..of(id) },
+        WatchUpdate::Events(responses) => return Ok(Some(Piece::Messages(encode(at, &responses)))),
         WatchUpdate::LargeRevision(_, AcceptsFragments(true), _) => return Ok(None),
         WatchUpdate::Fragment(id, AcceptsFragments(true), Fragment { changes, is_last, .. }) => {
             pb::WatchResponse { events: events(changes), fragment: !is_last, ..of(id) }
@@ -169,27 +169,8 @@ fn piece(at: Header, update: WatchUpdate<AcceptsFragments>) -> Result<Option<Pie
     })))
 }
 
-/// Returns the encoded size of an event within a `WatchResponse`.
-fn measure(change: &Change) -> usize {
-    let length = event(change).encoded_len();
-    1 + prost::length_delimiter_len(length) + length
-}
-
 /// Formats an error as Go prints a gRPC status, which is what clients compare the reason with.
 fn cancel_reason(error: &Error) -> String {
     let status = status(error);
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
-}
-
-fn event(change: &Change) -> mvccpb::Event {
-    let key = Bytes::copy_from_slice(&change.key);
-    let prev_kv = change.prev.as_ref().map(|prev| key_value(key.clone(), &prev.to_versioned()));
-    let (r#type, kv) = match &change.stored {
-        Some(stored) => (EventType::Put, key_value(key, &stored.to_versioned())),
-        None => (
-            EventType::Delete,
-            key_value(key, &VersionedValue { mod_revision: change.revision, ..Default::default() }),
-        ),
-    };
-    mvccpb::Event { r#type: r#type.into(), kv: Some(kv), prev_kv }
 }

@@ -233,7 +233,7 @@ pub(super) async fn read_message(
 }
 
 /// Splits off the gRPC message prefix. Returns the compression flag, the declared length and the remaining bytes.
-fn split_prefix(bytes: &[u8]) -> Option<(u8, usize, &[u8])> {
+pub(crate) fn split_prefix(bytes: &[u8]) -> Option<(u8, usize, &[u8])> {
     let (&[flag, length @ ..], rest) = bytes.split_first_chunk::<PREFIX_BYTES>()?;
     Some((flag, u32::from_be_bytes(length) as usize, rest))
 }

@@ -30,6 +30,10 @@ const WATCH_BYTES: usize = 5 * KIB;
 /// A stream reads about this many bytes of events before it lets its client, and other tasks, catch up.
 const ROUND_BYTES: usize = 256 * KIB;
 
+/// Responses with events are passed on together up to this size, which is that of an HTTP/2 frame. A frame for each
+/// small response would cost both sides more than the response itself.
+const PACKED_BYTES: usize = 16 * KIB;
+
 /// A request on a stream of watches. `T` is passed back with the responses of a watch.
 #[derive(Clone, Debug)]
 pub enum WatchCommand<T> {
@@ -61,8 +65,8 @@ pub enum WatchUpdate<T> {
     Created(i64),
     /// A watch was not started.
     Refused(WatchRefusal),
-    /// Whole revisions of a watch's events. The header's revision is the one up to which the watch is complete.
-    Events(i64, Vec<Change>),
+    /// One or more responses with events. Each has its own revision in place of the header's.
+    Events(Vec<WatchEvents>),
     /// The header's revision has events of this measured size, which follow as fragments. No other response comes in
     /// between.
     LargeRevision(i64, T, usize),
@@ -76,6 +80,17 @@ pub enum WatchUpdate<T> {
     Compacted(i64, Revision),
     /// A watch has ended with this error.
     Failed(i64, Error),
+}
+
+/// Whole revisions of one watch's events.
+#[derive(Clone, Debug)]
+pub struct WatchEvents {
+    /// The watch's id.
+    pub id: i64,
+    /// The revision up to which the watch is complete.
+    pub revision: Revision,
+    /// The events; at least one.
+    pub changes: Vec<Change>,
 }
 
 /// The reason why a watch was not started.
@@ -106,6 +121,8 @@ struct WatchSet<T> {
     /// The members that are not asleep in the change feed.
     awake: VecDeque<u64>,
     outbox: VecDeque<(Update<T>, ResponsePermit)>,
+    /// The size of the events in the last [`WatchUpdate::Events`] that was queued.
+    packed_bytes: usize,
     measure: MeasureEvent,
     /// The revision to send after the outbox and before anything else, with the subscription of its watch.
     large: Option<(u64, LargeRevision)>,
@@ -165,6 +182,7 @@ impl Service {
             next_id: 0,
             awake: VecDeque::new(),
             outbox: VecDeque::new(),
+            packed_bytes: 0,
             measure,
             large: None,
             spare: ResponsePermit::default(),
@@ -386,7 +404,7 @@ impl<T: Clone + Send> WatchSet<T> {
             Ok(batch) => member.watch.reauthorize().await.map(|()| batch),
             Err(error) => Err(error),
         };
-        let changes = match allowed {
+        let mut changes = match allowed {
             Ok(batch) => batch.map_or_else(Vec::new, |batch| batch.changes),
             Err(error) if is_transient(&error) => return Err(error),
             Err(Error { detail: Some(Detail::OldestRevision(oldest)), .. }) => {
@@ -429,20 +447,37 @@ impl<T: Clone + Send> WatchSet<T> {
         };
         member.had_events = true;
         self.service.0.traffic.events(&self.context, &changes);
-        let present = self.service.handle().feed().present();
-        let shares_response =
-            |one: &Change, next: &Change| next.revision <= member.created_at.max(one.revision);
-        for changes in changes.chunk_by(shares_response) {
-            let header = Header { revision: changes[changes.len() - 1].revision, ..present };
-            let events = WatchUpdate::Events(id, changes.to_vec());
-            self.outbox.push_back(((header, events), ResponsePermit::default()));
-            member.watch.subscription.queue.spend(POLL_COST_BYTES);
+
+        let created_at = member.created_at;
+        let shares_response = |one: &Change, next: &Change| next.revision <= created_at.max(one.revision);
+        let responses = changes.chunk_by(shares_response).count();
+        member.watch.subscription.queue.spend(responses * KEY_BYTES);
+        let mut queued = 0;
+        for earlier in changes.chunk_by(shares_response).take(responses - 1) {
+            let revision = earlier[earlier.len() - 1].revision;
+            let events = WatchEvents { id, revision, changes: earlier.to_vec() };
+            self.queue_events(events, ResponsePermit::default());
+            queued += earlier.len();
         }
+        changes.drain(..queued);
         // The last response holds the memory of all.
-        let ((header, _), held) = self.outbox.back_mut().expect("a response should have been queued");
-        (header.revision, *held) = (position.complete, permit);
+        self.queue_events(WatchEvents { id, revision: position.complete, changes }, permit);
         self.awake.rotate_left(1);
         Ok(work_bytes)
+    }
+
+    fn queue_events(&mut self, events: WatchEvents, permit: ResponsePermit) {
+        let bytes = super::size_bytes(&events.changes);
+        if let Some(((_, WatchUpdate::Events(packed)), held)) = self.outbox.back_mut()
+            && self.packed_bytes + bytes <= PACKED_BYTES
+        {
+            packed.push(events);
+            held.merge(permit);
+            self.packed_bytes += bytes;
+            return;
+        }
+        self.outbox.push_back(((self.feed().present(), WatchUpdate::Events(vec![events])), permit));
+        self.packed_bytes = bytes;
     }
 
     /// Queues the next response of a large revision, unless its watch was canceled before the first.

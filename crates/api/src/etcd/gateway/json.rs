@@ -79,11 +79,11 @@ pub(super) async fn offload_write(
     call.offload(message.len(), move || write(descriptor, message, around)).await
 }
 
-/// Returns the JSON of an item of a stream. Each message is one line.
+/// Returns the JSON of an item of a stream that has been [split](Piece::split). Each message is one line.
 pub(super) async fn write_piece(call: &Call, descriptor: MessageDescriptor, piece: Piece) -> Bytes {
     const OPEN: &str = r#"{"result":"#;
     match piece {
-        Piece::Message(Encoded(message)) => {
+        Piece::Messages(message) => {
             offload_write(call, descriptor, message.slice(PREFIX_BYTES..), [OPEN, "}\n"]).await
         }
         Piece::Head(Encoded(head)) => {
