@@ -487,11 +487,10 @@ impl Actor {
                 self.streams.insert(reply_to, stream);
             }
             PeerEvent::StreamEnded { reply_to, in_order } => {
-                // Tell the node about a broken stream only if it is an `AppendEntries` stream, which is recognized by
-                // its response channel. A stream of liveness heartbeats can break while the leader is healthy.
-                let ended = self.streams.remove(&reply_to).filter(|stream| stream.responses.is_some());
-                if let Some(from) = ended.and_then(|stream| stream.from).filter(|_| !in_order) {
-                    self.on_stream_broken(from, reply_to, turn);
+                if let Some(stream) = self.streams.remove(&reply_to)
+                    && !in_order
+                {
+                    self.on_stream_broken(reply_to, &stream, turn);
                 }
             }
             PeerEvent::Append { envelope, reply_to, request, weight } => {
@@ -537,11 +536,16 @@ impl Actor {
         }
     }
 
-    /// Reports a failed `AppendEntries` stream to the node, unless the peer has already opened a newer stream.
-    fn on_stream_broken(&self, from: NodeId, ended: ReplyTo, turn: &mut Turn) {
+    /// Reports a failed stream to the node, unless the peer has an `AppendEntries` stream that takes its place.
+    ///
+    /// A stream of liveness heartbeats can break while the leader is healthy, so it is reported only if the peer has no
+    /// `AppendEntries` stream at all. Its last heartbeat may have arrived after their end, and cleared the suspicion.
+    fn on_stream_broken(&self, ended: ReplyTo, broken: &PeerStream, turn: &mut Turn) {
+        let Some(from) = broken.from else { return };
+        let is_liveness = broken.responses.is_none();
         let others = || self.streams.iter().filter(|(_, stream)| stream.from == Some(from));
-        if !others().any(|(id, stream)| *id > ended && stream.responses.is_some()) {
-            debug!(peer = %from, "the peer's AppendEntries stream failed");
+        if !others().any(|(id, stream)| stream.responses.is_some() && (is_liveness || *id > ended)) {
+            debug!(peer = %from, is_liveness, "the peer's stream failed");
             // Clear the activity flags of the peer's other streams. Bytes that arrived before the stream broke do not
             // show that the peer is still alive.
             others().for_each(|(_, stream)| _ = stream.activity.take());

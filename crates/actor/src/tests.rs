@@ -221,6 +221,20 @@ async fn only_the_end_of_the_newest_stream_from_a_peer_is_reported() {
 }
 
 #[tokio::test]
+async fn a_late_liveness_heartbeat_does_not_hide_that_the_peer_has_exited() {
+    let Bench { mut actor, peers, _data, .. } = bench(3, Limits::default());
+    let (appends, _appends) = stream(&peers, PEER).await;
+    let heartbeats = Activity::default();
+    let liveness = peers.liveness_stream_opened(PEER, heartbeats.clone()).await.unwrap();
+    peers.stream_ended(appends, false).await.unwrap();
+    assert_eq!(lost(&mut actor), [PEER]);
+
+    heartbeats.record();
+    peers.stream_ended(liveness, false).await.unwrap();
+    assert_eq!(lost(&mut actor), [PEER]);
+}
+
+#[tokio::test]
 async fn each_answer_goes_back_on_the_stream_of_its_request() {
     let Bench { mut actor, peers, _data, .. } = bench(3, Limits::default());
     let mut clock = Clock::new(TIMEOUT);

@@ -57,7 +57,7 @@ pub enum Event {
         /// The peer's Raft response.
         response: Response,
     },
-    /// A peer's incoming `AppendEntries` stream broke without a clean close, so the peer has probably exited.
+    /// A peer's incoming stream broke without a clean close or a replacement, so the peer has probably exited.
     StreamLost {
         /// The peer.
         from: NodeId,

@@ -232,7 +232,7 @@ impl Node {
                 self.on_peer_request(envelope, reply_to, request, effects);
             }
             Event::PeerResponse { envelope, response } => self.on_peer_response(envelope, response, effects),
-            // The stream on which the peer sends AppendEntries requests broke, so the peer has probably exited.
+            // A stream from the peer broke without a replacement, so the peer has probably exited.
             Event::StreamLost { from } => {
                 self.peers.disconnected(from);
                 self.detector.stream_lost(from);

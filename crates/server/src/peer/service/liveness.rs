@@ -26,9 +26,15 @@ pub(super) async fn receive(
     service.authenticate_sender(auth, envelope.from).await?;
     let id = service.actor.liveness_stream_opened(envelope.from, activity).await.map_err(gone)?;
     let mut stopping = service.stopping.clone();
-    tokio::select! {
-        _ = stopping.wait_for(|stop| *stop) => {}
-        () = async { while let Ok(Some(_)) = stream.message().await {} } => {}
-    }
-    service.actor.stream_ended(id, true).await.map_err(gone)
+    let in_order = loop {
+        tokio::select! {
+            _ = stopping.wait_for(|stop| *stop) => break true,
+            message = stream.message() => match message {
+                Ok(Some(_)) => {}
+                Ok(None) => break true,
+                Err(_) => break false,
+            },
+        }
+    };
+    service.actor.stream_ended(id, in_order).await.map_err(gone)
 }
