@@ -565,7 +565,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "ENTRIES",
         kind: Kind::Number,
         default: Some("100000"),
-        help: "Take a snapshot after this many log entries, provided that the log has grown by 16MiB or a quarter of the state size, whichever is larger. Regardless of the entry count, a snapshot is taken once the log has grown by 64MiB or a quarter of the state size, whichever is larger",
+        help: "Take a snapshot after this many log entries, provided that the log has grown by 16MiB or a quarter of the state size, whichever is larger. Regardless of the entry count, a snapshot is taken once the log has grown by 64MiB or a quarter of the state size, whichever is larger. In both cases, the log must also have grown by two to five times the history in the last snapshot",
     },
     Setting {
         group: LIMITS,
