@@ -43,7 +43,7 @@ use crate::{Error, Remote};
 const REQUEST_OVERHEAD_BYTES: usize = 8 * KIB;
 
 /// A body or a response up to this size is covered by the request's fixed overhead.
-const SMALL_BYTES: usize = 4 * KIB;
+pub(crate) const SMALL_BYTES: usize = 4 * KIB;
 
 /// A request up to this size may use [`HEADROOM_BYTES`], and is admitted while the process is short of memory.
 pub(crate) const SMALL_REQUEST_BYTES: usize = 16 * KIB;

@@ -11,6 +11,9 @@ use prost::Message;
 use super::{header, key_value};
 use crate::grpc::transport::{PREFIX_BYTES, frame, prefix};
 
+/// How many earlier responses each one is compared with. Watches that keep up read only a few revisions at a time.
+const MAX_COMPARED: usize = 8;
+
 /// Returns the responses one after another, each with gRPC's prefix.
 ///
 /// The responses for the watches of one key differ only in their watch id, so the rest is encoded once. Protobuf allows
@@ -27,7 +30,7 @@ pub(super) fn encode(at: Header, responses: &[WatchEvents]) -> Bytes {
     for response in responses {
         let is_same =
             |other: &WatchEvents| other.revision == response.revision && other.changes == response.changes;
-        let known = distinct.iter().rposition(|(other, _)| is_same(other));
+        let known = (0..distinct.len()).rev().take(MAX_COMPARED).find(|at| is_same(distinct[*at].0));
         let shared = known.unwrap_or(distinct.len());
         if known.is_none() {
             distinct.push((response, without_id(at, response).encode_to_vec()));

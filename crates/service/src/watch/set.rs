@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::large_revision::{FRAGMENT_BYTES, Fragment, LargeRevision, MeasureEvent};
 use super::{POLL_COST_BYTES, Watch, WatchOptions, WatchStart};
+use crate::admission::SMALL_BYTES;
 use crate::offload::KEY_BYTES;
 use crate::stream::StreamPermission;
 use crate::{Detail, Error, RequestContext, ResponsePermit, Service};
@@ -451,7 +452,7 @@ impl<T: Clone + Send> WatchSet<T> {
         let created_at = member.created_at;
         let shares_response = |one: &Change, next: &Change| next.revision <= created_at.max(one.revision);
         let responses = changes.chunk_by(shares_response).count();
-        member.watch.subscription.queue.spend(responses * KEY_BYTES);
+        member.watch.subscription.queue.spend(responses * POLL_COST_BYTES);
         let mut queued = 0;
         for earlier in changes.chunk_by(shares_response).take(responses - 1) {
             let revision = earlier[earlier.len() - 1].revision;
@@ -468,8 +469,10 @@ impl<T: Clone + Send> WatchSet<T> {
 
     fn queue_events(&mut self, events: WatchEvents, permit: ResponsePermit) {
         let bytes = super::size_bytes(&events.changes);
+        // Small responses have no permits, so the memory of the watches must cover them all.
+        let max_bytes = PACKED_BYTES.min(self.members.len() * SMALL_BYTES);
         if let Some(((_, WatchUpdate::Events(packed)), held)) = self.outbox.back_mut()
-            && self.packed_bytes + bytes <= PACKED_BYTES
+            && self.packed_bytes + bytes <= max_bytes
         {
             packed.push(events);
             held.merge(permit);
