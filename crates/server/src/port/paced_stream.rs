@@ -184,6 +184,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for PacedStream<S> {
         let mut inner = self.inner();
         ready!(inner.throttle(context))?;
         ready!(inner.wait(context));
+        inner.held_back = None;
         let before = buffer.filled().len();
         let max_bytes =
             if inner.is_crowded { CROWDED_TURN_BYTES as u64 } else { inner.usage.port.max_read_bytes };
@@ -217,17 +218,12 @@ impl<S> Inner<S> {
     /// Whether the connection must let the port's streams start before it reads more requests.
     fn hold_back(&mut self) -> bool {
         let port = &self.usage.port;
-        if self.is_crowded && port.unstarted.load(Ordering::Relaxed) >= MAX_UNSTARTED_STREAMS {
-            let position = Arc::strong_count(&port.held_back);
-            let (turns, _) = self
-                .held_back
-                .get_or_insert_with(|| (position.div_ceil(RELEASED_PER_ROUND), Arc::clone(&port.held_back)));
-            if *turns > 0 {
-                return true;
-            }
+        if !self.is_crowded || port.unstarted.load(Ordering::Relaxed) < MAX_UNSTARTED_STREAMS {
+            return false;
         }
-        self.held_back = None;
-        false
+        let turns = Arc::strong_count(&port.held_back).div_ceil(RELEASED_PER_ROUND);
+        let (turns_left, _) = self.held_back.get_or_insert_with(|| (turns, Arc::clone(&port.held_back)));
+        *turns_left > 0
     }
 
     /// Returns `Ready` if the connection need not yield to other tasks.
