@@ -7,11 +7,9 @@ temporary directory. etcd must serve /readyz, as the one from `scripts/install-t
 """
 
 import contextlib
-import http.client
 import json
 import os
 import shutil
-import ssl
 import statistics
 import sys
 import tempfile
@@ -27,15 +25,13 @@ CLIENTS, ROUNDS, WARM_UP_S, TURN_S, DATA_BYTES = 64, 3, 3, 15, 4096
 
 def create_until(api, deadline):
     """Creates objects on one connection, and returns the latency of each, in milliseconds."""
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
-    headers, latencies = {"Authorization": f"Bearer {api.TOKEN}", "Content-Type": "application/json"}, []
-    connection = http.client.HTTPSConnection(api.url.removeprefix("https://"), timeout=60, context=tls)
+    latencies = []
+    connection = api.connection()
     with contextlib.closing(connection):
         connection.connect()
         while (sent := time.monotonic()) < deadline:
             body = json.dumps({"metadata": {"name": str(uuid.uuid4())}, "data": {"text": "x" * DATA_BYTES}})
-            connection.request("POST", "/api/v1/namespaces/default/configmaps", body, headers)
+            connection.request("POST", "/api/v1/namespaces/default/configmaps", body, api.HEADERS)
             response = connection.getresponse()
             text = response.read()
             if response.status != 201:

@@ -61,11 +61,16 @@ def run(*command, stdin=""):
     ).stdout.strip()
 
 
-def request(url, method="GET", body=None, headers=None):
-    """Returns the response, whatever its status."""
-    # kube-apiserver signs its own certificate.
+def unverified_tls():
+    """kube-apiserver signs its own certificate."""
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+    return tls
+
+
+def request(url, method="GET", body=None, headers=None):
+    """Returns the response, whatever its status."""
+    tls = unverified_tls()
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls))
     data = None if body is None else json.dumps(body).encode()
     headers = {"Content-Type": "application/json", **(headers or {})}
@@ -176,6 +181,7 @@ def check_etcdctl(sandbox, endpoints, tools):
 
 class ApiServer:
     TOKEN = "test-token"
+    HEADERS = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json"}
 
     def __init__(self, sandbox, endpoints, tools, *tls):
         port = sandbox.port()
@@ -196,7 +202,10 @@ class ApiServer:
 
     def call(self, method, path, body=None, **query):
         url = f"{self.url}{path}?{urllib.parse.urlencode(query)}"
-        return request(url, method, body, {"Authorization": f"Bearer {self.TOKEN}"})
+        return request(url, method, body, self.HEADERS)
+
+    def connection(self):
+        return http.client.HTTPSConnection(self.url.removeprefix("https://"), timeout=60, context=unverified_tls())
 
     def json(self, method, path, body=None, **query):
         response = self.call(method, path, body, **query)
@@ -412,11 +421,16 @@ class ControlPlaneHost:
             })
 
 
+def enter_private_network():
+    """Moves this thread to a new network namespace, with a loopback device and the bridge `host` at 10.9.1.1."""
+    expect("a network namespace is created", ctypes.CDLL(None).unshare(CLONE_NEWNET), 0)
+    run("ip", "-batch", "-", stdin="link set lo up\nlink add host up type bridge\naddress add 10.9.1.1/24 dev host\n")
+
+
 def check_kubeadm(sandbox, lograft, tools):
     # kubeadm has fixed ports, and refuses loopback addresses.
-    expect("a network namespace is created", ctypes.CDLL(None).unshare(CLONE_NEWNET), 0)
-    run("ip", "-batch", "-", stdin="link set lo up\naddress add 10.9.0.1/24 dev lo\n")
-    run("ip", "-batch", "-", stdin="link add host up type bridge\naddress add 10.9.1.1/24 dev host\n")
+    enter_private_network()
+    run("ip", "address", "add", "10.9.0.1/24", "dev", "lo")
     for tag in ("3.5.30-0", "3.6.5-0"):
         with Sandbox(sandbox.directory / tag) as inner:
             grow_and_shrink([ControlPlaneHost(inner, number, tools, tag) for number in (1, 2, 3)], lograft, tools)
@@ -468,14 +482,18 @@ class MovingCluster:
     """Three members with TLS and authentication, whose flags stay the same whichever server runs."""
 
     WITH_WAL_DIR = "n3"
+    HOSTS = dict.fromkeys(("n1", "n2", "n3"), "127.0.0.1")
+    API_SERVER_TLS = ("--etcd-cafile=ca.crt", "--etcd-certfile=apiserver.crt", "--etcd-keyfile=apiserver.key")
 
     def __init__(self, sandbox, tools):
         self.sandbox, self.bin, self.pki = sandbox, tools / "etcd/usr/bin", sandbox.directory
-        self.peers = {name: f"https://127.0.0.1:{sandbox.port()}" for name in ("n1", "n2", "n3")}
-        self.endpoints = [f"127.0.0.1:{sandbox.port()}" for _ in self.peers]
-        signed = ["-CA", self.pki / "ca.crt", "-CAkey", self.pki / "ca.key", "-addext", "subjectAltName=IP:127.0.0.1"]
+        self.peers = {name: f"https://{host}:{sandbox.port()}" for name, host in self.HOSTS.items()}
+        self.urls = {name: f"https://{host}:{sandbox.port()}" for name, host in self.HOSTS.items()}
+        self.endpoints = [url.removeprefix("https://") for url in self.urls.values()]
+        addresses = ",".join(f"IP:{host}" for host in set(self.HOSTS.values()))
+        signed = ["-CA", self.pki / "ca.crt", "-CAkey", self.pki / "ca.key", "-addext", f"subjectAltName={addresses}"]
         signed += ["-addext", "basicConstraints=CA:FALSE", "-addext", "extendedKeyUsage=serverAuth,clientAuth"]
-        for name, options in (("ca", []), ("member", signed), ("apiserver", signed)):
+        for name, options in (("ca", []), ("member", signed), ("apiserver", signed), ("client", signed)):
             run(
                 "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc", "-subj",
                 f"/CN={name}", "-keyout", self.pki / f"{name}.key", "-out", self.pki / f"{name}.crt", *options,
@@ -489,16 +507,16 @@ class MovingCluster:
             f"--initial-advertise-peer-urls={self.peers[name]}", *wal_dir,
         ]
 
-    def start(self, *server):
+    def start_member(self, name, *server):
         files = ("cert-file=member.crt", "key-file=member.key", "trusted-ca-file=ca.crt", "client-cert-auth")
-        self.nodes = [
-            self.sandbox.start(
-                name, *server, *self.identity(name), f"--listen-peer-urls={url}",
-                f"--listen-client-urls=https://{endpoint}", f"--advertise-client-urls=https://{endpoint}",
-                *(f"--{port}{file}" for port in ("", "peer-") for file in files),
-            )
-            for (name, url), endpoint in zip(self.peers.items(), self.endpoints)
-        ]
+        return self.sandbox.start(
+            name, *server, *self.identity(name), f"--listen-peer-urls={self.peers[name]}",
+            f"--listen-client-urls={self.urls[name]}", f"--advertise-client-urls={self.urls[name]}",
+            *(f"--{port}{file}" for port in ("", "peer-") for file in files),
+        )
+
+    def start(self, *server):
+        self.nodes = [self.start_member(name, *server) for name in self.peers]
 
     def stop(self, number):
         for node in self.nodes:
@@ -537,8 +555,7 @@ def check_migration(sandbox, lograft, tools):
         "user grant-role apiserver root", "user grant-role root root", "auth enable",
     ):
         cluster.ctl(words)
-    tls = ["--etcd-cafile=ca.crt", "--etcd-certfile=apiserver.crt", "--etcd-keyfile=apiserver.key"]
-    api, done = ApiServer(sandbox, cluster.endpoints, tools, *tls), threading.Event()
+    api, done = ApiServer(sandbox, cluster.endpoints, tools, *cluster.API_SERVER_TLS), threading.Event()
     sandbox.callback(done.set)
 
     def create():
