@@ -1,4 +1,4 @@
-//! `lograft top` in a terminal.
+//! `lograft top` and `lograft du`.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -28,6 +28,20 @@ async fn top_shows_the_cluster_until_q_is_pressed() {
     let ended = terminal.wait_with_output().expect("the process exits");
     let shown = String::from_utf8_lossy(&ended.stdout);
     assert!(ended.status.success() && shown.contains("leads;") && shown.contains("n1"), "{shown}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn du_lists_the_largest_prefixes_and_keys_first() {
+    let cluster = Cluster::start(1).await;
+    cluster.ready().await;
+    let node = &cluster.nodes[0];
+    for (key, bytes) in [("app/x", 10), ("app/y", 900), ("db/x", 500), ("db/y", 600)] {
+        node.set(key, &"v".repeat(bytes)).await.unwrap();
+    }
+    let (code, out, errors) = run(&["du", "--limit", "2", "--endpoints", &node.endpoint()]);
+    assert_eq!(code, 0, "{errors}");
+    let names: Vec<_> = out.split_whitespace().filter(|word| word.contains('/')).collect();
+    assert_eq!(names, ["db/", "app/", "app/y", "db/y"], "{out}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
