@@ -1,6 +1,6 @@
-# Runs `scripts/soak --quick` nightly, and the full soak when started by hand. Besides the requirements of ci.yml, the
-# runner needs conda-forge. For the full soak it also needs /dev/loop* and a kernel with ext4 and XFS: power cut tests
-# shut down file systems on loop devices.
+# Runs the quick soak and some checks of the release build nightly, and the full soak when started by hand. Besides the
+# requirements of ci.yml, the runner needs conda-forge. For the full soak it also needs /dev/loop* and a kernel with ext4
+# and XFS: power cut tests shut down file systems on loop devices.
 name: soak
 
 on:
@@ -14,7 +14,7 @@ permissions:
 jobs:
   soak:
     runs-on: ubuntu-latest
-    timeout-minutes: ${{ github.event_name == 'schedule' && 60 || 360 }}
+    timeout-minutes: ${{ github.event_name == 'schedule' && 120 || 360 }}
     container:
       image: rust:1.95-bookworm
       volumes:
@@ -36,6 +36,8 @@ jobs:
       - run: scripts/install-tools packages
       - run: scripts/soak --quick
         if: github.event_name == 'schedule'
+      - run: scripts/soak --minutes 9 --only instructions --only clusters --only programs --only page --only static_image
+        if: github.event_name == 'schedule' && !cancelled()
       - run: scripts/install-tools && scripts/soak --minutes 90
         if: github.event_name == 'workflow_dispatch'
       - uses: actions/upload-artifact@v4

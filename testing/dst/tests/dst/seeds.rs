@@ -1,4 +1,4 @@
-//! The first seed of each workload. `scripts/soak --quick` runs 100, on the release build.
+//! The first seed of each workload. `scripts/soak --only clusters` runs hundreds, on the release build.
 
 #![expect(clippy::disallowed_types, reason = "a test starts the program")]
 
