@@ -136,6 +136,22 @@ async fn the_backup_of_every_version_is_restored() {
 }
 
 #[test]
+fn the_encrypted_backups_of_every_version_can_be_read() {
+    let mut versions = versions();
+    versions.retain(|version| version.join("backup.key").exists());
+    assert!(!versions.is_empty());
+    for version in versions {
+        let version = version.display();
+        let key = format!("--backup-key-file={version}/backup.key");
+        for backup in [format!("{version}/backup.age"), format!("file://{version}/encrypted")] {
+            let (code, out, errors) = run(&["verify", &backup, &key]);
+            assert!(code == 0 && !out.contains("chunks 0"), "{backup}: {out}{errors}");
+            assert_ne!(run(&["verify", &backup]).0, 0, "{backup} is encrypted");
+        }
+    }
+}
+
+#[test]
 fn every_command_keeps_its_encoding_and_its_effect_on_the_state_hash() {
     let text = fs::read_to_string(Path::new(FIXTURES).join("commands.txt")).expect("the commands exist");
     let mut store = Store::new();
