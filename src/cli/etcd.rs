@@ -7,6 +7,8 @@ use std::path::Path;
 use lograft_config::etcd::{LogOutput, TABLE, Translation, translate};
 use lograft_server::server::preflight::{self, Finding, Grade};
 use lograft_types::ETCD_VERSION;
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
 use tracing::{info, warn};
 
 use super::exit::{Code, Failure};
@@ -94,13 +96,35 @@ fn check(flags: &[String], env: &BTreeMap<String, String>) -> Result<(), Failure
 }
 
 fn check_settings(translation: &Translation) -> Vec<Finding> {
-    let mut findings = vec![Finding::new(Grade::Ok, "settings", "all are accepted")];
+    let mut findings = vec![Finding::new(Grade::Ok, "settings", "all are supported")];
     if !translation.ignored.is_empty() {
         let text = format!("these have no effect, and may be removed: {}", translation.ignored.join(", "));
         findings.push(Finding::new(Grade::Warning, "settings", text));
     }
     findings.extend(translation.warnings.iter().map(|text| Finding::new(Grade::Warning, "settings", text)));
+
+    if let Some(path) = &translation.config.audit_log {
+        findings.extend(check_log_file(path, false));
+    }
+    for output in &translation.log_outputs {
+        if let LogOutput::File { path, creates_dirs } = output {
+            findings.extend(check_log_file(path, *creates_dirs));
+        }
+    }
     findings
+}
+
+/// Checks that a start could append to a file, without creating it.
+fn check_log_file(path: &Path, creates_dirs: bool) -> Option<Finding> {
+    // The parent of a bare file name is empty.
+    let anchored = Path::new(".").join(path);
+    let written = if creates_dirs || anchored.exists() {
+        anchored.ancestors().find(|ancestor| ancestor.exists())?
+    } else {
+        anchored.parent()?
+    };
+    let error = if path.is_dir() { Errno::ISDIR } else { access(written, Access::WRITE_OK).err()? };
+    Some(Finding::new(Grade::Error, "settings", format!("cannot write the log {}: {error}", path.display())))
 }
 
 fn help() -> String {

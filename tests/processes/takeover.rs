@@ -180,6 +180,32 @@ async fn the_check_and_the_takeover_refuse_the_same_settings() {
 }
 
 #[tokio::test]
+async fn the_check_and_the_takeover_refuse_unusable_files() {
+    for variable in ["LOGRAFT_BACKUP_KEY_FILE", "LOGRAFT_AUDIT_LOG", "ETCD_LOG_OUTPUTS"] {
+        let mut cluster = unpack();
+        let node = &mut cluster.nodes[0];
+        node.add_flags(&[("force-new-cluster", "true")]);
+        let before = files(node, "");
+        let command = || {
+            let mut command = Command::new(program());
+            command.arg("etcd").args(node.etcd_arguments());
+            command.env("LOGRAFT_BACKUP_URL", format!("file://{}-backup", node.data_dir.display()));
+            command.env(variable, node.data_dir.join("missing/file"));
+            command
+        };
+
+        let checked = command().arg("--check").output().unwrap();
+        let findings = String::from_utf8_lossy(&checked.stdout);
+        assert!(!checked.status.success() && findings.contains("missing/file"), "{variable}: {findings}");
+
+        let takeover = command();
+        node.start_as(takeover);
+        assert!(!node.wait().success() && !node.logged("missing/file").is_empty(), "{}", node.log_tail());
+        assert!(files(node, "") == before, "{variable}");
+    }
+}
+
+#[tokio::test]
 async fn enable_v2_stops_a_takeover_only_if_v2_keys_would_be_lost() {
     for (fixture, has_keys) in [("logged", true), ("snapshot", true), ("deleted", false)] {
         let mut cluster = unpack_from("v2.tar.gz");

@@ -14,9 +14,9 @@ use lograft_os::file_system;
 use lograft_service::quote;
 use lograft_storage::ETCD_SNAP_DIR;
 
-use super::in_memory_warning;
 use super::ports::PortsTls;
 use super::takeover::{self, Owner};
+use super::{in_memory_warning, uploads};
 
 /// What a snapshot's line has besides the key and the value.
 const LINE_OVERHEAD_BYTES: u64 = 120;
@@ -76,6 +76,13 @@ pub(super) fn check_with(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
+    // The node opens the backup only after the takeover, when etcd can no longer start.
+    if let Some(url) = &config.backup_url
+        && let Err(error) = uploads::open_target(config, url)
+    {
+        findings.push(Finding::new(Grade::Error, "settings", error.to_string()));
+    }
+
     let mut own_urls = Vec::new();
     match survey(config, progress) {
         Ok(survey) => {

@@ -7,11 +7,12 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use lograft_actor::NodeHandle;
 use lograft_config::ServerConfig;
+use lograft_continuous_backup::bucket::{self, Bucket};
 use lograft_continuous_backup::keys::Keys;
-use lograft_continuous_backup::{Members, Reporter, Retention, Uploader, bucket};
+use lograft_continuous_backup::{Members, Reporter, Retention, Uploader};
 use lograft_proto::v1;
 use lograft_storage::{HostOs, LogReader};
-use lograft_types::uploads::BackupStatus;
+use lograft_types::uploads::{BackupStatus, BackupUrl};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -37,9 +38,8 @@ impl Uploads {
         tasks: &mut JoinSet<()>,
     ) -> Result<Self, StartError> {
         let Some(url) = &config.backup_url else { return Ok(Self::default()) };
-        let bucket = bucket::open(url, Some(&config.data_dir)).map_err(StartError::BackupUrl)?;
+        let (bucket, keys) = open_target(config, url)?;
         let key_file = config.backup_key_file.clone();
-        let keys = Keys::load(key_file.as_deref()).map_err(StartError::BackupKey)?;
         let (reporter, status) = Reporter::new(BackupStatus {
             url: url.to_string(),
             retention_ms: config.backup_retention.as_millis() as u64,
@@ -71,6 +71,16 @@ impl Uploads {
         self.stop.send_replace(());
         drop(tokio::time::timeout(FINISH_TIMEOUT, self.stop.closed()).await);
     }
+}
+
+/// Loads what the uploads need. It neither writes nor connects to anything.
+pub(super) fn open_target(
+    config: &ServerConfig,
+    url: &BackupUrl,
+) -> Result<(Arc<dyn Bucket>, Keys), StartError> {
+    let bucket = bucket::open(url, Some(&config.data_dir)).map_err(StartError::BackupUrl)?;
+    let keys = Keys::load(config.backup_key_file.as_deref()).map_err(StartError::BackupKey)?;
+    Ok((bucket, keys))
 }
 
 #[derive(Debug)]
