@@ -152,6 +152,9 @@ pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
     bar.finish_and_clear();
     if !keys.ids().is_empty() {
         print_stderr(&format!("the backup is encrypted with the key {}", keys.ids()));
+        if etcd_format {
+            print_stderr("note: etcd cannot read it until you decrypt it with `age -d -i KEY_FILE`");
+        }
     }
     if etcd_format {
         print_stderr(
