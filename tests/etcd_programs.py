@@ -384,7 +384,9 @@ class ControlPlaneHost:
         release = re.match(r"v[\d.]+", run(self.kubeadm[0], "version", "-o", "short"))[0]
         version, endpoint = {"apiVersion": "kubeadm.k8s.io/v1beta4"}, {"localAPIEndpoint": {"advertiseAddress": self.address}}
         node = {**version, "nodeRegistration": {"name": self.name, "criSocket": "unix:///none"}}
-        cluster = {"kubernetesVersion": release, "controlPlaneEndpoint": self.API, "etcd": {"local": {"imageTag": image_tag}}}
+        # A peer's certificate must cover its source address, which is the same for all hosts of this network namespace.
+        etcd = {"local": {"imageTag": image_tag, "peerCertSANs": ["10.9.0.1"]}}
+        cluster = {"kubernetesVersion": release, "controlPlaneEndpoint": self.API, "etcd": etcd}
         init = [{**node, "kind": "InitConfiguration", **endpoint}, {**version, "kind": "ClusterConfiguration", **cluster}]
         join = {"controlPlane": endpoint, "discovery": {"file": {"kubeConfigPath": "/etc/kubernetes/admin.conf"}}}
         (self.root / "init.yaml").write_text("\n---\n".join(map(json.dumps, init)))
