@@ -19,6 +19,7 @@ This check cannot see:
 - Clients' certificates. They must be X.509 v3, and no CA unless they are trusted themselves.
 - What clients call, such as the v2 API. Read `lograft help etcd-compatibility`.
 - The other members. Check each, and compare their data with `etcdctl endpoint hashkv --cluster`.
+- Whether the target of a continuous backup accepts uploads. `lograft doctor` checks that later.
 - etcd's own settings, permissions and memory limit. It uses those of this process.
 ";
 
@@ -116,14 +117,17 @@ fn check_settings(translation: &Translation) -> Vec<Finding> {
 
 /// Checks that a start could append to a file, without creating it.
 fn check_log_file(path: &Path, creates_dirs: bool) -> Option<Finding> {
-    // The parent of a bare file name is empty.
-    let anchored = Path::new(".").join(path);
-    let written = if creates_dirs || anchored.exists() {
-        anchored.ancestors().find(|ancestor| ancestor.exists())?
-    } else {
-        anchored.parent()?
+    let error = match access(path, Access::WRITE_OK) {
+        Ok(()) if path.is_dir() => Errno::ISDIR,
+        Ok(()) => return None,
+        Err(Errno::NOENT) => {
+            // The parent of a bare file name is empty.
+            let anchored = Path::new(".").join(path);
+            let dir = anchored.ancestors().skip(1).find(|dir| !creates_dirs || dir.exists())?;
+            access(dir, Access::WRITE_OK).err()?
+        }
+        Err(error) => error,
     };
-    let error = if path.is_dir() { Errno::ISDIR } else { access(written, Access::WRITE_OK).err()? };
     Some(Finding::new(Grade::Error, "settings", format!("cannot write the log {}: {error}", path.display())))
 }
 
