@@ -123,13 +123,16 @@ impl Harness {
         // Committed entries are never replaced.
         let back = if shape < 64 { input.below(last.index.get() - self.committed.get() + 1) } else { 0 };
         let first = last.index.get() + 1 - back;
-        let term = self.states.last().map_or(0, |state| state.hard_state.term.get()).max(last.term.get());
-        let term = term.max(1) + u64::from(back > 0);
+        let before = self.states.last().expect("there is always a state").hard_state;
+        let candidate = (shape & 1 == 1).then_some(u64::from(shape & 6));
+        // Raft changes a vote only in a new term, and recovery refuses a log that does otherwise.
+        let changes_vote = before.vote.zip(candidate).is_some_and(|(old, new)| old.get() != new);
+        let term = before.term.max(last.term).get().max(1) + u64::from(back > 0 || changes_vote);
         let length = input.below(MAX_PAYLOAD_BYTES);
         let payload = vec![shape; usize::try_from(length).expect("a short payload")];
         let batch =
             (first..first + input.below(MAX_BATCH)).map(|index| entry(index, term, &payload)).collect();
-        let vote = (shape & 1 == 1).then(|| hard_state(term, u64::from(shape & 6)));
+        let vote = candidate.map(|candidate| hard_state(term, candidate));
         let mut write = write(self.next_write.get(), vote, batch);
         if shape & 24 == 24 {
             let end = write.entries.last().map_or(last.index, |entry| entry.id.index);
