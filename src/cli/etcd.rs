@@ -104,13 +104,19 @@ fn check_settings(translation: &Translation) -> Vec<Finding> {
     }
     findings.extend(translation.warnings.iter().map(|text| Finding::new(Grade::Warning, "settings", text)));
 
-    if let Some(path) = &translation.config.audit_log {
-        findings.extend(check_log_file(path, false));
-    }
+    let mut created_dirs = Vec::new();
     for output in &translation.log_outputs {
         if let LogOutput::File { path, creates_dirs } = output {
             findings.extend(check_log_file(path, *creates_dirs));
+            if *creates_dirs {
+                created_dirs.extend(path.ancestors().skip(1));
+            }
         }
+    }
+    // A start opens the audit log after the other logs.
+    if let Some(path) = &translation.config.audit_log {
+        let is_dir_created = path.parent().is_some_and(|dir| created_dirs.contains(&dir));
+        findings.extend(check_log_file(path, is_dir_created));
     }
     findings
 }

@@ -206,6 +206,20 @@ async fn the_check_and_the_takeover_refuse_unusable_files() {
 }
 
 #[tokio::test]
+async fn the_check_accepts_logs_in_a_directory_that_the_start_creates() {
+    let cluster = unpack();
+    let node = &cluster.nodes[0];
+    let logs = node.data_dir.with_file_name("logs");
+    let mut command = Command::new(program());
+    command.args(["etcd", "--check", "--enable-log-rotation"]).args(node.etcd_arguments());
+    command.env("ETCD_LOG_OUTPUTS", logs.join("etcd.log")).env("LOGRAFT_AUDIT_LOG", logs.join("audit.log"));
+
+    let checked = command.output().unwrap();
+    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stdout));
+    assert!(!logs.exists());
+}
+
+#[tokio::test]
 async fn enable_v2_stops_a_takeover_only_if_v2_keys_would_be_lost() {
     for (fixture, has_keys) in [("logged", true), ("snapshot", true), ("deleted", false)] {
         let mut cluster = unpack_from("v2.tar.gz");
