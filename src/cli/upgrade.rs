@@ -61,7 +61,7 @@ async fn survey(client: &RawClient) -> Result<Upgrade, Failure> {
 }
 
 async fn finalize(client: &RawClient) -> Result<Upgrade, Failure> {
-    // The leader checks this too, but an endpoint with the previous release might not know the call.
+    // The leader checks this too, but its refusal would not name the next step.
     let before = survey(client).await?;
     match before.state {
         UpgradeState::Ready => {}

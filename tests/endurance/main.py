@@ -28,8 +28,8 @@ ALL = tuple(Members.HOSTS)
 # depends on its role.
 SURVIVOR = "n1"
 LIMIT_MIB = 128
-# etcd and the previous release do not adapt to a memory limit, so they need a higher one, and compactions.
-OLD_LIMIT_MIB = 256
+# etcd does not adapt to a memory limit, so it needs a higher one, and compactions.
+ETCD_LIMIT_MIB = 256
 COMPACTION = "--auto-compaction-retention=30s"
 # Several election timeouts.
 FAULT_S = 5
@@ -163,7 +163,7 @@ class Endurance:
     # From etcd to the current release
 
     def start_etcd(self):
-        self.members.use(OLD_LIMIT_MIB, self.members.bin / "etcd", COMPACTION)
+        self.members.use(ETCD_LIMIT_MIB, self.members.bin / "etcd", COMPACTION)
         self.members.launch(*ALL)
         self.wait("etcd", lambda: all(self.members.get(name, "/readyz").status == 200 for name in ALL))
         for words in (
@@ -182,7 +182,7 @@ class Endurance:
     def take_over(self):
         self.mark("step", f"takeover by {run(self.previous, '--version').split()[1]}")
         self.members.halt(SIGKILL, *ALL)
-        self.members.use(OLD_LIMIT_MIB, self.previous, "etcd", COMPACTION)
+        self.members.use(LIMIT_MIB, self.previous, "etcd", COMPACTION)
         self.members.launch(*ALL)
         self.await_service(*ALL)
         self.add_load(NativeApi, self.watchers[0].revision)

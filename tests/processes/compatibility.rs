@@ -117,7 +117,9 @@ async fn a_node_starts_on_a_data_directory_of_its_format_and_refuses_older_ones(
                 &format!("--listen-client-urls=http://127.0.0.1:{}", node.client_port),
                 &format!("--listen-peer-urls=http://127.0.0.1:{}", node.peer_port),
             ]);
-            assert!(code != 0 && errors.contains("run `lograft backup`"), "{errors}");
+            let remedy =
+                if version.ends_with("format-0.1.0") { "run `lograft backup`" } else { "upgrade --finalize" };
+            assert!(code != 0 && errors.contains(remedy), "{errors}");
             assert_eq!(meta(), before);
         }
     }

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::processes::backup::restore;
 use crate::processes::compatibility::unpack_data_dir;
 
-const PREVIOUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-0.2.0");
+const PREVIOUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-0.3.0");
 
 /// Runs a subcommand as the operator. Returns its stdout and stderr, if it succeeds.
 fn admin(node: &Node, arguments: &[&str]) -> Result<String, String> {
@@ -40,8 +40,8 @@ fn directory_format(node: &Node) -> Value {
 async fn the_files_keep_their_format_until_the_operator_finalizes() {
     let mut cluster = start_upgraded("off").await;
     let node = &mut cluster.nodes[0];
-    let backup_has_level =
-        |node: &Node| admin(node, &["backup", "-"]).unwrap().contains("\n{\"feature_level\":");
+    let level_line = format!("\n{{\"feature_level\":{},", level::CURRENT);
+    let backup_has_level = |node: &Node| admin(node, &["backup", "-"]).unwrap().contains(&level_line);
     for subcommand in ["upgrade", "status", "doctor"] {
         let output = admin(node, &[subcommand]).unwrap();
         assert!(output.contains("upgrade --finalize") && output.contains("finalization is off"), "{output}");

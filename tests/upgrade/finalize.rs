@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use lograft_harness::until;
+use lograft_types::level;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -59,7 +60,8 @@ impl Scenario {
             self.members.spawn(member, Old);
             let node = &mut self.members.cluster.nodes[member];
             assert!(!node.wait().success());
-            assert!(node.log_tail().contains("use a newer lograft"));
+            let advice = format!("use {}", level::program_name(level::release(level::CURRENT)));
+            assert!(node.log_tail().contains(&advice));
 
             let after = read_files(&node.data_dir);
             for path in before.keys().chain(after.keys()) {

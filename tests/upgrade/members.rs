@@ -7,6 +7,7 @@ use lograft_client::{Options, RawClient, TlsFiles, token, v1};
 use lograft_harness::auth::{role, set_user};
 use lograft_harness::process::{Cluster, Node, program};
 use lograft_harness::{TIMEOUT, until};
+use lograft_types::level;
 use tempfile::TempDir;
 use v1::change_auth_request::Change;
 
@@ -34,8 +35,8 @@ impl Version {
     /// The highest feature level that the program supports.
     pub(super) const fn feature_level(self) -> u64 {
         match self {
-            Self::Old => 1,
-            Self::New => 2,
+            Self::Old => level::PREVIOUS as u64,
+            Self::New => level::CURRENT as u64,
         }
     }
 }

@@ -24,7 +24,6 @@ use lograft_node::{ClientRequest, ResponseBody, RoleName, Status};
 use lograft_os::clock::unix_time_ms;
 use lograft_storage::snapshot::SnapshotHeader;
 use lograft_storage::{HostOs, LogReader};
-use lograft_types::level::Feature;
 use lograft_types::uploads::{BackupStatus, BackupTask};
 use lograft_types::{LogIndex, MemberChange};
 use tokio::sync::watch;
@@ -272,15 +271,6 @@ impl Uploader {
     async fn catch_up(&self, shift: &mut Shift) -> Result<(), Error> {
         let leads = shift.duty == Duty::Leader;
         let Some((header, store)) = self.export(shift).await? else { return Ok(()) };
-        if self.key_file.is_some()
-            && !Feature::BackupEncryption.is_enabled_at(header.configuration.feature_level)
-        {
-            return Err(Error::Key(
-                "the previous release cannot read an encrypted backup: run `lograft upgrade --finalize`, or remove \
-                 --backup-key-file".to_owned(),
-            ));
-        }
-
         let head = Head::with_state(header.last.term, &store);
         // The target may be slow, and only a snapshot needs the store.
         let mut store = Some(store);

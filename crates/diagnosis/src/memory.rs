@@ -48,13 +48,8 @@ pub(super) fn findings(cluster: &Cluster<'_>) -> Vec<Finding> {
         );
         findings.push(Finding::ok(text).for_member(name));
     }
-    if let Some((name, smallest)) = voters.first() {
-        let is_unenforced = cluster.statuses().all(|status| status.feature_level == 1);
-        findings.extend(if is_unenforced {
-            Some(check_unenforced(name, smallest))
-        } else {
-            check_data(smallest)
-        });
+    if let Some((_, smallest)) = voters.first() {
+        findings.extend(check_data(smallest));
     }
     findings
 }
@@ -104,19 +99,6 @@ fn check_data(memory: &v1::MemoryStatus) -> Option<Finding> {
         mebibytes(memory.data_limit_bytes),
         see(MEMORY_FULL)
     )))
-}
-
-fn check_unenforced(name: &str, memory: &v1::MemoryStatus) -> Finding {
-    let text = format!(
-        "at feature level 1, the memory budget is only partly enforced: the data takes {}, and may outgrow the {} that \
-         {name} has for it",
-        mebibytes(memory.data_bytes),
-        mebibytes(memory.own_data_limit_bytes)
-    );
-    if memory.data_bytes < memory.own_data_limit_bytes / 100 * NEAR_PERCENT {
-        return Finding::ok(text);
-    }
-    Finding::warning(format!("{text}. Beyond that, the upgrade cannot be finalized; {REMEDY}"))
 }
 
 fn mebibytes(bytes: u64) -> String {

@@ -422,11 +422,9 @@ fn memory_is_a_problem_only_if_the_data_or_a_member_nears_its_limit() {
     let mut status = with_memory(1, 256, 80);
     assert_found(&[at_home(status.clone())], &["Warning", "80 MiB", "beyond 90 MiB"]);
 
-    status.feature_level = 1;
     status.memory.as_mut().unwrap().withheld_bytes = 8 << 10;
     status.members[2].waits_for = "more memory: it needs 230 MiB".to_owned();
     let answers = [at_home(status)];
-    assert_found(&answers, &["partly enforced", "cannot be finalized"]);
     assert_found(&answers, &["n1 is short of memory", "holds 1 MiB less", "restart it"]);
     assert_found(&answers, &["learner n3", "230 MiB"]);
 }
@@ -457,19 +455,19 @@ fn the_linked_troubleshooting_sections_exist() {
 fn each_stage_of_an_upgrade_has_its_next_step() {
     // The cluster's level, the level that each member supports, and whether n3 is down.
     for (feature_level, supported, is_down, state, step) in [
-        (0, [2, 2, 2], false, UpgradeState::Current, "wait until"),
-        (1, [1, 1, 1], false, UpgradeState::Current, "restart the members with lograft 0.3"),
-        (1, [1, 2, 1], false, UpgradeState::Mixed, "restart n1, n3 with lograft 0.3"),
-        (1, [1, 2, 1], true, UpgradeState::Blocked, "start n3 before"),
-        (1, [2, 2, 2], true, UpgradeState::Blocked, "start n3 before"),
+        (0, [3, 3, 3], false, UpgradeState::Current, "wait until"),
+        (2, [2, 2, 2], false, UpgradeState::Current, "restart the members with lograft 0.4"),
+        (2, [2, 3, 2], false, UpgradeState::Mixed, "restart n1, n3 with lograft 0.4"),
+        (2, [2, 3, 2], true, UpgradeState::Blocked, "start n3 before"),
+        (2, [3, 3, 3], true, UpgradeState::Blocked, "start n3 before"),
         (
-            1,
-            [2, 2, 2],
+            2,
+            [3, 3, 3],
             false,
             UpgradeState::Ready,
-            "lograft 0.2; otherwise the cluster finalizes by itself after 3 h",
+            "lograft 0.3; otherwise the cluster finalizes by itself after 3 h",
         ),
-        (2, [2, 2, 2], false, UpgradeState::Current, "none"),
+        (3, [3, 3, 3], false, UpgradeState::Current, "none"),
     ] {
         let mut answers = [1, 2, 3].map(|id| {
             let auto_finalize_in_ms = Some((6 - id) * 3_600_000);
@@ -499,8 +497,8 @@ fn finalizing_is_not_advised_on_doubtful_evidence() {
         (blocked(1, Reason::DiskFull), "first resolve"),
         (node(1), "`lograft upgrade` shows"),
     ] {
-        status.feature_level = 1;
-        status.members.iter_mut().for_each(|member| member.feature_level = 2);
+        status.feature_level = 2;
+        status.members.iter_mut().for_each(|member| member.feature_level = 3);
         assert_found(&[at_home(status)], &["the upgrade is not finalized", step]);
     }
 }

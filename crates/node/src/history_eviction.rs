@@ -5,7 +5,7 @@
 //! revisions of all prefixes, and only while recent ones make the history large. Otherwise overwriting a few keys could
 //! stop the writes of a small disk.
 
-use lograft_kv::{Capacity, Command, Store};
+use lograft_kv::{Command, Store};
 use lograft_types::Revision;
 
 use crate::limits::MIB;
@@ -42,14 +42,6 @@ impl HistoryEviction {
 pub(crate) fn halve_recent_history(store: &Store) -> Option<Command> {
     let status = store.history_status();
     (status.size_bytes / 3 > status.old_limit_bytes / 2).then(|| halve(store))
-}
-
-/// Returns the command that evicts the older half of the history's revisions, if the state exceeds a capacity that the
-/// store does not enforce yet. A little history always stays, for watches.
-pub(crate) fn halve_beyond(capacity: Capacity, store: &Store) -> Option<Command> {
-    let state = store.memory();
-    let is_exceeded = (1..state.total_bytes()).contains(&capacity.memory_bytes);
-    (is_exceeded && state.history_bytes > capacity.memory_bytes / 8).then(|| halve(store))
 }
 
 fn halve(store: &Store) -> Command {

@@ -1,18 +1,11 @@
 //! Applies the space quota and automatic compaction. The leader's settings decide, and reach the others as commands.
 //!
-//! Only the data can exceed the quota. The history gets what the data leaves, so it never blocks a write. From
-//! `Feature::Capacity` on, the store sees to that. Before, the leader keeps adjusting the history's limit.
+//! Only the data can exceed the quota. The store gives the history what the data leaves, so it never blocks a write.
 
-use lograft_kv::{Capacity, Command, Store, UserRef};
+use lograft_kv::{Command, Store, UserRef};
 use lograft_types::Revision;
 
 use crate::limits::{AutoCompaction, Limits};
-
-/// The history's limit follows the data in steps of this fraction of the quota.
-const QUOTA_STEPS: u64 = 32;
-
-/// The shortest time between two changes of the history's limit.
-const LIMIT_INTERVAL_MS: u64 = 1000;
 
 /// The longest time between two periodic compactions, as in etcd.
 const MAX_PERIOD_MS: u64 = 3_600_000;
@@ -39,7 +32,6 @@ pub(crate) fn exceeds_quota(limits: &Limits, is_reached: bool, payload: &[u8]) -
 /// When the leader next examines the history.
 #[derive(Debug, Default)]
 pub(crate) struct Retention {
-    limit_due_ms: u64,
     compaction_due_ms: u64,
 }
 
@@ -48,31 +40,16 @@ impl Retention {
     pub(crate) fn tick(
         &mut self,
         limits: &Limits,
-        interim_quota_bytes: u64,
         store: &Store,
         now_ms: u64,
         wall_clock_ms: u64,
     ) -> Option<Command> {
-        let command = self
-            .limit(interim_quota_bytes, store, now_ms)
-            .or_else(|| self.compaction(limits.auto_compaction?, store, now_ms, wall_clock_ms))?;
+        let command = self.compaction(limits.auto_compaction?, store, now_ms, wall_clock_ms)?;
         // Clients send these commands too, so the store accepts them only from an operator.
         Some(match store.enabled_access().and_then(|access| access.operators().next()) {
             Some((operator, _)) => Command::Authenticated(UserRef::User(operator.clone()), Box::new(command)),
             None => command,
         })
-    }
-
-    fn limit(&mut self, quota_bytes: u64, store: &Store, now_ms: u64) -> Option<Command> {
-        if quota_bytes == 0 || now_ms < self.limit_due_ms {
-            return None;
-        }
-        self.limit_due_ms = now_ms + LIMIT_INTERVAL_MS;
-        let (step_bytes, history) = (quota_bytes / QUOTA_STEPS, store.history_status());
-        let capacity = Capacity { quota_bytes, ..Capacity::default() };
-        let limit_bytes = capacity.history_ceiling_bytes(store.memory(), store.total_usage());
-        (history.is_default_limit || history.limit_bytes.abs_diff(limit_bytes) > step_bytes)
-            .then_some(Command::LimitHistory { limit_bytes })
     }
 
     fn compaction(
@@ -128,26 +105,9 @@ mod tests {
         ] {
             let (limits, mut retention) =
                 (Limits { auto_compaction: Some(kept), ..Limits::default() }, Retention::default());
-            let ticks = [0, period_ms - 1, period_ms]
-                .map(|now_ms| retention.tick(&limits, 0, &store, now_ms, 10_000));
+            let ticks =
+                [0, period_ms - 1, period_ms].map(|now_ms| retention.tick(&limits, &store, now_ms, 10_000));
             assert_eq!(ticks, [expected.clone(), None, expected], "{kept:?}");
-        }
-    }
-
-    #[test]
-    fn the_history_gets_what_the_data_leaves_of_the_quota() {
-        let (limits, mut store) = (Limits { quota_bytes: 8 << 20, ..Limits::default() }, Store::new());
-        let tick = |store: &Store| Retention::default().tick(&limits, limits.quota_bytes, store, 0, 0);
-        for value_bytes in [1, 4 << 20, 1] {
-            apply(&mut store, &set(value_bytes), 1);
-            let limit = tick(&store).unwrap();
-            apply(&mut store, &limit, 1);
-            assert_eq!(
-                100 * (store.total_usage().quota_bytes() + store.history_status().limit_bytes)
-                    / limits.quota_bytes,
-                90
-            );
-            assert_eq!(tick(&store), None);
         }
     }
 }

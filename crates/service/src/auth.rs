@@ -12,7 +12,6 @@ use lograft_kv::{
 };
 use lograft_node::{ClientRequest, Consistency, Header, ResponseBody};
 use lograft_os::clock::date;
-use lograft_types::level::Feature;
 use lograft_types::{Reason, token};
 use tokio::time::sleep;
 
@@ -158,11 +157,7 @@ impl Service {
     /// Proposes this node's rules in the name of an operator. After a failure, the leader tries again.
     async fn align_rules(&self) {
         let Some(access) = self.misaligned_access() else { return };
-        let Ok(status) = self.handle().status().await else { return };
         let Some((operator, _)) = access.operators().next() else { return };
-        if !Feature::EtcdRules.is_enabled_at(status.feature_level) {
-            return;
-        }
         let change = Command::Access(AccessChange::EtcdRules(self.limits().etcd_rules));
         let event = AuditEvent::write(&change, None);
         let command = Command::Authenticated(UserRef::User(operator.clone()), Box::new(change));
@@ -240,10 +235,7 @@ impl Service {
         let mut result = self.write(context, command.clone()).await;
         // etcd's rules lift the size limit, but the leader proposes them only once auth is enabled.
         let is_full = result.as_ref().is_err_and(|error| error.reason == Reason::AuthStateFull);
-        if is_full
-            && lacks_etcd_rules
-            && Feature::EtcdRules.is_enabled_at(self.handle().status().await?.feature_level)
-        {
+        if is_full && lacks_etcd_rules {
             self.write(context, Command::Access(AccessChange::EtcdRules(true))).await?;
             result = self.write(context, command).await;
         }

@@ -405,19 +405,8 @@ impl Service {
     /// Sets the limit of the history for the whole cluster, in bytes; 0 restores the default.
     ///
     /// # Errors
-    /// Fails if the limit is below [`MIN_HISTORY_BYTES`], a quota sets it at the previous feature level, or the write is
-    /// denied or not committed in time.
+    /// Fails if the limit is below [`MIN_HISTORY_BYTES`], or the write is denied or not committed in time.
     pub async fn limit_history(&self, context: &RequestContext, limit_bytes: u64) -> Result<Header, Error> {
-        if self.limits().quota_bytes > 0
-            && !lograft_types::level::Feature::Capacity
-                .is_enabled_at(self.handle().status().await?.feature_level)
-        {
-            self.deny_unauthenticated(context)?;
-            return Err(Error::invalid(
-                "until the upgrade is finalized, the history's limit follows from --quota-backend-bytes: see \
-                 `lograft upgrade`, or compact the history",
-            ));
-        }
         if (1..MIN_HISTORY_BYTES).contains(&limit_bytes) {
             return Err(Error::invalid(format!(
                 "the history limit is {limit_bytes} bytes, the minimum is {MIN_HISTORY_BYTES} (1 MiB)"

@@ -4,7 +4,6 @@ use std::sync::{Arc, PoisonError, Weak};
 
 use lograft_kv::{Capacity, Usage};
 use lograft_node::Status;
-use lograft_types::level::Feature;
 
 use crate::{Admission, Service};
 
@@ -44,14 +43,6 @@ impl Service {
 
     fn history_capped_by(&self, status: &Status) -> Option<&'static str> {
         let memory = status.memory;
-        if !Feature::Capacity.is_enabled_at(status.feature_level) {
-            return match self.limits().quota_bytes {
-                0 => None,
-                quota_bytes if (1..quota_bytes).contains(&memory.own.memory_bytes) => Some("memory"),
-                _ => Some("quota"),
-            };
-        }
-
         let pairs = Usage { keys: status.keys, bytes: status.data_bytes };
         let ceiling_bytes = memory.capacity.history_ceiling_bytes(memory.state, pairs);
         let without_quota = Capacity { quota_bytes: 0, ..memory.capacity };

@@ -2,15 +2,11 @@
 //!
 //! Start scripts take a missing `member/snap/db` for a lost disk, and run `etcdctl backup`, which needs a log. etcd
 //! itself must fail to start here, instead of serving an empty or outdated store. So both are stubs.
-//!
-//! Without [`Feature::EtcdStubs`], a release takes any directory `snap` for etcd's data. While such a release may
-//! still use the data directory, a file stands in its place.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use lograft_os::{HostOs, Os, ReadFile};
-use lograft_types::level::Feature;
 
 use crate::{Directory, DirectoryError, ETCD_SNAP_DIR, MEMBER_DIR};
 
@@ -59,16 +55,13 @@ impl Database {
     }
 }
 
-/// Gives etcd's paths the layout that the directory's format allows. Changes nothing if they have it.
+/// Writes the stubs, unless they exist.
 ///
 /// # Errors
 /// Fails on any I/O error. The next call continues.
 pub fn update(directory: &Directory) -> Result<(), DirectoryError> {
     let dir = directory.path();
-    let allows_stubs =
-        directory.meta().is_some_and(|meta| meta.clone().requiring(Feature::EtcdStubs.level()) == *meta);
-    let written = if allows_stubs { write_stubs(dir) } else { block(dir) };
-    written.map_err(|source| DirectoryError::Io { action: "write", path: blocked_path(dir), source })
+    write_stubs(dir).map_err(|source| DirectoryError::Io { action: "write", path: blocked_path(dir), source })
 }
 
 /// Puts a file where etcd needs a directory, unless that path exists.

@@ -17,12 +17,17 @@ pub const PREVIOUS: u32 = CURRENT - 1;
 pub const CURRENT: u32 = RELEASES.len() as u32;
 
 /// The release that introduced each level, from [`BASE`] on. The names are part of the state hash, and never change.
-const RELEASES: [&str; 2] = ["0.2", "0.3"];
+const RELEASES: [&str; 3] = ["0.2", "0.3", "0.4"];
 
 /// Returns the minor release that introduced `level`; `None` if this version does not know the level.
 pub fn release(level: u32) -> Option<&'static str> {
     let position = level.checked_sub(BASE)?;
     RELEASES.get(position as usize).copied()
+}
+
+/// Whether this version no longer runs a cluster at `level`. Level 0 means that the level is not known yet.
+pub fn is_outdated(level: u32) -> bool {
+    (BASE..PREVIOUS).contains(&level)
 }
 
 /// Names the program to use in an error message. `release` may be untrusted text from a file.
@@ -48,18 +53,10 @@ pub fn new_cluster_warning(feature_level: u32) -> Option<String> {
 /// A change that the release before it does not understand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// The members' client URLs are part of the replicated state.
+    /// The members' client URLs and the cluster's capacity are part of the replicated state.
     ClientUrls,
-    /// The state stays within a replicated capacity, which follows from the memory limits and the space quota.
-    Capacity,
     /// A transaction can be exempt from the limits on the keys that it touches, and on the keys of a lease.
     LargeTxns,
-    /// Under `lograft etcd`, `member/snap` and `member/wal` are directories with stubs.
-    EtcdStubs,
-    /// Under `lograft etcd`, a majority of the initial members bootstraps a cluster.
-    MajorityBootstrap,
-    /// The continuous backup can be encrypted.
-    BackupEncryption,
     /// Under `lograft etcd`, permissions follow etcd's rules.
     EtcdRules,
     /// A login can be ended.
@@ -75,11 +72,7 @@ impl Feature {
     pub const fn level(self) -> u32 {
         match self {
             Self::ClientUrls
-            | Self::Capacity
             | Self::LargeTxns
-            | Self::EtcdStubs
-            | Self::MajorityBootstrap
-            | Self::BackupEncryption
             | Self::EtcdRules
             | Self::Logout
             | Self::RateLimits

@@ -158,8 +158,7 @@ impl Member {
         require!(self.has_files(cluster, ".etcd"), "etcd's files were not kept in {}", dir.display());
         require!(disk.contents(&self.log_path).as_ref() != Some(&self.log), "etcd could replay its old log");
 
-        let can_roll_back = cluster.nodes.iter().any(|node| node.feature_level == level::PREVIOUS);
-        let stub = dir.join(if can_roll_back { "snap" } else { "snap/db" });
+        let stub = dir.join("snap/db");
         cluster.until(&format!("{} exists", stub.display()), |_| disk.contents(&stub))?;
         Ok(())
     }

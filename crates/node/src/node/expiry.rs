@@ -83,14 +83,13 @@ impl Node {
         }
     }
 
-    /// Called every tick: proposes to limit or compact the history, as the quota and automatic compaction require.
+    /// Called every tick: proposes to compact the history, if automatic compaction is due.
     pub(super) fn apply_retention(&mut self, effects: &mut Effects) {
         if self.raft.takes_changes()
             && !self.has_alarm()
             && !self.is_lagging()
             && let Some(command) = self.retention.tick(
                 &self.config.limits,
-                self.interim_quota_bytes(),
                 self.applier.store(),
                 self.pending.now_ms(),
                 self.wall_clock_ms,

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use lograft_kv::Command;
 use lograft_raft::{HandoverRefusal, Input};
-use lograft_types::level::Feature;
-use lograft_types::{EntryId, LogIndex, MemberChange, Membership, mark};
+use lograft_types::{EntryId, LogIndex, MemberChange, Membership, level, mark};
 
 use super::Node;
 use super::step::StepPayloads;
@@ -17,7 +16,7 @@ use crate::memberships::configuration;
 use crate::pending::{Kind, Operation, Stage, WaiterId};
 use crate::reconfiguration::Plan;
 use crate::request::RequestError;
-use crate::{client_urls, handover, history_eviction, identity, operator_log, reconfiguration};
+use crate::{client_urls, handover, identity, operator_log, reconfiguration};
 
 impl Node {
     /// On a leader: appends the cluster's first configuration, or the final one after a joint configuration, if due.
@@ -98,9 +97,6 @@ impl Node {
                     .to_owned(),
             );
         }
-        if changes.contains(&MemberChange::FinalizeUpgrade) {
-            self.check_first_capacity()?;
-        }
         let plan = self.reconfiguration.plan(view!(self), changes)?;
         if let Plan::Change(next) = &plan
             && self.promotes_too_small(next)
@@ -133,20 +129,19 @@ impl Node {
     /// configuration need not be committed, because later entries cannot commit without it.
     fn propose_cluster_state(&mut self, effects: &mut Effects) {
         let feature_level = self.memberships.latest().feature_level;
+        // There is no level before the first configuration. A leader that was rolled back during a finalization must not
+        // write a level that it does not support.
+        if !(level::PREVIOUS..=self.config.feature_level).contains(&feature_level) {
+            return;
+        }
+
         let mut commands = Vec::new();
         if self.store().feature_level() < feature_level {
             commands.push(Command::Upgrade { feature_level });
         }
         let capacity = self.memory.capacity(view!(self), self.store().capacity());
-        if Feature::ClientUrls.is_enabled_at(feature_level) {
-            commands.extend(client_urls::publication(view!(self), self.store(), capacity));
-        }
-        if !Feature::Capacity.is_enabled_at(feature_level) && !self.has_alarm() {
-            commands.extend(history_eviction::halve_beyond(capacity, self.store()));
-        }
-
-        // A leader that was rolled back during a finalization must not write a level that it does not support.
-        if commands.is_empty() || feature_level > self.config.feature_level {
+        commands.extend(client_urls::publication(view!(self), self.store(), capacity));
+        if commands.is_empty() {
             return;
         }
         if self.propose_own(commands, effects) > 0 {

@@ -1,7 +1,6 @@
 //! Acts on the measurements of the [`MemoryMonitor`](crate::memory_monitor::MemoryMonitor).
 
-use lograft_kv::{Capacity, StateMemory};
-use lograft_types::level::Feature;
+use lograft_kv::StateMemory;
 use tracing::{info, warn};
 
 use super::Node;
@@ -84,38 +83,8 @@ impl Node {
         grown_state(state, self.store().capacity(), entries, self.raft.log_bytes_after(self.applied()))
     }
 
-    /// Fails if a finalization would introduce a data limit that is already reached.
-    pub(super) fn check_first_capacity(&self) -> Result<(), String> {
-        if Feature::Capacity.is_enabled_at(self.memberships.latest().feature_level) {
-            return Ok(());
-        }
-        let nominal_bytes = self.memory.capacity(view!(self), self.store().capacity()).nominal_bytes;
-        let data_bytes = self.store().memory().data_bytes;
-        if Capacity::new(nominal_bytes).data_limit_bytes().is_none_or(|limit_bytes| data_bytes < limit_bytes)
-        {
-            return Ok(());
-        }
-        Err(format!(
-            "writes that add data would be refused at once: delete keys, or give every voter more than {} MiB of memory",
-            Budget::needed_bytes(StateMemory { data_bytes, ..StateMemory::default() }) >> 20
-        ))
-    }
-
     /// Whether applying must wait for a snapshot, which keeps alive all that later entries replace.
     pub(super) fn awaits_memory(&self) -> bool {
         self.memory.pressure() >= Pressure::Critical && self.snapshots.holds_store()
-    }
-
-    /// What the data and the history may fill of the space quota, while the store has no capacity that limits them; 0 if
-    /// they need no such limit.
-    pub(super) fn interim_quota_bytes(&self) -> u64 {
-        if Feature::Capacity.is_enabled_at(self.memberships.latest().feature_level) {
-            return 0;
-        }
-        let capacity = self.memory.capacity(view!(self), self.store().capacity());
-        match capacity.memory_bytes {
-            0 => capacity.quota_bytes,
-            memory_bytes => capacity.quota_bytes.min(memory_bytes),
-        }
     }
 }

@@ -32,10 +32,9 @@ use lograft_actor::sanitize::sanitize;
 use lograft_net::REDIAL_INTERVAL;
 use lograft_proto::v1;
 use lograft_proto::v1::join_response::Answer;
-use lograft_types::level::Feature;
 use lograft_types::{
     ClusterId, ConfiguredMember, Identity, InitialMember, LogIndex, MAX_NAME_BYTES, Member, Membership,
-    NodeId,
+    NodeId, level,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -267,7 +266,7 @@ impl JoiningNode {
             // A member that has bootstrapped with this node needs it for its quorum, whatever the others do now.
             let is_pinned = initial_members.contains_key(&self.name);
             let has_majority = is_pinned || absence.is_confirmed();
-            let has_quorum = missing.is_empty() || (has_majority && self.accepts_majority(&initial_members));
+            let has_quorum = missing.is_empty() || (has_majority && !self.waits_for_all);
             if has_quorum && self.bootstrap_cluster.is_some() && listening_since.elapsed() >= listens {
                 // Warn only if this node was dialed from a different cluster. Being dialed from its own cluster is
                 // normal, because another initial member may have finished bootstrapping first.
@@ -335,12 +334,6 @@ impl JoiningNode {
         // reported, because a member's directory may have been replaced since that bootstrap.
         initial_members.extend(written);
         Tally { initial_members, missing, attendance }
-    }
-
-    /// Whether this node may bootstrap with `others` alone.
-    fn accepts_majority(&self, others: &BTreeMap<String, InitialMemberInfo>) -> bool {
-        let lowest = others.values().map(|other| other.feature_level).fold(self.feature_level, u32::min);
-        !self.waits_for_all && Feature::MajorityBootstrap.is_enabled_at(lowest)
     }
 
     /// Sends a join request to a peer that expects a member at this address. Returns `None` if this node is not that
@@ -462,6 +455,12 @@ impl JoiningNode {
                     }
                 };
                 JoinAnswer::Nothing(why.to_owned())
+            }
+            // The cluster would start at that member's level.
+            Answer::New | Answer::MayBootstrap if level::is_outdated(response.feature_level) => {
+                JoinAnswer::Nothing(
+                    "that member's release is too old: use the same release on all nodes".to_owned(),
+                )
             }
             // Two majorities can choose different states for one cluster id.
             Answer::New | Answer::MayBootstrap

@@ -10,7 +10,6 @@ use lograft_node::budget::Budget;
 use lograft_storage::snapshot::{self, SnapshotError, SnapshotFile};
 use lograft_storage::{Directory, FORMAT_VERSION, HostOs, Log, LogOptions, MemberState, Meta, RecoveredLog};
 use lograft_types::file::check_symlinks;
-use lograft_types::level::Feature;
 use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId};
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
@@ -233,7 +232,7 @@ pub(super) async fn become_member(
 
 /// Whether the node may bootstrap with a [majority](crate::peer::majority) of the initial members.
 pub(super) fn accepts_majority(config: &ServerConfig) -> bool {
-    config.is_etcd && Feature::MajorityBootstrap.is_enabled_at(config.feature_level)
+    config.is_etcd
 }
 
 /// Returns the metadata of a restored member without which the cluster has started. Nothing proves that the others were

@@ -465,7 +465,7 @@ async fn members_directory(
         }
     }
     if config.is_etcd {
-        takeover::block_etcd(config, &directory);
+        takeover::block_etcd(&directory);
     }
     Ok(directory)
 }

@@ -25,7 +25,7 @@ use lograft_types::{Member, NodeId, check_name, check_peer_urls};
 use tracing::{info, warn};
 
 use super::first_state::{Outcome, Stage, on_own_thread};
-use super::lifecycle::{Lifecycle, Origin, Phase};
+use super::lifecycle::{Lifecycle, Phase};
 use super::ports::PortsTls;
 use super::preflight::{self, Grade};
 use super::{StartError, new_meta};
@@ -103,14 +103,8 @@ pub(super) async fn take_over(config: &ServerConfig, lifecycle: &mut Lifecycle) 
     Ok(())
 }
 
-/// Keeps etcd from starting with a member's directory, or with a log that it has written earlier.
-pub(super) fn block_etcd(config: &ServerConfig, directory: &Directory) {
-    // Release 0.2 left the log in place. Without a takeover, `--wal-dir` may belong to an etcd that is still needed.
-    let has_taken_over = directory.meta().map(Origin::of) == Some(Origin::Etcd)
-        || HostOs.exists(&config.data_dir.join(KEPT_DIR));
-    if has_taken_over && let Err(error) = retire_logs(config) {
-        warn!(%error, "etcd's outdated log is still in place: delete it");
-    }
+/// Keeps etcd from starting with a member's directory.
+pub(super) fn block_etcd(directory: &Directory) {
     if let Err(error) = etcd_layout::update(directory) {
         // A full disk must not keep a member from starting. The running node tries again.
         warn!(%error, "cannot write the stubs of etcd's files");

@@ -144,7 +144,7 @@ fn newer_broken_and_missing_meta_files_give_distinct_errors() {
     fs::write(&path, "{\"format_version\": 99, \"shape\": \"unknown\"}").unwrap();
     assert!(matches!(Directory::open(temporary.path()), Err(DirectoryError::NewerFormat { found: 99, .. })));
     let huge = vec![b' '; 2 << 20];
-    for broken in [&b"{"[..], b"", b"[]", b"{\"format_version\": 6}", b"\xff\xfe", &huge] {
+    for broken in [&b"{"[..], b"", b"[]", b"{\"format_version\": 7}", b"\xff\xfe", &huge] {
         fs::write(&path, broken).unwrap();
         assert!(matches!(Directory::open(temporary.path()), Err(DirectoryError::BrokenMeta { .. })));
     }
@@ -223,7 +223,7 @@ fn the_format_rises_only_with_the_feature_level_and_never_falls() {
     let mut directory = Directory::open(temporary.path()).unwrap();
     directory.initialize(meta()).unwrap();
     for (feature_level, format_version, release) in
-        [(0, 6, None), (1, 6, None), (2, 7, Some("0.3")), (1, 7, Some("0.3"))]
+        [(0, 7, None), (1, 7, None), (2, 7, None), (3, 8, Some("0.4")), (2, 8, Some("0.4"))]
     {
         directory.update(directory.meta().unwrap().clone().requiring(feature_level)).unwrap();
         let stored = read_meta(temporary.path()).unwrap().unwrap();
@@ -233,9 +233,11 @@ fn the_format_rises_only_with_the_feature_level_and_never_falls() {
 
 #[test]
 fn the_refusal_of_another_format_names_the_release_to_use() {
-    for (format_version, release, advice) in
-        [(4, None, "with lograft 0.1,"), (99, Some("7.1"), "use lograft 7.1")]
-    {
+    for (format_version, release, advice) in [
+        (4, None, "with lograft 0.1,"),
+        (6, None, "to lograft 0.3 first"),
+        (99, Some("7.1"), "use lograft 7.1"),
+    ] {
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path();
         let json = encoded(&Meta { format_version, release: release.map(str::to_owned), ..meta() });

@@ -94,36 +94,22 @@ fn a_state_that_has_shrunk_into_the_budget_is_saved_once() {
 }
 
 #[test]
-fn before_the_upgrade_a_large_quota_gives_the_history_only_what_the_memory_allows() {
-    let mut bench = alone();
-    bench.node.config.limits.quota_bytes = 8 << 30;
-    measure(&mut bench, LOW_MIB);
-    for _ in 0..200 {
-        bench.ticks(1);
-        bench.persist();
-    }
-
-    let store = bench.node.store();
-    assert_eq!(100 * store.history_status().limit_bytes / BUDGET.capacity_bytes(), 90);
-    assert_eq!(store.capacity().nominal_bytes, 0, "the previous release could not apply a capacity");
-}
-
-#[test]
-fn the_interim_quota_follows_the_smallest_voter() {
+fn the_capacity_follows_the_smallest_voter() {
     let mut bench = three_nodes();
-    bench.node.config.limits.quota_bytes = 8 << 30;
     measure(&mut bench, LOW_MIB);
     let outsider = Envelope { cluster: ClusterId::new(1), ..bench.envelope_from(N2) };
 
     for (envelope, reported_bytes, expected_bytes) in [
         (outsider, 10 << 20, BUDGET.capacity_bytes()),
         (bench.envelope_from(N2), 20 << 20, 20 << 20),
-        // The previous release reports no limit.
+        // A node that has not measured its memory yet reports no limit.
         (bench.envelope_from(N3), 0, 20 << 20),
         (bench.envelope_from(N2), 1 << 30, BUDGET.capacity_bytes()),
     ] {
         let report = MemoryReport { nominal_bytes: reported_bytes, memory_bytes: reported_bytes };
         bench.turn([Event::PeerMemory { envelope, report }]);
-        assert_eq!(bench.node.interim_quota_bytes(), expected_bytes, "{report:?}");
+        let node = &bench.node;
+        let capacity = node.memory.capacity(view!(node), node.store().capacity());
+        assert_eq!(capacity.memory_bytes, expected_bytes, "{report:?}");
     }
 }

@@ -254,7 +254,7 @@ fn only_the_clusters_release_and_the_next_one_may_join() {
     }
     for (feature_level, problem) in [(level::PREVIOUS, "too old"), (level::CURRENT + 2, "too new")] {
         let reason = refusal(&membership(), &with_level(feature_level));
-        assert!(reason.contains(problem) && reason.ends_with("use lograft 0.3"), "{reason}");
+        assert!(reason.contains(problem) && reason.ends_with("use lograft 0.4"), "{reason}");
     }
 }
 
@@ -323,7 +323,6 @@ async fn a_new_node_neither_joins_nor_bootstraps_with_a_peer_of_another_protocol
 fn members_with_one_cluster_id_and_different_restored_states_do_not_bootstrap_together() {
     let node = JoiningNode { restored_crc32c: Some(1), ..joining_node(Some(CLUSTER)) };
     for answer in [Answer::New, Answer::MayBootstrap] {
-        // Release 0.2 sends no checksum.
         for (restored_crc32c, agrees) in [(Some(1), true), (None, true), (Some(2), false)] {
             let response = v1::JoinResponse {
                 answer: answer.into(),
@@ -333,5 +332,19 @@ fn members_with_one_cluster_id_and_different_restored_states_do_not_bootstrap_to
             };
             assert_eq!(matches!(node.interpret_response(response), JoinAnswer::MayBootstrap { .. }), agrees);
         }
+    }
+}
+
+#[test]
+fn a_node_bootstraps_with_the_previous_release_but_no_older_one() {
+    for (feature_level, agrees) in [(level::PREVIOUS, true), (level::PREVIOUS - 1, false)] {
+        let response = v1::JoinResponse {
+            answer: Answer::New.into(),
+            cluster_id: CLUSTER.get(),
+            feature_level,
+            ..join_response()
+        };
+        let answer = joining_node(Some(CLUSTER)).interpret_response(response);
+        assert_eq!(matches!(answer, JoinAnswer::MayBootstrap { .. }), agrees);
     }
 }

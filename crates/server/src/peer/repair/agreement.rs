@@ -131,7 +131,6 @@ impl Agreement {
             from: meta.node_id,
             is_chosen: contents.is_none(),
             state_hash: header.state_hash,
-            keys: header.keys,
             footprint: contents.as_ref().map(|contents| contents.footprint).unwrap_or_default(),
             fingerprint: Fingerprint {
                 last: header.last,
@@ -443,7 +442,6 @@ fn answer_from_wire(from: NodeId, snapshot: &SnapshotInfo, state: &v1::Agreement
         fingerprint.key_hashes.insert(Revision::new(keys.revision), decode(&keys.hash)?);
     }
     Ok(Answer {
-        keys: snapshot.keys,
         footprint: Footprint {
             limit_bytes: state.memory_limit_bytes,
             needed_bytes: state.needed_memory_bytes,

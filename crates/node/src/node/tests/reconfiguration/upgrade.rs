@@ -1,4 +1,4 @@
-//! Tests of finalizing an upgrade, and of the client URLs that it enables.
+//! Tests of finalizing an upgrade, and of publishing the client URLs.
 
 use super::*;
 
@@ -58,24 +58,33 @@ fn a_new_cluster_starts_at_the_highest_level_that_all_members_support() {
 }
 
 #[test]
+fn a_command_is_refused_until_its_level_is_committed() {
+    let mut bench = three_nodes();
+    let early = bench.ask(ClientRequest::Write(Command::Publish(lograft_kv::Publication::default())));
+    let needed = level::Feature::ClientUrls.level();
+    assert_eq!(bench.error(early), Some(&RequestError::NotUnderstood { needed }));
+}
+
+#[test]
 fn nothing_new_is_written_until_the_upgrade_is_finalized() {
     let mut bench = mixed();
     connect(&mut bench, N3, level::CURRENT, None);
-    let early = bench.ask(ClientRequest::Write(Command::Publish(lograft_kv::Publication::default())));
-    assert_eq!(bench.error(early), Some(&RequestError::NotUnderstood { needed: level::CURRENT }));
     assert_eq!(level_after(&mut bench, 2 * DELAY_MS), level::PREVIOUS, "one member has turned the timer off");
-    assert_eq!(commands(&bench), []);
+    assert!(matches!(
+        commands(&bench)[..],
+        [Command::Upgrade { feature_level: level::PREVIOUS }, Command::Publish(_)]
+    ));
 
     for _ in 0..2 {
         let request = finalize(&mut bench);
         assert_eq!(level_after(&mut bench, 500), level::CURRENT);
         assert!(matches!(bench.response_to(request), Some(Ok(_))));
-        assert!(matches!(commands(&bench)[..], [Command::Upgrade { .. }, Command::Publish(_)]));
+        assert_eq!(commands(&bench)[2..], [Command::Upgrade { feature_level: level::CURRENT }]);
     }
 
     let older = HandshakeInfo { feature_level: level::PREVIOUS, ..HandshakeInfo::default() };
     let refusal = bench.node.check_handshake(N3, &older, &DiskWatermark::default()).unwrap_err();
-    assert!(refusal.to_string().ends_with("upgrade it to lograft 0.3"), "{refusal}");
+    assert!(refusal.to_string().ends_with("upgrade it to lograft 0.4"), "{refusal}");
 }
 
 #[test]

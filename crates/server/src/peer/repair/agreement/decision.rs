@@ -36,7 +36,6 @@ pub(super) struct Answer {
     pub(super) is_chosen: bool,
     /// Unlike the fingerprint, it covers all of the state, and may differ between healthy members of etcd.
     pub(super) state_hash: u128,
-    pub(super) keys: u64,
     pub(super) fingerprint: Fingerprint,
     pub(super) footprint: Footprint,
 }
@@ -79,9 +78,7 @@ pub(super) fn decide(answers: &[Answer], missing: &BTreeSet<NodeId>) -> Decision
     }
 
     let fingerprints: Vec<_> = answers.iter().map(|answer| answer.fingerprint.clone()).collect();
-    // Release 0.2 reports no contents, and always chooses the foremost answer.
-    let is_fixed = foremost.is_chosen || fingerprints.iter().any(|state| state.content_hash.is_none());
-    let chosen = if is_fixed { foremost } else { most_credible(answers, &fingerprints) };
+    let chosen = if foremost.is_chosen { foremost } else { most_credible(answers, &fingerprints) };
     if !chosen.is_chosen
         && let Verdict::ContradictedBy(rival) = chosen.fingerprint.judge(&fingerprints)
     {
@@ -110,11 +107,7 @@ fn has_other_history(other: &Answer, foremost: &Answer) -> bool {
     if other.is_chosen {
         other.fingerprint.last != foremost.fingerprint.last || other.state_hash != foremost.state_hash
     } else if other.fingerprint.last == foremost.fingerprint.last {
-        // The number of keys is all that release 0.2 reports about its contents.
-        let is_comparable =
-            other.fingerprint.content_hash.is_some() && foremost.fingerprint.content_hash.is_some();
-        let has_other_keys = !foremost.is_chosen && !is_comparable && other.keys != foremost.keys;
-        has_other_keys || other.fingerprint.revision != foremost.fingerprint.revision
+        other.fingerprint.revision != foremost.fingerprint.revision
     } else {
         other.fingerprint.log() > foremost.fingerprint.log()
     }

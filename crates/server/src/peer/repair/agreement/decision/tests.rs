@@ -15,22 +15,14 @@ fn answer(from: NodeId, text: &str) -> Answer {
         content_hash: Some(hash(count)),
         key_hashes: (1..=count).map(|count| (Revision::new(count), hash(count))).collect(),
     };
-    if matches!(flags, "chosen" | "0.2") {
+    if flags == "chosen" {
         fingerprint.content_hash = None;
     }
-    if matches!(flags, "chosen" | "0.2" | "compacted") {
+    if matches!(flags, "chosen" | "compacted") {
         fingerprint.key_hashes.clear();
     }
     let state_hash = hash(count) + u128::from(flags == "other-password");
-    let keys = writes.matches(char::is_alphabetic).count() as u64;
-    Answer {
-        from,
-        is_chosen: flags == "chosen",
-        state_hash,
-        keys,
-        fingerprint,
-        footprint: Footprint::default(),
-    }
+    Answer { from, is_chosen: flags == "chosen", state_hash, fingerprint, footprint: Footprint::default() }
 }
 
 #[test]
@@ -65,10 +57,6 @@ fn each_case_is_decided_alike_by_all_members() {
         ("aXc, abc chosen, ab", "2"),
         ("abc, ab chosen, missing", "OtherHistory"),
         ("abc chosen, aXc chosen, ab", "OtherHistory"),
-        ("abc other-password, abc, abc 0.2", "1"),
-        ("aXc, abc, abc 0.2", "Corruption"),
-        ("a-c 0.2, abc, abc", "OtherHistory"),
-        ("a-c, abc, abc", "2"),
     ];
     for (members, expected) in cases {
         let mut answers = Vec::new();
@@ -98,7 +86,6 @@ fn no_state_is_chosen_until_all_fit_the_smallest_member() {
         from: NodeId::new(id),
         is_chosen: false,
         state_hash: 0,
-        keys: 0,
         fingerprint: Fingerprint::default(),
         footprint: Footprint { limit_bytes, needed_bytes },
     };
