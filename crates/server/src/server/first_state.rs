@@ -183,7 +183,7 @@ impl<'a> Stage<'a> {
         release(own).await;
         Ok(copied.map_or(Outcome::Own, |chosen| {
             let restored_from = Some(chosen.state_id());
-            let members = chosen.membership.members.into_iter().map(|member| Member {
+            let members = chosen.membership().members.iter().cloned().map(|member| Member {
                 id: member.id,
                 name: member.name,
                 peer_urls: member.peer_urls,

@@ -14,7 +14,6 @@ use futures_util::future::join_all;
 use lograft_actor::sanitize::sanitize;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::tasks::blocking;
-use lograft_etcd_files::member::INITIAL_TERM;
 use lograft_node::{Envelope, Offer, SnapshotInfo};
 use lograft_proto::v1;
 use lograft_proto::v1::repair_server::RepairServer;
@@ -26,16 +25,16 @@ use tracing::warn;
 
 use super::fetch::{connect, download, in_time};
 use super::{RepairService, Source};
-use crate::fingerprint::{Contents, Fingerprint, Footprint, Verdict};
+use crate::fingerprint::{Contents, Fingerprint, Footprint};
 use crate::offline::restore::state_id;
 use crate::peer::Dialer;
 use crate::peer::dialer::NoAnswer;
-use crate::peer::majority::{Absence, Attendance};
+use crate::peer::majority::Absence;
 use crate::peer::service::refused;
 use crate::peer::wire::repair::offer_from_wire;
 use crate::server::Origin;
 use crate::tls::Certificate;
-use decision::{Answer, Cause, Decision, decide, foremost, lower_limit};
+use decision::{Answer, Cause, Decision, Question, Quorum, Survey, decide};
 
 /// The most revisions that are hashed for one request. A round needs at most two for each member.
 const MAX_HASHED_REVISIONS: usize = 64;
@@ -47,13 +46,16 @@ const HALF_RESTORED: &str = "half of the members were restored from a snapshot, 
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
     pub(crate) snapshot: SnapshotInfo,
-    pub(crate) membership: Membership,
     answer: Answer,
 }
 
 impl Candidate {
+    pub(crate) fn membership(&self) -> &Membership {
+        &self.answer.membership
+    }
+
     fn member(&self) -> &ConfiguredMember {
-        self.membership.member(self.answer.from).expect("a candidate should list its own member")
+        self.membership().member(self.answer.from).expect("a candidate should list its own member")
     }
 
     fn describe(&self) -> String {
@@ -68,15 +70,8 @@ impl Candidate {
     pub(crate) fn equals(&self, other: &Self) -> bool {
         self.snapshot.last == other.snapshot.last
             && self.answer.state_hash == other.answer.state_hash
-            && self.membership == other.membership
+            && self.membership() == other.membership()
     }
-}
-
-/// Whom a round asks, and for the hashes at which revisions. Both follow from the answers of the previous round.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Question {
-    membership: Membership,
-    revisions: BTreeSet<Revision>,
 }
 
 /// The outcome of one round of requests.
@@ -101,6 +96,14 @@ enum Reply {
     Offers(Box<Candidate>),
     /// It has started without this node.
     Runs,
+}
+
+/// The responses of one round.
+struct Replies {
+    survey: Survey,
+    candidates: BTreeMap<NodeId, Candidate>,
+    /// Why members have not answered, by their names.
+    reasons: BTreeMap<String, String>,
 }
 
 /// This node's side of the exchange.
@@ -129,6 +132,7 @@ impl Agreement {
         let header = file.header();
         let answer = Answer {
             from: meta.node_id,
+            membership: header.configuration.clone(),
             is_chosen: contents.is_none(),
             state_hash: header.state_hash,
             footprint: contents.as_ref().map(|contents| contents.footprint).unwrap_or_default(),
@@ -138,11 +142,7 @@ impl Agreement {
                 ..Fingerprint::default()
             },
         };
-        let candidate = Candidate {
-            snapshot: SnapshotInfo::from(&file),
-            membership: header.configuration.clone(),
-            answer,
-        };
+        let candidate = Candidate { snapshot: SnapshotInfo::from(&file), answer };
         Ok(Arc::new(Self {
             identity: meta.identity(),
             origin: Origin::of(meta),
@@ -164,7 +164,7 @@ impl Agreement {
         certificate: Option<&Arc<Certificate>>,
     ) -> Result<Offer, Status> {
         envelope.check(self.identity).map_err(|refusal| refused(&refusal))?;
-        let Candidate { snapshot, membership, .. } = self.candidate.clone();
+        let Candidate { snapshot, answer: Answer { membership, .. } } = self.candidate.clone();
         let is_shown = |member: &ConfiguredMember| {
             certificate
                 .is_none_or(|shown| shown.identifies(&member.name, &member.peer_urls, Some(envelope.cluster)))
@@ -201,12 +201,12 @@ impl Agreement {
     }
 
     pub(crate) fn first_question(&self) -> Question {
-        Question { membership: self.candidate.membership.clone(), revisions: BTreeSet::new() }
+        Question { membership: self.candidate.membership().clone(), revisions: BTreeSet::new() }
     }
 
-    /// Whether etcd has run with this state. Any other member may then have later writes, or still serve clients.
+    /// Whether etcd has run with this state.
     pub(crate) fn is_used(&self, candidate: &Candidate) -> bool {
-        self.origin == Origin::Etcd && candidate.snapshot.last.term > INITIAL_TERM
+        candidate.answer.is_used(self.origin == Origin::Etcd)
     }
 
     /// Asks all members once, and updates the question for the next round. Without `absence`, waits for all members.
@@ -216,11 +216,48 @@ impl Agreement {
         question: &mut Question,
         absence: Option<&mut Absence>,
     ) -> Round {
+        let Replies { survey, candidates, mut reasons } = self.ask_all(dialer, question).await;
+        let quorum = match absence {
+            Some(absence) => {
+                absence.record(survey.attendance());
+                Quorum::Majority { has_waited: absence.is_confirmed() }
+            }
+            None => Quorum::All,
+        };
+
+        match decide(&survey, question, quorum) {
+            Decision::Choose { member, outvoted } => {
+                for id in outvoted {
+                    let member = &candidates[&id].member().name;
+                    warn!(member, "replacing a member's data, which differs from the majority's");
+                }
+                Round::Chosen(Box::new(candidates[&member].clone()))
+            }
+            Decision::Wait { next, unrestored } => {
+                *question = next;
+                for id in unrestored {
+                    reasons.insert(candidates[&id].member().name.clone(), "it was not restored".to_owned());
+                }
+                Round::Waiting(reasons)
+            }
+            Decision::TooLarge { limit_bytes } => Round::TooLarge(limit_bytes),
+            Decision::Late => Round::Late,
+            Decision::Superseded => Round::Superseded,
+            Decision::HalfRestored => Round::Conflict(HALF_RESTORED.to_owned()),
+            Decision::Conflict(one, other, cause) => {
+                Round::Conflict(explain_conflict(&candidates[&one], &candidates[&other], cause))
+            }
+        }
+    }
+
+    async fn ask_all(&self, dialer: &Dialer, question: &Question) -> Replies {
         let own =
             Candidate { answer: self.own_answer(question.revisions.clone()).await, ..self.candidate.clone() };
         let mut candidates = BTreeMap::from([(self.identity.node, own)]);
         let mut missing = BTreeSet::new();
         let mut reasons = BTreeMap::new();
+        let mut has_started = false;
+
         let peers: Vec<_> =
             question.membership.members.iter().filter(|member| member.id != self.identity.node).collect();
         let requests: Vec<_> = peers.iter().map(|peer| self.ask(dialer, peer, &question.revisions)).collect();
@@ -229,8 +266,10 @@ impl Agreement {
                 Ok(Reply::Offers(candidate)) => {
                     candidates.insert(peer.id, *candidate);
                 }
-                Ok(Reply::Runs) if self.is_used(&self.candidate) => return Round::Superseded,
-                Ok(Reply::Runs) => return Round::Late,
+                Ok(Reply::Runs) => {
+                    missing.insert(peer.id);
+                    has_started = true;
+                }
                 Err(failure) => {
                     missing.insert(peer.id);
                     reasons.insert(peer.name.clone(), sanitize(&failure.why, 200));
@@ -238,67 +277,14 @@ impl Agreement {
             }
         }
 
-        // A restore starts the log again, so a used directory only seems to be ahead of a restored majority. Had it followed
-        // that restore, it could have committed nothing without them.
-        let members = candidates.len() + missing.len();
-        let ready = candidates.values().filter(|candidate| !self.is_used(candidate)).count();
-        if 2 * ready == members && missing.is_empty() {
-            return Round::Conflict(HALF_RESTORED.to_owned());
-        }
-        if 2 * ready > members {
-            if self.is_used(&self.candidate) {
-                return Round::Superseded;
-            }
-            for (id, used) in candidates.extract_if(.., |_, candidate| self.is_used(candidate)) {
-                missing.insert(id);
-                reasons.insert(used.member().name.clone(), "it was not restored".to_owned());
-            }
-        }
-
-        if let Some(absence) = absence {
-            absence.record(Attendance { members, ready, absent: members - ready });
-            let chosen = candidates.values().filter(|candidate| candidate.answer.is_chosen).count();
-            if absence.is_confirmed() || (2 * ready > members && chosen > 0) {
-                missing.clear();
-            }
-            // The choice of a majority is final, even if this node has restored a later state.
-            if 2 * chosen > members && ready == candidates.len() {
-                candidates.retain(|_, candidate| candidate.answer.is_chosen);
-            }
-        }
-
-        let answers: Vec<_> = candidates.values().map(|candidate| candidate.answer.clone()).collect();
-        let mut leading = &candidates[&foremost(&answers).from];
-        if !missing.is_empty()
-            && !self.is_used(&self.candidate)
-            && question.membership != self.candidate.membership
-        {
-            // The list may be from before a restore, so this node's own gets every other round.
-            leading = &self.candidate;
-        }
-        let next = Question {
-            membership: leading.membership.clone(),
-            // Each revision costs a scan of the history, and a missing member can be awaited for hours.
-            revisions: if missing.is_empty() { shared_revisions(&answers) } else { BTreeSet::new() },
+        let survey = Survey {
+            own: self.identity.node,
+            is_from_etcd: self.origin == Origin::Etcd,
+            answers: candidates.values().map(|candidate| candidate.answer.clone()).collect(),
+            missing,
+            has_started,
         };
-        if next != *question {
-            *question = next;
-            return Round::Waiting(reasons);
-        }
-
-        match decide(&answers, &missing) {
-            Decision::Choose(id) => {
-                log_outvoted(&candidates);
-                Round::Chosen(Box::new(candidates[&id].clone()))
-            }
-            Decision::Wait => match lower_limit(&self.candidate.answer, &answers) {
-                Some(limit_bytes) => Round::TooLarge(limit_bytes),
-                None => Round::Waiting(reasons),
-            },
-            Decision::Conflict(one, other, cause) => {
-                Round::Conflict(explain_conflict(&candidates[&one], &candidates[&other], cause))
-            }
-        }
+        Replies { survey, candidates, reasons }
     }
 
     async fn ask(
@@ -325,8 +311,8 @@ impl Agreement {
         if membership.member(peer.id).is_none() || membership.member(self.identity.node).is_none() {
             return Err("it has a different list of members".to_owned().into());
         }
-        let answer = answer_from_wire(peer.id, &snapshot, &state)?;
-        Ok(Reply::Offers(Box::new(Candidate { snapshot, membership, answer })))
+        let answer = answer_from_wire(peer.id, &snapshot, membership, &state)?;
+        Ok(Reply::Offers(Box::new(Candidate { snapshot, answer })))
     }
 
     /// Copies another member's snapshot into `dir`.
@@ -360,31 +346,6 @@ impl Agreement {
     fn url<'a>(&'a self, member: &'a ConfiguredMember) -> &'a str {
         let moved = self.moved.iter().find(|(name, _)| *name == member.name).map(|(_, url)| url);
         moved.or(member.peer_urls.first()).map_or("", String::as_str)
-    }
-}
-
-fn shared_revisions(answers: &[Answer]) -> BTreeSet<Revision> {
-    let mut revisions = BTreeSet::new();
-    for one in answers {
-        revisions
-            .extend(answers.iter().filter_map(|other| one.fingerprint.shared_revision(&other.fingerprint)));
-    }
-    revisions
-}
-
-fn log_outvoted(candidates: &BTreeMap<NodeId, Candidate>) {
-    let all: Vec<_> = candidates.values().map(|candidate| candidate.answer.fingerprint.clone()).collect();
-    // Without all contents, it is unknown which side of a difference the majority is on.
-    if all.iter().any(|state| state.content_hash.is_none()) {
-        return;
-    }
-    for candidate in candidates.values() {
-        if candidate.answer.fingerprint.judge(&all) != Verdict::Trusted {
-            warn!(
-                member = candidate.member().name,
-                "replacing a member's data, which differs from the majority's"
-            );
-        }
     }
 }
 
@@ -425,7 +386,12 @@ fn answer_to_wire(Answer { is_chosen, state_hash, fingerprint, footprint, .. }: 
     }
 }
 
-fn answer_from_wire(from: NodeId, snapshot: &SnapshotInfo, state: &v1::Agreement) -> Result<Answer, Status> {
+fn answer_from_wire(
+    from: NodeId,
+    snapshot: &SnapshotInfo,
+    membership: Membership,
+    state: &v1::Agreement,
+) -> Result<Answer, Status> {
     let decode = |hash: &[u8]| {
         hash.try_into().map(u128::from_be_bytes).map_err(|_| Status::unavailable("a hash is malformed"))
     };
@@ -450,5 +416,6 @@ fn answer_from_wire(from: NodeId, snapshot: &SnapshotInfo, state: &v1::Agreement
         is_chosen: state.is_chosen,
         state_hash: decode(&state.state_hash)?,
         fingerprint,
+        membership,
     })
 }

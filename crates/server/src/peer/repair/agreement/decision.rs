@@ -1,32 +1,42 @@
 //! Which state a cluster starts with, given the members' answers. This module does no I/O.
 //!
-//! The first case that applies decides:
+//! A state is *used* if etcd has run with it, and otherwise *restored*. The cases apply in this order, until one decides:
 //!
 //! | Answers | Decision |
 //! |---|---|
+//! | The cluster runs without this node | superseded if its state is used, and otherwise late |
+//! | Half of the members are restored, and all others are used | half restored |
+//! | A majority is restored, and this node's state is used | superseded |
+//! | A majority is restored | go on, and count used states as missing |
+//! | A [majority suffices](Quorum) and is restored, and has waited, or one of it has chosen | go on without the missing members |
+//! | A majority suffices, is restored, and has chosen | go on without the other answers |
+//! | The foremost answer lists other members, or other revisions need comparing | wait, with another [question](Question) |
 //! | A log is ahead of a state that a member has chosen, or two have chosen differently | conflict |
 //! | The most advanced logs are equal, but their revisions are not | conflict |
+//! | None has chosen, and this node's state [does not fit](lower_limit) another member | too large |
 //! | A member is missing | wait |
 //! | A member has chosen | its state |
-//! | A state is [too large](lower_limit) for a member | wait until it has less history |
+//! | Another state is too large | wait until it has less history |
 //! | A state with the most advanced log is [trusted](Verdict::Trusted) | the most common of those |
 //! | Otherwise | conflict |
 //!
 //! Invariants:
 //!
-//! - No log is ahead of the chosen state, so that has every committed entry (Raft §5.4.1).
+//! - No log that counts is ahead of the chosen state, so that has every committed entry (Raft §5.4.1).
 //! - A member's choice is final.
 //! - The order of the answers does not affect the choice, so all members make the same one.
 //!
 //! A majority would suffice for the first. But a missing member may still run etcd, and serve stale data under the same
-//! cluster id. So the caller leaves out absent members only if all states were restored, and never used.
+//! cluster id. So only a restored majority leaves out other members.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use lograft_types::NodeId;
+use lograft_etcd_files::member::INITIAL_TERM;
+use lograft_types::{Membership, NodeId, Revision};
 
 use crate::fingerprint::{Fingerprint, Footprint, Verdict};
+use crate::peer::majority::Attendance;
 
 /// What a member reports about its state.
 #[derive(Clone, Debug)]
@@ -38,14 +48,82 @@ pub(super) struct Answer {
     pub(super) state_hash: u128,
     pub(super) fingerprint: Fingerprint,
     pub(super) footprint: Footprint,
+    pub(super) membership: Membership,
 }
 
+impl Answer {
+    /// Whether etcd has run with this state. Any other member may then have later writes, or still serve clients.
+    pub(super) fn is_used(&self, is_from_etcd: bool) -> bool {
+        is_from_etcd && self.fingerprint.last.term > INITIAL_TERM
+    }
+}
+
+/// Whom a round asks, and for the hashes at which revisions. Both follow from the answers of the previous round.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Question {
+    pub(super) membership: Membership,
+    pub(super) revisions: BTreeSet<Revision>,
+}
+
+/// What one round has found out.
+#[derive(Debug)]
+pub(super) struct Survey {
+    /// This node.
+    pub(super) own: NodeId,
+    /// Whether the states were converted from etcd's files.
+    pub(super) is_from_etcd: bool,
+    /// Includes this node's.
+    pub(super) answers: Vec<Answer>,
+    /// The members that were asked, and have offered no state.
+    pub(super) missing: BTreeSet<NodeId>,
+    /// Whether one of those leads a cluster that has started without this node.
+    pub(super) has_started: bool,
+}
+
+impl Survey {
+    /// Counts the restored members as ready, and all others as absent.
+    pub(super) fn attendance(&self) -> Attendance {
+        let members = self.answers.len() + self.missing.len();
+        let ready = self.answers.iter().filter(|answer| !answer.is_used(self.is_from_etcd)).count();
+        Attendance { members, ready, absent: members - ready }
+    }
+
+    fn own_answer(&self) -> &Answer {
+        self.answers
+            .iter()
+            .find(|answer| answer.from == self.own)
+            .expect("this node's own answer should be included")
+    }
+
+    fn is_own_used(&self) -> bool {
+        self.own_answer().is_used(self.is_from_etcd)
+    }
+}
+
+/// Which members must take part in a choice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Quorum {
+    All,
+    /// A restored majority suffices, once it has waited long enough for the others.
+    Majority {
+        has_waited: bool,
+    },
+}
+
+#[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decision {
-    /// Start with this member's state.
-    Choose(NodeId),
-    /// Ask again.
-    Wait,
+    /// Start with the state of `member`. The data of the `outvoted` members differs from the majority's.
+    Choose { member: NodeId, outvoted: Vec<NodeId> },
+    /// Ask the `next` question. The answers of the `unrestored` members did not count.
+    Wait { next: Question, unrestored: Vec<NodeId> },
+    /// Convert this node's state again, within this memory limit.
+    TooLarge { limit_bytes: u64 },
+    /// Join the running cluster without this node's state.
+    Late,
+    /// Do not start: the others were restored, and this node has data from before that.
+    Superseded,
+    /// Stop, because neither the restored nor the used states have a majority.
+    HalfRestored,
     /// Stop, because the states of these members contradict each other.
     Conflict(NodeId, NodeId, Cause),
 }
@@ -59,24 +137,106 @@ pub(super) enum Cause {
 }
 
 /// Returns an answer that is already chosen, or else the one with the most advanced log and the lowest id.
-pub(super) fn foremost(answers: &[Answer]) -> &Answer {
+fn foremost(answers: &[Answer]) -> &Answer {
     let rank = |answer: &&Answer| (answer.is_chosen, answer.fingerprint.log(), Reverse(answer.from));
     answers.iter().max_by_key(rank).expect("this node's own answer should be included")
 }
 
-/// Decides from the `answers`, which include this node's, and the members that are `missing`.
-pub(super) fn decide(answers: &[Answer], missing: &BTreeSet<NodeId>) -> Decision {
-    let answered: BTreeSet<_> = answers.iter().map(|answer| answer.from).collect();
-    assert!(answered.len() == answers.len() && answered.is_disjoint(missing), "a member counts twice");
+/// Decides from the responses to `question`.
+pub(super) fn decide(survey: &Survey, question: &Question, quorum: Quorum) -> Decision {
+    let answered: BTreeSet<_> = survey.answers.iter().map(|answer| answer.from).collect();
+    assert!(
+        answered.len() == survey.answers.len() && answered.is_disjoint(&survey.missing),
+        "a member counts twice"
+    );
 
-    let foremost = foremost(answers);
+    if survey.has_started {
+        return if survey.is_own_used() { Decision::Superseded } else { Decision::Late };
+    }
+    let Attendance { members, ready, .. } = survey.attendance();
+    if 2 * ready == members && survey.missing.is_empty() {
+        return Decision::HalfRestored;
+    }
+    if 2 * ready > members && survey.is_own_used() {
+        return Decision::Superseded;
+    }
+
+    let Tally { answers, unrestored, is_complete } = tally(survey, quorum);
+    let next = next_question(survey, question, &answers, is_complete);
+    if next != *question {
+        return Decision::Wait { next, unrestored };
+    }
+
+    let foremost = foremost(&answers);
     if let Some(other) = answers.iter().find(|other| has_other_history(other, foremost)) {
         return Decision::Conflict(foremost.from, other.from, Cause::OtherHistory);
     }
-    if !missing.is_empty() || answers.iter().any(|answer| lower_limit(answer, answers).is_some()) {
-        return Decision::Wait;
+    if let Some(limit_bytes) = lower_limit(survey.own_answer(), &answers) {
+        return Decision::TooLarge { limit_bytes };
+    }
+    if !is_complete || answers.iter().any(|answer| lower_limit(answer, &answers).is_some()) {
+        return Decision::Wait { next, unrestored };
+    }
+    choose(&answers)
+}
+
+/// The answers that count.
+struct Tally {
+    answers: Vec<Answer>,
+    /// The members whose used states were left out.
+    unrestored: Vec<NodeId>,
+    /// Whether no other member needs to answer.
+    is_complete: bool,
+}
+
+/// Leaves out the members that a restored majority overrules.
+fn tally(survey: &Survey, quorum: Quorum) -> Tally {
+    let Attendance { members, ready, absent } = survey.attendance();
+    let mut answers = survey.answers.clone();
+    if 2 * ready <= members {
+        return Tally { answers, unrestored: Vec::new(), is_complete: survey.missing.is_empty() };
     }
 
+    // A restore starts the log again, so a used directory only seems to be ahead of a restored majority. Had it followed
+    // that restore, it could have committed nothing without them.
+    let used = answers.extract_if(.., |answer| answer.is_used(survey.is_from_etcd));
+    let unrestored = used.map(|answer| answer.from).collect();
+    let Quorum::Majority { has_waited } = quorum else {
+        return Tally { answers, unrestored, is_complete: absent == 0 };
+    };
+
+    // The choice of a majority is final, even if this node has restored a later state.
+    let chosen = answers.iter().filter(|answer| answer.is_chosen).count();
+    if 2 * chosen > members {
+        answers.retain(|answer| answer.is_chosen);
+    }
+    Tally { answers, unrestored, is_complete: absent == 0 || has_waited || chosen > 0 }
+}
+
+fn next_question(survey: &Survey, asked: &Question, answers: &[Answer], is_complete: bool) -> Question {
+    let own = &survey.own_answer().membership;
+    let mut membership = &foremost(answers).membership;
+    if !is_complete && !survey.is_own_used() && asked.membership != *own {
+        // The list may be from before a restore, so this node's own gets every other round.
+        membership = own;
+    }
+    // Each revision costs a scan of the history, and a missing member can be awaited for hours.
+    let revisions = if is_complete { shared_revisions(answers) } else { BTreeSet::new() };
+    Question { membership: membership.clone(), revisions }
+}
+
+fn shared_revisions(answers: &[Answer]) -> BTreeSet<Revision> {
+    let mut revisions = BTreeSet::new();
+    for one in answers {
+        revisions
+            .extend(answers.iter().filter_map(|other| one.fingerprint.shared_revision(&other.fingerprint)));
+    }
+    revisions
+}
+
+/// Chooses among states of one history, by their contents.
+fn choose(answers: &[Answer]) -> Decision {
+    let foremost = foremost(answers);
     let fingerprints: Vec<_> = answers.iter().map(|answer| answer.fingerprint.clone()).collect();
     let chosen = if foremost.is_chosen { foremost } else { most_credible(answers, &fingerprints) };
     if !chosen.is_chosen
@@ -89,11 +249,21 @@ pub(super) fn decide(answers: &[Answer], missing: &BTreeSet<NodeId>) -> Decision
         assert!(answer.fingerprint.log() <= chosen.fingerprint.log(), "committed entries may be lost");
         assert!(!answer.is_chosen || answer.state_hash == chosen.state_hash, "a choice is final");
     }
-    Decision::Choose(chosen.from)
+    Decision::Choose { member: chosen.from, outvoted: outvoted(answers, &fingerprints) }
+}
+
+fn outvoted(answers: &[Answer], fingerprints: &[Fingerprint]) -> Vec<NodeId> {
+    // Without all contents, it is unknown which side of a difference the majority is on.
+    if fingerprints.iter().any(|state| state.content_hash.is_none()) {
+        return Vec::new();
+    }
+    let untrusted =
+        answers.iter().filter(|answer| answer.fingerprint.judge(fingerprints) != Verdict::Trusted);
+    untrusted.map(|answer| answer.from).collect()
 }
 
 /// Returns the memory limit within which a state must be converted again, if some member could not load it.
-pub(super) fn lower_limit(answer: &Answer, answers: &[Answer]) -> Option<u64> {
+fn lower_limit(answer: &Answer, answers: &[Answer]) -> Option<u64> {
     if answers.iter().any(|other| other.is_chosen) {
         return None;
     }
