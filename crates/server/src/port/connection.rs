@@ -16,19 +16,19 @@
 use std::future::{Future, pending, poll_fn};
 use std::io;
 use std::net::IpAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::BoxError;
 use axum::http::Version;
-use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use lograft_actor::Activity;
-use lograft_api::Session;
+use lograft_api::{FrontEnd, Session};
 use lograft_net::{Duplex, Stream};
 use lograft_service::admission::{MAX_HEAD_BYTES, MAX_UNREAD_INPUT_BYTES};
 use lograft_service::{Error, Reason};
@@ -115,6 +115,7 @@ const MAX_LATE_FRAMES: usize = 16 << 10;
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 
 type Http = auto::Builder<StreamExecutor>;
+type HttpConnection<'a> = auto::Connection<'a, TokioIo<Box<dyn Duplex>>, Handler, StreamExecutor>;
 
 /// Builds a server for HTTP/1.1 and HTTP/2, which it distinguishes by a connection's first bytes.
 fn http(max_streams: u32, usage: &Arc<ConnectionUsage>, unread_timeout: Duration) -> Http {
@@ -198,19 +199,58 @@ struct Remote {
     is_private: bool,
 }
 
+impl Remote {
+    /// Registers the connection with the API of `port`.
+    fn connect(&self, port: &Port, front_end: &Arc<FrontEnd>) -> Session {
+        front_end.connect(lograft_service::Remote {
+            address: self.from,
+            certificate_name: self.certificate.as_ref().and_then(|shown| shown.common_name()).map(Arc::from),
+            is_private: self.is_private,
+            is_observer: port.audience == Audience::Observers,
+        })
+    }
+}
+
+/// Serves HTTP on a connection whose TLS handshake, if any, is complete.
 async fn serve_stream(
     port: Port,
     stream: Box<dyn Duplex>,
     remote: Remote,
-    mut certificate_invalidated: BoxFuture<'static, ()>,
-    mut stopping: watch::Receiver<()>,
+    certificate_invalidated: BoxFuture<'static, ()>,
+    stopping: watch::Receiver<()>,
 ) {
     let timeouts = port.timeouts;
     let usage =
         Arc::new(ConnectionUsage::new(remote.from, Arc::clone(&port.throttled), Arc::clone(&port.usage)));
+    let http = http_for_port(&port, &usage);
+    let retirement = retirement(&port);
+    let preface = Preface::new(&port, Arc::clone(&usage));
+    let spoken = Arc::clone(&preface.spoken);
+
+    let handler = handler(port, remote, Arc::clone(&usage));
+    let stream = PacedStream::new(observe_input(stream, preface, &handler.target), Arc::clone(&usage));
+    let mut connection = Connection {
+        timeouts,
+        usage,
+        spoken,
+        session: handler.target.session(),
+        is_closing: Arc::clone(&handler.is_closing),
+        upgrade: Arc::clone(&handler.upgrade),
+        http: Box::pin(serve_http(&http, Box::new(stream.clone()), handler)),
+        websocket: None,
+        stream,
+    };
+
+    if let Err(error) = connection.run(retirement, certificate_invalidated, stopping).await {
+        debug!(error, "connection closed with an error");
+    }
+}
+
+/// Builds the HTTP server of one connection, with the limits of `port`.
+fn http_for_port(port: &Port, usage: &Arc<ConnectionUsage>) -> Http {
     let max_streams = port.audience.max_streams(&port.routes).min(port.etcd_rules.max_streams());
-    let mut http = http(max_streams, &usage, timeouts.unread);
-    http.http1().header_read_timeout(HEAD.min(timeouts.idle));
+    let mut http = http(max_streams, usage, port.timeouts.unread);
+    http.http1().header_read_timeout(HEAD.min(port.timeouts.idle));
     if let Routes::Api(front_end) = &port.routes {
         http.http2()
             .max_send_buf_size(SEND_BUFFER_BYTES.min(front_end.admission().shares().send_buffer_bytes));
@@ -218,129 +258,156 @@ async fn serve_stream(
     if port.http_version < Version::HTTP_2 {
         http = http.http1_only();
     }
-    let mut preface = Preface::new(&port, Arc::clone(&usage));
-    let (spoken, leaving) = (Arc::clone(&preface.spoken), Arc::new(AtomicBool::new(false)));
-    let activity = (port.audience == Audience::Peers).then(Activity::default);
-    let recorded = activity.clone();
-    let etcd_api = port.etcd_api.as_ref().map(|front_end| {
-        front_end.connect(lograft_service::Remote {
-            address: remote.from,
-            is_private: remote.is_private,
-            ..Default::default()
-        })
-    });
-    let is_client = port.audience == Audience::Clients;
+    http
+}
+
+/// Completes when the client should replace its connection.
+fn retirement(port: &Port) -> BoxFuture<'static, ()> {
+    // Only client connections have a maximum age. A peer connection is replaced by the node that opened it.
+    if port.audience != Audience::Clients {
+        return Box::pin(pending());
+    }
+    // Jitter the maximum age, so that connections that were opened together do not all close together.
+    Box::pin(sleep(port.timeouts.age.mul_f64(rand::random_range(0.75..1.0))))
+}
+
+/// Connects `remote` to the routes of `port`.
+fn handler(port: Port, remote: Remote, usage: Arc<ConnectionUsage>) -> Handler {
     let has_certificate = remote.certificate.is_some();
+    // A peer's certificate names no user.
+    let anonymous = Remote { certificate: None, ..remote };
+    let etcd_api = port.etcd_api.as_ref().map(|front_end| anonymous.connect(&port, front_end));
     let target = match port.routes.clone() {
         Routes::Api(front_end) => {
-            let certificate_name =
-                remote.certificate.as_ref().and_then(|shown| shown.common_name()).map(Arc::from);
-            let (address, is_private) = (remote.from, remote.is_private);
-            let is_observer = port.audience == Audience::Observers;
-            let session = front_end.connect(lograft_service::Remote {
-                address,
-                certificate_name,
-                is_private,
-                is_observer,
-            });
+            let session = remote.connect(&port, &front_end);
             Target::Api(Box::new(port), session)
         }
         Routes::Router(router) => {
-            Target::Router(Box::new(port), router, activity.map(|activity| (remote.certificate, activity)))
+            let peer = (port.audience == Audience::Peers).then(|| (remote.certificate, Activity::default()));
+            Target::Router(Box::new(port), router, peer)
         }
     };
-    let session = if let Target::Api(_, session) = &target { Some(session.clone()) } else { None };
-    let receiver = session.clone();
-    let stream = InspectReader::new(stream, move |bytes: &[u8]| {
-        if let Some(activity) = recorded.as_ref().filter(|_| !bytes.is_empty()) {
+    Handler { target, etcd_api, has_certificate, usage, is_closing: Arc::default(), upgrade: Arc::default() }
+}
+
+/// Reports all that `stream` receives to `preface` and to `target`.
+fn observe_input(stream: Box<dyn Duplex>, mut preface: Preface, target: &Target) -> impl Duplex + use<> {
+    let activity = target.activity();
+    let session = target.session();
+    InspectReader::new(stream, move |bytes: &[u8]| {
+        if let Some(activity) = &activity
+            && !bytes.is_empty()
+        {
             activity.record();
         }
         let frames = preface.observe(bytes);
-        if let Some(session) = &receiver {
+        if let Some(session) = &session {
             session.record_input(bytes.len(), frames);
         }
-    });
-    let stream = PacedStream::new(stream, Arc::clone(&usage));
-    let end_pipelines = || session.iter().for_each(Session::begin_close);
-    let upgrade = Arc::new(PendingUpgrade::default());
-    let routes = Handler {
-        target,
-        etcd_api,
-        has_certificate,
-        usage: Arc::clone(&usage),
-        is_closing: Arc::clone(&leaving),
-        upgrade: Arc::clone(&upgrade),
-    };
-    let mut served = pin!(serve_http(&http, Box::new(stream.clone()), routes));
-    let mut first = pin!(sleep(timeouts.first_bytes));
-    let mut periods = interval_at(Instant::now() + timeouts.unread, timeouts.unread);
-    let (mut idle, mut stopped) = (IdleTime::default(), false);
-    // Jitter the maximum age, so that connections that were opened together do not all close together.
-    let mut aged = pin!(sleep(timeouts.age.mul_f64(rand::random_range(0.75..1.0))));
-    let mut cut = pin!(None);
-    let mut websocket: Option<BoxFuture<'static, Result<(), BoxError>>> = None;
-    let result = loop {
-        let progress = poll_fn(|context| {
-            let polled = match &mut websocket {
-                Some(websocket) => websocket.as_mut().poll(context),
-                None => served.as_mut().poll(context),
-            };
-            and_sent(polled, stream.send(context))
-        });
-        tokio::select! {
-            result = progress => match upgrade.take() {
-                // After a 101, the HTTP library completes and leaves the stream open. Its own support for upgrades
-                // would ignore `http1_only`.
-                Some(upgrade) if result.is_ok() => {
-                    let relayed = upgrade.serve(Box::new(stream.clone()), Arc::clone(&usage), stopping.clone());
-                    websocket = Some(Box::pin(relayed));
+    })
+}
+
+/// A connection that is being served.
+struct Connection<'a, S> {
+    http: Pin<Box<HttpConnection<'a>>>,
+    /// Takes the place of `http` after an upgrade.
+    websocket: Option<BoxFuture<'static, Result<(), BoxError>>>,
+    stream: PacedStream<S>,
+    session: Option<Session>,
+    timeouts: Timeouts,
+    usage: Arc<ConnectionUsage>,
+    /// The version of HTTP, once the first bytes have shown it.
+    spoken: Arc<OnceLock<Version>>,
+    is_closing: Arc<AtomicBool>,
+    upgrade: Arc<PendingUpgrade>,
+}
+
+impl<S: Duplex + 'static> Connection<'_, S> {
+    /// Serves requests until the connection ends, or must be closed by force.
+    async fn run(
+        &mut self,
+        retirement: BoxFuture<'static, ()>,
+        mut certificate_invalidated: BoxFuture<'static, ()>,
+        mut stopping: watch::Receiver<()>,
+    ) -> Result<(), BoxError> {
+        let timeouts = self.timeouts;
+        let mut first = pin!(sleep(timeouts.first_bytes));
+        let mut periods = interval_at(Instant::now() + timeouts.unread, timeouts.unread);
+        let mut idle = IdleTime::default();
+        let mut retirement = retirement.fuse();
+        let mut cut = pin!(None);
+        let mut is_stopped = false;
+        loop {
+            tokio::select! {
+                result = poll_fn(|context| self.poll_progress(context)) => {
+                    result?;
+                    // After a 101, the HTTP library completes and leaves the stream open.
+                    let Some(upgrade) = self.upgrade.take() else { return Ok(()) };
+                    let relayed = upgrade.serve(Box::new(self.stream.clone()), Arc::clone(&self.usage), stopping.clone());
+                    self.websocket = Some(Box::pin(relayed));
                 }
-                _ => break result,
-            },
-            () = &mut first, if !first.is_elapsed() => {
-                if spoken.get().is_none() {
-                    debug!("closing connection: no HTTP preface received in time");
-                    return;
+                () = &mut first, if !first.is_elapsed() => {
+                    if self.spoken.get().is_none() {
+                        debug!("closing connection: no HTTP preface received in time");
+                        return Ok(());
+                    }
                 }
-            }
-            _ = periods.tick() => {
-                let allowed_periods = usize::from(spoken.get() == Some(&Version::HTTP_2));
-                if usage.unread.next_period() > allowed_periods {
-                    debug!("closing connection: the client is not reading its responses");
-                    return;
+                _ = periods.tick() => {
+                    let unread_periods = self.usage.unread.next_period();
+                    if unread_periods > usize::from(self.is_http_2()) {
+                        debug!("closing connection: the client is not reading its responses");
+                        return Ok(());
+                    }
+                    if idle.after(timeouts.unread, &self.usage) >= timeouts.idle {
+                        debug!("closing idle connection");
+                        self.http.as_mut().graceful_shutdown();
+                    }
                 }
-                if idle.after(timeouts.unread, &usage) >= timeouts.idle {
-                    debug!("closing idle connection");
-                    served.as_mut().graceful_shutdown();
+                () = &mut retirement => self.retire(),
+                () = &mut certificate_invalidated, if cut.is_none() => {
+                    debug!("closing connection: its certificate has expired, or its CA is no longer trusted");
+                    self.is_closing.store(true, Ordering::Relaxed);
+                    self.close_gracefully();
+                    cut.set(Some(sleep(timeouts.close_grace)));
                 }
-            }
-            // Only client connections have a maximum age. A peer connection is replaced by the node that opened it.
-            () = &mut aged, if is_client && !aged.is_elapsed() => {
-                debug!("closing connection gracefully: maximum age reached");
-                leaving.store(true, Ordering::Relaxed);
-                if spoken.get() == Some(&Version::HTTP_2) {
-                    served.as_mut().graceful_shutdown();
-                    end_pipelines();
+                Some(()) = OptionFuture::from(cut.as_mut().as_pin_mut()), if cut.is_some() => return Ok(()),
+                // Nothing is ever sent on this channel. It completes when the server stops and drops the sender.
+                _ = stopping.changed(), if !is_stopped => {
+                    is_stopped = true;
+                    self.close_gracefully();
                 }
-            }
-            () = &mut certificate_invalidated, if cut.is_none() => {
-                debug!("closing connection: its certificate has expired, or its CA is no longer trusted");
-                leaving.store(true, Ordering::Relaxed);
-                served.as_mut().graceful_shutdown();
-                end_pipelines();
-                cut.set(Some(sleep(timeouts.close_grace)));
-            }
-            Some(()) = OptionFuture::from(cut.as_mut().as_pin_mut()), if cut.is_some() => return,
-            // Nothing is ever sent on this channel. It completes when the server stops and drops the sender.
-            _ = stopping.changed(), if !stopped => {
-                stopped = true;
-                served.as_mut().graceful_shutdown();
-                end_pipelines();
             }
         }
-    };
-    if let Err(error) = result {
-        debug!(error, "connection closed with an error");
+    }
+
+    /// Drives the current protocol, and sends what it has written.
+    fn poll_progress(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        let polled = match &mut self.websocket {
+            Some(websocket) => websocket.as_mut().poll(context),
+            None => self.http.as_mut().poll(context),
+        };
+        and_sent(polled, self.stream.send(context))
+    }
+
+    fn is_http_2(&self) -> bool {
+        self.spoken.get() == Some(&Version::HTTP_2)
+    }
+
+    /// Asks the client to reconnect, and fails no request. Over HTTP/1.1, only the next response can do that.
+    fn retire(&mut self) {
+        debug!("closing connection gracefully: maximum age reached");
+        self.is_closing.store(true, Ordering::Relaxed);
+        if self.is_http_2() {
+            self.close_gracefully();
+        }
+    }
+
+    /// Takes no more requests, and lets the open ones finish.
+    fn close_gracefully(&mut self) {
+        self.http.as_mut().graceful_shutdown();
+        if let Some(session) = &self.session {
+            session.begin_close();
+        }
     }
 }
 
@@ -392,11 +459,7 @@ pub(super) async fn turn_away(stream: Stream, error: Error) {
 }
 
 /// Serves HTTP on a boxed stream. All connections use this function, so the generic HTTP code is compiled only once.
-fn serve_http(
-    http: &Http,
-    stream: Box<dyn Duplex>,
-    served: Handler,
-) -> auto::Connection<'_, TokioIo<Box<dyn Duplex>>, Handler, StreamExecutor> {
+fn serve_http(http: &Http, stream: Box<dyn Duplex>, served: Handler) -> HttpConnection<'_> {
     http.serve_connection(TokioIo::new(stream), served)
 }
 

@@ -50,6 +50,22 @@ pub(super) enum Target {
     Reject(Error),
 }
 
+impl Target {
+    /// The connection's session with the client API.
+    pub(super) fn session(&self) -> Option<Session> {
+        match self {
+            Self::Api(_, session) => Some(session.clone()),
+            Self::Router(..) | Self::Reject(_) => None,
+        }
+    }
+
+    /// The activity tracker of a peer's connection.
+    pub(super) fn activity(&self) -> Option<Activity> {
+        let Self::Router(_, _, Some((_, activity))) = self else { return None };
+        Some(activity.clone())
+    }
+}
+
 /// The HTTP service that handles the requests of one connection.
 pub(super) struct Handler {
     pub(super) target: Target,
