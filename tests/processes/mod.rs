@@ -40,6 +40,7 @@ mod refused;
 mod repair;
 mod silent;
 mod start_scripts;
+mod starting;
 mod stop;
 mod strace;
 mod supervisor;

@@ -136,8 +136,9 @@ pub enum LeaderState {
     /// The node knows the leader.
     Known,
     /// The node had a leader less than half an election timeout ago. A failover usually ends within that time.
+    /// Or it awaits its first leader, and started less than three election timeouts ago.
     Electing,
-    /// The node has had no leader for longer, or none since it started.
+    /// The node has had no leader for longer.
     Missing,
     /// The node has had no leader for three election timeouts. Streams that require one end only now, because clients
     /// such as Kubernetes then rebuild their caches.

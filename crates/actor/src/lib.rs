@@ -176,6 +176,7 @@ pub struct Actor {
     leader: Option<NodeId>,
     /// When the node last knew a leader; `None` if it has known none since it started.
     had_leader_at: Option<Instant>,
+    started_at: Instant,
     election_timeout: Duration,
     incidents: watch::Sender<Incidents>,
     feature_level: watch::Sender<u32>,
@@ -217,7 +218,7 @@ impl Actor {
         let node = Node::new(config, start_state, recovered, &report);
         peer_handle.feature_level().send_replace(node.committed_members().feature_level);
         let feed = Arc::new(ChangeFeed::new(node.current_header(), limits.max_watches));
-        feed.set_leader(LeaderState::Missing);
+        feed.set_leader(LeaderState::Electing);
         // Publish the auth state before any request can be served.
         feed.publish(node.current_header(), node.store().enabled_access(), node.loaded_store());
         let (handle, clients) = NodeHandle::new(limits, Arc::clone(&feed), Arc::clone(&metrics));
@@ -256,6 +257,7 @@ impl Actor {
             turn: 0,
             leader: None,
             had_leader_at: None,
+            started_at: Instant::now(),
             election_timeout,
         };
         (actor, handle, peer_handle, begins)
@@ -633,6 +635,7 @@ impl Actor {
             _ if has_leader => LeaderState::Known,
             Some(at) if now < at + self.election_timeout / 2 => LeaderState::Electing,
             Some(at) if now > at + self.election_timeout * 3 => LeaderState::Lost,
+            None if now < self.started_at + self.election_timeout * 3 => LeaderState::Electing,
             Some(_) | None => LeaderState::Missing,
         });
     }

@@ -6,7 +6,7 @@
 //! In Lograft's API, a request with a deadline is answered shortly before that deadline, so that the client learns the
 //! outcome of a write instead of timing out.
 
-pub(crate) mod deadline;
+pub mod deadline;
 mod health;
 mod library_errors;
 mod pipeline;

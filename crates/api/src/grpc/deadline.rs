@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use axum::http::{HeaderMap, HeaderName};
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The node responds at most this long before the client's deadline, to leave time for the response to arrive.
 ///
@@ -11,13 +11,23 @@ use axum::http::{HeaderMap, HeaderName};
 const MAX_MARGIN: Duration = Duration::from_millis(250);
 
 /// Returns how long the node may work on a request; `None` if the `grpc-timeout` header is missing or malformed.
-pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
+pub fn timeout(headers: &HeaderMap) -> Option<Duration> {
     client_timeout(headers).map(without_margin)
 }
 
 /// Returns how long the client waits; `None` if the `grpc-timeout` header is missing or malformed.
 pub(crate) fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
     parse(headers.get(const { HeaderName::from_static("grpc-timeout") })?.to_str().ok()?)
+}
+
+/// Subtracts the time that a request has `waited` from its timeout. A timeout of more than a day stays as it is.
+pub fn shorten(headers: &mut HeaderMap, waited: Duration) {
+    let Some(timeout) = client_timeout(headers) else { return };
+    if timeout <= Duration::from_hours(24)
+        && let Ok(left) = HeaderValue::try_from(format!("{}m", timeout.saturating_sub(waited).as_millis()))
+    {
+        headers.insert("grpc-timeout", left);
+    }
 }
 
 /// Returns the client's timeout minus a margin of one fifth (at most 250 ms). The margin lets the response arrive
@@ -47,6 +57,16 @@ fn parse(header: &str) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_wait_counts_against_the_timeout() {
+        for (before, after) in [("5S", "3000m"), ("1S", "0m"), ("99H", "99H")] {
+            let mut headers = HeaderMap::new();
+            headers.insert("grpc-timeout", before.parse().unwrap());
+            shorten(&mut headers, Duration::from_secs(2));
+            assert_eq!(headers["grpc-timeout"], after);
+        }
+    }
 
     #[test]
     fn only_the_timeout_units_of_grpc_are_parsed() {

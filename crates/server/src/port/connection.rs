@@ -7,6 +7,7 @@
 //! | over HTTP/2, that does not answer a ping | after twice [`KEEPALIVE`] |
 //! | over HTTP/2, without a request | gracefully, after [`Timeouts::idle`], even if it answers pings |
 //! | of a client | gracefully, after [`Timeouts::age`]; open watches continue |
+//! | that was opened while the node [was starting](super::starting) | in the same way, once the node serves |
 //! | whose certificate has expired, or whose CA is no longer trusted | gracefully; by force after [`Timeouts::close_grace`] |
 //! | over HTTP/1.1, with an unread response | after one to two times [`Timeouts::unread`] |
 //! | over HTTP/2, with unread bytes that [resetting their stream](super::streams) does not free | after two to three times [`Timeouts::unread`] |
@@ -32,6 +33,7 @@ use lograft_api::{FrontEnd, Session};
 use lograft_net::{Duplex, Stream};
 use lograft_service::admission::{MAX_HEAD_BYTES, MAX_UNREAD_INPUT_BYTES};
 use lograft_service::{Error, Reason};
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::watch;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 use tokio_util::io::InspectReader;
@@ -41,6 +43,7 @@ use super::frames::Frames;
 use super::handshakes::Handshakes;
 use super::paced_stream::PacedStream;
 use super::requests::{Handler, Target};
+use super::starting::EarlyConnection;
 use super::streams::StreamExecutor;
 use super::usage::ConnectionUsage;
 use super::websocket::PendingUpgrade;
@@ -57,6 +60,9 @@ const _: () = assert!(
     (STREAM_WINDOW_BYTES as usize) < MAX_UNREAD_INPUT_BYTES
         && MAX_UNREAD_INPUT_BYTES < CONNECTION_WINDOW_BYTES as usize
 );
+/// Both windows of a connection to a starting node, where nothing else bounds the bodies of the waiting requests. It is
+/// the protocol's default.
+const EARLY_WINDOW_BYTES: u32 = 65_535;
 /// The timeout for receiving the headers of an HTTP/1.1 request, measured from the end of the previous request.
 const HEAD: Duration = Duration::from_secs(90);
 /// A silent HTTP/2 connection is pinged after this time, and closed if it does not respond within the same time
@@ -146,7 +152,7 @@ pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<
         return serve_plaintext(port, stream, from, stopping).await;
     };
     let handshakes = Arc::clone(&port.handshakes);
-    match handshakes.make(port.timeouts.first_bytes, tls.accept(stream, port.http_version)).await {
+    match handshakes.make(port.timeouts.first_bytes, tls.accept(stream, port.preferred_version())).await {
         // Only a node certificate may connect to the peer port. The peer CA may also have issued client certificates.
         Some(Ok(AcceptedStream::Tls(_, Some(shown))))
             if port.audience == Audience::Peers && !shown.certificate.is_node_certificate() =>
@@ -154,9 +160,6 @@ pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<
             handshakes.failed(format!("the certificate of {} is not a node certificate", shown.certificate));
         }
         Some(Ok(AcceptedStream::Tls(stream, shown))) => {
-            if let (Some(audit), Some(shown)) = (&port.audit, &shown) {
-                audit.login(from, &shown.certificate.id(), shown.certificate.common_name());
-            }
             let certificate = shown.as_ref().map(|shown| Arc::clone(&shown.certificate));
             let remote = Remote { from, certificate, is_private: true };
             let certificate_invalidated: BoxFuture<'static, ()> = match shown {
@@ -191,7 +194,7 @@ fn serve_plaintext(
 
 /// The other side of a connection.
 #[derive(Clone)]
-struct Remote {
+pub(super) struct Remote {
     from: Option<IpAddr>,
     /// The certificate that the remote side presented. Routes find it among the request's extensions.
     certificate: Option<Arc<Certificate>>,
@@ -201,7 +204,10 @@ struct Remote {
 
 impl Remote {
     /// Registers the connection with the API of `port`.
-    fn connect(&self, port: &Port, front_end: &Arc<FrontEnd>) -> Session {
+    pub(super) fn connect(&self, port: &Port, front_end: &Arc<FrontEnd>) -> Session {
+        if let (Some(audit), Some(certificate)) = (&port.audit, &self.certificate) {
+            audit.login(self.from, &certificate.id(), certificate.common_name());
+        }
         front_end.connect(lograft_service::Remote {
             address: self.from,
             certificate_name: self.certificate.as_ref().and_then(|shown| shown.common_name()).map(Arc::from),
@@ -219,6 +225,9 @@ async fn serve_stream(
     certificate_invalidated: BoxFuture<'static, ()>,
     stopping: watch::Receiver<()>,
 ) {
+    let Some(stream) = hold_handshake(&port, stream).await else { return };
+    let port = port.current();
+
     let timeouts = port.timeouts;
     let usage =
         Arc::new(ConnectionUsage::new(remote.from, Arc::clone(&port.throttled), Arc::clone(&port.usage)));
@@ -246,6 +255,19 @@ async fn serve_stream(
     }
 }
 
+/// Lets an HTTP/2 connection [wait for a starting node](super::starting). Returns `None` if it is to be closed.
+async fn hold_handshake(port: &Port, stream: Box<dyn Duplex>) -> Option<Box<dyn Duplex>> {
+    let Some(starting) = port.starting() else { return Some(stream) };
+    // Later reads are larger, and bypass this buffer.
+    let mut stream = BufReader::with_capacity(PREFACE.len(), stream);
+    let first = timeout(port.timeouts.first_bytes, stream.fill_buf()).await.ok()?.ok()?;
+    if first.starts_with(b"PRI") && !starting.hold_handshake().await {
+        debug!("closing HTTP/2 connection: the node is still loading");
+        return None;
+    }
+    Some(Box::new(stream))
+}
+
 /// Builds the HTTP server of one connection, with the limits of `port`.
 fn http_for_port(port: &Port, usage: &Arc<ConnectionUsage>) -> Http {
     let max_streams = port.audience.max_streams(&port.routes).min(port.etcd_rules.max_streams());
@@ -255,14 +277,20 @@ fn http_for_port(port: &Port, usage: &Arc<ConnectionUsage>) -> Http {
         http.http2()
             .max_send_buf_size(SEND_BUFFER_BYTES.min(front_end.admission().shares().send_buffer_bytes));
     }
-    if port.http_version < Version::HTTP_2 {
-        http = http.http1_only();
+    if port.starting().is_some() {
+        http.http2()
+            .initial_stream_window_size(EARLY_WINDOW_BYTES)
+            .initial_connection_window_size(EARLY_WINDOW_BYTES);
     }
     http
 }
 
 /// Completes when the client should replace its connection.
 fn retirement(port: &Port) -> BoxFuture<'static, ()> {
+    // A connection keeps the HTTP settings with which it began.
+    if let Some(starting) = port.starting() {
+        return Box::pin(Arc::clone(starting).wait_until_serving());
+    }
     // Only client connections have a maximum age. A peer connection is replaced by the node that opened it.
     if port.audience != Audience::Clients {
         return Box::pin(pending());
@@ -282,6 +310,7 @@ fn handler(port: Port, remote: Remote, usage: Arc<ConnectionUsage>) -> Handler {
             let session = remote.connect(&port, &front_end);
             Target::Api(Box::new(port), session)
         }
+        Routes::Starting(starting) => Target::Starting(EarlyConnection::new(port, starting, remote)),
         Routes::Router(router) => {
             let peer = (port.audience == Audience::Peers).then(|| (remote.certificate, Activity::default()));
             Target::Router(Box::new(port), router, peer)
@@ -395,7 +424,7 @@ impl<S: Duplex + 'static> Connection<'_, S> {
 
     /// Asks the client to reconnect, and fails no request. Over HTTP/1.1, only the next response can do that.
     fn retire(&mut self) {
-        debug!("closing connection gracefully: maximum age reached");
+        debug!("closing connection gracefully: it has reached its maximum age, or predates the start");
         self.is_closing.store(true, Ordering::Relaxed);
         if self.is_http_2() {
             self.close_gracefully();

@@ -24,6 +24,7 @@ mod handshakes;
 pub(crate) mod hosts;
 mod paced_stream;
 mod requests;
+pub(crate) mod starting;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -57,6 +58,7 @@ use connection_limit::{ConnectionSlots, SlotResult};
 use etcd_rules::EtcdRules;
 use handshakes::Handshakes;
 use hosts::Hosts;
+use starting::Starting;
 use usage::PortUsage;
 
 use crate::tls::Tls;
@@ -117,8 +119,10 @@ impl Audience {
 pub(crate) enum Routes {
     /// The client API, under admission control.
     Api(Arc<FrontEnd>),
-    /// The peer service, or the fixed responses of a node that is still bootstrapping.
+    /// The peer service.
     Router(Router),
+    /// The client API of a node that does not serve yet.
+    Starting(Arc<Starting>),
 }
 
 /// The request handlers and limits of a port, shared by all of the port's listeners.
@@ -146,8 +150,12 @@ pub(crate) struct Port {
     hosts: Hosts,
     slots: Arc<ConnectionSlots>,
     grace: Grace,
-    /// The highest version of HTTP that the port speaks.
-    http_version: Version,
+}
+
+impl std::fmt::Debug for Port {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Port").field("audience", &self.audience).finish_non_exhaustive()
+    }
 }
 
 impl Port {
@@ -168,7 +176,7 @@ impl Port {
                     ..PortUsage::new(shares.throttled_connections)
                 }
             }
-            Routes::Router(_) => PortUsage::default(),
+            Routes::Router(_) | Routes::Starting(_) => PortUsage::default(),
         };
         Self {
             audience,
@@ -187,7 +195,6 @@ impl Port {
             hosts: Hosts::default(),
             slots: Arc::new(ConnectionSlots::new(audience.as_str(), connections)),
             grace,
-            http_version: Version::HTTP_2,
         }
     }
 
@@ -276,9 +283,34 @@ impl Port {
         Err(Error::rejected(Reason::WrongCluster, message).with_detail(Detail::Cluster(own)))
     }
 
-    /// Makes the port close HTTP/2 connections during their handshake, so that gRPC clients choose another node.
-    pub(crate) fn without_http_2(self) -> Self {
-        Self { http_version: Version::HTTP_11, ..self }
+    /// Counts the connections of `other` against this port's limit.
+    pub(crate) fn with_connections_of(self, other: &Self) -> Self {
+        Self { slots: Arc::clone(&other.slots), ..self }
+    }
+
+    fn starting(&self) -> Option<&Arc<Starting>> {
+        let Routes::Starting(starting) = &self.routes else { return None };
+        Some(starting)
+    }
+
+    /// Returns the port that has taken over this one's socket at the end of the start, or else this one.
+    fn current(&self) -> Self {
+        let Some(successor) = self.starting().and_then(|starting| starting.successor()) else {
+            return self.clone();
+        };
+        successor
+            .with_tls(self.tls.clone())
+            .with_plaintext(self.accepts_plaintext)
+            .with_etcd_rules(Arc::clone(&self.etcd_rules))
+    }
+
+    /// The version of HTTP for a TLS client that offers both. A probe must not wait in the handshake of HTTP/2.
+    fn preferred_version(&self) -> Version {
+        if self.starting().is_some_and(|starting| starting.is_reading()) {
+            Version::HTTP_11
+        } else {
+            Version::HTTP_2
+        }
     }
 
     /// Sets the port's TLS configuration; `None` means plaintext.
@@ -359,7 +391,7 @@ fn admit(
 ) -> Option<BoxFuture<'static, ()>> {
     match Arc::clone(&port.slots).take(from) {
         SlotResult::Served(slot) => {
-            let served = connection::serve(port.clone(), stream, stopping);
+            let served = connection::serve(port.current(), stream, stopping);
             Some(Box::pin(async move {
                 served.await;
                 drop(slot);

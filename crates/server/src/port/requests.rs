@@ -25,6 +25,7 @@ use tonic::codegen::Service as _;
 use super::Port;
 use super::body::{IncomingBody, OutgoingBody};
 use super::etcd_rules::allow_origin;
+use super::starting::EarlyConnection;
 use super::usage::{ConnectionUsage, OpenRequest};
 use super::websocket::{Handshake, PendingUpgrade};
 use crate::tls::Certificate;
@@ -43,19 +44,28 @@ const MAX_UNRESERVED_BYTES: usize = 64 << 10;
 /// The destination to which the requests of one connection are dispatched.
 pub(super) enum Target {
     Api(Box<Port>, Session),
-    /// The router of the peer port, or of the client port while the node is bootstrapping. On the peer port, the last
-    /// field holds the connection's certificate and activity tracker, which are added to each request's extensions.
+    Starting(Arc<EarlyConnection>),
+    /// On the peer port, the last field holds the connection's certificate and activity tracker, which are added to each
+    /// request's extensions.
     Router(Box<Port>, Router, Option<(Option<Arc<Certificate>>, Activity)>),
     /// Every request gets this error.
     Reject(Error),
 }
 
 impl Target {
+    fn port(&self) -> Option<&Port> {
+        match self {
+            Self::Api(port, _) | Self::Router(port, ..) => Some(port),
+            Self::Starting(early) => Some(&early.port),
+            Self::Reject(_) => None,
+        }
+    }
+
     /// The connection's session with the client API.
     pub(super) fn session(&self) -> Option<Session> {
         match self {
             Self::Api(_, session) => Some(session.clone()),
-            Self::Router(..) | Self::Reject(_) => None,
+            Self::Starting(_) | Self::Router(..) | Self::Reject(_) => None,
         }
     }
 
@@ -93,37 +103,26 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
         };
         // This needs the origin, which the next step may remove.
         let handshake = Handshake::parse(&request);
-        let allowed_origin = match &self.target {
+        let port = self.target.port();
+        let allowed_origin = match port {
             // A browser presents its certificate for any page, which must not act as its owner.
-            Target::Api(..) | Target::Router(..) if self.has_certificate => None,
-            Target::Api(port, _) | Target::Router(port, ..) => {
-                port.etcd_rules.take_allowed_origin(&mut request)
-            }
-            Target::Reject(_) => None,
+            Some(port) if !self.has_certificate => port.etcd_rules.take_allowed_origin(&mut request),
+            Some(_) | None => None,
         };
         let is_preflight = allowed_origin.is_some() && request.method() == Method::OPTIONS;
         let mut is_admitted = false;
         let served = match &self.target {
             Target::Reject(error) => reject(&request, error),
-            Target::Api(port, _) | Target::Router(port, ..) if let Err(error) = port.check(&request) => {
+            _ if let Some(port) = port
+                && let Err(error) = port.check(&request) =>
+            {
                 reject(&request, &error)
             }
-            Target::Api(..) | Target::Router(..) if is_preflight => {
+            _ if is_preflight => {
                 ready(Served { response: Response::new(Body::empty()), reservation: None }).boxed()
             }
-            Target::Api(_, session)
-                if let Some(handshake) = &handshake
-                    && let Some(input) = session.gateway_input(&request) =>
-            {
-                self.upgrade.set(handshake.upgrade(session.clone(), request, input));
-                ready(Served { response: handshake.response(), reservation: None }).boxed()
-            }
-            Target::Api(_, session) => {
-                if session.is_saturated() {
-                    self.usage.count_frames(WAITING_FRAMES);
-                }
-                session.serve(request)
-            }
+            Target::Api(_, session) => serve_api(session, request, handshake, &self.usage, &self.upgrade),
+            Target::Starting(early) => self.serve_early(Arc::clone(early), request, handshake),
             Target::Router(..)
                 if let Some(session) = &self.etcd_api
                     && is_grpc
@@ -156,6 +155,46 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
             allowed_origin,
         }
     }
+}
+
+impl Handler {
+    /// Serves a request once the node has started, unless that takes too long.
+    fn serve_early(
+        &self,
+        early: Arc<EarlyConnection>,
+        mut request: Request<Body>,
+        handshake: Option<Handshake>,
+    ) -> BoxFuture<'static, Served> {
+        let usage = Arc::clone(&self.usage);
+        let upgrade = Arc::clone(&self.upgrade);
+        Box::pin(async move {
+            match early.session_for(&mut request).await {
+                Ok(session) => serve_api(session, request, handshake, &usage, &upgrade).await,
+                Err(response) => Served { response, reservation: None },
+            }
+        })
+    }
+}
+
+/// Passes a request to the client API, or prepares the WebSocket that its `handshake` asks for.
+#[inline]
+fn serve_api(
+    session: &Session,
+    request: Request<Body>,
+    handshake: Option<Handshake>,
+    usage: &ConnectionUsage,
+    upgrade: &PendingUpgrade,
+) -> BoxFuture<'static, Served> {
+    if let Some(handshake) = handshake
+        && let Some(input) = session.gateway_input(&request)
+    {
+        upgrade.set(handshake.upgrade(session.clone(), request, input));
+        return ready(Served { response: handshake.response(), reservation: None }).boxed();
+    }
+    if session.is_saturated() {
+        usage.count_frames(WAITING_FRAMES);
+    }
+    session.serve(request)
 }
 
 /// The future that produces the response to a request.

@@ -7,28 +7,28 @@
 //! ```
 //!
 //! A start skips the phases that its data directory has completed. Only a serving node votes, acknowledges entries or
-//! returns data. In every other phase, liveness probes succeed, and all other requests of clients fail with the node's
-//! status, which names the phase and its progress.
+//! returns data. In every other phase, liveness probes succeed, and requests [wait briefly](crate::port::starting) before
+//! they fail with the node's status, which names the phase and its progress.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use lograft_config::ServerConfig;
-use lograft_service::{Error, Reason};
 use lograft_storage::{MemberState, Meta};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-use super::ports::{GRACE, Ports, PortsTls};
-use super::routes::{unavailable_client_router, unavailable_peer_router};
+use super::ports::{Ports, PortsTls};
+use super::routes::unavailable_peer_router;
 use super::{StartError, systemd};
+use crate::port::starting::Stage;
 use crate::port::{Audience, Grace, Routes};
 
-/// How long a node that reads its files lets connections wait, because most starts are over by then.
+/// How long a node that reads its files lets its peers' connections wait, because most starts are over by then.
 ///
-/// 500 ms is half the default timeout of a Kubernetes probe.
-const READING_DELAY: Duration = Duration::from_millis(500);
+/// After 500 ms it must answer, or a bootstrapping member could take it for absent.
+const PEER_DELAY: Duration = Duration::from_millis(500);
 
 /// How often the progress of a long step is logged.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -158,32 +158,24 @@ impl Lifecycle {
 
     /// Enters a phase in which the node does not serve, but answers its peers with `peers`.
     pub(super) fn enter_with_peers(&mut self, phase: Phase, progress: &str, peers: Routes) {
-        assert_ne!(phase, Phase::Serving, "a serving node has its own routes for clients");
+        let stage = match phase {
+            Phase::Opening | Phase::Loading => Stage::Reading,
+            Phase::TakingOver | Phase::Agreeing | Phase::Joining => Stage::Bootstrapping,
+            Phase::Repairing => Stage::Repairing,
+            Phase::OutOfService => Stage::OutOfService,
+            Phase::Serving => unreachable!("a serving node has its own routes for clients"),
+        };
         self.transition(phase);
         self.report(progress);
 
-        let is_corrupt = matches!(phase, Phase::Repairing | Phase::OutOfService);
-        let reason = if is_corrupt { Reason::Repairing } else { Reason::Bootstrapping };
         let status = self.status();
-        let error = move || Error::rejected(reason, status.borrow().clone());
-        let routes = unavailable_client_router(self.is_etcd && !is_corrupt, error);
-
-        let reading_since = self.reading_since;
+        let keeps_etcd_watches = self.is_etcd;
+        let delay =
+            self.reading_since.map_or(Duration::ZERO, |since| PEER_DELAY.saturating_sub(since.elapsed()));
         let ports = self.ports();
-        let mut clients = ports.port(Audience::Clients, routes.clone(), GRACE);
-        let observers = ports.port(Audience::Observers, routes, GRACE);
-        // What a node sends to its peers is true for one phase only, so their connections end with it.
+        ports.hold_clients(&stage, &status, keeps_etcd_watches);
         let peers = ports.port(Audience::Peers, peers, Grace(Duration::ZERO));
-        let mut delay = Duration::ZERO;
-        if let Some(since) = reading_since {
-            // gRPC balancers use every node that completes a handshake, and etcd's clients do not retry a failed write.
-            // An ordinary restart must not cause such failures.
-            clients = clients.without_http_2();
-            delay = READING_DELAY.saturating_sub(since.elapsed());
-        }
-        for port in [clients, observers, peers] {
-            ports.serve(&port, delay);
-        }
+        ports.accept_after(delay, &peers);
     }
 
     /// Enters [`Phase::Serving`]. Returns the ports, which the caller must serve.
@@ -205,8 +197,8 @@ impl Lifecycle {
         } else {
             self.reading_since = None;
         }
-        // The old connections close in the background.
-        drop(self.ports().pause());
+        // What a node sends to its peers is true for one phase only, so their connections end with it.
+        self.ports().pause_peers();
     }
 
     /// Sets the progress of the current phase. Returns the node's new status.

@@ -581,7 +581,7 @@ fn serve_ports(
         Routes::Router(router) if config.is_etcd => {
             Routes::Router(peer_port::add_routes(router, service.clone(), &config.etcd_version))
         }
-        routes @ (Routes::Router(_) | Routes::Api(_)) => routes,
+        routes @ (Routes::Router(_) | Routes::Api(_) | Routes::Starting(_)) => routes,
     };
     let mut peers = ports.port(Audience::Peers, peers, GRACE);
     // Milvus's start script runs etcdctl with the peer URLs. That must not bypass the TLS of either port, nor
@@ -593,7 +593,7 @@ fn serve_ports(
         peers = peers.with_etcd_api(&clients);
     }
     for port in [observers, clients, peers] {
-        ports.serve(&port, Duration::ZERO);
+        ports.serve(port);
     }
 }
 

@@ -1,5 +1,6 @@
-//! The three ports of a node: client, peer and metrics. They are bound once, and each phase of the node's
-//! [life cycle](super::lifecycle) serves its own routes on them.
+//! The three ports of a node: client, peer and metrics. They are bound once. Each phase of the node's
+//! [life cycle](super::lifecycle) serves its own routes to peers, while other connections last through all phases of a
+//! start.
 
 use std::net::SocketAddr;
 use std::num::NonZero;
@@ -7,7 +8,7 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, join};
 use lograft_actor::tasks::{done, shut_down};
 use lograft_os::process::descriptor_limit;
 use lograft_os::threads::Scope;
@@ -21,6 +22,7 @@ use super::error::StartError;
 use crate::port::connection_limit::ConnectionLimits;
 use crate::port::etcd_rules::EtcdRules;
 use crate::port::hosts::Hosts;
+use crate::port::starting::{Stage, Starting};
 use crate::port::{self, Audience, Grace, Port, Routes};
 use crate::tls::{self, Tls, Verifier};
 use lograft_config::{HttpUrl, Listen, ListenAddress, PortTls, Purpose, ServerConfig};
@@ -133,8 +135,12 @@ pub(super) struct Ports {
     sockets: Vec<Socket>,
     limits: ConnectionLimits,
     hosts: Hosts,
-    /// Ends the current accept loops. Each keeps a receiver until its connections have closed.
-    stop: watch::Sender<bool>,
+    /// The client and metrics ports while the node starts.
+    starting: Vec<(Port, Arc<Starting>)>,
+    /// Ends the accept loops of the client and metrics ports. Each keeps a receiver until its connections have closed.
+    stop_clients: watch::Sender<bool>,
+    /// Ends the accept loops of the peer port.
+    stop_peers: watch::Sender<bool>,
     pub(super) tasks: JoinSet<()>,
     /// The dedicated runtime that serves clients; `None` if clients share the actor's runtime.
     client_runtime: Option<Runtime>,
@@ -147,7 +153,9 @@ impl Ports {
             sockets: Vec::new(),
             limits: connection_limits(config),
             hosts: Hosts::from_config(config),
-            stop: watch::Sender::default(),
+            starting: Vec::new(),
+            stop_clients: watch::Sender::default(),
+            stop_peers: watch::Sender::default(),
             tasks: JoinSet::new(),
             client_runtime: client_runtime(config.client_threads),
         };
@@ -198,27 +206,68 @@ impl Ports {
             Audience::Clients | Audience::Observers => self.limits.clients,
             Audience::Peers => self.limits.peers,
         };
-        Port::new(audience, routes, connections, grace).with_hosts(self.hosts.clone())
+        let port = Port::new(audience, routes, connections, grace).with_hosts(self.hosts.clone());
+        match self.starting.iter().find(|(early, _)| early.audience == audience) {
+            Some((early, _)) => port.with_connections_of(early),
+            None => port,
+        }
     }
 
-    /// Serves `port` on the sockets of its audience, after `delay`, and until the next [`Self::pause`].
-    pub(super) fn serve(&mut self, port: &Port, delay: Duration) {
+    /// Lets the requests of the client and metrics ports wait for a node at `stage`. Open connections continue.
+    pub(super) fn hold_clients(
+        &mut self,
+        stage: &Stage,
+        status: &watch::Receiver<String>,
+        keeps_etcd_watches: bool,
+    ) {
+        for (_, starting) in &self.starting {
+            starting.enter(stage.clone());
+        }
+        if !self.starting.is_empty() {
+            return;
+        }
+        for audience in [Audience::Clients, Audience::Observers] {
+            let starting = Starting::new(stage.clone(), status.clone(), keeps_etcd_watches);
+            let port = self.port(audience, Routes::Starting(Arc::clone(&starting)), GRACE);
+            self.accept_after(Duration::ZERO, &port);
+            self.starting.push((port, starting));
+        }
+    }
+
+    /// Serves `port` until the next [`Self::pause`], beginning with the requests that wait for it.
+    pub(super) fn serve(&mut self, port: Port) {
+        match self.starting.iter().position(|(early, _)| early.audience == port.audience) {
+            Some(position) => {
+                let (_, starting) = self.starting.remove(position);
+                starting.enter(Stage::Serving(Box::new(port)));
+            }
+            None => self.accept_after(Duration::ZERO, &port),
+        }
+    }
+
+    /// Starts the accept loops of `port` on the sockets of its audience.
+    pub(super) fn accept_after(&mut self, delay: Duration, port: &Port) {
+        let stop = if port.audience == Audience::Peers { &self.stop_peers } else { &self.stop_clients };
         for socket in self.sockets.iter().filter(|socket| socket.audience == port.audience) {
             let port = port
                 .clone()
                 .with_tls(socket.tls.clone())
                 .with_plaintext(socket.accepts_plaintext)
                 .with_etcd_rules(Arc::clone(&socket.etcd_rules));
-            let task = accept(Arc::clone(&socket.listener), port, delay, self.stop.subscribe());
+            let task = accept(Arc::clone(&socket.listener), port, delay, stop.subscribe());
             self.tasks.spawn_on(task.boxed(), &socket.runtime);
         }
     }
 
     /// Stops accepting, and begins to close all connections. The result completes once they are closed.
     pub(super) fn pause(&mut self) -> impl Future<Output = ()> + use<> {
-        let stop = std::mem::take(&mut self.stop);
-        stop.send_replace(true);
-        async move { stop.closed().await }
+        self.starting.clear();
+        join(stop_loops(&mut self.stop_clients), stop_loops(&mut self.stop_peers)).map(drop)
+    }
+
+    /// Stops accepting peers. Their connections close in the background.
+    pub(super) fn pause_peers(&mut self) {
+        drop(stop_loops(&mut self.stop_peers));
     }
 
     /// Refuses new connections, and waits until the open ones are closed.
@@ -234,6 +283,13 @@ impl Drop for Ports {
             shut_down(runtime);
         }
     }
+}
+
+/// Ends the accept loops that watch `stop`, and renews it. The result completes once their connections are closed.
+fn stop_loops(stop: &mut watch::Sender<bool>) -> impl Future<Output = ()> + use<> {
+    let stop = std::mem::take(stop);
+    stop.send_replace(true);
+    async move { stop.closed().await }
 }
 
 async fn listen(address: ListenAddress) -> std::io::Result<Listener> {

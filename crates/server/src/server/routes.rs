@@ -1,4 +1,4 @@
-//! What the peer port serves, and what the other ports serve before the node does.
+//! What the peer port serves.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,7 +13,6 @@ use lograft_actor::NodeHandle;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_api::error_response;
 use lograft_api::grpc::{is_grpc, peer_port_services};
-use lograft_api::http::probe_before_serving;
 use lograft_proto::v1::HandshakeRequest;
 use lograft_proto::v1::raft_server::{RaftServer, SERVICE_NAME};
 use lograft_proto::v1::repair_server::RepairServer;
@@ -32,30 +31,6 @@ use crate::port::Routes;
 
 /// The bytes before a gRPC message: its compression flag and its length.
 const GRPC_PREFIX_BYTES: usize = 5;
-
-/// The client port of a node that cannot serve yet: liveness probes succeed, and other requests fail with `error`.
-///
-/// etcd answers nothing while it starts, so its clients survive that. A node that `starts_as_etcd` therefore slows down
-/// their few retries, and avoids the error "no leader", which ends their watches.
-pub(super) fn unavailable_client_router(
-    starts_as_etcd: bool,
-    error: impl Fn() -> Error + Clone + Send + Sync + 'static,
-) -> Routes {
-    Routes::Router(Router::new().fallback(async move |mut request: Request| {
-        if let Some(response) = probe_before_serving(&request, error().message()) {
-            return response;
-        }
-        if starts_as_etcd && request.uri().path().starts_with("/etcdserverpb.") {
-            request.headers_mut().remove("hasleader");
-            tokio::time::sleep(std::time::Duration::from_millis(250)).await;
-            if request.uri().path().ends_with("/Authenticate") {
-                // Any of etcd's own errors would end the watch for which the client logs in.
-                return Status::unavailable(error().message()).into_http();
-            }
-        }
-        error_response(&request, &error())
-    }))
-}
 
 /// The peer port of a node that has nothing to offer. Every call fails with `status`.
 pub(super) fn unavailable_peer_router(status: watch::Receiver<String>) -> Routes {

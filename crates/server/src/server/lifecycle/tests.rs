@@ -5,6 +5,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::*;
+use crate::port::starting::START_WAIT;
 
 async fn bound() -> (Lifecycle, SocketAddr) {
     let mut config = ServerConfig::from_layers(&Layers::load(&[], &|_| None).unwrap()).unwrap();
@@ -36,29 +37,58 @@ async fn speaks_http_2(address: SocketAddr) -> bool {
 #[tokio::test]
 async fn every_phase_is_alive_and_reports_its_progress_on_the_same_socket() {
     let (mut lifecycle, address) = bound().await;
-    for (phase, activity, accepts_grpc) in [
-        (Phase::TakingOver, "taking over from etcd", true),
-        (Phase::Opening, "loading", false),
-        (Phase::Agreeing, "bootstrapping", true),
-        (Phase::Joining, "bootstrapping", true),
-        (Phase::Loading, "loading", false),
-        (Phase::Repairing, "repairing", true),
-        (Phase::Loading, "loading", false),
-        (Phase::OutOfService, "out of service", true),
+    for (phase, activity) in [
+        (Phase::TakingOver, "taking over from etcd"),
+        (Phase::Opening, "loading"),
+        (Phase::Agreeing, "bootstrapping"),
+        (Phase::Joining, "bootstrapping"),
+        (Phase::Loading, "loading"),
+        (Phase::Repairing, "repairing"),
+        (Phase::Loading, "loading"),
+        (Phase::OutOfService, "out of service"),
     ] {
         lifecycle.enter(phase, "begun");
+        let begun = Instant::now();
         for path in ["/livez", "/health?serializable=true"] {
             let response = get(address, path).await;
             assert!(response.starts_with("HTTP/1.1 200"), "{phase:?} {path}: {response}");
         }
         lifecycle.report("half done");
-        for path in ["/readyz", "/health", "/v1/kv/key"] {
+        for path in ["/readyz", "/health"] {
             let response = get(address, path).await;
             assert!(response.starts_with("HTTP/1.1 503"), "{phase:?} {path}: {response}");
             assert!(response.contains(&format!("{activity}: half done")), "{phase:?} {path}: {response}");
         }
-        assert_eq!(speaks_http_2(address).await, accepts_grpc, "{phase:?}");
+        assert!(begun.elapsed() < START_WAIT, "{phase:?}: a probe has waited");
     }
+}
+
+#[tokio::test]
+async fn a_long_load_fails_requests_after_the_wait_and_completes_no_grpc_handshake() {
+    let (mut lifecycle, address) = bound().await;
+    lifecycle.enter(Phase::Loading, "begun");
+    let begun = Instant::now();
+    let handshake = tokio::spawn(speaks_http_2(address));
+    let response = get(address, "/v1/kv/key").await;
+    assert!(begun.elapsed() >= START_WAIT);
+    assert!(response.starts_with("HTTP/1.1 503") && response.contains("loading: begun"), "{response}");
+    assert!(!handshake.await.unwrap());
+}
+
+#[tokio::test]
+async fn a_request_waits_through_all_phases_until_the_start_has_ended() {
+    let (mut lifecycle, address) = bound().await;
+    let begun = Instant::now();
+    let request = tokio::spawn(get(address, "/v1/kv/key"));
+    let handshake = tokio::spawn(speaks_http_2(address));
+    for phase in [Phase::Opening, Phase::Joining, Phase::Loading, Phase::Repairing, Phase::Loading] {
+        lifecycle.enter(phase, "begun");
+        get(address, "/livez").await;
+    }
+    lifecycle.enter(Phase::OutOfService, "for good");
+    assert!(request.await.unwrap().contains("out of service: for good"));
+    assert!(handshake.await.unwrap());
+    assert!(begun.elapsed() < START_WAIT);
 }
 
 #[tokio::test]
