@@ -18,7 +18,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use lograft_storage::etcd_layout::Database;
-use lograft_storage::{Directory, ETCD_SNAP_DIR, MEMBER_DIR, MemberState};
+use lograft_storage::{Directory, ETCD_SNAP_DIR, MEMBER_DIR};
 
 use crate::cluster::ADVERTISE_PEER;
 use crate::layers::SettingValue;
@@ -181,7 +181,7 @@ impl Translator {
         let ports = self.client_urls()?;
         let stored =
             Directory::open_for_inspection(&data_dir).ok().and_then(|directory| directory.meta().cloned());
-        let stored = stored.filter(|meta| meta.member_state != MemberState::Joining).map(|meta| meta.name);
+        let stored = stored.filter(|meta| !meta.state.is_joining()).map(|meta| meta.name);
         // A takeover is a restart too.
         let has_etcd_run = data_dir.join(ETCD_SNAP_DIR).exists();
         if let Some(error) = first_start_error

@@ -19,20 +19,22 @@
 //! complete copy of a directory is indistinguishable from the original.
 
 pub(crate) mod format;
+mod meta;
+pub(crate) mod state;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use super::incidents::INCIDENTS_FILE;
 use super::segment::segment_id;
-use super::snapshot::{SnapshotId, is_temporary, snapshot_index, snapshot_path};
+use super::snapshot::{is_temporary, snapshot_index, snapshot_path};
 use super::summary::SUMMARY_FILE;
 use format::check_format;
 use lograft_os::{HostOs, Lock, Os, ReadFile, is_unreadable};
-use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId};
+use lograft_types::{Identity, NodeId};
+pub use meta::Meta;
+use state::DirectoryState;
 
 /// The file that a process locks while it uses the directory.
 pub const LOCK_FILE: &str = "LOCK";
@@ -54,99 +56,6 @@ const RESTORE_META: &str = "restore only meta.json from the newest copy of the d
 const CHECKSUM_FIELD: &str = ",\n  \"crc32c\": ";
 /// The size limit for `meta.json`, which is read into memory.
 const MAX_META_BYTES: usize = 1 << 20;
-
-/// The contents of `meta.json`: the node's identity and bootstrap state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Meta {
-    /// The version of the directory's format, which [rises with the feature level](Meta::requiring).
-    pub format_version: u32,
-    /// The release that introduced this format, for the error message of an older one. `None` until the format rises.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub release: Option<String>,
-    /// The cluster's id; 0 while the node is joining.
-    pub cluster_id: ClusterId,
-    /// The node's id; 0 while the node is joining.
-    pub node_id: NodeId,
-    /// The node's name.
-    pub name: String,
-    /// A random, nonzero number that identifies this data directory, chosen at its creation.
-    pub incarnation: u64,
-    /// The node's membership state.
-    #[serde(rename = "standing")]
-    pub member_state: MemberState,
-    /// The index of the configuration entry that added the node; 0 for an initial member.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub added_index: LogIndex,
-    /// The members as configured at the first start. For a joined node: the other members, as reported when it joined.
-    pub members: Vec<Member>,
-    /// The other members when the node last ran, if they ever differed from `members`. Only a repair uses them, because
-    /// the configuration may be among the lost entries.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub peers: Option<Vec<Member>>,
-    /// The initial members' identities, exchanged at bootstrap so that no other data directory can impersonate one of
-    /// them. For a joined node: those of the other members, as reported when it joined.
-    #[serde(rename = "founders", default, skip_serializing_if = "Vec::is_empty")]
-    pub initial_members: Vec<InitialMember>,
-    /// Whether the log was created. It may then hold votes and acknowledged entries, so the node cannot start without
-    /// it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_log: bool,
-    /// When the node bootstrapped a single-node cluster, in seconds since the Unix epoch. Shortly afterwards, it may
-    /// discover that its address belongs to a member of another cluster.
-    #[serde(rename = "founded_alone_s", default, skip_serializing_if = "Option::is_none")]
-    pub bootstrapped_alone_s: Option<u64>,
-    /// The cluster whose backup this cluster was restored from. Its clients may continue with this cluster.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replaces: Option<ClusterId>,
-    /// The peer URL that the node has advertised to its cluster since the first start, if any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub peer_url: Option<String>,
-    /// The URL at which peers have reached the node, if it ever differed from the one in the cluster's configuration.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reached_at: Option<String>,
-    /// The backup that the cluster was restored from; `None` if it started empty.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub restored_from: Option<SnapshotId>,
-    /// Whether that backup was the data directory of an etcd member. The cluster then continues etcd's ids and revisions.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub continues_etcd: bool,
-    /// Whether another member may have restored a later state from the same continuous backup. The first start settles it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_provisional: bool,
-    /// The `--initial-cluster-token` with which the node became a member; `None` if it joined without one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cluster_token: Option<String>,
-}
-
-/// A node's membership state, as persisted in `meta.json`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum MemberState {
-    /// The node is asking the configured members whether it was added. Its cluster id and node id are 0 until then.
-    Joining,
-    /// The node is an initial member of a restored cluster, waiting for the others to confirm the bootstrap.
-    Restored,
-    /// The node is a member of its cluster.
-    Member,
-    /// The node bootstrapped a single-node cluster at the address of another cluster's member.
-    Displaced,
-    /// The node has learned that it was removed from the cluster.
-    Removed,
-    /// The directory lacks data that the node has acknowledged: it is an older copy, or the disk has lost writes.
-    Outdated,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's `skip_serializing_if` passes a reference")]
-fn is_zero(index: &LogIndex) -> bool {
-    *index == LogIndex::ZERO
-}
-
-impl Meta {
-    /// The node's identity.
-    pub fn identity(&self) -> Identity {
-        Identity { cluster: self.cluster_id, node: self.node_id }
-    }
-}
 
 /// Why the directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -432,7 +341,9 @@ impl Directory {
         let newest = names.iter().filter_map(|name| snapshot_index(name)).max();
         // A crash right after the log was created may leave segments without a summary.
         let has_segments = names.iter().any(|name| segment_id(name).is_some());
-        if !has_segments && (meta.has_log || newest.is_some() && meta.restored_from.is_none()) {
+        if !has_segments
+            && (meta.state.has_log() || newest.is_some() && meta.state.first().snapshot().is_none())
+        {
             let file = newest.map(|index| snapshot_path(&path, index));
             return Err(DirectoryError::LogLost { path, name: meta.name.clone(), file });
         }
@@ -448,10 +359,12 @@ impl Directory {
     /// Panics if the directory is not initialized.
     pub fn log_begun(&mut self) -> Result<(), DirectoryError> {
         let meta = self.meta.clone().expect("the directory should be initialized");
-        if meta.has_log && HostOs.exists(&self.path.join(META_COPY_FILE)) {
-            Ok(())
+        if !meta.state.has_log() {
+            self.write_meta(Meta { state: DirectoryState::Member(meta.state.first()), ..meta })
+        } else if !HostOs.exists(&self.path.join(META_COPY_FILE)) {
+            self.write_meta(meta)
         } else {
-            self.write_meta(Meta { has_log: true, ..meta })
+            Ok(())
         }
     }
 
@@ -546,7 +459,7 @@ impl Directory {
     /// Removes the directory if its node never joined a cluster, so that the previous directory can be put back. It
     /// holds no votes or entries. Errors are ignored: a mount point, for example, stays.
     pub fn abandon(self) {
-        if self.meta.as_ref().is_some_and(|meta| meta.member_state == MemberState::Joining) {
+        if self.meta.as_ref().is_some_and(|meta| meta.state.is_joining()) {
             for name in [META_FILE, LOCK_FILE] {
                 let _ = HostOs.remove(&self.path.join(name));
             }
@@ -555,7 +468,7 @@ impl Directory {
     }
 
     fn write_meta(&mut self, meta: Meta) -> Result<(), DirectoryError> {
-        for name in meta.has_log.then_some(META_COPY_FILE).into_iter().chain([META_FILE]) {
+        for name in meta.state.has_log().then_some(META_COPY_FILE).into_iter().chain([META_FILE]) {
             let path = self.path.join(name);
             let write = serde_json::to_vec_pretty(&meta)
                 .map_err(io::Error::from)
@@ -662,8 +575,8 @@ pub(super) fn parse_meta(dir: &Path, bytes: &[u8]) -> Result<Meta, DirectoryErro
         return Err(broken("checksum mismatch".to_owned()));
     }
     let meta: Meta = serde_json::from_value(json).map_err(|error| broken(error.to_string()))?;
-    if (meta.member_state == MemberState::Joining) != (meta.node_id == NodeId::new(0)) {
-        return Err(broken(format!("node id {} is invalid in state {:?}", meta.node_id, meta.member_state)));
+    if meta.state.is_joining() != (meta.node_id == NodeId::new(0)) {
+        return Err(broken(format!("node id {} is invalid in state {:?}", meta.node_id, meta.state)));
     }
     if meta.incarnation == 0 {
         return Err(broken("incarnation is 0".to_owned()));

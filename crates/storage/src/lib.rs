@@ -40,7 +40,8 @@ mod testing;
 mod writer;
 
 pub use directory::format::FORMAT_VERSION;
-pub use directory::{Directory, DirectoryError, ETCD_SNAP_DIR, LOCK_FILE, MEMBER_DIR, MemberState, Meta};
+pub use directory::state::{DirectoryState, FirstState, Retirement};
+pub use directory::{Directory, DirectoryError, ETCD_SNAP_DIR, LOCK_FILE, MEMBER_DIR, Meta};
 pub use error::{LogError, ReadError};
 pub use evidence::Evidence;
 pub use log::{Credit, FreshLog, Log, LogOptions, RecoveredLog, Removal};

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::{NodePlan, Plan};
 use lograft_server::server;
-use lograft_storage::{Directory, HostOs, MemberState, Os};
+use lograft_storage::{Directory, HostOs, Os};
 
 const RECORD_FILE: &str = "cluster.json";
 /// Read limit for `cluster.json`. The file for the maximum of nine members is far smaller.
@@ -82,9 +82,7 @@ impl Plan {
         }
         let is_restored = |node: &&NodePlan| {
             let directory = Directory::open_for_inspection(&node.data_dir);
-            directory.is_ok_and(|found| {
-                found.meta().is_some_and(|meta| meta.member_state == MemberState::Restored)
-            })
+            directory.is_ok_and(|found| found.meta().is_some_and(|meta| meta.state.is_restored()))
         };
         if let (Some(missing), Some(restored)) = (missing, self.nodes.iter().find(is_restored)) {
             return Err(format!(
@@ -232,7 +230,8 @@ mod tests {
         server::bootstrap_directory(&plan.config(0).unwrap()).unwrap();
         let mut directory = Directory::open(&plan.nodes[0].data_dir).unwrap();
         let bootstrapped = directory.meta().unwrap().clone();
-        directory.update(Meta { member_state: MemberState::Restored, ..bootstrapped }).unwrap();
+        let state = lograft_storage::DirectoryState::Restored(bootstrapped.state.first());
+        directory.update(Meta { state, ..bootstrapped }).unwrap();
         drop(directory);
         assert_refused(
             &plan,

@@ -313,7 +313,7 @@ mod tests {
 
     #[test]
     fn a_directory_of_a_cluster_with_other_nodes_or_ports_is_named() {
-        use lograft_storage::{FORMAT_VERSION, MemberState, Meta};
+        use lograft_storage::{DirectoryState, FirstState, Meta};
         let dir = tempfile::tempdir().unwrap();
         let plan = |nodes, base| plan_in(dir.path(), nodes, base).unwrap();
         let three = plan(3, None);
@@ -324,26 +324,11 @@ mod tests {
             peer_urls: vec![format!("http://{}", node.peer())],
         };
         let meta = Meta {
-            format_version: FORMAT_VERSION,
-            release: None,
             cluster_id: ClusterId::new(1),
             node_id: NodeId::new(22_379),
-            name: "n2".to_owned(),
-            incarnation: 7,
-            member_state: MemberState::Member,
-            added_index: lograft_types::LogIndex::ZERO,
+            state: DirectoryState::Admitted(FirstState::Empty),
             members: three.nodes.iter().map(member).collect(),
-            initial_members: Vec::new(),
-            has_log: false,
-            bootstrapped_alone_s: None,
-            replaces: None,
-            peers: None,
-            peer_url: None,
-            reached_at: None,
-            restored_from: None,
-            continues_etcd: false,
-            is_provisional: false,
-            cluster_token: None,
+            ..Meta::new("n2", 7)
         };
         Directory::open(&three.nodes[1].data_dir).unwrap().initialize(meta).unwrap();
         assert_eq!(three.try_directories(), Ok(()));

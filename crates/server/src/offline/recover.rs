@@ -19,11 +19,12 @@ use lograft_os::clock::date;
 use lograft_service::Encoded;
 use lograft_storage::incidents::{IncidentKind, Incidents};
 use lograft_storage::{
-    Ambiguity, Directory, DirectoryError, HostOs, LOCK_FILE, LogError, MemberState, Meta, Salvage, snapshot,
+    Ambiguity, Directory, DirectoryError, DirectoryState, FirstState, HostOs, LOCK_FILE, LogError, Meta,
+    Salvage, snapshot,
 };
 use lograft_types::{ClusterId, EntryId, InitialMember, LogIndex, Member, Membership, level};
 
-use super::restore::{Backup, RestoreError, write_directory};
+use super::restore::{Backup, RestoreError, state_id, write_directory};
 use crate::fingerprint::{Contents, Verdict};
 use crate::server::{name_entries, new_meta};
 
@@ -108,7 +109,7 @@ impl Survivor {
     fn open(dir: &Path) -> Result<Self, RecoverError> {
         let directory = Directory::open_for_inspection(dir)?;
         let meta = directory.meta().expect("an inspected directory should have metadata").clone();
-        if !meta.has_log {
+        if !meta.state.has_log() {
             return Err(RecoverError::NeverStarted(dir.to_owned()));
         }
         let (salvage, ambiguity) = match Salvage::read_proven(&HostOs, dir, meta.identity()) {
@@ -273,7 +274,7 @@ impl Recovery {
         Ok(Self {
             ambiguities: ambiguities.collect(),
             absent: absent.map(|member| member.name.clone()).collect(),
-            meta: only_member(&chosen.meta, &members),
+            meta: only_member(&chosen.meta, &members, state_id(last, store.state_hash())),
             directory: chosen.directory,
             store,
             last,
@@ -286,7 +287,9 @@ impl Recovery {
     /// Plans the recovery of a member that has taken over from etcd, but still waits for the others to do the same.
     fn after_takeover(dir: &Path) -> Result<Option<Self>, RecoverError> {
         let directory = Directory::open_for_inspection(dir)?;
-        let Some(old) = directory.meta().filter(|meta| meta.continues_etcd && !meta.has_log) else {
+        let Some(old) =
+            directory.meta().filter(|meta| meta.state.first().continues_etcd() && !meta.state.has_log())
+        else {
             return Ok(None);
         };
         let state = SnapshotFiles::new(dir, old.cluster_id)
@@ -296,7 +299,7 @@ impl Recovery {
         let others = old.members.iter().filter(|member| member.id != old.node_id);
         Ok(Some(Self {
             absent: others.map(|member| member.name.clone()).collect(),
-            meta: only_member(old, &old.members),
+            meta: only_member(old, &old.members, state_id(last, state.store.state_hash())),
             store: state.store,
             last,
             unconfirmed: last.index.next()..=last.index,
@@ -429,7 +432,7 @@ pub(crate) fn force_new_cluster(dir: &Path, progress: impl FnMut(u64, u64)) -> R
 
 /// The metadata of a new cluster whose only member has the name and the address of the old member, so that the node
 /// starts with its old flags.
-fn only_member(old: &Meta, members: &[Member]) -> Meta {
+fn only_member(old: &Meta, members: &[Member], state: snapshot::SnapshotId) -> Meta {
     let (cluster_id, new) = (ClusterId::new(rand::random_range(1..=u64::MAX)), new_meta(&old.name));
     let id = lograft_config::node_id(cluster_id, &old.name);
     let own = members.iter().chain(&old.members).find(|member| member.id == old.node_id);
@@ -437,7 +440,7 @@ fn only_member(old: &Meta, members: &[Member]) -> Meta {
     Meta {
         cluster_id,
         node_id: id,
-        member_state: MemberState::Member,
+        state: DirectoryState::Admitted(FirstState::Backup(state)),
         members: vec![Member { id, name: old.name.clone(), peer_urls }],
         initial_members: vec![InitialMember {
             id,

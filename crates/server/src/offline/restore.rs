@@ -29,7 +29,7 @@ use lograft_kv::Store;
 use lograft_storage::snapshot::{
     self, BackupStamp, Lines, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId,
 };
-use lograft_storage::{Directory, DirectoryError, HostOs, MemberState, Meta};
+use lograft_storage::{Directory, DirectoryError, DirectoryState, FirstState, HostOs, Meta};
 use lograft_types::{ClusterId, EntryId, LogIndex, Membership, MembershipError, Revision};
 
 use crate::offline::receiver::parent_of;
@@ -158,13 +158,15 @@ pub fn restore_replayed(
         index: LogIndex::new(number),
         crc32c: crc32c::crc32c(format!("{} {kind}", state.series).as_bytes()),
     };
-    let meta = Meta { is_provisional: !config.others().is_empty(), ..restored_meta(config, request)? };
-    write_directory(
-        &config.data_dir,
-        Backup::from_store(&state.store, state.last, Some(state.series.cluster)),
-        meta,
-        progress,
-    )
+    let backup = Backup::from_store(&state.store, state.last, Some(state.series.cluster));
+    let first = FirstState::Backup(backup.id);
+    let mut meta = restored_meta(config, request)?;
+    meta.state = if config.others().is_empty() {
+        DirectoryState::Restored(first)
+    } else {
+        DirectoryState::Provisional(first)
+    };
+    write_directory(&config.data_dir, backup, meta, progress)
 }
 
 fn restored_meta(config: &ServerConfig, backup: SnapshotId) -> Result<Meta, ConfigError> {
@@ -172,7 +174,7 @@ fn restored_meta(config: &ServerConfig, backup: SnapshotId) -> Result<Meta, Conf
     Ok(Meta {
         cluster_id: restored.identity.cluster,
         node_id: restored.identity.node,
-        member_state: MemberState::Restored,
+        state: DirectoryState::Restored(FirstState::Backup(backup)),
         members: restored.members,
         cluster_token: Some(config.cluster_token().to_owned()),
         ..new_meta(&config.name)
@@ -198,7 +200,7 @@ pub(crate) fn write_directory(
         progress(writer.written_bytes(), backup.size_bytes);
         Ok(())
     })?;
-    let meta = Meta { replaces: backup.cluster, restored_from: Some(backup.id), ..meta };
+    let meta = Meta { replaces: backup.cluster, ..meta };
     let feature_level = lograft_node::snapshot_level(&new)?;
     let meta = meta.requiring(feature_level);
     directory.initialize(meta.clone())?;
@@ -216,7 +218,7 @@ pub(crate) fn write_directory(
 /// A verified state that is ready to be written.
 pub(crate) struct Backup {
     /// Determines the new cluster's id, together with the settings.
-    id: SnapshotId,
+    pub(crate) id: SnapshotId,
     /// The Lograft cluster that the state comes from.
     cluster: Option<ClusterId>,
     last: EntryId,

@@ -258,7 +258,8 @@ fn directory(path: &Path) -> Result<Findings, VerifyError> {
     let usable = check_member_state(path, &meta).and_then(|()| Ok(directory.check_log()?));
     let refusal = usable.and_then(|()| check_backup(&directory)).err();
     let copies = [Directory::scrub(path), Summary::find_corruption(&HostOs, path, meta.identity())];
-    let corrupt_copies = copies.into_iter().flatten().filter(|_| meta.has_log && refusal.is_none()).collect();
+    let corrupt_copies =
+        copies.into_iter().flatten().filter(|_| meta.state.has_log() && refusal.is_none()).collect();
     Ok(Findings { meta: Some(meta), corrupt_copies, files, log: Some(log), refusal, etcd: None })
 }
 

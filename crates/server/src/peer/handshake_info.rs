@@ -38,7 +38,7 @@ impl LocalHandshakeInfo {
 
     /// Adds what tells this node's cluster from others with the same id.
     pub(crate) fn with_origin(self, meta: &Meta) -> Self {
-        let restored_crc32c = meta.restored_from.map(|id| id.crc32c);
+        let restored_crc32c = meta.state.first().snapshot().map(|id| id.crc32c);
         Self { first_pins: Pins::new(&meta.initial_members), restored_crc32c, ..self }
     }
 

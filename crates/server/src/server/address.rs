@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use super::directory::mark_bootstrapped_alone;
+use super::directory::{alone_from_now, is_displaced};
 use crate::peer::Dialer;
 use crate::peer::join::AddressChange;
 use lograft_actor::{NodeHandle, RequestOptions};
@@ -24,7 +24,7 @@ use lograft_config::{HttpUrl, ServerConfig};
 use lograft_node::{ClientRequest, Header, MemberStatus, Refusal, RequestError};
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
-use lograft_storage::{MemberState, Meta};
+use lograft_storage::{DirectoryState, Meta};
 use lograft_types::MemberChange;
 
 /// The timeout for a response from the leader, or from a probed peer URL.
@@ -92,7 +92,7 @@ impl OwnAddress {
     /// A member that stopped because its address belongs to another cluster's member (a displaced member) may restart
     /// only at a new URL. That URL is therefore treated as if `--initial-advertise-peer-urls` had set it.
     pub(super) fn from_config(config: &ServerConfig, meta: &Meta) -> Self {
-        let displaced = (meta.member_state == MemberState::Displaced).then_some(&config.peer_url);
+        let displaced = is_displaced(meta).then_some(&config.peer_url);
         let given = config.given_peer_url().or(displaced);
         // Fall back to the listen URL only if peers can connect to it. A wildcard address never qualifies, and a
         // loopback address qualifies only if all recorded peer URLs of this member are loopback too.
@@ -316,9 +316,6 @@ pub(super) fn known_at(peer_url: String, meta: Meta) -> Meta {
     // A displaced node had stopped because its address belonged to another cluster's member. Now that it has a new
     // address, make it a regular member again, and restart its probation period, during which another such address
     // conflict would stop it.
-    let meta = match meta.member_state {
-        MemberState::Displaced => mark_bootstrapped_alone(Meta { member_state: MemberState::Member, ..meta }),
-        _ => meta,
-    };
-    Meta { peer_url: Some(peer_url), ..meta }
+    let state = if is_displaced(&meta) { DirectoryState::Member(alone_from_now()) } else { meta.state };
+    Meta { state, peer_url: Some(peer_url), ..meta }
 }

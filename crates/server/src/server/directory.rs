@@ -8,14 +8,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use lograft_node::StartState;
 use lograft_node::budget::Budget;
 use lograft_storage::snapshot::{self, SnapshotError, SnapshotFile};
-use lograft_storage::{Directory, FORMAT_VERSION, HostOs, Log, LogOptions, MemberState, Meta, RecoveredLog};
+use lograft_storage::{
+    Directory, DirectoryState, FirstState, HostOs, Log, LogOptions, Meta, RecoveredLog, Retirement,
+};
 use lograft_types::file::check_symlinks;
 use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId};
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
 use super::error::StartError;
-use super::lifecycle::{Lifecycle, Origin, Phase};
+use super::lifecycle::{Lifecycle, Phase};
 use super::routes::bootstrap_peer_router;
 use crate::peer::Dialer;
 use crate::peer::join::{
@@ -70,9 +72,9 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
                 identity: meta.identity(),
                 name: &meta.name,
                 cluster_token: meta.cluster_token.as_deref(),
-                is_first: matches!(meta.member_state, MemberState::Member | MemberState::Restored)
+                is_first: !matches!(meta.state, DirectoryState::Joining(_) | DirectoryState::Retired(..))
                     && meta.added_index == LogIndex::ZERO
-                    && Origin::of(meta) != Origin::Etcd,
+                    && !meta.state.first().continues_etcd(),
                 members: &meta.members,
             };
             if let Some(ignored) = config.reconcile(&existing)? {
@@ -89,13 +91,14 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
 /// # Errors
 /// [`StartError::Removed`], [`StartError::Outdated`] or [`StartError::Displaced`], according to the member state.
 pub(crate) fn check_member_state(path: &Path, meta: &Meta) -> Result<(), StartError> {
-    let (path, name) = (path.to_owned(), meta.name.clone());
-    match meta.member_state {
-        MemberState::Removed => Err(StartError::Removed { path }),
-        MemberState::Outdated => Err(StartError::Outdated { path, name }),
-        MemberState::Displaced => Err(StartError::Displaced { path, name }),
-        MemberState::Joining | MemberState::Restored | MemberState::Member => Ok(()),
-    }
+    let DirectoryState::Retired(_, why) = meta.state else { return Ok(()) };
+    let path = path.to_owned();
+    let name = meta.name.clone();
+    Err(match why {
+        Retirement::Removed => StartError::Removed { path },
+        Retirement::Outdated => StartError::Outdated { path, name },
+        Retirement::Displaced => StartError::Displaced { path, name },
+    })
 }
 
 /// Creates the data directory of an initial member without contacting the other members. Use it only when creating the
@@ -105,7 +108,7 @@ pub(crate) fn check_member_state(path: &Path, meta: &Meta) -> Result<(), StartEr
 /// [`StartError`]: the directory cannot be used, or belongs to another node.
 pub fn bootstrap_directory(config: &ServerConfig) -> Result<(), StartError> {
     let mut directory = open_directory(config)?;
-    if let Some(new) = directory.meta().filter(|meta| meta.member_state == MemberState::Joining).cloned() {
+    if let Some(new) = directory.meta().filter(|meta| meta.state.is_joining()).cloned() {
         directory.update(initial_member_meta(config, new, &BTreeMap::new())?)?;
     }
     Ok(())
@@ -117,7 +120,7 @@ fn initial_member_meta(
     meta: Meta,
     others: &BTreeMap<String, InitialMemberInfo>,
 ) -> Result<Meta, ConfigError> {
-    let meta = if meta.member_state == MemberState::Restored {
+    let meta = if meta.state.is_restored() {
         meta
     } else {
         let NewIdentity { identity: Identity { cluster, node }, members } =
@@ -134,14 +137,21 @@ fn initial_member_meta(
         incarnation: info.incarnation,
         feature_level: info.feature_level,
     });
-    let is_alone = meta.members.len() == 1 && meta.restored_from.is_none();
-    let meta = Meta { member_state: MemberState::Member, initial_members: initial_members.collect(), ..meta };
-    Ok(if is_alone { mark_bootstrapped_alone(meta) } else { meta })
+    let mut first = meta.state.first();
+    if meta.members.len() == 1 && first == FirstState::Empty {
+        first = alone_from_now();
+    }
+    Ok(Meta { state: DirectoryState::Admitted(first), initial_members: initial_members.collect(), ..meta })
 }
 
-/// Records the time at which this node bootstrapped a single-node cluster. See [`probation_left`].
-pub(super) fn mark_bootstrapped_alone(meta: Meta) -> Meta {
-    Meta { bootstrapped_alone_s: Some(seconds_since_1970()), ..meta }
+/// The first state of a node that bootstraps a single-node cluster now. See [`probation_left`].
+pub(super) fn alone_from_now() -> FirstState {
+    FirstState::Alone { since_s: seconds_since_1970() }
+}
+
+/// Whether the node has stopped because its address belongs to another cluster's member.
+pub(super) fn is_displaced(meta: &Meta) -> bool {
+    matches!(meta.state, DirectoryState::Retired(_, Retirement::Displaced))
 }
 
 #[expect(
@@ -156,7 +166,8 @@ fn seconds_since_1970() -> u64 {
 /// Returns the remaining probation period of a node that bootstrapped a single-node cluster, or `None` if there is
 /// none. During this period, the node stops if its address belongs to a member of another cluster.
 pub(super) fn probation_left(meta: &Meta) -> Option<Duration> {
-    let lasted_s = seconds_since_1970().saturating_sub(meta.bootstrapped_alone_s?);
+    let FirstState::Alone { since_s } = meta.state.first() else { return None };
+    let lasted_s = seconds_since_1970().saturating_sub(since_s);
     PROBATION_S.checked_sub(lasted_s).map(Duration::from_secs)
 }
 
@@ -171,13 +182,13 @@ pub(super) async fn become_member(
     lifecycle: &mut Lifecycle,
 ) -> Result<(), StartError> {
     let new = directory.meta().expect("an initialized data directory should have metadata").clone();
-    let is_restored = new.member_state == MemberState::Restored;
-    let is_late = is_late(&new);
+    let is_restored = new.state.is_restored();
+    let is_late = new.is_late();
     // The other members may still need the state that this node has chosen.
     let agreement =
         is_restored.then(|| Agreement::open(directory.path(), &new, None, Vec::new())).transpose()?;
     let is_used = agreement.as_ref().is_some_and(|own| own.is_used(&own.candidate));
-    let restored_crc32c = new.restored_from.map(|id| id.crc32c);
+    let restored_crc32c = new.state.first().snapshot().map(|id| id.crc32c);
     let bootstrap_cluster = match config.may_bootstrap() {
         _ if is_restored => Some(new.cluster_id),
         _ if is_late => None,
@@ -242,15 +253,9 @@ pub(super) fn late_member_meta(restored: Meta) -> Meta {
     Meta {
         cluster_id: ClusterId::new(0),
         node_id: NodeId::new(0),
-        member_state: MemberState::Joining,
-        restored_from: None,
+        state: DirectoryState::Joining(restored.state.first().replaced_by(None)),
         ..restored
     }
-}
-
-/// Whether `meta` comes from [`late_member_meta`].
-pub(super) fn is_late(meta: &Meta) -> bool {
-    meta.member_state == MemberState::Joining && !meta.members.is_empty()
 }
 
 /// Describes the members that have not responded yet. Each has the reason in brackets if it is known.
@@ -270,15 +275,17 @@ fn member_meta(
     outcome: JoinResult,
     path: &Path,
 ) -> Result<Meta, StartError> {
-    let is_restored = new.member_state == MemberState::Restored;
+    let is_restored = new.state.is_restored();
     Ok(match outcome {
         JoinResult::Bootstrap(others) => initial_member_meta(config, new, &others)?,
         JoinResult::Late => late_member_meta(new),
         // The other nodes restored from the same backup have already bootstrapped the cluster, and recorded this node
         // as an initial member. So start as an initial member, not as one that joined later.
-        JoinResult::Joined(joined) if is_restored && joined.identity == new.identity() => {
-            Meta { member_state: MemberState::Member, initial_members: joined.initial_members, ..new }
-        }
+        JoinResult::Joined(joined) if is_restored && joined.identity == new.identity() => Meta {
+            state: DirectoryState::Admitted(new.state.first()),
+            initial_members: joined.initial_members,
+            ..new
+        },
         JoinResult::Joined(_) if is_restored => {
             let why = "this directory was restored from a backup, but the restored cluster already exists: a \
              joining node needs an empty data directory";
@@ -297,7 +304,7 @@ fn member_meta(
             Meta {
                 cluster_id: cluster,
                 node_id: node,
-                member_state: MemberState::Member,
+                state: DirectoryState::Admitted(new.state.first()),
                 added_index,
                 members,
                 initial_members,
@@ -321,7 +328,7 @@ pub(super) fn restored_with(
 ) -> Result<Vec<(String, String)>, ConfigError> {
     // etcd ignores the list after its first start, so it is often outdated.
     let listed: BTreeMap<String, String> =
-        config.others().into_iter().filter(|_| Origin::of(meta) != Origin::Etcd).collect();
+        config.others().into_iter().filter(|_| !meta.state.first().continues_etcd()).collect();
     if let Some(name) = listed.keys().find(|name| meta.members.iter().all(|member| member.name != **name)) {
         return Err(ConfigError::OtherDirectory(format!(
             "--initial-cluster lists {name}, but the backup was restored for a cluster without that member: \
@@ -340,7 +347,9 @@ pub(super) fn restored_with(
 /// [`StartError::BackupLost`] if the snapshot is missing or corrupt; also any I/O error.
 pub(crate) fn check_backup(directory: &Directory) -> Result<(), StartError> {
     let path = directory.path();
-    let is_new = |meta: &&Meta| meta.restored_from.is_some() && !meta.has_log && !Directory::is_begun(path);
+    let is_new = |meta: &&Meta| {
+        meta.state.first().snapshot().is_some() && !meta.state.has_log() && !Directory::is_begun(path)
+    };
     let Some(meta) = directory.meta().filter(is_new) else { return Ok(()) };
     let verified = |file: &SnapshotFile<HostOs>| lograft_node::verify(file, load_threads());
     let newest = snapshot::open_newest(&HostOs, path, meta.cluster_id, verified)?;
@@ -365,28 +374,7 @@ pub fn in_memory_warning(dir: &Path) -> Option<String> {
 /// Returns the metadata of a new data directory that belongs to no cluster yet. Its incarnation (the id that
 /// distinguishes it from the member's other directories) is random, and never 0.
 pub(crate) fn new_meta(name: &str) -> Meta {
-    Meta {
-        format_version: FORMAT_VERSION,
-        release: None,
-        cluster_id: ClusterId::new(0),
-        node_id: NodeId::new(0),
-        name: name.to_owned(),
-        incarnation: rand::random_range(1..=u64::MAX),
-        member_state: MemberState::Joining,
-        added_index: LogIndex::ZERO,
-        members: Vec::new(),
-        initial_members: Vec::new(),
-        has_log: false,
-        bootstrapped_alone_s: None,
-        replaces: None,
-        peers: None,
-        peer_url: None,
-        reached_at: None,
-        restored_from: None,
-        continues_etcd: false,
-        is_provisional: false,
-        cluster_token: None,
-    }
+    Meta::new(name, rand::random_range(1..=u64::MAX))
 }
 
 pub(super) fn log_options(config: &ServerConfig) -> LogOptions {

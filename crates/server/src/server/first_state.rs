@@ -11,14 +11,14 @@ use lograft_actor::tasks::blocking;
 use lograft_config::ServerConfig;
 use lograft_node::{LoadLimit, load_within};
 use lograft_os::{process, threads};
-use lograft_storage::{Directory, HostOs, Meta, snapshot};
+use lograft_storage::{Directory, DirectoryState, HostOs, Meta, snapshot};
 use lograft_types::Member;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::StartError;
 use super::directory::{accepts_majority, late_member_meta, restored_with};
-use super::lifecycle::{Lifecycle, Origin, Phase};
+use super::lifecycle::{Lifecycle, Phase};
 use super::routes::agreement_peer_router;
 use crate::fingerprint::Contents;
 use crate::peer::Dialer;
@@ -37,7 +37,7 @@ const MAJORITY_ADVICE: &str =
 const SUPERSEDED: &str = "the other members were restored from a snapshot, and this one has data from before that: move its \
                           data directory away, and restore the same snapshot here";
 
-/// Replaces a [provisional](Meta::is_provisional) state by the newest one that any member has restored.
+/// Replaces a [provisional](DirectoryState::Provisional) state by the newest one that any member has restored.
 pub(super) async fn settle(
     config: &ServerConfig,
     lifecycle: &mut Lifecycle,
@@ -49,15 +49,15 @@ pub(super) async fn settle(
     let mut stage = Stage::open(config, lifecycle, Phase::Agreeing).await?;
     let contents = load_restored(dir, &own, load_limit(config.limits.budget)).await?;
     let meta = match stage.agree(dir, own.clone(), contents, dir, advice).await? {
-        Outcome::Own => own,
+        Outcome::Own => Meta { state: DirectoryState::Restored(own.state.first()), ..own },
         Outcome::Other(meta) => *meta,
         Outcome::TooLarge { .. } => unreachable!("a restored state has no footprint"),
     };
-    Ok(directory.update(Meta { is_provisional: false, ..meta })?)
+    Ok(directory.update(meta)?)
 }
 
 async fn load_restored(dir: &Path, meta: &Meta, limit: LoadLimit) -> Result<Contents, StartError> {
-    let index = meta.restored_from.map(|id| id.index).unwrap_or_default();
+    let index = meta.state.first().snapshot().map(|id| id.index).unwrap_or_default();
     let file = snapshot::open_at(&HostOs, dir, index, meta.cluster_id)?;
     let store =
         blocking(move || load_within(&file, load_threads(), limit, &|_, _| ControlFlow::Continue(())))
@@ -127,10 +127,8 @@ impl<'a> Stage<'a> {
         copy_dir: &Path,
         advice: &str,
     ) -> Result<Outcome, StartError> {
-        let moved = match Origin::of(&meta) {
-            Origin::Etcd => Vec::new(),
-            Origin::Backup | Origin::Empty => restored_with(self.config, &meta)?,
-        };
+        let moved =
+            if meta.state.first().continues_etcd() { Vec::new() } else { restored_with(self.config, &meta)? };
         let own = Agreement::open(dir, &meta, Some(contents), moved)?;
         self.lifecycle.enter_with_peers(
             self.phase,
@@ -182,13 +180,13 @@ impl<'a> Stage<'a> {
         self.lifecycle.enter(self.phase, "storing the chosen state");
         release(own).await;
         Ok(copied.map_or(Outcome::Own, |chosen| {
-            let restored_from = Some(chosen.state_id());
+            let state = DirectoryState::Restored(meta.state.first().replaced_by(Some(chosen.state_id())));
             let members = chosen.membership().members.iter().cloned().map(|member| Member {
                 id: member.id,
                 name: member.name,
                 peer_urls: member.peer_urls,
             });
-            Outcome::Other(Box::new(Meta { members: members.collect(), restored_from, ..meta }))
+            Outcome::Other(Box::new(Meta { members: members.collect(), state, ..meta }))
         }))
     }
 }

@@ -14,7 +14,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use lograft_config::ServerConfig;
-use lograft_storage::{MemberState, Meta};
+use lograft_storage::{DirectoryState, Meta};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, info};
@@ -56,10 +56,10 @@ pub(super) enum Phase {
 impl Phase {
     /// Returns the first phase that a data directory has not completed.
     pub(super) fn next_for(meta: &Meta) -> Self {
-        match meta.member_state {
-            _ if meta.is_provisional => Self::Agreeing,
-            MemberState::Joining | MemberState::Restored => Self::Joining,
-            MemberState::Member | MemberState::Displaced | MemberState::Removed | MemberState::Outdated => {
+        match meta.state {
+            DirectoryState::Provisional(_) => Self::Agreeing,
+            DirectoryState::Joining(_) | DirectoryState::Restored(_) => Self::Joining,
+            DirectoryState::Admitted(_) | DirectoryState::Member(_) | DirectoryState::Retired(..) => {
                 Self::Loading
             }
         }
@@ -84,29 +84,6 @@ impl Phase {
             Self::Repairing => "repairing",
             Self::OutOfService => "out of service",
             Self::Serving => "serving",
-        }
-    }
-}
-
-/// Where the first state of a data directory came from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
-    /// The node began without data.
-    Empty,
-    /// A backup was restored as a new cluster.
-    Backup,
-    /// The node continues a member of etcd, with its ids and its revision.
-    Etcd,
-}
-
-impl Origin {
-    pub(crate) fn of(meta: &Meta) -> Self {
-        if meta.continues_etcd {
-            Self::Etcd
-        } else if meta.restored_from.is_some() {
-            Self::Backup
-        } else {
-            Self::Empty
         }
     }
 }

@@ -32,7 +32,9 @@ use lograft_node::{HaltReason, HandshakeInfo, NodeConfig};
 use lograft_os::Lock;
 use lograft_raft as raft;
 use lograft_storage::incidents::Incidents;
-use lograft_storage::{Directory, HostOs, Log, LogReader, LogReport, LogThread, MemberState, Meta};
+use lograft_storage::{
+    Directory, DirectoryState, FirstState, HostOs, Log, LogReader, LogReport, LogThread, Meta, Retirement,
+};
 use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
@@ -66,7 +68,6 @@ use lograft_service::{Service, ServiceConfig, Timing};
 pub use directory::{bootstrap_directory, in_memory_warning, open_directory};
 pub(crate) use directory::{check_backup, check_member_state, new_meta};
 pub use error::StartError;
-pub(crate) use lifecycle::Origin;
 pub use repair::name_entries;
 
 /// If shutdown takes longer than two election timeouts plus this time, the server warns that the disk is delaying it.
@@ -366,9 +367,9 @@ impl Server {
         };
         let end = end.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         match &end {
-            ActorEnd::Removed(_) => self.record_final_state(MemberState::Removed),
-            ActorEnd::Halted(HaltReason::Outdated { .. }) => self.record_final_state(MemberState::Outdated),
-            ActorEnd::Halted(HaltReason::Displaced(_)) => self.record_final_state(MemberState::Displaced),
+            ActorEnd::Removed(_) => self.record_final_state(Retirement::Removed),
+            ActorEnd::Halted(HaltReason::Outdated { .. }) => self.record_final_state(Retirement::Outdated),
+            ActorEnd::Halted(HaltReason::Displaced(_)) => self.record_final_state(Retirement::Displaced),
             ActorEnd::Halted(_) | ActorEnd::ShutDown | ActorEnd::Corrupt(_) => {}
         }
         if !matches!(end, ActorEnd::Halted(_)) {
@@ -407,16 +408,17 @@ impl Server {
     }
 
     /// Records in the directory why its node has stopped permanently, so that every later start is refused at once.
-    fn record_final_state(&mut self, member_state: MemberState) {
+    fn record_final_state(&mut self, why: Retirement) {
         let Some(meta) = self.directory.meta().cloned() else { return };
         // Record the peer URL that conflicts with another cluster: the node may restart only at a different URL.
-        let peer_url = if member_state == MemberState::Displaced {
+        let peer_url = if why == Retirement::Displaced {
             Some(self.process.config.peer_url.to_string())
         } else {
             meta.peer_url.clone()
         };
-        if let Err(error) = self.directory.update(Meta { member_state, peer_url, ..meta }) {
-            warn!(%error, ?member_state, "cannot record in the data directory that this node must not restart from it");
+        let state = DirectoryState::Retired(meta.state.first(), why);
+        if let Err(error) = self.directory.update(Meta { state, peer_url, ..meta }) {
+            warn!(%error, ?why, "cannot record in the data directory that this node must not restart from it");
         }
     }
 }
@@ -453,7 +455,7 @@ async fn members_directory(
     while directory.meta().map(Phase::next_for) == Some(Phase::Joining) {
         if let Err(error) = become_member(config, &mut directory, lifecycle).await {
             let is_unknown = matches!(&error, StartError::NotAwaited(refused) if !refused.may_be_known);
-            if is_unknown && !directory.meta().is_some_and(directory::is_late) {
+            if is_unknown && !directory.meta().is_some_and(Meta::is_late) {
                 directory.abandon();
                 if config.is_etcd {
                     // etcd leaves `member` behind. Only that makes Bitnami's script replace a member whose volume
@@ -622,7 +624,7 @@ fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
         added_index: meta.added_index,
         name: meta.name.clone(),
         client_urls: config.published_client_urls(),
-        is_restored: Origin::of(meta) == Origin::Backup,
+        is_restored: matches!(meta.state.first(), FirstState::Backup(_)),
         listed_peers: address::listed_peers(config, meta),
         peers_are_authenticated: config.listen_peer_urls.iter().all(HttpUrl::is_tls)
             && config.peer_tls.as_ref().is_some_and(lograft_config::PortTls::requires_certificate),

@@ -55,7 +55,7 @@ pub(super) async fn open_repaired(
     if incidents.is_recurring() {
         return Err(startup.stay_out_of_service().await);
     }
-    let has_log = startup.meta.has_log;
+    let has_log = startup.meta.state.has_log();
     if has_log
         && let Some(path) = Summary::find_corruption(&HostOs, directory.path(), startup.meta.identity())
     {

@@ -20,7 +20,7 @@ use lograft_node::budget::OutOfMemory;
 use lograft_os::Os as _;
 use lograft_service::quote;
 use lograft_storage::etcd_layout::{self, DATABASE_FILE, Database, WAL_DIR};
-use lograft_storage::{Directory, DirectoryError, ETCD_SNAP_DIR, HostOs, MemberState, Meta};
+use lograft_storage::{Directory, DirectoryError, DirectoryState, ETCD_SNAP_DIR, FirstState, HostOs, Meta};
 use lograft_types::{Member, NodeId, check_name, check_peer_urls};
 use tracing::{info, warn};
 
@@ -125,8 +125,7 @@ pub(super) fn wal_dir(config: &ServerConfig) -> PathBuf {
 
 /// Whether `dir` has files of Lograft, other than the metadata of a node that has never joined a cluster.
 fn has_member_data(dir: &Path) -> bool {
-    let is_joining =
-        |directory: Directory| directory.meta().is_some_and(|meta| meta.member_state == MemberState::Joining);
+    let is_joining = |directory: Directory| directory.meta().is_some_and(|meta| meta.state.is_joining());
     match Directory::data_files(dir).as_deref() {
         Ok([]) => false,
         Ok([_]) => !Directory::open_for_inspection(dir).is_ok_and(is_joining),
@@ -246,15 +245,15 @@ fn convert(
     let (index, revision, keys) = (last.index.get(), store.revision().get(), store.len());
     info!(index, revision, keys, replayed, "read etcd's database and log");
     members.retain(|member| !config.force_new_cluster || member.id == identity.node.get());
+    let backup = Backup::from_store(&store, last, None);
     let meta = Meta {
         cluster_id: identity.cluster,
         node_id: identity.node,
-        member_state: MemberState::Restored,
+        state: DirectoryState::Restored(FirstState::Etcd(Some(backup.id))),
         members: convert_members(config, identity.node, members)?,
-        continues_etcd: true,
         ..new_meta(&config.name)
     };
-    let written = write_directory(target, Backup::from_store(&store, last, None), meta, writing);
+    let written = write_directory(target, backup, meta, writing);
     let report = written.map_err(|error| error.to_string())?;
     Ok((report.meta, Contents::from_etcd(store, committed_revision)))
 }

@@ -5,11 +5,12 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 
-use lograft_types::EntryId;
+use lograft_types::{ClusterId, EntryId, LogIndex, Member};
 
 use super::format::FORMAT_VERSION;
 use super::*;
-use crate::{Log, LogOptions};
+use crate::snapshot::SnapshotId;
+use crate::{FirstState, Log, LogOptions, Retirement};
 
 fn meta() -> Meta {
     let member = |id: u64, name: &str| Member {
@@ -18,26 +19,11 @@ fn meta() -> Meta {
         peer_urls: vec![format!("http://{name}:2380")],
     };
     Meta {
-        format_version: FORMAT_VERSION,
-        release: None,
         cluster_id: ClusterId::new(u64::MAX),
         node_id: NodeId::new(1 << 63),
-        name: "n1".to_owned(),
-        incarnation: u64::MAX - 1,
-        member_state: MemberState::Member,
-        added_index: LogIndex::ZERO,
+        state: DirectoryState::Admitted(FirstState::Empty),
         members: vec![member(1 << 63, "n1"), member(2, "n2")],
-        initial_members: Vec::new(),
-        has_log: false,
-        bootstrapped_alone_s: None,
-        replaces: None,
-        peers: None,
-        peer_url: None,
-        reached_at: None,
-        restored_from: None,
-        continues_etcd: false,
-        is_provisional: false,
-        cluster_token: None,
+        ..Meta::new("n1", u64::MAX - 1)
     }
 }
 
@@ -103,16 +89,18 @@ fn no_node_starts_after_a_restore_that_failed_and_left_nothing() {
 #[test]
 fn a_directory_is_removed_only_if_its_node_never_joined() {
     let temporary = tempfile::tempdir().unwrap();
-    for (member_state, node_id, stays) in
-        [(MemberState::Joining, 0, false), (MemberState::Restored, 1, true), (MemberState::Member, 1, true)]
-    {
+    for (state, node_id, stays) in [
+        (DirectoryState::Joining(FirstState::Empty), 0, false),
+        (DirectoryState::Restored(FirstState::Empty), 1, true),
+        (DirectoryState::Admitted(FirstState::Empty), 1, true),
+    ] {
         let path = temporary.path().join(node_id.to_string());
         let mut directory = Directory::open(&path).unwrap();
         if directory.meta().is_none() {
-            directory.initialize(Meta { member_state, node_id: NodeId::new(node_id), ..meta() }).unwrap();
+            directory.initialize(Meta { state, node_id: NodeId::new(node_id), ..meta() }).unwrap();
         }
         directory.abandon();
-        assert_eq!(path.exists(), stays, "{member_state:?}");
+        assert_eq!(path.exists(), stays, "{state:?}");
     }
 }
 
@@ -249,13 +237,13 @@ fn the_refusal_of_another_format_names_the_release_to_use() {
 }
 
 #[test]
-fn the_member_state_can_be_updated_but_not_the_incarnation() {
+fn the_state_can_be_updated_but_not_the_incarnation() {
     let temporary = tempfile::tempdir().unwrap();
     let mut directory = Directory::open(temporary.path()).unwrap();
     let joining = Meta {
         cluster_id: ClusterId::new(0),
         node_id: NodeId::new(0),
-        member_state: MemberState::Joining,
+        state: DirectoryState::Joining(FirstState::Empty),
         members: Vec::new(),
         ..meta()
     };
@@ -270,22 +258,21 @@ fn the_member_state_can_be_updated_but_not_the_incarnation() {
     directory.update(member.clone()).unwrap();
     let mut directory = reopened(directory);
     assert_eq!(directory.meta(), Some(&member));
-    let removed = Meta { member_state: MemberState::Removed, ..member };
+    let removed = Meta { state: DirectoryState::Retired(FirstState::Empty, Retirement::Removed), ..member };
     directory.update(removed.clone()).unwrap();
     assert_eq!(reopened(directory).meta(), Some(&removed));
 }
 
 #[test]
 fn a_meta_file_without_a_node_id_is_corrupt_unless_joining() {
-    for (node, member_state) in
-        [(0, MemberState::Member), (0, MemberState::Removed), (5, MemberState::Joining)]
-    {
-        let json = encoded(&Meta { node_id: NodeId::new(node), member_state, ..meta() });
+    for (node, state) in [
+        (0, DirectoryState::Admitted(FirstState::Empty)),
+        (0, DirectoryState::Retired(FirstState::Empty, Retirement::Removed)),
+        (5, DirectoryState::Joining(FirstState::Empty)),
+    ] {
+        let json = encoded(&Meta { node_id: NodeId::new(node), state, ..meta() });
         let parsed = parse_meta(Path::new("d"), &json);
-        assert!(
-            matches!(parsed, Err(DirectoryError::BrokenMeta { .. })),
-            "{node} {member_state:?}: {parsed:?}"
-        );
+        assert!(matches!(parsed, Err(DirectoryError::BrokenMeta { .. })), "{node} {state:?}: {parsed:?}");
     }
 }
 
@@ -354,7 +341,8 @@ fn a_restore_that_lost_power_at_its_end_can_be_repeated_until_a_node_starts() {
 
 #[test]
 fn a_flip_of_any_bit_of_the_meta_file_is_noticed_or_harmless() {
-    let meta = Meta { restored_from: Some(SnapshotId { index: LogIndex::new(3), crc32c: 4 }), ..meta() };
+    let first = FirstState::Backup(SnapshotId { index: LogIndex::new(3), crc32c: 4 });
+    let meta = Meta { state: DirectoryState::Admitted(first), ..meta() };
     let whole = encoded(&meta);
     assert_eq!(parse_meta(Path::new("d"), &whole).unwrap(), meta);
     for bit in 0..whole.len() * 8 {

@@ -53,7 +53,7 @@ fn each_node_restores_the_same_bytes_and_keeps_the_state() {
     assert_eq!(fs::read(&one.path).unwrap(), fs::read(&two.path).unwrap());
     assert_ne!(one.meta.incarnation, two.meta.incarnation);
     assert_ne!(one.meta.node_id, two.meta.node_id);
-    assert_eq!((one.meta.members.len(), one.meta.restored_from), (2, Some(bench.backup.id())));
+    assert_eq!((one.meta.members.len(), one.meta.state.first().snapshot()), (2, Some(bench.backup.id())));
     let (old, new) = (bench.backup.header(), &one.header);
     assert_eq!(
         (new.last, new.revision, new.state_hash, new.keys),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use lograft_os::Os as _;
-use lograft_storage::{FORMAT_VERSION, Log, LogOptions, MemberState};
+use lograft_storage::{DirectoryState, FirstState, Log, LogOptions, Retirement};
 use lograft_types::{Entry, EntryKind, LogIndex, LogWrite, NodeId, Term, WriteSeq};
 
 use super::*;
@@ -24,26 +24,11 @@ impl Stopped {
         let dir = tempfile::tempdir().unwrap();
         let mut directory = Directory::open(dir.path()).unwrap();
         let meta = Meta {
-            format_version: FORMAT_VERSION,
-            release: None,
             cluster_id: CLUSTER,
             node_id: NODE,
-            name: "n1".to_owned(),
-            incarnation: 9,
-            member_state: MemberState::Member,
-            added_index: LogIndex::ZERO,
+            state: DirectoryState::Admitted(FirstState::Empty),
             members: Vec::new(),
-            initial_members: Vec::new(),
-            has_log: false,
-            bootstrapped_alone_s: None,
-            replaces: None,
-            peers: None,
-            peer_url: None,
-            reached_at: None,
-            restored_from: None,
-            continues_etcd: false,
-            is_provisional: false,
-            cluster_token: None,
+            ..Meta::new("n1", 9)
         };
         directory.initialize(meta.clone()).unwrap();
         let file = snapshot_file(dir.path(), KEYS, 10);
@@ -139,10 +124,10 @@ fn a_running_node_and_unrelated_files_are_refused() {
 fn an_unusable_directory_is_reported_although_its_files_are_intact() {
     let stopped = Stopped::new();
     assert!(stopped.verify().refusal.is_none());
-    let set = |member_state, has_log| {
+    let set = |state| {
         let mut directory = Directory::open(stopped.dir.path()).unwrap();
         let meta = directory.meta().unwrap().clone();
-        directory.update(Meta { member_state, has_log, ..meta }).unwrap();
+        directory.update(Meta { state, ..meta }).unwrap();
     };
     let assert_refused = |expected: &str| {
         let found = stopped.verify();
@@ -150,15 +135,15 @@ fn an_unusable_directory_is_reported_although_its_files_are_intact() {
         let refusal = found.refusal.expect("no node starts").to_string();
         assert!(refusal.contains(expected), "{refusal}");
     };
-    for (member_state, expected) in [
-        (MemberState::Outdated, "is an outdated copy"),
-        (MemberState::Removed, "was removed"),
-        (MemberState::Displaced, "bootstrapped alone"),
+    for (why, expected) in [
+        (Retirement::Outdated, "is an outdated copy"),
+        (Retirement::Removed, "was removed"),
+        (Retirement::Displaced, "bootstrapped alone"),
     ] {
-        set(member_state, true);
+        set(DirectoryState::Retired(FirstState::Empty, why));
         assert_refused(expected);
     }
-    set(MemberState::Member, true);
+    set(DirectoryState::Member(FirstState::Empty));
     for name in HostOs.list(stopped.dir.path()).unwrap() {
         if name.ends_with(".log") || name == "log.summary" {
             fs::remove_file(stopped.dir.path().join(name)).unwrap();

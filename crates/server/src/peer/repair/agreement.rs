@@ -32,7 +32,6 @@ use crate::peer::dialer::NoAnswer;
 use crate::peer::majority::Absence;
 use crate::peer::service::refused;
 use crate::peer::wire::repair::offer_from_wire;
-use crate::server::Origin;
 use crate::tls::Certificate;
 use decision::{Answer, Cause, Decision, Question, Quorum, Survey, decide};
 
@@ -111,7 +110,7 @@ struct Replies {
 pub(crate) struct Agreement {
     identity: Identity,
     files: SnapshotFiles,
-    origin: Origin,
+    continues_etcd: bool,
     /// Names and peer URLs that override those in the snapshot.
     moved: Vec<(String, String)>,
     /// `None` once this node has chosen its state.
@@ -127,7 +126,7 @@ impl Agreement {
         contents: Option<Contents>,
         moved: Vec<(String, String)>,
     ) -> Result<Arc<Self>, SnapshotError> {
-        let index = meta.restored_from.map(|id| id.index).unwrap_or_default();
+        let index = meta.state.first().snapshot().map(|id| id.index).unwrap_or_default();
         let file = snapshot::open_at(&HostOs, dir, index, meta.cluster_id)?;
         let header = file.header();
         let answer = Answer {
@@ -145,7 +144,7 @@ impl Agreement {
         let candidate = Candidate { snapshot: SnapshotInfo::from(&file), answer };
         Ok(Arc::new(Self {
             identity: meta.identity(),
-            origin: Origin::of(meta),
+            continues_etcd: meta.state.first().continues_etcd(),
             files: SnapshotFiles::new(dir, meta.cluster_id),
             moved,
             contents: contents.map(Arc::new),
@@ -206,7 +205,7 @@ impl Agreement {
 
     /// Whether etcd has run with this state.
     pub(crate) fn is_used(&self, candidate: &Candidate) -> bool {
-        candidate.answer.is_used(self.origin == Origin::Etcd)
+        candidate.answer.is_used(self.continues_etcd)
     }
 
     /// Asks all members once, and updates the question for the next round. Without `absence`, waits for all members.
@@ -279,7 +278,7 @@ impl Agreement {
 
         let survey = Survey {
             own: self.identity.node,
-            is_from_etcd: self.origin == Origin::Etcd,
+            is_from_etcd: self.continues_etcd,
             answers: candidates.values().map(|candidate| candidate.answer.clone()).collect(),
             missing,
             has_started,

@@ -1,0 +1,91 @@
+//! The contents of `meta.json`.
+
+use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::format::FORMAT_VERSION;
+use super::state::{DirectoryState, FirstState};
+
+/// The contents of `meta.json`: the node's identity and bootstrap state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Meta {
+    /// The version of the directory's format, which [rises with the feature level](Meta::requiring).
+    pub format_version: u32,
+    /// The release that introduced this format, for the error message of an older one. `None` until the format rises.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
+    /// The cluster's id; 0 while the node is joining.
+    pub cluster_id: ClusterId,
+    /// The node's id; 0 while the node is joining.
+    pub node_id: NodeId,
+    /// The node's name.
+    pub name: String,
+    /// A random, nonzero number that identifies this data directory, chosen at its creation.
+    pub incarnation: u64,
+    /// Where the directory is in its life.
+    #[serde(flatten)]
+    pub state: DirectoryState,
+    /// The index of the configuration entry that added the node; 0 for an initial member.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub added_index: LogIndex,
+    /// The members as configured at the first start. For a joined node: the other members, as reported when it joined.
+    pub members: Vec<Member>,
+    /// The other members when the node last ran, if they ever differed from `members`. Only a repair uses them, because
+    /// the configuration may be among the lost entries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peers: Option<Vec<Member>>,
+    /// The initial members' identities, exchanged at bootstrap so that no other data directory can impersonate one of
+    /// them. For a joined node: those of the other members, as reported when it joined.
+    #[serde(rename = "founders", default, skip_serializing_if = "Vec::is_empty")]
+    pub initial_members: Vec<InitialMember>,
+    /// The cluster whose backup this cluster was restored from. Its clients may continue with this cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<ClusterId>,
+    /// The peer URL that the node has advertised to its cluster since the first start, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_url: Option<String>,
+    /// The URL at which peers have reached the node, if it ever differed from the one in the cluster's configuration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reached_at: Option<String>,
+    /// The `--initial-cluster-token` with which the node became a member; `None` if it joined without one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_token: Option<String>,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's `skip_serializing_if` passes a reference")]
+fn is_zero(index: &LogIndex) -> bool {
+    *index == LogIndex::ZERO
+}
+
+impl Meta {
+    /// Returns the metadata of a new directory, which belongs to no cluster yet.
+    pub fn new(name: &str, incarnation: u64) -> Self {
+        Self {
+            format_version: FORMAT_VERSION,
+            release: None,
+            cluster_id: ClusterId::new(0),
+            node_id: NodeId::new(0),
+            name: name.to_owned(),
+            incarnation,
+            state: DirectoryState::Joining(FirstState::Empty),
+            added_index: LogIndex::ZERO,
+            members: Vec::new(),
+            peers: None,
+            initial_members: Vec::new(),
+            replaces: None,
+            peer_url: None,
+            reached_at: None,
+            cluster_token: None,
+        }
+    }
+
+    /// Whether the node was restored, but its cluster has started without it. It then joins like an empty node.
+    pub fn is_late(&self) -> bool {
+        self.state.is_joining() && !self.members.is_empty()
+    }
+
+    /// The node's identity.
+    pub fn identity(&self) -> Identity {
+        Identity { cluster: self.cluster_id, node: self.node_id }
+    }
+}
