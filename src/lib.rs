@@ -16,7 +16,7 @@ pub use lograft_embed::{Cluster, Error, Node, NodeBuilder};
 #[doc(hidden)]
 pub use {
     lograft_actor as actor, lograft_bench as bench, lograft_config as config, lograft_net as net,
-    lograft_proto as proto, lograft_server::offline, lograft_server::server,
+    lograft_proto as proto, lograft_server::data_dir, lograft_server::server,
 };
 
 #[cfg(feature = "cli")]

@@ -103,6 +103,54 @@ fn dependencies_point_one_way() {
     }
 }
 
+/// Each top-level module of the server, with those that it may import. Those come earlier, so there is no cycle.
+const SERVER_LAYERS: [(&str, &[&str]); 9] = [
+    ("etcd_log", &[]),
+    ("fingerprint", &[]),
+    ("tls", &[]),
+    ("port", &["tls"]),
+    ("scripted_node", &["port"]),
+    ("data_dir", &["fingerprint", "scripted_node"]),
+    ("peer", &["etcd_log", "fingerprint", "port", "scripted_node", "tls"]),
+    ("fuzzing", &["peer", "port"]),
+    ("server", &["data_dir", "etcd_log", "fingerprint", "peer", "port", "tls"]),
+];
+
+fn crosses_server_layers(name: &str, line: &str) -> bool {
+    let Some(path) = name.strip_prefix("./crates/server/src/") else { return false };
+    let module = path.split(['/', '.']).next().unwrap_or_default();
+    let Some((_, allowed)) = SERVER_LAYERS.iter().find(|(listed, _)| *listed == module) else {
+        return module != "lib";
+    };
+
+    // The tests of TLS need a port to connect to.
+    if path == "tls/tests.rs" && line == "use crate::scripted_node;" {
+        return false;
+    }
+
+    // An indented line may belong to an inline module.
+    let depth = path.trim_end_matches("/mod.rs").split('/').count() + usize::from(line.starts_with(' '));
+    let line = line.replace(&"super::".repeat(depth), "crate::");
+    line.split("crate::").skip(1).any(|rest| {
+        let imported = rest.split([':', ';', ')', '`', ' ']).next().unwrap_or_default();
+        imported != module && !allowed.contains(&imported)
+    })
+}
+
+#[test]
+fn the_servers_modules_import_in_one_direction() {
+    let mut below = Vec::new();
+    for (module, allowed) in SERVER_LAYERS {
+        assert!(allowed.iter().all(|imported| below.contains(imported)), "{module} could close a cycle");
+        below.push(module);
+    }
+    assert_eq!(violations(&texts(), crosses_server_layers), Vec::<String>::new());
+
+    for line in ["use crate::server::Server;", "use super::super::data_dir;", "use crate::{server, tls};"] {
+        assert!(crosses_server_layers("./crates/server/src/peer/link.rs", line), "{line}");
+    }
+}
+
 #[test]
 fn the_library_needs_none_of_the_command_lines_dependencies() {
     let mut needed = dependencies("lograft");

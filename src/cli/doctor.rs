@@ -24,8 +24,8 @@ use super::{output, render};
 use lograft_client::HttpUrl;
 use lograft_diagnosis::{self as diagnosis, Finding, Grade, Inquiry, SLOW_FLUSH};
 use lograft_proto::v1;
-use lograft_server::offline::verify::{VerifyError, verify};
-use lograft_server::server::in_memory_warning;
+use lograft_server::data_dir::in_memory_warning;
+use lograft_server::data_dir::verify::{VerifyError, verify};
 
 /// The status of the node at each address.
 type Statuses = Vec<(String, Result<v1::StatusResponse, diagnosis::Error>)>;

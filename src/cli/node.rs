@@ -11,6 +11,7 @@ use lograft_actor::ActorEnd;
 use lograft_actor::memory::detect_budget;
 use lograft_config::{LogFormat, ServerConfig};
 use lograft_node::HaltReason;
+use lograft_server::data_dir::DataDirError;
 use lograft_server::etcd_log::REMOVED;
 use lograft_server::server::{StartError, serve};
 use lograft_storage::etcd_layout::Database;
@@ -61,7 +62,7 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
     }
     let end = match result {
         Ok(end) => end,
-        Err(error @ StartError::Removed { .. }) if is_etcd => {
+        Err(error @ StartError::DataDir(DataDirError::Removed { .. })) if is_etcd => {
             warn!(error = REMOVED, "{error}");
             return Ok(());
         }
@@ -98,7 +99,8 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
 fn needs_new_directory(result: &Result<ActorEnd, StartError>) -> bool {
     matches!(
         result,
-        Err(StartError::NotAwaited(_) | StartError::Outdated { .. } | StartError::Displaced { .. })
+        Err(StartError::NotAwaited(_)
+            | StartError::DataDir(DataDirError::Outdated { .. } | DataDirError::Displaced { .. }))
             | Ok(ActorEnd::Halted(HaltReason::Outdated { .. } | HaltReason::Displaced(_)))
     )
 }
@@ -117,9 +119,7 @@ fn new_runtime() -> std::io::Result<Runtime> {
 
 fn start_failure(error: StartError) -> anyhow::Error {
     match error {
-        StartError::Removed { .. } | StartError::Outdated { .. } | StartError::Displaced { .. } => {
-            permanently_removed(&error).into()
-        }
+        StartError::DataDir(error) if error.is_permanent() => permanently_removed(&error).into(),
         error => error.into(),
     }
 }

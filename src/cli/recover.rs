@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use lograft_server::offline::recover::{RecoverError, Recovery};
+use lograft_server::data_dir::recover::{RecoverError, Recovery};
 use lograft_storage::{Directory, DirectoryError};
 
 use super::args::check_symlinks;

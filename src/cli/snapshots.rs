@@ -12,12 +12,12 @@ use lograft_client::v1;
 use lograft_config::ServerConfig;
 use lograft_continuous_backup::keys::{KeyError, Keys, Sealed};
 use lograft_etcd_files::{EtcdError, EtcdFacts};
-use lograft_server::offline::archive::ArchiveError;
-use lograft_server::offline::receiver::{BackupError, IncomingBackup, PartSequence};
-use lograft_server::offline::recover::Recovery;
-use lograft_server::offline::restore::{self, RestoreError};
-use lograft_server::offline::source::{STDIN, SourceError};
-use lograft_server::offline::verify::{FileFacts, VerifyError, verify_with_progress};
+use lograft_server::data_dir::archive::ArchiveError;
+use lograft_server::data_dir::receiver::{BackupError, IncomingBackup, PartSequence};
+use lograft_server::data_dir::recover::Recovery;
+use lograft_server::data_dir::restore::{self, RestoreError};
+use lograft_server::data_dir::source::{STDIN, SourceError};
+use lograft_server::data_dir::verify::{FileFacts, VerifyError, verify_with_progress};
 
 use crate::cli::args::{ClientArgs, check_symlinks};
 use crate::cli::command_line::{BackupArgs, BackupFormat, RestoreArgs, VerifyArgs};

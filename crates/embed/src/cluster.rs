@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use lograft_client::Client;
-use lograft_server::server::bootstrap_directory;
+use lograft_server::data_dir::bootstrap_directory;
 use tempfile::TempDir;
 
 use crate::node::temporary_directory;

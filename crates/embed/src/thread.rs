@@ -12,6 +12,7 @@ use std::thread::{self, JoinHandle};
 use lograft_actor::ActorEnd;
 use lograft_config::ServerConfig;
 use lograft_os::threads;
+use lograft_server::data_dir::DataDirError;
 use lograft_server::server::{KeptLock, Server, StartError, serve_observed};
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -110,7 +111,7 @@ fn run(
             () = signals.kill.notified() => Ok(ActorEnd::ShutDown),
         }
     });
-    if matches!(end, Err(StartError::Removed { .. })) {
+    if matches!(end, Err(StartError::DataDir(DataDirError::Removed { .. }))) {
         return Err(Error::Removed);
     }
     end.map_err(Error::start)

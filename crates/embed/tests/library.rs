@@ -2,7 +2,8 @@
 
 use lograft_config::{HttpUrl, Layers, ServerConfig};
 use lograft_embed::{Cluster, Error, Node};
-use lograft_server::server::{KeptLock, open_directory, serve_observed};
+use lograft_server::data_dir::open_directory;
+use lograft_server::server::{KeptLock, serve_observed};
 use tokio::sync::{RwLock, watch};
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;

@@ -4,7 +4,9 @@
 //! rejection if it records another data directory ID for the same member, because that other directory exists whether
 //! or not the entry commits. A rejected node may retry.
 
-use lograft_types::{ClusterId, LogIndex, Membership};
+use std::collections::BTreeMap;
+
+use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, Membership};
 
 /// The join request of a node with a new data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +32,39 @@ pub enum JoinVerdict {
     Awaited,
     /// The node is rejected; the message gives the reason and a remedy.
     Refused(String),
+}
+
+/// How a new node becomes a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JoinResult {
+    /// The node bootstraps a new cluster. Holds the other initial members' information, by name.
+    Bootstrap(BTreeMap<String, InitialMemberInfo>),
+    /// The node was admitted to an existing cluster.
+    Joined(JoinedMember),
+    /// The cluster was restored without this restored node, which must drop its state and ask again.
+    Late,
+}
+
+/// The information that initial members exchange during bootstrap.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct InitialMemberInfo {
+    /// The unique id of the member's data directory.
+    pub incarnation: u64,
+    /// The highest feature level that the member supports.
+    pub feature_level: u32,
+}
+
+/// The identity and initial configuration of a node that joined an existing cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JoinedMember {
+    /// The cluster id and the node's id.
+    pub identity: Identity,
+    /// The index of the entry that added the node.
+    pub added_index: LogIndex,
+    /// The cluster's voters when the node joined.
+    pub members: Vec<Member>,
+    /// The data directory id (incarnation) and feature level of each member.
+    pub initial_members: Vec<InitialMember>,
 }
 
 /// Decides on a join request, given the cluster's `members`.
@@ -76,7 +111,7 @@ pub fn check_join(cluster: ClusterId, members: &Membership, joiner: Joiner<'_>) 
 
 #[cfg(test)]
 mod tests {
-    use lograft_types::{Member, NodeId};
+    use lograft_types::NodeId;
 
     use super::*;
 

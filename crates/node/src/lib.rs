@@ -93,7 +93,7 @@ pub use event::{
     Effects, Event, Forward, ForwardFailure, ForwardId, ForwardRequest, ForwardResponse, ForwardToken,
 };
 pub use halt::HaltReason;
-pub use join::{JoinVerdict, Joiner, check_join};
+pub use join::{InitialMemberInfo, JoinResult, JoinVerdict, JoinedMember, Joiner, check_join};
 pub use limits::Limits;
 pub use lograft_raft::RoleName;
 pub use memory_monitor::{MemoryReport, MemoryStatus};

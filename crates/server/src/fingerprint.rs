@@ -10,11 +10,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lograft_kv::{KeyRange, Store};
 use lograft_node::budget::Budget;
+use lograft_storage::snapshot::SnapshotId;
 use lograft_types::{EntryId, LeaseId, LogIndex, Revision, Term};
 use ring::digest::{SHA256, digest};
 
 /// Each etcd member raises a TTL to 1.5 times its own election timeout, which is at most 50 s.
 const LARGEST_MIN_TTL_MS: u64 = 75_000;
+
+/// Identifies a state for which no Lograft snapshot exists whose checksum could do so.
+pub(crate) fn state_id(last: EntryId, state_hash: u128) -> SnapshotId {
+    SnapshotId { index: last.index, crc32c: crc32c::crc32c(&state_hash.to_le_bytes()) }
+}
 
 /// A member's state, loaded for comparison.
 #[derive(Debug)]

@@ -3,6 +3,4 @@
 pub use lograft_actor::testing::*;
 
 #[cfg(any(test, feature = "testing"))]
-mod port;
-#[cfg(any(test, feature = "testing"))]
-pub use port::Port;
+pub use crate::port::testing::Port;

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::plan::{NodePlan, Plan};
-use lograft_server::server;
+use lograft_server::data_dir;
 use lograft_storage::{Directory, HostOs, Os};
 
 const RECORD_FILE: &str = "cluster.json";
@@ -94,7 +94,8 @@ impl Plan {
         }
         for node in 0..self.nodes.len() {
             let config = self.config(node)?;
-            server::bootstrap_directory(&config).map_err(|error| format!("{error}; nothing was started"))?;
+            data_dir::bootstrap_directory(&config)
+                .map_err(|error| format!("{error}; nothing was started"))?;
         }
         Ok(())
     }
@@ -197,7 +198,7 @@ mod tests {
     fn an_interrupted_bootstrap_resumes() {
         let dir = tempfile::tempdir().unwrap();
         let plan = plan(dir.path());
-        server::open_directory(&plan.config(1).unwrap()).unwrap();
+        data_dir::open_directory(&plan.config(1).unwrap()).unwrap();
         plan.bootstrap().unwrap();
         assert_eq!(bootstrapped(&plan), [true; 3]);
     }
@@ -227,7 +228,7 @@ mod tests {
     fn a_backup_is_restored_for_all_members_or_for_none() {
         let dir = tempfile::tempdir().unwrap();
         let plan = plan(dir.path());
-        server::bootstrap_directory(&plan.config(0).unwrap()).unwrap();
+        data_dir::bootstrap_directory(&plan.config(0).unwrap()).unwrap();
         let mut directory = Directory::open(&plan.nodes[0].data_dir).unwrap();
         let bootstrapped = directory.meta().unwrap().clone();
         let state = lograft_storage::DirectoryState::Restored(bootstrapped.state.first());

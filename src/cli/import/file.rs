@@ -15,7 +15,7 @@ use lograft_continuous_backup::format_time;
 use lograft_continuous_backup::keys::Keys;
 use lograft_kv::{KeyRange, Store};
 use lograft_os::descriptors::{anonymous_file, path_of};
-use lograft_server::offline::archive::Unpacked;
+use lograft_server::data_dir::archive::Unpacked;
 use lograft_storage::HostOs;
 use lograft_storage::snapshot::SnapshotFile;
 use lograft_types::LeaseId;

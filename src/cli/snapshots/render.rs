@@ -12,8 +12,8 @@ use crate::cli::render::{line, table};
 use lograft_etcd_files::{EtcdError, EtcdFacts};
 use lograft_proto::json::id_text;
 use lograft_proto::v1;
-use lograft_server::offline::restore::RestoreReport;
-use lograft_server::offline::verify::{EtcdFindings, FileFacts, FileFindings, Findings, LogFindings};
+use lograft_server::data_dir::restore::RestoreReport;
+use lograft_server::data_dir::verify::{EtcdFindings, FileFacts, FileFindings, Findings, LogFindings};
 
 #[cfg(test)]
 mod tests;

@@ -185,7 +185,7 @@ async fn serve(
             Err(error) => {
                 let is_final = matches!(
                     error,
-                    StartError::Removed { .. } | StartError::Outdated { .. } | StartError::Displaced { .. }
+                    StartError::DataDir(ref error) if error.is_permanent()
                 );
                 return if is_final { End::GoneForGood(error.to_string()) } else { End::Failed(error.to_string()) };
             }

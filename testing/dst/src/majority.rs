@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use lograft_fuzzing::chance::Chance;
-use lograft_server::offline::restore::restore;
+use lograft_server::data_dir::restore::restore;
 
 use crate::cluster::Cluster;
 use crate::lifecycle::ledger::Ledger;

@@ -10,7 +10,7 @@ use lograft_actor::snapshot_files::drive;
 use lograft_fuzzing::chance::Chance;
 use lograft_kv::{Import, KeyRange, Store};
 use lograft_os::{HostOs, Os};
-use lograft_server::offline::recover::Recovery;
+use lograft_server::data_dir::recover::Recovery;
 use lograft_storage::Directory;
 use lograft_storage::snapshot::{self, SnapshotHeader};
 use lograft_types::Membership;

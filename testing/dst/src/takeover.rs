@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use lograft_fuzzing::chance::Chance;
-use lograft_server::server::open_directory;
+use lograft_server::data_dir::open_directory;
 use lograft_types::level;
 
 use crate::cluster::{Cluster, End};

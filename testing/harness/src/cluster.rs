@@ -8,7 +8,7 @@ use lograft_config::{Layers, ServerConfig};
 use lograft_proto::v1;
 use lograft_proto::v1::cluster_client::ClusterClient;
 use lograft_proto::v1::kv_client::KvClient;
-use lograft_server::server::bootstrap_directory;
+use lograft_server::data_dir::bootstrap_directory;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 use tonic::{Code, Status};

@@ -9,7 +9,7 @@ use lograft_os::process::raise_descriptor_limit;
 use lograft_proto::v1::cluster_client::ClusterClient;
 use lograft_proto::v1::kv_client::KvClient;
 use lograft_proto::v1::raft_client::RaftClient;
-use lograft_server::server::bootstrap_directory;
+use lograft_server::data_dir::bootstrap_directory;
 use tonic::transport::Channel;
 
 use crate::cluster::{self, Runner, kv_client};

@@ -30,11 +30,11 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use lograft_actor::sanitize::sanitize;
 use lograft_net::REDIAL_INTERVAL;
+use lograft_node::{InitialMemberInfo, JoinResult, JoinedMember};
 use lograft_proto::v1;
 use lograft_proto::v1::join_response::Answer;
 use lograft_types::{
-    ClusterId, ConfiguredMember, Identity, InitialMember, LogIndex, MAX_NAME_BYTES, Member, Membership,
-    NodeId, level,
+    ClusterId, ConfiguredMember, Identity, LogIndex, MAX_NAME_BYTES, Member, Membership, NodeId, level,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -113,26 +113,6 @@ pub struct JoiningNode {
     pub dialer: Dialer,
 }
 
-/// How a new node becomes a member.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum JoinResult {
-    /// The node bootstraps a new cluster. Holds the other initial members' information, by name.
-    Bootstrap(BTreeMap<String, InitialMemberInfo>),
-    /// The node was admitted to an existing cluster.
-    Joined(JoinedMember),
-    /// The cluster was restored without this restored node, which must drop its state and ask again.
-    Late,
-}
-
-/// The information that initial members exchange during bootstrap.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct InitialMemberInfo {
-    /// The unique id of the member's data directory.
-    pub incarnation: u64,
-    /// The highest feature level that the member supports.
-    pub feature_level: u32,
-}
-
 /// A peer that dialed this node's address, expecting a member of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
@@ -144,19 +124,6 @@ pub struct Caller {
     pub peer_urls: Vec<String>,
     /// The member that the caller expects at this address.
     pub wants: NodeId,
-}
-
-/// The identity and initial configuration of a node that joined an existing cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JoinedMember {
-    /// The cluster id and the node's id.
-    pub identity: Identity,
-    /// The index of the entry that added the node.
-    pub added_index: LogIndex,
-    /// The cluster's voters when the node joined.
-    pub members: Vec<Member>,
-    /// The data directory id (incarnation) and feature level of each member.
-    pub initial_members: Vec<InitialMember>,
 }
 
 /// A refused join: the cluster exists and does not accept this node's data directory.

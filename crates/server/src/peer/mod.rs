@@ -19,6 +19,7 @@ mod neighbours;
 mod preface;
 mod receiver;
 pub(crate) mod repair;
+pub(crate) mod routes;
 mod service;
 mod supervisor;
 #[cfg(test)]

@@ -23,9 +23,12 @@ mod frames;
 mod handshakes;
 pub(crate) mod hosts;
 mod paced_stream;
+pub(crate) mod peer_routes;
 mod requests;
 pub(crate) mod starting;
 mod streams;
+#[cfg(any(test, feature = "testing"))]
+pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 mod usage;

@@ -22,7 +22,8 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_types::StatusExt;
 
-use crate::scripted_node::{CLUSTER, NODE, Port, node, snapshot_file};
+use crate::port::testing::Port;
+use lograft_actor::testing::{CLUSTER, NODE, node, snapshot_file};
 use lograft_proto::v1;
 use lograft_proto::v1::cluster_client::ClusterClient;
 use lograft_proto::v1::kv_client::KvClient;

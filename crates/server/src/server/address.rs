@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use super::directory::{alone_from_now, is_displaced};
+use crate::data_dir::admission::{alone_from_now, is_displaced};
 use crate::peer::Dialer;
 use crate::peer::join::AddressChange;
 use lograft_actor::{NodeHandle, RequestOptions};

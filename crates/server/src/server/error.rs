@@ -2,51 +2,19 @@
 
 use std::path::PathBuf;
 
-use lograft_node::LoadError;
-use lograft_node::budget::OutOfMemory;
-use lograft_storage::snapshot::SnapshotError;
-use lograft_storage::{DirectoryError, LogError};
-
-use crate::offline::recover::RecoverError;
+use crate::data_dir::DataDirError;
+use crate::data_dir::recover::RecoverError;
 use crate::peer::join::JoinRefusal;
-use lograft_config::ConfigError;
 
 /// Why a node does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The data directory cannot be used.
     #[error(transparent)]
-    Directory(#[from] DirectoryError),
-    /// The path of the data directory contains a symbolic link that cannot be resolved.
-    #[error("cannot use the data directory: {0}")]
-    DanglingSymlink(std::io::Error),
-    /// The data directory belongs to another node, cluster or configuration.
-    #[error(transparent)]
-    Identity(#[from] ConfigError),
-    /// The snapshots cannot be loaded.
-    #[error(transparent)]
-    Snapshot(#[from] SnapshotError),
+    DataDir(DataDirError),
     /// An embedded node was corrupt too often.
     #[error("{0}")]
     OutOfService(String),
-    /// The state does not fit into the memory limit.
-    #[error(transparent)]
-    OutOfMemory(OutOfMemory),
-    /// The log cannot be used.
-    #[error(transparent)]
-    Log(#[from] LogError),
-    /// The data directory of an etcd member cannot be taken over.
-    #[error(
-        "cannot take over etcd's data in {path}: {why}. etcd's files are unchanged. If the files are the cause, \
-         start etcd again, write any key, stop it cleanly, and retry. Or run `etcdctl snapshot save`, and restore that file for \
-         every member with `etcdutl snapshot restore` (`lograft help migrating-from-etcd`)"
-    )]
-    Takeover {
-        /// The data directory.
-        path: PathBuf,
-        /// What is wrong or uncertain.
-        why: String,
-    },
     /// The file with the keys of the backup cannot be used.
     #[error("{0}")]
     BackupKey(String),
@@ -88,52 +56,6 @@ pub enum StartError {
     /// The cluster already exists, and does not expect a node with this data directory.
     #[error(transparent)]
     NotAwaited(#[from] JoinRefusal),
-    /// The snapshot of a restored directory was lost or corrupted before the first start.
-    #[error(
-        "{path} was restored from a backup, but its snapshot is unusable: {why}; move the directory away, and restore \
-         the backup again"
-    )]
-    BackupLost {
-        /// The data directory.
-        path: PathBuf,
-        /// Why the snapshot is unusable.
-        why: String,
-    },
-    /// The node was removed from its cluster.
-    #[error(
-        "the node with the data directory {path} was removed from its cluster: delete the directory. If the member \
-         was replaced, start the node with an empty directory; otherwise add a new member with `lograft member \
-         add`"
-    )]
-    Removed {
-        /// The data directory.
-        path: PathBuf,
-    },
-    /// The data directory is a stale copy: it lacks votes or entries that the node has already acknowledged.
-    #[error(
-        "{path} is an outdated copy that lacks votes or entries which the node has acknowledged: if the newer \
-         directory still exists, start the node with it and delete this copy; only if it is lost, run `lograft member \
-         replace {name}` and start with an empty directory"
-    )]
-    Outdated {
-        /// The data directory.
-        path: PathBuf,
-        /// The member's name.
-        name: String,
-    },
-    /// The node bootstrapped a single-node cluster at an address that belongs to a member of another cluster.
-    #[error(
-        "the data directory {path} belongs to a single-node cluster that this node bootstrapped alone, but another \
-         cluster expects its member {name} at this node's address. To join the other cluster, move the directory \
-         away and run `lograft member replace {name}`; to keep a separate cluster, start the node at another peer \
-         URL"
-    )]
-    Displaced {
-        /// The data directory.
-        path: PathBuf,
-        /// The member's name.
-        name: String,
-    },
     /// The files for TLS cannot be used.
     #[error("TLS for {audience}: {why}")]
     Tls {
@@ -177,11 +99,8 @@ pub enum StartError {
     },
 }
 
-impl From<LoadError> for StartError {
-    fn from(error: LoadError) -> Self {
-        match error {
-            LoadError::Snapshot(error) => Self::Snapshot(error),
-            LoadError::OutOfMemory(error) => Self::OutOfMemory(error),
-        }
+impl<E: Into<DataDirError>> From<E> for StartError {
+    fn from(error: E) -> Self {
+        Self::DataDir(error.into())
     }
 }

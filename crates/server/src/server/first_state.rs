@@ -17,13 +17,14 @@ use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::StartError;
-use super::directory::{accepts_majority, late_member_meta, restored_with};
+use super::joining::accepts_majority;
 use super::lifecycle::{Lifecycle, Phase};
-use super::routes::agreement_peer_router;
+use crate::data_dir::admission::{late_member_meta, restored_with};
 use crate::fingerprint::Contents;
 use crate::peer::Dialer;
 use crate::peer::majority::Absence;
 use crate::peer::repair::agreement::{Agreement, Round};
+use crate::peer::routes::agreement_peer_router;
 
 const PAUSE: Duration = Duration::from_millis(100);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(5);

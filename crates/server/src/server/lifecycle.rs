@@ -20,8 +20,8 @@ use tokio::time::Instant;
 use tracing::{debug, info};
 
 use super::ports::{Ports, PortsTls};
-use super::routes::unavailable_peer_router;
 use super::{StartError, systemd};
+use crate::peer::routes::unavailable_peer_router;
 use crate::port::starting::Stage;
 use crate::port::{Audience, Grace, Routes};
 

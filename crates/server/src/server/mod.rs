@@ -6,17 +6,16 @@
 
 mod address;
 mod budget;
-mod directory;
 mod disable_auth;
 mod environment;
 mod error;
 mod first_state;
+mod joining;
 mod lifecycle;
 mod meta_writer;
 mod ports;
 pub mod preflight;
 mod repair;
-pub(crate) mod routes;
 pub mod systemd;
 mod takeover;
 mod uploads;
@@ -33,7 +32,7 @@ use lograft_os::Lock;
 use lograft_raft as raft;
 use lograft_storage::incidents::Incidents;
 use lograft_storage::{
-    Directory, DirectoryState, FirstState, HostOs, Log, LogReader, LogReport, LogThread, Meta, Retirement,
+    Directory, FirstState, HostOs, Log, LogReader, LogReport, LogThread, Meta, Retirement,
 };
 use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -41,15 +40,19 @@ use tokio::task::{JoinHandle, JoinSet};
 use tracing::{info, warn};
 
 use address::OwnAddress;
-use directory::{OpenDirectory, become_member, in_background};
+use joining::become_member;
 use lifecycle::{Lifecycle, Phase};
 use meta_writer::MetaWriter;
 use ports::{GRACE, Ports, PortsTls};
-use routes::peer_router;
 
+use crate::data_dir::admission::{abandon, probation_left, retire};
+use crate::data_dir::open::{OpenDirectory, check_backup, in_background};
+use crate::data_dir::recover::force_new_cluster;
+use crate::data_dir::takeover::block_etcd;
+use crate::data_dir::{in_memory_warning, open_directory};
 use crate::etcd_log;
-use crate::offline::recover::force_new_cluster;
 use crate::peer::repair::{RepairService, Source};
+use crate::peer::routes::peer_router;
 use crate::peer::{Dialer, Gate, Listed, LocalHandshakeInfo, Neighbours, RaftService, Supervisor};
 use crate::port::Audience;
 use crate::port::Routes;
@@ -65,10 +68,7 @@ use lograft_config::{HttpUrl, ServerConfig, Timings};
 use lograft_service::audit::AuditLog;
 use lograft_service::{Service, ServiceConfig, Timing};
 
-pub use directory::{bootstrap_directory, in_memory_warning, open_directory};
-pub(crate) use directory::{check_backup, check_member_state, new_meta};
 pub use error::StartError;
-pub use repair::name_entries;
 
 /// If shutdown takes longer than two election timeouts plus this time, the server warns that the disk is delaying it.
 /// The leadership transfer takes at most two election timeouts, and answering the pending requests two more seconds.
@@ -366,10 +366,15 @@ impl Server {
             never = self.meta_writer.run(&mut self.directory) => match never {},
         };
         let end = end.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+        let config = &self.process.config;
         match &end {
-            ActorEnd::Removed(_) => self.record_final_state(Retirement::Removed),
-            ActorEnd::Halted(HaltReason::Outdated { .. }) => self.record_final_state(Retirement::Outdated),
-            ActorEnd::Halted(HaltReason::Displaced(_)) => self.record_final_state(Retirement::Displaced),
+            ActorEnd::Removed(_) => retire(config, &mut self.directory, Retirement::Removed),
+            ActorEnd::Halted(HaltReason::Outdated { .. }) => {
+                retire(config, &mut self.directory, Retirement::Outdated)
+            }
+            ActorEnd::Halted(HaltReason::Displaced(_)) => {
+                retire(config, &mut self.directory, Retirement::Displaced)
+            }
             ActorEnd::Halted(_) | ActorEnd::ShutDown | ActorEnd::Corrupt(_) => {}
         }
         if !matches!(end, ActorEnd::Halted(_)) {
@@ -406,21 +411,6 @@ impl Server {
         let metrics = Arc::clone(self.handle.metrics());
         blocking(move || metrics.traces().map(Traces::end)).await;
     }
-
-    /// Records in the directory why its node has stopped permanently, so that every later start is refused at once.
-    fn record_final_state(&mut self, why: Retirement) {
-        let Some(meta) = self.directory.meta().cloned() else { return };
-        // Record the peer URL that conflicts with another cluster: the node may restart only at a different URL.
-        let peer_url = if why == Retirement::Displaced {
-            Some(self.process.config.peer_url.to_string())
-        } else {
-            meta.peer_url.clone()
-        };
-        let state = DirectoryState::Retired(meta.state.first(), why);
-        if let Err(error) = self.directory.update(Meta { state, peer_url, ..meta }) {
-            warn!(%error, ?why, "cannot record in the data directory that this node must not restart from it");
-        }
-    }
 }
 
 /// Locks the data directory. If it is new or restored, bootstraps or joins the cluster.
@@ -454,20 +444,14 @@ async fn members_directory(
     // A late member asks twice: with its restored state, and without.
     while directory.meta().map(Phase::next_for) == Some(Phase::Joining) {
         if let Err(error) = become_member(config, &mut directory, lifecycle).await {
-            let is_unknown = matches!(&error, StartError::NotAwaited(refused) if !refused.may_be_known);
-            if is_unknown && !directory.meta().is_some_and(Meta::is_late) {
-                directory.abandon();
-                if config.is_etcd {
-                    // etcd leaves `member` behind. Only that makes Bitnami's script replace a member whose volume
-                    // was lost. The refusal matters more than a failure here.
-                    let _ = Directory::make(&config.data_dir);
-                }
+            if matches!(&error, StartError::NotAwaited(refused) if !refused.may_be_known) {
+                abandon(config, directory);
             }
             return Err(error);
         }
     }
     if config.is_etcd {
-        takeover::block_etcd(&directory);
+        block_etcd(&directory);
     }
     Ok(directory)
 }
@@ -542,7 +526,7 @@ fn with_registry(
     });
     let raft = raft.with_registry(dialer.clone(), listed.collect());
     let raft = raft.with_election_timeout(Duration::from_millis(config.timings.election_timeout_ms));
-    match directory::probation_left(meta) {
+    match probation_left(meta) {
         Some(lasts) => raft.on_probation(Dialer::new(tls.peers.clone(), None), lasts),
         None => raft,
     }

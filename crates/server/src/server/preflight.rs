@@ -4,56 +4,12 @@
 
 use lograft_actor::memory::detect_budget;
 use lograft_config::{HttpUrl, ServerConfig};
-use lograft_etcd_files::member::{self, Survey};
-use lograft_kv::{StateMemory, Usage};
-use lograft_node::Limits;
-use lograft_node::budget::Budget;
-use lograft_node::limits::MIB;
 use lograft_os::clock::system_time;
-use lograft_os::file_system;
-use lograft_service::quote;
-use lograft_storage::ETCD_SNAP_DIR;
 
 use super::ports::PortsTls;
-use super::takeover::{self, Owner};
-use super::{in_memory_warning, uploads};
-
-/// What a snapshot's line has besides the key and the value.
-const LINE_OVERHEAD_BYTES: u64 = 120;
-/// The four smallest segments of a log.
-const MIN_LOG_BYTES: u64 = 4 << 20;
-/// The disk space that "Sizing" in `docs/PERFORMANCE.md` recommends, in snapshots.
-const RECOMMENDED_COPIES: u64 = 7;
-const MIN_RECOMMENDED_DISK_BYTES: u64 = 1_000_000_000;
-
-/// What a finding means for the takeover.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Grade {
-    /// Nothing needs to be done.
-    Ok,
-    /// The takeover proceeds, and logs the finding.
-    Warning,
-    /// The takeover stops while etcd can still use the directory.
-    Error,
-}
-
-/// The result of one check.
-#[derive(Clone, Debug)]
-pub struct Finding {
-    /// What it means for the takeover.
-    pub grade: Grade,
-    /// What was checked, such as `memory`.
-    pub topic: &'static str,
-    /// What was found and, unless that is fine, the remedy.
-    pub text: String,
-}
-
-impl Finding {
-    /// Creates a finding.
-    pub fn new(grade: Grade, topic: &'static str, text: impl Into<String>) -> Self {
-        Self { grade, topic, text: text.into() }
-    }
-}
+use super::uploads;
+pub use crate::data_dir::takeover::checks::{Finding, Grade};
+use crate::data_dir::takeover::checks::{check_survey, dialed_urls, survey};
 
 /// Runs all checks. Blocks while it reads etcd's files.
 pub fn check(config: &ServerConfig) -> Vec<Finding> {
@@ -87,10 +43,7 @@ pub(super) fn check_with(
     match survey(config, progress) {
         Ok(survey) => {
             own_urls = dialed_urls(config, &survey);
-            findings.extend(check_data(config, &survey));
-            findings.push(check_v2(config, &survey.v2_keys));
-            findings.extend(check_members(config, &survey));
-            findings.extend(check_resources(config, &survey));
+            findings.extend(check_survey(config, &survey));
         }
         Err(why) => findings.push(Finding::new(Grade::Error, "data", why)),
     }
@@ -98,168 +51,6 @@ pub(super) fn check_with(
         findings.extend(check_certificates(config, tls, &own_urls));
     }
     findings
-}
-
-fn survey(config: &ServerConfig, progress: &mut dyn FnMut(u64, u64)) -> Result<Survey, String> {
-    let dir = config.data_dir.display();
-    match Owner::find(&config.data_dir) {
-        Owner::Etcd => {}
-        Owner::Both => return Err(format!("{dir}: {}", takeover::EARLIER_TAKEOVER)),
-        Owner::Lograft => {
-            return Err(format!("{dir} already belongs to Lograft: run `lograft doctor` instead"));
-        }
-        Owner::Neither => {
-            return Err(format!(
-                "found no files of etcd in {dir}: use etcd's user, working directory, flags and variables"
-            ));
-        }
-    }
-
-    let snap_dir = config.data_dir.join(ETCD_SNAP_DIR);
-    let mut survey = member::survey(&snap_dir, &takeover::wal_dir(config), &config.limits, progress)
-        .map_err(takeover::explain)?;
-    if config.force_new_cluster {
-        let own = survey.identity.node.get();
-        survey.members.retain(|member| member.id == own);
-    }
-    Ok(survey)
-}
-
-/// Returns the URLs at which the other members reach this one. etcd stores them, and ignores later flags.
-fn dialed_urls(config: &ServerConfig, survey: &Survey) -> Vec<HttpUrl> {
-    if survey.members.len() == 1 {
-        return Vec::new();
-    }
-    let id = survey.identity.node;
-    // `check_members` reports the error.
-    let members = takeover::convert_members(config, id, survey.members.clone()).unwrap_or_default();
-    let urls = members.iter().filter(|member| member.id == id).flat_map(|member| &member.peer_urls);
-    urls.filter_map(|url| HttpUrl::parse(url).ok()).collect()
-}
-
-fn check_data(config: &ServerConfig, survey: &Survey) -> Vec<Finding> {
-    let dir = config.data_dir.display();
-    let text = format!("{} keys with {} in {dir}", survey.data.keys, mebibytes(survey.data.bytes));
-    let mut findings = vec![Finding::new(Grade::Ok, "data", text)];
-    findings.extend(survey.warnings.iter().map(|warning| Finding::new(Grade::Warning, "data", warning)));
-    findings
-}
-
-fn check_v2(config: &ServerConfig, keys: &[String]) -> Finding {
-    let Some(first) = keys.first() else { return Finding::new(Grade::Ok, "v2 keys", "none") };
-    let lost = format!("keys of the v2 API would be lost ({}, such as {})", keys.len(), quote(first));
-    if config.etcd_v2 {
-        let remedy = "move their clients and the keys that they need to the v3 API, then remove --enable-v2";
-        Finding::new(Grade::Error, "v2 keys", format!("{lost}: {remedy}"))
-    } else {
-        let remedy = "if they are still needed, start etcd with --enable-v2, and copy them to the v3 API";
-        Finding::new(Grade::Warning, "v2 keys", format!("{lost}: {remedy}"))
-    }
-}
-
-fn check_members(config: &ServerConfig, survey: &Survey) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    match takeover::convert_members(config, survey.identity.node, survey.members.clone()) {
-        Ok(members) => {
-            let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
-            let text = format!("the takeover needs each of: {}", names.join(", "));
-            findings.push(Finding::new(Grade::Ok, "members", text));
-        }
-        Err(why) => findings.push(Finding::new(Grade::Error, "members", why)),
-    }
-    for learner in survey.members.iter().filter(|member| member.is_learner) {
-        let id = learner.id;
-        let text = format!(
-            "the learner {id:x} would become a voter: run `etcdctl member promote {id:x}` or \
-             `etcdctl member remove {id:x}` first"
-        );
-        findings.push(Finding::new(Grade::Warning, "members", text));
-    }
-    findings
-}
-
-fn check_resources(config: &ServerConfig, survey: &Survey) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    if let Some(free_bytes) = file_system::free_bytes(&config.data_dir) {
-        let history_bytes = kept_history_bytes(config.limits.budget, survey.memory);
-        let value_bytes = survey.data.bytes + history_bytes;
-        findings.push(check_disk(free_bytes, value_bytes + survey.data.keys * LINE_OVERHEAD_BYTES));
-    }
-    if let Some(warning) = in_memory_warning(&config.data_dir) {
-        findings.push(Finding::new(Grade::Warning, "disk", warning));
-    }
-
-    findings.extend(check_space(&config.limits, survey.data, survey.memory));
-    findings
-}
-
-/// Checks that a node with this state would fit into its memory, and accept writes.
-pub(super) fn check_space(limits: &Limits, pairs: Usage, state: StateMemory) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    if limits.budget.limit_bytes > 0 {
-        findings.push(check_memory(limits.budget, state));
-    }
-    if limits.quota_bytes > 0 && pairs.quota_bytes() >= limits.quota_bytes {
-        let text = format!(
-            "the data fills the space quota: raise --quota-backend-bytes above {}, or delete keys",
-            pairs.quota_bytes()
-        );
-        findings.push(Finding::new(Grade::Error, "data", text));
-    }
-    findings
-}
-
-fn kept_history_bytes(budget: Budget, state: StateMemory) -> u64 {
-    match budget.capacity_bytes() {
-        0 => state.history_bytes,
-        capacity_bytes => state.history_bytes.min(capacity_bytes.saturating_sub(state.data_bytes)),
-    }
-}
-
-fn check_disk(free_bytes: u64, snapshot_bytes: u64) -> Finding {
-    let needed_bytes = snapshot_bytes + MIN_LOG_BYTES;
-    // Binary values are stored in base64.
-    let later_bytes = MIN_RECOMMENDED_DISK_BYTES.max(RECOMMENDED_COPIES * snapshot_bytes / 3 * 4);
-    let grade = grade_capacity(free_bytes, needed_bytes, later_bytes);
-
-    let [free, needed, later] = [free_bytes, needed_bytes, later_bytes].map(mebibytes);
-    let remedy = if grade == Grade::Ok { "" } else { ": free disk space, or enlarge the volume" };
-    let text =
-        format!("{free} are free; the takeover needs at least {needed}, and {later} are recommended{remedy}");
-    Finding::new(grade, "disk", text)
-}
-
-fn check_memory(budget: Budget, state: StateMemory) -> Finding {
-    let data = StateMemory { data_bytes: state.data_bytes, ..StateMemory::default() };
-    let needed_bytes = Budget::needed_bytes(data);
-    let later_bytes = Budget::needed_bytes(state);
-    let grade = grade_capacity(budget.limit_bytes, needed_bytes, later_bytes);
-
-    let [limit, needed, later] = [budget.limit_bytes, needed_bytes, later_bytes].map(mebibytes);
-    let remedy = match grade {
-        Grade::Ok => String::new(),
-        Grade::Warning => {
-            let kept = mebibytes(kept_history_bytes(budget, state));
-            format!(": only the latest {kept} of history are kept, unless you raise the memory limit")
-        }
-        Grade::Error => ": raise the memory limit, or delete keys".to_owned(),
-    };
-    let source = budget.source.name();
-    let text = format!(
-        "the limit is {limit} ({source}); the data needs {needed}, and with its history {later}{remedy}"
-    );
-    Finding::new(grade, "memory", text)
-}
-
-/// Only what the takeover itself needs can stop it.
-fn grade_capacity(available_bytes: u64, needed_bytes: u64, later_bytes: u64) -> Grade {
-    if available_bytes < needed_bytes {
-        Grade::Error
-    } else if available_bytes < later_bytes {
-        Grade::Warning
-    } else {
-        Grade::Ok
-    }
 }
 
 /// Clients verify the server's certificate as they did with etcd. Peers now do so by Lograft's rules.
@@ -285,35 +76,4 @@ fn check_certificates(config: &ServerConfig, tls: &PortsTls, own_urls: &[HttpUrl
         findings.push(Finding::new(Grade::Ok, "certificates", text));
     }
     findings
-}
-
-fn mebibytes(bytes: u64) -> String {
-    format!("{} MiB", bytes.div_ceil(MIB as u64))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_shortage_is_an_error_only_if_the_takeover_does_not_fit() {
-        for (bytes, grade) in [(1 << 30, Grade::Error), (2 << 30, Grade::Warning), (10 << 30, Grade::Ok)] {
-            assert_eq!(check_disk(bytes, 1 << 30).grade, grade);
-        }
-    }
-
-    #[test]
-    fn data_that_could_not_grow_is_an_error_and_a_shorter_history_a_warning() {
-        let budget = Budget { limit_bytes: 256 << 20, ..Budget::default() };
-        for (data_mib, history_mib, grade) in
-            [(89_u64, 30_u64, Grade::Ok), (1, 250, Grade::Warning), (90, 0, Grade::Error)]
-        {
-            let state = StateMemory {
-                data_bytes: data_mib << 20,
-                history_bytes: history_mib << 20,
-                records_bytes: 0,
-            };
-            assert_eq!(check_memory(budget, state).grade, grade);
-        }
-    }
 }

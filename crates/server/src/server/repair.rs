@@ -22,12 +22,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{error, warn};
 
-use super::directory::{OpenDirectory, in_background, log_options, open};
 use super::lifecycle::{Lifecycle, Phase};
-use super::routes::repair_peer_router;
 use super::{StartError, address};
+use crate::data_dir::open::{OpenDirectory, in_background, load, log_options};
+use crate::data_dir::{DataDirError, name_entries};
 use crate::peer::Dialer;
 use crate::peer::repair::{Fetcher, Round};
+use crate::peer::routes::repair_peer_router;
 
 /// The first and the longest pause after a round of requests without progress.
 const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
@@ -37,10 +38,7 @@ const LISTEN_PERIOD: Duration = Duration::from_secs(2);
 
 const LOADING: &str = "reading the snapshot and the log";
 
-/// The most ranges of entries that a message names.
-const MAX_NAMED_RANGES: usize = 8;
-
-/// Like [`open`], but repairs what is corrupt, which can wait for other members indefinitely. `incidents` are those
+/// Like [`load`], but repairs what is corrupt, which can wait for other members indefinitely. `incidents` are those
 /// from before this start.
 pub(super) async fn open_repaired(
     config: &ServerConfig,
@@ -71,7 +69,7 @@ pub(super) async fn open_repaired(
         startup.repair(incidents.expected, "this node's state has differed from the majority's").await?;
     }
     let (mut directory, mut opened) = startup.load(directory).await;
-    if let Err(StartError::Log(error)) = &opened
+    if let Err(DataDirError::Log(error)) = &opened
         && let Some(corruption) = error.corruption()
     {
         let kind =
@@ -121,11 +119,11 @@ struct Startup<'a> {
 }
 
 impl Startup<'_> {
-    async fn load(&mut self, directory: Directory) -> (Directory, Result<OpenDirectory, StartError>) {
+    async fn load(&mut self, directory: Directory) -> (Directory, Result<OpenDirectory, DataDirError>) {
         let options = log_options(self.config);
         let budget = self.config.limits.budget;
         let progress = self.lifecycle.progress(LOADING);
-        in_background(directory, move |directory| open(options, budget, directory, &progress)).await
+        in_background(directory, move |directory| load(options, budget, directory, &progress)).await
     }
 
     async fn repair(&mut self, expected: Option<IndexedHash>, corruption: &str) -> Result<(), StartError> {
@@ -159,7 +157,7 @@ impl Startup<'_> {
             match fetcher.round(log_options(self.config)).await {
                 Ok(Round::Done) => break Ok(()),
                 Ok(Round::Progress) => drop(self.lifecycle.report(fetching)),
-                Ok(Round::Removed) => break Err(StartError::Removed { path }),
+                Ok(Round::Removed) => break Err(DataDirError::Removed { path }.into()),
                 Ok(Round::Stalled { missing, peers: 0, .. }) if begun.elapsed() > LISTEN_PERIOD => {
                     break Err(StartError::LostEntries {
                         corruption: corruption.to_owned(),
@@ -176,7 +174,7 @@ impl Startup<'_> {
                     sleep(pause).await;
                     pause = (2 * pause).min(RETRY.1);
                 }
-                Err(RepairError::OutOfMemory(error)) => break Err(StartError::OutOfMemory(error)),
+                Err(RepairError::OutOfMemory(error)) => break Err(DataDirError::OutOfMemory(error).into()),
                 Err(error) => break Err(failed(error)),
             }
         };
@@ -217,15 +215,4 @@ fn stalled(missing: &[RangeInclusive<LogIndex>], failures: &BTreeMap<String, Str
         "this node has lost {} to corruption, and {situation} (`lograft help troubleshooting`, \"A log is corrupt\")",
         name_entries(missing)
     )
-}
-
-/// Names entries by their indexes, as in "entries 7, 12 to 15".
-pub fn name_entries(ranges: &[RangeInclusive<LogIndex>]) -> String {
-    let name = |range: &RangeInclusive<LogIndex>| match range.clone().into_inner() {
-        (first, last) if first == last => first.to_string(),
-        (first, last) => format!("{first} to {last}"),
-    };
-    let named: Vec<_> = ranges.iter().take(MAX_NAMED_RANGES).map(name).collect();
-    let noun = if matches!(ranges, [only] if only.start() == only.end()) { "entry" } else { "entries" };
-    format!("{noun} {}{}", named.join(", "), if ranges.len() > named.len() { " and more" } else { "" })
 }

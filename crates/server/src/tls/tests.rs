@@ -14,8 +14,8 @@ mod etcd;
 mod renewal;
 
 use super::*;
-use crate::ca::{CertificateAuthority, Folders, Pair, alternative_names, params, provide};
 use crate::scripted_node;
+use crate::tls::ca::{CertificateAuthority, Folders, Pair, alternative_names, params, provide};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 const HERE: &str = "127.0.0.1";
@@ -340,7 +340,7 @@ fn a_uri_names_a_member_of_one_cluster() {
     params.subject_alt_names.push(SanType::DnsName("n1".try_into().unwrap()));
     assert!(!certificate(&params).identifies("n1", &[], Some(ClusterId::new(1))), "the URI binds it");
     assert!(
-        !certificate(&crate::ca::params("n1", YEAR)).identifies("n1", &[], None),
+        !certificate(&crate::tls::ca::params("n1", YEAR)).identifies("n1", &[], None),
         "the common name does not identify a member"
     );
 }

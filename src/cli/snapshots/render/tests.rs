@@ -2,7 +2,7 @@
 
 use super::*;
 use lograft_actor::testing::snapshot_file;
-use lograft_server::offline::verify::verify;
+use lograft_server::data_dir::verify::verify;
 
 #[test]
 fn an_intact_or_corrupt_file_is_rendered_in_each_format() {

@@ -223,7 +223,7 @@ impl Lifecycle<'_> {
             if is_cut {
                 self.cluster.simulation.disk(&config.data_dir).stop_after(changes);
             }
-            let restored = lograft_server::offline::restore::restore(Path::new(BACKUP), &config, |_, _| ());
+            let restored = lograft_server::data_dir::restore::restore(Path::new(BACKUP), &config, |_, _| ());
             self.cluster.kill(node, !is_cut && self.chance.percent(50));
             match restored {
                 Ok(restored) => {

@@ -19,15 +19,15 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 use super::*;
-use crate::ca::{CertificateAuthority, Pair, params};
 use crate::peer::join::{Caller, JoiningNode, JoiningNodeService};
 use crate::peer::repair::{Fetcher, RepairService, Source};
+use crate::peer::routes::{bootstrap_peer_router, peer_router, repair_peer_router};
 use crate::peer::testing::{self, IDENTITY, TIMEOUT};
 use crate::peer::wire::PROTOCOL;
 use crate::peer::{Dialer, wire};
 use crate::port::{Audience, Grace, Port, Routes, serve};
 use crate::scripted_node;
-use crate::server::routes::{bootstrap_peer_router, peer_router, repair_peer_router};
+use crate::tls::ca::{CertificateAuthority, Pair, params};
 use crate::tls::{Tls, Verifier};
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::{ClientMessage, PeerEvent, PeerHandle};
@@ -310,7 +310,7 @@ async fn only_a_member_can_fetch_data_from_a_running_or_a_repairing_node() {
         LogIndex::ZERO,
     )
     .unwrap();
-    let meta = Meta { cluster_id: IDENTITY.cluster, node_id: IDENTITY.node, ..crate::server::new_meta("n1") };
+    let meta = Meta { cluster_id: IDENTITY.cluster, node_id: IDENTITY.node, ..Meta::new("n1", 1) };
     let files = SnapshotFiles::new(dir.path(), IDENTITY.cluster);
     let fetcher = Fetcher::new(repair, meta, Dialer::new(None, None), files.clone(), Vec::new());
     let repairing =

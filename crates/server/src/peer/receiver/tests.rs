@@ -11,11 +11,11 @@ use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 use super::*;
+use crate::peer::routes::peer_router;
 use crate::peer::testing::{self, CLUSTER, FILE_TERM};
 use crate::peer::{Gate, RaftService};
 use crate::port::{Audience, Grace, Port, Routes, serve};
 use crate::scripted_node;
-use crate::server::routes::peer_router;
 use crate::tls::Certificate;
 use lograft_actor::PeerEvent;
 use lograft_net::Listener;

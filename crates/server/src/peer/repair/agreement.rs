@@ -25,8 +25,7 @@ use tracing::warn;
 
 use super::fetch::{connect, download, in_time};
 use super::{RepairService, Source};
-use crate::fingerprint::{Contents, Fingerprint, Footprint};
-use crate::offline::restore::state_id;
+use crate::fingerprint::{Contents, Fingerprint, Footprint, state_id};
 use crate::peer::Dialer;
 use crate::peer::dialer::NoAnswer;
 use crate::peer::majority::Absence;

@@ -13,10 +13,10 @@ use tokio_stream::StreamExt;
 use tonic::transport::{Channel, Endpoint};
 
 use super::*;
+use crate::peer::routes::peer_router;
 use crate::peer::{Gate, testing};
 use crate::port::{Audience, Grace, Port, serve};
 use crate::scripted_node;
-use crate::server::routes::peer_router;
 use lograft_actor::{ClientMessage, PeerEvent, PendingForward};
 use lograft_net::Listener;
 use lograft_proto::v1::raft_client::RaftClient;

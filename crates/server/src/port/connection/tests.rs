@@ -21,8 +21,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::Timeouts;
+use crate::port::testing::Port;
 use crate::port::tests::{reason, writes};
-use crate::scripted_node::Port;
 use lograft_proto::OUTCOME;
 use lograft_proto::v1;
 use lograft_proto::v1::kv_client::KvClient;

@@ -24,9 +24,9 @@ use lograft_storage::{
 };
 use lograft_types::{ClusterId, EntryId, InitialMember, LogIndex, Member, Membership, level};
 
-use super::restore::{Backup, RestoreError, state_id, write_directory};
-use crate::fingerprint::{Contents, Verdict};
-use crate::server::{name_entries, new_meta};
+use super::restore::{Backup, RestoreError, write_directory};
+use super::{name_entries, new_meta};
+use crate::fingerprint::{Contents, Verdict, state_id};
 
 /// The subdirectory in which the new files are written before they replace the original ones.
 const STAGING_DIR: &str = "recovery.tmp";

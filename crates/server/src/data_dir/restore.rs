@@ -32,9 +32,10 @@ use lograft_storage::snapshot::{
 use lograft_storage::{Directory, DirectoryError, DirectoryState, FirstState, HostOs, Meta};
 use lograft_types::{ClusterId, EntryId, LogIndex, Membership, MembershipError, Revision};
 
-use crate::offline::receiver::parent_of;
-use crate::offline::source::{STDIN, Source, SourceError};
-use crate::server::new_meta;
+use super::new_meta;
+use crate::data_dir::receiver::parent_of;
+use crate::data_dir::source::{STDIN, Source, SourceError};
+use crate::fingerprint::state_id;
 use lograft_actor::memory::detect_budget;
 use lograft_actor::snapshot_files::{drive, load_threads};
 use lograft_config::{ConfigError, ServerConfig};
@@ -182,7 +183,7 @@ fn restored_meta(config: &ServerConfig, backup: SnapshotId) -> Result<Meta, Conf
 }
 
 /// Creates the data directory of the node that `meta` describes, with `backup` as its state.
-pub(crate) fn write_directory(
+pub(super) fn write_directory(
     dir: &Path,
     backup: Backup,
     meta: Meta,
@@ -216,9 +217,9 @@ pub(crate) fn write_directory(
 }
 
 /// A verified state that is ready to be written.
-pub(crate) struct Backup {
+pub(super) struct Backup {
     /// Determines the new cluster's id, together with the settings.
-    pub(crate) id: SnapshotId,
+    pub(super) id: SnapshotId,
     /// The Lograft cluster that the state comes from.
     cluster: Option<ClusterId>,
     last: EntryId,
@@ -255,7 +256,7 @@ impl Backup {
         })
     }
 
-    pub(crate) fn from_store(store: &Store, last: EntryId, cluster: Option<ClusterId>) -> Self {
+    pub(super) fn from_store(store: &Store, last: EntryId, cluster: Option<ClusterId>) -> Self {
         let state_hash = store.state_hash();
         Self {
             id: state_id(last, state_hash),
@@ -270,11 +271,6 @@ impl Backup {
             etcd: None,
         }
     }
-}
-
-/// Identifies a state for which no Lograft snapshot exists whose checksum could do so.
-pub(crate) fn state_id(last: EntryId, state_hash: u128) -> SnapshotId {
-    SnapshotId { index: last.index, crc32c: crc32c::crc32c(&state_hash.to_le_bytes()) }
 }
 
 /// Rejects a backup file that is inside the data directory, either directly or through symbolic links. A restore

@@ -9,9 +9,9 @@ use lograft_storage::{Log, LogOptions};
 use lograft_types::{HardState, LogIndex};
 
 use super::*;
-use crate::offline::verify::verify;
+use crate::data_dir::verify::verify;
+use crate::data_dir::{DataDirError, open_directory};
 use crate::scripted_node::{CLUSTER, snapshot_file, write_snapshot};
-use crate::server::{StartError, open_directory};
 use lograft_config::{Layers, StoredIdentity};
 
 const MEMBERS: &str = "n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380";
@@ -182,7 +182,7 @@ fn a_restore_that_was_cut_short_at_any_step_starts_no_node_and_can_be_repeated()
         fs::write(dir.join("restore.started"), "").unwrap();
         left.iter().for_each(|path| fs::write(path, &bytes[..bytes.len() / 2]).unwrap());
         let error = open_directory(&bench.config("n1")).unwrap_err();
-        assert!(matches!(error, StartError::Directory(DirectoryError::Unfinished { .. })), "{error}");
+        assert!(matches!(error, DataDirError::Directory(DirectoryError::Unfinished { .. })), "{error}");
         assert!(error.to_string().contains("`lograft restore` again"), "{error}");
         bench.restore("n1").unwrap();
         assert_eq!(fs::read(&named).unwrap(), bytes);

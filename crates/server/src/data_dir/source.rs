@@ -14,7 +14,7 @@ use lograft_os::{Os, ReadFile};
 use lograft_storage::HostOs;
 use lograft_storage::snapshot::{SnapshotError, SnapshotFile, has_snapshot_prefix};
 
-use crate::offline::archive::{ArchiveError, Unpacked};
+use crate::data_dir::archive::{ArchiveError, Unpacked};
 
 /// The name that stands for stdin.
 pub const STDIN: &str = "-";

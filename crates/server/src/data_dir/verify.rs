@@ -23,8 +23,9 @@ use lograft_storage::snapshot::{
 use lograft_storage::{Directory, DirectoryError, HostOs, Meta, RecordKind, Summary};
 use lograft_types::{EntryId, LogIndex};
 
-use crate::offline::source::{Source, SourceError};
-use crate::server::{StartError, check_backup, check_member_state};
+use super::DataDirError;
+use super::open::{check_backup, check_member_state};
+use crate::data_dir::source::{Source, SourceError};
 use lograft_actor::snapshot_files::load_threads;
 
 /// An error that prevents verification.
@@ -67,7 +68,7 @@ pub struct Findings {
     /// The files that have lost a copy of the metadata or of the log's summary.
     pub corrupt_copies: Vec<PathBuf>,
     /// Why a node would refuse to start with this directory, even if its files are intact.
-    pub refusal: Option<StartError>,
+    pub refusal: Option<DataDirError>,
     /// The result for a snapshot of etcd. If it is present, there are no other results.
     pub etcd: Option<EtcdFindings>,
 }

@@ -21,13 +21,13 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::server::NamedService;
 
-use super::{Script, node};
 #[cfg(test)]
 use crate::port::connection::Timeouts;
 use crate::port::connection_limit::ConnectionLimits;
+use crate::port::peer_routes::{for_peers, peer_port_services};
 use crate::port::{self, Audience, Grace, Routes};
-use crate::server::routes::peer_router;
 use crate::tls::Tls;
+use lograft_actor::testing::{Script, node};
 use lograft_net::Listener;
 
 /// The loopback address with an ephemeral port.
@@ -61,7 +61,8 @@ impl Port {
     /// Opens a port for this many connections, with these time limits.
     #[cfg(test)]
     pub(crate) async fn open_with(limits: Limits, connections: usize, timeouts: Timeouts) -> Self {
-        let configure = |port: port::Port| port.with_timeouts(timeouts).with_cluster(super::CLUSTER);
+        let configure =
+            |port: port::Port| port.with_timeouts(timeouts).with_cluster(lograft_actor::testing::CLUSTER);
         Self::open_client(limits, ANY_ADDRESS, connections, configure).await
     }
 
@@ -103,7 +104,7 @@ impl Port {
         let (handle, script) = node(limits);
         let port = port::Port::new(
             Audience::Peers,
-            peer_router(handle.clone(), NoRaft, None),
+            for_peers(peer_port_services(handle.clone()).add_service(NoRaft)),
             MAX_CONNECTIONS,
             GRACE,
         );

@@ -1,0 +1,254 @@
+//! The metadata with which a node becomes a member, and with which it stops being one.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use lograft_config::{ConfigError, NewIdentity, ServerConfig};
+use lograft_node::{InitialMemberInfo, JoinResult, JoinedMember};
+use lograft_storage::{Directory, DirectoryState, FirstState, HostOs, Meta, Retirement, snapshot};
+use lograft_types::{ClusterId, Identity, InitialMember, Member, NodeId};
+use tracing::warn;
+
+use super::{DataDirError, open_directory};
+
+/// The probation period of a node that bootstrapped a single-node cluster, in seconds. During this period, the node
+/// stops if it finds that its address belongs to a member of another cluster.
+///
+/// One day is long enough for that cluster's members to connect. A later conflict more likely means that the other
+/// cluster has a wrong address, and that must not stop this node.
+const PROBATION_S: u64 = 24 * 3600;
+
+/// Creates the data directory of an initial member without contacting the other members. Use it only when creating the
+/// directories of all initial members together. An existing directory is left unchanged.
+///
+/// # Errors
+/// [`DataDirError`]: the directory cannot be used, or belongs to another node.
+pub fn bootstrap_directory(config: &ServerConfig) -> Result<(), DataDirError> {
+    let mut directory = open_directory(config)?;
+    if let Some(new) = directory.meta().filter(|meta| meta.state.is_joining()).cloned() {
+        directory.update(initial_member_meta(config, new, &BTreeMap::new())?)?;
+    }
+    Ok(())
+}
+
+/// Returns the metadata of an initial member of a new cluster. `others` holds what the other initial members reported.
+fn initial_member_meta(
+    config: &ServerConfig,
+    meta: Meta,
+    others: &BTreeMap<String, InitialMemberInfo>,
+) -> Result<Meta, ConfigError> {
+    let meta = if meta.state.is_restored() {
+        meta
+    } else {
+        let NewIdentity { identity: Identity { cluster, node }, members } =
+            config.bootstrap_identity(rand::random())?;
+        let cluster_token = Some(config.cluster_token().to_owned());
+        Meta { cluster_id: cluster, node_id: node, members, cluster_token, ..meta }
+    };
+    let own = InitialMemberInfo { incarnation: meta.incarnation, feature_level: config.feature_level };
+    let info =
+        |member: &Member| if member.id == meta.node_id { Some(&own) } else { others.get(&member.name) };
+    let known = meta.members.iter().filter_map(|member| Some((member.id, info(member)?)));
+    let initial_members = known.filter(|(_, info)| info.incarnation != 0).map(|(id, info)| InitialMember {
+        id,
+        incarnation: info.incarnation,
+        feature_level: info.feature_level,
+    });
+    let mut first = meta.state.first();
+    if meta.members.len() == 1 && first == FirstState::Empty {
+        first = alone_from_now();
+    }
+    Ok(Meta { state: DirectoryState::Admitted(first), initial_members: initial_members.collect(), ..meta })
+}
+
+/// The first state of a node that bootstraps a single-node cluster now. See [`probation_left`].
+pub(crate) fn alone_from_now() -> FirstState {
+    FirstState::Alone { since_s: seconds_since_1970() }
+}
+
+/// Whether the node has stopped because its address belongs to another cluster's member.
+pub(crate) fn is_displaced(meta: &Meta) -> bool {
+    matches!(meta.state, DirectoryState::Retired(_, Retirement::Displaced))
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the bootstrap time is stored across restarts, so it needs the wall clock; a wrong clock only \
+     shortens the period in which another cluster can claim this node's address"
+)]
+fn seconds_since_1970() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
+/// Returns the remaining probation period of a node that bootstrapped a single-node cluster, or `None` if there is
+/// none. During this period, the node stops if its address belongs to a member of another cluster.
+pub(crate) fn probation_left(meta: &Meta) -> Option<Duration> {
+    let FirstState::Alone { since_s } = meta.state.first() else { return None };
+    let lasted_s = seconds_since_1970().saturating_sub(since_s);
+    PROBATION_S.checked_sub(lasted_s).map(Duration::from_secs)
+}
+
+/// Returns the metadata of a restored member without which the cluster has started. Nothing proves that the others were
+/// restored with the same state, so it joins like an empty node, and receives the leader's.
+pub(crate) fn late_member_meta(restored: Meta) -> Meta {
+    warn!("the cluster has started without this member: replacing the restored data with the cluster's");
+    Meta {
+        cluster_id: ClusterId::new(0),
+        node_id: NodeId::new(0),
+        state: DirectoryState::Joining(restored.state.first().replaced_by(None)),
+        ..restored
+    }
+}
+
+/// Records how the bootstrap or the join has ended.
+pub(crate) fn record_result(
+    config: &ServerConfig,
+    directory: &mut Directory,
+    result: JoinResult,
+) -> Result<(), DataDirError> {
+    let new = directory.meta().expect("an initialized data directory should have metadata").clone();
+    if new.is_late() {
+        snapshot::remove_all(&HostOs, directory.path())?;
+    }
+    let meta = member_meta(config, new, result, directory.path())?;
+    Ok(directory.update(meta)?)
+}
+
+/// Removes the empty directory of a node that the cluster has refused, so that the right one can be put back.
+pub(crate) fn abandon(config: &ServerConfig, directory: Directory) {
+    if directory.meta().is_some_and(Meta::is_late) {
+        return;
+    }
+    directory.abandon();
+    if config.is_etcd {
+        // etcd leaves `member` behind. Only that makes Bitnami's script replace a member whose volume was lost. The
+        // refusal matters more than a failure here.
+        let _ = Directory::make(&config.data_dir);
+    }
+}
+
+/// Records why the node has stopped permanently, so that every later start is refused at once.
+pub(crate) fn retire(config: &ServerConfig, directory: &mut Directory, why: Retirement) {
+    let mut meta = directory.meta().expect("an initialized data directory should have metadata").clone();
+    meta.state = DirectoryState::Retired(meta.state.first(), why);
+    if why == Retirement::Displaced {
+        // The node may restart only at a different URL.
+        meta.peer_url = Some(config.peer_url.to_string());
+    }
+    if let Err(error) = directory.update(meta) {
+        warn!(%error, ?why, "cannot record in the data directory that this node must not restart from it");
+    }
+}
+
+/// Returns the metadata for the new directory at `path`, given the outcome of bootstrapping or joining.
+fn member_meta(
+    config: &ServerConfig,
+    new: Meta,
+    outcome: JoinResult,
+    path: &Path,
+) -> Result<Meta, DataDirError> {
+    let is_restored = new.state.is_restored();
+    Ok(match outcome {
+        JoinResult::Bootstrap(others) => initial_member_meta(config, new, &others)?,
+        JoinResult::Late => late_member_meta(new),
+        // The other nodes restored from the same backup have already bootstrapped the cluster, and recorded this node
+        // as an initial member. So start as an initial member, not as one that joined later.
+        JoinResult::Joined(joined) if is_restored && joined.identity == new.identity() => Meta {
+            state: DirectoryState::Admitted(new.state.first()),
+            initial_members: joined.initial_members,
+            ..new
+        },
+        JoinResult::Joined(_) if is_restored => {
+            let why = "this directory was restored from a backup, but the restored cluster already exists: a \
+             joining node needs an empty data directory";
+            return Err(ConfigError::OtherDirectory(format!("{}: {why}", path.display())).into());
+        }
+        JoinResult::Joined(JoinedMember {
+            identity: Identity { cluster, node },
+            added_index,
+            members,
+            initial_members,
+        }) => {
+            // An initial member also joins if the others have bootstrapped first. Then even a default token is known
+            // to be the cluster's.
+            let is_initial = config.bootstrap_identity(0).is_ok_and(|own| own.identity.cluster == cluster);
+            let token = if is_initial { Some(config.cluster_token()) } else { config.given_cluster_token() };
+            Meta {
+                cluster_id: cluster,
+                node_id: node,
+                state: DirectoryState::Admitted(new.state.first()),
+                added_index,
+                members,
+                initial_members,
+                // Record the peer URL as advertised: the operator gave it to the cluster when adding this member.
+                peer_url: Some(config.peer_url.to_string()),
+                cluster_token: token.map(str::to_owned),
+                ..new
+            }
+        }
+    })
+}
+
+/// Returns the names and peer URLs of a restored cluster's other members. URLs in the settings override restored ones.
+///
+/// # Errors
+/// Fails if the settings list a node that is not a member of the restored cluster. The two nodes would otherwise
+/// bootstrap separate clusters with the same keys.
+pub(crate) fn restored_with(
+    config: &ServerConfig,
+    meta: &Meta,
+) -> Result<Vec<(String, String)>, ConfigError> {
+    // etcd ignores the list after its first start, so it is often outdated.
+    let listed: BTreeMap<String, String> =
+        config.others().into_iter().filter(|_| !meta.state.first().continues_etcd()).collect();
+    if let Some(name) = listed.keys().find(|name| meta.members.iter().all(|member| member.name != **name)) {
+        return Err(ConfigError::OtherDirectory(format!(
+            "--initial-cluster lists {name}, but the backup was restored for a cluster without that member: \
+             restore the backup into an empty directory with this --initial-cluster, or start the node with the \
+             flags that were passed to the restore"
+        )));
+    }
+    let others = meta.members.iter().filter(|member| member.name != meta.name);
+    let url = |member: &Member| listed.get(&member.name).or(member.peer_urls.first()).cloned();
+    Ok(others.filter_map(|member| Some((member.name.clone(), url(member)?))).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use lograft_config::Layers;
+    use lograft_types::LogIndex;
+
+    use super::*;
+    use crate::data_dir::new_meta;
+
+    fn config(token: Option<&str>) -> ServerConfig {
+        let flags =
+            [("name", "n1"), ("initial-cluster", "n1=http://127.0.0.1:2380,n2=http://127.0.0.1:2382")];
+        let flags = flags.into_iter().chain(token.map(|token| ("initial-cluster-token", token)));
+        let flags: Vec<_> = flags.map(|(flag, value)| (flag.to_owned(), value.to_owned())).collect();
+        ServerConfig::from_layers(&Layers::load(&flags, &|_| None).unwrap()).unwrap()
+    }
+
+    /// The cluster token that a node records when it joins the cluster `identity`.
+    fn recorded_token(config: &ServerConfig, identity: Identity) -> Option<String> {
+        let (added_index, members, initial_members) = (LogIndex::ZERO, Vec::new(), Vec::new());
+        let joined = JoinResult::Joined(JoinedMember { identity, added_index, members, initial_members });
+        member_meta(config, new_meta(&config.name), joined, Path::new("n1.lograft")).unwrap().cluster_token
+    }
+
+    #[test]
+    fn an_initial_member_that_joins_late_records_even_the_default_cluster_token() {
+        for config in [config(None), config(Some("blue"))] {
+            let own = config.bootstrap_identity(0).unwrap().identity;
+            assert_eq!(recorded_token(&config, own).as_deref(), Some(config.cluster_token()));
+        }
+    }
+
+    #[test]
+    fn an_added_member_records_only_a_cluster_token_that_was_given() {
+        let other = Identity { cluster: ClusterId::new(7), node: NodeId::new(8) };
+        assert_eq!(recorded_token(&config(None), other), None);
+        assert_eq!(recorded_token(&config(Some("blue")), other).as_deref(), Some("blue"));
+    }
+}

@@ -1,0 +1,106 @@
+//! Why no node can start from a data directory, each with a remedy for the operator.
+
+use std::path::PathBuf;
+
+use lograft_config::ConfigError;
+use lograft_node::LoadError;
+use lograft_node::budget::OutOfMemory;
+use lograft_storage::snapshot::SnapshotError;
+use lograft_storage::{DirectoryError, LogError};
+
+/// Why a data directory cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum DataDirError {
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    /// The path of the data directory contains a symbolic link that cannot be resolved.
+    #[error("cannot use the data directory: {0}")]
+    DanglingSymlink(std::io::Error),
+    /// The data directory belongs to another node, cluster or configuration.
+    #[error(transparent)]
+    Identity(#[from] ConfigError),
+    /// The snapshots cannot be loaded.
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+    /// The state does not fit into the memory limit.
+    #[error(transparent)]
+    OutOfMemory(OutOfMemory),
+    /// The log cannot be used.
+    #[error(transparent)]
+    Log(#[from] LogError),
+    /// The data directory of an etcd member cannot be taken over.
+    #[error(
+        "cannot take over etcd's data in {path}: {why}. etcd's files are unchanged. If the files are the cause, \
+         start etcd again, write any key, stop it cleanly, and retry. Or run `etcdctl snapshot save`, and restore that file for \
+         every member with `etcdutl snapshot restore` (`lograft help migrating-from-etcd`)"
+    )]
+    Takeover {
+        /// The data directory.
+        path: PathBuf,
+        /// What is wrong or uncertain.
+        why: String,
+    },
+    /// The snapshot of a restored directory was lost or corrupted before the first start.
+    #[error(
+        "{path} was restored from a backup, but its snapshot is unusable: {why}; move the directory away, and restore \
+         the backup again"
+    )]
+    BackupLost {
+        /// The data directory.
+        path: PathBuf,
+        /// Why the snapshot is unusable.
+        why: String,
+    },
+    /// The node was removed from its cluster.
+    #[error(
+        "the node with the data directory {path} was removed from its cluster: delete the directory. If the member \
+         was replaced, start the node with an empty directory; otherwise add a new member with `lograft member \
+         add`"
+    )]
+    Removed {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// The data directory is a stale copy: it lacks votes or entries that the node has already acknowledged.
+    #[error(
+        "{path} is an outdated copy that lacks votes or entries which the node has acknowledged: if the newer \
+         directory still exists, start the node with it and delete this copy; only if it is lost, run `lograft member \
+         replace {name}` and start with an empty directory"
+    )]
+    Outdated {
+        /// The data directory.
+        path: PathBuf,
+        /// The member's name.
+        name: String,
+    },
+    /// The node bootstrapped a single-node cluster at an address that belongs to a member of another cluster.
+    #[error(
+        "the data directory {path} belongs to a single-node cluster that this node bootstrapped alone, but another \
+         cluster expects its member {name} at this node's address. To join the other cluster, move the directory \
+         away and run `lograft member replace {name}`; to keep a separate cluster, start the node at another peer \
+         URL"
+    )]
+    Displaced {
+        /// The data directory.
+        path: PathBuf,
+        /// The member's name.
+        name: String,
+    },
+}
+
+impl DataDirError {
+    /// Whether the node has stopped for good, so that another start would fail in the same way.
+    pub const fn is_permanent(&self) -> bool {
+        matches!(self, Self::Removed { .. } | Self::Outdated { .. } | Self::Displaced { .. })
+    }
+}
+
+impl From<LoadError> for DataDirError {
+    fn from(error: LoadError) -> Self {
+        match error {
+            LoadError::Snapshot(error) => Self::Snapshot(error),
+            LoadError::OutOfMemory(error) => Self::OutOfMemory(error),
+        }
+    }
+}

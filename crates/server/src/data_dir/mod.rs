@@ -1,0 +1,50 @@
+//! Everything that prepares a data directory before a node runs with it. Nothing here uses the network.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `open` | Locks, checks and loads a directory. |
+//! | `admission` | Records that its node has become a member, or has stopped for good. |
+//! | [`restore`] | Creates a directory from a backup, which [`source`] and [`archive`] read. |
+//! | [`recover`] | Creates a directory from those of a cluster that has lost its majority. |
+//! | `takeover` | Converts the directory of an etcd member. |
+//! | [`verify`], [`receiver`] | Verify a directory or a backup, and store a downloaded backup. |
+
+pub(crate) mod admission;
+pub mod archive;
+mod error;
+pub(crate) mod open;
+pub mod receiver;
+pub mod recover;
+pub mod restore;
+pub mod source;
+pub(crate) mod takeover;
+pub mod verify;
+
+use std::ops::RangeInclusive;
+
+use lograft_storage::Meta;
+use lograft_types::LogIndex;
+
+pub use admission::bootstrap_directory;
+pub use error::DataDirError;
+pub use open::{in_memory_warning, open_directory};
+
+/// The most ranges of entries that a message names.
+const MAX_NAMED_RANGES: usize = 8;
+
+/// Returns the metadata of a new data directory that belongs to no cluster yet. Its incarnation (the id that
+/// distinguishes it from the member's other directories) is random, and never 0.
+fn new_meta(name: &str) -> Meta {
+    Meta::new(name, rand::random_range(1..=u64::MAX))
+}
+
+/// Names entries by their indexes, as in "entries 7, 12 to 15".
+pub(crate) fn name_entries(ranges: &[RangeInclusive<LogIndex>]) -> String {
+    let name = |range: &RangeInclusive<LogIndex>| match range.clone().into_inner() {
+        (first, last) if first == last => first.to_string(),
+        (first, last) => format!("{first} to {last}"),
+    };
+    let named: Vec<_> = ranges.iter().take(MAX_NAMED_RANGES).map(name).collect();
+    let noun = if matches!(ranges, [only] if only.start() == only.end()) { "entry" } else { "entries" };
+    format!("{noun} {}{}", named.join(", "), if ranges.len() > named.len() { " and more" } else { "" })
+}

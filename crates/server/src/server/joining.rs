@@ -1,0 +1,96 @@
+//! The phase in which a node with a new or restored directory [bootstraps or joins](crate::peer::join) its cluster.
+
+use std::pin::pin;
+
+use lograft_config::{HttpUrl, ServerConfig};
+use lograft_storage::Directory;
+use tokio::sync::{mpsc, watch};
+
+use super::StartError;
+use super::lifecycle::{Lifecycle, Phase};
+use crate::data_dir::admission::{record_result, restored_with};
+use crate::peer::Dialer;
+use crate::peer::join::{JoiningNode, JoiningNodeService, MAX_CALLERS};
+use crate::peer::repair::agreement::Agreement;
+use crate::peer::routes::bootstrap_peer_router;
+
+/// Asks the other members whether this new node should bootstrap or join, and answers the same question from them.
+/// Meanwhile, clients get an error that names the members still awaited.
+///
+/// # Errors
+/// Fails if the cluster exists and does not expect this data directory.
+pub(super) async fn become_member(
+    config: &ServerConfig,
+    directory: &mut Directory,
+    lifecycle: &mut Lifecycle,
+) -> Result<(), StartError> {
+    let new = directory.meta().expect("an initialized data directory should have metadata").clone();
+    let is_restored = new.state.is_restored();
+    let is_late = new.is_late();
+    // The other members may still need the state that this node has chosen.
+    let agreement =
+        is_restored.then(|| Agreement::open(directory.path(), &new, None, Vec::new())).transpose()?;
+    let is_used = agreement.as_ref().is_some_and(|own| own.is_used(&own.candidate));
+    let restored_crc32c = new.state.first().snapshot().map(|id| id.crc32c);
+    let bootstrap_cluster = match config.may_bootstrap() {
+        _ if is_restored => Some(new.cluster_id),
+        _ if is_late => None,
+        true => Some(config.bootstrap_identity(0)?.identity.cluster),
+        false => None,
+    };
+    let joining_node = JoiningNode {
+        name: new.name.clone(),
+        url: config.peer_url.to_string(),
+        incarnation: new.incarnation,
+        feature_level: config.feature_level,
+        bootstrap_cluster,
+        others: if is_restored || is_late { restored_with(config, &new)? } else { config.others() },
+        // A node with a fixed address waits to be dialed by an existing cluster before it bootstraps. A restored node
+        // skips that wait, because members of the cluster that it replaces may still dial its address.
+        has_lasting_address: !is_restored && config.listen_peer_urls.iter().any(|url| url.port() != 0),
+        is_local: config.listen_peer_urls.iter().all(HttpUrl::is_loopback),
+        restored_crc32c,
+        waits_for_all: is_used || !accepts_majority(config),
+        dialer: Dialer::new(lifecycle.tls.peers.clone(), None),
+    };
+    let (callers, mut called) = mpsc::channel(MAX_CALLERS);
+    let names: Vec<_> = joining_node.others.iter().map(|(name, _)| name.clone()).collect();
+    let service = JoiningNodeService {
+        name: config.name.clone(),
+        bootstrap_cluster,
+        incarnation: new.incarnation,
+        feature_level: config.feature_level,
+        restored_crc32c,
+        others: joining_node.others.clone(),
+        callers,
+        ignored: Default::default(),
+    };
+    let routes = bootstrap_peer_router(service, agreement.as_ref().map(Agreement::server));
+    lifecycle.enter_with_peers(Phase::Joining, &waiting_for(&names), routes);
+    lifecycle.notify_ready(&lifecycle.status().borrow());
+
+    let (awaited, mut missing) = watch::channel(names);
+    let mut asking = pin!(joining_node.ask(&mut called, &awaited));
+    let outcome = loop {
+        tokio::select! {
+            outcome = &mut asking => break outcome?,
+            Ok(()) = missing.changed() => lifecycle.report(&waiting_for(&missing.borrow())),
+        };
+    };
+    Ok(record_result(config, directory, outcome)?)
+}
+
+/// Describes the members that have not responded yet. Each has the reason in brackets if it is known.
+fn waiting_for(missing: &[String]) -> String {
+    let names = match missing {
+        [] => return "this node is about to start; try again".to_owned(),
+        [only] => only.clone(),
+        [first @ .., last] => format!("{} and {last}", first.join(", ")),
+    };
+    format!("waiting for {names}; start all initial members")
+}
+
+/// Whether the node may bootstrap with a [majority](crate::peer::majority) of the initial members.
+pub(super) fn accepts_majority(config: &ServerConfig) -> bool {
+    config.is_etcd
+}
