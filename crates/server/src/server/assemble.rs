@@ -1,0 +1,403 @@
+//! Builds a serving node from a loaded data directory, and connects its parts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use lograft_actor::metrics::{Metrics, Stage};
+use lograft_actor::snapshot_files::SnapshotFiles;
+use lograft_actor::traces::Traces;
+use lograft_actor::{Actor, NodeHandle, OpenedDisk, PeerHandle, PeerQueueHandle, TICK_MS};
+use lograft_api::FrontEnd;
+use lograft_api::etcd::peer_port;
+use lograft_config::{HttpUrl, ServerConfig, Timings};
+use lograft_node::{HandshakeInfo, NodeConfig};
+use lograft_raft as raft;
+use lograft_service::audit::AuditLog;
+use lograft_service::{Service, ServiceConfig, Timing};
+use lograft_storage::incidents::Incidents;
+use lograft_storage::{Directory, FirstState, HostOs, Log, LogReader, LogReport, LogThread, Meta};
+use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tracing::{info, warn};
+
+use super::address::{self, OwnAddress};
+use super::environment::{Exposure, ServerEnvironment};
+use super::meta_writer::MetaWriter;
+use super::ports::{GRACE, Ports, PortsTls};
+use super::prepare::members_directory;
+use super::uploads::Uploads;
+use super::{ActorTask, Process, STOP_TIMEOUT, Server, StartError, disable_auth, joined, repair};
+use crate::data_dir::admission::probation_left;
+use crate::data_dir::in_memory_warning;
+use crate::data_dir::open::OpenDirectory;
+use crate::etcd_log;
+use crate::peer::repair::{RepairService, Source};
+use crate::peer::routes::peer_router;
+use crate::peer::{Dialer, Gate, Listed, LocalHandshakeInfo, Neighbours, RaftService, Supervisor};
+use crate::port::{Audience, Routes};
+
+/// The queues of each peer to which the actor needs a link.
+type PeerQueues = mpsc::UnboundedReceiver<PeerQueueHandle>;
+
+impl Server {
+    /// Takes a node through all phases, until it serves.
+    pub(super) async fn assemble(mut process: Process) -> Result<Self, StartError> {
+        let mut background = JoinSet::new();
+        if let Some(renewal) = process.lifecycle.tls.keep_fresh() {
+            background.spawn(renewal);
+        }
+        let (directory, opened) = load_directory(&mut process).await?;
+        let meta = directory.meta().expect("an initialized data directory should have metadata");
+
+        let (actor, peer_queues, parts) = create_actor(&process, meta, opened)?;
+        let uploads = parts.start_uploads(&process.config, &mut background)?;
+        let service = parts.client_service(&process, &uploads);
+        let (stop_peer_streams, stopping) = watch::channel(false);
+        let raft = parts.peer_service(&process, meta, stopping);
+
+        let ports = process.lifecycle.enter_serving();
+        let peers = member_peer_router(&service, raft.clone(), parts.reader.clone(), parts.files.clone());
+        serve_ports(ports, &process.config, meta, &service, &parts.neighbours, peers, process.audit.clone());
+        let client_addresses = ports.addresses(Audience::Clients);
+        let peer_addresses = ports.addresses(Audience::Peers);
+
+        background.spawn(parts.links(&process.config, peer_queues).run().boxed());
+        let meta_writer = parts.start_maintenance(&process.config, &service, &mut background);
+        let mut saving = JoinSet::new();
+        saving.spawn(repair::save_changes(actor.incidents(), directory.path().to_owned()).boxed());
+        process.incidents = Some(actor.incidents());
+        let (actor, stop_actor) = actor.spawn();
+        let actor = ActorTask(actor);
+
+        // These apply only to a start by the operator, and not to a restart after corruption.
+        process.config.force_new_cluster = false;
+        process.config.disable_auth = false;
+
+        info!(node = %meta.name, clients = %joined(&client_addresses), peers = %joined(&peer_addresses), "listening");
+        Ok(Self {
+            actor,
+            handle: parts.handle,
+            service,
+            raft,
+            client_addresses,
+            stop_actor: Some(stop_actor),
+            stop_peer_streams,
+            background,
+            meta_writer,
+            stop_timeout: STOP_TIMEOUT + 2 * election_timeout(&process.config),
+            saving,
+            uploads,
+            process,
+            directory,
+        })
+    }
+}
+
+/// Runs the phases before the actor exists.
+async fn load_directory(process: &mut Process) -> Result<(Directory, OpenDirectory), StartError> {
+    let Process { config, lifecycle, lock, incidents, .. } = process;
+    let directory = members_directory(config, lifecycle, lock).await?;
+    let incidents = match incidents {
+        Some(kept) => kept.borrow().clone(),
+        None => Incidents::load(&HostOs, directory.path()),
+    };
+    repair::open_repaired(config, lifecycle, directory, incidents).await
+}
+
+/// Starts the log thread, and creates the actor without running it.
+fn create_actor(
+    process: &Process,
+    meta: &Meta,
+    opened: OpenDirectory,
+) -> Result<(Actor, PeerQueues, Parts), StartError> {
+    let config = &process.config;
+    let peer_tls = process.lifecycle.tls.peers.clone();
+    if let Some(tls) = &peer_tls {
+        tls.set_cluster(meta.cluster_id);
+    }
+    let dialer = Dialer::new(peer_tls, Some(meta.cluster_id));
+    let neighbours = Neighbours::new(dialer.clone());
+
+    let node = node_config(config, meta);
+    let own_address = OwnAddress::from_config(config, meta);
+    let handshake_info =
+        LocalHandshakeInfo::new(handshake_info(&node, &own_address), address::reached_at(meta))
+            .with_origin(meta);
+
+    let OpenDirectory { files, start_state, log, recovered, .. } = opened;
+    let metrics = open_metrics(config)?;
+    let reader = log.reader();
+    let (log, log_reports) = spawn_log(log, Arc::clone(&metrics));
+    let disk = OpenedDisk { files: files.clone(), start_state, recovered, log, reader: reader.clone() };
+    let (actor, handle, peer_handle, peer_queues) = Actor::new(node, disk, log_reports, metrics);
+
+    let parts = Parts { handle, peer_handle, files, reader, own_address, handshake_info, dialer, neighbours };
+    Ok((actor, peer_queues, parts))
+}
+
+/// What the tasks around the actor share.
+struct Parts {
+    handle: NodeHandle,
+    peer_handle: PeerHandle,
+    files: SnapshotFiles,
+    reader: LogReader<HostOs>,
+    own_address: OwnAddress,
+    handshake_info: LocalHandshakeInfo,
+    dialer: Dialer,
+    neighbours: Neighbours,
+}
+
+impl Parts {
+    fn start_uploads(&self, config: &ServerConfig, tasks: &mut JoinSet<()>) -> Result<Uploads, StartError> {
+        Uploads::start(config, self.neighbours.clone(), self.handle.clone(), self.reader.clone(), tasks)
+    }
+
+    fn client_service(&self, process: &Process, uploads: &Uploads) -> Service {
+        let environment = ServerEnvironment {
+            exposure: exposure(&process.config, &process.lifecycle.tls),
+            startup_warnings: startup_warnings(&process.config),
+            neighbours: self.neighbours.clone(),
+            backup: uploads.status.clone(),
+        };
+        Service::new(ServiceConfig {
+            handle: self.handle.clone(),
+            files: self.files.clone(),
+            audit_log: process.audit.clone(),
+            environment: Box::new(environment),
+            version: env!("CARGO_PKG_VERSION"),
+            timing: Timing::default(),
+        })
+    }
+
+    fn peer_service(&self, process: &Process, meta: &Meta, stopping: watch::Receiver<bool>) -> RaftService {
+        let raft = RaftService::new(
+            self.peer_handle.clone(),
+            self.handle.clone(),
+            self.handshake_info.clone(),
+            self.files.clone(),
+            stopping,
+        );
+        with_registry(raft, &process.config, meta, &self.dialer, &process.lifecycle.tls)
+    }
+
+    fn links(&self, config: &ServerConfig, peer_queues: PeerQueues) -> Supervisor {
+        Supervisor {
+            peer_queues,
+            actor: self.peer_handle.clone(),
+            dialer: self.dialer.clone(),
+            files: self.files.clone(),
+            reader: self.reader.clone(),
+            handshake_info: self.handshake_info.clone(),
+            silence: election_timeout(config),
+            metrics: Arc::clone(self.handle.metrics()),
+            tasks: JoinSet::new(),
+        }
+    }
+
+    /// Starts the node's background jobs. Returns the writer of what they change in `meta.json`.
+    fn start_maintenance(
+        &self,
+        config: &ServerConfig,
+        service: &Service,
+        tasks: &mut JoinSet<()>,
+    ) -> MetaWriter {
+        let (rewrite_meta, rewrites) = mpsc::channel(1);
+        tasks.spawn(service.clone().scrub(self.reader.clone(), rewrite_meta).boxed());
+        tasks.spawn(service.clone().monitor().boxed());
+        tasks.spawn(self.neighbours.clone().copy_samples(self.handle.clone()).boxed());
+        if config.is_etcd {
+            tasks.spawn(etcd_log::announce_ready(self.handle.clone()).boxed());
+        }
+        if config.disable_auth {
+            tasks.spawn(disable_auth::disable(service.clone()).map(drop).boxed());
+        }
+
+        let mut moving = JoinSet::new();
+        moving.spawn(self.own_address.clone().announce(self.handle.clone(), self.dialer.clone()));
+        MetaWriter {
+            moving,
+            reached_at: self.handshake_info.reached_at(),
+            rewrites,
+            feature_level: self.peer_handle.feature_level().subscribe(),
+            known_peers: self.peer_handle.watch_members(),
+            is_etcd: config.is_etcd,
+        }
+    }
+}
+
+const fn election_timeout(config: &ServerConfig) -> Duration {
+    Duration::from_millis(config.timings.election_timeout_ms)
+}
+
+fn open_metrics(config: &ServerConfig) -> Result<Arc<Metrics>, StartError> {
+    let traces = config.otlp_endpoint.as_ref().map(|collector| {
+        // The exporter's connection runs on the runtime in which the exporter is built.
+        let exporter = SpanExporter::builder().with_tonic().with_endpoint(collector.to_string()).build();
+        exporter
+            .map(|exporter| Traces::new(exporter, &config.name))
+            .map_err(|error| StartError::Collector { url: collector.to_string(), why: error.to_string() })
+    });
+    let metrics =
+        Metrics::new(config.slow_request, lograft_api::metric_labels()).with_traces(traces.transpose()?);
+    Ok(Arc::new(if config.is_etcd { metrics.with_etcd(config.limits.quota_bytes) } else { metrics }))
+}
+
+/// Logs and returns warnings about unsafe settings that cannot change while this process runs.
+fn startup_warnings(config: &ServerConfig) -> Vec<String> {
+    let disables_auth = config.disable_auth.then(|| {
+        "started with --disable-auth: every start with this flag disables authentication in the whole cluster; enable \
+         authentication, then restart this node without the flag"
+            .to_owned()
+    });
+    let warnings: Vec<_> = disables_auth.into_iter().chain(in_memory_warning(&config.data_dir)).collect();
+    for warning in &warnings {
+        warn!("{warning}");
+    }
+    warnings
+}
+
+/// Collects the ports' URLs and TLS settings, and logs security warnings about them.
+fn exposure(config: &ServerConfig, tls: &PortsTls) -> Exposure {
+    let exposure = Exposure::default()
+        .with(Audience::Clients.as_str(), &config.urls_with_keys(), tls.clients.clone())
+        .with(Audience::Peers.as_str(), &config.listen_peer_urls, tls.peers.clone());
+    for warning in exposure.warnings() {
+        warn!("{warning}");
+    }
+    exposure
+}
+
+/// Configures the peer service to ask the other members whether an unknown sender belongs to the cluster.
+fn with_registry(
+    raft: RaftService,
+    config: &ServerConfig,
+    meta: &Meta,
+    dialer: &Dialer,
+    tls: &PortsTls,
+) -> RaftService {
+    let listed = config.others().into_iter().map(|(name, url)| {
+        let member_at = meta.members.iter().any(|member| member.name == name).then_some(meta.added_index);
+        Listed { name, peer_urls: vec![url], member_at }
+    });
+    let raft = raft.with_registry(dialer.clone(), listed.collect());
+    let raft = raft.with_election_timeout(election_timeout(config));
+    match probation_left(meta) {
+        Some(lasts) => raft.on_probation(Dialer::new(tls.peers.clone(), None), lasts),
+        None => raft,
+    }
+}
+
+fn member_peer_router(
+    service: &Service,
+    raft: RaftService,
+    reader: LogReader<HostOs>,
+    files: SnapshotFiles,
+) -> Routes {
+    let repair = RepairService::server(Source::Node(Arc::new(raft.clone()), reader), files);
+    let raft = Gate::new(raft.with_status_source(Arc::new(service.clone())));
+    peer_router(service.handle().clone(), raft, Some(repair))
+}
+
+/// Serves the client, peer and metrics ports of a running member.
+fn serve_ports(
+    ports: &mut Ports,
+    config: &ServerConfig,
+    meta: &Meta,
+    service: &Service,
+    neighbours: &Neighbours,
+    peers: Routes,
+    audit: Option<Arc<AuditLog>>,
+) {
+    let api = || {
+        Routes::Api(FrontEnd::new(service.clone(), Arc::new(neighbours.clone()), config.etcd_version.clone()))
+    };
+    let observers = ports.port(Audience::Observers, api(), GRACE);
+    let clients = ports
+        .port(Audience::Clients, api(), GRACE)
+        .with_metrics(service.handle().metrics())
+        .with_audit_log(audit)
+        .with_replaced_cluster(meta.replaces)
+        .with_cluster(meta.cluster_id);
+    let peers = match peers {
+        Routes::Router(router) if config.is_etcd => {
+            Routes::Router(peer_port::add_routes(router, service.clone(), &config.etcd_version))
+        }
+        routes @ (Routes::Router(_) | Routes::Api(_) | Routes::Starting(_)) => routes,
+    };
+    let mut peers = ports.port(Audience::Peers, peers, GRACE);
+    // Milvus's start script runs etcdctl with the peer URLs. That must not bypass the TLS of either port, nor
+    // expose a store that only local clients can reach.
+    let is_plaintext = config.client_tls.is_none() && config.peer_tls.is_none();
+    let is_local = |urls: &[HttpUrl]| urls.iter().all(HttpUrl::is_loopback);
+    let would_expose = is_local(&config.listen_client_urls) && !is_local(&config.listen_peer_urls);
+    if config.is_etcd && is_plaintext && !would_expose {
+        peers = peers.with_etcd_api(&clients);
+    }
+    for port in [observers, clients, peers] {
+        ports.serve(port);
+    }
+}
+
+/// Starts the log thread. Also returns a channel of its reports, whose initial value describes the recovered log.
+fn spawn_log(log: Log<HostOs>, metrics: Arc<Metrics>) -> (LogThread, watch::Receiver<LogReport>) {
+    let (reports, log_reports) = watch::channel(LogReport::from_log(&log));
+    let log = LogThread::spawn(log, move |report| {
+        let (append, flush) = report.took;
+        if !flush.is_zero() {
+            metrics.observe_stage(Stage::Append, append);
+            metrics.observe_stage(Stage::Flush, flush);
+        }
+        reports.send_replace(report);
+    });
+    (log, log_reports)
+}
+
+fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
+    let ticks =
+        |ms: u64| u32::try_from(ms.div_ceil(TICK_MS)).expect("a validated timeout should fit in u32 ticks");
+    let limits = config.limits;
+    let Timings { heartbeat_interval_ms, election_timeout_ms } = config.timings;
+    NodeConfig {
+        identity: meta.identity(),
+        incarnation: meta.incarnation,
+        added_index: meta.added_index,
+        name: meta.name.clone(),
+        client_urls: config.published_client_urls(),
+        is_restored: matches!(meta.state.first(), FirstState::Backup(_)),
+        listed_peers: address::listed_peers(config, meta),
+        peers_are_authenticated: config.listen_peer_urls.iter().all(HttpUrl::is_tls)
+            && config.peer_tls.as_ref().is_some_and(lograft_config::PortTls::requires_certificate),
+        has_peer_tls: config.peer_tls.is_some(),
+        feature_level: config.feature_level,
+        auto_finalize_ms: config.auto_finalize_ms,
+        limits,
+        raft: raft::Config {
+            election_timeout_ticks: ticks(election_timeout_ms),
+            heartbeat_ticks: ticks(heartbeat_interval_ms),
+            max_append_bytes: limits.max_append_bytes,
+            max_append_entries: limits.max_append_entries,
+            max_inflight_messages: limits.max_inflight_messages,
+            max_inflight_bytes: limits.max_inflight_bytes,
+            ..raft::Config::new(meta.node_id)
+        },
+        tick_ms: TICK_MS,
+        seed: rand::random(),
+    }
+}
+
+/// Builds the information that this node sends in peer handshakes.
+fn handshake_info(node: &NodeConfig, own_address: &OwnAddress) -> HandshakeInfo {
+    HandshakeInfo {
+        name: node.name.clone(),
+        client_urls: node.client_urls.clone(),
+        peer_urls: own_address.peer_urls.clone(),
+        feature_level: node.feature_level,
+        auto_finalize_ms: node.auto_finalize_ms,
+        incarnation: node.incarnation,
+        added_index: node.added_index,
+        run_id: own_address.run_id,
+        has_peer_tls: node.has_peer_tls,
+    }
+}

@@ -1,0 +1,70 @@
+//! The phases of a start that end with the locked data directory of a member.
+
+use lograft_actor::tasks::blocking;
+use lograft_config::ServerConfig;
+use lograft_storage::Directory;
+
+use super::joining::become_member;
+use super::lifecycle::{Lifecycle, Phase};
+use super::{KeptLock, StartError, first_state, takeover};
+use crate::data_dir::admission::abandon;
+use crate::data_dir::open::{check_backup, in_background};
+use crate::data_dir::open_directory;
+use crate::data_dir::recover::force_new_cluster;
+use crate::data_dir::takeover::block_etcd;
+use crate::port::Audience;
+
+/// Locks the data directory. If it is new or restored, bootstraps or joins the cluster.
+pub(super) async fn members_directory(
+    config: &mut ServerConfig,
+    lifecycle: &mut Lifecycle,
+    lock: &KeptLock,
+) -> Result<Directory, StartError> {
+    // A restart after corruption locks the directory anew.
+    lock.set(None);
+    if config.force_new_cluster && Directory::is_initialized(&config.data_dir) {
+        drop_other_members(config, lifecycle).await?;
+    }
+    if config.is_etcd {
+        takeover::take_over(config, lifecycle).await?;
+    }
+    let directory = open_directory(config)?;
+    lock.set(Some(directory.share_lock()));
+    // Probes need the files while the node waits for other members. Until a takeover has ended, the files are etcd's.
+    lifecycle.tls.save_generated();
+    lifecycle.bind(config).await?;
+    let ports = lifecycle.ports();
+    config.advertise_bound_ports(&ports.addresses(Audience::Clients), &ports.addresses(Audience::Peers));
+    lifecycle.enter(Phase::Opening, "checking the data directory");
+    let (mut directory, checked) = in_background(directory, |directory| check_backup(directory)).await;
+    checked?;
+
+    if directory.meta().map(Phase::next_for) == Some(Phase::Agreeing) {
+        first_state::settle(config, lifecycle, &mut directory).await?;
+    }
+    // A late member asks twice: with its restored state, and without.
+    while directory.meta().map(Phase::next_for) == Some(Phase::Joining) {
+        if let Err(error) = become_member(config, &mut directory, lifecycle).await {
+            if matches!(&error, StartError::NotAwaited(refused) if !refused.may_be_known) {
+                abandon(config, directory);
+            }
+            return Err(error);
+        }
+    }
+    if config.is_etcd {
+        block_etcd(&directory);
+    }
+    Ok(directory)
+}
+
+async fn drop_other_members(config: &ServerConfig, lifecycle: &mut Lifecycle) -> Result<(), StartError> {
+    let directory = Directory::open_for_inspection(&config.data_dir)?;
+    lifecycle.bind(config).await?;
+    lifecycle.enter(Phase::Opening, "replaying the log for --force-new-cluster");
+    drop(directory);
+
+    let dir = config.data_dir.clone();
+    let progress = lifecycle.progress("writing the new cluster's snapshot");
+    let recovered = blocking(move || force_new_cluster(&dir, progress)).await;
+    recovered.map_err(|error| StartError::Recovery(Box::new(error)))
+}
