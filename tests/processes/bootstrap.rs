@@ -123,7 +123,7 @@ async fn a_disk_from_an_earlier_bootstrap_of_the_cluster_stops_no_node() {
     wipe(first);
     fs::rename(&old, &first.data_dir).expect("the original path is free");
     first.start();
-    first.eventually_logs("belongs to another incarnation of the cluster").await;
+    first.eventually_logs("two clusters that were bootstrapped with the same settings").await;
     for node in &mut *others {
         node.eventually_sets("beside it", "yes").await;
         assert_eq!(node.try_wait(), None, "{}", node.log_tail());

@@ -24,6 +24,7 @@ mod frozen;
 mod hand_over;
 mod health;
 mod history;
+mod identity;
 mod import_export;
 mod incidents;
 mod kill;

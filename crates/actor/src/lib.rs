@@ -71,7 +71,7 @@ use lograft_os::clock::unix_time_ms;
 use lograft_raft::ReplyTo;
 use lograft_storage::incidents::Incidents;
 use lograft_storage::{HostOs, LogReader, LogReport, LogThread, RecoveredLog};
-use lograft_types::{Identity, LogIndex, NodeId};
+use lograft_types::{Identity, LogIndex, Membership, NodeId};
 use memory::MemoryGauge;
 use peer_queues::PeerQueues;
 use peers::{PEER_LANE, PeerStream, PendingCall};
@@ -180,6 +180,7 @@ pub struct Actor {
     election_timeout: Duration,
     incidents: watch::Sender<Incidents>,
     feature_level: watch::Sender<u32>,
+    committed_members: watch::Sender<Membership>,
 }
 
 /// The input for one turn, that is, one iteration of the actor's event loop.
@@ -217,6 +218,7 @@ impl Actor {
         let report = reports.borrow().clone();
         let node = Node::new(config, start_state, recovered, &report);
         peer_handle.feature_level().send_replace(node.committed_members().feature_level);
+        peer_handle.committed_members().send_replace(node.committed_members().clone());
         let feed = Arc::new(ChangeFeed::new(node.current_header(), limits.max_watches));
         feed.set_leader(LeaderState::Electing);
         // Publish the auth state before any request can be served.
@@ -227,6 +229,7 @@ impl Actor {
             identity,
             incidents: watch::Sender::new(node.incidents().clone()),
             feature_level: peer_handle.feature_level().clone(),
+            committed_members: peer_handle.committed_members().clone(),
             node,
             tick,
             log: LogOutbox::new(log),
@@ -653,6 +656,7 @@ impl Actor {
         }
         if let Some(level) = effects.feature_level {
             self.feature_level.send_replace(level);
+            self.committed_members.send_replace(self.node.committed_members().clone());
         }
         if effects.has_new_incidents {
             self.incidents.send_replace(self.node.incidents().clone());

@@ -16,7 +16,7 @@ use lograft_node::{
     PeerRequest, PeerResult, Refusal,
 };
 use lograft_raft::ReplyTo;
-use lograft_types::{Identity, LogIndex, Member, NodeId};
+use lograft_types::{Identity, LogIndex, Member, Membership, NodeId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use super::Activity;
@@ -98,6 +98,7 @@ pub struct PeerHandle {
     /// Whether this node is the leader.
     leads: watch::Sender<bool>,
     feature_level: watch::Sender<u32>,
+    committed_members: watch::Sender<Membership>,
     has_clients: Arc<AtomicBool>,
 }
 
@@ -132,6 +133,7 @@ impl PeerHandle {
             known: KnownPeers::new(None),
             leads: watch::Sender::default(),
             feature_level: watch::Sender::default(),
+            committed_members: watch::Sender::new(Membership::first(&[])),
             has_clients: Arc::default(),
         };
         (handle, peers)
@@ -156,6 +158,11 @@ impl PeerHandle {
     /// Returns the channel on which the actor publishes the feature level of the committed configuration.
     pub const fn feature_level(&self) -> &watch::Sender<u32> {
         &self.feature_level
+    }
+
+    /// Returns the channel on which the actor publishes the committed configuration.
+    pub const fn committed_members(&self) -> &watch::Sender<Membership> {
+        &self.committed_members
     }
 
     /// Returns the channel on which the actor publishes whether this node is the leader.

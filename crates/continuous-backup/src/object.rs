@@ -220,7 +220,7 @@ pub struct Series {
     /// The cluster's id.
     pub cluster: ClusterId,
     /// See [`Membership::lineage`](lograft_types::Membership::lineage).
-    pub(crate) lineage: u64,
+    pub lineage: u64,
 }
 
 impl fmt::Display for Series {

@@ -9,12 +9,28 @@
 //! - A node that is missing from a committed non-joint configuration was removed, unless a later entry added the node.
 //!   To tell these cases apart, each node's handshake includes the index of the entry that added the node.
 
-use lograft_types::{LogIndex, Membership, NodeId, mark};
+use lograft_types::{ClusterIdentity, LogIndex, Membership, NodeId, Relation, mark};
 
 use crate::cluster_view::ClusterView;
 use crate::peer::{Envelope, PeerRequest, Refusal};
 use crate::peers::HandshakeInfo;
 use crate::stale_directory::DiskWatermark;
+
+/// Checks that a peer belongs to this node's cluster.
+///
+/// # Errors
+/// Fails with the refusal that explains the [`Relation`] of the two clusters.
+pub fn check_cluster(own: &ClusterIdentity, peer: &ClusterIdentity) -> Result<(), Refusal> {
+    let ours = own.instance.id;
+    let theirs = peer.instance.id;
+    match own.relation(peer) {
+        Relation::Same => Ok(()),
+        Relation::Predecessor(branch) => Err(Refusal::Predecessor { ours, theirs, branch }),
+        Relation::Successor => Err(Refusal::Successor { ours, theirs }),
+        Relation::Stranger if ours == theirs => Err(Refusal::OtherBootstrap),
+        Relation::Stranger => Err(Refusal::OtherCluster { ours, theirs }),
+    }
+}
 
 /// Checks that a message is addressed to this node, that its sender was not removed, and that the sender runs with the
 /// data directory whose ID the configuration records for it.

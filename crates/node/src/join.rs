@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, Membership};
+use lograft_types::{Ancestor, ClusterId, Identity, InitialMember, LogIndex, Member, Membership};
 
 /// The join request of a node with a new data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +65,8 @@ pub struct JoinedMember {
     pub members: Vec<Member>,
     /// The data directory id (incarnation) and feature level of each member.
     pub initial_members: Vec<InitialMember>,
+    /// The clusters that the cluster descends from.
+    pub ancestors: Vec<Ancestor>,
 }
 
 /// Decides on a join request, given the cluster's `members`.

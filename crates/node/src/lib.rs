@@ -93,6 +93,7 @@ pub use event::{
     Effects, Event, Forward, ForwardFailure, ForwardId, ForwardRequest, ForwardResponse, ForwardToken,
 };
 pub use halt::HaltReason;
+pub use identity::check_cluster;
 pub use join::{InitialMemberInfo, JoinResult, JoinVerdict, JoinedMember, Joiner, check_join};
 pub use limits::Limits;
 pub use lograft_raft::RoleName;

@@ -7,8 +7,8 @@ use lograft_raft as raft;
 use lograft_raft::{AppendResult, ReplyTo};
 use lograft_types::level::{program_name, release};
 use lograft_types::{
-    ClusterId, Entry, EntryId, EntryKind, EntryMeta, Identity, LogIndex, MAX_COUNTER, MAX_MEMBERSHIP_BYTES,
-    Membership, NodeId, Term,
+    BranchPoint, ClusterId, Entry, EntryId, EntryKind, EntryMeta, Identity, LogIndex, MAX_COUNTER,
+    MAX_MEMBERSHIP_BYTES, Membership, NodeId, Term,
 };
 
 use crate::limits::LARGEST_ENTRY_BYTES;
@@ -126,6 +126,27 @@ pub enum Refusal {
         /// This node's cluster.
         ours: ClusterId,
         /// The cluster named in the message.
+        theirs: ClusterId,
+    },
+    /// This node's cluster began with the data of the sender's.
+    #[error("refused: cluster {ours} was restored or recovered from the sender's cluster {theirs}")]
+    Predecessor {
+        /// This node's cluster.
+        ours: ClusterId,
+        /// The sender's cluster.
+        theirs: ClusterId,
+        /// The state with which this node's cluster began, if that is known.
+        branch: Option<BranchPoint>,
+    },
+    /// The sender's cluster began with the data of this node's.
+    #[error(
+        "refused: the sender's cluster {theirs} was restored or recovered from cluster {ours}, which still runs at this \
+         address. A rehearsal needs peer URLs of its own"
+    )]
+    Successor {
+        /// This node's cluster.
+        ours: ClusterId,
+        /// The sender's cluster.
         theirs: ClusterId,
     },
     /// The message is addressed to another node.

@@ -23,7 +23,9 @@ use lograft_kv::Store;
 use lograft_storage::incidents::IndexedHash;
 use lograft_storage::snapshot::{self, SnapshotError, SnapshotFile};
 use lograft_storage::{Evidence, Log, LogError, LogOptions, Os, Salvage};
-use lograft_types::{Entry, EntryId, EntryKind, Identity, LogIndex, Member, Membership, NodeId};
+use lograft_types::{
+    ClusterIdentity, Entry, EntryId, EntryKind, Identity, LogIndex, Member, Membership, NodeId,
+};
 use tracing::warn;
 
 use crate::budget::{OutOfMemory, grown_state};
@@ -254,6 +256,19 @@ impl<O: Os> Repair<O> {
         match &self.snapshot {
             Some(file) => Some(file.header().configuration.clone()),
             None => self.initial.clone(),
+        }
+    }
+
+    /// The last intact configuration that is known to be committed; `None` if a node that has joined has none.
+    pub fn committed_membership(&self) -> Option<Membership> {
+        self.membership_before(self.committed().index.next())
+    }
+
+    /// Adds what the log records to the identity from the node's metadata.
+    pub fn identify(&self, cluster: ClusterIdentity) -> ClusterIdentity {
+        match self.committed_membership() {
+            Some(committed) => cluster.with_configuration(&committed),
+            None => cluster,
         }
     }
 

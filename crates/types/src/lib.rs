@@ -13,6 +13,7 @@ compile_error!(
     "Lograft does not build on Windows: use WSL (https://learn.microsoft.com/windows/wsl/install)."
 );
 
+mod cluster_identity;
 pub mod file;
 pub mod level;
 pub mod lock_key;
@@ -29,6 +30,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use cluster_identity::{Ancestor, BranchPoint, ClusterIdentity, Instance, Relation};
 pub use membership::{
     ConfiguredMember, InitialMember, MAX_MEMBERS, MAX_MEMBERSHIP_BYTES, MAX_NAME_BYTES, MAX_URL_BYTES,
     MemberChange, Membership, MembershipError, UNNAMED_PREFIX,
@@ -48,19 +50,20 @@ pub const MAX_LEASE_NAME_BYTES: usize = 128;
 /// The id of a node. Never 0 in a running node, and never reused for another data directory.
 ///
 /// Displayed in decimal, as protobuf tools and `meta.json` show it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeId(u64);
 
 /// The id of a cluster. Nodes with different cluster ids reject each other's messages.
 ///
 /// Displayed in decimal, as protobuf tools and `meta.json` show it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ClusterId(u64);
 
 /// A term of Raft (§5.1): each has at most one leader. 0 is the term before the first election.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct Term(u64);
 
 /// A position in the log. The first entry has index 1; 0 is the position before it.
@@ -202,7 +205,7 @@ impl Revision {
 /// (Log Matching, Raft §5.3).
 ///
 /// Ordered as Raft compares logs: by term, then by index (§5.4.1).
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct EntryId {
     /// The term in which the entry was created.
     pub term: Term,

@@ -169,6 +169,7 @@ fn member_meta(
             added_index,
             members,
             initial_members,
+            ancestors,
         }) => {
             // An initial member also joins if the others have bootstrapped first. Then even a default token is known
             // to be the cluster's.
@@ -184,7 +185,7 @@ fn member_meta(
                 // Record the peer URL as advertised: the operator gave it to the cluster when adding this member.
                 peer_url: Some(config.peer_url.to_string()),
                 cluster_token: token.map(str::to_owned),
-                ..new
+                ..new.with_ancestors(ancestors)
             }
         }
     })
@@ -233,7 +234,13 @@ mod tests {
     /// The cluster token that a node records when it joins the cluster `identity`.
     fn recorded_token(config: &ServerConfig, identity: Identity) -> Option<String> {
         let (added_index, members, initial_members) = (LogIndex::ZERO, Vec::new(), Vec::new());
-        let joined = JoinResult::Joined(JoinedMember { identity, added_index, members, initial_members });
+        let joined = JoinResult::Joined(JoinedMember {
+            identity,
+            added_index,
+            members,
+            initial_members,
+            ancestors: Vec::new(),
+        });
         member_meta(config, new_meta(&config.name), joined, Path::new("n1.lograft")).unwrap().cluster_token
     }
 

@@ -4,6 +4,8 @@
 //! still have been acknowledged. It is written as a [restore](super::restore) writes a backup, so the cluster id is new,
 //! old members are refused, and the first start raises the revision above all that the old cluster has used.
 
+mod inventory;
+
 use std::cmp::max_by_key;
 use std::collections::BTreeSet;
 use std::io;
@@ -15,15 +17,17 @@ use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_kv::Store;
 use lograft_node::{Repair, RepairError};
 use lograft_os::Os as _;
-use lograft_os::clock::date;
 use lograft_service::Encoded;
 use lograft_storage::incidents::{IncidentKind, Incidents};
 use lograft_storage::{
     Ambiguity, Directory, DirectoryError, DirectoryState, FirstState, HostOs, LOCK_FILE, LogError, Meta,
     Salvage, snapshot,
 };
-use lograft_types::{ClusterId, EntryId, InitialMember, LogIndex, Member, Membership, level};
+use lograft_types::{
+    ClusterId, ClusterIdentity, EntryId, InitialMember, LogIndex, Member, Membership, level,
+};
 
+use self::inventory::Input as _;
 use super::restore::{Backup, RestoreError, write_directory};
 use super::{name_entries, new_meta};
 use crate::fingerprint::{Contents, Verdict, state_id};
@@ -51,9 +55,9 @@ pub enum RecoverError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The directories have different cluster ids.
-    #[error("{0} and {1} belong to different clusters")]
-    OtherCluster(PathBuf, PathBuf),
+    /// The directories belong to different clusters. Holds a line for each.
+    #[error("the directories belong to different clusters. Pass only those of the one to keep:\n{0}")]
+    OtherCluster(String),
     /// The most advanced state differs from another one, and no majority of the directories confirms it.
     #[error(
         "{0} and {1} have different data for the same writes, and no majority of the directories confirms the first: \
@@ -197,6 +201,10 @@ fn compare_states(survivors: &mut [Survivor]) -> Result<(), RepairError> {
 #[derive(Debug)]
 pub struct Recovery {
     directory: Directory,
+    /// The old cluster.
+    cluster: ClusterIdentity,
+    /// A configuration of the old cluster, by which a backup identifies it.
+    configuration: Membership,
     /// The metadata of the new cluster's only member.
     pub meta: Meta,
     /// The recovered state.
@@ -229,6 +237,7 @@ impl Recovery {
         if let Some(mut all) =
             dirs.iter().map(|dir| Self::after_takeover(dir)).collect::<Result<Option<Vec<_>>, _>>()?
         {
+            inventory::require_one_cluster(&all.iter().collect::<Vec<_>>())?;
             let first = all.swap_remove(0);
             if let Some(other) = all.iter().find(|other| other.store.state_hash() != first.store.state_hash())
             {
@@ -237,15 +246,13 @@ impl Recovery {
             return Ok(first);
         }
         let mut others = dirs.iter().rev().map(|dir| Survivor::open(dir)).collect::<Result<Vec<_>, _>>()?;
+        inventory::require_one_cluster(&others.iter().rev().collect::<Vec<_>>())?;
         compare_states(&mut others)?;
         others.sort_by_key(|survivor| {
             (survivor.repair.last().term, survivor.repair.last().index, survivor.is_trusted())
         });
         let mut chosen = others.pop().expect("at least one directory should be given");
         let dir = chosen.directory.path().to_owned();
-        if let Some(other) = others.iter().find(|other| other.meta.cluster_id != chosen.meta.cluster_id) {
-            return Err(RecoverError::OtherCluster(dir, other.directory.path().to_owned()));
-        }
         if let Some(other) = chosen.contradicted_by {
             return Err(RecoverError::Disagreement(dir, other));
         }
@@ -275,6 +282,11 @@ impl Recovery {
             ambiguities: ambiguities.collect(),
             absent: absent.map(|member| member.name.clone()).collect(),
             meta: only_member(&chosen.meta, &members, state_id(last, store.state_hash())),
+            cluster: chosen.repair.identify(chosen.meta.cluster()),
+            configuration: chosen
+                .repair
+                .committed_membership()
+                .unwrap_or_else(|| Membership::first(&members)),
             directory: chosen.directory,
             store,
             last,
@@ -300,6 +312,8 @@ impl Recovery {
         Ok(Some(Self {
             absent: others.map(|member| member.name.clone()).collect(),
             meta: only_member(old, &old.members, state_id(last, state.store.state_hash())),
+            cluster: old.cluster(),
+            configuration: state.membership,
             store: state.store,
             last,
             unconfirmed: last.index.next()..=last.index,
@@ -319,11 +333,11 @@ impl Recovery {
             return Ok(lograft_etcd_files::snapshot::encode(&self.store));
         }
         let header = snapshot::SnapshotHeader {
-            cluster: self.meta.replaces.unwrap_or(self.meta.cluster_id),
+            cluster: self.cluster.instance.id,
             last: self.last,
             revision: self.store.revision(),
             state_hash: self.store.state_hash(),
-            configuration: Membership::first(&self.meta.members),
+            configuration: self.configuration.clone(),
             keys: self.store.len() as u64,
         };
         Encoded::snapshot(&header, &self.store)
@@ -331,20 +345,9 @@ impl Recovery {
 
     /// Describes what the new cluster would hold, and what it might lack.
     pub fn describe(&self) -> String {
-        let Self { meta, store, last, unconfirmed, lost, ambiguities, absent, has_diverged, .. } = self;
-        let dir = self.source().display();
+        let Self { store, unconfirmed, lost, ambiguities, absent, has_diverged, .. } = self;
         let revision = store.revision();
-        let time = if store.time_ms() == 0 {
-            String::new()
-        } else {
-            format!(", written {}", date(store.time_ms() / 1000))
-        };
-        let mut lines = vec![format!(
-            "{dir}: member {}, index {}, keys {}, last revision {revision}{time}",
-            meta.name,
-            last.index,
-            store.len()
-        )];
+        let mut lines = vec![self.summary()];
         if !lost.is_empty() {
             let entries = name_entries(std::slice::from_ref(lost));
             lines.push(format!("The writes after revision {revision} are lost: {entries} cannot be applied, because the first is corrupt."));
@@ -396,8 +399,10 @@ impl Recovery {
         if target.is_none() {
             HostOs.remove_tree(&staging).map_err(failed)?;
         }
-        let (backup, new) =
-            (Backup::from_store(&self.store, self.last, self.meta.replaces), target.unwrap_or(&staging));
+        let (backup, new) = (
+            Backup::from_store(&self.store, self.last, Some(self.cluster.clone())),
+            target.unwrap_or(&staging),
+        );
         write_directory(new, backup, self.meta.clone(), progress)?;
         copy_owner(dir, new);
         if target.is_some() {
@@ -447,7 +452,6 @@ fn only_member(old: &Meta, members: &[Member], state: snapshot::SnapshotId) -> M
             incarnation: new.incarnation,
             feature_level: level::CURRENT,
         }],
-        replaces: Some(old.cluster_id),
         cluster_token: old.cluster_token.clone(),
         ..new
     }

@@ -30,7 +30,9 @@ use lograft_storage::snapshot::{
     self, BackupStamp, Lines, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId,
 };
 use lograft_storage::{Directory, DirectoryError, DirectoryState, FirstState, HostOs, Meta};
-use lograft_types::{ClusterId, EntryId, LogIndex, Membership, MembershipError, Revision};
+use lograft_types::{
+    BranchPoint, ClusterIdentity, EntryId, Instance, LogIndex, Membership, MembershipError, Revision,
+};
 
 use super::new_meta;
 use crate::data_dir::receiver::parent_of;
@@ -159,7 +161,8 @@ pub fn restore_replayed(
         index: LogIndex::new(number),
         crc32c: crc32c::crc32c(format!("{} {kind}", state.series).as_bytes()),
     };
-    let backup = Backup::from_store(&state.store, state.last, Some(state.series.cluster));
+    let source = Instance { lineage: state.series.lineage, ..Instance::new(state.series.cluster) };
+    let backup = Backup::from_store(&state.store, state.last, Some(source.into()));
     let first = FirstState::Backup(backup.id);
     let mut meta = restored_meta(config, request)?;
     meta.state = if config.others().is_empty() {
@@ -201,7 +204,8 @@ pub(super) fn write_directory(
         progress(writer.written_bytes(), backup.size_bytes);
         Ok(())
     })?;
-    let meta = Meta { replaces: backup.cluster, ..meta };
+    let ancestors = backup.cluster.map(|source| source.branch_at(BranchPoint { last, revision }));
+    let meta = meta.with_ancestors(ancestors.unwrap_or_default());
     let feature_level = lograft_node::snapshot_level(&new)?;
     let meta = meta.requiring(feature_level);
     directory.initialize(meta.clone())?;
@@ -221,7 +225,7 @@ pub(super) struct Backup {
     /// Determines the new cluster's id, together with the settings.
     pub(super) id: SnapshotId,
     /// The Lograft cluster that the state comes from.
-    cluster: Option<ClusterId>,
+    cluster: Option<ClusterIdentity>,
     last: EntryId,
     revision: Revision,
     state_hash: u128,
@@ -244,7 +248,10 @@ impl Backup {
         let SnapshotHeader { cluster, last, revision, state_hash, keys, .. } = *file.header();
         Ok(Self {
             id: file.id(),
-            cluster: Some(cluster),
+            cluster: Some(
+                ClusterIdentity::from(Instance::new(cluster))
+                    .with_configuration(&file.header().configuration),
+            ),
             last,
             revision,
             state_hash,
@@ -256,7 +263,7 @@ impl Backup {
         })
     }
 
-    pub(super) fn from_store(store: &Store, last: EntryId, cluster: Option<ClusterId>) -> Self {
+    pub(super) fn from_store(store: &Store, last: EntryId, cluster: Option<ClusterIdentity>) -> Self {
         let state_hash = store.state_hash();
         Self {
             id: state_id(last, state_hash),

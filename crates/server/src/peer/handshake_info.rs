@@ -4,22 +4,21 @@
 //! because its outbound connections work, but followers cannot connect to it. Handshakes therefore also advertise the
 //! URL at which a peer last reached this node, which is known to work.
 
+use lograft_actor::PeerHandle;
 use lograft_node::HandshakeInfo;
 use lograft_storage::Meta;
-use lograft_types::MAX_URL_BYTES;
+use lograft_types::{ClusterIdentity, MAX_URL_BYTES};
 use tokio::sync::watch;
 
 use lograft_config::HttpUrl;
-
-use super::majority::Pins;
 
 /// This node's handshake information, shared by all clones.
 #[derive(Clone, Debug)]
 pub struct LocalHandshakeInfo {
     fixed: HandshakeInfo,
     reached_at: watch::Sender<Option<String>>,
-    /// The data directories that this node knew when it became a member.
-    pub(super) first_pins: Pins,
+    /// What this node knew of its cluster when it became a member.
+    pub(super) first_identity: ClusterIdentity,
     /// The checksum of the state that this node was restored with.
     pub(super) restored_crc32c: Option<u32>,
 }
@@ -31,7 +30,7 @@ impl LocalHandshakeInfo {
         Self {
             fixed,
             reached_at: watch::Sender::new(reached_at),
-            first_pins: Pins::default(),
+            first_identity: ClusterIdentity::default(),
             restored_crc32c: None,
         }
     }
@@ -39,7 +38,14 @@ impl LocalHandshakeInfo {
     /// Adds what tells this node's cluster from others with the same id.
     pub(crate) fn with_origin(self, meta: &Meta) -> Self {
         let restored_crc32c = meta.state.first().snapshot().map(|id| id.crc32c);
-        Self { first_pins: Pins::new(&meta.initial_members), restored_crc32c, ..self }
+        Self { first_identity: meta.cluster(), restored_crc32c, ..self }
+    }
+
+    /// Returns what the node knows of its cluster now.
+    pub(super) fn cluster(&self, actor: &PeerHandle) -> ClusterIdentity {
+        let mut cluster = self.first_identity.clone();
+        cluster.instance.id = actor.identity().cluster;
+        cluster.with_configuration(&actor.committed_members().borrow())
     }
 
     /// Returns the fields that are constant for the life of the process.

@@ -34,7 +34,8 @@ use lograft_node::{InitialMemberInfo, JoinResult, JoinedMember};
 use lograft_proto::v1;
 use lograft_proto::v1::join_response::Answer;
 use lograft_types::{
-    ClusterId, ConfiguredMember, Identity, LogIndex, MAX_NAME_BYTES, Member, Membership, NodeId, level,
+    ClusterId, ConfiguredMember, Identity, Instance, LogIndex, MAX_NAME_BYTES, Member, Membership, NodeId,
+    level,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -42,7 +43,7 @@ use tracing::{info, warn};
 
 use crate::peer::Dialer;
 use crate::peer::majority::{Absence, Attendance};
-use crate::peer::wire::PROTOCOL;
+use crate::peer::wire::{PROTOCOL, identity};
 use request::ask;
 
 pub use answer::JoiningNodeService;
@@ -475,6 +476,8 @@ impl JoiningNode {
                         added_index: LogIndex::new(response.added_index),
                         members: members.collect(),
                         initial_members,
+                        ancestors: identity::decode(&response.cluster_identity, Instance::new(cluster))
+                            .ancestors,
                     })
                 }
                 Err(error) => JoinAnswer::Nothing(error.to_string()),

@@ -3,13 +3,11 @@
 //! The others must be [absent](Absence). They stay voters without a pinned data directory, and join when they start.
 //!
 //! An absent member may hold an earlier cluster with the same ids, if a member of both majorities has lost its directory.
-//! Their logs must never mix. That member has another incarnation in each cluster, which tells them apart: see [`Pins`].
+//! Their logs must never mix. That member has another incarnation in each cluster, which tells them apart: see
+//! [`ClusterIdentity`](lograft_types::ClusterIdentity).
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lograft_proto::v1;
-use lograft_types::{InitialMember, LogIndex, NodeId};
 use tokio::time::Instant;
 
 /// How long a majority waits for the other initial members. Members that are started together are rarely further apart.
@@ -53,38 +51,6 @@ impl Absence {
     }
 }
 
-/// The incarnations that a node knows, including its own.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Pins(BTreeMap<NodeId, u64>);
-
-impl Pins {
-    pub(crate) fn new(members: &[InitialMember]) -> Self {
-        Self(members.iter().map(|member| (member.id, member.incarnation)).collect())
-    }
-
-    pub(super) fn from_wire(pins: &[v1::MemberPin]) -> Self {
-        Self(pins.iter().map(|pin| (NodeId::new(pin.node_id), pin.incarnation)).collect())
-    }
-
-    pub(super) fn to_wire(&self) -> Vec<v1::MemberPin> {
-        self.0.iter().map(|(id, &incarnation)| v1::MemberPin { node_id: id.get(), incarnation }).collect()
-    }
-
-    /// Whether the two `nodes`, which have these pins and the `other` ones, come from different bootstraps.
-    ///
-    /// Each node comes with the index that added it. Nodes that have pinned each other never do, and nor does one that
-    /// pinned the other when it was added. They can still disagree about a third member, if that lost its directory during
-    /// the bootstrap.
-    pub(super) fn contradict(&self, other: &Self, nodes: [(NodeId, LogIndex); 2]) -> bool {
-        let is_shared = nodes.map(|(id, _)| self.0.contains_key(&id) && self.0.get(&id) == other.0.get(&id));
-        let is_one_added = nodes.iter().any(|(_, added_index)| *added_index > LogIndex::ZERO);
-        if is_shared == [true; 2] || (is_one_added && is_shared.contains(&true)) {
-            return false;
-        }
-        self.0.iter().any(|(id, own)| other.0.get(id).is_some_and(|other| other != own))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -104,28 +70,6 @@ mod tests {
             absence.record(Attendance { absent: 0, ..attendance });
             absence.record(attendance);
             assert!(!absence.is_confirmed());
-        }
-    }
-
-    #[test]
-    fn nodes_that_have_not_pinned_each_other_must_agree_on_all_others() {
-        // One letter for the directory of each member. The first and the last member meet.
-        let pins = |text: &str| {
-            let all = (1..).map(NodeId::new).zip(text.bytes().map(u64::from));
-            Pins(all.filter(|(_, letter)| *letter != u64::from(b'-')).collect())
-        };
-        let nodes = [1, 3].map(|id| (NodeId::new(id), LogIndex::ZERO));
-        assert!(!pins("aXc").contradict(&pins("abcd"), [nodes[0], (NodeId::new(4), LogIndex::new(9))]));
-        for (first, last, expected) in [
-            ("ab-", "-Xc", true),
-            ("ab-", "-bc", false),
-            ("abc", "aXc", false),
-            ("abc", "-Xc", true),
-            ("abc", "-XY", true),
-            ("ab-", "---", false),
-        ] {
-            assert_eq!(pins(first).contradict(&pins(last), nodes), expected, "{first}, {last}");
-            assert_eq!(pins(last).contradict(&pins(first), nodes), expected, "{last}, {first}");
         }
     }
 }

@@ -14,12 +14,12 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_actor::snapshot_files::{Pace, SnapshotFiles};
 use lograft_actor::tasks::blocking;
 use lograft_node::limits::MIB;
-use lograft_node::{Event, Offer, Refusal};
+use lograft_node::{Event, Offer, Refusal, check_cluster};
 use lograft_proto::v1;
 use lograft_proto::v1::repair_server::{Repair as RepairApi, RepairServer};
 use lograft_storage::snapshot::{SnapshotError, SnapshotId};
 use lograft_storage::{HostOs, LogReader};
-use lograft_types::{LogIndex, MAX_COUNTER};
+use lograft_types::{Instance, LogIndex, MAX_COUNTER};
 use tonic::{Request, Response, Status};
 
 use super::service::{gone, refused};
@@ -64,8 +64,10 @@ impl RepairService {
             return Err(refused(&Refusal::Malformed("the range of entries is invalid".to_owned())));
         }
         let range = LogIndex::new(message.first_index)..=LogIndex::new(message.last_index);
+        let theirs = wire::identity::decode(&message.cluster_identity, Instance::new(envelope.cluster));
         let (offer, unread) = match &self.source {
             Source::Node(raft, _) => {
+                check_cluster(&raft.cluster(), &theirs).map_err(|refusal| refused(&refusal))?;
                 envelope.check(raft.actor.identity()).map_err(|refusal| refused(&refusal))?;
                 if let Err(refusal) = raft.auth(request.extensions()).check_member(envelope.from).await {
                     let added_index = Some(LogIndex::new(message.added_index));
@@ -75,10 +77,11 @@ impl RepairService {
             }
             Source::Agreement(own) => (own.offer(envelope, request.extensions().get())?, range),
             Source::Salvage(fetcher) => {
+                check_cluster(&fetcher.cluster, &theirs).map_err(|refusal| refused(&refusal))?;
                 (fetcher.offer(envelope, request.extensions().get(), range.clone()).await?, range)
             }
         };
-        // A cluster that was bootstrapped twice has the same ids, but other entries.
+        // A caller with release 0.3 sends no identity.
         match offer.membership.member(envelope.from) {
             Some(member) if ![0, envelope.incarnation].contains(&member.incarnation) => {
                 Err(refused(&Refusal::OtherDirectory { name: member.name.clone() }))

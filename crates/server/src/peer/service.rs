@@ -8,9 +8,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use lograft_node::{ClientRequest, Envelope, Event, HandshakeInfo, Refusal, RequestError, ResponseBody};
+use lograft_node::{
+    ClientRequest, Envelope, Event, HandshakeInfo, Refusal, RequestError, ResponseBody, check_cluster,
+};
 use lograft_raft as raft;
-use lograft_types::{ClusterId, LogIndex, MemberChange, Membership, NodeId};
+use lograft_types::{ClusterId, ClusterIdentity, LogIndex, MemberChange, Membership, NodeId};
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
@@ -22,7 +24,6 @@ use tracing::{debug, info, warn};
 use super::auth::{Listed, PeerAuth, Registry, UNNAMED};
 use super::dialer::Dialer;
 use super::handshake_info::LocalHandshakeInfo;
-use super::majority::Pins;
 use super::receiver::Receiver;
 use super::wire;
 use crate::peer::join::{Caller, JoinVerdict, JoiningNode, evaluate_join, join_response};
@@ -133,6 +134,10 @@ impl RaftService {
     /// members at this address. If so, this node stops.
     pub(crate) fn on_probation(self, dialer: Dialer, lasts: Duration) -> Self {
         Self { dialer: Arc::new(Mutex::new(Some(dialer))), probation_ends: Instant::now() + lasts, ..self }
+    }
+
+    pub(super) fn cluster(&self) -> ClusterIdentity {
+        self.handshake_info.cluster(&self.actor)
     }
 
     /// Returns the authenticator for a call with these extensions.
@@ -293,26 +298,18 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::HandshakeResponse>, Status> {
         let mut auth = self.auth(request.extensions());
         let hello = request.into_inner();
-        if hello.cluster_id != self.actor.identity().cluster.get() {
+        let peer = NodeId::new(hello.from);
+        let same_cluster = check_cluster(&self.cluster(), &wire::identity::from_handshake(&hello));
+        // A rehearsal on a copy of this node lists this address too, so only an unrelated cluster can claim it.
+        if matches!(same_cluster, Err(Refusal::OtherCluster { .. })) {
             self.check_displacement(&hello, &auth);
         }
-        let peer = NodeId::new(hello.from);
-        if let Err(refusal) = wire::check_protocol(hello.protocol) {
+        if let Err(refusal) = wire::check_protocol(hello.protocol).and(same_cluster) {
             return Err(self.refuse(peer, &refusal).await);
         }
         self.admit(wire::envelope!(hello)).await?;
         let watermark = wire::watermark_from_wire(hello.watermark);
-        // Such a peer is refused below, with advice that names this node.
         let expects_other = ![0, self.handshake_info.fixed().incarnation].contains(&watermark.incarnation);
-        let nodes = [
-            (peer, LogIndex::new(hello.added_index)),
-            (self.actor.identity().node, self.handshake_info.fixed().added_index),
-        ];
-        if !expects_other
-            && self.handshake_info.first_pins.contradict(&Pins::from_wire(&hello.first_pins), nodes)
-        {
-            return Err(self.refuse(peer, &Refusal::OtherBootstrap).await);
-        }
         if let Err(refusal) = auth.check(peer).await {
             if expects_other {
                 // The peer expects this node to have a different data directory, so the list of removed members in this
@@ -442,6 +439,7 @@ impl Raft for RaftService {
             node_id: member.id.get(),
             added_index: member.added_index.get(),
             membership: encoded(&membership)?,
+            cluster_identity: wire::identity::json(&self.cluster()),
             ..join_response()
         }))
     }
@@ -612,6 +610,8 @@ async fn use_slot(slots: &Semaphore) {
 pub(super) fn refused(refusal: &Refusal) -> Status {
     let status = match refusal {
         Refusal::OtherCluster { .. }
+        | Refusal::Predecessor { .. }
+        | Refusal::Successor { .. }
         | Refusal::OtherRecipient { .. }
         | Refusal::Removed { .. }
         | Refusal::OtherDirectory { .. }

@@ -15,6 +15,7 @@ use tonic::metadata::MetadataValue;
 use lograft_proto::v1;
 
 mod forward;
+pub(super) mod identity;
 pub(super) mod repair;
 
 pub(super) use forward::{
@@ -83,6 +84,7 @@ pub(super) fn handshake_to_wire(
         watermark: Some(watermark_to_wire(watermark)),
         is_search: false,
         first_pins: Vec::new(),
+        cluster_identity: Default::default(),
         url: String::new(),
         has_peer_tls: handshake_info.has_peer_tls,
         protocol: PROTOCOL,

@@ -318,7 +318,7 @@ fn serve_ports(
         .port(Audience::Clients, api(), GRACE)
         .with_metrics(service.handle().metrics())
         .with_audit_log(audit)
-        .with_replaced_cluster(meta.replaces)
+        .with_replaced_cluster(meta.cluster().ancestors.first().map(|latest| latest.instance.id))
         .with_cluster(meta.cluster_id);
     let peers = match peers {
         Routes::Router(router) if config.is_etcd => {

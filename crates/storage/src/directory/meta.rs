@@ -1,6 +1,8 @@
 //! The contents of `meta.json`.
 
-use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId};
+use lograft_types::{
+    Ancestor, ClusterId, ClusterIdentity, Identity, InitialMember, Instance, LogIndex, Member, NodeId,
+};
 use serde::{Deserialize, Serialize};
 
 use super::format::FORMAT_VERSION;
@@ -38,7 +40,10 @@ pub struct Meta {
     /// them. For a joined node: those of the other members, as reported when it joined.
     #[serde(rename = "founders", default, skip_serializing_if = "Vec::is_empty")]
     pub initial_members: Vec<InitialMember>,
-    /// The cluster whose backup this cluster was restored from. Its clients may continue with this cluster.
+    /// The clusters from whose data this one was restored or recovered. Read them through [`Self::cluster`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ancestors: Vec<Ancestor>,
+    /// The id of the latest ancestor, which is all that release 0.3 reads and writes of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<ClusterId>,
     /// The peer URL that the node has advertised to its cluster since the first start, if any.
@@ -72,6 +77,7 @@ impl Meta {
             members: Vec::new(),
             peers: None,
             initial_members: Vec::new(),
+            ancestors: Vec::new(),
             replaces: None,
             peer_url: None,
             reached_at: None,
@@ -82,6 +88,25 @@ impl Meta {
     /// Whether the node was restored, but its cluster has started without it. It then joins like an empty node.
     pub fn is_late(&self) -> bool {
         self.state.is_joining() && !self.members.is_empty()
+    }
+
+    /// The identity of the node's cluster, without what only the log records.
+    pub fn cluster(&self) -> ClusterIdentity {
+        let own =
+            Instance { node: self.node_id, added_index: self.added_index, ..Instance::new(self.cluster_id) };
+        let ancestors = match self.replaces {
+            Some(id) if self.ancestors.is_empty() => {
+                vec![Ancestor { instance: Instance::new(id), branch: None }]
+            }
+            Some(_) | None => self.ancestors.clone(),
+        };
+        ClusterIdentity { instance: own.with_pins(&self.initial_members), ancestors }
+    }
+
+    /// Records the clusters that the node's cluster descends from.
+    #[must_use]
+    pub fn with_ancestors(self, ancestors: Vec<Ancestor>) -> Self {
+        Self { replaces: ancestors.first().map(|latest| latest.instance.id), ancestors, ..self }
     }
 
     /// The node's identity.

@@ -204,6 +204,7 @@ fn an_admission_overrides_the_refusal_of_a_lagging_member() {
     let refused = ("n1".to_owned(), JoinAnswer::Refused("add it first".to_owned(), NodeId::new(0)));
     let silent = ("n2".to_owned(), JoinAnswer::Nothing("it does not answer".to_owned()));
     let joined = JoinedMember {
+        ancestors: Vec::new(),
         identity: Identity { cluster: CLUSTER, node: NodeId::new(4) },
         added_index: LogIndex::new(9),
         members: members(),

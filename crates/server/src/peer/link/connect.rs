@@ -128,9 +128,15 @@ impl Link {
         let peer_watermark = self.outbox.watermark();
         let hello = wire::handshake_to_wire(self.envelope(), self.handshake_info.current(), peer_watermark);
         let is_search = self.urls.borrow().first().is_none_or(|configured| configured != url);
-        let first_pins = self.handshake_info.first_pins.to_wire();
-        let mut hello =
-            Request::new(v1::HandshakeRequest { is_search, first_pins, url: url.to_owned(), ..hello });
+        let first_pins = wire::identity::pins_to_wire(&self.handshake_info.first_identity.instance);
+        let cluster_identity = wire::identity::json(&self.handshake_info.cluster(&self.actor));
+        let mut hello = Request::new(v1::HandshakeRequest {
+            is_search,
+            first_pins,
+            cluster_identity,
+            url: url.to_owned(),
+            ..hello
+        });
         hello.set_timeout(self.silence.max(HANDSHAKE_TIMEOUT));
         let answer = client.handshake(hello).await?.into_inner();
         let envelope: Envelope = wire::envelope!(answer);

@@ -14,12 +14,14 @@ use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
 use lograft_actor::tasks::blocking;
 use lograft_net::wording;
 use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
-use lograft_node::{Envelope, NoOffer, Offer, Refusal, Repair, RepairError, RepairRounds, RepairStep, Round};
+use lograft_node::{
+    Envelope, NoOffer, Offer, Repair, RepairError, RepairRounds, RepairStep, Round, check_cluster,
+};
 use lograft_proto::v1;
 use lograft_proto::v1::repair_client::RepairClient;
 use lograft_storage::snapshot::{Progress, SnapshotError, SnapshotFile, SnapshotReceiver};
 use lograft_storage::{HostOs, LogOptions, Meta};
-use lograft_types::{ClusterId, LogIndex, Member, check_name, check_peer_urls};
+use lograft_types::{ClusterId, ClusterIdentity, Instance, LogIndex, Member, check_name, check_peer_urls};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tonic::Status;
@@ -28,7 +30,6 @@ use tracing::warn;
 
 use crate::peer::dialer::NoAnswer;
 use crate::peer::link::keep_alive;
-use crate::peer::majority::Pins;
 use crate::peer::service::refused;
 use crate::peer::wire::repair::{offer_from_wire, snapshot_from_wire};
 use crate::peer::{Dialer, wire};
@@ -45,6 +46,7 @@ const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Fetcher {
     rounds: Arc<Mutex<RepairRounds<HostOs>>>,
     meta: Meta,
+    pub(super) cluster: ClusterIdentity,
     dialer: Dialer,
     files: SnapshotFiles,
     /// Member names and peer URLs from the node's flags.
@@ -59,8 +61,9 @@ impl Fetcher {
         files: SnapshotFiles,
         listed: Vec<(String, String)>,
     ) -> Self {
+        let cluster = repair.identify(meta.cluster());
         let rounds = Arc::new(Mutex::new(RepairRounds::new(repair, meta.peers.clone())));
-        Self { rounds, meta, dialer, files, listed }
+        Self { rounds, meta, cluster, dialer, files, listed }
     }
 
     /// Authenticates a peer, and returns what this node has for it.
@@ -90,6 +93,9 @@ impl Fetcher {
         hello: v1::HandshakeRequest,
         certificate: Option<&Arc<Certificate>>,
     ) {
+        if check_cluster(&self.cluster, &wire::identity::from_handshake(&hello)).is_err() {
+            return;
+        }
         let envelope = wire::envelope!(hello);
         let name = hello.name;
         let Ok(peer_urls) = check_peer_urls(&name, &hello.peer_urls) else { return };
@@ -164,6 +170,7 @@ impl Fetcher {
             first_index: range.start().get(),
             last_index: range.end().get(),
             hashed_revisions: Vec::new(),
+            cluster_identity: wire::identity::json(&self.cluster),
         }
     }
 
@@ -200,11 +207,10 @@ impl Fetcher {
         let offer = offer.map_err(|refusal| refused(&refusal))?;
         let added_index =
             offer.membership.member(peer.id).map(|member| member.added_index).unwrap_or_default();
-        let nodes = [(peer.id, added_index), (self.meta.node_id, self.meta.added_index)];
-        let pins = Pins::new(&offer.membership.initial_members());
-        if Pins::new(&self.meta.initial_members).contradict(&pins, nodes) {
-            return Err(refused(&Refusal::OtherBootstrap));
-        }
+        // A peer with release 0.3 has not compared the identities.
+        let theirs = Instance { node: peer.id, added_index, ..Instance::new(self.meta.cluster_id) };
+        let theirs = ClusterIdentity::from(theirs).with_configuration(&offer.membership);
+        check_cluster(&self.cluster, &theirs).map_err(|refusal| refused(&refusal))?;
         Ok((client, offer))
     }
 }

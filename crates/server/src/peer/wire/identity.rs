@@ -1,0 +1,33 @@
+//! The identity of a cluster in peer messages.
+
+use bytes::Bytes;
+use lograft_proto::v1;
+use lograft_types::{ClusterId, ClusterIdentity, Instance, LogIndex, NodeId};
+use serde::Serialize;
+
+/// Encodes a field that holds JSON.
+pub(in crate::peer) fn json(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value).expect("numbers and strings should be serializable").into()
+}
+
+/// Decodes the field `cluster_identity`. Release 0.3 does not send it, so only `fallback` is known of such a peer.
+pub(in crate::peer) fn decode(field: &[u8], fallback: Instance) -> ClusterIdentity {
+    match serde_json::from_slice::<ClusterIdentity>(field) {
+        Ok(cluster) if cluster.instance.id == fallback.id => cluster,
+        Ok(_) | Err(_) => fallback.into(),
+    }
+}
+
+pub(in crate::peer) fn from_handshake(hello: &v1::HandshakeRequest) -> ClusterIdentity {
+    let fallback = Instance {
+        pins: hello.first_pins.iter().map(|pin| (NodeId::new(pin.node_id), pin.incarnation)).collect(),
+        node: NodeId::new(hello.from),
+        added_index: LogIndex::new(hello.added_index),
+        ..Instance::new(ClusterId::new(hello.cluster_id))
+    };
+    decode(&hello.cluster_identity, fallback)
+}
+
+pub(in crate::peer) fn pins_to_wire(instance: &Instance) -> Vec<v1::MemberPin> {
+    instance.pins.iter().map(|(id, &incarnation)| v1::MemberPin { node_id: id.get(), incarnation }).collect()
+}
