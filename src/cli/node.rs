@@ -57,7 +57,8 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
     // The runtime must outlive the abort below: dropping it would wait for a disk that may have failed.
     let runtime = new_runtime()?;
     let result = runtime.block_on(serve(config, stop));
-    if logs_fatal && needs_new_directory(&result) {
+    // Only a directory that has never been a member's is refused in this way, so it has nothing to lose.
+    if logs_fatal && matches!(result, Err(StartError::NotAwaited(_))) {
         logging::fatal_json("this node cannot be a member of its cluster with this data directory");
     }
     let end = match result {
@@ -93,16 +94,6 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
         ) => Err(permanently_removed(&reason).into()),
         ActorEnd::Halted(reason) => Err(reason.into()),
     }
-}
-
-/// Whether the remedy is to delete the data directory and add the member again.
-fn needs_new_directory(result: &Result<ActorEnd, StartError>) -> bool {
-    matches!(
-        result,
-        Err(StartError::NotAwaited(_)
-            | StartError::DataDir(DataDirError::Outdated { .. } | DataDirError::Displaced { .. }))
-            | Ok(ActorEnd::Halted(HaltReason::Outdated { .. } | HaltReason::Displaced(_)))
-    )
 }
 
 fn new_runtime() -> std::io::Result<Runtime> {

@@ -5,6 +5,7 @@ use std::fs;
 use lograft_harness::process::{Cluster, Node, run};
 
 use super::etcd::start;
+use super::start_scripts::assert_keeps_data;
 
 /// Returns three stopped members that have all applied a write of the key `precious`.
 async fn stopped_cluster() -> Cluster {
@@ -39,6 +40,8 @@ async fn the_last_copy_outlasts_an_empty_cluster_with_the_same_id() {
     let last = &mut cluster.nodes[2];
     last.start_as_etcd();
     last.eventually_logs("bootstrapped twice").await;
+    last.get("precious").await.unwrap_err();
+    assert_keeps_data(last);
 
     cluster.nodes.iter_mut().for_each(Node::kill);
     assert_not_combined(&cluster, "bootstrapped separately");

@@ -3,7 +3,7 @@
 use std::fs;
 
 use lograft_harness::etcd::Etcd;
-use lograft_harness::process::Cluster;
+use lograft_harness::process::{Cluster, Node};
 use lograft_harness::until;
 use lograft_proto::etcd::etcdserverpb as pb;
 use tonic::Code;
@@ -16,6 +16,13 @@ const CONNECTED: &str = "established TCP streaming connection with remote peer";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
 const MISMATCH: &str = r#""error":"cluster ID mismatch""#;
 const FATAL: &str = r#""level":"fatal""#;
+
+/// Checks that neither a script nor a person is advised to delete the node's data.
+pub(super) fn assert_keeps_data(node: &Node) {
+    for phrase in [REMOVED, MISMATCH, FATAL, "delete"] {
+        assert_eq!(node.logged(phrase), Vec::<String>::new());
+    }
+}
 
 /// Starts three nodes, and waits until the cluster has recorded their data directories.
 async fn established_cluster() -> Cluster {
@@ -41,9 +48,7 @@ async fn a_restarted_member_is_connected_and_ready_only_once_it_has_a_peer() {
     node.eventually_logs(CONNECTED).await;
     node.eventually_logs(READY).await;
     assert!(node.terminate().success());
-    for phrase in [REMOVED, MISMATCH, FATAL] {
-        assert!(node.logged(phrase).is_empty(), "{}", node.log_tail());
-    }
+    assert_keeps_data(node);
 }
 
 #[tokio::test]
@@ -81,7 +86,7 @@ async fn a_lost_volume_is_fatal_and_no_longer_looks_empty() {
 }
 
 #[tokio::test]
-async fn a_volume_of_an_earlier_cluster_is_a_mismatch() {
+async fn a_volume_of_an_earlier_cluster_is_not_given_up() {
     let mut cluster = established_cluster().await;
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     let old = cluster.nodes[0].data_dir.with_extension("old");
@@ -99,9 +104,12 @@ async fn a_volume_of_an_earlier_cluster_is_a_mismatch() {
     node.kill();
     node.data_dir = old;
     node.add_flags(&[("initial-cluster-token", "etcd-cluster")]);
+    let before = node.logged("the cluster has not confirmed").len();
     node.start_as_etcd();
-    node.eventually_logs(MISMATCH).await;
-    assert!(cluster.nodes[1..].iter().all(|node| node.logged(MISMATCH).is_empty()));
+    until("both peers have refused", async || node.logged("the cluster has not confirmed").len() > before)
+        .await;
+    assert!(!node.logged("this node belongs to cluster").is_empty(), "{}", node.log_tail());
+    cluster.nodes.iter().for_each(assert_keeps_data);
 }
 
 #[tokio::test]

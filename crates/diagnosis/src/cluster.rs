@@ -437,7 +437,7 @@ impl<'a> Cluster<'a> {
         (!copies.is_empty()).then(|| {
             let text = format!(
                 "two processes run as {name}, with copies of one data directory. The cluster rejects the process \
-                 that serves clients at {copies}: stop that process permanently and delete its directory. If {name} \
+                 that serves clients at {copies}: stop that process permanently. If {name} \
                  has only just restarted, this may be a false alarm: first check again in a minute"
             );
             Finding::error(text).for_member(name)

@@ -243,8 +243,11 @@ pub fn check_data_dir(
                  membership change: keep the directory, and start the other members"
             )));
         }
-        let text =
-            format!("the node that owns {dir} is no longer a member of its cluster: delete the directory");
+        // The id does not prove that the queried nodes are the same instance of the cluster.
+        let text = format!(
+            "the node that owns {dir} is no longer a member, or the cluster was bootstrapped again: start the node, \
+             which reports if it was removed"
+        );
         return Some(Finding::error(text));
     };
     let name = &member.name;

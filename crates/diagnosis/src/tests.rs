@@ -369,7 +369,10 @@ fn a_data_directory_is_compared_with_what_its_cluster_knows() {
         "{text}"
     );
     let (grade, text) = found(7, 4, 4);
-    assert!(grade == Grade::Error && text.contains("no longer a member of its cluster"), "{text}");
+    assert!(
+        grade == Grade::Error && text.contains("no longer a member") && !text.contains("delete"),
+        "{text}"
+    );
     let (grade, text) = added_at(120, 7, 4, 4);
     assert!(grade == Grade::Warning && text.contains("keep the directory"), "they may lag: {text}");
     assert!(found(8, 3, 3).1.contains("belongs to cluster 8"));

@@ -58,7 +58,7 @@ pub enum HaltReason {
         "stale data directory: {witness} has seen this node reach term {} and acknowledge entry {}, but the \
          directory has an older term or a shorter log. It was restored from an old copy, or the disk lost writes, \
          so votes and entries that other members rely on are missing. If the newer directory still exists, start \
-         from it and delete this copy; only if it is lost, run `lograft member replace {name}`. But if you \
+         from it; only if it is lost, run `lograft member replace {name}`. But if you \
          sent that term to {witness} by hand, nothing is lost: restart {witness}, then this node",
         watermark.term,
         watermark.acknowledged

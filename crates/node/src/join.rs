@@ -81,7 +81,7 @@ pub fn check_join(cluster: ClusterId, members: &Membership, joiner: Joiner<'_>) 
     match member.incarnation {
         known if known != 0 && known != incarnation => {
             let bootstrap_hint = if members.index == LogIndex::ZERO {
-                "; if the cluster has never served requests, empty the data directories of all its members instead"
+                "; if the cluster has never served requests, move the data directories of all its members away instead"
             } else {
                 ""
             };

@@ -162,7 +162,7 @@ pub enum Refusal {
     #[error(
         "refused: the sender knows {name} with another data directory than the one that {name} is using. The \
          cluster was created twice with the same settings, and the directory in use belongs to another incarnation \
-         of the cluster than the sender's. If {name} belongs to the older incarnation, delete its directory"
+         of the cluster than the sender's. Choose one (`lograft help troubleshooting`, \"A cluster was bootstrapped twice\")"
     )]
     StaleIncarnation {
         /// This node's name.
@@ -240,7 +240,7 @@ pub enum Refusal {
     /// Another process with the same data directory is alive.
     #[error(
         "refused: two processes run as {name} with copies of one data directory, and the cluster is using the other \
-         process: stop the rejected process and delete its directory; if the node has only just restarted, wait a \
+         process: stop the rejected process; if the node has only just restarted, wait a \
          minute instead"
     )]
     DuplicateProcess {

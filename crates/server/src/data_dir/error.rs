@@ -65,7 +65,7 @@ pub enum DataDirError {
     /// The data directory is a stale copy: it lacks votes or entries that the node has already acknowledged.
     #[error(
         "{path} is an outdated copy that lacks votes or entries which the node has acknowledged: if the newer \
-         directory still exists, start the node with it and delete this copy; only if it is lost, run `lograft member \
+         directory still exists, start the node with it; only if it is lost, run `lograft member \
          replace {name}` and start with an empty directory"
     )]
     Outdated {

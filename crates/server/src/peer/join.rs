@@ -246,7 +246,7 @@ impl JoiningNode {
                         %cluster,
                         "bootstrapping a new cluster, although a member of an existing cluster dialed this address \
                          and did not admit this node. If this node should join the existing cluster instead, stop \
-                         this node, empty its data directory, and check that it can reach the member that dialed"
+                         this node, move its data directory away, and check that it can reach the member that dialed"
                     );
                 }
                 if !missing.is_empty() {

@@ -84,8 +84,6 @@ pub struct Link {
     /// Heartbeat round-trip times, in seconds.
     pub(crate) round_trips: Histogram,
     pub(crate) etcd_metrics: Option<LinkMetrics>,
-    /// Shared by all links of this node.
-    pub(crate) mismatches: Arc<etcd_log::Mismatches>,
 }
 
 /// A link's two connections, and the peer's handshake response.
@@ -142,13 +140,11 @@ impl Link {
     pub async fn run(self) {
         // Only the first failure of an outage is logged as a warning.
         let mut has_warned = false;
-        self.mismatches.record(self.peer.id, false);
         loop {
             let Err(broken) = self.connect_and_deliver(&mut has_warned).await;
             match &broken {
                 LinkError::ActorGone(_) => return,
                 LinkError::Closed => {
-                    self.mismatches.forget(self.peer.id);
                     info!(peer = %self.peer.name, "closed the link to the peer: no longer needed");
                     return;
                 }
@@ -171,7 +167,6 @@ impl Link {
     async fn connect_and_deliver(&self, has_warned: &mut bool) -> Result<Never, LinkError> {
         self.actor.report(Event::Unreachable { to: self.peer.id }).await?;
         let mut session = self.unless_closed(self.find(has_warned).map(Ok)).await?;
-        self.mismatches.record(self.peer.id, false);
         loop {
             let message = if self.is_etcd() { etcd_log::CONNECTED } else { "connected to the peer" };
             info!(peer = %self.peer.name, url = session.url, "{message}");

@@ -14,7 +14,6 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::{Dialer, Link, LocalHandshakeInfo, SnapshotSender};
-use crate::etcd_log::Mismatches;
 use lograft_actor::metrics::Metrics;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::tasks::raise;
@@ -46,17 +45,16 @@ impl Supervisor {
     /// Panics if a link or a snapshot sender panics. Otherwise the node would keep running, silently cut off from that
     /// peer.
     pub async fn run(mut self) {
-        let mismatches = Arc::new(Mismatches::default());
         loop {
             tokio::select! {
-                Some(peer_queues) = self.peer_queues.recv() => self.begin(peer_queues, Arc::clone(&mismatches)),
+                Some(peer_queues) = self.peer_queues.recv() => self.begin(peer_queues),
                 Some(ended) = self.tasks.join_next() => raise(ended),
                 else => return,
             }
         }
     }
 
-    fn begin(&mut self, peer_queues: PeerQueueHandle, mismatches: Arc<Mismatches>) {
+    fn begin(&mut self, peer_queues: PeerQueueHandle) {
         let PeerQueueHandle { peer, urls, outbox, transfers } = peer_queues;
         let snapshot_sender = SnapshotSender {
             peer: peer.clone(),
@@ -70,7 +68,6 @@ impl Supervisor {
         let name = peer.name.clone();
         let link = Link {
             etcd_metrics: self.metrics.etcd().map(|etcd| etcd.link(peer.id)),
-            mismatches,
             peer,
             urls,
             dialer: self.dialer.clone(),

@@ -244,7 +244,7 @@ impl OwnAddress {
                     warn!(
                         url,
                         "another process runs with a copy of this data directory, and the cluster uses that process: \
-                         stop this process permanently and delete its data directory"
+                         stop this process permanently"
                     );
                     return;
                 }

@@ -14,7 +14,6 @@ use tonic::{Request, Status};
 use tracing::{debug, warn};
 
 use super::{Link, LinkError, Session, keep_alive, learn_of_removal};
-use crate::etcd_log;
 use crate::peer::wire;
 
 /// The initial and maximum backoff between connection attempts to a URL. The maximum must stay below the time for which
@@ -49,21 +48,13 @@ impl Link {
         let delays = (0..).map(|index| BACKOFF.0 * index);
         attempts.extend(urls.iter().zip(delays).map(|(url, pause)| self.attempt(url, pause)));
         let mut failures = BTreeMap::new();
-        let mut reports_mismatch = self.is_etcd();
         while let Some((url, pause, connected)) = attempts.next().await {
             let broken = match connected {
                 Ok(session) => return session,
                 Err(broken) => broken,
             };
-            let mut is_mismatch = false;
             if let LinkError::Status(status) = &broken {
                 learn_of_removal(&self.actor, status).await;
-                is_mismatch = etcd_log::is_cluster_mismatch(&self.peer.name, status.message());
-            }
-            // Another cluster may well have taken a fallback URL.
-            if *url == urls[0] && self.mismatches.record(self.peer.id, is_mismatch) && reports_mismatch {
-                warn!(error = etcd_log::CLUSTER_MISMATCH, "a majority has refused this node");
-                reports_mismatch = false;
             }
             debug!(peer = %self.peer.name, url, %broken, "no link to the peer");
             self.etcd_metrics.iter().for_each(|metrics| metrics.failures.inc());

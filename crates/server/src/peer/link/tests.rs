@@ -68,7 +68,6 @@ impl Bench {
             silence: TIMEOUT,
             round_trips: lograft_actor::metrics::Metrics::default().round_trips("n2"),
             etcd_metrics: None,
-            mismatches: Arc::default(),
         };
         let link = tokio::spawn(link.run());
         Self { outbox, looked_for, actor, lane, peer, log, link, data }
@@ -368,7 +367,6 @@ async fn a_peer_without_an_address_gets_no_link_and_its_link_ends_when_it_is_not
         silence: TIMEOUT,
         round_trips: lograft_actor::metrics::Metrics::default().round_trips("n2"),
         etcd_metrics: None,
-        mismatches: Arc::default(),
     };
     let Err(broken) = link.connect("").await else { panic!("there is nothing to connect to") };
     assert!(matches!(broken, LinkError::Connect(_)), "{broken}");

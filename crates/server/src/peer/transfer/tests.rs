@@ -435,7 +435,6 @@ async fn heartbeats_do_not_wait_behind_a_transfer() {
         silence: WAIT,
         round_trips: lograft_actor::metrics::Metrics::default().round_trips("n2"),
         etcd_metrics: None,
-        mismatches: Arc::default(),
     };
     let link = tokio::spawn(link.run());
     bench.want(3);
