@@ -226,10 +226,11 @@ fn advice_cites_help_topics_and_sections_that_exist() {
                 .or_else(|_| fs::read_to_string(format!("docs/reference/{topic}.md")))
                 .unwrap_or_else(|error| panic!("{name} cites {topic}: {error}"));
 
-            let Some(rest) = rest.strip_prefix(", \\\"").or_else(|| rest.strip_prefix(", '")) else {
+            let Some(quote) = ["\\\"", "'"].into_iter().find(|quote| rest.starts_with(&format!(", {quote}")))
+            else {
                 continue;
             };
-            let (section, _) = rest.split_once(['\\', '\'']).expect("a closing quote");
+            let section = rest.split(quote).nth(1).expect("an opening quote");
             // `crates/diagnosis` checks the sections that it fills in.
             if !section.starts_with('{') {
                 assert!(page.contains(&format!("# {section}\n")), "{name}: {topic} has no {section:?}");

@@ -90,7 +90,10 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
             Err(permanently_removed(&why).into())
         }
         ActorEnd::Halted(
-            reason @ (HaltReason::Outdated { .. } | HaltReason::Displaced(_) | HaltReason::DirectoryLost(_)),
+            reason @ (HaltReason::Outdated { .. }
+            | HaltReason::Displaced(_)
+            | HaltReason::Dismissed(_)
+            | HaltReason::DirectoryLost(_)),
         ) => Err(permanently_removed(&reason).into()),
         ActorEnd::Halted(reason) => Err(reason.into()),
     }

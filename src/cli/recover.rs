@@ -22,6 +22,7 @@ impl From<RecoverError> for Failure {
                 | DirectoryError::NotADirectory { .. },
             )
             | RecoverError::OtherCluster(..)
+            | RecoverError::OtherHistory(..)
             | RecoverError::NeverStarted(_) => Code::InvalidInput,
             RecoverError::Directory(_)
             | RecoverError::Unreadable(_)

@@ -44,9 +44,7 @@ async fn a_survivor_becomes_a_new_cluster_that_old_members_join_only_without_the
 
     let url = format!("http://127.0.0.1:{}", other.peer_port);
     assert_eq!(run(&["member", "add", "n2", &url, "--endpoints", &survivor.endpoint()]).0, 0);
-    other.eventually_status().await;
-    other.get("k0").await.expect_err("the old data directory belongs to the old cluster");
-    other.kill();
+    assert_eq!(other.wait().code(), Some(6), "the old data directory belongs to the old cluster");
     fs::remove_dir_all(&other.data_dir).unwrap();
     other.add_flags(&[("initial-cluster-state", "existing")]);
     other.start();

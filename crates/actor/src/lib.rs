@@ -64,8 +64,8 @@ use handle::{CorruptionReport, PendingRequest, StatusRequest};
 use jobs::Jobs;
 use log_outbox::LogOutbox;
 use lograft_node::{
-    ClientResponse, ClientToken, Effects, Event, ForwardFailure, ForwardResponse, ForwardToken, HaltReason,
-    Node, NodeConfig, PeerResponse, PeerResult, Refusal, ResponseBody, StartState, Transfer,
+    AnnouncedLog, ClientResponse, ClientToken, Effects, Event, ForwardFailure, ForwardResponse, ForwardToken,
+    HaltReason, Node, NodeConfig, PeerResponse, PeerResult, Refusal, ResponseBody, StartState, Transfer,
 };
 use lograft_os::clock::unix_time_ms;
 use lograft_raft::ReplyTo;
@@ -180,6 +180,7 @@ pub struct Actor {
     election_timeout: Duration,
     incidents: watch::Sender<Incidents>,
     feature_level: watch::Sender<u32>,
+    announced_log: watch::Sender<Option<Box<AnnouncedLog>>>,
     committed_members: watch::Sender<Membership>,
 }
 
@@ -219,6 +220,7 @@ impl Actor {
         let node = Node::new(config, start_state, recovered, &report);
         peer_handle.feature_level().send_replace(node.committed_members().feature_level);
         peer_handle.committed_members().send_replace(node.committed_members().clone());
+        peer_handle.announced_log().send_replace(Some(Box::new(node.announced_log())));
         let feed = Arc::new(ChangeFeed::new(node.current_header(), limits.max_watches));
         feed.set_leader(LeaderState::Electing);
         // Publish the auth state before any request can be served.
@@ -229,6 +231,7 @@ impl Actor {
             identity,
             incidents: watch::Sender::new(node.incidents().clone()),
             feature_level: peer_handle.feature_level().clone(),
+            announced_log: peer_handle.announced_log().clone(),
             committed_members: peer_handle.committed_members().clone(),
             node,
             tick,
@@ -579,6 +582,7 @@ impl Actor {
         }
         if let Some(hashes) = &effects.hashes {
             self.peer_queues.push_hashes(hashes, self.node.memory_report());
+            self.announced_log.send_replace(Some(Box::new(self.node.announced_log())));
         }
         for PeerResponse { reply_to, result } in take(&mut effects.peer_responses) {
             self.respond_to_peer(reply_to, result);

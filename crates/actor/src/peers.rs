@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use lograft_node::limits::{KIB, MIB};
 use lograft_node::{
-    DiskWatermark, Envelope, Event, ForwardFailure, ForwardId, ForwardResponse, HandshakeInfo, Offer,
-    PeerRequest, PeerResult, Refusal,
+    AnnouncedLog, DiskWatermark, Envelope, Event, ForwardFailure, ForwardId, ForwardResponse, HandshakeInfo,
+    Offer, PeerRequest, PeerResult, Refusal,
 };
 use lograft_raft::ReplyTo;
 use lograft_types::{Identity, LogIndex, Member, Membership, NodeId};
@@ -99,6 +99,7 @@ pub struct PeerHandle {
     leads: watch::Sender<bool>,
     feature_level: watch::Sender<u32>,
     committed_members: watch::Sender<Membership>,
+    announced_log: watch::Sender<Option<Box<AnnouncedLog>>>,
     has_clients: Arc<AtomicBool>,
 }
 
@@ -134,6 +135,7 @@ impl PeerHandle {
             leads: watch::Sender::default(),
             feature_level: watch::Sender::default(),
             committed_members: watch::Sender::new(Membership::first(&[])),
+            announced_log: watch::Sender::default(),
             has_clients: Arc::default(),
         };
         (handle, peers)
@@ -163,6 +165,11 @@ impl PeerHandle {
     /// Returns the channel on which the actor publishes the committed configuration.
     pub const fn committed_members(&self) -> &watch::Sender<Membership> {
         &self.committed_members
+    }
+
+    /// Returns the channel on which the actor publishes its log for handshakes, at least once per second.
+    pub const fn announced_log(&self) -> &watch::Sender<Option<Box<AnnouncedLog>>> {
+        &self.announced_log
     }
 
     /// Returns the channel on which the actor publishes whether this node is the leader.

@@ -1,7 +1,8 @@
 //! A read-only view of the cluster, shared by the node's components.
 
 use lograft_raft::Raft;
-use lograft_types::{ConfiguredMember, LogIndex, Membership, NodeId};
+use lograft_storage::LogOutline;
+use lograft_types::{ConfiguredMember, EntryId, LogIndex, Membership, NodeId};
 
 use crate::config::NodeConfig;
 use crate::memberships::Memberships;
@@ -14,6 +15,7 @@ pub(crate) struct ClusterView<'a> {
     pub(crate) raft: &'a Raft,
     pub(crate) memberships: &'a Memberships,
     pub(crate) peers: &'a Peers,
+    pub(crate) outline: &'a LogOutline,
     /// The last entry known to be committed.
     pub(crate) commit: LogIndex,
     /// Milliseconds since the node started.
@@ -24,6 +26,12 @@ impl<'a> ClusterView<'a> {
     /// The id of this node.
     pub(crate) const fn id(self) -> NodeId {
         self.config.identity.node
+    }
+
+    /// The id of the last entry known to be committed.
+    pub(crate) fn last_committed(self) -> EntryId {
+        let index = self.raft.commit();
+        EntryId::new(self.raft.term_at(index).expect("the log must have the commit index"), index)
     }
 
     /// The latest membership, which is in effect whether or not it is committed.

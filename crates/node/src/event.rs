@@ -222,6 +222,15 @@ pub enum Event {
         /// A message that names the reporting node and suggests a remedy.
         why: String,
     },
+    /// A peer that this node has dialed asks it to stop.
+    Dismissed {
+        /// The member that this node expected at `url`.
+        from: NodeId,
+        /// The dialed URL.
+        url: String,
+        /// The peer's reason.
+        dismissal: Box<crate::Dismissal>,
+    },
     /// The node is shutting down, and should first hand over leadership if it is the leader.
     Leaving,
     /// The free space on the data directory's disk, measured every second.

@@ -12,7 +12,10 @@ use crate::stale_directory::DiskWatermark;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HaltReason {
     /// A Raft safety property was violated.
-    #[error("{halt} ({names})")]
+    #[error(
+        "{halt} ({names}). If the other members serve requests, move this member's data directory away, and run \
+         `lograft member replace`"
+    )]
     Protocol {
         /// The violation that the Raft core detected.
         halt: Halt,
@@ -76,6 +79,9 @@ pub enum HaltReason {
         "this node bootstrapped a single-node cluster, but its address belongs to a member of another cluster: {0}"
     )]
     Displaced(String),
+    /// The cluster has continued with other data. Holds the explanation and the remedy.
+    #[error("{0}")]
+    Dismissed(String),
     /// The log could not be written or flushed. Its contents are uncertain until recovery has read it.
     #[error("the log failed: {0}. No further writes are acknowledged; repair the disk and restart the node")]
     LogFailed(String),
@@ -104,6 +110,7 @@ impl HaltReason {
             | Self::OutOfMemory(_)
             | Self::Outdated { .. }
             | Self::Displaced(_)
+            | Self::Dismissed(_)
             | Self::LogFailed(_)
             | Self::DirectoryLost(_) => return None,
         };

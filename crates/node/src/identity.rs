@@ -12,6 +12,7 @@
 use lograft_types::{ClusterIdentity, LogIndex, Membership, NodeId, Relation, mark};
 
 use crate::cluster_view::ClusterView;
+use crate::log_history;
 use crate::peer::{Envelope, PeerRequest, Refusal};
 use crate::peers::HandshakeInfo;
 use crate::stale_directory::DiskWatermark;
@@ -44,7 +45,13 @@ pub(crate) fn check_sender(view: ClusterView<'_>, envelope: &Envelope) -> Result
         return Err(removal);
     }
     check_pin(view.committed(), from, envelope.incarnation)
-        .map_err(|_| Refusal::OtherIncarnation { from, incarnation: envelope.incarnation })
+        .map_err(|_| Refusal::OtherIncarnation { from, incarnation: envelope.incarnation })?;
+    check_history(view, from)
+}
+
+/// Checks that the log that `peer` has announced does not conflict with this node's.
+pub(crate) fn check_history(view: ClusterView<'_>, peer: NodeId) -> Result<(), Refusal> {
+    view.peers.handshake_info(peer).map_or(Ok(()), |announced| log_history::check(view, announced))
 }
 
 /// Rejects a message from a second leader in the current term, but only if peer authentication is off, because any host
@@ -94,6 +101,7 @@ pub(crate) fn check_handshake(
     if view.peers.is_duplicate_process(from, handshake_info.process(), since_ms) {
         return Err(Refusal::DuplicateProcess { name: handshake_info.name.clone() });
     }
+    log_history::check(view, handshake_info)?;
     Ok(view.peers.watermark(from, committed))
 }
 

@@ -21,6 +21,7 @@
 //! | `pending`, `forwarding` | the pending requests, and whether the leader accepts forwarded requests |
 //! | `memberships`, `reconfiguration` | the configurations in the log, and the plans for the next one |
 //! | `peers` | the peers' handshakes, and which peers to connect to |
+//! | `log_history` | how long this node has left an election to a peer with newer data |
 //! | `lag_monitor` | whether this node keeps up with the committed entries |
 //! | `comparison` | the recent state hashes of this node and of the voters |
 //! | `handover` | whether this node is eligible to lead |
@@ -29,7 +30,7 @@
 //! | `operator_log` | the state last reported in log messages for the operator |
 //!
 //! Components read the cluster state through a `cluster_view`. `identity`, `stale_directory`, `join`, `disk_probe`,
-//! `client_urls`, `failure` and `status` contain checks and decision logic. `event`, `request`, `peer` and `halt`
+//! `dismissal`, `client_urls`, `failure` and `status` contain checks and decision logic. `event`, `request`, `peer` and `halt`
 //! define the node's inputs and outputs.
 //!
 //! [`Repair`] runs instead of a node whose data directory is corrupt, until the directory is whole again.
@@ -55,6 +56,7 @@ mod config;
 mod credit;
 mod disk_probe;
 mod disk_reserve;
+mod dismissal;
 mod event;
 mod failure;
 mod failure_detector;
@@ -67,6 +69,7 @@ mod join;
 mod lag_monitor;
 mod leases;
 pub mod limits;
+mod log_history;
 mod memberships;
 mod memory_monitor;
 mod node;
@@ -89,6 +92,7 @@ mod write_blocker;
 pub use applier::{AppliedEntry, Load, LongEntry};
 pub use comparison::MAX_HASHES;
 pub use config::{NodeConfig, StartState};
+pub use dismissal::{Dismissal, explain_successor};
 pub use event::{
     Effects, Event, Forward, ForwardFailure, ForwardId, ForwardRequest, ForwardResponse, ForwardToken,
 };
@@ -96,6 +100,7 @@ pub use halt::HaltReason;
 pub use identity::check_cluster;
 pub use join::{InitialMemberInfo, JoinResult, JoinVerdict, JoinedMember, Joiner, check_join};
 pub use limits::Limits;
+pub use log_history::AnnouncedLog;
 pub use lograft_raft::RoleName;
 pub use memory_monitor::{MemoryReport, MemoryStatus};
 pub use node::Node;

@@ -12,6 +12,7 @@ macro_rules! view {
             raft: &$node.raft,
             memberships: &$node.memberships,
             peers: &$node.peers,
+            outline: &$node.outline,
             commit: $node.applier.commit(),
             now_ms: $node.pending.now_ms(),
         }
@@ -33,7 +34,7 @@ mod step;
 use lograft_kv::Store;
 use lograft_raft::{Input, LogView, Raft};
 use lograft_storage::incidents::{IncidentKind, Incidents};
-use lograft_storage::{LogReport, RecoveredLog};
+use lograft_storage::{LogOutline, LogReport, RecoveredLog};
 use lograft_types::{EntryId, HardState, LogIndex, Membership, NodeId, mark};
 use step::StepPayloads;
 
@@ -44,6 +45,7 @@ use crate::comparison::Comparison;
 use crate::config::{NodeConfig, StartState};
 use crate::credit::LogCredit;
 use crate::disk_reserve::DiskReserve;
+use crate::dismissal::Dismissal;
 use crate::event::{Effects, Event, ForwardId};
 use crate::failure::refuse;
 use crate::failure_detector::{FailureDetector, MAX_COALESCED_TICKS};
@@ -53,6 +55,7 @@ use crate::handover::Eligibility;
 use crate::history_eviction::HistoryEviction;
 use crate::lag_monitor::LagMonitor;
 use crate::leases::LeaseClock;
+use crate::log_history::{AnnouncedLog, Yielding};
 use crate::memberships::Memberships;
 use crate::memory_monitor::MemoryMonitor;
 use crate::operator_log::OperatorLog;
@@ -88,6 +91,10 @@ pub struct Node {
     /// The last entry that [`Self::propose_cluster_state`] has appended.
     cluster_state_entry: EntryId,
     peers: Peers,
+    outline: LogOutline,
+    yielding: Yielding,
+    /// The member that has dismissed this node, and why.
+    dismissal: Option<(String, Dismissal)>,
     detector: FailureDetector,
     commit_monitor: CommitMonitor,
     lag_monitor: LagMonitor,
@@ -143,6 +150,9 @@ impl Node {
             finalize_timer: FinalizeTimer::default(),
             cluster_state_entry: EntryId::ORIGIN,
             peers: Peers::new(config.identity.node),
+            outline: recovered.outline,
+            yielding: Yielding::default(),
+            dismissal: None,
             detector: FailureDetector::default(),
             commit_monitor: CommitMonitor::default(),
             lag_monitor: LagMonitor::default(),
@@ -208,6 +218,7 @@ impl Node {
         self.cache.release(self.applied().min(self.raft.replicated_index()));
         self.end_changes(effects);
         self.check_removal(effects);
+        self.check_dismissal(effects);
         self.advance_snapshots(effects);
         self.advance_repairs(effects);
         if self.cache.is_corrupt() {
@@ -291,6 +302,7 @@ impl Node {
             }
             // Another cluster reports that this node runs under the name and address of one of that cluster's members.
             Event::Displaced { why } => self.on_displaced(why, effects),
+            Event::Dismissed { from, url, dismissal } => self.on_dismissed(from, &url, *dismissal),
             // The node is shutting down, so it hands over leadership.
             Event::Leaving => self.leave(effects),
             // The free space on the disk was measured.
@@ -331,6 +343,7 @@ impl Node {
         self.apply_retention(effects);
         self.cache.tick();
         self.report_hashes(effects);
+        self.confirm_logs();
         self.operator_log.tick(view!(self));
         self.operator_log.check_data_limit(view!(self), self.applier.store());
     }
@@ -390,6 +403,15 @@ impl Node {
         self.raft.handing_over_to().is_some()
     }
 
+    /// What this node's handshakes say about its log.
+    pub fn announced_log(&self) -> AnnouncedLog {
+        AnnouncedLog {
+            outline: self.outline.clone(),
+            committed: view!(self).last_committed(),
+            term: self.raft.term(),
+        }
+    }
+
     /// Validates a handshake against the committed membership. Returns the term and entry that the sender's disk is
     /// known to hold, so that the sender can detect a stale data directory.
     ///
@@ -398,6 +420,7 @@ impl Node {
     /// - the sender expects this node to have another data directory ID;
     /// - the sender was removed, or its feature level is too low;
     /// - the configuration records another data directory ID for the sender;
+    /// - the sender's log conflicts with this node's;
     /// - another process with the sender's directory is connected, or was active within the last election timeout.
     pub fn check_handshake(
         &self,

@@ -174,6 +174,17 @@ pub enum Refusal {
          different data. Choose one (`lograft help troubleshooting`, \"A cluster was bootstrapped twice\")"
     )]
     OtherBootstrap,
+    /// The two members have committed different entries.
+    #[error(
+        "refused: the histories of {own} and {peer} conflict: the member that is not part of a working majority needs \
+         `lograft member replace` (`lograft help troubleshooting`, \"A member's history conflicts\")"
+    )]
+    OtherHistory {
+        /// This node's name.
+        own: String,
+        /// The sender's name.
+        peer: String,
+    },
     /// The message claims to come from the receiving node itself, or from the invalid node ID 0.
     #[error(
         "refused: the sender id {0} is this node's own id, or is invalid: is another process running with a copy \

@@ -20,6 +20,7 @@ use lograft_raft::Raft;
 use lograft_types::{EntryId, LogIndex, Member, Membership, NodeId, Term};
 
 use crate::config::NodeConfig;
+use crate::log_history::AnnouncedLog;
 use crate::memberships::Memberships;
 use crate::peer::Envelope;
 use crate::stale_directory::DiskWatermark;
@@ -63,6 +64,8 @@ pub struct HandshakeInfo {
     pub run_id: u64,
     /// Whether the sender has peer certificates, even if it does not use them yet.
     pub has_peer_tls: bool,
+    /// The sender's log; `None` from release 0.3, and once it is confirmed to agree with this node's.
+    pub log: Option<Box<AnnouncedLog>>,
 }
 
 impl HandshakeInfo {
@@ -171,6 +174,18 @@ impl Peers {
     /// The latest handshake of node `id`, if any.
     pub(crate) fn handshake_info(&self, id: NodeId) -> Option<&HandshakeInfo> {
         self.records.get(&id).map(|known| &known.handshake_info)
+    }
+
+    /// The logs that peers have announced, and that may still conflict with this node's.
+    pub(crate) fn announced_logs(&self) -> impl Iterator<Item = (NodeId, &AnnouncedLog)> {
+        self.records.iter().filter_map(|(id, known)| Some((*id, known.handshake_info.log.as_deref()?)))
+    }
+
+    /// Stops comparing the log that peer `id` has announced.
+    pub(crate) fn confirm_log(&mut self, id: NodeId) {
+        if let Some(known) = self.records.get_mut(&id) {
+            known.handshake_info.log = None;
+        }
     }
 
     /// Records a node's handshake. The node need not be a known member: a later configuration may have added it.

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use lograft_kv::Store;
 use lograft_storage::incidents::IndexedHash;
 use lograft_storage::snapshot::{self, SnapshotError, SnapshotFile};
-use lograft_storage::{Evidence, Log, LogError, LogOptions, Os, Salvage};
+use lograft_storage::{Evidence, Log, LogError, LogOptions, LogOutline, Os, Salvage};
 use lograft_types::{
     ClusterIdentity, Entry, EntryId, EntryKind, Identity, LogIndex, Member, Membership, NodeId,
 };
@@ -229,6 +229,16 @@ impl<O: Os> Repair<O> {
             last = end;
         }
         last
+    }
+
+    /// The outline of the intact entries after the snapshot.
+    pub fn outline(&self) -> LogOutline {
+        let mut outline = LogOutline::after(self.base());
+        for entry in self.salvage.entries.read(self.base().index.next()..=self.last_intact().index) {
+            let Ok(entry) = entry else { break };
+            outline.put(entry.id, entry.kind, &entry.payload);
+        }
+        outline
     }
 
     /// The ranges of the entries that the node needs and lacks, in order.

@@ -7,6 +7,7 @@
 //! 000000000000002a.db    a snapshot, named after its last included index
 //! log.summary            the term, the vote and the ids of the entries, apart from the log
 //! 0000000000000001.log   the segments of the log
+//! stopped.txt            why the node must not start again, until an operator removes this file
 //! restore.started        marks a restore that has not written meta.json yet
 //! ```
 //!
@@ -43,6 +44,8 @@ pub const LOCK_FILE: &str = "LOCK";
 pub const MEMBER_DIR: &str = "member";
 /// The directory of etcd's database, in its [`MEMBER_DIR`].
 pub const ETCD_SNAP_DIR: &str = "snap";
+/// The file that keeps a node from starting, and says why.
+pub const STOP_FILE: &str = "stopped.txt";
 const META_FILE: &str = "meta.json";
 
 /// A second copy of [`META_FILE`], which no peer could replace. It exists once the log does, and is written first.
@@ -407,7 +410,7 @@ impl Directory {
             (HostOs.list(dir)?, |name: &str| [META_FILE, META_COPY_FILE].contains(&name));
         names.retain(|name| {
             is_meta(name)
-                || [SUMMARY_FILE, INCIDENTS_FILE].contains(&name.as_str())
+                || [SUMMARY_FILE, INCIDENTS_FILE, STOP_FILE].contains(&name.as_str())
                 || segment_id(name).is_some()
                 || snapshot_index(name).is_some()
         });
@@ -454,6 +457,31 @@ impl Directory {
             "a metadata update tried to change the data directory's incarnation (its random ID)"
         );
         self.write_meta(meta)
+    }
+
+    /// Writes the [`STOP_FILE`]. Unlike a retirement, an operator can undo this, because the directory is intact.
+    ///
+    /// # Errors
+    /// Fails on any I/O error.
+    pub fn record_stop(&self, why: &str) -> io::Result<()> {
+        let path = self.path.join(STOP_FILE);
+        // An empty file can be created even on a full disk.
+        HostOs.write_file(&path, &[])?;
+        HostOs.sync_dir(&self.path)?;
+        HostOs.write_file_atomically(&path, format!("{why}\n").as_bytes())
+    }
+
+    /// Returns the text of the [`STOP_FILE`], if there is one.
+    pub fn stop_reason(&self) -> Option<String> {
+        let path = self.path.join(STOP_FILE);
+        if !HostOs.exists(&path) {
+            return None;
+        }
+        let text = HostOs.read_file(&path, MAX_META_BYTES).unwrap_or_default();
+        if text.is_empty() {
+            return Some("its log from that time says why".to_owned());
+        }
+        Some(String::from_utf8_lossy(&text).trim_end().to_owned())
     }
 
     /// Removes the directory if its node never joined a cluster, so that the previous directory can be put back. It

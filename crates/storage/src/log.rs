@@ -38,6 +38,7 @@ use super::segment::{
 };
 use super::state::{State, plausible};
 use super::summary::{Position, SummaryFile, summary_path};
+use crate::LogOutline;
 use lograft_os::threads::{RwLock, RwLockWriteGuard};
 use lograft_os::{Os, Segment, is_disk_full, is_forbidden};
 use lograft_types::{
@@ -95,6 +96,8 @@ pub struct RecoveredLog {
     pub entries: Vec<EntryMeta>,
     /// Of the entries after the snapshot: the first few megabytes, and all configurations.
     pub replay: Vec<Entry>,
+    /// The outline of the entries.
+    pub outline: LogOutline,
     /// The last known commit index: at least the snapshot's index, at most the log's last index.
     pub committed: LogIndex,
     /// The sequence number that the first write must have.

@@ -32,6 +32,7 @@ use super::segment::{
 };
 use super::state::{LogChange, State};
 use super::summary::{Copies, Position, summary_path};
+use crate::LogOutline;
 use lograft_os::{Os, PAGE_BYTES, ReadFile};
 use lograft_types::{Entry, EntryId, EntryKind, EntryMeta, Identity, LogIndex, mark};
 
@@ -64,6 +65,7 @@ pub(super) struct Scan<F> {
     pub(super) entries: Vec<EntryMeta>,
     /// See [`RecoveredLog::replay`](crate::RecoveredLog::replay).
     pub(super) replay: Vec<Entry>,
+    pub(super) outline: LogOutline,
     /// The size of the entry records so far that the snapshot does not cover.
     uncovered_bytes: u64,
     pub(super) index: Index<F>,
@@ -104,6 +106,7 @@ impl<F> Default for Scan<F> {
             state: State::default(),
             entries: Vec::new(),
             replay: Vec::new(),
+            outline: LogOutline::default(),
             uncovered_bytes: 0,
             index: Index::default(),
             tail: None,
@@ -498,6 +501,7 @@ impl SegmentCursor {
                 let size_bytes = u32::try_from(record.payload.len()).map_err(|_| "the entry is too large")?;
                 found.entries.truncate(found.index.len() - 1);
                 found.entries.push(EntryMeta { id, size_bytes });
+                found.outline.put(id, kind, record.payload);
                 let kept = found.replay.partition_point(|entry| entry.id.index < id.index);
                 found.replay.truncate(kept);
                 if id.index > self.covered {
@@ -515,6 +519,7 @@ impl SegmentCursor {
                 found.index.reset(log_start.index);
                 found.entries.clear();
                 found.replay.clear();
+                found.outline = LogOutline::after(log_start);
             }
         }
         Ok(())

@@ -226,12 +226,17 @@ fn wait(mut process: Child) -> ExitStatus {
     }
 }
 
-/// Copies a data directory, which has no subdirectories, to a path that does not exist yet.
+/// Copies a data directory to a path that does not exist yet.
 pub fn copy_directory(from: &Path, to: &Path) {
     std::fs::create_dir(to).expect("a new directory");
     for file in std::fs::read_dir(from).expect("a data directory") {
         let file = file.expect("an entry");
-        std::fs::copy(file.path(), to.join(file.file_name())).expect("a copy");
+        let copy = to.join(file.file_name());
+        if file.path().is_dir() {
+            copy_directory(&file.path(), &copy);
+        } else {
+            std::fs::copy(file.path(), copy).expect("a copy");
+        }
     }
 }
 

@@ -107,6 +107,7 @@ impl Harness {
         let members: Vec<Member> = (1..=count).map(member).collect();
         let state = StartState::empty(&members);
         let recovered = RecoveredLog {
+            outline: Default::default(),
             hard_state: HardState::default(),
             log_start: EntryId::ORIGIN,
             committed: LogIndex::ZERO,
@@ -306,6 +307,7 @@ impl Harness {
         let (from, shape) = (peer(choices), choices.byte());
         let url = "http://127.0.0.1:1".to_owned();
         let handshake_info = HandshakeInfo {
+            log: None,
             name: format!("n{}", from.get()),
             client_urls: vec![url.clone()],
             peer_urls: vec![url; usize::from(shape / 3 % 3)],

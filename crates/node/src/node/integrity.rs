@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use lograft_storage::incidents::{IncidentKind, Incidents, IndexedHash};
 use lograft_storage::snapshot::SnapshotId;
-use lograft_types::{EntryId, LogIndex};
+use lograft_types::LogIndex;
 
 use super::Node;
 use crate::comparison::Verdict;
@@ -24,16 +24,13 @@ impl Node {
     /// What this node has for a peer that lacks `range`. The caller [reads](Offer::read_entries) the entries in the
     /// returned range.
     pub fn offer(&self, range: RangeInclusive<LogIndex>) -> (Offer, RangeInclusive<LogIndex>) {
-        let ((first, last), commit) = (range.into_inner(), self.raft.commit());
+        let (first, last) = range.into_inner();
         let snapshot =
             self.snapshots.newest().filter(|file| file.last.index >= first && !self.comparison.is_disputed());
         let offer = Offer {
             entries: Vec::new(),
             first_term: self.raft.term_at(first).ok(),
-            committed: EntryId::new(
-                self.raft.term_at(commit).expect("the log must have the commit index"),
-                commit,
-            ),
+            committed: view!(self).last_committed(),
             leads: self.raft.is_leader(),
             snapshot: snapshot.copied(),
             membership: self.committed_members().clone(),

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use lograft_kv::Command;
 use lograft_raft::{HandoverRefusal, Input};
-use lograft_types::{EntryId, LogIndex, MemberChange, Membership, level, mark};
+use lograft_types::{EntryId, LogIndex, MemberChange, Membership, NodeId, level, mark};
 
 use super::Node;
 use super::step::StepPayloads;
 use crate::credit::Admission;
 use crate::disk_probe::{ChangeCause, DiskProbe, ProbeResult};
+use crate::dismissal::{self, Dismissal};
 use crate::event::{Effects, ForwardResponse};
 use crate::halt::HaltReason;
 use crate::memberships::configuration;
@@ -352,6 +353,23 @@ impl Node {
         }
         if effects.removed.is_some() {
             self.reject_pending(effects);
+        }
+    }
+
+    pub(super) fn on_dismissed(&mut self, from: NodeId, url: &str, dismissal: Dismissal) {
+        if let Some(sender) = dismissal::binding_sender(view!(self), from, url, &dismissal) {
+            self.dismissal = Some((sender, dismissal));
+        }
+    }
+
+    /// Halts a dismissed node. One that has just started first replays its log, so that it can report its revision. It
+    /// answers no read or write before that.
+    pub(super) fn check_dismissal(&self, effects: &mut Effects) {
+        if let Some((sender, dismissal)) = &self.dismissal
+            && self.applied() >= self.applier.commit_at_start()
+        {
+            let why = dismissal::explain(view!(self), sender, dismissal, self.store().revision());
+            effects.halt = Some(HaltReason::Dismissed(why));
         }
     }
 

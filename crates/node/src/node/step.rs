@@ -2,7 +2,7 @@
 
 use lograft_raft as raft;
 use lograft_raft::{Input, NewEntries, Outgoing, ReplyTo};
-use lograft_storage::LogReport;
+use lograft_storage::{LogOutline, LogReport};
 use lograft_types::{Entry, EntryId, EntryKind, LogWrite, Membership, NodeId, mark};
 
 use super::Node;
@@ -13,7 +13,7 @@ use crate::peer::{Envelope, InstallRequest, Payloads, PeerMessage, PeerRequest, 
 use crate::peers::HandshakeInfo;
 use crate::snapshot_file::SnapshotInfo;
 use crate::stale_directory::DiskWatermark;
-use crate::{identity, operator_log, peer, stale_directory};
+use crate::{identity, log_history, operator_log, peer, stale_directory};
 
 /// The payloads that accompany an input to the Raft core. The core handles only the sizes of payloads, so the node uses
 /// this data to build the log entries that the core appends.
@@ -103,6 +103,12 @@ impl Node {
             self.peers.members_changed(&self.memberships);
         }
         let raft::Write { seq, hard_state, reset, entries: _ } = write;
+        if let Some(last) = reset {
+            self.outline = LogOutline::after(last);
+        }
+        for entry in &entries {
+            self.outline.put(entry.id, entry.kind, &entry.payload);
+        }
         let write = LogWrite { seq, hard_state, reset, entries, committed: self.applier.commit() };
         self.cache.replace(&write.entries, self.raft.persisted_index());
         self.snapshots.appended(self.credit.spent(&write));
@@ -121,6 +127,10 @@ impl Node {
                 unreachable!("InstallSnapshot must come from the snapshot sender, not from the Raft core")
             }
             Outgoing::Request { to, request: raft::Request::AppendEntries(request) } => {
+                // Such a peer would follow this node, and answer linearizable reads from its own history.
+                if identity::check_history(view!(self), to).is_err() {
+                    return;
+                }
                 let message = if request.entries.is_empty() && !request.trails_entries {
                     PeerMessage::Heartbeat(request)
                 } else {
@@ -273,6 +283,12 @@ impl Node {
             return;
         }
         self.peers.received(&envelope, stale_directory::durable_term(&response), self.pending.now_ms());
+        if let raft::Response::RequestVote(vote) = &response
+            && vote.granted
+            && self.yielding.ignores_vote(view!(self), vote.term)
+        {
+            return;
+        }
         // Mark the snapshot transfer as finished before stepping the Raft core, because the core may immediately
         // request another transfer to the same peer.
         if let Some((term, installed)) = transfer_result {
@@ -294,13 +310,25 @@ impl Node {
             self.peers.count_refused();
             return;
         }
-        if watermark.proves_stale(&self.raft, self.config.incarnation) {
+        // Between two histories the majority decides, whatever one member remembers.
+        let has_same_history = log_history::check(view!(self), &handshake_info).is_ok();
+        if has_same_history && watermark.proves_stale(&self.raft, self.config.incarnation) {
             mark!(DirectoryOutdated);
             let (name, witness) = (self.config.name.clone(), handshake_info.name);
             effects.halt = Some(HaltReason::Outdated { name, witness, watermark: *watermark });
             return;
         }
         self.peers.record_handshake(from, handshake_info, &self.memberships);
+    }
+
+    /// Called every tick: stops comparing a peer's log once it can no longer conflict, which keeps messages cheap.
+    pub(super) fn confirm_logs(&mut self) {
+        let view = view!(self);
+        let confirmed =
+            self.peers.announced_logs().find(|(_, theirs)| log_history::is_confirmed(view, theirs));
+        if let Some((peer, _)) = confirmed {
+            self.peers.confirm_log(peer);
+        }
     }
 
     /// Reports to the failure detector that bytes have arrived from `peer`.

@@ -317,7 +317,12 @@ pub(super) fn handshake(from: NodeId, feature_level: u32) -> Event {
 
 /// What recovery returns for a log with these entries.
 pub(super) fn recovered(term: u64, entries: &[Entry]) -> RecoveredLog {
+    let mut outline = lograft_storage::LogOutline::default();
+    for entry in entries {
+        outline.put(entry.id, entry.kind, &entry.payload);
+    }
     RecoveredLog {
+        outline,
         hard_state: HardState { term: Term::new(term), vote: None },
         log_start: EntryId::ORIGIN,
         committed: LogIndex::ZERO,

@@ -6,6 +6,7 @@ mod history;
 mod identity;
 mod install;
 mod leases;
+mod log_history;
 mod log_space;
 mod memory;
 mod peers;

@@ -52,6 +52,17 @@ pub enum DataDirError {
         /// Why the snapshot is unusable.
         why: String,
     },
+    /// The node has stopped because its cluster has continued with other data.
+    #[error("{file} keeps this node from starting: {why}")]
+    Dismissed {
+        /// The file that records this.
+        file: PathBuf,
+        /// The message with which the node has stopped.
+        why: String,
+    },
+    /// A repair has met the successor of the node's cluster. Holds the explanation and the remedy.
+    #[error("{0}")]
+    Superseded(String),
     /// The node was removed from its cluster.
     #[error(
         "the node with the data directory {path} was removed from its cluster: delete the directory. If the member \
@@ -92,7 +103,14 @@ pub enum DataDirError {
 impl DataDirError {
     /// Whether the node has stopped for good, so that another start would fail in the same way.
     pub const fn is_permanent(&self) -> bool {
-        matches!(self, Self::Removed { .. } | Self::Outdated { .. } | Self::Displaced { .. })
+        matches!(
+            self,
+            Self::Dismissed { .. }
+                | Self::Superseded(_)
+                | Self::Removed { .. }
+                | Self::Outdated { .. }
+                | Self::Displaced { .. }
+        )
     }
 }
 

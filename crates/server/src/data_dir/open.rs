@@ -8,7 +8,9 @@ use lograft_config::{ConfigError, ServerConfig, StoredIdentity};
 use lograft_node::StartState;
 use lograft_node::budget::Budget;
 use lograft_storage::snapshot::{self, SnapshotError, SnapshotFile};
-use lograft_storage::{Directory, DirectoryState, HostOs, Log, LogOptions, Meta, RecoveredLog, Retirement};
+use lograft_storage::{
+    Directory, DirectoryState, HostOs, Log, LogOptions, Meta, RecoveredLog, Retirement, STOP_FILE,
+};
 use lograft_types::LogIndex;
 use lograft_types::file::check_symlinks;
 use tracing::{info, warn};
@@ -41,7 +43,7 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, DataDirError> 
     match directory.meta() {
         Some(meta) => {
             let has_moved = meta.peer_url.as_ref() != Some(&config.peer_url.to_string());
-            match check_member_state(directory.path(), meta) {
+            match check_member_state(&directory, meta) {
                 // The node stopped because its address belonged to another cluster's member. At a new peer URL, it may
                 // run as a separate cluster.
                 Err(DataDirError::Displaced { .. }) if has_moved => {}
@@ -68,10 +70,13 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, DataDirError> 
 /// Checks that the node of this directory has not stopped permanently.
 ///
 /// # Errors
-/// [`DataDirError::Removed`], [`DataDirError::Outdated`] or [`DataDirError::Displaced`], according to the member state.
-pub(crate) fn check_member_state(path: &Path, meta: &Meta) -> Result<(), DataDirError> {
+/// Fails with a [permanent](DataDirError::is_permanent) error if it has.
+pub(crate) fn check_member_state(directory: &Directory, meta: &Meta) -> Result<(), DataDirError> {
+    if let Some(why) = directory.stop_reason() {
+        return Err(DataDirError::Dismissed { file: directory.path().join(STOP_FILE), why });
+    }
     let DirectoryState::Retired(_, why) = meta.state else { return Ok(()) };
-    let path = path.to_owned();
+    let path = directory.path().to_owned();
     let name = meta.name.clone();
     Err(match why {
         Retirement::Removed => DataDirError::Removed { path },

@@ -21,7 +21,7 @@ use lograft_service::Encoded;
 use lograft_storage::incidents::{IncidentKind, Incidents};
 use lograft_storage::{
     Ambiguity, Directory, DirectoryError, DirectoryState, FirstState, HostOs, LOCK_FILE, LogError, Meta,
-    Salvage, snapshot,
+    STOP_FILE, Salvage, snapshot,
 };
 use lograft_types::{
     ClusterId, ClusterIdentity, EntryId, InitialMember, LogIndex, Member, Membership, level,
@@ -58,6 +58,12 @@ pub enum RecoverError {
     /// The directories belong to different clusters. Holds a line for each.
     #[error("the directories belong to different clusters. Pass only those of the one to keep:\n{0}")]
     OtherCluster(String),
+    /// The directories have committed different entries. Holds a line for each.
+    #[error(
+        "{0} and {1} have committed different writes, as after a restore of volumes from different moments. Pass only \
+         the directories of the history to keep:\n{2}"
+    )]
+    OtherHistory(PathBuf, PathBuf, String),
     /// The most advanced state differs from another one, and no majority of the directories confirms it.
     #[error(
         "{0} and {1} have different data for the same writes, and no majority of the directories confirms the first: \
@@ -247,6 +253,7 @@ impl Recovery {
         }
         let mut others = dirs.iter().rev().map(|dir| Survivor::open(dir)).collect::<Result<Vec<_>, _>>()?;
         inventory::require_one_cluster(&others.iter().rev().collect::<Vec<_>>())?;
+        inventory::require_one_history(&others)?;
         compare_states(&mut others)?;
         others.sort_by_key(|survivor| {
             (survivor.repair.last().term, survivor.repair.last().index, survivor.is_trusted())
@@ -369,6 +376,11 @@ impl Recovery {
             let entries = name_entries(std::slice::from_ref(unconfirmed));
             lines.push(format!("The state includes {entries}, which may never have been acknowledged."));
         }
+        if self.directory.stop_reason().is_some() {
+            lines.push(format!(
+                "This member was stopped because others have continued without it: see its {STOP_FILE}."
+            ));
+        }
         if *has_diverged {
             lines
                 .push("This member's state has differed from the majority's, so values may be wrong. Consider leaving it out.".to_owned());
@@ -421,7 +433,10 @@ pub(crate) fn force_new_cluster(dir: &Path, progress: impl FnMut(u64, u64)) -> R
         planned => planned?,
     };
     let report = recovery.describe().trim_end().replace('\n', " ");
-    if !recovery.lost.is_empty() || !recovery.ambiguities.is_empty() || recovery.has_diverged {
+    // A flag that was set on all members must not turn each into a cluster.
+    let is_dismissed = recovery.directory.stop_reason().is_some();
+    if !recovery.lost.is_empty() || !recovery.ambiguities.is_empty() || recovery.has_diverged || is_dismissed
+    {
         return Err(RecoverError::Unconfirmed { report, dir: dir.to_owned() });
     }
     if !recovery.absent.is_empty() {

@@ -256,7 +256,7 @@ fn directory(path: &Path) -> Result<Findings, VerifyError> {
             Err(problem) => log.problem = Some(problem),
         }
     }
-    let usable = check_member_state(path, &meta).and_then(|()| Ok(directory.check_log()?));
+    let usable = check_member_state(&directory, &meta).and_then(|()| Ok(directory.check_log()?));
     let refusal = usable.and_then(|()| check_backup(&directory)).err();
     let copies = [Directory::scrub(path), Summary::find_corruption(&HostOs, path, meta.identity())];
     let corrupt_copies =

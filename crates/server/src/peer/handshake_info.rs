@@ -53,8 +53,13 @@ impl LocalHandshakeInfo {
         &self.fixed
     }
 
+    /// Returns the information for a handshake.
+    pub(super) fn with_log(&self, actor: &PeerHandle) -> HandshakeInfo {
+        HandshakeInfo { log: actor.announced_log().borrow().clone(), ..self.current() }
+    }
+
     /// Returns the information to advertise, including the URL at which a peer last reached this node.
-    pub(super) fn current(&self) -> HandshakeInfo {
+    fn current(&self) -> HandshakeInfo {
         let mut handshake_info = self.fixed.clone();
         let reached_at = self.reached_at.borrow().clone();
         handshake_info.peer_urls.extend(reached_at.filter(|url| !self.fixed.peer_urls.contains(url)));

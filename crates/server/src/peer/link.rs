@@ -267,7 +267,7 @@ impl Link {
         // HTTP/2 ping is sent, which can time out while it is queued behind the entries.
         let others = async {
             tokio::try_join!(
-                self.deliver_urgent(control, &heartbeats, &last_heartbeat),
+                self.deliver_urgent(control, &url, &heartbeats, &last_heartbeat),
                 self.deliver_forwards(forwards, outstanding),
                 self.receive_append_responses(&mut responses.heartbeats, &last_heartbeat),
                 self.receive_forward_responses(&mut responses.forwards, outstanding),
@@ -302,12 +302,13 @@ impl Link {
     async fn deliver_urgent(
         &self,
         client: RaftClient<Channel>,
+        url: &str,
         appends: &mpsc::Sender<v1::AppendEntriesRequest>,
         last_heartbeat: &LastHeartbeat,
     ) -> Result<Never, LinkError> {
         loop {
             match self.outbox.next_urgent().await {
-                OutboundMessage::Vote(vote) => self.ask_for_vote(client.clone(), vote),
+                OutboundMessage::Vote(vote) => self.ask_for_vote(client.clone(), url.to_owned(), vote),
                 OutboundMessage::TimeoutNow(request) => self.hand_over(client.clone(), request),
                 OutboundMessage::Hashes(hashes, memory) => {
                     let mut request =
@@ -362,7 +363,7 @@ impl Link {
     }
 
     /// Sends a vote request in a background task, with a timeout. The election backoff bounds how many are in flight.
-    fn ask_for_vote(&self, mut client: RaftClient<Channel>, vote: RequestVote) {
+    fn ask_for_vote(&self, mut client: RaftClient<Channel>, url: String, vote: RequestVote) {
         let port = self.actor.clone();
         let peer = self.peer.id;
         let mut request = Request::new(wire::vote_to_wire(self.envelope(), &vote));
@@ -376,6 +377,7 @@ impl Link {
                 }
                 Err(status) => {
                     learn_of_removal(&port, &status).await;
+                    learn_of_dismissal(&port, peer, &url, &status).await;
                     debug!(status = wording::status_message(&status), "a vote request got no response");
                 }
             }
@@ -527,6 +529,15 @@ async fn learn_of_removal(actor: &PeerHandle, status: &Status) {
     if let Some(index) = wire::removed_at(status) {
         // Ignore the error: the actor has already stopped.
         let _ = actor.report(Event::Removed { index }).await;
+    }
+}
+
+/// Notifies the actor if the error status from `url` asks this node to stop.
+async fn learn_of_dismissal(actor: &PeerHandle, from: NodeId, url: &str, status: &Status) {
+    if let Some(dismissal) = wire::identity::dismissal_in(status) {
+        let event = Event::Dismissed { from, url: url.to_owned(), dismissal: Box::new(dismissal) };
+        // Ignore the error: the actor has already stopped.
+        let _ = actor.report(event).await;
     }
 }
 

@@ -67,7 +67,9 @@ impl RepairService {
         let theirs = wire::identity::decode(&message.cluster_identity, Instance::new(envelope.cluster));
         let (offer, unread) = match &self.source {
             Source::Node(raft, _) => {
-                check_cluster(&raft.cluster(), &theirs).map_err(|refusal| refused(&refusal))?;
+                if let Err(refusal) = check_cluster(&raft.cluster(), &theirs) {
+                    return Err(raft.refuse(envelope.from, &refusal).await);
+                }
                 envelope.check(raft.actor.identity()).map_err(|refusal| refused(&refusal))?;
                 if let Err(refusal) = raft.auth(request.extensions()).check_member(envelope.from).await {
                     let added_index = Some(LogIndex::new(message.added_index));

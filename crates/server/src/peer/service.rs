@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lograft_node::{
-    ClientRequest, Envelope, Event, HandshakeInfo, Refusal, RequestError, ResponseBody, check_cluster,
+    ClientRequest, Dismissal, Envelope, Event, HandshakeInfo, Refusal, RequestError, ResponseBody,
+    check_cluster,
 };
 use lograft_raft as raft;
 use lograft_types::{ClusterId, ClusterIdentity, LogIndex, MemberChange, Membership, NodeId};
@@ -26,6 +27,7 @@ use super::dialer::Dialer;
 use super::handshake_info::LocalHandshakeInfo;
 use super::receiver::Receiver;
 use super::wire;
+use super::wire::identity::with_dismissal;
 use crate::peer::join::{Caller, JoinVerdict, JoiningNode, evaluate_join, join_response};
 use lograft_actor::rate_limited_log::RecentLines;
 use lograft_actor::snapshot_files::SnapshotFiles;
@@ -181,13 +183,33 @@ impl RaftService {
         self.refuse(from, &removal.unwrap_or(refusal)).await
     }
 
-    async fn refuse(&self, peer: NodeId, refusal: &Refusal) -> Status {
+    pub(super) async fn refuse(&self, peer: NodeId, refusal: &Refusal) -> Status {
         if self.recent_logs.should_log(format!("{peer} {refusal}")) {
             warn!(%peer, %refusal, "refused a peer message");
         }
         // Count the refusal. Ignore the error: the actor may have stopped.
         let _ = self.actor.refused().await;
-        refused(refusal)
+        self.status_for(refusal).await
+    }
+
+    /// Converts a refusal, and adds the request to stop if the refusal justifies one.
+    async fn status_for(&self, refusal: &Refusal) -> Status {
+        let status = refused(refusal);
+        if let Refusal::Predecessor { ours, branch, .. } = *refusal {
+            let name = self.handshake_info.fixed().name.clone();
+            with_dismissal(status, &Dismissal::Superseded { name, successor: ours, branch })
+        } else if matches!(refusal, Refusal::OtherHistory { .. }) && self.leads_a_quorum().await {
+            with_dismissal(status, &Dismissal::Outvoted)
+        } else {
+            status
+        }
+    }
+
+    /// Confirms with a read barrier that this node leads. One that was paused may only believe so.
+    async fn leads_a_quorum(&self) -> bool {
+        let leads = || *self.actor.leads().borrow();
+        let options = RequestOptions::with_timeout(self.election_timeout / 2);
+        leads() && self.handle.request(ClientRequest::Barrier, options).await.is_ok() && leads()
     }
 
     /// Checks for an address conflict after a handshake from another cluster. If that cluster expects a member at this
@@ -327,7 +349,7 @@ impl Raft for RaftService {
             Ok(watermark) => {
                 self.handshake_info.reached(url);
                 let (envelope, handshake_info) =
-                    (self.actor.envelope_to(peer), self.handshake_info.current());
+                    (self.actor.envelope_to(peer), self.handshake_info.with_log(&self.actor));
                 Ok(Response::new(wire::handshake_response_to_wire(envelope, handshake_info, watermark)))
             }
             Err(refusal) => Err(self.refuse(peer, &refusal).await),
@@ -522,7 +544,7 @@ impl Raft for RaftService {
                 Ok(Response::new(wire::vote_response_to_wire(envelope, &response)))
             }
             Ok(_) => Err(Status::internal("unexpected response type for RequestVote")),
-            Err(refusal) => Err(refused(&refusal)),
+            Err(refusal) => Err(self.status_for(&refusal).await),
         }
     }
 
@@ -618,6 +640,7 @@ pub(super) fn refused(refusal: &Refusal) -> Status {
         | Refusal::OtherIncarnation { .. }
         | Refusal::StaleIncarnation { .. }
         | Refusal::OtherBootstrap
+        | Refusal::OtherHistory { .. }
         | Refusal::DuplicateProcess { .. }
         | Refusal::TooOld { .. }
         | Refusal::OtherProtocol { .. }

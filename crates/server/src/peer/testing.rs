@@ -44,6 +44,7 @@ pub(super) fn handshake_info() -> HandshakeInfo {
         added_index: LogIndex::ZERO,
         run_id: 5,
         has_peer_tls: true,
+        log: None,
     }
 }
 
@@ -114,6 +115,7 @@ pub(super) fn peer_handshake_info(url: &str) -> HandshakeInfo {
         incarnation: 12,
         added_index: LogIndex::new(13),
         has_peer_tls: true,
+        log: None,
         run_id: 6,
     }
 }

@@ -58,6 +58,7 @@ macro_rules! handshake_info {
             added_index: lograft_types::LogIndex::new($message.added_index),
             run_id: $message.run_id,
             has_peer_tls: $message.has_peer_tls,
+            log: serde_json::from_slice(&$message.log).ok(),
         }
     };
 }
@@ -87,6 +88,7 @@ pub(super) fn handshake_to_wire(
         cluster_identity: Default::default(),
         url: String::new(),
         has_peer_tls: handshake_info.has_peer_tls,
+        log: handshake_info.log.as_ref().map(identity::json).unwrap_or_default(),
         protocol: PROTOCOL,
     }
 }
@@ -111,6 +113,7 @@ pub(super) fn handshake_response_to_wire(
         run_id: handshake_info.run_id,
         watermark: Some(watermark_to_wire(watermark)),
         has_peer_tls: handshake_info.has_peer_tls,
+        log: handshake_info.log.as_ref().map(identity::json).unwrap_or_default(),
         protocol: PROTOCOL,
     }
 }

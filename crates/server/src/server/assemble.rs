@@ -7,16 +7,17 @@ use futures_util::FutureExt;
 use lograft_actor::metrics::{Metrics, Stage};
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::traces::Traces;
-use lograft_actor::{Actor, NodeHandle, OpenedDisk, PeerHandle, PeerQueueHandle, TICK_MS};
+use lograft_actor::{Actor, NodeHandle, OpenedDisk, PeerHandle, PeerQueueHandle, RequestOptions, TICK_MS};
 use lograft_api::FrontEnd;
 use lograft_api::etcd::peer_port;
 use lograft_config::{HttpUrl, ServerConfig, Timings};
-use lograft_node::{HandshakeInfo, NodeConfig};
+use lograft_node::{ClientRequest, HandshakeInfo, NodeConfig};
 use lograft_raft as raft;
 use lograft_service::audit::AuditLog;
 use lograft_service::{Service, ServiceConfig, Timing};
 use lograft_storage::incidents::Incidents;
 use lograft_storage::{Directory, FirstState, HostOs, Log, LogReader, LogReport, LogThread, Meta};
+use lograft_types::LogIndex;
 use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -36,7 +37,10 @@ use crate::etcd_log;
 use crate::peer::repair::{RepairService, Source};
 use crate::peer::routes::peer_router;
 use crate::peer::{Dialer, Gate, Listed, LocalHandshakeInfo, Neighbours, RaftService, Supervisor};
-use crate::port::{Audience, Routes};
+use crate::port::{Audience, Port, Routes};
+
+/// How long a restarted node waits for its cluster before it answers clients from its own state.
+const MEETING_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The queues of each peer to which the actor needs a link.
 type PeerQueues = mpsc::UnboundedReceiver<PeerQueueHandle>;
@@ -51,6 +55,7 @@ impl Server {
         let (directory, opened) = load_directory(&mut process).await?;
         let meta = directory.meta().expect("an initialized data directory should have metadata");
 
+        let has_committed = opened.recovered.committed > LogIndex::ZERO;
         let (actor, peer_queues, parts) = create_actor(&process, meta, opened)?;
         let uploads = parts.start_uploads(&process.config, &mut background)?;
         let service = parts.client_service(&process, &uploads);
@@ -59,7 +64,15 @@ impl Server {
 
         let ports = process.lifecycle.enter_serving();
         let peers = member_peer_router(&service, raft.clone(), parts.reader.clone(), parts.files.clone());
-        serve_ports(ports, &process.config, meta, &service, &parts.neighbours, peers, process.audit.clone());
+        let client_ports = serve_peers(
+            ports,
+            &process.config,
+            meta,
+            &service,
+            &parts.neighbours,
+            peers,
+            process.audit.clone(),
+        );
         let client_addresses = ports.addresses(Audience::Clients);
         let peer_addresses = ports.addresses(Audience::Peers);
 
@@ -70,6 +83,13 @@ impl Server {
         process.incidents = Some(actor.incidents());
         let (actor, stop_actor) = actor.spawn();
         let actor = ActorTask(actor);
+
+        if has_committed {
+            meet_the_cluster(&parts.handle).await;
+        }
+        for port in client_ports {
+            process.lifecycle.ports().serve(port);
+        }
 
         // These apply only to a start by the operator, and not to a restart after corruption.
         process.config.force_new_cluster = false;
@@ -104,6 +124,12 @@ async fn load_directory(process: &mut Process) -> Result<(Directory, OpenDirecto
         None => Incidents::load(&HostOs, directory.path()),
     };
     repair::open_repaired(config, lifecycle, directory, incidents).await
+}
+
+/// Gives the peers time to dismiss this node, before serializable reads and watches can return its data.
+async fn meet_the_cluster(node: &NodeHandle) {
+    // Those need no quorum, so the node serves them after a failure too.
+    let _ = node.request(ClientRequest::Barrier, RequestOptions::with_timeout(MEETING_TIMEOUT)).await;
 }
 
 /// Starts the log thread, and creates the actor without running it.
@@ -300,8 +326,8 @@ fn member_peer_router(
     peer_router(service.handle().clone(), raft, Some(repair))
 }
 
-/// Serves the client, peer and metrics ports of a running member.
-fn serve_ports(
+/// Serves the peer port of a running member. Returns its client and metrics ports, which the caller must serve.
+fn serve_peers(
     ports: &mut Ports,
     config: &ServerConfig,
     meta: &Meta,
@@ -309,7 +335,7 @@ fn serve_ports(
     neighbours: &Neighbours,
     peers: Routes,
     audit: Option<Arc<AuditLog>>,
-) {
+) -> [Port; 2] {
     let api = || {
         Routes::Api(FrontEnd::new(service.clone(), Arc::new(neighbours.clone()), config.etcd_version.clone()))
     };
@@ -335,9 +361,8 @@ fn serve_ports(
     if config.is_etcd && is_plaintext && !would_expose {
         peers = peers.with_etcd_api(&clients);
     }
-    for port in [observers, clients, peers] {
-        ports.serve(port);
-    }
+    ports.serve(peers);
+    [observers, clients]
 }
 
 /// Starts the log thread. Also returns a channel of its reports, whose initial value describes the recovered log.
@@ -399,5 +424,6 @@ fn handshake_info(node: &NodeConfig, own_address: &OwnAddress) -> HandshakeInfo 
         added_index: node.added_index,
         run_id: own_address.run_id,
         has_peer_tls: node.has_peer_tls,
+        log: None,
     }
 }

@@ -234,6 +234,11 @@ impl Server {
             ActorEnd::Halted(HaltReason::Displaced(_)) => {
                 retire(config, &mut self.directory, Retirement::Displaced)
             }
+            ActorEnd::Halted(HaltReason::Dismissed(why)) => {
+                if let Err(error) = self.directory.record_stop(why) {
+                    warn!(%error, "cannot record in the data directory why this node must not restart from it");
+                }
+            }
             ActorEnd::Halted(_) | ActorEnd::ShutDown | ActorEnd::Corrupt(_) => {}
         }
         if !matches!(end, ActorEnd::Halted(_)) {

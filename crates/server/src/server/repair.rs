@@ -158,6 +158,9 @@ impl Startup<'_> {
                 Ok(Round::Done) => break Ok(()),
                 Ok(Round::Progress) => drop(self.lifecycle.report(fetching)),
                 Ok(Round::Removed) => break Err(DataDirError::Removed { path }.into()),
+                Ok(Round::Stalled { .. }) if let Some(why) = fetcher.superseded.get() => {
+                    break Err(DataDirError::Superseded(why.clone()).into());
+                }
                 Ok(Round::Stalled { missing, peers: 0, .. }) if begun.elapsed() > LISTEN_PERIOD => {
                     break Err(StartError::LostEntries {
                         corruption: corruption.to_owned(),
@@ -205,7 +208,8 @@ fn stalled(missing: &[RangeInclusive<LogIndex>], failures: &BTreeMap<String, Str
     let names: Vec<_> = failures.keys().map(String::as_str).collect();
     let situation = match names.is_empty() {
         true => format!(
-            "no member has offered an intact copy of entry {}, which may be committed. If that lasts, restore a backup, \
+            "no member has offered an intact copy of entry {}, which may be committed. If that lasts while the other \
+             members serve requests, move its directory away and run `lograft member replace`. Otherwise restore a backup, \
              or accept the loss with `lograft recover`",
             missing[0].start()
         ),

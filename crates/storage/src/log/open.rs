@@ -9,6 +9,7 @@ use lograft_os::{Os, ReadFile, Segment};
 use lograft_types::{Entry, EntryId, HardState, Identity, LogWrite, WriteSeq, mark};
 
 use super::{ActiveSegment, HARD_STATE_BYTES, Log, LogOptions, RESET_BYTES, RecoveredLog, SegmentHeader};
+use crate::LogOutline;
 use crate::error::LogError;
 use crate::evidence::Evidence;
 use crate::reader::Index;
@@ -150,6 +151,7 @@ impl<O: Os> Log<O> {
         os.sync_dir(dir).map_err(LogError::io("sync", dir))?;
         let entries = std::mem::take(&mut found.entries);
         let replay = std::mem::take(&mut found.replay);
+        let mut outline = std::mem::take(&mut found.outline);
         let is_superseded = found.is_superseded;
         let summaries = std::mem::take(&mut found.summaries);
         let (mut log, repaired) = match found.tail.clone() {
@@ -159,6 +161,9 @@ impl<O: Os> Log<O> {
         log.open_summary(&summaries)?;
         if is_superseded {
             log.reset_to_snapshot(snapshot)?;
+        }
+        if entries.is_empty() {
+            outline = LogOutline::after(snapshot);
         }
         let recovered = RecoveredLog {
             hard_state: log.state.hard_state,
@@ -171,6 +176,7 @@ impl<O: Os> Log<O> {
             ),
             entries,
             replay,
+            outline,
             committed: log.state.committed,
             next_write: WriteSeq::ZERO.next(),
             repaired,

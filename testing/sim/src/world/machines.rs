@@ -144,6 +144,7 @@ impl Machine {
             added_index: self.added_index,
             run_id: self.generation + 1,
             has_peer_tls: true,
+            log: self.node.as_ref().map(|node| Box::new(node.announced_log())),
         }
     }
 }

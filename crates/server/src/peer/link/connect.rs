@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 use tracing::{debug, warn};
 
-use super::{Link, LinkError, Session, keep_alive, learn_of_removal};
+use super::{Link, LinkError, Session, keep_alive, learn_of_dismissal, learn_of_removal};
 use crate::peer::wire;
 
 /// The initial and maximum backoff between connection attempts to a URL. The maximum must stay below the time for which
@@ -55,6 +55,7 @@ impl Link {
             };
             if let LinkError::Status(status) = &broken {
                 learn_of_removal(&self.actor, status).await;
+                learn_of_dismissal(&self.actor, self.peer.id, url, status).await;
             }
             debug!(peer = %self.peer.name, url, %broken, "no link to the peer");
             self.etcd_metrics.iter().for_each(|metrics| metrics.failures.inc());
@@ -117,7 +118,11 @@ impl Link {
             .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES);
         let peer_watermark = self.outbox.watermark();
-        let hello = wire::handshake_to_wire(self.envelope(), self.handshake_info.current(), peer_watermark);
+        let hello = wire::handshake_to_wire(
+            self.envelope(),
+            self.handshake_info.with_log(&self.actor),
+            peer_watermark,
+        );
         let is_search = self.urls.borrow().first().is_none_or(|configured| configured != url);
         let first_pins = wire::identity::pins_to_wire(&self.handshake_info.first_identity.instance);
         let cluster_identity = wire::identity::json(&self.handshake_info.cluster(&self.actor));

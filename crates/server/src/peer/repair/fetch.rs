@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::select_ok;
@@ -15,7 +15,8 @@ use lograft_actor::tasks::blocking;
 use lograft_net::wording;
 use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
 use lograft_node::{
-    Envelope, NoOffer, Offer, Repair, RepairError, RepairRounds, RepairStep, Round, check_cluster,
+    Dismissal, Envelope, NoOffer, Offer, Repair, RepairError, RepairRounds, RepairStep, Round, check_cluster,
+    explain_successor,
 };
 use lograft_proto::v1;
 use lograft_proto::v1::repair_client::RepairClient;
@@ -51,6 +52,8 @@ pub(crate) struct Fetcher {
     files: SnapshotFiles,
     /// Member names and peer URLs from the node's flags.
     listed: Vec<(String, String)>,
+    /// Why the node must stop, once it has met its cluster's successor.
+    pub(crate) superseded: OnceLock<String>,
 }
 
 impl Fetcher {
@@ -63,7 +66,7 @@ impl Fetcher {
     ) -> Self {
         let cluster = repair.identify(meta.cluster());
         let rounds = Arc::new(Mutex::new(RepairRounds::new(repair, meta.peers.clone())));
-        Self { rounds, meta, cluster, dialer, files, listed }
+        Self { rounds, meta, cluster, dialer, files, listed, superseded: OnceLock::new() }
     }
 
     /// Authenticates a peer, and returns what this node has for it.
@@ -195,6 +198,18 @@ impl Fetcher {
         Ok(in_time(select_ok(attempts)).await?.0)
     }
 
+    /// Notes a successor at a member's address. The log may have lost the latest addresses, but the metadata has them.
+    fn check_successor(&self, peer: &Member, url: &str, status: &Status) {
+        let Some(Dismissal::Superseded { name, successor, .. }) = wire::identity::dismissal_in(status) else {
+            return;
+        };
+        let recorded = self.meta.peers.as_ref().unwrap_or(&self.meta.members);
+        let Some(member) = recorded.iter().find(|member| member.id == peer.id) else { return };
+        if member.name == name && member.peer_urls.first().is_some_and(|configured| configured == url) {
+            self.superseded.get_or_init(|| explain_successor(&self.meta.name, &name, successor, None));
+        }
+    }
+
     async fn ask_at(
         &self,
         peer: &Member,
@@ -203,7 +218,9 @@ impl Fetcher {
     ) -> Result<(RepairClient<Channel>, Offer), Status> {
         let mut client =
             connect(&self.dialer, &peer.name, &url).await.map_err(|failure| failed(failure.why))?;
-        let offer = offer_from_wire(client.fetch(self.request(peer, range)).await?.into_inner());
+        let response = client.fetch(self.request(peer, range)).await;
+        let response = response.inspect_err(|status| self.check_successor(peer, &url, status))?;
+        let offer = offer_from_wire(response.into_inner());
         let offer = offer.map_err(|refusal| refused(&refusal))?;
         let added_index =
             offer.membership.member(peer.id).map(|member| member.added_index).unwrap_or_default();

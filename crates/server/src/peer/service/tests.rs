@@ -177,6 +177,7 @@ async fn a_handshake_identifies_both_sides_and_responses_carry_the_incarnation()
         added_index: LogIndex::new(13),
         run_id: 14,
         has_peer_tls: true,
+        log: None,
     };
     let watermark =
         |term| DiskWatermark { incarnation: 12, term: Term::new(term), ..DiskWatermark::default() };

@@ -1,9 +1,15 @@
 //! The identity of a cluster in peer messages.
 
 use bytes::Bytes;
+use lograft_node::Dismissal;
 use lograft_proto::v1;
 use lograft_types::{ClusterId, ClusterIdentity, Instance, LogIndex, NodeId};
 use serde::Serialize;
+use tonic::Status;
+use tonic::metadata::MetadataValue;
+
+/// The gRPC metadata key with which a refusal asks the caller to stop. The value is a [`Dismissal`] as JSON.
+const DISMISSAL: &str = "lograft-dismissal-bin";
 
 /// Encodes a field that holds JSON.
 pub(in crate::peer) fn json(value: &impl Serialize) -> Bytes {
@@ -30,4 +36,13 @@ pub(in crate::peer) fn from_handshake(hello: &v1::HandshakeRequest) -> ClusterId
 
 pub(in crate::peer) fn pins_to_wire(instance: &Instance) -> Vec<v1::MemberPin> {
     instance.pins.iter().map(|(id, &incarnation)| v1::MemberPin { node_id: id.get(), incarnation }).collect()
+}
+
+pub(in crate::peer) fn with_dismissal(mut status: Status, dismissal: &Dismissal) -> Status {
+    status.metadata_mut().insert_bin(DISMISSAL, MetadataValue::from_bytes(&json(dismissal)));
+    status
+}
+
+pub(in crate::peer) fn dismissal_in(status: &Status) -> Option<Dismissal> {
+    serde_json::from_slice(&status.metadata().get_bin(DISMISSAL)?.to_bytes().ok()?).ok()
 }
