@@ -138,3 +138,24 @@ async fn the_newest_volume_stops_beside_an_older_majority_and_its_remedy_works()
     newest.start_as_etcd();
     newest.eventually_gets("precious", |value| value == Some("kept")).await;
 }
+
+#[tokio::test]
+async fn an_empty_majority_waits_while_a_member_that_it_cannot_reach_is_calling() {
+    let mut cluster = stopped_cluster().await;
+    // With other flags, the empty members would not even get the cluster's id.
+    for node in &mut cluster.nodes[..2] {
+        fs::remove_dir_all(&node.data_dir).unwrap();
+        node.add_flags(&[("initial-cluster-token", "later")]);
+    }
+    cluster.nodes[2].peer_port = lograft_harness::free_ports(1)[0];
+    cluster.nodes.iter_mut().rev().for_each(Node::start_as_etcd);
+
+    // The second reminder comes after twice the time for which a majority waits.
+    let node = &cluster.nodes[0];
+    let before = node.logged("first start: waiting").len();
+    lograft_harness::until("the node still waits", async || {
+        node.logged("first start: waiting").len() >= before + 2
+    })
+    .await;
+    assert!(node.http("GET", "/readyz", "").await.1.contains("n3 (that member has data"));
+}

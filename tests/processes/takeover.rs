@@ -91,6 +91,7 @@ async fn a_watch_from_the_revision_of_a_compaction_gets_its_events() {
     node.add_flags(&[("force-new-cluster", "true")]);
     node.start_as_etcd();
     let etcd = root(node).await;
+    node.eventually_logs("this member was restored alone").await;
     let first_response = async |start_revision| {
         let create = pb::WatchCreateRequest {
             key: bytes("\0"),

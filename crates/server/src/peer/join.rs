@@ -16,11 +16,12 @@
 //! replaced by an empty one.
 //!
 //! A node that started a cluster alone has no other members in its flags, even after the cluster has grown. If it loses
-//! its directory, the only sign of the cluster is that the other members keep dialing its address. So a node without
-//! configured members listens briefly before it bootstraps a single-node cluster. A node with configured initial
+//! its directory, the only sign of the cluster is that the other members keep dialing its address. So an empty node
+//! listens briefly for such [calls](Calls) before it bootstraps. A node with configured initial
 //! members joins only their cluster, because the CA may also have signed certificates for other clusters.
 
 mod answer;
+mod calls;
 mod request;
 
 use std::collections::BTreeMap;
@@ -49,6 +50,7 @@ use request::ask;
 pub use answer::JoiningNodeService;
 pub(crate) use answer::evaluate_join;
 pub(super) use answer::join_response;
+pub use calls::Calls;
 pub(crate) use lograft_node::JoinVerdict;
 pub use request::AddressChange;
 pub(super) use request::join_request;
@@ -56,7 +58,7 @@ pub(crate) use request::members;
 
 /// The delay between two rounds of join requests.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long a node without other configured members listens for peers before it bootstraps.
+/// How long an empty node listens for peers before it bootstraps.
 ///
 /// Members of an existing cluster redial an unreachable host at a fixed interval. This period is 1 s longer, since a
 /// member may also be backing off or waiting for DNS.
@@ -83,6 +85,8 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 /// same backup.
 const NOT_RESTORED: &str =
     "that member was not restored from this backup: stop it and restore the same backup on it";
+const HAS_DATA: &str = "that member has data and is calling this node, so no empty cluster is bootstrapped: make it \
+                        reachable, or stop it";
 const OTHER_STATE: &str = "that member was restored with other data: restore the same backup on all members";
 
 /// A node that starts with a new data directory, and the members that it contacts to join or bootstrap a cluster.
@@ -110,6 +114,8 @@ pub struct JoiningNode {
     pub restored_crc32c: Option<u32>,
     /// Whether the node bootstraps only with all initial members, and not with a majority.
     pub waits_for_all: bool,
+    /// The members that are calling this node.
+    pub calls: Calls,
     /// Opens connections to the other members.
     pub dialer: Dialer,
 }
@@ -195,7 +201,7 @@ impl JoiningNode {
         awaited: &watch::Sender<Vec<String>>,
     ) -> Result<JoinResult, JoinRefusal> {
         let begun = Instant::now();
-        let listens = match self.others.is_empty() && self.has_lasting_address {
+        let listens = match self.has_lasting_address {
             true if self.is_local => LOOPBACK_LISTEN_PERIOD,
             true => LISTEN_PERIOD,
             false => Duration::ZERO,
@@ -211,22 +217,26 @@ impl JoiningNode {
             if let Some(outcome) = decisive_result(&answers) {
                 return outcome.map_err(|refused| JoinRefusal { may_be_known, ..refused });
             }
-            let Tally { initial_members, missing, attendance } = self.tally(answers);
+            let Tally { initial_members, mut missing, attendance } = self.tally(answers);
             absence.record(attendance);
+            let blocking = self.calls.blocking(|name| initial_members.contains_key(name));
+            for name in &blocking {
+                missing.retain(|member| !member.starts_with(&format!("{name} (")));
+                missing.push(format!("{name} ({HAS_DATA})"));
+            }
             if *awaited.borrow() != missing {
                 awaited.send_replace(missing.clone());
             }
             if let Ok(caller) = callers.try_recv() {
-                if !self.is_restored() && !initial_members.contains_key(&caller.name) {
-                    // A member runs, although this node cannot reach it.
-                    absence.reset();
-                }
                 last_caller = Some((caller.name.clone(), caller.cluster));
                 if let Some(outcome) = self.ask_caller(caller).await {
                     return outcome;
                 }
                 questions += 1;
-                if questions <= CALLER_QUESTIONS || begun.elapsed() < CALLER_PERIOD {
+                // A lone node cannot tell whether the caller belongs to its cluster, so it waits only for a while.
+                if self.others.is_empty()
+                    && (questions <= CALLER_QUESTIONS || begun.elapsed() < CALLER_PERIOD)
+                {
                     listening_since = Instant::now();
                 }
             }
@@ -234,7 +244,8 @@ impl JoiningNode {
             // A member that has bootstrapped with this node needs it for its quorum, whatever the others do now.
             let is_pinned = initial_members.contains_key(&self.name);
             let has_majority = is_pinned || absence.is_confirmed();
-            let has_quorum = missing.is_empty() || (has_majority && !self.waits_for_all);
+            let has_quorum =
+                missing.is_empty() || (has_majority && !self.waits_for_all && blocking.is_empty());
             if has_quorum && self.bootstrap_cluster.is_some() && listening_since.elapsed() >= listens {
                 // Warn only if this node was dialed from a different cluster. Being dialed from its own cluster is
                 // normal, because another initial member may have finished bootstrapping first.

@@ -37,12 +37,8 @@ impl Absence {
         if 2 * ready > members && ready + absent == members {
             self.since.get_or_insert_with(Instant::now);
         } else {
-            self.reset();
+            self.since = None;
         }
-    }
-
-    pub(super) fn reset(&mut self) {
-        self.since = None;
     }
 
     /// Whether the majority may continue without the others.

@@ -239,6 +239,7 @@ impl RaftService {
                 is_local: false,
                 restored_crc32c: None,
                 waits_for_all: true,
+                calls: Default::default(),
                 dialer: dialer.clone(),
             };
             if let Some(Err(why)) = joining_node.ask_caller(caller).await {

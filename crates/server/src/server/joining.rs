@@ -2,15 +2,17 @@
 
 use std::pin::pin;
 
-use lograft_config::{HttpUrl, ServerConfig};
-use lograft_storage::Directory;
+use lograft_config::{HttpUrl, ServerConfig, node_id};
+use lograft_storage::{Directory, Meta};
+use lograft_types::{ClusterId, Instance};
 use tokio::sync::{mpsc, watch};
+use tracing::warn;
 
 use super::StartError;
 use super::lifecycle::{Lifecycle, Phase};
 use crate::data_dir::admission::{record_result, restored_with};
 use crate::peer::Dialer;
-use crate::peer::join::{JoiningNode, JoiningNodeService, MAX_CALLERS};
+use crate::peer::join::{Calls, JoiningNode, JoiningNodeService, MAX_CALLERS};
 use crate::peer::repair::agreement::Agreement;
 use crate::peer::routes::bootstrap_peer_router;
 
@@ -51,8 +53,15 @@ pub(super) async fn become_member(
         is_local: config.listen_peer_urls.iter().all(HttpUrl::is_loopback),
         restored_crc32c,
         waits_for_all: is_used || !accepts_majority(config),
+        calls: watch_calls(config, &new, bootstrap_cluster),
         dialer: Dialer::new(lifecycle.tls.peers.clone(), None),
     };
+    if is_restored && joining_node.others.is_empty() && !config.others().is_empty() {
+        warn!(
+            "this member was restored alone, and starts a cluster of its own, although --initial-cluster lists other \
+             members: add them with `lograft member add`, or restore every member with the whole list"
+        );
+    }
     let (callers, mut called) = mpsc::channel(MAX_CALLERS);
     let names: Vec<_> = joining_node.others.iter().map(|(name, _)| name.clone()).collect();
     let service = JoiningNodeService {
@@ -63,6 +72,7 @@ pub(super) async fn become_member(
         restored_crc32c,
         others: joining_node.others.clone(),
         callers,
+        calls: joining_node.calls.clone(),
         ignored: Default::default(),
     };
     let routes = bootstrap_peer_router(service, agreement.as_ref().map(Agreement::server));
@@ -78,6 +88,18 @@ pub(super) async fn become_member(
         };
     };
     Ok(record_result(config, directory, outcome)?)
+}
+
+/// Returns the record of the calls that keep this node from bootstrapping `cluster`.
+fn watch_calls(config: &ServerConfig, meta: &Meta, cluster: Option<ClusterId>) -> Calls {
+    match cluster {
+        Some(id) if meta.state.is_joining() && !config.others().is_empty() => {
+            let node = node_id(id, &meta.name);
+            Calls::new(Instance { node, pins: [(node, meta.incarnation)].into(), ..Instance::new(id) }.into())
+        }
+        // A restore is meant to replace what the others have.
+        Some(_) | None => Calls::default(),
+    }
 }
 
 /// Describes the members that have not responded yet. Each has the reason in brackets if it is known.

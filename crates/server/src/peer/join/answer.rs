@@ -14,9 +14,9 @@ use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
-use super::{Caller, JoinVerdict};
+use super::{Caller, Calls, JoinVerdict};
 use crate::peer::service::refused;
-use crate::peer::wire::{PROTOCOL, check_protocol};
+use crate::peer::wire::{PROTOCOL, check_protocol, identity};
 use crate::tls::Certificate;
 
 /// Returns a join response with the protocol version set, and defaults in all other fields.
@@ -41,6 +41,8 @@ pub struct JoiningNodeService {
     pub others: Vec<(String, String)>,
     /// Queues peers that dialed this address, so that the node can send them a join request.
     pub callers: mpsc::Sender<Caller>,
+    /// Records the members that are calling this node.
+    pub calls: Calls,
     /// Rate-limits the warning about untrusted peers that dial this address.
     pub(crate) ignored: Arc<RecentLines>,
 }
@@ -66,11 +68,7 @@ impl JoiningNodeService {
 
     /// Whether this node should send a join request to the authenticated sender of a handshake, and accept its answer.
     fn trusts(&self, caller: &Caller, certificate: Option<&Arc<Certificate>>) -> bool {
-        // The caller chooses the URLs in its handshake, so only the listed one proves who it is.
-        let is_listed = self.others.iter().any(|(name, url)| {
-            *name == caller.name
-                && certificate.is_none_or(|shown| shown.identifies(name, from_ref(url), Some(caller.cluster)))
-        });
+        let is_listed = self.is_listed(caller, certificate);
         match self.bootstrap_cluster {
             _ if self.others.is_empty() => true,
             None => is_listed,
@@ -81,6 +79,14 @@ impl JoiningNodeService {
                 caller.cluster == own && (is_listed || certificate.is_none_or(|shown| shown.is_bound_to(own)))
             }
         }
+    }
+
+    fn is_listed(&self, caller: &Caller, certificate: Option<&Arc<Certificate>>) -> bool {
+        // The caller chooses the URLs in its handshake, so only the listed one proves who it is.
+        self.others.iter().any(|(name, url)| {
+            *name == caller.name
+                && certificate.is_none_or(|shown| shown.identifies(name, from_ref(url), Some(caller.cluster)))
+        })
     }
 
     fn not_yet() -> Status {
@@ -113,12 +119,20 @@ impl Raft for JoiningNodeService {
     ) -> Result<Response<v1::HandshakeResponse>, Status> {
         let hello = request.get_ref();
         Self::authenticate(&request, &hello.name, &hello.peer_urls, Some(ClusterId::new(hello.cluster_id)))?;
-        // Ignore a peer that dialed a fallback URL instead of a member's configured URL. Such a dial is no evidence
+        let Some(caller) = Caller::from_handshake(hello) else { return Err(Self::not_yet()) };
+        let certificate = request.extensions().get();
+        let is_trusted = self.trusts(&caller, certificate);
+        // After a takeover or a restore, the id of a listed member's cluster does not follow from the flags.
+        if is_trusted || (!hello.is_search && self.is_listed(&caller, certificate)) {
+            self.calls.record(&caller.name, &identity::from_handshake(hello));
+        }
+
+        // Do not ask a peer that dialed a fallback URL instead of a member's configured URL. Such a dial is no evidence
         // that this address belongs to a member of the peer's cluster.
-        let Some(caller) = Caller::from_handshake(hello).filter(|_| !hello.is_search) else {
+        if hello.is_search {
             return Err(Self::not_yet());
-        };
-        if self.trusts(&caller, request.extensions().get()) {
+        }
+        if is_trusted {
             // Ignore the error. If the queue is full, the peer dials again later. If the queue is closed, this node has
             // already bootstrapped or joined.
             let _ = self.callers.try_send(caller);

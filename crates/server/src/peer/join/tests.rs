@@ -100,6 +100,7 @@ fn joining_node(bootstrap_cluster: Option<ClusterId>) -> JoiningNode {
         is_local: false,
         restored_crc32c: None,
         waits_for_all: true,
+        calls: Default::default(),
         dialer: Dialer::default(),
     }
 }
@@ -235,6 +236,7 @@ async fn an_initial_member_at_the_address_of_another_is_not_mistaken_for_it() {
         others: Vec::new(),
         callers,
         ignored: Arc::default(),
+        calls: Default::default(),
     };
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -272,6 +274,7 @@ async fn inconclusive_callers_delay_the_bootstrap_but_cannot_block_it() {
         is_local: true,
         restored_crc32c: None,
         waits_for_all: true,
+        calls: Default::default(),
         dialer: Dialer::new(None, None),
     };
     let (calls, mut callers) = mpsc::channel(MAX_CALLERS);
@@ -314,6 +317,7 @@ async fn a_new_node_neither_joins_nor_bootstraps_with_a_peer_of_another_protocol
         others: Vec::new(),
         callers: mpsc::channel(1).0,
         ignored: Arc::default(),
+        calls: Default::default(),
     };
     let request = v1::JoinRequest { protocol: 0, ..asks("n2", 99, CLUSTER.get()) };
     let status = service.join(Request::new(request)).await.unwrap_err();
