@@ -526,8 +526,8 @@ impl Actor {
                 // Ignore the error: the caller may have been cancelled.
                 let _ = respond.send(met);
             }
-            PeerEvent::Removal { node, added_index, respond } => {
-                let _ = respond.send(self.node.removal_of(node, added_index));
+            PeerEvent::Removal { node, added_index, handshake, respond } => {
+                let _ = respond.send(self.node.removal_of(node, added_index, handshake.as_ref()));
             }
             PeerEvent::Fetch { range, respond } => drop(respond.send(self.node.offer(range))),
             PeerEvent::Event(event) => {

@@ -54,7 +54,12 @@ pub enum PeerEvent {
     },
     /// Asks whether `node` was removed from the cluster. Used when a connecting peer's certificate matches no current
     /// member.
-    Removal { node: NodeId, added_index: Option<LogIndex>, respond: oneshot::Sender<Option<Refusal>> },
+    Removal {
+        node: NodeId,
+        added_index: Option<LogIndex>,
+        handshake: Option<HandshakeInfo>,
+        respond: oneshot::Sender<Option<Refusal>>,
+    },
     /// A peer that is being repaired lacks these entries.
     Fetch { range: RangeInclusive<LogIndex>, respond: oneshot::Sender<(Offer, RangeInclusive<LogIndex>)> },
     /// An event that goes to the node unchanged.
@@ -311,7 +316,7 @@ impl PeerHandle {
     /// Checks whether `node` was removed from the cluster, and if so returns the refusal to send to it.
     ///
     /// `added_index` is the index of the configuration entry that added `node`. If it is `None`, the index that `node`
-    /// sent in an earlier handshake is used.
+    /// sent in `handshake`, or in an earlier one, is used.
     ///
     /// # Errors
     /// [`ActorGone`] if the actor has stopped.
@@ -319,9 +324,10 @@ impl PeerHandle {
         &self,
         node: NodeId,
         added_index: Option<LogIndex>,
+        handshake: Option<HandshakeInfo>,
     ) -> Result<Option<Refusal>, ActorGone> {
         let (respond, response) = oneshot::channel();
-        self.send(PeerEvent::Removal { node, added_index, respond }).await?;
+        self.send(PeerEvent::Removal { node, added_index, handshake, respond }).await?;
         response.await.map_err(|_| ActorGone)
     }
 

@@ -41,7 +41,7 @@ pub(crate) fn check_sender(view: ClusterView<'_>, envelope: &Envelope) -> Result
     // Accept messages from the current leader even if it was removed: after its removal commits, the leader still sends
     // TimeoutNow to its successor.
     let leads = view.raft.leader() == Some(from);
-    if !leads && let Some(removal) = removal_of(view, from, None) {
+    if !leads && let Some(removal) = removal_of(view, from, None, None) {
         return Err(removal);
     }
     check_pin(view.committed(), from, envelope.incarnation)
@@ -89,8 +89,8 @@ pub(crate) fn check_handshake(
         return Err(Refusal::StaleIncarnation { name: view.config.name.clone() });
     }
     let committed = view.committed();
-    if let Some(index) = committed.removal_index(from, handshake_info.added_index) {
-        return Err(Refusal::Removed { node: from, index });
+    if let Some(removal) = removal_of(view, from, None, Some(handshake_info)) {
+        return Err(removal);
     }
     check_pin(committed, from, handshake_info.incarnation)?;
     let (level, needed) = (handshake_info.feature_level, committed.feature_level);
@@ -105,16 +105,18 @@ pub(crate) fn check_handshake(
     Ok(view.peers.watermark(from, committed))
 }
 
-/// Returns the error to send to `node` if it was removed from the cluster. `added_index` is the index of the entry that
-/// added the node; if `None`, the index from the node's handshake is used.
+/// See [`Node::removal_of`](crate::Node::removal_of).
 pub(crate) fn removal_of(
     view: ClusterView<'_>,
     node: NodeId,
     added_index: Option<LogIndex>,
+    handshake: Option<&HandshakeInfo>,
 ) -> Option<Refusal> {
-    let announced = || view.peers.handshake_info(node).map(|announced| announced.added_index);
-    let index = removed_at(view, node, added_index.or_else(announced))?;
-    Some(Refusal::Removed { node, index })
+    let handshake = handshake.or_else(|| view.peers.handshake_info(node));
+    let index = removed_at(view, node, added_index.or(handshake.map(|announced| announced.added_index)))?;
+    // A removed node deletes its data, so a removal in another history does not count.
+    let conflict = handshake.and_then(|announced| log_history::check(view, announced).err());
+    Some(conflict.unwrap_or(Refusal::Removed { node, index }))
 }
 
 /// If `node` was removed, returns the index of the committed non-joint configuration that excludes it. `added_index` is

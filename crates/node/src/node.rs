@@ -432,9 +432,14 @@ impl Node {
     }
 
     /// Returns the error to send to `node` if it was removed from the cluster. `added_index` is the index of the entry
-    /// that added the node; if `None`, the index from the node's handshake is used.
-    pub fn removal_of(&self, node: NodeId, added_index: Option<LogIndex>) -> Option<Refusal> {
-        identity::removal_of(view!(self), node, added_index)
+    /// that added the node; if `None`, the index from `handshake`, or else from the node's last handshake, is used.
+    pub fn removal_of(
+        &self,
+        node: NodeId,
+        added_index: Option<LogIndex>,
+        handshake: Option<&HandshakeInfo>,
+    ) -> Option<Refusal> {
+        identity::removal_of(view!(self), node, added_index, handshake)
     }
 
     /// Returns the minimum state that peer `node` must have on disk: the highest term that it has sent and the last

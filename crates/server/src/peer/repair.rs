@@ -73,7 +73,7 @@ impl RepairService {
                 envelope.check(raft.actor.identity()).map_err(|refusal| refused(&refusal))?;
                 if let Err(refusal) = raft.auth(request.extensions()).check_member(envelope.from).await {
                     let added_index = Some(LogIndex::new(message.added_index));
-                    return Err(raft.refuse_unauthenticated(envelope.from, added_index, refusal).await);
+                    return Err(raft.refuse_unauthenticated(envelope.from, added_index, None, refusal).await);
                 }
                 raft.actor.offer(range).await.map_err(gone)?
             }

@@ -167,7 +167,7 @@ impl RaftService {
     async fn authenticate_sender(&self, mut auth: PeerAuth, from: NodeId) -> Result<(), Status> {
         match auth.check(from).await {
             Ok(()) => Ok(()),
-            Err(refusal) => Err(self.refuse_unauthenticated(from, None, refusal).await),
+            Err(refusal) => Err(self.refuse_unauthenticated(from, None, None, refusal).await),
         }
     }
 
@@ -177,9 +177,10 @@ impl RaftService {
         &self,
         from: NodeId,
         added_index: Option<LogIndex>,
+        handshake: Option<HandshakeInfo>,
         refusal: Refusal,
     ) -> Status {
-        let removal = self.actor.check_removed(from, added_index).await.ok().flatten();
+        let removal = self.actor.check_removed(from, added_index, handshake).await.ok().flatten();
         self.refuse(from, &removal.unwrap_or(refusal)).await
     }
 
@@ -340,7 +341,7 @@ impl Raft for RaftService {
                 return Err(self.refuse(peer, &refusal).await);
             }
             return Err(self
-                .refuse_unauthenticated(peer, Some(LogIndex::new(hello.added_index)), refusal)
+                .refuse_unauthenticated(peer, None, Some(wire::handshake_info!(hello)), refusal)
                 .await);
         }
         let (version, url) = (hello.version, hello.url);

@@ -100,3 +100,13 @@ fn a_superseded_member_denies_writes_of_its_own_only_with_proof() {
         assert!(message.contains(expected), "{branch:?}: {message}");
     }
 }
+
+#[test]
+fn a_removal_in_another_history_is_not_reported() {
+    let mut bench = restarted();
+    let members = Membership { index: LogIndex::new(2), ..bench.node.committed_members().clone() };
+    bench.node.memberships = Memberships::new(members, []);
+    let refusal = |last| bench.node.removal_of(NodeId::new(9), None, Some(&committed_through(last)));
+    assert!(matches!(refusal(entry_id(1, 1)), Some(Refusal::Removed { .. })));
+    assert!(matches!(refusal(entry_id(2, 2)), Some(Refusal::OtherHistory { .. })));
+}
