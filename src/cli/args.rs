@@ -22,7 +22,7 @@ Exit codes:
   3    invalid input (a key too long, a file that cannot be read, not a data directory)
   4    `get --fail`: key not found
   5    interrupted; or an endpoint does not respond (`status`) or is unhealthy (`health`)
-  6    `serve`: the node was removed, or its data directory is a stale copy; do not restart it
+  6    `serve`: the node was removed or superseded, or its data directory is a stale copy; do not restart it
   7    `lock` or `elect`: still held by another client when --command-timeout expired
   8    a condition failed: --if-mod-revision, --if-value, --if-lease, a `txn` comparison, an `edit` conflict
   128  bad arguments or configuration";

@@ -130,3 +130,15 @@ async fn intact_entries_after_unknown_ones_are_reported_as_lost() {
 
     assert_says(recover([&*node], &["--yes"]), 0, "are lost: entries");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repair_that_finds_only_a_successor_stops_for_good() {
+    let mut cluster = filled(3).await;
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    assert_says(recover(&cluster.nodes[..1], &["--yes"]), 0, "n1 is now the only member");
+    corrupt_entry(&cluster.nodes[1], 1);
+    cluster.nodes[..2].iter_mut().for_each(Node::start);
+    let old = &mut cluster.nodes[1];
+    assert_eq!(old.wait().code(), Some(6), "{}", old.log_tail());
+    assert!(fs::read_to_string(old.data_dir.join("stopped.txt")).unwrap().contains("was superseded"));
+}

@@ -1,7 +1,7 @@
 //! Decides whether a node must stop because its cluster has continued with other data.
 //!
 //! A node believes that only from a member that it has dialed itself, at a URL in its configuration. So a rehearsal on a
-//! copy stops no node by calling it, or by listening at a member's former address. With TLS, the dialer has also checked
+//! copy stops no node by calling it, or by listening at one of the fallback URLs. With TLS, the dialer has also checked
 //! that the certificate is that member's.
 
 use lograft_types::{BranchPoint, ClusterId, NodeId, Revision};
@@ -34,12 +34,12 @@ pub(crate) fn binding_sender(
     dismissal: &Dismissal,
 ) -> Option<String> {
     let member = view.latest().member(from)?;
-    if !member.peer_urls.iter().any(|configured| configured == url) {
+    // The address of a member that has never started may be a typo.
+    if member.incarnation == 0 || !member.peer_urls.iter().any(|configured| configured == url) {
         return None;
     }
     let is_binding = match dismissal {
-        // The address of a member that has never started may be a typo.
-        Dismissal::Superseded { name, .. } => *name == member.name && member.incarnation != 0,
+        Dismissal::Superseded { name, .. } => *name == member.name,
         Dismissal::Outvoted => true,
     };
     is_binding.then(|| member.name.clone())

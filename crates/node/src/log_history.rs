@@ -2,7 +2,7 @@
 //!
 //! Each handshake announces the sender's log. Until this node's own commit index has passed that log:
 //!
-//! - It exchanges no terms, votes or entries with a peer whose log conflicts with its own. The peer is
+//! - It refuses all messages of a peer whose log conflicts with its own, and sends it no entries. The peer is
 //!   [dismissed](crate::dismissal) once it calls a leader that has a quorum.
 //! - It lets a peer win the election if that peer has committed entries that it lacks, so that no conflict arises.
 //!

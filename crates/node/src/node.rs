@@ -238,6 +238,8 @@ impl Node {
             Event::Ticks(count) => self.on_ticks(count, effects),
             // The log has flushed, or its available space has changed.
             Event::Log(report) => self.on_log(&report, effects),
+            // A dismissed node that still replays its log must not complete a quorum.
+            Event::PeerRequest { .. } | Event::PeerResponse { .. } if self.dismissal.is_some() => {}
             // A peer's request is validated before the Raft core sees its term.
             Event::PeerRequest { envelope, reply_to, request } => {
                 self.on_peer_request(envelope, reply_to, request, effects);

@@ -463,11 +463,11 @@ impl Directory {
     ///
     /// # Errors
     /// Fails on any I/O error.
-    pub fn record_stop(&self, why: &str) -> io::Result<()> {
-        let path = self.path.join(STOP_FILE);
+    pub fn record_stop(dir: &Path, why: &str) -> io::Result<()> {
+        let path = dir.join(STOP_FILE);
         // An empty file can be created even on a full disk.
         HostOs.write_file(&path, &[])?;
-        HostOs.sync_dir(&self.path)?;
+        HostOs.sync_dir(dir)?;
         HostOs.write_file_atomically(&path, format!("{why}\n").as_bytes())
     }
 

@@ -141,6 +141,13 @@ pub(crate) fn retire(config: &ServerConfig, directory: &mut Directory, why: Reti
     }
 }
 
+/// Keeps the node from starting again until an operator allows it.
+pub(crate) fn record_dismissal(dir: &Path, why: &str) {
+    if let Err(error) = Directory::record_stop(dir, why) {
+        warn!(%error, "cannot record in the data directory why this node must not restart from it");
+    }
+}
+
 /// Returns the metadata for the new directory at `path`, given the outcome of bootstrapping or joining.
 fn member_meta(
     config: &ServerConfig,

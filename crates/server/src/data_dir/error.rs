@@ -60,9 +60,6 @@ pub enum DataDirError {
         /// The message with which the node has stopped.
         why: String,
     },
-    /// A repair has met the successor of the node's cluster. Holds the explanation and the remedy.
-    #[error("{0}")]
-    Superseded(String),
     /// The node was removed from its cluster.
     #[error(
         "the node with the data directory {path} was removed from its cluster: delete the directory. If the member \
@@ -105,11 +102,7 @@ impl DataDirError {
     pub const fn is_permanent(&self) -> bool {
         matches!(
             self,
-            Self::Dismissed { .. }
-                | Self::Superseded(_)
-                | Self::Removed { .. }
-                | Self::Outdated { .. }
-                | Self::Displaced { .. }
+            Self::Dismissed { .. } | Self::Removed { .. } | Self::Outdated { .. } | Self::Displaced { .. }
         )
     }
 }

@@ -433,7 +433,7 @@ pub(crate) fn force_new_cluster(dir: &Path, progress: impl FnMut(u64, u64)) -> R
         planned => planned?,
     };
     let report = recovery.describe().trim_end().replace('\n', " ");
-    // A flag that was set on all members must not turn each into a cluster.
+    // A leftover flag must not turn a dismissed member into a second successor.
     let is_dismissed = recovery.directory.stop_reason().is_some();
     if !recovery.lost.is_empty() || !recovery.ambiguities.is_empty() || recovery.has_diverged || is_dismissed
     {

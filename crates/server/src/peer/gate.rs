@@ -33,7 +33,7 @@ use super::auth::PeerAuth;
 use crate::tls::Certificate;
 use lograft_proto::v1::raft_server::{RaftServer, SERVICE_NAME};
 
-/// The largest request that is decoded before its sender is authenticated. Large enough for any valid handshake.
+/// The largest request that is decoded before its sender is authenticated. A usual handshake has under 5 KiB.
 pub(crate) const MAX_UNAUTHENTICATED_BYTES: usize = MAX_HANDSHAKE_BYTES + KIB;
 
 /// The unary methods with small requests, whose handlers authenticate the caller.

@@ -43,7 +43,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tracing::{info, warn};
 
-use crate::data_dir::admission::retire;
+use crate::data_dir::admission::{record_dismissal, retire};
 use crate::peer::RaftService;
 use lifecycle::{Lifecycle, Phase};
 use meta_writer::MetaWriter;
@@ -234,11 +234,7 @@ impl Server {
             ActorEnd::Halted(HaltReason::Displaced(_)) => {
                 retire(config, &mut self.directory, Retirement::Displaced)
             }
-            ActorEnd::Halted(HaltReason::Dismissed(why)) => {
-                if let Err(error) = self.directory.record_stop(why) {
-                    warn!(%error, "cannot record in the data directory why this node must not restart from it");
-                }
-            }
+            ActorEnd::Halted(HaltReason::Dismissed(why)) => record_dismissal(self.directory.path(), why),
             ActorEnd::Halted(_) | ActorEnd::ShutDown | ActorEnd::Corrupt(_) => {}
         }
         if !matches!(end, ActorEnd::Halted(_)) {

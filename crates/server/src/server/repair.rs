@@ -16,7 +16,7 @@ use lograft_config::ServerConfig;
 use lograft_node::{Repair, RepairError};
 use lograft_os::clock::unix_time_ms;
 use lograft_storage::incidents::{INCIDENTS_FILE, IncidentKind, Incidents, IndexedHash, MAX_REBUILDS};
-use lograft_storage::{Directory, HostOs, LogError, Meta, Summary};
+use lograft_storage::{Directory, HostOs, LogError, Meta, STOP_FILE, Summary};
 use lograft_types::LogIndex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -24,6 +24,7 @@ use tracing::{error, warn};
 
 use super::lifecycle::{Lifecycle, Phase};
 use super::{StartError, address};
+use crate::data_dir::admission::record_dismissal;
 use crate::data_dir::open::{OpenDirectory, in_background, load, log_options};
 use crate::data_dir::{DataDirError, name_entries};
 use crate::peer::Dialer;
@@ -159,7 +160,10 @@ impl Startup<'_> {
                 Ok(Round::Progress) => drop(self.lifecycle.report(fetching)),
                 Ok(Round::Removed) => break Err(DataDirError::Removed { path }.into()),
                 Ok(Round::Stalled { .. }) if let Some(why) = fetcher.superseded.get() => {
-                    break Err(DataDirError::Superseded(why.clone()).into());
+                    record_dismissal(&path, why);
+                    break Err(
+                        DataDirError::Dismissed { file: path.join(STOP_FILE), why: why.clone() }.into()
+                    );
                 }
                 Ok(Round::Stalled { missing, peers: 0, .. }) if begun.elapsed() > LISTEN_PERIOD => {
                     break Err(StartError::LostEntries {
