@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use axum::BoxError;
 use axum::http::Version;
-use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
+use futures_util::future::{BoxFuture, FusedFuture as _, FutureExt, OptionFuture};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use lograft_actor::Activity;
@@ -386,6 +386,10 @@ impl<S: Duplex + 'static> Connection<'_, S> {
                     if unread_periods > usize::from(self.is_http_2()) {
                         debug!("closing connection: the client is not reading its responses");
                         return Ok(());
+                    }
+                    // The retirement may have come before the end of the preface.
+                    if retirement.is_terminated() && self.is_http_2() {
+                        self.close_gracefully();
                     }
                     if idle.after(timeouts.unread, &self.usage) >= timeouts.idle {
                         debug!("closing idle connection");
