@@ -179,7 +179,6 @@ pub struct Actor {
     started_at: Instant,
     election_timeout: Duration,
     incidents: watch::Sender<Incidents>,
-    feature_level: watch::Sender<u32>,
     announced_log: watch::Sender<Option<Box<AnnouncedLog>>>,
     committed_members: watch::Sender<Membership>,
 }
@@ -218,7 +217,6 @@ impl Actor {
         let (limits, election_timeout) = (config.limits, tick * config.raft.election_timeout_ticks);
         let report = reports.borrow().clone();
         let node = Node::new(config, start_state, recovered, &report);
-        peer_handle.feature_level().send_replace(node.committed_members().feature_level);
         peer_handle.committed_members().send_replace(node.committed_members().clone());
         peer_handle.announced_log().send_replace(Some(Box::new(node.announced_log())));
         let feed = Arc::new(ChangeFeed::new(node.current_header(), limits.max_watches));
@@ -230,7 +228,6 @@ impl Actor {
         let actor = Self {
             identity,
             incidents: watch::Sender::new(node.incidents().clone()),
-            feature_level: peer_handle.feature_level().clone(),
             announced_log: peer_handle.announced_log().clone(),
             committed_members: peer_handle.committed_members().clone(),
             node,
@@ -658,8 +655,7 @@ impl Actor {
         if effects.seal_log {
             self.log.release().seal();
         }
-        if let Some(level) = effects.feature_level {
-            self.feature_level.send_replace(level);
+        if effects.has_new_membership {
             self.committed_members.send_replace(self.node.committed_members().clone());
         }
         if effects.has_new_incidents {

@@ -102,7 +102,6 @@ pub struct PeerHandle {
     known: KnownPeers,
     /// Whether this node is the leader.
     leads: watch::Sender<bool>,
-    feature_level: watch::Sender<u32>,
     committed_members: watch::Sender<Membership>,
     announced_log: watch::Sender<Option<Box<AnnouncedLog>>>,
     has_clients: Arc<AtomicBool>,
@@ -138,7 +137,6 @@ impl PeerHandle {
             incarnation,
             known: KnownPeers::new(None),
             leads: watch::Sender::default(),
-            feature_level: watch::Sender::default(),
             committed_members: watch::Sender::new(Membership::first(&[])),
             announced_log: watch::Sender::default(),
             has_clients: Arc::default(),
@@ -160,11 +158,6 @@ impl PeerHandle {
     /// Subscribes to the node's peers, which are `None` until the actor first publishes them.
     pub fn watch_members(&self) -> watch::Receiver<Option<Arc<[Member]>>> {
         self.known.subscribe()
-    }
-
-    /// Returns the channel on which the actor publishes the feature level of the committed configuration.
-    pub const fn feature_level(&self) -> &watch::Sender<u32> {
-        &self.feature_level
     }
 
     /// Returns the channel on which the actor publishes the committed configuration.

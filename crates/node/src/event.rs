@@ -362,8 +362,8 @@ pub struct Effects {
     pub hashes: Option<Vec<IndexedHash>>,
     /// Whether [`Node::incidents`](crate::Node::incidents) has changed, and should be saved.
     pub has_new_incidents: bool,
-    /// The feature level of a configuration that was just committed, to be recorded in the data directory.
-    pub feature_level: Option<u32>,
+    /// Whether a configuration was committed.
+    pub has_new_membership: bool,
     /// Whether work remains, so that the caller must run the node again even without new events. New events are handled
     /// before the remaining work.
     pub unfinished: bool,

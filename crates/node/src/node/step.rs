@@ -50,7 +50,7 @@ impl Node {
             let changes_members = self.memberships.begins_within(self.applier.commit().next(), commit);
             self.applier.committed(commit);
             if changes_members {
-                effects.feature_level = Some(self.committed_members().feature_level);
+                effects.has_new_membership = true;
                 self.peers.members_changed(&self.memberships);
             }
         }

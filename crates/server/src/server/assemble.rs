@@ -246,7 +246,7 @@ impl Parts {
             moving,
             reached_at: self.handshake_info.reached_at(),
             rewrites,
-            feature_level: self.peer_handle.feature_level().subscribe(),
+            committed: self.peer_handle.committed_members().subscribe(),
             known_peers: self.peer_handle.watch_members(),
             is_etcd: config.is_etcd,
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lograft_service::RewriteMeta;
 use lograft_storage::{Directory, etcd_layout};
-use lograft_types::Member;
+use lograft_types::{Member, Membership};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -27,8 +27,8 @@ pub(super) struct MetaWriter {
     pub(super) reached_at: watch::Receiver<Option<String>>,
     /// The scrubber's requests to replace corrupt metadata.
     pub(super) rewrites: mpsc::Receiver<RewriteMeta>,
-    /// The feature level of the committed configuration.
-    pub(super) feature_level: watch::Receiver<u32>,
+    /// The committed configuration, which has the feature level.
+    pub(super) committed: watch::Receiver<Membership>,
     /// The other members.
     pub(super) known_peers: watch::Receiver<Option<Arc<[Member]>>>,
     /// Whether the node was started as etcd, whose paths change with the feature level.
@@ -52,7 +52,7 @@ impl MetaWriter {
                 }
                 Ok(()) = self.reached_at.changed(), if reached.is_none() => reached.clone_from(&self.reached_at.borrow()),
                 Some(reply) = self.rewrites.recv() => drop(reply.send(rewrite_meta(directory))),
-                Ok(()) = self.feature_level.changed() => {}
+                Ok(()) = self.committed.changed() => {}
                 Ok(()) = self.known_peers.changed() => {}
                 () = sleep(RETRY_PAUSE), if !is_level_recorded || !are_peers_recorded => {}
                 else => std::future::pending().await,
@@ -104,7 +104,7 @@ impl MetaWriter {
     /// Makes older releases refuse the directory before they change it. Returns whether that succeeded. Safety does not
     /// depend on it: such a release also halts at the entry that raises the level.
     fn raise_format(&self, directory: &mut Directory) -> bool {
-        let feature_level = *self.feature_level.borrow();
+        let feature_level = self.committed.borrow().feature_level;
         let before = directory.meta().expect("an initialized data directory should have metadata");
         let meta = before.clone().requiring(feature_level);
         if meta == *before {

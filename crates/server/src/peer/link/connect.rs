@@ -149,7 +149,7 @@ impl Link {
             self.actor.refused().await?;
             return Err(LinkError::OtherIncarnation);
         }
-        let needed = *self.actor.feature_level().borrow();
+        let needed = self.actor.committed_members().borrow().feature_level;
         if answer.feature_level < needed {
             self.actor.refused().await?;
             let refusal =

@@ -563,7 +563,10 @@ async fn a_peer_of_another_incarnation_gets_no_link() {
 #[tokio::test]
 async fn a_peer_below_the_clusters_feature_level_gets_no_link() {
     let mut bench = Bench::new().await;
-    bench.actor.feature_level().send_replace(lograft_types::level::CURRENT + 1);
+    bench
+        .actor
+        .committed_members()
+        .send_modify(|members| members.feature_level = lograft_types::level::CURRENT + 1);
     let event = bench.next_event().await;
     assert!(matches!(event, Event::Refused), "{event:?}");
 }
