@@ -218,7 +218,7 @@ impl Actor {
         let report = reports.borrow().clone();
         let node = Node::new(config, start_state, recovered, &report);
         peer_handle.committed_members().send_replace(node.committed_members().clone());
-        peer_handle.announced_log().send_replace(Some(Box::new(node.announced_log())));
+        peers::announce_log(peer_handle.announced_log(), &node);
         let feed = Arc::new(ChangeFeed::new(node.current_header(), limits.max_watches));
         feed.set_leader(LeaderState::Electing);
         // Publish the auth state before any request can be served.
@@ -567,6 +567,7 @@ impl Actor {
                 self.peer_queues.set_watermark(peer, self.node.watermark_of(peer));
             }
         }
+        peers::announce_log(&self.announced_log, &self.node);
         let leads = self.node.raft().is_leader();
         self.leads.send_if_modified(|known| std::mem::replace(known, leads) != leads);
         self.has_clients.store(!self.requests.is_empty() || self.feed.watches() > 0, Ordering::Relaxed);
@@ -579,7 +580,6 @@ impl Actor {
         }
         if let Some(hashes) = &effects.hashes {
             self.peer_queues.push_hashes(hashes, self.node.memory_report());
-            self.announced_log.send_replace(Some(Box::new(self.node.announced_log())));
         }
         for PeerResponse { reply_to, result } in take(&mut effects.peer_responses) {
             self.respond_to_peer(reply_to, result);

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use lograft_node::limits::{KIB, MIB};
 use lograft_node::{
     AnnouncedLog, DiskWatermark, Envelope, Event, ForwardFailure, ForwardId, ForwardResponse, HandshakeInfo,
-    Offer, PeerRequest, PeerResult, Refusal,
+    Node, Offer, PeerRequest, PeerResult, Refusal,
 };
 use lograft_raft::ReplyTo;
 use lograft_types::{Identity, LogIndex, Member, Membership, NodeId};
@@ -107,6 +107,21 @@ pub struct PeerHandle {
     has_clients: Arc<AtomicBool>,
 }
 
+/// Publishes the node's log for handshakes, if its term or its commit index has changed.
+pub(super) fn announce_log(channel: &watch::Sender<Option<Box<AnnouncedLog>>>, node: &Node) {
+    let raft = node.raft();
+    channel.send_if_modified(|announced| {
+        if announced
+            .as_ref()
+            .is_none_or(|log| log.term != raft.term() || log.committed.index != raft.commit())
+        {
+            *announced = Some(Box::new(node.announced_log()));
+        }
+        // No task waits for a change.
+        false
+    });
+}
+
 /// The actor has stopped and accepts no more input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the node is shutting down")]
@@ -165,7 +180,7 @@ impl PeerHandle {
         &self.committed_members
     }
 
-    /// Returns the channel on which the actor publishes its log for handshakes, at least once per second.
+    /// Returns the channel on which the actor publishes its log for handshakes.
     pub const fn announced_log(&self) -> &watch::Sender<Option<Box<AnnouncedLog>>> {
         &self.announced_log
     }
@@ -324,7 +339,7 @@ impl PeerHandle {
         response.await.map_err(|_| ActorGone)
     }
 
-    /// See [`Node::offer`](lograft_node::Node::offer).
+    /// See [`Node::offer`].
     ///
     /// # Errors
     /// [`ActorGone`] if the actor has stopped.
