@@ -323,3 +323,33 @@ async fn a_peer_of_another_protocol_is_refused_with_advice_to_back_up_and_restor
         assert!(matches!(next_event(&mut lane).await, PeerEvent::Event(lograft_node::Event::Refused)));
     }
 }
+
+#[tokio::test]
+async fn a_leader_with_a_quorum_dismisses_a_peer_that_has_committed_in_a_later_term() {
+    let log = |term| {
+        let term = Term::new(term);
+        let committed = lograft_types::EntryId::new(term, LogIndex::new(9));
+        Some(Box::new(lograft_node::AnnouncedLog { term, committed, ..Default::default() }))
+    };
+    for (leads, has_quorum, term, is_dismissed) in
+        [(true, true, 3, true), (true, true, 2, false), (true, false, 3, false), (false, true, 3, false)]
+    {
+        let (actor, mut lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
+        actor.leads().send_replace(leads);
+        actor.announced_log().send_replace(log(2));
+        let (answering, _script) = scripted_node::node(Limits::default());
+        let handle = if has_quorum { answering } else { scripted_node::handle(Limits::default()).0 };
+        let (mut client, _stop, _server) = serve_for(actor, handle).await;
+
+        let envelope = Envelope { cluster: IDENTITY.cluster, from: PEER, to: IDENTITY.node, incarnation: 12 };
+        let info = HandshakeInfo { log: log(term), ..HandshakeInfo::default() };
+        let hello = wire::handshake_to_wire(envelope, info, DiskWatermark::default());
+        let response = tokio::spawn(async move { client.handshake(hello).await });
+        if let PeerEvent::Handshake { respond, .. } = next_event(&mut lane).await {
+            respond.send(Ok(DiskWatermark::default())).unwrap();
+        }
+        let dismissal =
+            response.await.unwrap().err().and_then(|status| wire::identity::dismissal_in(&status));
+        assert_eq!(dismissal.is_some(), is_dismissed, "{leads}, {has_quorum}, {term}");
+    }
+}
