@@ -55,7 +55,7 @@ pub(crate) fn explain(
     let own = &view.config.name;
     match dismissal {
         Dismissal::Superseded { successor, branch, .. } => {
-            let writes = branch.map(|branch| compare_writes(view, branch, revision));
+            let writes = branch.map(|branch| compare_writes(view, sender, branch, revision));
             explain_successor(own, sender, *successor, writes)
         }
         Dismissal::Outvoted => format!(
@@ -78,11 +78,13 @@ pub fn explain_successor(own: &str, sender: &str, successor: ClusterId, writes: 
     )
 }
 
-fn compare_writes(view: ClusterView<'_>, branch: BranchPoint, revision: Revision) -> String {
+fn compare_writes(view: ClusterView<'_>, sender: &str, branch: BranchPoint, revision: Revision) -> String {
     let own = view.outline.last_with_commands();
     // A log has the earlier entries of its last term, and all that were committed before that term (Raft §5.3, §5.4).
-    let is_committed_before = own.term < branch.last.term && own.index <= view.commit;
-    let is_included = own.index <= branch.last.index && (own.term == branch.last.term || is_committed_before);
+    let shared = view.raft.last().index.min(branch.last.index);
+    let is_included = own.index <= shared
+        && (own.term == branch.last.term || view.raft.term_at(shared) == Ok(branch.last.term));
+    let is_committed_before = own.index <= shared.min(view.commit) && own.term <= branch.last.term;
 
     if revision > branch.revision {
         format!(
@@ -91,6 +93,10 @@ fn compare_writes(view: ClusterView<'_>, branch: BranchPoint, revision: Revision
         )
     } else if is_included {
         "has no writes that the new cluster lacks".to_owned()
+    } else if is_committed_before {
+        format!(
+            "has no writes that the new cluster lacks, unless {sender} had been restored from an older volume"
+        )
     } else {
         format!(
             "may have writes that the new cluster lacks: its log reaches entry {own}, and that cluster began with entry {}",

@@ -90,7 +90,7 @@ fn only_a_member_at_its_configured_url_can_stop_a_node() {
 fn a_superseded_member_denies_writes_of_its_own_only_with_proof() {
     let cases = [
         (1, 3, 4, "has no writes"),
-        (2, 9, 9, "has no writes"),
+        (2, 9, 9, "lacks, unless n2"),
         (1, 2, 3, "has writes"),
         (1, 2, 4, "may have writes"),
     ];
