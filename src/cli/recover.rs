@@ -1,6 +1,6 @@
 //! `lograft recover`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use lograft_server::data_dir::recover::{RecoverError, Recovery};
 use lograft_storage::{Directory, DirectoryError};
@@ -8,7 +8,7 @@ use lograft_storage::{Directory, DirectoryError};
 use super::args::check_symlinks;
 use super::command_line::RecoverArgs;
 use super::confirm::confirm;
-use super::exit::{Code, Failure};
+use super::exit::{Code, Failure, print_stderr};
 use super::output::{self, quoted};
 use super::snapshots::bar;
 use super::subcommands::run_to_completion;
@@ -40,7 +40,7 @@ impl From<RecoverError> for Failure {
 pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
     args.dirs.iter().chain(&args.data_dir).try_for_each(|dir| check_symlinks(dir))?;
     args.data_dir.as_deref().map(Directory::check_for_restore).transpose().map_err(RecoverError::from)?;
-    let recovery = Recovery::plan(&args.dirs)?;
+    let recovery = plan(&args.dirs)?;
     let target = shown(args.data_dir.as_deref().unwrap_or(recovery.source()));
     output::print(&recovery.describe())?;
     if !args.yes {
@@ -58,6 +58,17 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
          Start it with `lograft serve --name {name} --data-dir {target}` and its other usual flags, or with its usual `etcd` command.\n\
          Then add members with `lograft member add`, each with an empty data directory.\n"
     ))
+}
+
+/// Plans a recovery. If the directories cannot be combined, prints what each one holds.
+pub(super) fn plan(dirs: &[PathBuf]) -> Result<Recovery, RecoverError> {
+    let planned = Recovery::plan(dirs);
+    if let Err(RecoverError::OtherCluster(lines) | RecoverError::OtherHistory(_, _, lines)) = &planned {
+        for line in lines {
+            print_stderr(line);
+        }
+    }
+    planned
 }
 
 fn shown(path: &Path) -> String {

@@ -168,7 +168,7 @@ pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
 /// Returns the most advanced state in the directories of stopped nodes.
 fn read_stopped(dirs: &[PathBuf]) -> Result<Recovery, Failure> {
     let failed = |why: String| Failure::new(Code::Error, format!("no backup was made: {why}"));
-    let state = Recovery::plan(dirs).map_err(|error| failed(error.to_string()))?;
+    let state = super::recover::plan(dirs).map_err(|error| failed(error.to_string()))?;
     if state.has_diverged || !state.lost.is_empty() {
         let dir = state.source().display();
         return Err(failed(format!("{dir} is corrupt: use another member, or run `lograft recover` first")));

@@ -56,14 +56,14 @@ pub enum RecoverError {
         reason: String,
     },
     /// The directories belong to different clusters. Holds a line for each.
-    #[error("the directories belong to different clusters. Pass only those of the one to keep:\n{0}")]
-    OtherCluster(String),
+    #[error("the directories belong to different clusters. Pass only those of the one to keep")]
+    OtherCluster(Vec<String>),
     /// The directories have committed different entries. Holds a line for each.
     #[error(
         "{0} and {1} have committed different writes, as after a restore of volumes from different moments. Pass only \
-         the directories of the history to keep:\n{2}"
+         the directories of the history to keep"
     )]
-    OtherHistory(PathBuf, PathBuf, String),
+    OtherHistory(PathBuf, PathBuf, Vec<String>),
     /// The most advanced state differs from another one, and no majority of the directories confirms it.
     #[error(
         "{0} and {1} have different data for the same writes, and no majority of the directories confirms the first: \

@@ -86,7 +86,7 @@ pub(super) fn require_one_cluster<T: Input>(inputs: &[&T]) -> Result<(), Recover
         lines.push(format!("cluster {}{remark}", cluster.instance.id));
         lines.extend(group.iter().map(|input| format!("  {}", input.summary())));
     }
-    Err(RecoverError::OtherCluster(lines.join("\n")))
+    Err(RecoverError::OtherCluster(lines))
 }
 
 /// Fails if two members of one cluster have committed different entries.
@@ -100,7 +100,7 @@ pub(super) fn require_one_history(survivors: &[Survivor]) -> Result<(), RecoverE
             if outline.conflicts(*commit, other, *other_commit) {
                 let lines: Vec<_> =
                     survivors.iter().rev().map(|one| format!("  {}", one.summary())).collect();
-                return Err(RecoverError::OtherHistory(other_dir.into(), dir.into(), lines.join("\n")));
+                return Err(RecoverError::OtherHistory(other_dir.into(), dir.into(), lines));
             }
         }
     }

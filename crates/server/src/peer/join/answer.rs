@@ -136,7 +136,7 @@ impl Raft for JoiningNodeService {
             // Ignore the error. If the queue is full, the peer dials again later. If the queue is closed, this node has
             // already bootstrapped or joined.
             let _ = self.callers.try_send(caller);
-        } else if self.ignored.should_log(caller.name.clone()) {
+        } else if !self.is_listed(&caller, certificate) && self.ignored.should_log(caller.name.clone()) {
             warn!(
                 caller = caller.name,
                 cluster = %caller.cluster,
