@@ -601,7 +601,9 @@ impl ProbeFailure<'_> {
     /// Describes the failure and its remedy. If `is_replaceable`, `member replace` is suggested as a last resort.
     pub(super) fn describe(self, who: &str, is_replaceable: bool) -> String {
         let why = self.why();
-        let last = format!("; only if its data directory is lost, run `lograft member replace {who}`");
+        let last = format!(
+            "; only if its data directory is lost or its log says so, run `lograft member replace {who}`"
+        );
         let last = if is_replaceable { &last } else { "" };
         match self {
             _ if why.contains(EXPIRED) => format!(

@@ -60,7 +60,7 @@ pub(crate) fn explain(
         }
         Dismissal::Outvoted => format!(
             "this member's history conflicts with that of a healthy majority, led by {sender}, as after a restore of \
-             volumes from different moments. Its data is kept, up to revision {revision}, and may have writes that the \
+             volumes from different moments. Its data is kept, and may have writes that the \
              majority lacks. Move the data directory away, run `lograft member replace {own}`, and start this node again \
              (`lograft help troubleshooting`, \"A member's history conflicts\")"
         ),
@@ -88,7 +88,7 @@ fn compare_writes(view: ClusterView<'_>, sender: &str, branch: BranchPoint, revi
 
     if revision > branch.revision {
         format!(
-            "has writes that the new cluster lacks: it is at revision {revision}, and that cluster began with revision {}",
+            "has writes that the new cluster lacks: it has reached revision {revision}, and that cluster began with revision {}",
             branch.revision
         )
     } else if is_included {
@@ -99,8 +99,9 @@ fn compare_writes(view: ClusterView<'_>, sender: &str, branch: BranchPoint, revi
         )
     } else {
         format!(
-            "may have writes that the new cluster lacks: its log reaches entry {own}, and that cluster began with entry {}",
-            branch.last
+            "may have writes that the new cluster lacks: its log has entries that are unconfirmed or change no key, and that \
+             cluster began with revision {}",
+            branch.revision
         )
     }
 }

@@ -120,7 +120,7 @@ pub(crate) fn meta(entry: &Entry) -> EntryMeta {
 pub enum Refusal {
     /// The message belongs to another cluster.
     #[error(
-        "refused: this node belongs to cluster {ours}, but the message is for cluster {theirs}: check --initial-cluster and --initial-cluster-token"
+        "refused: this node belongs to cluster {ours}, but the message is for cluster {theirs}: check --initial-cluster and --initial-cluster-token, or see `lograft help troubleshooting`, \"There are two clusters\""
     )]
     OtherCluster {
         /// This node's cluster.
