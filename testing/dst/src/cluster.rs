@@ -420,7 +420,8 @@ impl Cluster {
             ("listen-client-urls", self.client_url(node)),
             ("listen-peer-urls", format!("{}://{}", self.scheme(), self.peer_address(node))),
         ];
-        let flags = own.into_iter().chain(self.nodes[node].flags.clone());
+        // The first value of a flag applies, and a clone overrides its name.
+        let flags = self.nodes[node].flags.clone().into_iter().chain(own);
         let flags: Vec<_> = flags.map(|(flag, value)| (flag.to_owned(), value)).collect();
         let layers = Layers::merge(&flags, &|_| None, None).expect("the flags are valid");
         let mut config = ServerConfig::from_layers(&layers).expect("the flags are valid");
