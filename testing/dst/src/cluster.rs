@@ -1,6 +1,7 @@
 //! A simulated cluster: starts and stops nodes as an operator would, and checks invariants on their status.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::swap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::pin::pin;
@@ -15,7 +16,7 @@ use lograft_kv::Command;
 use lograft_mem_os::MemOs;
 use lograft_node::{ClientRequest, HaltReason, Limits, RoleName, Status};
 use lograft_server::server::{Server, StartError};
-use lograft_storage::Directory;
+use lograft_storage::{Directory, LOCK_FILE};
 use lograft_types::{ClusterId, LogIndex, NodeId, Term, level};
 use tokio::sync::oneshot;
 
@@ -86,6 +87,7 @@ pub struct Node {
     /// The directory of etcd's log, if the node starts as `lograft etcd`.
     pub etcd_wal_dir: Option<PathBuf>,
     pub(crate) address: IpAddr,
+    dns_name: String,
     running: Option<Running>,
     starts_at: Option<Duration>,
 }
@@ -108,6 +110,8 @@ pub enum End {
     Stopped,
     /// The node must not be restarted with this data directory.
     GoneForGood(String),
+    /// A peer has reported that the cluster has continued with other data.
+    Dismissed(String),
     /// The node failed and may be restarted.
     Failed(String),
 }
@@ -122,14 +126,26 @@ struct Seen {
     corrupted: BTreeSet<String>,
     /// The names of the nodes that form a second cluster with the same id.
     second_cluster: BTreeSet<String>,
+    /// The names of the nodes that a peer may dismiss.
+    dismissible: BTreeSet<String>,
+    /// Whether the members of one cluster may have different histories.
+    is_forked: bool,
     verdict: Verdict,
 }
 
 impl Seen {
+    fn forget_history(&mut self) {
+        self.leaders.clear();
+        self.hashes.clear();
+    }
+
     fn note(&mut self, status: Status) {
         let (mut cluster, term, node) = (status.header.cluster, status.header.term, status.header.node);
         if self.second_cluster.contains(&status.name) {
             cluster = ClusterId::new(!cluster.get());
+        }
+        if self.is_forked {
+            self.forget_history();
         }
         if status.role == RoleName::Leader {
             let leader = *self.leaders.entry((cluster, term)).or_insert(node);
@@ -200,6 +216,9 @@ async fn serve(
         ActorEnd::Removed(index) => End::GoneForGood(format!("removed by entry {index}")),
         ActorEnd::Halted(reason @ (HaltReason::Outdated { .. } | HaltReason::Displaced(_))) => {
             End::GoneForGood(reason.to_string())
+        }
+        ActorEnd::Halted(HaltReason::Dismissed(why)) if locked(&seen).dismissible.contains(&name) => {
+            End::Dismissed(why)
         }
         ActorEnd::Corrupt(reason) if locked(&seen).corrupted.contains(&name) => {
             End::Failed(reason.to_string())
@@ -297,6 +316,7 @@ impl Cluster {
         self.nodes.push(Node {
             data_dir: data_dir(&name),
             etcd_wal_dir: None,
+            dns_name: dns_name(&name),
             name,
             machine,
             flags,
@@ -323,8 +343,24 @@ impl Cluster {
             let contents = self.simulation.disk(&from).contents(&from.join(&name)).expect("the file exists");
             self.simulation.disk(&to).put(&to.join(name), contents);
         }
+        self.simulation.disk(&to).put(&to.join(LOCK_FILE), Vec::new());
         self.expect_other_cluster(&[clone]);
         clone
+    }
+
+    /// Moves each of two stopped nodes, with its disk, to the other's machine.
+    pub fn swap_hosts(&mut self, first: usize, second: usize) {
+        let [first, second] = self.nodes.get_disjoint_mut([first, second]).expect("the nodes differ");
+        swap(&mut first.machine, &mut second.machine);
+        swap(&mut first.address, &mut second.address);
+        swap(&mut first.dns_name, &mut second.dns_name);
+    }
+
+    /// Makes a new node start as `lograft etcd`.
+    pub fn run_as_etcd(&mut self, node: usize) {
+        let node = &mut self.nodes[node];
+        node.data_dir.push("member");
+        node.etcd_wal_dir = Some(node.data_dir.join("wal"));
     }
 
     /// The indexes of all nodes.
@@ -358,8 +394,8 @@ impl Cluster {
 
     /// The URL at which peers reach a node.
     pub fn peer_url(&self, node: usize) -> String {
-        let Node { name, address, peer_port, .. } = &self.nodes[node];
-        let host = if self.profile().dns_delay.is_some() { dns_name(name) } else { address.to_string() };
+        let Node { dns_name, address, peer_port, .. } = &self.nodes[node];
+        let host = if self.profile().dns_delay.is_some() { dns_name.clone() } else { address.to_string() };
         format!("{}://{host}:{peer_port}", self.scheme())
     }
 
@@ -516,6 +552,18 @@ impl Cluster {
     /// Checks the invariants of `nodes` apart from those of the others, although all have one cluster id.
     pub fn expect_other_cluster(&self, nodes: &[usize]) {
         locked(&self.seen).second_cluster = nodes.iter().map(|node| self.nodes[*node].name.clone()).collect();
+    }
+
+    /// Allows peers to dismiss `nodes`, and no others, from now on.
+    pub fn allow_dismissal(&self, nodes: &[usize]) {
+        locked(&self.seen).dismissible = nodes.iter().map(|node| self.nodes[*node].name.clone()).collect();
+    }
+
+    /// Suspends or resumes the comparison of leaders and state hashes between nodes.
+    pub fn set_forked(&self, is_forked: bool) {
+        let mut seen = locked(&self.seen);
+        seen.is_forked = is_forked;
+        seen.forget_history();
     }
 
     /// Allows a node to report corruption from now on.

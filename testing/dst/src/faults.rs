@@ -281,10 +281,18 @@ impl Cluster {
 
     /// Cuts all links between a node and the others.
     pub fn cut_off(&mut self, node: usize) {
-        let machine = self.nodes[node].machine;
-        for other in self.nodes.iter().map(|other| other.machine).filter(|other| *other != machine) {
-            self.simulation.cut(machine, other);
-            self.simulation.cut(other, machine);
+        let mut others = self.all();
+        others.remove(node);
+        self.partition(&[node], &others);
+    }
+
+    /// Cuts all links between two groups of nodes.
+    pub fn partition(&mut self, nodes: &[usize], others: &[usize]) {
+        for machine in nodes.iter().map(|node| self.nodes[*node].machine) {
+            for other in others.iter().map(|other| self.nodes[*other].machine) {
+                self.simulation.cut(machine, other);
+                self.simulation.cut(other, machine);
+            }
         }
     }
 

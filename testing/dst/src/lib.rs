@@ -10,7 +10,7 @@
 //! - [`cluster`]: starting and stopping nodes, and cluster-wide invariants
 //! - [`faults`]: fault injection
 //! - the workloads: [`lifecycle`], [`keys`], [`locks`], [`auth`], [`certificates`], [`liveness`], [`backup`],
-//!   [`majority`], [`takeover`], [`recovery`]
+//!   [`majority`], [`takeover`], [`recovery`], [`identity`]
 //! - [`play`]: running one seed, and minimizing a failure
 //! - [`cost`]: a load without faults, whose instructions are counted
 //!
@@ -25,6 +25,7 @@ pub mod cost;
 mod disk;
 pub mod faults;
 mod http;
+pub mod identity;
 mod interpose;
 pub mod keys;
 pub mod lifecycle;

@@ -194,7 +194,7 @@ impl Lifecycle<'_> {
         let (why, is_displaced) = match &self.cluster.nodes[node].last_end {
             Some(End::Failed(why)) => (why, false),
             Some(End::GoneForGood(why)) => (why, true),
-            Some(End::Stopped) | None => return Ok(()),
+            Some(End::Stopped | End::Dismissed(_)) | None => return Ok(()),
         };
         if !why.contains("member replace") {
             return Ok(());
@@ -285,7 +285,7 @@ impl Lifecycle<'_> {
                 Some(End::GoneForGood(_)) => Some(()),
                 // The node was removed before it had joined.
                 Some(End::Failed(why)) if why.contains("member add") => Some(()),
-                Some(End::Failed(_) | End::Stopped) | None => None,
+                Some(End::Failed(_) | End::Stopped | End::Dismissed(_)) | None => None,
             }
         })?;
         self.cluster.kill(newest, true);

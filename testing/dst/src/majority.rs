@@ -37,8 +37,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let mut nodes: Vec<_> = (0..count).map(|_| cluster.add_node()).collect();
     cluster.list_members(&nodes);
     for &node in &nodes {
-        cluster.nodes[node].data_dir.push("member");
-        cluster.nodes[node].etcd_wal_dir = Some(cluster.data_dir(node).join("wal"));
+        cluster.run_as_etcd(node);
         prepare(cluster, node, source);
     }
     chance.shuffle(&mut nodes);

@@ -18,7 +18,8 @@ use crate::faults::Fault;
 use crate::network::Profile;
 use crate::trace::{Lines, Trace};
 use crate::{
-    Violation, auth, backup, certificates, keys, lifecycle, liveness, locks, majority, recovery, takeover,
+    Violation, auth, backup, certificates, identity, keys, lifecycle, liveness, locks, majority, recovery,
+    takeover,
 };
 
 /// Real time after which a seed counts as hung. A seed normally takes seconds.
@@ -51,11 +52,13 @@ pub enum Workload {
     Repair,
     /// A majority bootstraps a new or restored cluster, and the others start later
     Majority,
+    /// Old members return, copies run, majorities are wiped, and disks come from different moments
+    Identity,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Lifecycle,
         Self::Keys,
         Self::Locks,
@@ -68,6 +71,7 @@ impl Workload {
         Self::Recover,
         Self::Repair,
         Self::Majority,
+        Self::Identity,
     ];
 
     /// The workload's name on the command line.
@@ -85,6 +89,7 @@ impl Workload {
             Self::Recover => "recover",
             Self::Repair => "repair",
             Self::Majority => "majority",
+            Self::Identity => "identity",
         }
     }
 
@@ -103,6 +108,7 @@ impl Workload {
             Self::Recover => recovery::recover(cluster, chance),
             Self::Repair => recovery::repair(cluster, chance),
             Self::Majority => majority::run(cluster, chance),
+            Self::Identity => identity::run(cluster, chance),
         }
     }
 }

@@ -39,12 +39,18 @@ impl Ledger {
         for _ in 0..count {
             let mut nodes = cluster.all();
             chance.shuffle(&mut nodes);
-            cluster.spawn(self.clone().write(
-                cluster.client(&nodes),
-                cluster.verdict.clone(),
-                Chance::new(chance.seed(), 0),
-            ));
+            self.start_writer(cluster, &nodes, chance);
         }
+    }
+
+    pub(crate) fn start_writer(&self, cluster: &mut Cluster, through: &[usize], chance: &mut Chance) {
+        let client = cluster.client(through);
+        cluster.spawn(self.clone().write(client, cluster.verdict.clone(), Chance::new(chance.seed(), 0)));
+    }
+
+    /// Stops each writer after its current request.
+    pub(crate) fn stop_writers(&self) {
+        locked(&self.0).has_ended = true;
     }
 
     /// Writes unique keys in a loop, and reads back a register that only this client writes.
@@ -80,7 +86,7 @@ impl Ledger {
 
     /// Stops the writers and checks that every node serves all acknowledged writes. Returns the last node's keys.
     pub(crate) fn settle(&self, cluster: &mut Cluster) -> Result<Map, Violation> {
-        locked(&self.0).has_ended = true;
+        self.stop_writers();
         cluster.run_for(Duration::from_millis(500))?;
         let mut before = Map::new();
         for node in cluster.all() {

@@ -176,12 +176,14 @@ impl Lifecycle<'_> {
             self.chance.percent(30) && self.cluster.faults.strikes(Fault::OldDirectory, "n1");
         if keeps_old_directory {
             self.cluster.simulation.replace_disk(&self.cluster.data_dir(0), disks.swap_remove(0));
+            self.cluster.allow_dismissal(&[0]);
             self.cluster.start(0);
         }
         nodes[1..].iter().try_for_each(|node| self.restore_on(*node))?;
         if keeps_old_directory {
             self.cluster.run_for(Duration::from_secs(3))?;
             drop(self.cluster.lose_disk(0));
+            self.cluster.allow_dismissal(&[]);
         }
         self.restore_on(0)?;
         self.cluster.disturb(Duration::from_secs(2), self.chance)?;

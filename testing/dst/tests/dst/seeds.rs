@@ -61,6 +61,11 @@ fn a_majority_bootstraps_and_the_others_join_it() {
 }
 
 #[test]
+fn clusters_and_histories_never_mix() {
+    pass("identity");
+}
+
+#[test]
 fn a_repair_survives_power_cuts() {
     pass("repair");
 }
