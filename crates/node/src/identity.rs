@@ -101,8 +101,18 @@ pub(crate) fn check_handshake(
     if view.peers.is_duplicate_process(from, handshake_info.process(), since_ms) {
         return Err(Refusal::DuplicateProcess { name: handshake_info.name.clone() });
     }
-    log_history::check(view, handshake_info)?;
+    if !is_outdated(view, handshake_info, watermark) {
+        log_history::check(view, handshake_info)?;
+    }
     Ok(view.peers.watermark(from, committed))
+}
+
+/// Whether a peer's handshake shows that this node must stop for a stale directory. Between two histories, a majority
+/// decides instead, whatever one member remembers. But a sole voter is no such majority.
+pub(crate) fn is_outdated(view: ClusterView<'_>, peer: &HandshakeInfo, watermark: &DiskWatermark) -> bool {
+    let is_sole_voter = view.committed().voters == [view.id()];
+    watermark.proves_stale(view.raft, view.config.incarnation)
+        && (is_sole_voter || log_history::check(view, peer).is_ok())
 }
 
 /// See [`Node::removal_of`](crate::Node::removal_of).

@@ -310,9 +310,7 @@ impl Node {
             self.peers.count_refused();
             return;
         }
-        // Between two histories the majority decides, whatever one member remembers.
-        let has_same_history = log_history::check(view!(self), &handshake_info).is_ok();
-        if has_same_history && watermark.proves_stale(&self.raft, self.config.incarnation) {
+        if identity::is_outdated(view!(self), &handshake_info, watermark) {
             mark!(DirectoryOutdated);
             let (name, witness) = (self.config.name.clone(), handshake_info.name);
             effects.halt = Some(HaltReason::Outdated { name, witness, watermark: *watermark });

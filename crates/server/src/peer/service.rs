@@ -208,8 +208,11 @@ impl RaftService {
     }
 
     /// Confirms with a read barrier that this node leads. One that was paused may only believe so.
+    ///
+    /// A sole voter has no witness: its own disk may be from before the other members were added.
     async fn leads_a_quorum(&self) -> bool {
-        let leads = || *self.actor.leads().borrow();
+        let leads =
+            || *self.actor.leads().borrow() && self.actor.committed_members().borrow().voters.len() > 1;
         let options = RequestOptions::with_timeout(self.election_timeout / 2);
         leads() && self.handle.request(ClientRequest::Barrier, options).await.is_ok() && leads()
     }

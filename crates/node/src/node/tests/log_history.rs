@@ -110,3 +110,21 @@ fn a_removal_in_another_history_is_not_reported() {
     assert!(matches!(refusal(entry_id(1, 1)), Some(Refusal::Removed { .. })));
     assert!(matches!(refusal(entry_id(2, 2)), Some(Refusal::OtherHistory { .. })));
 }
+
+#[test]
+fn a_sole_voter_with_another_history_stops_for_a_witness_of_its_later_state() {
+    let mut in_majority = restarted();
+    in_majority.elect();
+    for (mut bench, stops) in [(alone(), true), (in_majority, false)] {
+        let acknowledged = entry_id(1, 50);
+        let watermark = DiskWatermark { incarnation: 11, term: acknowledged.term, acknowledged };
+        let handshake_info = HandshakeInfo {
+            added_index: LogIndex::new(9),
+            feature_level: lograft_types::level::CURRENT,
+            ..committed_through(acknowledged)
+        };
+        assert_eq!(bench.node.check_handshake(N3, &handshake_info, &watermark).is_ok(), stops);
+        bench.turn([Event::Handshake { from: N3, handshake_info, watermark }]);
+        assert_eq!(matches!(bench.halt, Some(HaltReason::Outdated { .. })), stops);
+    }
+}

@@ -331,10 +331,17 @@ async fn a_leader_with_a_quorum_dismisses_a_peer_that_has_committed_in_a_later_t
         let committed = lograft_types::EntryId::new(term, LogIndex::new(9));
         Some(Box::new(lograft_node::AnnouncedLog { term, committed, ..Default::default() }))
     };
-    for (leads, has_quorum, term, is_dismissed) in
-        [(true, true, 3, true), (true, true, 2, false), (true, false, 3, false), (false, true, 3, false)]
-    {
+    for (voters, leads, has_quorum, term, is_dismissed) in [
+        (3, true, true, 3, true),
+        (1, true, true, 3, false),
+        (3, true, true, 2, false),
+        (3, true, false, 3, false),
+        (3, false, true, 3, false),
+    ] {
         let (actor, mut lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
+        actor
+            .committed_members()
+            .send_modify(|members| members.voters = (1..=voters).map(NodeId::new).collect());
         actor.leads().send_replace(leads);
         actor.announced_log().send_replace(log(2));
         let (answering, _script) = scripted_node::node(Limits::default());
@@ -350,6 +357,6 @@ async fn a_leader_with_a_quorum_dismisses_a_peer_that_has_committed_in_a_later_t
         }
         let dismissal =
             response.await.unwrap().err().and_then(|status| wire::identity::dismissal_in(&status));
-        assert_eq!(dismissal.is_some(), is_dismissed, "{leads}, {has_quorum}, {term}");
+        assert_eq!(dismissal.is_some(), is_dismissed, "{voters}, {leads}, {has_quorum}, {term}");
     }
 }
