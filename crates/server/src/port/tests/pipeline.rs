@@ -319,10 +319,16 @@ async fn tiny_frames_do_not_stay_in_the_http_library() {
         request.send_data(framed(false, &message.encode_to_vec()).into(), false).unwrap();
     }
     let last = batch(5000, [Operation::Set(set("k", "v".repeat(40 * KIB)))]);
-    for byte in framed(false, &last.encode_to_vec()) {
-        request.send_data(vec![byte].into(), false).unwrap();
+    // The HTTP library closes a connection that has too many unread tiny frames, so the test must not outrun the server.
+    let mut sent = 0_usize;
+    for burst in framed(false, &last.encode_to_vec()).chunks(6000) {
+        for &byte in burst {
+            request.send_data(vec![byte].into(), false).unwrap();
+        }
+        sent += burst.len();
+        let queued = sent.saturating_sub(5000);
+        until("the frames are queued", || port.reserved_bytes() > 13 * MIB + 512 * KIB + queued * 128).await;
     }
-    until("the frames are queued", || port.reserved_bytes() > 13 * MIB + 512 * KIB + 35_000 * 128).await;
     port.script.release();
     until("the last operation is executed", || writes(&port) == 2 * MAX_OPERATIONS + 2).await;
     drop(response);
