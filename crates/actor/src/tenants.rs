@@ -97,6 +97,15 @@ struct Waiter {
     give: oneshot::Sender<PoolPermit>,
 }
 
+/// What a tenant's first waiter asks for. Claims sort in the order in which they are served.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Claim {
+    holds_permits: bool,
+    arrival: u64,
+    tenant: Tenant,
+    amount: usize,
+}
+
 /// An amount reserved from a pool. Dropping the permit releases it.
 #[derive(Debug)]
 pub struct PoolPermit {
@@ -174,20 +183,12 @@ impl Pool {
         let mut given = Vec::new();
         let mut taken = self.taken();
         loop {
-            let mut tenants: Vec<Tenant> = taken.waiting.keys().copied().collect();
-            tenants.retain(|tenant| taken.first_waiter(*tenant).is_some());
-            tenants.sort_by_key(|tenant| {
-                let arrival = taken.first_waiter(*tenant).map(|waiter| waiter.arrival);
-                (!taken.is_new(*tenant), arrival)
-            });
             let before = given.len();
-            for tenant in tenants {
-                let is_new = taken.is_new(tenant);
-                let amount = taken.first_waiter(tenant).map_or(0, |waiter| waiter.amount);
+            for Claim { holds_permits, tenant, amount, .. } in taken.first_claims() {
                 if taken.take(self.size, tenant, amount) {
                     let waiter = taken.pop_waiter(tenant);
                     given.push((waiter.give, PoolPermit { pool: Arc::clone(self), tenant, amount }));
-                } else if is_new {
+                } else if !holds_permits {
                     break;
                 }
             }
@@ -267,6 +268,19 @@ impl Occupancy {
     fn has_new_tenant_waiting(&self) -> bool {
         let waits = |queue: &VecDeque<Waiter>| queue.iter().any(|waiter| !waiter.give.is_closed());
         self.waiting.iter().any(|(tenant, queue)| self.is_new(*tenant) && waits(queue))
+    }
+
+    /// Returns the claims in order. Each waiter is inspected only once, because another thread can cancel it at any time.
+    fn first_claims(&mut self) -> Vec<Claim> {
+        let tenants: Vec<Tenant> = self.waiting.keys().copied().collect();
+        let mut claims = Vec::new();
+        for tenant in tenants {
+            if let Some(&Waiter { arrival, amount, .. }) = self.first_waiter(tenant) {
+                claims.push(Claim { holds_permits: !self.is_new(tenant), arrival, tenant, amount });
+            }
+        }
+        claims.sort_unstable();
+        claims
     }
 
     /// Returns the first waiter of `tenant` that is not cancelled, and discards the cancelled waiters before it.
@@ -426,5 +440,27 @@ mod tests {
             waits.push_back((at, Box::pin(pool.wait(tenants[at], 2, until))));
         }
         assert!(served.iter().all(|times| (8..=12).contains(times)), "{served:?}");
+    }
+
+    #[tokio::test]
+    async fn a_waiter_can_be_cancelled_while_another_thread_hands_out_permits() {
+        let pool = Pool::new(1);
+        let tenant = Tenant::user("ann");
+        let held = pool.take(tenant, 1).unwrap();
+        let (running, stopped) = oneshot::channel::<()>();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                while !running.is_closed() {
+                    pool.hand_out();
+                }
+            });
+            let _stopped = stopped;
+            let deadline = Instant::now() + Duration::from_secs(3600);
+            for _ in 0..20_000 {
+                assert!(pool.wait(tenant, 1, deadline).now_or_never().is_none());
+            }
+        });
+        drop(held);
+        assert_eq!(pool.used(), 0);
     }
 }
