@@ -90,6 +90,7 @@ impl SnapshotFiles {
         Ok(StartState {
             store,
             membership: header.configuration.clone(),
+            outline: header.outline.clone(),
             files,
             incidents: Incidents::default(),
         })

@@ -11,7 +11,9 @@ use std::panic::AssertUnwindSafe;
 
 use lograft_kv::{DecodedEntry, Outcome, RequestMark, Store};
 use lograft_raft::Raft;
+use lograft_storage::LogOutline;
 use lograft_storage::snapshot::SnapshotId;
+use lograft_types::level::Feature;
 use lograft_types::{Entry, EntryId, EntryKind, LogIndex, mark};
 
 use crate::cache::EntryCache;
@@ -96,6 +98,8 @@ pub(crate) struct AppliedCommand {
 #[derive(Debug)]
 pub(crate) struct Applier {
     store: Store,
+    /// The outline for the next snapshot. Unlike that of the log, it is the same on all members.
+    outline: LogOutline,
     commit: LogIndex,
     /// The commit index recovered at startup. Until the store has applied this index, its keys and permissions may be
     /// far older than the ones that this node served before the restart, so no reads are served.
@@ -121,10 +125,11 @@ struct PendingLoad {
 }
 
 impl Applier {
-    /// Creates an applier from the snapshot's store and the later entries that recovery has read.
-    pub(crate) fn new(store: Store, commit: LogIndex, replay: Vec<Entry>) -> Self {
+    /// Creates an applier from the snapshot's store and outline, and the later entries that recovery has read.
+    pub(crate) fn new(store: Store, outline: LogOutline, commit: LogIndex, replay: Vec<Entry>) -> Self {
         Self {
             store,
+            outline,
             commit,
             commit_at_start: commit,
             recorded_commit: commit,
@@ -138,6 +143,14 @@ impl Applier {
     /// The store. It has no keys while it [is being replaced](Self::is_replacing).
     pub(crate) const fn store(&self) -> &Store {
         &self.store
+    }
+
+    /// The outline of the entries that the store has applied.
+    pub(crate) fn outline(&self) -> LogOutline {
+        let mut outline = self.outline.clone();
+        // Another thread may still be applying the last entry.
+        outline.truncate(self.store.applied().next());
+        outline
     }
 
     /// See [`Store::inject_bit_flip`].
@@ -275,6 +288,9 @@ impl Applier {
             let why = format!("the log returned entry {} instead", entry.id);
             return Err(HaltReason::UnreadableLog { first: self.store.applied().next(), why });
         }
+        if self.store.is_enabled(Feature::SnapshotOutline) {
+            self.outline.put(entry.id, entry.kind, &entry.payload);
+        }
         match entry.kind {
             EntryKind::Normal => self.apply_command(entry, long_entry_keys),
             EntryKind::NoOp | EntryKind::Configuration => {
@@ -321,7 +337,8 @@ impl Applier {
     }
 
     /// Cancels all apply work because snapshot `id` was installed. Returns the old store.
-    pub(crate) fn begin_replacing(&mut self, id: SnapshotId) -> Store {
+    pub(crate) fn begin_replacing(&mut self, id: SnapshotId, outline: LogOutline) -> Store {
+        self.outline = outline;
         self.replay.clear();
         if let Some(loading) = &mut self.loading {
             loading.is_overtaken = true;

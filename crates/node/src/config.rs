@@ -2,6 +2,7 @@
 
 use lograft_kv::Store;
 use lograft_raft as raft;
+use lograft_storage::LogOutline;
 use lograft_storage::incidents::Incidents;
 use lograft_types::{EntryId, Identity, LogIndex, Member, Membership, level};
 
@@ -113,6 +114,8 @@ pub struct StartState {
     pub store: Store,
     /// The membership as of the snapshot.
     pub membership: Membership,
+    /// The snapshot's outline of the log.
+    pub outline: LogOutline,
     /// The usable snapshot files, newest first; empty if there is no snapshot. The second-newest snapshot is included
     /// only if the log still has all entries after it.
     pub files: Vec<SnapshotInfo>,
@@ -126,6 +129,7 @@ impl StartState {
         Self {
             store: Store::new(),
             membership: Membership::first(members),
+            outline: LogOutline::default(),
             files: Vec::new(),
             incidents: Incidents::default(),
         }

@@ -30,6 +30,13 @@ pub struct AnnouncedLog {
     pub term: Term,
 }
 
+impl AnnouncedLog {
+    /// Whether the two logs cannot come from one history.
+    pub fn conflicts(&self, other: &Self) -> bool {
+        self.outline.conflicts(self.committed.index, &other.outline, other.committed.index)
+    }
+}
+
 /// Checks that a peer's log, if it has announced one, can come from the same history as this node's.
 pub(crate) fn check(view: ClusterView<'_>, peer: &HandshakeInfo) -> Result<(), Refusal> {
     match &peer.log {

@@ -120,7 +120,9 @@ impl Node {
     /// # Panics
     /// Panics if the log was not recovered from [`StartState::last`].
     pub fn new(config: NodeConfig, state: StartState, recovered: RecoveredLog, report: &LogReport) -> Self {
-        let StartState { store, membership, files, incidents } = state;
+        let StartState { store, membership, outline: compacted, files, incidents } = state;
+        let mut outline = recovered.outline;
+        outline.prepend(&compacted);
         let mut snapshots = Snapshots::new(files, &store);
         if incidents.is_open(IncidentKind::Snapshot) {
             snapshots.require_snapshot(recovered.committed);
@@ -142,7 +144,7 @@ impl Node {
             comparison: Comparison::new(&config, &store, disputed),
             incidents,
             sealed_through: None,
-            applier: Applier::new(store, recovered.committed, recovered.replay),
+            applier: Applier::new(store, compacted, recovered.committed, recovered.replay),
             pending: Pending::new(config.tick_ms),
             forwarding: Forwarding::default(),
             memberships,
@@ -150,7 +152,7 @@ impl Node {
             finalize_timer: FinalizeTimer::default(),
             cluster_state_entry: EntryId::ORIGIN,
             peers: Peers::new(config.identity.node),
-            outline: recovered.outline,
+            outline,
             yielding: Yielding::default(),
             dismissal: None,
             detector: FailureDetector::default(),

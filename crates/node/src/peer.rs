@@ -5,6 +5,7 @@
 
 use lograft_raft as raft;
 use lograft_raft::{AppendResult, ReplyTo};
+use lograft_storage::LogOutline;
 use lograft_types::level::{program_name, release};
 use lograft_types::{
     BranchPoint, ClusterId, Entry, EntryId, EntryKind, EntryMeta, Identity, LogIndex, MAX_COUNTER,
@@ -64,6 +65,8 @@ pub struct InstallRequest {
     /// The snapshot's membership, once the snapshot is fully received, verified and durable under its final name.
     /// `None` if the snapshot has not been received; the node then only reports whether it needs the snapshot.
     pub received: Option<Membership>,
+    /// The snapshot's outline of the log. It is empty until the snapshot has been received.
+    pub outline: LogOutline,
 }
 
 /// An AppendEntries request with payloads. Without entries, it is a heartbeat.

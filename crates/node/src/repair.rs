@@ -29,6 +29,7 @@ use lograft_types::{
 use tracing::warn;
 
 use crate::budget::{OutOfMemory, grown_state};
+use crate::log_history::AnnouncedLog;
 use crate::peer::check_payload;
 use crate::snapshot_file::{LoadError, LoadLimit, SnapshotInfo, load_within, verify};
 
@@ -231,14 +232,16 @@ impl<O: Os> Repair<O> {
         last
     }
 
-    /// The outline of the intact entries after the snapshot.
-    pub fn outline(&self) -> LogOutline {
+    /// Describes the snapshot and the intact entries after it. Reads all those entries.
+    pub fn announced_log(&self) -> AnnouncedLog {
         let mut outline = LogOutline::after(self.base());
-        for entry in self.salvage.entries.read(self.base().index.next()..=self.last_intact().index) {
-            let Ok(entry) = entry else { break };
+        if let Some(file) = &self.snapshot {
+            outline.prepend(&file.header().outline);
+        }
+        for entry in self.salvage.entries.read_after(self.base().index).flatten() {
             outline.put(entry.id, entry.kind, &entry.payload);
         }
-        outline
+        AnnouncedLog { outline, committed: self.committed(), term: self.salvage.summary.hard_state.term }
     }
 
     /// The ranges of the entries that the node needs and lacks, in order.

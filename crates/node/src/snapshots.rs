@@ -260,7 +260,7 @@ impl Snapshots {
     pub(crate) fn take_if_due(&mut self, view: ClusterView<'_>, applier: &Applier) {
         if may_take_snapshot(view, applier) && self.is_due(applier.store(), &view.config.limits) {
             let turn = if self.lacks_snapshot() { 0 } else { turn_among_replicas(view.raft, view.id()) };
-            self.take(turn, view, applier.store());
+            self.take(turn, view, applier);
         }
     }
 
@@ -269,8 +269,9 @@ impl Snapshots {
     /// Replicas may share a disk, so they write their snapshots one after another. `turn` is the number of replicas
     /// ahead of this node. The write is delayed by the time that those replicas are estimated to need, but not so long
     /// that this node's next snapshot would be late.
-    fn take(&mut self, turn: u64, view: ClusterView<'_>, store: &Store) {
-        let header = snapshot_header(view, store);
+    fn take(&mut self, turn: u64, view: ClusterView<'_>, applier: &Applier) {
+        let store = applier.store();
+        let header = snapshot_header(view, applier);
         let growth = self.growth_per_second();
         let state_bytes = store.size_bytes();
         let min_bytes_per_second = MIN_FILE_BYTES_PER_S.max(state_bytes / MAX_FILE_S);
@@ -314,9 +315,7 @@ impl Snapshots {
         }
         if !self.pending.is_empty() {
             match &mut self.stage {
-                SnapshotStage::Idle if may_take_snapshot(view, applier) => {
-                    self.take(0, view, applier.store())
-                }
+                SnapshotStage::Idle if may_take_snapshot(view, applier) => self.take(0, view, applier),
                 SnapshotStage::Taken { delay_ticks, .. } => *delay_ticks = 0,
                 SnapshotStage::Idle | SnapshotStage::Writing { .. } => {}
             }
@@ -654,7 +653,8 @@ pub(crate) fn turn_among_replicas(raft: &Raft, me: NodeId) -> u64 {
 }
 
 /// The header of a snapshot that covers everything applied.
-pub(crate) fn snapshot_header(view: ClusterView<'_>, store: &Store) -> SnapshotHeader {
+pub(crate) fn snapshot_header(view: ClusterView<'_>, applier: &Applier) -> SnapshotHeader {
+    let store = applier.store();
     let index = store.applied();
     let term = view.raft.term_at(index).expect("the term of the last applied entry must be known");
     SnapshotHeader {
@@ -664,6 +664,7 @@ pub(crate) fn snapshot_header(view: ClusterView<'_>, store: &Store) -> SnapshotH
         state_hash: store.state_hash(),
         configuration: view.memberships.at(index).clone(),
         keys: store.len() as u64,
+        outline: applier.outline(),
     }
 }
 

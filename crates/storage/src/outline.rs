@@ -4,13 +4,18 @@
 //! before, and may even use a term for a second time. Equal ids then no longer mean equal entries (Raft §5.3). So an
 //! outline also has the checksum of each term's first command, which contains its leader's time.
 //!
-//! Caveat: an outline covers the latest [`MAX_TERMS`] terms, and none of the entries that were compacted before the log
-//! was opened. A conflict that it shows is certain, but it cannot show every conflict.
+//! A snapshot carries the outline of the entries that it replaces, so compaction hides no conflict.
+//!
+//! Caveat: an outline covers only the latest [`MAX_TERMS`] terms. A conflict that it shows is certain, but it cannot show
+//! every conflict.
 
 use lograft_types::{EntryId, EntryKind, LogIndex, Term};
 use serde::{Deserialize, Serialize};
 
 const MAX_TERMS: usize = 32;
+
+/// An upper bound on the size of an outline as JSON.
+pub(crate) const MAX_OUTLINE_BYTES: usize = 160 * MAX_TERMS;
 
 /// See the [module](self).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,9 +30,9 @@ struct Span {
     term: Term,
     first: LogIndex,
     last: LogIndex,
-    /// Whether `first` is the no-op with which the leader began the term.
+    /// Whether `first` is the no-op with which the leader began the term, and no entry before `command` is unknown.
     has_start: bool,
-    /// The index and the checksum of the term's first command. Only known with the start.
+    /// The index and the checksum of the first known command.
     command: Option<(LogIndex, u32)>,
 }
 
@@ -37,17 +42,17 @@ impl LogOutline {
         Self { spans: vec![Span::new(last, false)] }
     }
 
-    /// Adds an entry, and drops any at or after its index.
+    /// Adds an entry, and drops any at or after its index. Entries that it skips remain unknown.
     pub fn put(&mut self, id: EntryId, kind: EntryKind, payload: &[u8]) {
         if id.index <= self.last().index {
             self.truncate(id.index);
         }
         match self.spans.last_mut() {
             Some(span) if span.term == id.term => {
-                span.last = id.index;
-                if span.has_start && span.command.is_none() && kind == EntryKind::Normal {
-                    span.command = Some((id.index, crc32c::crc32c(payload)));
+                if span.command.is_none() && id.index > span.last.next() {
+                    span.has_start = false;
                 }
+                span.last = id.index;
             }
             Some(_) | None => {
                 if self.spans.len() == MAX_TERMS {
@@ -56,9 +61,43 @@ impl LogOutline {
                 self.spans.push(Span::new(id, kind == EntryKind::NoOp));
             }
         }
+        if let (EntryKind::Normal, Some(span)) = (kind, self.spans.last_mut()) {
+            span.command.get_or_insert_with(|| (id.index, crc32c::crc32c(payload)));
+        }
     }
 
-    fn truncate(&mut self, first: LogIndex) {
+    /// Adds what a snapshot of the same log knows about earlier entries.
+    pub fn prepend(&mut self, snapshot: &Self) {
+        let Some(oldest) = self.spans.first_mut() else { return };
+        let mut spans = Vec::new();
+        for span in &snapshot.spans {
+            if span.term < oldest.term {
+                spans.push(*span);
+            } else if span.term == oldest.term
+                && span.first <= oldest.first
+                && span.last.next() >= oldest.first
+            {
+                *oldest = Span { last: oldest.last, command: span.command.or(oldest.command), ..*span };
+            }
+        }
+        spans.append(&mut self.spans);
+        self.spans = spans.split_off(spans.len().saturating_sub(MAX_TERMS));
+    }
+
+    /// Whether no entry is known.
+    pub fn is_empty(&self) -> bool {
+        self.spans.is_empty()
+    }
+
+    /// Whether this can be the outline of a snapshot that ends with `last`.
+    pub(crate) fn fits_snapshot(&self, last: EntryId) -> bool {
+        let is_ordered = self.spans.is_sorted_by(|one, next| one.term < next.term && one.last < next.first)
+            && self.spans.iter().all(|span| span.first <= span.last);
+        self.is_empty() || (is_ordered && self.spans.len() <= MAX_TERMS && self.last() == last)
+    }
+
+    /// Drops the entries from `first` on.
+    pub fn truncate(&mut self, first: LogIndex) {
         self.spans.retain(|span| span.first < first);
         if let Some(span) = self.spans.last_mut() {
             span.last = span.last.min(first.prev().unwrap_or_default());
@@ -116,7 +155,7 @@ impl Span {
     /// Whether `other`, which has the same term, began earlier or with another command.
     fn has_other_leader(&self, other: &Self) -> bool {
         let has_other_command = self.command.zip(other.command).is_some_and(|(own, theirs)| own != theirs);
-        has_other_command || (self.has_start && other.first < self.first)
+        self.has_start && (other.first < self.first || (other.has_start && has_other_command))
     }
 }
 
@@ -185,5 +224,33 @@ mod tests {
         }
         assert_eq!(outline.spans.len(), MAX_TERMS);
         assert_eq!(outline.last(), id(100, 100));
+    }
+
+    #[test]
+    fn a_snapshot_supplies_what_compaction_has_dropped() {
+        let log = "1ab23cd4e";
+        for compacted in 1..=log.len() {
+            for covered in compacted..=log.len() {
+                let (mut outline, _) = parse(&format!("{}>{}", &log[..compacted], &log[compacted..]));
+                outline.prepend(&parse(&log[..covered]).0);
+                assert_eq!(outline, parse(log).0, "{compacted}, {covered}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_command_after_a_lost_entry_is_not_taken_for_the_first() {
+        let (mut outline, _) = parse("1");
+        outline.put(id(1, 3), EntryKind::Normal, b"b");
+        let (whole, commit) = parse("1ab|");
+        assert!(!outline.conflicts(commit, &whole, commit));
+    }
+
+    #[test]
+    fn the_outline_in_a_snapshot_is_ordered_and_ends_with_it() {
+        let (mut outline, _) = parse("1a2b3");
+        assert!(outline.fits_snapshot(id(3, 5)) && !outline.fits_snapshot(id(3, 6)));
+        outline.spans.swap(0, 1);
+        assert!(!outline.fits_snapshot(id(3, 5)));
     }
 }

@@ -65,6 +65,8 @@ pub enum Feature {
     ManyLogins,
     /// Users and client addresses can have rate limits.
     RateLimits,
+    /// A snapshot has an outline of the entries that it replaces.
+    SnapshotOutline,
 }
 
 impl Feature {
@@ -77,6 +79,7 @@ impl Feature {
             | Self::Logout
             | Self::RateLimits
             | Self::ManyLogins => 2,
+            Self::SnapshotOutline => 3,
         }
     }
 

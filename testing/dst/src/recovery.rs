@@ -174,6 +174,7 @@ fn write_wrong_value(dir: &Path) {
         state_hash: store.state_hash(),
         configuration: Membership::first(&meta.members),
         keys: store.len() as u64,
+        outline: Default::default(),
     };
     snapshot::remove_all(&HostOs, dir).expect("the disk works");
     let writer =

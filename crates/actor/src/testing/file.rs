@@ -37,6 +37,7 @@ pub(super) fn snapshot_header(store: &Store) -> SnapshotHeader {
         state_hash: store.state_hash(),
         configuration: Membership::first(&[Member { id: NODE, name: "old".to_owned(), peer_urls }]),
         keys: store.len() as u64,
+        outline: Default::default(),
     }
 }
 

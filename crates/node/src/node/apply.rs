@@ -1,6 +1,7 @@
 //! Feeds committed entries and installed snapshots to the applier, and dispatches the results.
 
 use lograft_kv::Store;
+use lograft_storage::LogOutline;
 use lograft_storage::snapshot::SnapshotId;
 use lograft_types::{Entry, EntryId, EntryKind, mark};
 
@@ -134,7 +135,7 @@ impl Node {
 
     /// Starts replacing the node's state with a snapshot that the Raft core has accepted.
     pub(super) fn on_installed(&mut self, last: EntryId, carried: &StepPayloads, effects: &mut Effects) {
-        let StepPayloads::Install { file, membership } = carried else {
+        let StepPayloads::Install { file, membership, outline } = carried else {
             unreachable!(
                 "the Raft core installed a snapshot, but the event being processed carries no snapshot"
             )
@@ -148,10 +149,12 @@ impl Node {
         if is_alone {
             // The log has no entries after the installed snapshot, so none of the cached entries is needed.
             self.cache.clear();
+            self.outline = LogOutline::after(last);
         }
+        self.outline.prepend(outline);
         self.memberships.install(last.index, membership.clone(), is_alone);
         self.peers.members_changed(&self.memberships);
-        effects.discarded = Some(self.applier.begin_replacing(file.id));
+        effects.discarded = Some(self.applier.begin_replacing(file.id, outline.clone()));
         effects.load_snapshot = Some(file.id);
         self.snapshots.installed(*file, view!(self), &self.credit);
     }

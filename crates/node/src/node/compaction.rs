@@ -89,7 +89,7 @@ impl Node {
         } else if self.applied() == LogIndex::ZERO {
             Err(RequestError::NothingApplied)
         } else {
-            let header = snapshot_header(view!(self), self.store());
+            let header = snapshot_header(view!(self), &self.applier);
             let exported = ResponseBody::Exported(Box::new((header, self.store().clone())));
             Ok(self.response(self.store().revision(), exported))
         };

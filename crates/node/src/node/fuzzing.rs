@@ -345,7 +345,16 @@ impl Harness {
         let fewer = usize::from(shape & 2 == 2 && self.node.memberships.members().len() > 1);
         let members = &self.node.memberships.members()[..self.node.memberships.members().len() - fewer];
         let received = (shape & 1 == 0).then(|| Membership::first(members));
-        self.peer_request(from, PeerRequest::Install(InstallRequest { term, leader: from, file, received }))
+        self.peer_request(
+            from,
+            PeerRequest::Install(InstallRequest {
+                term,
+                leader: from,
+                file,
+                received,
+                outline: Default::default(),
+            }),
+        )
     }
 
     fn snapshot_written(&mut self, choices: &mut Unstructured<'_>) -> Event {

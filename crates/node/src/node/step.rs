@@ -29,6 +29,7 @@ pub(super) enum StepPayloads {
     Install {
         file: SnapshotInfo,
         membership: Membership,
+        outline: LogOutline,
     },
 }
 
@@ -103,9 +104,6 @@ impl Node {
             self.peers.members_changed(&self.memberships);
         }
         let raft::Write { seq, hard_state, reset, entries: _ } = write;
-        if let Some(last) = reset {
-            self.outline = LogOutline::after(last);
-        }
         for entry in &entries {
             self.outline.put(entry.id, entry.kind, &entry.payload);
         }
@@ -234,7 +232,7 @@ impl Node {
         install: InstallRequest,
         effects: &mut Effects,
     ) {
-        let InstallRequest { term, file, received, .. } = install;
+        let InstallRequest { term, file, received, outline, .. } = install;
         let is_stale = file.last.index <= self.raft.commit() || term < self.raft.term();
         let membership = match received {
             Some(membership) => membership,
@@ -251,7 +249,7 @@ impl Node {
         let request = raft::Request::InstallSnapshot(request);
         self.step(
             Input::Request { from, reply_to, request },
-            StepPayloads::Install { file, membership },
+            StepPayloads::Install { file, membership, outline },
             effects,
         );
     }

@@ -373,6 +373,7 @@ pub(super) fn without_history(store: &Store) -> Store {
 pub(super) fn with_files(members: &[NodeId], files: &[u64], log: (u64, u64), committed: u64) -> Bench {
     let newest = files.first().copied().unwrap_or(0);
     let state = StartState {
+        outline: Default::default(),
         incidents: Incidents::default(),
         store: without_history(&store_at(newest)),
         membership: Membership::first(&configured(members)),
@@ -453,5 +454,11 @@ pub(super) fn append(
 
 /// An InstallSnapshot request through entry `last`. `received` is the snapshot's membership, if it has arrived.
 pub(super) fn install(leader: NodeId, term: u64, last: EntryId, received: Option<Membership>) -> PeerRequest {
-    PeerRequest::Install(InstallRequest { term: Term::new(term), leader, file: info(last), received })
+    PeerRequest::Install(InstallRequest {
+        term: Term::new(term),
+        leader,
+        file: info(last),
+        received,
+        outline: Default::default(),
+    })
 }

@@ -346,6 +346,7 @@ impl Recovery {
             state_hash: self.store.state_hash(),
             configuration: self.configuration.clone(),
             keys: self.store.len() as u64,
+            outline: Default::default(),
         };
         Encoded::snapshot(&header, &self.store)
     }

@@ -199,7 +199,15 @@ pub(super) fn write_directory(
     // Remove any snapshot files left by an interrupted restore.
     snapshot::remove_all(&HostOs, dir)?;
     let Backup { last, revision, state_hash, keys, .. } = backup;
-    let header = SnapshotHeader { cluster: meta.cluster_id, last, revision, state_hash, configuration, keys };
+    let header = SnapshotHeader {
+        cluster: meta.cluster_id,
+        last,
+        revision,
+        state_hash,
+        configuration,
+        keys,
+        outline: Default::default(),
+    };
     let new = drive(lograft_node::snapshot_writer(HostOs, dir, header, backup.lines), |writer, _| {
         progress(writer.written_bytes(), backup.size_bytes);
         Ok(())

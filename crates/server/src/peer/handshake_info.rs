@@ -80,14 +80,6 @@ impl LocalHandshakeInfo {
     }
 }
 
-/// Whether this node leads, although `peer` has committed an entry of a later term. Either this node was deposed, or the
-/// peer has another history. That shows a conflict even if the peer has compacted the entries at which the two part.
-pub(super) fn is_beyond_this_leader(actor: &PeerHandle, peer: &HandshakeInfo) -> bool {
-    let own = actor.announced_log().borrow();
-    let (Some(own), Some(theirs)) = (&*own, &peer.log) else { return false };
-    *actor.leads().borrow() && theirs.committed.term > own.term
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

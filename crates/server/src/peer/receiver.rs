@@ -15,8 +15,10 @@ use std::time::Duration;
 use lograft_node::{Envelope, InstallRequest, PeerRequest, PeerResult, Refusal, SnapshotInfo};
 use lograft_raft as raft;
 use lograft_storage::HostOs;
-use lograft_storage::snapshot::{Progress, ReceiveError, SnapshotError, SnapshotFile, SnapshotReceiver};
-use lograft_types::{ClusterId, Membership, Term};
+use lograft_storage::snapshot::{
+    Progress, ReceiveError, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotReceiver,
+};
+use lograft_types::{ClusterId, Term};
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, watch};
 use tokio::time::{Instant, interval_at, timeout};
 use tonic::{Status, Streaming};
@@ -76,7 +78,7 @@ enum IncomingFile {
     Verified(SnapshotReceiver<HostOs>, SnapshotFile<HostOs>),
     /// The snapshot is durable under its final name, but not installed yet, for example because a deposed leader sent
     /// it.
-    Whole(SnapshotInfo, Membership),
+    Whole(SnapshotInfo, SnapshotHeader),
 }
 
 /// Identifies the newest snapshot stream, which is the only one that may write.
@@ -252,9 +254,9 @@ impl Stream<'_> {
             self.receiver.authenticate_sender(&mut self.auth, self.envelope).await?;
             message = next;
         }
-        let membership = self.repeating(self.finish(held)).await?;
+        let SnapshotHeader { configuration, outline, .. } = self.repeating(self.finish(held)).await?;
         info!(%peer, index, bytes, "received snapshot");
-        let whole = InstallRequest { received: Some(membership), ..self.install.clone() };
+        let whole = InstallRequest { received: Some(configuration), outline, ..self.install.clone() };
         let call = self.receiver.actor.call(self.envelope, PeerRequest::Install(whole));
         let answer = self.repeating(async { self.unless_over(call).await }).await?.map_err(gone)?;
         let last = self.receiver.last_response(answer, &self.install)?;
@@ -318,20 +320,20 @@ impl Stream<'_> {
         self.unless_over(written).await?.map_err(|error| receive_error_status(&error))
     }
 
-    /// Reads the snapshot back, verifies it and renames it. Returns its cluster configuration. If this stream is
+    /// Reads the snapshot back, verifies it and renames it. Returns its header. If this stream is
     /// preempted, the next stream for the same snapshot resumes the work.
-    async fn finish(&self, mut held: IncomingGuard) -> Result<Membership, Status> {
+    async fn finish(&self, mut held: IncomingGuard) -> Result<SnapshotHeader, Status> {
         let mut auth = self.auth.clone();
         loop {
             // Authenticate the sender again before each step of verifying and renaming the snapshot. Verifying a large
             // snapshot takes long, and the sender may be removed from the cluster meanwhile.
             self.receiver.authenticate_sender(&mut auth, self.envelope).await?;
-            if let IncomingFile::Whole(file, membership) = &*held {
+            if let IncomingFile::Whole(file, header) = &*held {
                 assert_eq!(
                     file.id, self.install.file.id,
                     "the received snapshot must have the id that its sender announced"
                 );
-                return Ok(membership.clone());
+                return Ok(header.clone());
             }
             let (cluster, announced) = (self.receiver.files.cluster(), self.install.file);
             let stepped = blocking(move || {
@@ -439,7 +441,7 @@ fn step(
         (IncomingFile::Part(part), Some(file)) => IncomingFile::Verified(part, file),
         (IncomingFile::Verified(part, file), _) => {
             let file = part.install(file)?;
-            IncomingFile::Whole(SnapshotInfo::from(&file), file.header().configuration.clone())
+            IncomingFile::Whole(SnapshotInfo::from(&file), file.header().clone())
         }
         (unchanged, _) => unchanged,
     };

@@ -13,7 +13,7 @@ use lograft_node::{
     check_cluster,
 };
 use lograft_raft as raft;
-use lograft_types::{ClusterId, ClusterIdentity, LogIndex, MAX_NAME_BYTES, MemberChange, Membership, NodeId};
+use lograft_types::{ClusterId, ClusterIdentity, LogIndex, MemberChange, Membership, NodeId};
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
@@ -24,13 +24,12 @@ use tracing::{debug, info, warn};
 
 use super::auth::{Listed, PeerAuth, Registry, UNNAMED};
 use super::dialer::Dialer;
-use super::handshake_info::{LocalHandshakeInfo, is_beyond_this_leader};
+use super::handshake_info::LocalHandshakeInfo;
 use super::receiver::Receiver;
 use super::wire;
 use super::wire::identity::with_dismissal;
 use crate::peer::join::{Caller, JoinVerdict, JoiningNode, evaluate_join, join_response};
 use lograft_actor::rate_limited_log::RecentLines;
-use lograft_actor::sanitize::sanitize;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::tasks::{done, spawn};
 use lograft_actor::{Activity, ActorGone, ForwardResult, NodeHandle, PeerHandle, RequestOptions};
@@ -351,13 +350,6 @@ impl Raft for RaftService {
         let (version, url) = (hello.version, hello.url);
         let handshake_info = wire::handshake_info!(hello);
         debug!(%peer, version, handshake_info.name, handshake_info.feature_level, "handshake");
-        // The second check rules out that this node has won a later term meanwhile.
-        let is_beyond = || is_beyond_this_leader(&self.actor, &handshake_info);
-        if is_beyond() && self.leads_a_quorum().await && is_beyond() {
-            let own = self.handshake_info.fixed().name.clone();
-            let refusal = Refusal::OtherHistory { own, peer: sanitize(&handshake_info.name, MAX_NAME_BYTES) };
-            return Err(self.refuse(peer, &refusal).await);
-        }
         match self.actor.accept_handshake(peer, handshake_info, watermark).await.map_err(gone)? {
             Ok(watermark) => {
                 self.handshake_info.reached(url);

@@ -84,6 +84,7 @@ pub(super) async fn write(dir: &Path, keys: u64) -> (SnapshotFile<HostOs>, Snaps
         state_hash: store.state_hash(),
         configuration: Membership::first(&[member(1), member(2), member(3)]),
         keys: store.len() as u64,
+        outline: Default::default(),
     };
     let files = SnapshotFiles::new(dir, CLUSTER);
     let order = SnapshotOrder { header, lines: store.lines(), bytes_per_second: u64::MAX };

@@ -373,6 +373,7 @@ pub(super) fn install_from_wire(
         leader: NodeId::new(wire.leader_id),
         file: SnapshotInfo { id, last, keys: 0, size_bytes: wire.size_bytes },
         received: None,
+        outline: Default::default(),
     };
     Ok((envelope!(wire), install))
 }

@@ -7,12 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use lograft_types::{ClusterId, EntryId, LogIndex, MAX_MEMBERSHIP_BYTES, Membership, Revision, Term};
 
+use crate::outline::{LogOutline, MAX_OUTLINE_BYTES};
 use crate::state::plausible;
 
 /// The format that this program writes, and the newest that it reads.
 pub const SNAPSHOT_FORMAT: u32 = 2;
-/// The longest header line: the largest configuration, plus space for the other fields.
-pub(super) const MAX_HEADER_BYTES: usize = MAX_MEMBERSHIP_BYTES + 512;
+/// The longest header line: the largest configuration and outline, plus space for the other fields.
+pub(super) const MAX_HEADER_BYTES: usize = MAX_MEMBERSHIP_BYTES + MAX_OUTLINE_BYTES + 512;
 /// The longest last line of a block.
 pub(super) const MAX_BLOCK_END_BYTES: usize =
     r#"{"block":18446744073709551615,"keys":18446744073709551615,"crc32c":4294967295}"#.len() + 1;
@@ -55,6 +56,8 @@ pub struct SnapshotHeader {
     pub configuration: Membership,
     /// The number of keys in the state.
     pub keys: u64,
+    /// The outline of the entries up to `last`. It is empty below the feature level that records it.
+    pub outline: LogOutline,
 }
 
 /// Why a frame line cannot be decoded.
@@ -83,6 +86,8 @@ struct RawHeader {
     state_hash: String,
     configuration: Membership,
     keys: u64,
+    #[serde(default, skip_serializing_if = "LogOutline::is_empty")]
+    outline: LogOutline,
     #[serde(skip_serializing_if = "Option::is_none")]
     needs: Option<Needs>,
 }
@@ -112,6 +117,7 @@ impl SnapshotHeader {
             state_hash: format!("{:032x}", self.state_hash),
             configuration: self.configuration.clone(),
             keys: self.keys,
+            outline: self.outline.clone(),
             needs: None,
         })
     }
@@ -143,6 +149,7 @@ impl SnapshotHeader {
                 .map_err(|_| corrupt("an invalid state hash"))?,
             configuration: raw.configuration,
             keys: raw.keys,
+            outline: raw.outline,
         };
         header.check().map_err(Defect::Corrupt)?;
         if raw.state_hash != format!("{:032x}", header.state_hash) {
@@ -161,6 +168,9 @@ impl SnapshotHeader {
                 "the configuration has index {}, after the last entry {} that the snapshot includes",
                 self.configuration.index, self.last
             ));
+        }
+        if !self.outline.fits_snapshot(self.last) {
+            return Err("the outline of the log is invalid".to_owned());
         }
         self.configuration.check().map_err(|error| error.to_string())
     }

@@ -41,6 +41,7 @@ fn header(number: u64, keys: u64) -> SnapshotHeader {
         state_hash: u128::from(number) << 64 | 5,
         configuration: Membership::first(&[member]),
         keys,
+        outline: Default::default(),
     }
 }
 

@@ -2,15 +2,12 @@
 //!
 //! The first majority decides which history continues. Every other member must follow it or be dismissed, and no
 //! linearizable read may return anything else.
-//!
-//! Not covered: a term that is used twice, after a member has compacted its start. Handshakes cannot detect that.
 
 use std::sync::{Arc, Mutex};
 
 use lograft_client::{RawClient, v1};
 use lograft_fuzzing::chance::Chance;
 use lograft_mem_os::MemOs;
-use lograft_types::Term;
 
 use super::{
     addition, change_members, check_not_retired, check_stays_stopped, dismissal, removal, run_up_to,
@@ -29,8 +26,6 @@ const RESTORED: &str = "marker/restored";
 struct Volume {
     node: usize,
     disk: MemOs,
-    /// The member's term at that moment.
-    term: Term,
 }
 
 /// The linearizable reads of the markers since the restore. Clones share them.
@@ -55,20 +50,15 @@ struct Read {
 }
 
 pub(super) fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
-    let compacts = chance.percent(50);
-    if !compacts {
+    if chance.percent(40) {
         cluster.limits.snapshot_count = 100_000;
     }
     let quorum = cluster.bootstrap(chance.pick(&[3, 3, 3, 5])).len() / 2 + 1;
-    let volumes = take_volumes(cluster, compacts, chance)?;
-    let may_reuse_term = volumes.iter().any(|volume| volume.term > volumes[quorum - 1].term);
-    if compacts && may_reuse_term {
-        return Ok(0);
-    }
+    let volumes = take_volumes(cluster, chance)?;
 
     let mut order = Vec::new();
     let reads = Reads::default();
-    for Volume { node, disk, .. } in volumes {
+    for Volume { node, disk } in volumes {
         cluster.kill(node, false);
         cluster.simulation.replace_disk(&cluster.data_dir(node), disk);
         cluster.spawn(reads.clone().read(node, cluster.client(&[node])));
@@ -112,20 +102,14 @@ pub(super) fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Vio
 }
 
 /// Takes a snapshot of one disk after another, under load. Returns the oldest first.
-fn take_volumes(
-    cluster: &mut Cluster,
-    compacts: bool,
-    chance: &mut Chance,
-) -> Result<Vec<Volume>, Violation> {
+fn take_volumes(cluster: &mut Cluster, chance: &mut Chance) -> Result<Vec<Volume>, Violation> {
     let ledger = start_load(cluster, chance)?;
     let mut nodes = cluster.all();
     chance.shuffle(&mut nodes);
 
     let mut volumes = Vec::new();
     for &node in &nodes {
-        // No majority can use a term again that the median volume has reached.
-        let may_elect = !compacts || volumes.len() <= nodes.len() / 2;
-        while may_elect && chance.percent(40) {
+        while chance.percent(40) {
             let client = cluster.client(&nodes);
             drop(
                 cluster.wait(
@@ -138,9 +122,8 @@ fn take_volumes(
         write(cluster, &[node], &format!("{MARKERS}{node}"))?;
         run_up_to(cluster, chance.pick(&[50, 3_000]), chance)?;
 
-        let term = cluster.until("a member runs", |cluster| cluster.status(node))?.header.term;
         let disk = cluster.simulation.disk(&cluster.data_dir(node)).crash(chance.seed());
-        volumes.push(Volume { node, disk, term });
+        volumes.push(Volume { node, disk });
     }
     ledger.stop_writers();
     Ok(volumes)

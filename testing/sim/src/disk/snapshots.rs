@@ -8,7 +8,7 @@ use lograft_storage::snapshot::{
     self, Progress, ReceiveError, SnapshotError, SnapshotFile, SnapshotId, SnapshotReceiver, SnapshotWriter,
 };
 use lograft_storage::{Log, RecoveredLog};
-use lograft_types::{EntryId, LogIndex, Membership};
+use lograft_types::{EntryId, LogIndex};
 
 use super::{DIR, Disk};
 use crate::{Violation, ensure};
@@ -17,7 +17,7 @@ use crate::{Violation, ensure};
 #[derive(Debug)]
 pub(crate) enum Step {
     More,
-    Done(SnapshotInfo, Membership),
+    Done(SnapshotInfo, Box<lograft_storage::snapshot::SnapshotHeader>),
 }
 
 /// The snapshot state of one disk, including any snapshot being written or received.
@@ -58,6 +58,7 @@ impl Disk {
                 StartState {
                     store,
                     membership: file.header().configuration.clone(),
+                    outline: file.header().outline.clone(),
                     files,
                     incidents: Default::default(),
                 }
@@ -104,7 +105,7 @@ impl Disk {
                 if header.last.index > self.files.certain.index {
                     self.files.certain = header.last;
                 }
-                Ok(Step::Done(SnapshotInfo::from(&file), header.configuration.clone()))
+                Ok(Step::Done(SnapshotInfo::from(&file), Box::new(header.clone())))
             }
             Err(error) => {
                 if let Some(writer) = self.files.writer.take() {
@@ -177,7 +178,7 @@ impl Disk {
         if file.header().last.index > self.files.certain.index {
             self.files.certain = file.header().last;
         }
-        Ok(Step::Done(SnapshotInfo::from(&file), file.header().configuration.clone()))
+        Ok(Step::Done(SnapshotInfo::from(&file), Box::new(file.header().clone())))
     }
 
     fn give_up_incoming(&mut self) {

@@ -31,6 +31,7 @@ fn header(identity: Identity, last: EntryId) -> SnapshotHeader {
         state_hash: u128::from(last.index.get()),
         configuration: Membership::first(&[member]),
         keys: keys(last),
+        outline: Default::default(),
     }
 }
 

@@ -6,8 +6,9 @@ use lograft_node::{
     ResponseBody, SnapshotInfo, SnapshotOrder, Transfer,
 };
 use lograft_raft::{ReplyTo, Response};
+use lograft_storage::snapshot::SnapshotHeader;
 use lograft_storage::snapshot::{SnapshotError, SnapshotFile, SnapshotId};
-use lograft_types::{LogIndex, Membership, NodeId, Term};
+use lograft_types::{LogIndex, NodeId, Term};
 
 use super::{Exchange, Sender, SimEvent, World};
 use crate::disk::Step;
@@ -166,10 +167,10 @@ impl World<'_> {
             FlightStage::Send(offset) => self.send_chunk(number, offset),
             FlightStage::Check => match self.machines[to].disk.step_incoming() {
                 Ok(Step::More) => Ok(FlightStage::Check),
-                Ok(Step::Done(info, membership)) => {
+                Ok(Step::Done(info, header)) => {
                     let expected = SnapshotInfo::from(&self.transfers[&number].file);
                     ensure!(info == expected, "received {info:?} instead of {expected:?}");
-                    self.offer(number, Some(membership));
+                    self.offer(number, Some(*header));
                     return Ok(());
                 }
                 Err(error) => Err(error.to_string()),
@@ -193,9 +194,9 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Delivers an InstallSnapshot request to the peer's node. `received` is the snapshot's membership once the whole
+    /// Delivers an InstallSnapshot request to the peer's node. `header` is the snapshot's header once the whole
     /// snapshot has arrived, and `None` for the initial offer.
-    fn offer(&mut self, number: u64, received: Option<Membership>) {
+    fn offer(&mut self, number: u64, header: Option<SnapshotHeader>) {
         let Some(flight) = self.transfers.get_mut(&number) else { return };
         flight.stage = FlightStage::Awaiting;
         let (from, to, term, file) = (flight.from, flight.to, flight.term, SnapshotInfo::from(&flight.file));
@@ -211,7 +212,9 @@ impl World<'_> {
             sender: Sender::Honest,
         };
         self.exchanges.insert(reply_to, exchange);
-        let request = PeerRequest::Install(InstallRequest { term, leader, file, received });
+        let received = header.as_ref().map(|header| header.configuration.clone());
+        let outline = header.map(|header| header.outline).unwrap_or_default();
+        let request = PeerRequest::Install(InstallRequest { term, leader, file, received, outline });
         self.post(to, Event::PeerRequest { envelope, reply_to, request });
     }
 

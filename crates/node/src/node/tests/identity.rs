@@ -163,6 +163,7 @@ fn a_learner_that_never_received_its_own_addition_asks_whether_it_is_a_member() 
         [N2, N3].map(|id| lograft_types::Member { id, name: format!("n{id}"), peer_urls: Vec::new() });
     let membership = Membership { index: LogIndex::new(2), ..Membership::first(&others) };
     let state = StartState {
+        outline: Default::default(),
         incidents: Incidents::default(),
         store: store_at(5),
         membership,

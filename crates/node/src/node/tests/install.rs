@@ -311,6 +311,7 @@ fn an_impossible_snapshot_is_refused() {
         assert!(matches!(refusal, Some(Refusal::OutOfSequence { .. })), "{last}: {refusal:?}");
     }
     let mismatched = InstallRequest {
+        outline: Default::default(),
         term: Term::new(2),
         leader: N2,
         file: SnapshotInfo { id: info(id(5)).id, ..info(id(9)) },
@@ -427,7 +428,7 @@ fn a_write_that_times_out_before_it_is_applied_reports_that_it_is_committed() {
     bench.turn([Event::Client { token, request: set("a", "1"), timeout_ms: 300 }]);
     bench.persist();
     // n2 leads, and n1 is still loading a snapshot through entry 1, so its store lacks the write.
-    bench.node.applier.begin_replacing(info(id(1)).id);
+    bench.node.applier.begin_replacing(info(id(1)).id, Default::default());
     bench.peer(N2, append(N2, term + 1, (term, 2), Vec::new(), 2));
     bench.ticks(30);
     let Some(RequestError::UnknownOutcome { reason }) = bench.error(token) else {
@@ -460,6 +461,7 @@ fn header(store: &Store) -> SnapshotHeader {
         state_hash: store.state_hash(),
         configuration: membership(),
         keys: store.len() as u64,
+        outline: Default::default(),
     }
 }
 

@@ -226,7 +226,13 @@ fn restart_with(bench: &mut Bench, store: Store) {
     let last = EntryId::new(term, store.applied());
     let log = RecoveredLog { log_start: last, committed: last.index, ..recovered(term.get(), &[]) };
     *bench = Bench::started(
-        StartState { incidents: Incidents::default(), store, membership, files: vec![info(last)] },
+        StartState {
+            outline: Default::default(),
+            incidents: Incidents::default(),
+            store,
+            membership,
+            files: vec![info(last)],
+        },
         log,
         Limits::default(),
     );

@@ -527,6 +527,7 @@ fn an_installed_snapshot_brings_its_configuration_while_a_change_waits() {
     let ended = Membership { index: joint.index.next(), outgoing: Vec::new(), ..joint };
     let last = EntryId::new(Term::new(term + 1), LogIndex::new(at + 5));
     let file = InstallRequest {
+        outline: Default::default(),
         term: Term::new(term + 1),
         leader: N2,
         file: info(last),

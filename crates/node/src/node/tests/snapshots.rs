@@ -484,6 +484,7 @@ fn an_abandoned_transfer_releases_no_entries_that_another_one_needs() {
     let members = [N1, N2, N3].map(|id| Member { id, name: "n".to_owned(), peer_urls: Vec::new() });
     let files = vec![info(id(20)), info(id(10))];
     let state = StartState {
+        outline: Default::default(),
         incidents: Incidents::default(),
         store: without_history(&store_at(20)),
         membership: Membership::first(&members),

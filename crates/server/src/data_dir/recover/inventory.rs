@@ -91,13 +91,11 @@ pub(super) fn require_one_cluster<T: Input>(inputs: &[&T]) -> Result<(), Recover
 
 /// Fails if two members of one cluster have committed different entries.
 pub(super) fn require_one_history(survivors: &[Survivor]) -> Result<(), RecoverError> {
-    let logs: Vec<_> = survivors
-        .iter()
-        .map(|one| (one.directory.path(), one.repair.outline(), one.repair.committed().index))
-        .collect();
-    for (dir, outline, commit) in &logs {
-        for (other_dir, other, other_commit) in &logs {
-            if outline.conflicts(*commit, other, *other_commit) {
+    let logs: Vec<_> =
+        survivors.iter().map(|one| (one.directory.path(), one.repair.announced_log())).collect();
+    for (dir, log) in &logs {
+        for (other_dir, other) in &logs {
+            if log.conflicts(other) {
                 let lines: Vec<_> =
                     survivors.iter().rev().map(|one| format!("  {}", one.summary())).collect();
                 return Err(RecoverError::OtherHistory(other_dir.into(), dir.into(), lines));

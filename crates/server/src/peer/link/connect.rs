@@ -14,7 +14,6 @@ use tonic::{Request, Status};
 use tracing::{debug, warn};
 
 use super::{Link, LinkError, Session, keep_alive, learn_of_dismissal, learn_of_removal};
-use crate::peer::handshake_info::is_beyond_this_leader;
 use crate::peer::wire;
 
 /// The initial and maximum backoff between connection attempts to a URL. The maximum must stay below the time for which
@@ -99,13 +98,6 @@ impl Link {
         }
         let watermark = wire::watermark_from_wire(answer.watermark);
         let handshake_info = wire::handshake_info!(answer);
-        // Its term would depose this leader. The peer's own handshake finds out whether that is justified.
-        if is_beyond_this_leader(&self.actor, &handshake_info) {
-            return Err(Status::unavailable(
-                "the peer has committed entries of a later term than this leader's",
-            )
-            .into());
-        }
         Ok(Session { url: url.to_owned(), data, control, handshake_info, watermark })
     }
 

@@ -325,38 +325,27 @@ async fn a_peer_of_another_protocol_is_refused_with_advice_to_back_up_and_restor
 }
 
 #[tokio::test]
-async fn a_leader_with_a_quorum_dismisses_a_peer_that_has_committed_in_a_later_term() {
-    let log = |term| {
-        let term = Term::new(term);
-        let committed = lograft_types::EntryId::new(term, LogIndex::new(9));
-        Some(Box::new(lograft_node::AnnouncedLog { term, committed, ..Default::default() }))
-    };
-    for (voters, leads, has_quorum, term, is_dismissed) in [
-        (3, true, true, 3, true),
-        (1, true, true, 3, false),
-        (3, true, true, 2, false),
-        (3, true, false, 3, false),
-        (3, false, true, 3, false),
-    ] {
+async fn only_a_leader_with_a_quorum_dismisses_a_peer_with_another_history() {
+    for (voters, leads, has_quorum, is_dismissed) in
+        [(3, true, true, true), (1, true, true, false), (3, true, false, false), (3, false, true, false)]
+    {
         let (actor, mut lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
         actor
             .committed_members()
             .send_modify(|members| members.voters = (1..=voters).map(NodeId::new).collect());
         actor.leads().send_replace(leads);
-        actor.announced_log().send_replace(log(2));
         let (answering, _script) = scripted_node::node(Limits::default());
         let handle = if has_quorum { answering } else { scripted_node::handle(Limits::default()).0 };
         let (mut client, _stop, _server) = serve_for(actor, handle).await;
 
         let envelope = Envelope { cluster: IDENTITY.cluster, from: PEER, to: IDENTITY.node, incarnation: 12 };
-        let info = HandshakeInfo { log: log(term), ..HandshakeInfo::default() };
-        let hello = wire::handshake_to_wire(envelope, info, DiskWatermark::default());
+        let hello = wire::handshake_to_wire(envelope, HandshakeInfo::default(), DiskWatermark::default());
         let response = tokio::spawn(async move { client.handshake(hello).await });
         if let PeerEvent::Handshake { respond, .. } = next_event(&mut lane).await {
-            respond.send(Ok(DiskWatermark::default())).unwrap();
+            respond.send(Err(Refusal::OtherHistory { own: "n1".to_owned(), peer: "n2".to_owned() })).unwrap();
         }
         let dismissal =
             response.await.unwrap().err().and_then(|status| wire::identity::dismissal_in(&status));
-        assert_eq!(dismissal.is_some(), is_dismissed, "{voters}, {leads}, {has_quorum}, {term}");
+        assert_eq!(dismissal.is_some(), is_dismissed, "{voters}, {leads}, {has_quorum}");
     }
 }
