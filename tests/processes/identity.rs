@@ -4,6 +4,7 @@ use std::fs;
 
 use lograft_harness::process::{Cluster, Node, copy_directory, run};
 
+use super::corruption::{find, flip_bit};
 use super::etcd::start;
 use super::start_scripts::assert_keeps_data;
 
@@ -107,8 +108,8 @@ async fn a_rehearsal_that_calls_a_lone_node_does_not_stop_it() {
     node.eventually_sets("later", "written").await;
 }
 
-#[tokio::test]
-async fn the_newest_volume_stops_beside_an_older_majority_and_its_remedy_works() {
+/// Returns two members that run on older volumes, and a stopped one with writes that they lack.
+async fn forked_cluster() -> Cluster {
     let mut cluster = stopped_cluster().await;
     for node in &mut cluster.nodes {
         copy_directory(&node.data_dir, &node.data_dir.with_extension("old"));
@@ -126,6 +127,24 @@ async fn the_newest_volume_stops_beside_an_older_majority_and_its_remedy_works()
     for _ in 0..30 {
         cluster.nodes[0].eventually_sets("new", "written").await;
     }
+    cluster
+}
+
+#[tokio::test]
+async fn a_corrupt_member_takes_no_copy_from_another_history() {
+    let mut cluster = forked_cluster().await;
+    let newest = &mut cluster.nodes[2];
+    newest.data_dir.push("member");
+    let (path, offset) = find(newest, "lost 9");
+    newest.data_dir.pop();
+    flip_bit(&path, offset);
+    assert_dismissed(newest, "lograft member replace n3");
+    assert!(path.exists(), "the log was not rewritten");
+}
+
+#[tokio::test]
+async fn the_newest_volume_stops_beside_an_older_majority_and_its_remedy_works() {
+    let mut cluster = forked_cluster().await;
     assert_dismissed(&mut cluster.nodes[2], "lograft member replace n3");
 
     cluster.nodes[..2].iter_mut().for_each(Node::kill);

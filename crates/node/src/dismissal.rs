@@ -58,13 +58,18 @@ pub(crate) fn explain(
             let writes = branch.map(|branch| compare_writes(view, sender, branch, revision));
             explain_successor(own, sender, *successor, writes)
         }
-        Dismissal::Outvoted => format!(
-            "this member's history conflicts with that of a healthy majority, led by {sender}, as after a restore of \
-             volumes from different moments. Its data is kept, and may have writes that the \
-             majority lacks. Move the data directory away, run `lograft member replace {own}`, and start this node again \
-             (`lograft help troubleshooting`, \"A member's history conflicts\")"
-        ),
+        Dismissal::Outvoted => explain_conflict(own, sender),
     }
+}
+
+/// Explains why the member `own` stops after the leader `sender` has refused its history.
+pub fn explain_conflict(own: &str, sender: &str) -> String {
+    format!(
+        "this member's history conflicts with that of a healthy majority, led by {sender}, as after a restore of \
+         volumes from different moments. Its data is kept, and may have writes that the \
+         majority lacks. Move the data directory away, run `lograft member replace {own}`, and start this node again \
+         (`lograft help troubleshooting`, \"A member's history conflicts\")"
+    )
 }
 
 /// Explains why the member `own` stops after it has met a successor. `writes` says what only it has, if that is known.

@@ -92,7 +92,7 @@ mod write_blocker;
 pub use applier::{AppliedEntry, Load, LongEntry};
 pub use comparison::MAX_HASHES;
 pub use config::{NodeConfig, StartState};
-pub use dismissal::{Dismissal, explain_successor};
+pub use dismissal::{Dismissal, explain_conflict, explain_successor};
 pub use event::{
     Effects, Event, Forward, ForwardFailure, ForwardId, ForwardRequest, ForwardResponse, ForwardToken,
 };

@@ -14,7 +14,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_actor::snapshot_files::{Pace, SnapshotFiles};
 use lograft_actor::tasks::blocking;
 use lograft_node::limits::MIB;
-use lograft_node::{Event, Offer, Refusal, check_cluster};
+use lograft_node::{AnnouncedLog, Envelope, Event, HandshakeInfo, Offer, Refusal, check_cluster};
 use lograft_proto::v1;
 use lograft_proto::v1::repair_server::{Repair as RepairApi, RepairServer};
 use lograft_storage::snapshot::{SnapshotError, SnapshotId};
@@ -65,6 +65,8 @@ impl RepairService {
         }
         let range = LogIndex::new(message.first_index)..=LogIndex::new(message.last_index);
         let theirs = wire::identity::decode(&message.cluster_identity, Instance::new(envelope.cluster));
+        // A caller with release 0.3 announces no log.
+        let log: AnnouncedLog = serde_json::from_slice(&message.log).unwrap_or_default();
         let (offer, unread) = match &self.source {
             Source::Node(raft, _) => {
                 if let Err(refusal) = check_cluster(&raft.cluster(), &theirs) {
@@ -73,14 +75,25 @@ impl RepairService {
                 envelope.check(raft.actor.identity()).map_err(|refusal| refused(&refusal))?;
                 if let Err(refusal) = raft.auth(request.extensions()).check_member(envelope.from).await {
                     let added_index = Some(LogIndex::new(message.added_index));
-                    return Err(raft.refuse_unauthenticated(envelope.from, added_index, None, refusal).await);
+                    let caller = HandshakeInfo { log: Some(Box::new(log)), ..HandshakeInfo::default() };
+                    return Err(raft
+                        .refuse_unauthenticated(envelope.from, added_index, Some(caller), refusal)
+                        .await);
                 }
-                raft.actor.offer(range).await.map_err(gone)?
+                let (offer, unread) = raft.actor.offer(range).await.map_err(gone)?;
+                if raft.actor.announced_log().borrow().as_ref().is_some_and(|own| own.conflicts(&log)) {
+                    return Err(raft.refuse(envelope.from, &other_history(envelope, &offer)).await);
+                }
+                (offer, unread)
             }
             Source::Agreement(own) => (own.offer(envelope, request.extensions().get())?, range),
             Source::Salvage(fetcher) => {
                 check_cluster(&fetcher.cluster, &theirs).map_err(|refusal| refused(&refusal))?;
-                (fetcher.offer(envelope, request.extensions().get(), range.clone()).await?, range)
+                let offer = fetcher.offer(envelope, request.extensions().get(), range.clone()).await?;
+                if fetcher.log.conflicts(&log) {
+                    return Err(refused(&other_history(envelope, &offer)));
+                }
+                (offer, range)
             }
         };
         // A caller with release 0.3 sends no identity.
@@ -102,6 +115,15 @@ impl RepairService {
         }
         Status::unavailable(error.to_string())
     }
+}
+
+/// Refuses a caller whose lost entries may have the same ids as the offered ones, but other commands.
+fn other_history(envelope: Envelope, offer: &Offer) -> Refusal {
+    let name = |id| match offer.membership.member(id) {
+        Some(member) => member.name.clone(),
+        None => format!("node {id}"),
+    };
+    Refusal::OtherHistory { own: name(envelope.to), peer: name(envelope.from) }
 }
 
 #[tonic::async_trait]

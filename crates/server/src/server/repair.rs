@@ -147,7 +147,9 @@ impl Startup<'_> {
             Dialer::new(self.lifecycle.tls.peers.clone(), Some(meta.cluster_id)),
             address::listed_peers(self.config, meta),
         );
-        let fetcher = Arc::new(Fetcher::new(repair, meta.clone(), dialer, self.files.clone(), listed));
+        let meta = meta.clone();
+        let files = self.files.clone();
+        let fetcher = blocking(move || Arc::new(Fetcher::new(repair, meta, dialer, files, listed))).await;
         let fetching = "this node's data is corrupt, and it is fetching what it has lost";
         let status = self.lifecycle.status();
         let peers = repair_peer_router(status.clone(), Arc::clone(&fetcher), self.files.clone());
@@ -159,7 +161,7 @@ impl Startup<'_> {
                 Ok(Round::Done) => break Ok(()),
                 Ok(Round::Progress) => drop(self.lifecycle.report(fetching)),
                 Ok(Round::Removed) => break Err(DataDirError::Removed { path }.into()),
-                Ok(Round::Stalled { .. }) if let Some(why) = fetcher.superseded.get() => {
+                Ok(Round::Stalled { .. }) if let Some(why) = fetcher.dismissal.get() => {
                     record_dismissal(&path, why);
                     break Err(
                         DataDirError::Dismissed { file: path.join(STOP_FILE), why: why.clone() }.into()

@@ -15,8 +15,8 @@ use lograft_actor::tasks::blocking;
 use lograft_net::wording;
 use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
 use lograft_node::{
-    Dismissal, Envelope, NoOffer, Offer, Repair, RepairError, RepairRounds, RepairStep, Round, check_cluster,
-    explain_successor,
+    AnnouncedLog, Dismissal, Envelope, NoOffer, Offer, Repair, RepairError, RepairRounds, RepairStep, Round,
+    check_cluster, explain_conflict, explain_successor,
 };
 use lograft_proto::v1;
 use lograft_proto::v1::repair_client::RepairClient;
@@ -48,12 +48,14 @@ pub(crate) struct Fetcher {
     rounds: Arc<Mutex<RepairRounds<HostOs>>>,
     meta: Meta,
     pub(super) cluster: ClusterIdentity,
+    /// What was intact when the repair began.
+    pub(super) log: AnnouncedLog,
     dialer: Dialer,
     files: SnapshotFiles,
     /// Member names and peer URLs from the node's flags.
     listed: Vec<(String, String)>,
-    /// Why the node must stop, once it has met its cluster's successor.
-    pub(crate) superseded: OnceLock<String>,
+    /// Why the node must stop, once a member has dismissed it.
+    pub(crate) dismissal: OnceLock<String>,
 }
 
 impl Fetcher {
@@ -65,8 +67,9 @@ impl Fetcher {
         listed: Vec<(String, String)>,
     ) -> Self {
         let cluster = repair.identify(meta.cluster());
+        let log = repair.announced_log();
         let rounds = Arc::new(Mutex::new(RepairRounds::new(repair, meta.peers.clone())));
-        Self { rounds, meta, cluster, dialer, files, listed, superseded: OnceLock::new() }
+        Self { rounds, meta, cluster, log, dialer, files, listed, dismissal: OnceLock::new() }
     }
 
     /// Authenticates a peer, and returns what this node has for it.
@@ -174,6 +177,7 @@ impl Fetcher {
             last_index: range.end().get(),
             hashed_revisions: Vec::new(),
             cluster_identity: wire::identity::json(&self.cluster),
+            log: wire::identity::json(&self.log),
         }
     }
 
@@ -198,16 +202,21 @@ impl Fetcher {
         Ok(in_time(select_ok(attempts)).await?.0)
     }
 
-    /// Notes a successor at a member's address. The log may have lost the latest addresses, but the metadata has them.
-    fn check_successor(&self, peer: &Member, url: &str, status: &Status) {
-        let Some(Dismissal::Superseded { name, successor, .. }) = wire::identity::dismissal_in(status) else {
-            return;
-        };
+    /// Notes a dismissal from a member's address. The log may have lost the latest addresses, but the metadata has them.
+    fn check_dismissal(&self, peer: &Member, url: &str, status: &Status) {
         let recorded = self.meta.peers.as_ref().unwrap_or(&self.meta.members);
         let Some(member) = recorded.iter().find(|member| member.id == peer.id) else { return };
-        if member.name == name && member.peer_urls.first().is_some_and(|configured| configured == url) {
-            self.superseded.get_or_init(|| explain_successor(&self.meta.name, &name, successor, None));
+        if member.peer_urls.first().is_none_or(|configured| configured != url) {
+            return;
         }
+        let why = match wire::identity::dismissal_in(status) {
+            Some(Dismissal::Superseded { name, successor, .. }) if name == member.name => {
+                explain_successor(&self.meta.name, &name, successor, None)
+            }
+            Some(Dismissal::Outvoted) => explain_conflict(&self.meta.name, &member.name),
+            Some(Dismissal::Superseded { .. }) | None => return,
+        };
+        self.dismissal.get_or_init(|| why);
     }
 
     async fn ask_at(
@@ -219,7 +228,7 @@ impl Fetcher {
         let mut client =
             connect(&self.dialer, &peer.name, &url).await.map_err(|failure| failed(failure.why))?;
         let response = client.fetch(self.request(peer, range)).await;
-        let response = response.inspect_err(|status| self.check_successor(peer, &url, status))?;
+        let response = response.inspect_err(|status| self.check_dismissal(peer, &url, status))?;
         let offer = offer_from_wire(response.into_inner());
         let offer = offer.map_err(|refusal| refused(&refusal))?;
         let added_index =
