@@ -53,7 +53,7 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
     let is_etcd = config.is_etcd;
     // After a fatal line, Bitnami's script deletes the data directory. A refused takeover must leave it to etcd.
     let logs_fatal =
-        is_etcd && config.log_format == LogFormat::Json && Database::find(&config.data_dir) != Database::Etcd;
+        config.log_format == LogFormat::Json && Database::find(&config.data_dir) != Database::Etcd;
     // The runtime must outlive the abort below: dropping it would wait for a disk that may have failed.
     let runtime = new_runtime()?;
     let result = runtime.block_on(serve(config, stop));

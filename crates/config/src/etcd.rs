@@ -135,7 +135,7 @@ impl Translator {
     /// Raises the defaults of the limits that etcd does not have.
     fn lift_limits(&mut self) {
         self.default("large-transactions", "true");
-        self.default("max-watches", &lograft_node::limits::ETCD_MAX_WATCHES.to_string());
+        self.default("max-watches", "1000000");
         self.default("max-leases", "1000000");
         // With a limit of its own, the longest value must fit into a request together with the longest key.
         if self.layers.given("max-value-bytes").is_none() {

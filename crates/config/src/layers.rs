@@ -111,6 +111,15 @@ impl Layers {
         self.given.get(name)
     }
 
+    /// The names of the settings that do not come from a default.
+    pub(super) fn explicit(&self) -> Vec<&'static str> {
+        self.given
+            .iter()
+            .filter(|(_, value)| value.origin != Origin::Default)
+            .map(|(name, _)| *name)
+            .collect()
+    }
+
     /// The text of a setting or its default; empty if it is not set and has no default.
     pub(super) fn text(&self, name: &str) -> &str {
         let default = || setting(name)?.default;

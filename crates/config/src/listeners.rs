@@ -110,10 +110,11 @@ impl ServerConfig {
             }
         }
 
-        // In etcd, the URLs of one address share a socket.
+        // The URLs of one address share a socket. Each port 0 becomes another address.
         let mut sockets: Vec<Listen> = Vec::new();
         for next in listed {
-            let may_share = self.is_etcd && next.purpose != Purpose::Peers;
+            let is_free_port = matches!(next.address, ListenAddress::Tcp(address) if address.port() == 0);
+            let may_share = !is_free_port && next.purpose != Purpose::Peers;
             match sockets
                 .iter_mut()
                 .find(|known| known.purpose == next.purpose && known.address == next.address)

@@ -104,6 +104,8 @@ pub struct ServerConfig {
     pub(super) join_existing: bool,
     /// The `initial-*` settings that are set.
     pub(super) initial_given: Vec<&'static str>,
+    /// The settings that do not come from a default.
+    pub(super) explicit: Vec<&'static str>,
 }
 
 /// The TLS files of one listener, all in PEM format.
@@ -194,6 +196,11 @@ pub enum LogFormat {
 }
 
 impl ServerConfig {
+    /// Whether the operator has given this setting, which is named like its flag without the dashes.
+    pub fn is_set(&self, setting: &str) -> bool {
+        self.explicit.contains(&setting)
+    }
+
     /// The advertised peer URL, if `--initial-advertise-peer-urls` was set explicitly or port 0 was replaced.
     pub fn given_peer_url(&self) -> Option<&HttpUrl> {
         self.initial_given.contains(&ADVERTISE_PEER).then_some(&self.peer_url)
@@ -335,6 +342,7 @@ impl ServerConfig {
             token: layers.text("initial-cluster-token").to_owned(),
             join_existing: one_of(layers, "initial-cluster-state", &[("new", false), ("existing", true)])?,
             initial_given,
+            explicit: layers.explicit(),
         })
     }
 }

@@ -152,7 +152,6 @@ fn divisible_bytes(budget: Budget) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::ETCD_MAX_WATCHES;
 
     #[test]
     fn errors_name_a_flag_only_if_raising_it_helps() {
@@ -173,7 +172,7 @@ mod tests {
 
     #[test]
     fn only_a_small_budget_lowers_the_limits() {
-        let asked = Limits { max_watches: ETCD_MAX_WATCHES, ..Limits::default() };
+        let asked = Limits { max_watches: 1_000_000, ..Limits::default() };
         for limit_bytes in [0, 4 << 30] {
             let budget = Budget { limit_bytes, ..Budget::default() };
             assert_eq!(asked.within(budget), Limits { budget, ..asked });

@@ -227,9 +227,6 @@ impl Default for Limits {
     }
 }
 
-/// The default of `max_watches` under `lograft etcd`.
-pub const ETCD_MAX_WATCHES: usize = 1_000_000;
-
 /// The most that `max_key_bytes` can be set to.
 pub const LARGEST_KEY_BYTES: usize = MIB;
 /// The most that `max_value_bytes` can be set to.

@@ -1,4 +1,4 @@
-//! The phrases of etcd's log that start scripts wait for. Only a node that was started as etcd logs them.
+//! The phrases of etcd's log that start scripts wait for.
 //!
 //! Bitnami's script starts the server, and reads its log until a phrase shows whether it is still a member. After
 //! [`REMOVED`] or a line with the level `fatal`, it deletes the data directory. It does the same after etcd's phrase for

@@ -168,16 +168,10 @@ impl Link {
         self.actor.report(Event::Unreachable { to: self.peer.id }).await?;
         let mut session = self.unless_closed(self.find(has_warned).map(Ok)).await?;
         loop {
-            let message = if self.is_etcd() { etcd_log::CONNECTED } else { "connected to the peer" };
-            info!(peer = %self.peer.name, url = session.url, "{message}");
+            info!(peer = %self.peer.name, url = session.url, "{}", etcd_log::CONNECTED);
             self.actor.handshake(self.peer.id, session.handshake_info.clone(), session.watermark).await?;
             session = self.deliver(session).await?;
         }
-    }
-
-    /// Whether this node was started as etcd.
-    fn is_etcd(&self) -> bool {
-        self.etcd_metrics.is_some()
     }
 
     async fn unless_closed<T>(

@@ -57,15 +57,13 @@ pub(crate) enum Stage {
 pub(crate) struct Starting {
     stage: watch::Sender<Stage>,
     status: watch::Receiver<String>,
-    /// Whether to avoid the errors that end the watches of etcd's clients, as a starting etcd does by answering nothing.
-    keeps_etcd_watches: bool,
     waiting_bytes: Semaphore,
 }
 
 impl Starting {
-    pub(crate) fn new(stage: Stage, status: watch::Receiver<String>, keeps_etcd_watches: bool) -> Arc<Self> {
+    pub(crate) fn new(stage: Stage, status: watch::Receiver<String>) -> Arc<Self> {
         let waiting_bytes = Semaphore::new(MAX_WAITING_BYTES);
-        Arc::new(Self { stage: watch::Sender::new(stage), status, keeps_etcd_watches, waiting_bytes })
+        Arc::new(Self { stage: watch::Sender::new(stage), status, waiting_bytes })
     }
 
     pub(crate) fn enter(&self, stage: Stage) {
@@ -120,7 +118,8 @@ impl Starting {
             return error_response(request, &Error::rejected(Reason::Repairing, status));
         }
 
-        if self.keeps_etcd_watches && request.uri().path().starts_with("/etcdserverpb.") {
+        // Some errors end the watches of etcd's clients. A starting etcd avoids them by answering nothing.
+        if request.uri().path().starts_with("/etcdserverpb.") {
             // With this header, the error would be "no leader".
             request.headers_mut().remove("hasleader");
             if request.uri().path().ends_with("/Authenticate") {

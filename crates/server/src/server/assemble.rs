@@ -233,9 +233,7 @@ impl Parts {
         tasks.spawn(service.clone().scrub(self.reader.clone(), rewrite_meta).boxed());
         tasks.spawn(service.clone().monitor().boxed());
         tasks.spawn(self.neighbours.clone().copy_samples(self.handle.clone()).boxed());
-        if config.is_etcd {
-            tasks.spawn(etcd_log::announce_ready(self.handle.clone()).boxed());
-        }
+        tasks.spawn(etcd_log::announce_ready(self.handle.clone()).boxed());
         if config.disable_auth {
             tasks.spawn(disable_auth::disable(service.clone()).map(drop).boxed());
         }

@@ -2,20 +2,16 @@
 
 use lograft_actor::memory::detect_budget;
 use lograft_config::ServerConfig;
-use lograft_node::limits::{ETCD_MAX_WATCHES, Limits};
+use lograft_node::limits::Limits;
 use tracing::warn;
 
-/// Finds the budget, and lowers the limits to it. Warns of each lowered flag that does not have its default.
+/// Finds the budget, and lowers the limits to it. Warns of each lowered flag that the operator has set.
 pub(super) fn fit_limits(config: &mut ServerConfig) {
     let asked = config.limits;
     config.limits = asked.within(detect_budget(asked.max_memory_bytes));
 
-    let mut defaults = Limits::default();
-    if config.is_etcd {
-        defaults.max_watches = ETCD_MAX_WATCHES;
-    }
     let check = |flag: &str, value: fn(&Limits) -> u64| {
-        if value(&asked) != value(&defaults) {
+        if config.is_set(flag.trim_start_matches('-')) {
             warn_if_lowered(flag, value(&asked), value(&config.limits));
         }
     };

@@ -99,7 +99,6 @@ pub(super) struct Lifecycle {
     ports: Option<Ports>,
     /// Since when the node has been in phases that only read its files.
     reading_since: Option<Instant>,
-    is_etcd: bool,
     notifies_systemd: bool,
 }
 
@@ -111,7 +110,6 @@ impl Lifecycle {
             tls: PortsTls::open(config)?,
             ports: None,
             reading_since: None,
-            is_etcd: config.is_etcd,
             notifies_systemd: config.notifies_systemd,
         })
     }
@@ -146,11 +144,10 @@ impl Lifecycle {
         self.report(progress);
 
         let status = self.status();
-        let keeps_etcd_watches = self.is_etcd;
         let delay =
             self.reading_since.map_or(Duration::ZERO, |since| PEER_DELAY.saturating_sub(since.elapsed()));
         let ports = self.ports();
-        ports.hold_clients(&stage, &status, keeps_etcd_watches);
+        ports.hold_clients(&stage, &status);
         let peers = ports.port(Audience::Peers, peers, Grace(Duration::ZERO));
         ports.accept_after(delay, &peers);
     }

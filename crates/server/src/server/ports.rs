@@ -214,12 +214,7 @@ impl Ports {
     }
 
     /// Lets the requests of the client and metrics ports wait for a node at `stage`. Open connections continue.
-    pub(super) fn hold_clients(
-        &mut self,
-        stage: &Stage,
-        status: &watch::Receiver<String>,
-        keeps_etcd_watches: bool,
-    ) {
+    pub(super) fn hold_clients(&mut self, stage: &Stage, status: &watch::Receiver<String>) {
         for (_, starting) in &self.starting {
             starting.enter(stage.clone());
         }
@@ -227,7 +222,7 @@ impl Ports {
             return;
         }
         for audience in [Audience::Clients, Audience::Observers] {
-            let starting = Starting::new(stage.clone(), status.clone(), keeps_etcd_watches);
+            let starting = Starting::new(stage.clone(), status.clone());
             let port = self.port(audience, Routes::Starting(Arc::clone(&starting)), GRACE);
             self.accept_after(Duration::ZERO, &port);
             self.starting.push((port, starting));
