@@ -241,6 +241,45 @@ fn advice_cites_help_topics_and_sections_that_exist() {
     assert!(sections > 0, "the form of citations has changed");
 }
 
+/// The production code that must not know which command has started the node.
+fn code_below_the_settings() -> Vec<(String, String)> {
+    let mut texts = texts();
+    texts.retain(|(name, _)| {
+        let is_code = name.ends_with(".rs") && (name.starts_with("./crates/") || name.starts_with("./src/"));
+        is_code && !name.starts_with("./crates/config/") && !name.contains("test")
+    });
+    texts
+}
+
+/// Whether a line names the mode, or infers it from the presence of etcd's metrics.
+fn asks_for_the_mode(_: &str, line: &str) -> bool {
+    let mut words = line.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+    words.any(|word| ["is_etcd", "as_etcd", "etcd_mode"].iter().any(|end| word.ends_with(end)))
+        || ["etcd().is_", "etcd_metrics.is_"].iter().any(|question| line.contains(question))
+}
+
+#[test]
+fn only_the_settings_know_which_command_has_started_the_node() {
+    assert!(asks_for_the_mode("", "if config.runs_as_etcd {") && asks_for_the_mode("", "m.etcd().is_some()"));
+    assert_eq!(violations(&code_below_the_settings(), asks_for_the_mode), [""; 0]);
+}
+
+/// A policy that many files read has become the mode under another name.
+#[test]
+fn each_policy_is_read_in_few_files() {
+    const MAX_FILES: usize = 3;
+    let declarations = fs::read_to_string("crates/config/src/policies.rs").expect("the file exists");
+    let fields: Vec<_> =
+        declarations.lines().filter_map(|line| line.strip_prefix("    pub ")?.split_once(':')).collect();
+    assert!(!fields.is_empty());
+    let code = code_below_the_settings();
+    for (policy, _) in fields {
+        let readers: Vec<_> =
+            code.iter().filter(|(_, text)| text.contains(policy)).map(|(name, _)| name).collect();
+        assert!(readers.len() <= MAX_FILES, "{policy} is read in {readers:?}");
+    }
+}
+
 #[test]
 fn the_tests_named_in_the_security_policy_exist() {
     let texts = texts();

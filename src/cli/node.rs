@@ -50,7 +50,7 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
         warn!(%error, "cannot raise the file descriptor limit");
     }
     tune_allocator(config.limits.max_memory_bytes);
-    let is_etcd = config.is_etcd;
+    let exits_cleanly = config.policies.exits_cleanly_if_removed;
     // After a fatal line, Bitnami's script deletes the data directory. A refused takeover must leave it to etcd.
     let logs_fatal =
         config.log_format == LogFormat::Json && Database::find(&config.data_dir) != Database::Etcd;
@@ -63,7 +63,7 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
     }
     let end = match result {
         Ok(end) => end,
-        Err(error @ StartError::DataDir(DataDirError::Removed { .. })) if is_etcd => {
+        Err(error @ StartError::DataDir(DataDirError::Removed { .. })) if exits_cleanly => {
             warn!(error = REMOVED, "{error}");
             return Ok(());
         }
@@ -78,8 +78,7 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
             print_stderr(&reason.to_string());
             std::process::abort();
         }
-        // A unit that was written for etcd would restart the node after any other exit code.
-        ActorEnd::Removed(_) if is_etcd => {
+        ActorEnd::Removed(_) if exits_cleanly => {
             warn!(error = REMOVED, "this node was removed from the cluster: delete its data directory");
             Ok(())
         }

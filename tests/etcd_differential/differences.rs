@@ -47,8 +47,6 @@ differences! {
         LOST_DIRECTORY: "A member that has lost its data directory must be removed and added again.",
             "It has forgotten its votes and entries. etcd lets it rejoin after the next election, which can lose \
             acknowledged writes.";
-        PEER_SOCKETS: "A peer URL cannot be a Unix socket.",
-            "Members connect over TCP.";
     }
 }
 

@@ -34,7 +34,7 @@ use error::Failure;
 type Responses<T> = BoxStream<'static, Result<T, Failure>>;
 
 /// Whether a path belongs to etcd's API, even if its method is not served.
-pub(crate) fn is_etcd(path: &str) -> bool {
+pub(crate) fn is_etcd_path(path: &str) -> bool {
     ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."].iter().any(|package| path.starts_with(package))
         || gateway_path(path).is_some()
 }

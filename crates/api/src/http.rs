@@ -202,10 +202,10 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
     let route = routes.iter().find(|route| route.methods().any(|method| method == request.method()));
     let (is_head, is_data) = (request.method() == Method::HEAD, request.uri().path().starts_with(DATA));
     let is_observer = session.is_observer;
-    let is_etcd = session.front_end.service.handle().metrics().etcd().is_some();
+    let has_public_metrics = session.front_end.service.limits().has_public_metrics;
     let audience = match route {
-        // etcd's series need no login, so a scrape must not wait for a leader to confirm its credentials.
-        Some(route) if is_etcd && route.path == "/metrics" => Probes,
+        // A scrape that needs no login must not wait for a leader to confirm its credentials.
+        Some(route) if has_public_metrics && route.path == "/metrics" => Probes,
         Some(route) => route.audience,
         None => Public,
     };

@@ -79,7 +79,7 @@ pub fn error_response<B>(request: &Request<B>, error: &Error) -> Response<Body> 
 }
 
 fn api<B>(request: &Request<B>) -> Api {
-    if etcd::is_etcd(request.uri().path()) { Api::Etcd } else { Api::Lograft }
+    if etcd::is_etcd_path(request.uri().path()) { Api::Etcd } else { Api::Lograft }
 }
 
 /// Every value of the label `method` in the request metrics.

@@ -22,16 +22,30 @@ pub(super) fn initial_cluster(layers: &Layers) -> Result<Option<InitialCluster>,
         };
         check_name(name).map_err(bad)?;
         let url = parse_advertised_url(url).map_err(bad)?;
-        if let Some((other, _)) = members.iter().find(|(_, known)| **known == url) {
-            return Err(bad(format!(
-                "{other} and {name} have the same URL {url}: each member needs its own"
-            )));
-        }
-        if members.insert(name.to_owned(), url).is_some() {
-            return Err(bad(format!("{name} is listed twice: list each member once, with one URL")));
-        }
+        add_member(&mut members, name, url).map_err(bad)?;
     }
     Ok(Some(members))
+}
+
+/// Adds a member, unless its name or its URL is taken.
+pub(super) fn add_member(members: &mut InitialCluster, name: &str, url: HttpUrl) -> Result<(), String> {
+    if let Some((other, _)) = members.iter().find(|(_, known)| **known == url) {
+        return Err(format!("{other} and {name} have the same URL {url}: each member needs its own"));
+    }
+    match members.insert(name.to_owned(), url) {
+        Some(_) => Err(format!("{name} is listed twice: list each member once, with one URL")),
+        None => Ok(()),
+    }
+}
+
+/// Returns this node's entry in `--initial-cluster`.
+pub(super) fn listed_url<'a, U>(cluster: &'a BTreeMap<String, U>, name: &str) -> Result<&'a U, ConfigError> {
+    cluster.get(name).ok_or_else(|| {
+        let names = cluster.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+        ConfigError::Contradiction(format!(
+            "--name {name} is not in --initial-cluster (which has {names}): add it, or give this node one of these names"
+        ))
+    })
 }
 
 /// The name of the setting for this node's advertised peer URL.
@@ -57,15 +71,7 @@ pub(super) fn peer_url(
         }
         None => None,
     };
-    let listed = match cluster {
-        None => None,
-        Some(cluster) => Some(cluster.get(name).ok_or_else(|| {
-            let names = cluster.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
-            ConfigError::Contradiction(format!(
-                "--name {name} is not in --initial-cluster (which has {names}): add it, or give this node one of these names"
-            ))
-        })?),
-    };
+    let listed = cluster.map(|cluster| listed_url(cluster, name)).transpose()?;
     match (own, listed) {
         (Some(own), Some(listed)) if own != *listed => Err(ConfigError::Contradiction(format!(
             "--initial-advertise-peer-urls is {own}, but --initial-cluster has {name}={listed}: make them equal"

@@ -136,7 +136,7 @@ fn assert_invariants(config: &ServerConfig) {
             .chain(&config.listen_peer_urls)
             .all(|url| url.socket_addr().is_some())
     );
-    assert!(!config.peer_url.is_wildcard());
+    assert!(HttpUrl::parse(&config.peer_url).is_ok_and(|url| !url.is_wildcard()));
     assert_limits_fit(&config.limits);
     match config.bootstrap_identity(7) {
         Ok(bootstrapped) => {

@@ -75,14 +75,17 @@ impl ServerConfig {
             Some(initial) if !self.others().is_empty() => self.cluster_id(initial, backup),
             _ => ClusterId::new(random.max(1)),
         };
-        let member = |name: &str, url: String| Member {
+        let member = |name: &str, peer_urls: Vec<String>| Member {
             id: node_id(cluster, name),
             name: name.to_owned(),
-            peer_urls: vec![url],
+            peer_urls,
         };
-        let members: Vec<Member> = match &self.initial_cluster {
-            Some(initial) => initial.iter().map(|(name, url)| member(name, url.to_string())).collect(),
-            None => vec![member(&self.name, self.peer_url.to_string())],
+        let members: Vec<Member> = match (&self.verbatim.peer_urls, &self.initial_cluster) {
+            (Some(urls), _) => vec![member(&self.name, urls.clone())],
+            (None, Some(initial)) => {
+                initial.iter().map(|(name, url)| member(name, vec![url.to_string()])).collect()
+            }
+            (None, None) => vec![member(&self.name, vec![self.peer_url.clone()])],
         };
         let mut ids: Vec<NodeId> = members.iter().map(|member| member.id).collect();
         ids.sort();
@@ -104,7 +107,7 @@ impl ServerConfig {
 
     /// The cluster token, if it was set explicitly.
     pub fn given_cluster_token(&self) -> Option<&str> {
-        self.initial_given.contains(&"initial-cluster-token").then_some(&self.token)
+        self.is_token_given.then_some(&self.token)
     }
 
     /// Compares the configuration with the data directory. Returns one warning that names every bootstrap flag which the

@@ -53,7 +53,7 @@ pub(super) struct SettingValue {
 }
 
 /// All settings, merged.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Layers {
     pub(super) given: BTreeMap<&'static str, SettingValue>,
 }
@@ -124,6 +124,12 @@ impl Layers {
     pub(super) fn text(&self, name: &str) -> &str {
         let default = || setting(name)?.default;
         self.given(name).map(|given| given.text.as_str()).or_else(default).unwrap_or_default()
+    }
+
+    /// Splits a setting at its commas, and leaves out empty items.
+    pub(super) fn list(&self, name: &str) -> Vec<String> {
+        let items = self.text(name).split(',').map(str::trim);
+        items.filter(|item| !item.is_empty()).map(str::to_owned).collect()
     }
 
     /// Parses a setting as an integer from `min` to `max`, with an optional KiB, MiB or GiB suffix.

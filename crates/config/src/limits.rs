@@ -18,7 +18,7 @@ const LONGEST_LEASE: Duration = Duration::from_secs(9_000_000_000);
 
 const YEAR: Duration = Duration::from_hours(365 * 24);
 
-/// Parses the limits and checks that they are consistent.
+/// Parses each limit by itself.
 pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
     let defaults = Limits::default();
     let bytes = |name, min: usize, max: usize| layers.number(name, min as u64, max as u64);
@@ -28,7 +28,7 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
         let message = format!("{max_segment_bytes} is not a power of two: use {next}");
         return Err(layers.invalid("max-segment-bytes", message));
     }
-    let mut limits = Limits {
+    Ok(Limits {
         max_key_bytes: bytes("max-key-bytes", 1, LARGEST_KEY_BYTES)?,
         max_value_bytes: bytes("max-value-bytes", 1, LARGEST_VALUE_BYTES)?,
         max_request_bytes: bytes("max-request-bytes", 1, 512 * MIB)?,
@@ -58,7 +58,11 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
             * u64::from(!layers.text("backup-url").is_empty()),
         min_segment_bytes: defaults.min_segment_bytes.min(max_segment_bytes),
         ..defaults
-    };
+    })
+}
+
+/// Derives the limits that depend on others, and checks that all are consistent.
+pub(super) fn complete(mut limits: Limits, layers: &Layers) -> Result<Limits, ConfigError> {
     // As in etcd, the limit for requests is then the only one.
     let is_derived = layers.given("max-request-bytes").is_some() && layers.given("max-value-bytes").is_none();
     if is_derived {

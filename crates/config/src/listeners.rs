@@ -1,4 +1,4 @@
-//! The sockets that a node listens on, and what etcd's settings allow on them.
+//! The sockets that a node listens on, and what they serve.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -65,15 +65,13 @@ impl Purpose {
     }
 }
 
-/// The settings of the client and metrics ports that only etcd has. The default changes nothing.
+/// Further sockets and restrictions of the client and metrics ports. The default changes nothing.
 #[derive(Clone, Debug, Default)]
-pub struct EtcdPorts {
+pub struct PortOptions {
     /// The listen URLs for [`Purpose::HttpClients`].
     pub http_urls: Vec<HttpUrl>,
     /// The Unix sockets of all purposes.
     pub unix_sockets: Vec<Listen>,
-    /// The client URLs that are advertised as given: those of Unix sockets, and those with an empty port.
-    pub advertised_verbatim: Vec<String>,
     /// Whether HTTP serves only health checks, the version and metrics.
     pub disables_gateway: bool,
     /// Unless empty, the only hosts that a plaintext HTTP request may name. `*` matches all.
@@ -87,16 +85,16 @@ pub struct EtcdPorts {
 impl ServerConfig {
     /// Returns every socket to bind.
     pub fn listeners(&self) -> Vec<Listen> {
-        let mut listed = self.etcd_ports.unix_sockets.clone();
+        let mut listed = self.port_options.unix_sockets.clone();
         for (purpose, urls) in [
             (Purpose::Clients, &self.listen_client_urls),
-            (Purpose::HttpClients, &self.etcd_ports.http_urls),
+            (Purpose::HttpClients, &self.port_options.http_urls),
             (Purpose::Peers, &self.listen_peer_urls),
             (Purpose::Metrics, &self.listen_metrics_urls),
         ] {
             for url in urls {
                 let address = url.socket_addr().expect("a validated listen URL should have a socket address");
-                let address = if self.is_etcd && address.ip().is_unspecified() {
+                let address = if self.policies.binds_both_ip_versions && address.ip().is_unspecified() {
                     ListenAddress::DualStack(address.port())
                 } else {
                     ListenAddress::Tcp(address)
@@ -137,15 +135,17 @@ impl ServerConfig {
     /// The listen URLs at which clients reach keys over the network.
     pub fn urls_with_keys(&self) -> Vec<HttpUrl> {
         let mut urls = self.listen_client_urls.clone();
-        if !self.etcd_ports.disables_gateway {
-            urls.extend_from_slice(&self.etcd_ports.http_urls);
+        if !self.port_options.disables_gateway {
+            urls.extend_from_slice(&self.port_options.http_urls);
         }
         urls
     }
 
     /// All URLs that are advertised to clients, including those of Unix sockets.
     pub fn published_client_urls(&self) -> Vec<String> {
-        let urls = self.advertise_client_urls.iter().map(HttpUrl::to_string);
-        urls.chain(self.etcd_ports.advertised_verbatim.iter().cloned()).collect()
+        match &self.verbatim.client_urls {
+            Some(urls) => urls.clone(),
+            None => self.advertise_client_urls.iter().map(HttpUrl::to_string).collect(),
+        }
     }
 }

@@ -51,7 +51,7 @@ fn derived(layers: &Layers, config: &ServerConfig, name: &str) -> Option<String>
             let urls: Vec<String> = config.advertise_client_urls.iter().map(ToString::to_string).collect();
             Some(urls.join(","))
         }
-        "initial-advertise-peer-urls" => Some(config.peer_url.to_string()),
+        "initial-advertise-peer-urls" => Some(config.peer_url.clone()),
         "initial-cluster" => Some(format!("{}={}", config.name, config.peer_url)),
         _ => None,
     }

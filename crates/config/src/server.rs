@@ -12,22 +12,22 @@ use lograft_storage::Directory;
 use lograft_types::uploads::BackupUrl;
 
 use super::HttpUrl;
-use super::cluster::{ADVERTISE_PEER, InitialCluster, initial_cluster, peer_url};
+use super::cluster::InitialCluster;
 use super::error::ConfigError;
 use super::layers::Layers;
 use super::limits;
-use super::listeners::{EtcdPorts, Purpose};
-use super::settings::SETTINGS;
+use super::listeners::{PortOptions, Purpose};
+use super::network::{Network, VerbatimUrls};
+use super::policies::Policies;
 use super::tls_policy::TlsPolicy;
-use lograft_types::{check_name, parse_advertised_url};
+use lograft_types::check_name;
 
 /// The validated settings that a node starts with.
 ///
 /// # Invariants
 /// - Every listening URL has an address to bind to ([`HttpUrl::socket_addr`]).
-/// - Unless `is_etcd`, no list of URLs is empty, and no advertised one is 0.0.0.0 or \[::\]. One that comes from a
-///   listen URL can have port 0 until [`Self::advertise_bound_ports`].
-/// - The name is in the initial cluster, if there is one, with `peer_url`.
+/// - An advertised URL that comes from a listen URL can have port 0 until [`Self::advertise_bound_ports`].
+/// - The name is in the initial cluster, if there is one.
 /// - The limits fit each other, and the election timeout is at least five heartbeats.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
@@ -37,7 +37,7 @@ pub struct ServerConfig {
     pub data_dir: PathBuf,
     /// The listen URLs for client traffic.
     pub listen_client_urls: Vec<HttpUrl>,
-    /// The URLs advertised to clients.
+    /// The TCP URLs advertised to clients. See also [`Self::published_client_urls`].
     pub advertise_client_urls: Vec<HttpUrl>,
     /// Additional names accepted in the HTTP `Host` header. A leading dot matches all subdomains.
     pub allowed_hosts: Vec<String>,
@@ -45,14 +45,14 @@ pub struct ServerConfig {
     pub client_tls: Option<PortTls>,
     /// Extra listen URLs for metrics and health checks, which need no client certificate. Empty by default.
     pub listen_metrics_urls: Vec<HttpUrl>,
-    /// Further sockets for clients and metrics, and the restrictions that only etcd has.
-    pub etcd_ports: EtcdPorts,
-    /// The listen URLs for peer traffic.
+    /// Further sockets for clients and metrics, and their restrictions.
+    pub port_options: PortOptions,
+    /// The listen URLs for peer traffic. A node without any accepts no peers.
     pub listen_peer_urls: Vec<HttpUrl>,
-    /// The files for peer TLS, which include a CA unless `is_etcd`; `None` if peer TLS is not configured.
+    /// The files for peer TLS; `None` if peer TLS is not configured.
     pub peer_tls: Option<PortTls>,
-    /// The peer URL advertised on the first start.
-    pub peer_url: HttpUrl,
+    /// The peer URL advertised on the first start. That of a member that starts alone need not be an [`HttpUrl`].
+    pub peer_url: String,
     /// The heartbeat interval and election timeout.
     pub timings: Timings,
     /// The minimum level of logged events.
@@ -79,8 +79,8 @@ pub struct ServerConfig {
     pub notifies_systemd: bool,
     /// The version that etcd's API reports: three numbers, separated by dots.
     pub etcd_version: String,
-    /// Whether the node was started with [etcd's settings](crate::etcd).
-    pub is_etcd: bool,
+    /// The behaviors that no flag selects.
+    pub policies: Policies,
     /// Where etcd has kept its log, if not in its data directory.
     pub etcd_wal_dir: Option<PathBuf>,
     /// Whether to drop the other members before the start.
@@ -102,10 +102,11 @@ pub struct ServerConfig {
     pub(super) initial_cluster: Option<InitialCluster>,
     pub(super) token: String,
     pub(super) join_existing: bool,
-    /// The `initial-*` settings that are set.
-    pub(super) initial_given: Vec<&'static str>,
+    pub(super) is_token_given: bool,
+    given_peer_url: Option<HttpUrl>,
+    pub(super) verbatim: VerbatimUrls,
     /// The settings that do not come from a default.
-    pub(super) explicit: Vec<&'static str>,
+    explicit: Vec<&'static str>,
 }
 
 /// The TLS files of one listener, all in PEM format.
@@ -135,9 +136,6 @@ pub struct AutoTls {
     /// The time until it expires.
     pub validity: Duration,
 }
-
-/// A switch that only the translation of etcd's settings sets: the system's CAs replace a missing CA file.
-pub(super) const CA_IS_OPTIONAL: &str = "ca-is-optional";
 
 impl PortTls {
     /// Creates the settings of a port with only these files, and the default policy.
@@ -203,37 +201,37 @@ impl ServerConfig {
 
     /// The advertised peer URL, if `--initial-advertise-peer-urls` was set explicitly or port 0 was replaced.
     pub fn given_peer_url(&self) -> Option<&HttpUrl> {
-        self.initial_given.contains(&ADVERTISE_PEER).then_some(&self.peer_url)
+        self.given_peer_url.as_ref()
     }
 
     /// Replaces port 0 in the advertised URLs. `clients` and `peers` are the addresses that the listen URLs were bound
     /// to, in their order.
     pub fn advertise_bound_ports(&mut self, clients: &[SocketAddr], peers: &[SocketAddr]) {
-        // With etcd's settings, URLs share sockets, and are advertised as given.
-        if self.is_etcd {
-            return;
-        }
         for (url, bound) in self.advertise_client_urls.iter_mut().zip(clients) {
             if url.port() == 0 {
                 *url = url.with_port(bound.port());
             }
         }
         for (url, bound) in self.listen_peer_urls.iter().zip(peers) {
-            if url.port() == 0 && *url == self.peer_url {
-                self.peer_url = url.with_port(bound.port());
+            if url.port() == 0 && url.to_string() == self.peer_url && self.verbatim.peer_urls.is_none() {
+                let url = url.with_port(bound.port());
+                self.peer_url = url.to_string();
                 // The port differs at each start, so the member must announce it like a move.
-                self.initial_given.push(ADVERTISE_PEER);
+                self.given_peer_url = Some(url);
             }
         }
     }
 
-    /// The TLS files for the metrics listener; `None` if it does not use TLS. Only etcd's needs client certificates.
+    /// The TLS files for the metrics listener; `None` if it does not use TLS.
     pub fn observer_tls(&self) -> Option<PortTls> {
         if !self.listeners().iter().any(|socket| socket.purpose == Purpose::Metrics && socket.accepts_tls) {
             return None;
         }
-        let files = self.client_tls.clone();
-        files.map(|files| PortTls { trusted_ca: files.trusted_ca.filter(|_| self.is_etcd), ..files })
+        let mut files = self.client_tls.clone()?;
+        if !self.policies.restricts_metrics_port {
+            files.trusted_ca = None;
+        }
+        Some(files)
     }
 
     /// This node's peer URL as listed in `--initial-cluster`.
@@ -267,46 +265,39 @@ impl ServerConfig {
             Some(given) => Directory::locate(given.text.clone().into()),
             None => PathBuf::from(format!("./{name}.lograft")),
         };
-        let listen_client_urls = listen_urls(layers, "listen-client-urls")?;
-        let listen_metrics_urls = match layers.given("listen-metrics-urls") {
-            Some(_) => listen_urls(layers, "listen-metrics-urls")?,
-            None => Vec::new(),
-        };
-        let client_tls = client_tls(layers, listen_client_urls.iter().chain(&listen_metrics_urls))?;
-        let listen_peer_urls = listen_urls(layers, "listen-peer-urls")?;
-        no_shared_address([
-            ("--listen-client-urls", &listen_client_urls),
-            ("--listen-peer-urls", &listen_peer_urls),
-            ("--listen-metrics-urls", &listen_metrics_urls),
-        ])?;
-        let advertise_client_urls = advertise_client_urls(layers, &listen_client_urls)?;
-        same_scheme("--listen-client-urls", &listen_client_urls, &advertise_client_urls)?;
-        let initial_cluster = initial_cluster(layers)?;
-        let peer_url = peer_url(layers, &name, &listen_peer_urls, initial_cluster.as_ref())?;
-        same_scheme("--listen-peer-urls", &listen_peer_urls, std::slice::from_ref(&peer_url))?;
-        if !will_serve && peer_url.port() == 0 {
-            let why = "a restore records the peer URL, which cannot have port 0: choose a port";
-            return Err(layers.invalid("listen-peer-urls", why));
-        }
-        let members = initial_cluster.iter().flat_map(InitialCluster::values);
-        let peer_urls = listen_peer_urls.iter().chain(members).filter(|_| will_serve);
-        let peer_tls = peer_tls(layers, peer_urls)?;
-        let initial_given = SETTINGS.iter().map(|setting| setting.name);
-        let initial_given = initial_given
-            .filter(|name| name.starts_with("initial-") && layers.given(name).is_some())
-            .collect();
+        let network = Network::read(layers, &name, will_serve)?;
+        Self::new(layers, name, data_dir, network)?.validated(layers)
+    }
+
+    /// Checks that the limits and the timings fit each other.
+    pub(super) fn validated(mut self, layers: &Layers) -> Result<Self, ConfigError> {
+        check_timings(self.timings)?;
+        self.limits = limits::complete(self.limits, layers)?;
+        Ok(self)
+    }
+
+    /// Reads the settings that both commands share. The result must still be [validated](Self::validated).
+    pub(super) fn new(
+        layers: &Layers,
+        name: String,
+        data_dir: PathBuf,
+        network: Network,
+    ) -> Result<Self, ConfigError> {
         Ok(Self {
             name,
             data_dir,
-            listen_client_urls,
-            client_tls,
-            advertise_client_urls,
+            listen_client_urls: network.listen_client_urls,
+            listen_metrics_urls: network.listen_metrics_urls,
+            listen_peer_urls: network.listen_peer_urls,
+            port_options: network.port_options,
+            client_tls: network.client_tls,
+            peer_tls: network.peer_tls,
+            advertise_client_urls: network.advertise_client_urls,
+            peer_url: network.peer_url,
+            given_peer_url: network.given_peer_url,
+            initial_cluster: network.initial_cluster,
+            verbatim: network.verbatim,
             allowed_hosts: allowed_hosts(layers)?,
-            listen_metrics_urls,
-            etcd_ports: EtcdPorts::default(),
-            listen_peer_urls,
-            peer_tls,
-            peer_url,
             timings: timings(layers)?,
             log_level: one_of(layers, "log-level", &LEVELS)?,
             log_format: one_of(layers, "log-format", &FORMATS)?,
@@ -329,7 +320,7 @@ impl ServerConfig {
             disable_auth: layers.is_on("disable-auth")?,
             notifies_systemd: true,
             etcd_version: etcd_version(layers)?,
-            is_etcd: false,
+            policies: Policies::default(),
             etcd_wal_dir: None,
             force_new_cluster: false,
             etcd_v2: false,
@@ -338,10 +329,9 @@ impl ServerConfig {
             client_threads: limits::count_or_auto(layers, "client-threads", 0, 256)?,
             feature_level: lograft_types::level::CURRENT,
             auto_finalize_ms: auto_finalize_ms(layers)?,
-            initial_cluster,
             token: layers.text("initial-cluster-token").to_owned(),
             join_existing: one_of(layers, "initial-cluster-state", &[("new", false), ("existing", true)])?,
-            initial_given,
+            is_token_given: layers.given("initial-cluster-token").is_some(),
             explicit: layers.explicit(),
         })
     }
@@ -376,7 +366,7 @@ fn etcd_version(layers: &Layers) -> Result<String, ConfigError> {
     Ok(text.to_owned())
 }
 
-const LEVELS: [(&str, LogLevel); 5] = [
+pub(super) const LEVELS: [(&str, LogLevel); 5] = [
     ("error", LogLevel::Error),
     ("warn", LogLevel::Warn),
     ("info", LogLevel::Info),
@@ -399,64 +389,6 @@ pub(super) fn one_of<T: Copy>(
     })
 }
 
-fn listen_urls(layers: &Layers, name: &'static str) -> Result<Vec<HttpUrl>, ConfigError> {
-    let mut urls = Vec::new();
-    for text in layers.text(name).split(',') {
-        let url = HttpUrl::parse(text).map_err(|message| layers.invalid(name, message))?;
-        if url.socket_addr().is_none() {
-            let message =
-                format!("cannot listen on a host name: use this machine's IP address instead of {url}");
-            return Err(layers.invalid(name, message));
-        }
-        if urls.contains(&url.with_tls(!url.is_tls())) {
-            return Err(
-                layers.invalid(name, format!("{url}: TLS and plaintext each need a port of their own"))
-            );
-        }
-        if urls.contains(&url) {
-            return Err(layers.invalid(name, format!("{url} is listed twice")));
-        }
-        urls.push(url);
-    }
-    Ok(urls)
-}
-
-fn no_shared_address(ports: [(&str, &[HttpUrl]); 3]) -> Result<(), ConfigError> {
-    let clash = |one: &HttpUrl, other: &HttpUrl| {
-        // Port 0 picks a free port, so it never conflicts. 0.0.0.0 includes every address.
-        let same_port = one.port() == other.port() && one.port() != 0;
-        same_port && (one.host() == other.host() || one.is_unspecified() || other.is_unspecified())
-    };
-    for (index, (flag, urls)) in ports.iter().enumerate() {
-        for (other_flag, others) in &ports[index + 1..] {
-            let shared = urls.iter().find(|url| others.iter().any(|other| clash(url, other)));
-            if let Some(url) = shared {
-                let port = url.port();
-                let why = format!(
-                    "{flag} and {other_flag} both use port {port}: give each of them a port of its own"
-                );
-                return Err(ConfigError::Contradiction(why));
-            }
-        }
-    }
-    Ok(())
-}
-
-fn advertise_client_urls(layers: &Layers, listen: &[HttpUrl]) -> Result<Vec<HttpUrl>, ConfigError> {
-    const NAME: &str = "advertise-client-urls";
-    if let Some(given) = layers.given(NAME) {
-        let urls = given.text.split(',').map(parse_advertised_url);
-        return urls.collect::<Result<_, _>>().map_err(|message| layers.invalid(NAME, message));
-    }
-    if let Some(url) = listen.iter().find(|url| url.is_wildcard()) {
-        return Err(ConfigError::Contradiction(format!(
-            "clients cannot connect to {url}, the wildcard address in --listen-client-urls: \
-             give --advertise-client-urls http://HOST:PORT"
-        )));
-    }
-    Ok(listen.to_vec())
-}
-
 fn allowed_hosts(layers: &Layers) -> Result<Vec<String>, ConfigError> {
     const NAME: &str = "allowed-host";
     let Some(given) = layers.given(NAME) else { return Ok(Vec::new()) };
@@ -472,64 +404,6 @@ fn allowed_hosts(layers: &Layers) -> Result<Vec<String>, ConfigError> {
         Ok(format!("{dot}{}", read.map_err(invalid)?.host()))
     };
     given.text.split(',').map(host).collect()
-}
-
-/// Reads the client TLS files, which must be set if and only if a listen URL is `https://`.
-fn client_tls<'a>(
-    layers: &Layers,
-    mut listen: impl Iterator<Item = &'a HttpUrl>,
-) -> Result<Option<PortTls>, ConfigError> {
-    let trusted_ca = file(layers, "trusted-ca-file");
-    let requires_client_cert = layers.is_on("client-cert-auth")?;
-    let policy = TlsPolicy::for_clients(layers)?;
-    let crl = file(layers, "client-crl-file");
-    let needs_ca = !layers.is_on(CA_IS_OPTIONAL)?;
-    let uses_tls = listen.any(HttpUrl::is_tls);
-    let wrong = match (file(layers, "cert-file"), file(layers, "key-file")) {
-        (Some(_), Some(_)) if !uses_tls => {
-            "--cert-file is given, but --listen-client-urls and --listen-metrics-urls have no https:// URL: add an \
-             https://HOST:PORT URL to one of them"
-        }
-        (Some(_), Some(_)) if needs_ca && requires_client_cert && trusted_ca.is_none() => {
-            "--client-cert-auth needs --trusted-ca-file: the CAs that verify client certificates"
-        }
-        (Some(cert), Some(key)) => {
-            return Ok(Some(PortTls { crl, policy, ..PortTls::new(cert, key, trusted_ca) }));
-        }
-        (None, None) if uses_tls => {
-            "a URL in --listen-client-urls or --listen-metrics-urls is https://, and TLS needs a certificate: give --cert-file and --key-file"
-        }
-        (None, None) if trusted_ca.is_some() || requires_client_cert => {
-            "--trusted-ca-file and --client-cert-auth are for TLS: give --cert-file and --key-file, too"
-        }
-        (None, None) => return Ok(None),
-        (Some(_), None) | (None, Some(_)) => "--cert-file and --key-file must be used together: give both",
-    };
-    Err(ConfigError::Contradiction(wrong.to_owned()))
-}
-
-/// Reads the peer TLS files. They may be set before any URL needs them, because a running cluster switches to
-/// `https://` one node at a time.
-fn peer_tls<'a>(
-    layers: &Layers,
-    mut urls: impl Iterator<Item = &'a HttpUrl>,
-) -> Result<Option<PortTls>, ConfigError> {
-    let needed = urls.any(HttpUrl::is_tls) || layers.is_on("peer-client-cert-auth")?;
-    let files = ["peer-cert-file", "peer-key-file", "peer-trusted-ca-file"].map(|name| file(layers, name));
-    let policy = TlsPolicy::for_peers(layers)?;
-    let crl = file(layers, "peer-crl-file");
-    let needs_ca = !layers.is_on(CA_IS_OPTIONAL)?;
-    match files {
-        [Some(cert), Some(key), trusted_ca] if trusted_ca.is_some() || !needs_ca => {
-            Ok(Some(PortTls { crl, policy, ..PortTls::new(cert, key, trusted_ca) }))
-        }
-        [None, None, None] if !needed => Ok(None),
-        _ => Err(ConfigError::Contradiction(
-            "TLS between nodes (https://) needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file: give all \
-             three"
-                .to_owned(),
-        )),
-    }
 }
 
 fn otlp_endpoint(layers: &Layers) -> Result<Option<HttpUrl>, ConfigError> {
@@ -556,20 +430,16 @@ pub(super) fn file(layers: &Layers, name: &str) -> Option<PathBuf> {
     layers.given(name).map(|given| PathBuf::from(&given.text))
 }
 
-/// Rejects advertising `http://` for a TLS-only listener. The reverse is allowed, because a proxy may terminate TLS.
-fn same_scheme(flag: &str, listen: &[HttpUrl], advertised: &[HttpUrl]) -> Result<(), ConfigError> {
-    match advertised.iter().find(|url| !url.is_tls() && listen.iter().all(HttpUrl::is_tls)) {
-        None => Ok(()),
-        Some(url) => Err(ConfigError::Contradiction(format!(
-            "{url} is advertised, but {flag} has only https:// URLs: advertise an https:// URL instead"
-        ))),
-    }
-}
-
 fn timings(layers: &Layers) -> Result<Timings, ConfigError> {
     let ms = Duration::from_millis;
     let heartbeat_interval_ms = layers.milliseconds("heartbeat-interval", ms(10)..=ms(10_000))?;
     let election_timeout_ms = layers.milliseconds("election-timeout", ms(50)..=ms(50_000))?;
+    Ok(Timings { heartbeat_interval_ms, election_timeout_ms })
+}
+
+fn check_timings(timings: Timings) -> Result<(), ConfigError> {
+    let Timings { heartbeat_interval_ms, election_timeout_ms } = timings;
+    let ms = Duration::from_millis;
     if election_timeout_ms < 5 * heartbeat_interval_ms {
         return Err(ConfigError::Contradiction(format!(
             "--election-timeout {} is less than five times --heartbeat-interval {}: one late heartbeat could trigger an election; use at least {}",
@@ -578,5 +448,5 @@ fn timings(layers: &Layers) -> Result<Timings, ConfigError> {
             format_duration(ms(5 * heartbeat_interval_ms))
         )));
     }
-    Ok(Timings { heartbeat_interval_ms, election_timeout_ms })
+    Ok(())
 }

@@ -271,7 +271,7 @@ fn a_wildcard_listen_address_is_accepted_with_an_advertised_url() {
         ("initial-cluster", THREE),
     ])
     .unwrap();
-    assert_eq!(config.peer_url.to_string(), "http://10.0.0.1:2380");
+    assert_eq!(config.peer_url, "http://10.0.0.1:2380");
 }
 
 #[test]

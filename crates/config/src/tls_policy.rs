@@ -56,8 +56,8 @@ impl TlsPolicy {
         let checks = ["client-cert-allowed-cn", "client-cert-allowed-hostname", "client-crl-file"];
         require_certificates(layers, &checks, "trusted-ca-file", "client-cert-auth")?;
         Ok(Self {
-            allowed_common_names: list(layers, "client-cert-allowed-cn"),
-            allowed_hosts: list(layers, "client-cert-allowed-hostname"),
+            allowed_common_names: layers.list("client-cert-allowed-cn"),
+            allowed_hosts: layers.list("client-cert-allowed-hostname"),
             ..Self::read(layers)?
         })
     }
@@ -66,18 +66,19 @@ impl TlsPolicy {
         let checks = ["peer-cert-allowed-cn", "peer-cert-allowed-hostname", "peer-crl-file"];
         require_certificates(layers, &checks, "peer-trusted-ca-file", "peer-client-cert-auth")?;
         Ok(Self {
-            allowed_common_names: list(layers, "peer-cert-allowed-cn"),
-            allowed_hosts: list(layers, "peer-cert-allowed-hostname"),
+            allowed_common_names: layers.list("peer-cert-allowed-cn"),
+            allowed_hosts: layers.list("peer-cert-allowed-hostname"),
             ..Self::read(layers)?
         })
     }
 
-    fn read(layers: &Layers) -> Result<Self, ConfigError> {
+    /// Reads the versions and cipher suites, which apply to all ports.
+    pub(super) fn read(layers: &Layers) -> Result<Self, ConfigError> {
         let is_tls13 = |name| one_of(layers, name, &[("TLS1.2", false), ("TLS1.3", true)]);
         let (requires_tls13, allows_tls13) = (is_tls13("tls-min-version")?, is_tls13("tls-max-version")?);
         // Go also knows the ChaCha20 suites without their hash.
         let complete = |name: String| if name.ends_with("POLY1305") { name + "_SHA256" } else { name };
-        let listed: Vec<_> = list(layers, "cipher-suites").into_iter().map(complete).collect();
+        let listed: Vec<_> = layers.list("cipher-suites").into_iter().map(complete).collect();
         let is_known =
             |name: &str| TLS12_SUITES.contains(&name) || OTHER_SUITES.iter().any(|part| name.contains(part));
         if let Some(name) = listed.iter().find(|name| !is_known(name)) {
@@ -97,7 +98,7 @@ impl TlsPolicy {
 }
 
 /// Rejects the settings `checks` if neither `ca` nor `cert_auth` makes callers present a certificate.
-fn require_certificates(
+pub(super) fn require_certificates(
     layers: &Layers,
     checks: &[&'static str],
     ca: &str,
@@ -106,14 +107,10 @@ fn require_certificates(
     if layers.given(ca).is_some() || layers.is_on(cert_auth)? {
         return Ok(());
     }
-    match checks.iter().copied().find(|name| !list(layers, name).is_empty()) {
+    match checks.iter().copied().find(|name| !layers.list(name).is_empty()) {
         Some(name) => {
             Err(layers.invalid(name, format!("certificates are checked only with https:// and --{ca}")))
         }
         None => Ok(()),
     }
-}
-
-fn list(layers: &Layers, name: &str) -> Vec<String> {
-    layers.text(name).split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }

@@ -71,6 +71,10 @@ pub struct Limits {
     pub bcrypt_cost: u32,
     /// Whether passwords and tokens are accepted from other machines without TLS.
     pub allows_plaintext_auth: bool,
+    /// Whether the metrics that are not named `lograft_…` can be read without a login.
+    pub has_public_metrics: bool,
+    /// Whether `/readyz` also fails on a learner, and during an alarm for corruption.
+    pub has_strict_readiness: bool,
     /// Compaction keeps this many bytes of the latest entries for the continuous backup, unless disk space is low.
     pub min_log_bytes: u64,
 
@@ -205,6 +209,8 @@ impl Default for Limits {
             etcd_rules: false,
             bcrypt_cost: 10,
             allows_plaintext_auth: false,
+            has_public_metrics: false,
+            has_strict_readiness: false,
             min_log_bytes: 0,
             long_entry_keys: 5_000,
             watch_response_bytes: 64 * KIB,

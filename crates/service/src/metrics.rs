@@ -49,20 +49,20 @@ pub(crate) fn memory_gauges(metrics: &Metrics) -> GaugeVec {
 impl Service {
     /// All metrics, in the text format of Prometheus.
     ///
-    /// A node that runs as etcd needs no permission, but then omits Lograft's own series, which name roles.
+    /// If the node has public metrics, a caller without permission gets all but Lograft's own series, which name roles.
     ///
     /// # Errors
     /// Fails if the principal lacks the observe permission, the node has stopped, or response memory is exhausted
     /// because clients are not reading their responses.
     pub async fn metrics(&self, context: &RequestContext) -> Result<String, Error> {
-        let only_etcd = self.handle().metrics().etcd().is_some()
+        let only_public = self.limits().has_public_metrics
             && Permission::Observe.check(context, self.0.node.auth().as_ref()).is_err();
-        if !only_etcd {
+        if !only_public {
             self.0.authorizer.authorize(context, Permission::Observe, Freshness::Local).await?;
         }
         context.reserve_response(TEXT_BYTES).await?;
         let status = self.handle().status().await?;
-        if only_etcd {
+        if only_public {
             let text = self.handle().metrics().text(&status);
             let own = ["lograft_", "# HELP lograft_", "# TYPE lograft_"];
             let lines = text.split_inclusive('\n');

@@ -467,7 +467,8 @@ impl Cluster {
         config.limits = self.limits;
         config.feature_level = self.nodes[node].feature_level;
         config.etcd_wal_dir.clone_from(&self.nodes[node].etcd_wal_dir);
-        config.is_etcd = config.etcd_wal_dir.is_some();
+        config.policies.replaces_etcd_files = config.etcd_wal_dir.is_some();
+        config.policies.bootstraps_by_majority = config.etcd_wal_dir.is_some();
         config
     }
 

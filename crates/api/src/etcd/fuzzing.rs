@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::error::REASON;
-use super::{gateway_path, is_etcd};
+use super::{gateway_path, is_etcd_path};
 use crate::Session;
 use crate::fuzzing::{keeps_to, run};
 use crate::grpc::transport::prefix;
@@ -60,7 +60,7 @@ fn parse(line: &[u8]) -> Option<Request<Body>> {
         let framed = [&prefix(u32::try_from(body.len()).ok()?), body].concat();
         Request::post(path).header(CONTENT_TYPE, "application/grpc").body(framed.into())
     };
-    request.ok().filter(|request| is_etcd(request.uri().path()))
+    request.ok().filter(|request| is_etcd_path(request.uri().path()))
 }
 
 /// Returns the output of `future`, or `None` if it waits for something that will not happen.

@@ -37,7 +37,7 @@ async fn play(session: &Session, bytes: &[u8]) -> &'static str {
         let (one, others) = split_once(next, b"\n---\n");
         rest = others;
         let Some(request) = parse(one) else { continue };
-        reached = if etcd::is_etcd(request.uri().path()) || grpc::is_grpc(&request) {
+        reached = if etcd::is_etcd_path(request.uri().path()) || grpc::is_grpc(&request) {
             etcd::fuzzing::exchange(session, request.map(Body::from)).await
         } else {
             exchange(session, request).await

@@ -6,7 +6,7 @@ use super::*;
 use crate::error::ToStatus;
 use crate::error_response;
 use crate::etcd::error::Failure;
-use crate::etcd::is_etcd;
+use crate::etcd::is_etcd_path;
 use crate::grpc::reflection::DESCRIPTOR_SETS;
 
 /// Whether a message has a list whose elements take much more memory than their encoding. The only exception is
@@ -34,7 +34,7 @@ fn every_method_in_the_descriptors_has_a_row_that_matches_it() {
             (true, _) => &[Kind::Bidirectional],
         };
         assert!(kinds.contains(&row.kind), "{path}");
-        assert_eq!(row.api == Api::Etcd, is_etcd(&path), "{path}");
+        assert_eq!(row.api == Api::Etcd, is_etcd_path(&path), "{path}");
         assert!(row.api == Api::Etcd || row.gateway.is_empty() && row.kind != Kind::Waiting, "{path}");
         let takes_one_message = matches!(row.handler, Handler::Single(_) | Handler::Health);
         assert_eq!(takes_one_message, !method.is_client_streaming(), "{path}");

@@ -22,11 +22,10 @@ pub enum LogOutput {
     Stderr,
 }
 
-impl Translator {
+impl Translator<'_> {
     pub(super) fn log_outputs(&mut self) -> Result<BTreeSet<LogOutput>, ConfigError> {
         const OUTPUTS: &str = "log-outputs";
-        self.default(OUTPUTS, "default");
-        let names: BTreeSet<String> = self.list(OUTPUTS).into_iter().collect();
+        let names: BTreeSet<String> = self.layers.list(OUTPUTS).into_iter().collect();
         if names.len() > 1 && names.contains("default") {
             return Err(self
                 .layers

@@ -70,6 +70,15 @@ impl Flag {
         self.name.starts_with("discovery") || self.name == "proxy"
     }
 
+    /// The name under which a mapped flag is read: that of `lograft serve`, or else etcd's newest.
+    pub(super) fn setting(self) -> &'static str {
+        match self.name.trim_start_matches("experimental-") {
+            "warning-apply-duration" => "slow-request",
+            "log-output" => "log-outputs",
+            name => name,
+        }
+    }
+
     pub(super) fn variable(self) -> String {
         format!("ETCD_{}", self.name.to_ascii_uppercase().replace('-', "_"))
     }
@@ -118,7 +127,11 @@ pub static TABLE: &[Row] = &[
     row(Mapped, "auth-token", "of `jwt`, only the fixed `ttl` applies; tokens signed by others are refused"),
     row(Mapped, "wal-dir", "a takeover reads etcd's log there; Lograft's is in the data directory"),
     row(Mapped, "config-file", "a YAML file that replaces all flags and variables"),
-    row(Mapped, "initial-advertise-peer-urls", "a member has one peer URL: the first in sorted order"),
+    row(
+        Mapped,
+        "initial-advertise-peer-urls",
+        "a member that starts with others uses only the first URL in sorted order",
+    ),
     row(
         Mapped,
         "listen-client-http-urls",

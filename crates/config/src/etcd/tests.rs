@@ -1,3 +1,5 @@
+use std::path::Path;
+
 use lograft_node::limits::AutoCompaction;
 
 use super::*;
@@ -27,7 +29,7 @@ fn the_defaults_are_those_of_etcd() {
         let Translation { config, warnings, ignored, .. } = run(line).unwrap();
         assert_eq!((warnings, ignored), (vec![], vec![]));
         assert_eq!(config.data_dir, Path::new("default.etcd/member"));
-        assert_eq!(config.peer_url.to_string(), "http://localhost:2380");
+        assert_eq!(config.peer_url, "http://localhost:2380");
         let limits = config.limits;
         assert_eq!(
             (limits.quota_bytes, limits.max_request_bytes, limits.progress_notify_ms),
@@ -99,7 +101,6 @@ fn mistakes_that_etcd_accepts_get_a_warning() {
         "--listen-client-urls http://:2379,http://0.0.0.0:2379 --advertise-client-urls http://0.0.0.0:2379",
         "--initial-advertise-peer-urls http://0.0.0.0:2380 --initial-cluster default=http://0.0.0.0:2380",
         "--initial-advertise-peer-urls http://a:1 --initial-cluster default=http://10.0.0.1:1,=http://b:1",
-        "--listen-peer-urls http://0.0.0.0:2380",
         "--cert-file c --key-file k",
         "--peer-client-cert-auth",
         "--client-crl-file a",
@@ -133,6 +134,14 @@ fn an_unsupported_or_invalid_setting_stops_the_start() {
         ("--debug false", "not a flag"),
         ("--pre-vote=2", "neither"),
         ("--name", "needs a value"),
+        ("--heartbeat-interval 500", "less than five times"),
+        ("--initial-cluster default=https://a:1,b=https://b:1", "needs a certificate"),
+        ("--snapshot-count many", "not a whole number"),
+        ("--max-concurrent-streams many", "not a whole number"),
+        ("--listen-peer-urls http://a:1", "host name"),
+        ("--initial-cluster default=http://a:1,b=http://a:1", "the same URL"),
+        ("--initial-cluster default=http://a:1,b=unix://b:1", "without peers"),
+        ("--initial-cluster default=http://a:1,b=http://b:1 --listen-peer-urls unix://a:1", "without peers"),
         ("--initial-cluster a=http://a:1", "is not in"),
     ] {
         let error = run(line).unwrap_err();
@@ -157,7 +166,7 @@ fn an_advertised_url_may_have_an_empty_port() {
                 --initial-cluster default=http://b:";
     let config = run(line).unwrap().config;
     assert_eq!(config.published_client_urls(), ["http://a:"]);
-    assert_eq!(config.peer_url.to_string(), "http://b:80");
+    assert_eq!(config.peer_url, "http://b:80");
     assert!(run("--advertise-client-urls http://a").unwrap_err().contains("has no port"));
 }
 
@@ -221,4 +230,48 @@ fn only_a_jwt_has_a_fixed_lifetime() {
         assert_eq!((limits.auth_token_ttl_s, limits.is_auth_token_ttl_fixed), expected, "{line}");
     }
     assert!(run("--auth-token jwt,pub-key=key.pem").is_err_and(|error| error.contains("others sign")));
+}
+
+#[test]
+fn a_lone_member_lists_its_peer_urls_as_etcd_does() {
+    for (line, expected) in [
+        ("--listen-peer-urls http://127.0.0.1:7", "http://localhost:2380"),
+        ("--name a --initial-cluster default=http://localhost:2380", "http://localhost:2380"),
+        ("--initial-advertise-peer-urls http://0.0.0.0:0", "http://0.0.0.0:0"),
+        ("--initial-advertise-peer-urls http://b:1,http://a:1", "http://a:1,http://b:1"),
+        ("--listen-peer-urls unix://a:1 --initial-cluster default=unix://a:1", "unix://a:1"),
+    ] {
+        let config = run(line).unwrap().config;
+        assert_eq!(config.bootstrap_identity(7).unwrap().members[0].peer_urls.join(","), expected, "{line}");
+        assert_eq!(config.listens_for(crate::Purpose::Peers), !line.contains("unix"), "{line}");
+    }
+}
+
+#[test]
+fn only_a_file_has_a_default_client_url_beside_another_listen_url() {
+    let from_file = run_file("listen-client-urls: http://127.0.0.1:7").unwrap().config;
+    assert_eq!(from_file.published_client_urls(), ["http://localhost:2379"]);
+    let from_flag = run("--listen-client-urls http://127.0.0.1:7").unwrap().config;
+    assert_eq!(from_flag.published_client_urls(), ["http://127.0.0.1:7"]);
+}
+
+#[test]
+fn the_peer_port_is_no_way_around_the_client_port() {
+    for (line, expected) in [
+        ("", PeerPortExtras::DocumentsAndApi),
+        ("--listen-peer-urls http://0.0.0.0:2380", PeerPortExtras::Documents),
+        ("--listen-client-urls https://127.0.0.1:1 --auto-tls", PeerPortExtras::Documents),
+        ("--peer-auto-tls", PeerPortExtras::Documents),
+    ] {
+        assert_eq!(run(line).unwrap().config.policies.peer_port_extras, expected, "{line}");
+    }
+}
+
+#[test]
+fn a_member_with_tls_that_restarts_without_its_initial_flags_has_no_plaintext_url() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join(MEMBER_DIR).join(ETCD_SNAP_DIR)).unwrap();
+    let line =
+        format!("--listen-peer-urls https://10.0.0.1:7 --peer-auto-tls --data-dir {}", dir.path().display());
+    assert_eq!(run(&line).unwrap().config.peer_url, "https://10.0.0.1:7");
 }

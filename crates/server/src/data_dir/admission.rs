@@ -121,7 +121,7 @@ pub(crate) fn abandon(config: &ServerConfig, directory: Directory) {
         return;
     }
     directory.abandon();
-    if config.is_etcd {
+    if config.policies.replaces_etcd_files {
         // etcd leaves `member` behind. Only that makes Bitnami's script replace a member whose volume was lost. The
         // refusal matters more than a failure here.
         let _ = Directory::make(&config.data_dir);
@@ -134,7 +134,7 @@ pub(crate) fn retire(config: &ServerConfig, directory: &mut Directory, why: Reti
     meta.state = DirectoryState::Retired(meta.state.first(), why);
     if why == Retirement::Displaced {
         // The node may restart only at a different URL.
-        meta.peer_url = Some(config.peer_url.to_string());
+        meta.peer_url = Some(config.peer_url.clone());
     }
     if let Err(error) = directory.update(meta) {
         warn!(%error, ?why, "cannot record in the data directory that this node must not restart from it");
@@ -190,7 +190,7 @@ fn member_meta(
                 members,
                 initial_members,
                 // Record the peer URL as advertised: the operator gave it to the cluster when adding this member.
-                peer_url: Some(config.peer_url.to_string()),
+                peer_url: Some(config.peer_url.clone()),
                 cluster_token: token.map(str::to_owned),
                 ..new.with_ancestors(ancestors)
             }

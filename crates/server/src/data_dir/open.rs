@@ -25,11 +25,6 @@ use super::{DataDirError, new_meta};
 pub fn open_directory(config: &ServerConfig) -> Result<Directory, DataDirError> {
     check_symlinks(&config.data_dir).map_err(DataDirError::DanglingSymlink)?;
     let is_alone = config.others().is_empty();
-    if !is_alone && !config.is_etcd && config.listen_peer_urls.iter().all(|url| url.port() == 0) {
-        let why =
-            "--listen-peer-urls has port 0, where the other members cannot find this node: choose a port";
-        return Err(ConfigError::Contradiction(why.to_owned()).into());
-    }
     if is_alone && !config.may_bootstrap() && !Directory::is_initialized(&config.data_dir) {
         // Fail before creating the data directory. If the operator has only moved the real directory away, a new one
         // would be in the way of moving it back.
@@ -42,7 +37,7 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, DataDirError> 
     let mut directory = Directory::open(&config.data_dir)?;
     match directory.meta() {
         Some(meta) => {
-            let has_moved = meta.peer_url.as_ref() != Some(&config.peer_url.to_string());
+            let has_moved = meta.peer_url.as_ref() != Some(&config.peer_url);
             match check_member_state(&directory, meta) {
                 // The node stopped because its address belonged to another cluster's member. At a new peer URL, it may
                 // run as a separate cluster.
@@ -60,6 +55,12 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, DataDirError> 
             };
             if let Some(ignored) = config.reconcile(&existing)? {
                 warn!("{ignored}");
+            }
+            if config.listen_peer_urls.is_empty()
+                && meta.peers.as_ref().unwrap_or(&meta.members).iter().any(|peer| peer.id != meta.node_id)
+            {
+                let why = "this node has peers, but no TCP address for them: set --listen-peer-urls";
+                return Err(ConfigError::Contradiction(why.to_owned()).into());
             }
         }
         None => directory.initialize(new_meta(&config.name))?,

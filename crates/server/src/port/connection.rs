@@ -270,7 +270,7 @@ async fn hold_handshake(port: &Port, stream: Box<dyn Duplex>) -> Option<Box<dyn 
 
 /// Builds the HTTP server of one connection, with the limits of `port`.
 fn http_for_port(port: &Port, usage: &Arc<ConnectionUsage>) -> Http {
-    let max_streams = port.audience.max_streams(&port.routes).min(port.etcd_rules.max_streams());
+    let max_streams = port.audience.max_streams(&port.routes).min(port.request_filter.max_streams());
     let mut http = http(max_streams, usage, port.timeouts.unread);
     http.http1().header_read_timeout(HEAD.min(port.timeouts.idle));
     if let Routes::Api(front_end) = &port.routes {

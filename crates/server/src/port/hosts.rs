@@ -42,7 +42,8 @@ pub(crate) struct Hosts(Arc<BTreeSet<String>>);
 
 impl Hosts {
     pub(crate) fn from_config(config: &ServerConfig) -> Self {
-        let urls = config.advertise_client_urls.iter().chain([&config.peer_url]);
+        let peer_url = HttpUrl::parse(&config.peer_url).ok();
+        let urls = config.advertise_client_urls.iter().chain(&peer_url);
         Self::new(urls.map(HttpUrl::host).chain(config.allowed_hosts.iter().cloned()))
     }
 

@@ -18,12 +18,12 @@ pub(crate) mod authority;
 mod body;
 pub(crate) mod connection;
 pub(crate) mod connection_limit;
-pub(crate) mod etcd_rules;
 mod frames;
 mod handshakes;
 pub(crate) mod hosts;
 mod paced_stream;
 pub(crate) mod peer_routes;
+pub(crate) mod request_filter;
 mod requests;
 pub(crate) mod starting;
 mod streams;
@@ -58,9 +58,9 @@ use tracing::debug;
 
 use connection::Timeouts;
 use connection_limit::{ConnectionSlots, SlotResult};
-use etcd_rules::EtcdRules;
 use handshakes::Handshakes;
 use hosts::Hosts;
+use request_filter::RequestFilter;
 use starting::Starting;
 use usage::PortUsage;
 
@@ -142,7 +142,7 @@ pub(crate) struct Port {
     tls: Option<Arc<Tls>>,
     /// Whether plaintext connections are served even with `tls`.
     accepts_plaintext: bool,
-    etcd_rules: Arc<EtcdRules>,
+    request_filter: Arc<RequestFilter>,
     handshakes: Arc<Handshakes>,
     audit: Option<Arc<AuditLog>>,
     /// This node's cluster id; `None` until it is known. Requests addressed to another cluster are rejected.
@@ -190,7 +190,7 @@ impl Port {
             timeouts,
             tls: None,
             accepts_plaintext: false,
-            etcd_rules: Arc::default(),
+            request_filter: Arc::default(),
             handshakes: Arc::new(Handshakes::new(audience.as_str())),
             audit: None,
             cluster: None,
@@ -260,7 +260,7 @@ impl Port {
 
     /// Rejects what etcd's settings forbid, requests for another cluster, DNS rebinding attempts, and cross-origin gRPC calls.
     fn check<B>(&self, request: &Request<B>) -> Result<(), Error> {
-        self.etcd_rules.check(request, self.tls.is_some())?;
+        self.request_filter.check(request, self.tls.is_some())?;
         if self.tls.is_none() {
             self.hosts.check(request)?;
         }
@@ -304,7 +304,7 @@ impl Port {
         successor
             .with_tls(self.tls.clone())
             .with_plaintext(self.accepts_plaintext)
-            .with_etcd_rules(Arc::clone(&self.etcd_rules))
+            .with_request_filter(Arc::clone(&self.request_filter))
     }
 
     /// The version of HTTP for a TLS client that offers both. A probe must not wait in the handshake of HTTP/2.
@@ -327,8 +327,8 @@ impl Port {
     }
 
     /// Applies etcd's settings for one socket.
-    pub(crate) fn with_etcd_rules(self, etcd_rules: Arc<EtcdRules>) -> Self {
-        Self { etcd_rules, ..self }
+    pub(crate) fn with_request_filter(self, request_filter: Arc<RequestFilter>) -> Self {
+        Self { request_filter, ..self }
     }
 
     /// Overrides the connection timeouts.

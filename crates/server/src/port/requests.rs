@@ -24,7 +24,7 @@ use tonic::codegen::Service as _;
 
 use super::Port;
 use super::body::{IncomingBody, OutgoingBody};
-use super::etcd_rules::allow_origin;
+use super::request_filter::allow_origin;
 use super::starting::EarlyConnection;
 use super::usage::{ConnectionUsage, OpenRequest};
 use super::websocket::{Handshake, PendingUpgrade};
@@ -106,7 +106,7 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
         let port = self.target.port();
         let allowed_origin = match port {
             // A browser presents its certificate for any page, which must not act as its owner.
-            Some(port) if !self.has_certificate => port.etcd_rules.take_allowed_origin(&mut request),
+            Some(port) if !self.has_certificate => port.request_filter.take_allowed_origin(&mut request),
             Some(_) | None => None,
         };
         let is_preflight = allowed_origin.is_some() && request.method() == Method::OPTIONS;

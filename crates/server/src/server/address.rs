@@ -92,7 +92,8 @@ impl OwnAddress {
     /// A member that stopped because its address belongs to another cluster's member (a displaced member) may restart
     /// only at a new URL. That URL is therefore treated as if `--initial-advertise-peer-urls` had set it.
     pub(super) fn from_config(config: &ServerConfig, meta: &Meta) -> Self {
-        let displaced = is_displaced(meta).then_some(&config.peer_url);
+        let first_url = HttpUrl::parse(&config.peer_url).ok();
+        let displaced = if is_displaced(meta) { first_url.as_ref() } else { None };
         let given = config.given_peer_url().or(displaced);
         // Fall back to the listen URL only if peers can connect to it. A wildcard address never qualifies, and a
         // loopback address qualifies only if all recorded peer URLs of this member are loopback too.
@@ -109,7 +110,7 @@ impl OwnAddress {
         // Without `--initial-cluster`, the only detectable change is a switch to or from TLS at the same address.
         let listed = config.listed_peer_url().cloned().or_else(same_address);
         let listed = listed.as_ref();
-        let url = given.or(listed).or(Some(&config.peer_url).filter(means_this));
+        let url = given.or(listed).or(first_url.as_ref().filter(means_this));
         let source = if given.is_some() { Source::Flag } else { Source::List };
         let stated = given.or(listed).map(|url| AddressClaim {
             moved: AddressChange {

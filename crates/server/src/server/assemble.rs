@@ -10,7 +10,7 @@ use lograft_actor::traces::Traces;
 use lograft_actor::{Actor, NodeHandle, OpenedDisk, PeerHandle, PeerQueueHandle, RequestOptions, TICK_MS};
 use lograft_api::FrontEnd;
 use lograft_api::etcd::peer_port;
-use lograft_config::{HttpUrl, ServerConfig, Timings};
+use lograft_config::{HttpUrl, PeerPortExtras, ServerConfig, Timings};
 use lograft_node::{ClientRequest, HandshakeInfo, NodeConfig};
 use lograft_raft as raft;
 use lograft_service::audit::AuditLog;
@@ -246,7 +246,7 @@ impl Parts {
             rewrites,
             committed: self.peer_handle.committed_members().subscribe(),
             known_peers: self.peer_handle.watch_members(),
-            is_etcd: config.is_etcd,
+            keeps_stubs: config.policies.replaces_etcd_files,
         }
     }
 }
@@ -265,7 +265,11 @@ fn open_metrics(config: &ServerConfig) -> Result<Arc<Metrics>, StartError> {
     });
     let metrics =
         Metrics::new(config.slow_request, lograft_api::metric_labels()).with_traces(traces.transpose()?);
-    Ok(Arc::new(if config.is_etcd { metrics.with_etcd(config.limits.quota_bytes) } else { metrics }))
+    Ok(Arc::new(if config.policies.exports_etcd_metrics {
+        metrics.with_etcd(config.limits.quota_bytes)
+    } else {
+        metrics
+    }))
 }
 
 /// Logs and returns warnings about unsafe settings that cannot change while this process runs.
@@ -344,19 +348,15 @@ fn serve_peers(
         .with_audit_log(audit)
         .with_replaced_cluster(meta.cluster().ancestors.first().map(|latest| latest.instance.id))
         .with_cluster(meta.cluster_id);
+    let extras = config.policies.peer_port_extras;
     let peers = match peers {
-        Routes::Router(router) if config.is_etcd => {
+        Routes::Router(router) if extras != PeerPortExtras::None => {
             Routes::Router(peer_port::add_routes(router, service.clone(), &config.etcd_version))
         }
         routes @ (Routes::Router(_) | Routes::Api(_) | Routes::Starting(_)) => routes,
     };
     let mut peers = ports.port(Audience::Peers, peers, GRACE);
-    // Milvus's start script runs etcdctl with the peer URLs. That must not bypass the TLS of either port, nor
-    // expose a store that only local clients can reach.
-    let is_plaintext = config.client_tls.is_none() && config.peer_tls.is_none();
-    let is_local = |urls: &[HttpUrl]| urls.iter().all(HttpUrl::is_loopback);
-    let would_expose = is_local(&config.listen_client_urls) && !is_local(&config.listen_peer_urls);
-    if config.is_etcd && is_plaintext && !would_expose {
+    if extras == PeerPortExtras::DocumentsAndApi {
         peers = peers.with_etcd_api(&clients);
     }
     ports.serve(peers);

@@ -17,7 +17,6 @@ use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::StartError;
-use super::joining::accepts_majority;
 use super::lifecycle::{Lifecycle, Phase};
 use crate::data_dir::admission::{late_member_meta, restored_with};
 use crate::fingerprint::Contents;
@@ -138,7 +137,7 @@ impl<'a> Stage<'a> {
         );
         let dialer = Dialer::new(self.lifecycle.tls.peers.clone(), Some(meta.cluster_id));
         let mut question = own.first_question();
-        let mut absence = accepts_majority(self.config).then(Absence::default);
+        let mut absence = self.config.policies.bootstraps_by_majority.then(Absence::default);
         let advice = if absence.is_some() && !own.is_used(&own.candidate) { MAJORITY_ADVICE } else { advice };
         let mut reminder = Instant::now() + 10 * PAUSE;
         let copied = loop {

@@ -42,7 +42,7 @@ pub(super) async fn become_member(
     };
     let joining_node = JoiningNode {
         name: new.name.clone(),
-        url: config.peer_url.to_string(),
+        url: config.peer_url.clone(),
         incarnation: new.incarnation,
         feature_level: config.feature_level,
         bootstrap_cluster,
@@ -52,7 +52,7 @@ pub(super) async fn become_member(
         has_lasting_address: !is_restored && config.listen_peer_urls.iter().any(|url| url.port() != 0),
         is_local: config.listen_peer_urls.iter().all(HttpUrl::is_loopback),
         restored_crc32c,
-        waits_for_all: is_used || !accepts_majority(config),
+        waits_for_all: is_used || !config.policies.bootstraps_by_majority,
         calls: watch_calls(config, &new, bootstrap_cluster),
         dialer: Dialer::new(lifecycle.tls.peers.clone(), None),
     };
@@ -110,9 +110,4 @@ fn waiting_for(missing: &[String]) -> String {
         [first @ .., last] => format!("{} and {last}", first.join(", ")),
     };
     format!("waiting for {names}; start all initial members")
-}
-
-/// Whether the node may bootstrap with a [majority](crate::peer::majority) of the initial members.
-pub(super) fn accepts_majority(config: &ServerConfig) -> bool {
-    config.is_etcd
 }

@@ -31,8 +31,8 @@ pub(super) struct MetaWriter {
     pub(super) committed: watch::Receiver<Membership>,
     /// The other members.
     pub(super) known_peers: watch::Receiver<Option<Arc<[Member]>>>,
-    /// Whether the node was started as etcd, whose paths change with the feature level.
-    pub(super) is_etcd: bool,
+    /// Whether the directory has stubs at etcd's paths.
+    pub(super) keeps_stubs: bool,
 }
 
 impl MetaWriter {
@@ -92,7 +92,7 @@ impl MetaWriter {
         if !self.raise_format(directory) {
             return false;
         }
-        if self.is_etcd
+        if self.keeps_stubs
             && let Err(error) = etcd_layout::update(directory)
         {
             warn!(%error, "cannot write the stubs of etcd's files");

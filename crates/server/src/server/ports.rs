@@ -20,8 +20,8 @@ use tracing::{info, warn};
 
 use super::error::StartError;
 use crate::port::connection_limit::ConnectionLimits;
-use crate::port::etcd_rules::EtcdRules;
 use crate::port::hosts::Hosts;
+use crate::port::request_filter::RequestFilter;
 use crate::port::starting::{Stage, Starting};
 use crate::port::{self, Audience, Grace, Port, Routes};
 use crate::tls::{self, Tls, Verifier};
@@ -68,7 +68,7 @@ impl PortsTls {
     pub(super) fn peers_at(&self, config: &ServerConfig, urls: &[HttpUrl]) -> Option<Arc<Tls>> {
         let checked = urls.iter().filter_map(|url| {
             let files = config.peer_tls.clone()?;
-            if *url == config.peer_url || files.auto.is_some() {
+            if url.to_string() == config.peer_url || files.auto.is_some() {
                 return self.peers.clone();
             }
             let verifier = Verifier::Peers {
@@ -101,7 +101,7 @@ fn verifier(config: &ServerConfig, audience: Audience) -> Verifier {
     match audience {
         Audience::Peers => Verifier::Peers {
             member: config.name.clone(),
-            peer_url: config.peer_url.to_string(),
+            peer_url: config.peer_url.clone(),
             cluster: OnceLock::new(),
         },
         Audience::Clients | Audience::Observers => {
@@ -122,7 +122,7 @@ struct Socket {
     address: Option<SocketAddr>,
     tls: Option<Arc<Tls>>,
     accepts_plaintext: bool,
-    etcd_rules: Arc<EtcdRules>,
+    request_filter: Arc<RequestFilter>,
     /// The runtime that created the socket, and therefore drives it.
     runtime: Handle,
     /// Locked by the accept loop. A listener wakes only one task, so the next loop must wait for its turn.
@@ -181,7 +181,7 @@ impl Ports {
                 address: listener.local_addr().ok(),
                 tls: if accepts_tls { tls.clone() } else { None },
                 accepts_plaintext,
-                etcd_rules: Arc::new(EtcdRules::new(config, purpose)),
+                request_filter: Arc::new(RequestFilter::new(config, purpose)),
                 runtime,
                 listener: Arc::new(Mutex::new(listener)),
             });
@@ -248,7 +248,7 @@ impl Ports {
                 .clone()
                 .with_tls(socket.tls.clone())
                 .with_plaintext(socket.accepts_plaintext)
-                .with_etcd_rules(Arc::clone(&socket.etcd_rules));
+                .with_request_filter(Arc::clone(&socket.request_filter));
             let task = accept(Arc::clone(&socket.listener), port, delay, stop.subscribe());
             self.tasks.spawn_on(task.boxed(), &socket.runtime);
         }

@@ -25,7 +25,7 @@ pub(super) async fn members_directory(
     if config.force_new_cluster && Directory::is_initialized(&config.data_dir) {
         drop_other_members(config, lifecycle).await?;
     }
-    if config.is_etcd {
+    if config.policies.replaces_etcd_files {
         takeover::take_over(config, lifecycle).await?;
     }
     let directory = open_directory(config)?;
@@ -51,7 +51,7 @@ pub(super) async fn members_directory(
             return Err(error);
         }
     }
-    if config.is_etcd {
+    if config.policies.replaces_etcd_files {
         block_etcd(&directory);
     }
     Ok(directory)

@@ -1,4 +1,4 @@
-//! What etcd's settings allow on one socket.
+//! Decides which protocols, hosts and web origins one socket serves.
 //!
 //! A restriction also covers Lograft's own API and its console, which reach the same keys. A permission for other web
 //! origins covers only the paths that etcd has.
@@ -9,15 +9,15 @@ use axum::http::header::{
 };
 use axum::http::{HeaderMap, HeaderValue, Request, Version};
 use lograft_api::grpc::is_grpc;
-use lograft_config::{EtcdPorts, Purpose, ServerConfig};
+use lograft_config::{PortOptions, Purpose, ServerConfig};
 use lograft_service::{Error, Reason, quote};
 
 use super::hosts::{PROBES, without_port};
 
-/// The rules of one socket. The default has no effect.
+/// The filter of one socket. The default has no effect.
 #[derive(Debug, Default)]
-pub(crate) struct EtcdRules {
-    settings: EtcdPorts,
+pub(crate) struct RequestFilter {
+    settings: PortOptions,
     protocols: Protocols,
 }
 
@@ -33,19 +33,19 @@ enum Protocols {
     Metrics,
 }
 
-impl EtcdRules {
+impl RequestFilter {
     pub(crate) fn new(config: &ServerConfig, purpose: Purpose) -> Self {
         let protocols = match purpose {
             Purpose::Clients if config.listens_for(Purpose::HttpClients) => Protocols::Grpc,
             Purpose::Clients => Protocols::Both,
             Purpose::HttpClients => Protocols::Http,
             Purpose::Peers => return Self { protocols: Protocols::Peers, ..Self::default() },
-            Purpose::Metrics if config.is_etcd => {
+            Purpose::Metrics if config.policies.restricts_metrics_port => {
                 return Self { protocols: Protocols::Metrics, ..Self::default() };
             }
             Purpose::Metrics => return Self::default(),
         };
-        Self { settings: config.etcd_ports.clone(), protocols }
+        Self { settings: config.port_options.clone(), protocols }
     }
 
     pub(super) fn max_streams(&self) -> u32 {
@@ -150,13 +150,13 @@ mod tests {
     #[test]
     fn a_rebound_page_reaches_no_api_on_the_peer_or_metrics_port() {
         let request = |path: &str| Request::post(path).header(HOST, "evil.example");
-        let peers = EtcdRules { protocols: Protocols::Peers, ..EtcdRules::default() };
+        let peers = RequestFilter { protocols: Protocols::Peers, ..RequestFilter::default() };
         for (version, is_served) in [(Version::HTTP_11, false), (Version::HTTP_2, true)] {
             let call = request("/etcdserverpb.KV/Put").header("content-type", "application/grpc");
             assert_eq!(peers.check(&call.version(version).body(()).unwrap(), false).is_ok(), is_served);
         }
 
-        let metrics = EtcdRules { protocols: Protocols::Metrics, ..EtcdRules::default() };
+        let metrics = RequestFilter { protocols: Protocols::Metrics, ..RequestFilter::default() };
         for (path, is_served) in [("/v1/status", false), ("/metrics", true)] {
             assert_eq!(metrics.check(&request(path).body(()).unwrap(), false).is_ok(), is_served);
         }
