@@ -30,7 +30,7 @@ const FREE_LOCAL_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHO
 #[must_use]
 pub struct NodeBuilder {
     client_address: SocketAddr,
-    peer_address: SocketAddr,
+    peer_address: Option<SocketAddr>,
     flags: BTreeMap<String, String>,
     client: ClientBuilder,
     /// A path that no flag can hold, because it is not UTF-8.
@@ -41,7 +41,7 @@ impl NodeBuilder {
     pub(crate) fn new(data_dir: PathBuf) -> Self {
         let builder = Self {
             client_address: FREE_LOCAL_PORT,
-            peer_address: FREE_LOCAL_PORT,
+            peer_address: None,
             flags: BTreeMap::new(),
             client: ClientBuilder::default(),
             invalid_path: None,
@@ -61,9 +61,9 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets where the node listens for other members. The default, `127.0.0.1:0`, suits only a single node.
+    /// Sets where the node listens for other members. By default it accepts none, and can only run alone.
     pub fn peer_address(mut self, address: SocketAddr) -> Self {
-        self.peer_address = address;
+        self.peer_address = Some(address);
         self
     }
 
@@ -140,7 +140,8 @@ impl NodeBuilder {
     pub async fn start(self) -> Result<Node, Error> {
         let config = self.config()?;
         let is_tls = config.listen_client_urls.first().is_some_and(HttpUrl::is_tls);
-        crate::wait::for_ports([self.client_address.port(), self.peer_address.port()]).await;
+        let peer_port = config.listen_peer_urls.first().map_or(0, HttpUrl::port);
+        crate::wait::for_ports([self.client_address.port(), peer_port]).await;
         let (thread, addresses) = NodeThread::start(config).await?;
 
         let mut address =
@@ -169,13 +170,19 @@ impl NodeBuilder {
 
         let mut flags = self.flags.clone();
         let client_url = url(self.client_address, flags.contains_key("cert-file"));
-        let peer_url = url(self.peer_address, flags.contains_key("peer-cert-file"));
+        let peer_url =
+            url(self.peer_address.unwrap_or(FREE_LOCAL_PORT), flags.contains_key("peer-cert-file"));
         flags.entry("listen-client-urls".to_owned()).or_insert(client_url);
         flags.entry("listen-peer-urls".to_owned()).or_insert(peer_url);
 
         let flags: Vec<_> = flags.into_iter().collect();
         let layers = Layers::load(&flags, &|_| None).map_err(Error::config)?;
-        ServerConfig::from_layers(&layers).map_err(Error::config)
+        let mut config = ServerConfig::from_layers(&layers).map_err(Error::config)?;
+        if self.peer_address.is_none() && !self.flags.contains_key("listen-peer-urls") {
+            // Any local process could use a peer port without TLS to bypass the client port's TLS and authentication.
+            config.listen_peer_urls.clear();
+        }
+        Ok(config)
     }
 
     fn duration(self, name: &str, duration: Duration) -> Self {
@@ -194,4 +201,21 @@ impl NodeBuilder {
 fn url(address: SocketAddr, is_tls: bool) -> String {
     let scheme = if is_tls { "https" } else { "http" };
     format!("{scheme}://{address}")
+}
+
+#[cfg(test)]
+mod tests {
+    use lograft_config::Purpose;
+
+    use super::*;
+
+    #[test]
+    fn only_a_node_with_a_peer_address_accepts_peers() {
+        let accepts_peers = |builder: NodeBuilder| builder.config().unwrap().listens_for(Purpose::Peers);
+        let single = Node::builder("data");
+        assert!(!accepts_peers(single.clone()));
+        assert!(accepts_peers(single.clone().peer_address(FREE_LOCAL_PORT)));
+        assert!(accepts_peers(single.clone().flag("listen-peer-urls", "http://127.0.0.1:0")));
+        assert!(single.initial_cluster(&[("default", "http://a:1"), ("b", "http://b:1")]).config().is_err());
+    }
 }

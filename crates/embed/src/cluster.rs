@@ -68,10 +68,10 @@ impl Cluster {
             let ports = [first, first + 1];
             let [client, peer] = ports.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
             let name = format!("n{index}");
-            let builder = Node::builder(directory.path().join(&name))
-                .name(&name)
-                .client_address(client)
-                .peer_address(peer);
+            let mut builder = Node::builder(directory.path().join(&name)).name(&name).client_address(client);
+            if size > 1 {
+                builder = builder.peer_address(peer);
+            }
             members.push(Member { builder, node: None });
             peers.push((name, format!("http://{peer}")));
             endpoints.push(format!("http://{client}"));

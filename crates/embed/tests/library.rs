@@ -2,7 +2,7 @@
 
 use lograft_config::{HttpUrl, Layers, ServerConfig};
 use lograft_embed::{Cluster, Error, Node};
-use lograft_server::data_dir::open_directory;
+use lograft_server::data_dir::{bootstrap_directory, open_directory};
 use lograft_server::server::{KeptLock, serve_observed};
 use tokio::sync::{RwLock, watch};
 
@@ -129,4 +129,19 @@ fn a_hundred_temporary_nodes_leak_nothing() -> TestResult {
         assert_eq!(counts(), before, "threads and file descriptors");
         Ok(())
     })
+}
+
+#[tokio::test]
+async fn a_member_of_a_cluster_does_not_start_without_a_peer_address() -> TestResult {
+    let _shared = PROCESS.read().await;
+    let directory = tempfile::tempdir()?;
+    let members =
+        ("initial-cluster".to_owned(), "default=http://127.0.0.1:1,b=http://127.0.0.1:2".to_owned());
+    let mut config = ServerConfig::from_layers(&Layers::load(&[members], &|_| None)?)?;
+    config.data_dir = directory.path().join("data");
+    bootstrap_directory(&config)?;
+
+    let error = Node::builder(&config.data_dir).start().await.unwrap_err();
+    assert!(format!("{error:?}").contains("no TCP address"), "{error:?}");
+    Ok(())
 }
