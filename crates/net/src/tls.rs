@@ -1,20 +1,21 @@
-//! TLS: loading certificate and key files, and the client side of the handshake.
+//! TLS: loading certificate and key files, verifying chains, and the client side of the handshake.
 
-mod self_signed;
+mod constraints;
+mod trust;
 
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, RootCertStore};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::{CertificateError, ClientConfig, Error};
 
-pub use self_signed::{ServerVerifier, is_itself_trusted};
+pub use constraints::{Purpose, Violation};
+pub use trust::Trust;
 
 /// The phrase in every error about an expired certificate. Diagnostics match on it.
 pub const EXPIRED: &str = "certificate has expired";
@@ -47,20 +48,15 @@ impl TlsFiles {
     pub fn diagnose_client_cert(&self) -> Option<String> {
         let (Some(cacert), Some(cert)) = (&self.cacert, &self.cert) else { return None };
         let chain = certificates(cert).ok()?;
-        let (own, intermediates) = chain.split_first()?;
-        let trusted = certificates(cacert).ok()?;
-        let roots = Arc::new(root_store(cacert, trusted.clone()).ok()?);
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build().ok()?;
-        match verifier.verify_client_cert(own, intermediates, UnixTime::now()) {
+        match Trust::load(cacert).ok()?.verify(Purpose::Client, &chain) {
             Err(Error::InvalidCertificate(
                 CertificateError::Expired | CertificateError::ExpiredContext { .. },
             )) => Some(format!("{} (--cert) has expired: issue a new certificate", cert.display())),
             // An unknown issuer is not conclusive: the nodes may trust different CAs than this client does.
-            Ok(_)
+            Ok(())
             | Err(Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
             )) => None,
-            Err(error) if is_itself_trusted(&error, own, &trusted) => None,
             Err(error) => Some(format!("{} (--cert) cannot be used: {}", cert.display(), explain(&error))),
         }
     }
@@ -69,12 +65,17 @@ impl TlsFiles {
     pub fn connector(&self) -> Result<TlsConnector, String> {
         let config = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
         let config = config.expect("the ring crypto provider should support the default TLS versions");
-        let config = match &self.cacert {
-            Some(cacert) => {
-                config.dangerous().with_custom_certificate_verifier(ServerVerifier::load(cacert)?)
-            }
-            None => config.with_root_certificates(system_roots()?),
+        let trust = match &self.cacert {
+            Some(cacert) => Trust::load(cacert)?,
+            None => Trust::system(),
         };
+        if trust.certificates().is_empty() {
+            return Err(
+                "https:// requires a trusted CA certificate (--cacert): this system has no root certificates"
+                    .to_owned(),
+            );
+        }
+        let config = config.dangerous().with_custom_certificate_verifier(trust);
         let mut config = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => config
                 .with_client_auth_cert(certificates(cert)?, private_key(key)?)
@@ -85,22 +86,6 @@ impl TlsFiles {
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(TlsConnector::from(Arc::new(config)))
     }
-}
-
-/// Returns the system's root certificates, which are read once. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace them.
-pub fn system_roots() -> Result<Arc<RootCertStore>, String> {
-    static ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        Arc::new(roots)
-    });
-    if ROOTS.is_empty() {
-        return Err(
-            "https:// requires a trusted CA certificate (--cacert): this system has no root certificates"
-                .to_owned(),
-        );
-    }
-    Ok(Arc::clone(&ROOTS))
 }
 
 /// Returns the rustls cryptography provider (ring).
@@ -157,26 +142,6 @@ pub fn check_unencrypted(path: &Path, pem: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-/// Loads the CA certificates in a PEM file as trust roots.
-///
-/// # Errors
-/// Fails if the file is unreadable or has a missing or invalid certificate. The message names the file.
-pub fn load_ca_roots(path: &Path) -> Result<RootCertStore, String> {
-    root_store(path, certificates(path)?)
-}
-
-/// Builds a root store from CA certificates that were read from `path`.
-///
-/// # Errors
-/// Fails if a certificate is invalid. The message names the file.
-pub fn root_store(path: &Path, certificates: Vec<CertificateDer<'static>>) -> Result<RootCertStore, String> {
-    let mut store = RootCertStore::empty();
-    for certificate in certificates {
-        store.add(certificate).map_err(|error| unreadable(path, &explain(&error)))?;
-    }
-    Ok(store)
-}
-
 /// Formats the error for a certificate and a key that cannot be used together.
 pub fn key_pair_error(cert: &Path, key: &Path, error: &Error) -> String {
     match error {
@@ -222,6 +187,9 @@ pub fn explain_io_error(error: io::Error) -> io::Error {
 /// Describes an error of the TLS library in plain words. The library prints many of them as Rust debug text.
 pub fn explain(error: &Error) -> String {
     use CertificateError as Invalid;
+    if let Some(violation) = Violation::of(error) {
+        return violation.to_string();
+    }
     let Error::InvalidCertificate(invalid) = error else { return error.to_string() };
     let message = match invalid {
         Invalid::Expired | Invalid::ExpiredContext { .. } => return format!("the {EXPIRED}"),
@@ -244,13 +212,9 @@ pub fn explain(error: &Error) -> String {
                  extension (`openssl x509 -extfile`), or with `lograft cert`"
             }
             "CaUsedAsEndEntity" => CA_AS_LEAF,
-            "EndEntityUsedAsCa" => {
-                "the certificate has an issuer that is not a CA (basicConstraints CA:TRUE)"
-            }
             "UnsupportedCriticalExtension" => {
                 "the certificate has a critical extension that is not supported"
             }
-            "PathLenConstraintViolated" => "the certificate chain has more intermediates than its CA allows",
             "NameConstraintViolation" => {
                 "the certificate has a name that its CA may not sign for (name constraint violation)"
             }

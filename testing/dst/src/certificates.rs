@@ -137,7 +137,8 @@ fn speaks_for_n2(cluster: &mut Cluster, name: &str) -> Result<bool, Violation> {
     let config = ClientConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions();
     let config = config
         .expect("the provider supports the TLS versions")
-        .with_root_certificates(tls::load_ca_roots(Path::new(TRUSTED)).expect(written));
+        .dangerous()
+        .with_custom_certificate_verifier(tls::Trust::load(Path::new(TRUSTED)).expect(written));
     let cert = tls::certificates(Path::new(&format!("{name}.crt"))).expect(written);
     let key = tls::private_key(Path::new(&format!("{name}.key"))).expect(written);
     let connector = TlsConnector::from(Arc::new(config.with_client_auth_cert(cert, key).expect(written)));

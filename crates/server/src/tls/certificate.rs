@@ -92,7 +92,7 @@ impl Certificate {
             dns_names: dns_names.collect(),
             addresses: addresses.collect(),
             has_server_auth: usage.as_ref().is_none_or(|usage| usage.value.server_auth || usage.value.any),
-            has_client_auth: usage.is_none_or(|usage| usage.value.client_auth),
+            has_client_auth: usage.is_none_or(|usage| usage.value.client_auth || usage.value.any),
             is_ca: read.is_ca(),
             is_for_any_member: false,
             not_before: time(read.validity().not_before),

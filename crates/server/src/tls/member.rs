@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use lograft_config::TlsPolicy;
-use lograft_net::tls;
+use lograft_net::tls::{self, Purpose, Trust};
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
-
-use super::trust::Trust;
 
 /// Who must have signed the certificate of a dialed peer.
 #[derive(Debug)]
@@ -58,10 +56,13 @@ impl ServerCertVerifier for CaVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         match &self.issuers {
-            Issuers::Trusted(trust) => trust.verify_server_cert(end_entity, intermediates, now)?,
-            Issuers::System => {
-                Trust::system().map_err(Error::General)?.verify_server_cert(end_entity, intermediates, now)?
-            }
+            Issuers::Trusted(trust) => trust.verify_at(Purpose::Server, end_entity, intermediates, now)?,
+            Issuers::System => super::system_cas().map_err(Error::General)?.verify_at(
+                Purpose::Server,
+                end_entity,
+                intermediates,
+                now,
+            )?,
             Issuers::Any => {}
         }
         Ok(ServerCertVerified::assertion())

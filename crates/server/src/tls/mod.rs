@@ -21,7 +21,6 @@ mod revocation;
 mod source;
 #[cfg(test)]
 mod tests;
-mod trust;
 mod verify;
 
 use std::cmp::Reverse;
@@ -34,7 +33,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use axum::http;
-use lograft_net::tls::{self, EXPIRED};
+use lograft_net::tls::{self, EXPIRED, Purpose, Trust};
 use lograft_os::clock::system_time;
 use lograft_types::{ClusterId, HttpUrl};
 use ring::digest;
@@ -58,7 +57,6 @@ use certificate::date;
 use member::Issuers;
 use revocation::Revoked;
 use source::SourceCheck;
-use trust::Trust;
 
 use lograft_actor::tasks::blocking;
 use lograft_config::{PortTls, TlsPolicy};
@@ -144,9 +142,8 @@ pub(crate) struct PeerCertificate {
     pub(crate) certificate: Arc<Certificate>,
     /// The leaf certificate, followed by its intermediates.
     chain: Vec<CertificateDer<'static>>,
-    /// The expiry times of the chain's certificates. When one passes, the chain is verified again instead of being
-    /// rejected outright. The expired certificate may be one that verification does not need, such as a root or another
-    /// CA's intermediate.
+    /// The expiry times of the chain's certificates, and the next one of a trusted CA. When one passes, the chain is
+    /// verified again instead of being rejected outright, because it may not need the expired certificate.
     ends: BTreeSet<SystemTime>,
     verified_with: Arc<Credentials>,
 }
@@ -155,10 +152,12 @@ impl PeerCertificate {
     fn read(
         chain: &[CertificateDer<'static>],
         verified_with: Arc<Credentials>,
+        handshake_begun: SystemTime,
     ) -> Result<Option<Self>, String> {
         let read = chain.iter().map(|der| Certificate::read(der)).collect::<Result<Vec<_>, _>>()?;
         // `notAfter` has a resolution of one second, and is inclusive.
-        let ends = read.iter().map(|certificate| certificate.expires() + Duration::from_secs(1)).collect();
+        let ends = read.iter().map(|certificate| certificate.expires() + Duration::from_secs(1));
+        let ends = ends.chain(verified_with.next_ca_expiry(handshake_begun)).collect();
         let certificate = read.into_iter().next().map(Arc::new);
         Ok(certificate.map(|certificate| Self { certificate, chain: chain.to_vec(), ends, verified_with }))
     }
@@ -260,10 +259,11 @@ impl Tls {
         if preferred < http::Version::HTTP_2 {
             Arc::make_mut(&mut server).alpn_protocols.sort_by_key(|protocol| protocol == b"h2");
         }
+        let begun = system_time();
         let stream = TlsAcceptor::from(server).accept(stream).await.map_err(tls::explain_io_error)?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         loaded.revoked.check(chain).map_err(io::Error::other)?;
-        let mut shown = PeerCertificate::read(chain, loaded).map_err(io::Error::other)?;
+        let mut shown = PeerCertificate::read(chain, loaded, begun).map_err(io::Error::other)?;
         if let Some(PeerCertificate { certificate, .. }) = &mut shown {
             certificate.check_allowed(&self.files.policy).map_err(io::Error::other)?;
             if self.files.policy.checks_source {
@@ -277,7 +277,7 @@ impl Tls {
         Ok(AcceptedStream::Tls(Box::new(stream), shown))
     }
 
-    /// Waits until a certificate is no longer valid: it has expired or is revoked, or its CA is no longer trusted.
+    /// Waits until a certificate is no longer valid: its chain has expired, is revoked or is no longer trusted.
     pub(crate) async fn wait_until_invalid(self: Arc<Self>, shown: PeerCertificate) {
         let PeerCertificate { chain, mut ends, mut verified_with, .. } = shown;
         let mut replaced = self.replaced.subscribe();
@@ -287,7 +287,9 @@ impl Tls {
                 // Add jitter: verifying thousands of connections at once would stall all other work.
                 sleep(VERIFIED_WITHIN.mul_f64(rand::random_range(0.0..1.0))).await;
                 verified_with = self.loaded();
-                ends = ends.split_off(&system_time());
+                let now = system_time();
+                ends = ends.split_off(&now);
+                ends.extend(verified_with.next_ca_expiry(now));
                 if !verified_with.accepts(&chain) {
                     return;
                 }
@@ -363,9 +365,7 @@ impl Tls {
     /// A hash of the trusted CAs' names and keys, regardless of their order; `None` without a CA file.
     pub(crate) fn ca_hash(&self) -> Option<u128> {
         let loaded = self.loaded();
-        let roots = loaded.trust.as_ref()?.roots.roots.iter();
-        let cas: BTreeSet<[&[u8]; 2]> =
-            roots.map(|ca| [&*ca.subject, &*ca.subject_public_key_info]).collect();
+        let cas: BTreeSet<[&[u8]; 2]> = loaded.trust.as_ref()?.names_and_keys().collect();
         let mut hash = digest::Context::new(&digest::SHA256);
         cas.into_iter().flatten().for_each(|part| hash.update(part));
         hash.finish().as_ref().first_chunk().copied().map(u128::from_be_bytes)
@@ -491,20 +491,25 @@ impl Credentials {
         earliest_expiry(&self.parsed).min(earliest_expiry(&self.outbound))
     }
 
+    /// The first moment after `time` at which a trusted CA is no longer valid.
+    fn next_ca_expiry(&self, time: SystemTime) -> Option<SystemTime> {
+        self.trust.as_ref()?.next_expiry(time)
+    }
+
     /// Whether a caller's chain is trusted and not revoked.
     fn accepts(&self, chain: &[CertificateDer<'_>]) -> bool {
-        self.trust.as_ref().is_some_and(|trust| trust.verify_client(chain).is_ok())
+        self.trust.as_ref().is_some_and(|trust| trust.verify(Purpose::Client, chain).is_ok())
             && self.revoked.check(chain).is_ok()
     }
 
     /// Whether `other` has the same CAs and revocations.
     fn accepts_same(&self, other: &Self) -> bool {
-        let ours = self.trust.as_ref().map(|trust| &trust.certificates);
-        let theirs = other.trust.as_ref().map(|trust| &trust.certificates);
+        let ours = self.trust.as_ref().map(|trust| trust.certificates());
+        let theirs = other.trust.as_ref().map(|trust| trust.certificates());
         std::ptr::eq(self, other) || (ours == theirs && self.revoked == other.revoked)
     }
 
-    /// Warns of CAs that have expired or will soon. Lograft ignores the dates of a CA, but OpenSSL and Go do not.
+    /// Warns of CAs that have expired or will soon.
     fn ca_warnings(&self, file: &Path) -> impl Iterator<Item = String> {
         let (file, main) = (file.display(), self.cas.first());
         // Also warn about the first of the file's other CAs to expire. The node cannot tell whether that CA is left
@@ -578,7 +583,7 @@ fn load_with(
     let parsed = parse(&files.cert, &cert)?;
     let (trust, cas) = match &files.trusted_ca {
         Some(file) => load_cas(file, &cert).map(|(trust, cas)| (Some(trust), cas))?,
-        None if files.policy.uses_system_cas => (Some(Arc::new(Trust::system()?)), Vec::new()),
+        None if files.policy.uses_system_cas => (Some(system_cas()?), Vec::new()),
         None => (None, Vec::new()),
     };
     let revoked = files.crl.as_deref().map(Revoked::load).transpose()?.unwrap_or_default();
@@ -634,11 +639,19 @@ fn with_policy<Side: ConfigSide>(
 
 /// Reads a CA file. Returns its verifier, and the parsed CAs, ordered as in [`Credentials::cas`].
 fn load_cas(file: &Path, chain: &[CertificateDer<'_>]) -> Result<(Arc<Trust>, Vec<Certificate>), String> {
-    let certificates = tls::certificates(file)?;
-    let (mut cas, mut seen) = (parse(file, &certificates)?, BTreeSet::new());
+    let trust = Trust::load(file)?;
+    let (mut cas, mut seen) = (parse(file, trust.certificates())?, BTreeSet::new());
     cas.sort_by_cached_key(|ca| Reverse((chain.iter().any(|der| ca.has_issued(der)), ca.expires())));
     cas.retain(|ca| seen.insert((ca.subject.clone(), ca.public_key.clone())));
-    Ok((Arc::new(Trust::from_file(file, certificates)?), cas))
+    Ok((trust, cas))
+}
+
+fn system_cas() -> Result<Arc<Trust>, String> {
+    let trust = Trust::system();
+    if trust.certificates().is_empty() {
+        return Err("no trusted CA file is given, and this system has no root certificates".to_owned());
+    }
+    Ok(trust)
 }
 
 fn parse(file: &Path, certificates: &[CertificateDer<'_>]) -> Result<Vec<Certificate>, String> {

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use lograft_net::tls::{self, EXPIRED};
+use lograft_net::tls::{self, EXPIRED, Purpose, Trust, Violation};
 use lograft_types::ClusterId;
 use tokio_rustls::rustls::{CertificateError, Error};
 
 use super::certificate::date;
-use super::trust::Trust;
 use super::{Certificate, Credentials, system_time};
 
 /// The party that will verify a port's certificate. It determines which checks the node runs on that certificate.
@@ -63,15 +62,15 @@ impl Verifier {
                 // a client CA could look like a defect of the new certificate, and the reload that removes the CA would
                 // be rejected.
                 let all = ca_files.iter().filter_map(|file| tls::certificates(file).ok()).flatten();
-                combined = ca_files.first().and_then(|file| Trust::from_file(file, all.collect()).ok());
-                (combined.as_ref(), combined.as_ref())
+                combined = Trust::new(all.collect());
+                (Some(&combined), Some(&combined))
             }
         };
         let (before, mut after) = (self.defects(old), self.defects(new));
         after.retain(|check, _| !before.contains_key(check));
         let mut reasons: Vec<_> = after.into_values().collect();
         if reasons.is_empty() && self.chain_defect(old, old_roots).is_none() {
-            reasons.extend(self.chain_defect(new, new_roots));
+            reasons.extend(self.chain_defect(new, new_roots).as_ref().map(tls::explain));
         }
         (!reasons.is_empty() && !before.contains_key(&Check::NotAfter)).then(|| reasons.join("; "))
     }
@@ -84,22 +83,23 @@ impl Verifier {
         // first error, which would otherwise repeat a defect that was already found.
         let checks_chain = is_peer && defects.keys().all(|check| matches!(check, Check::Name(_)));
         let chain = if checks_chain { self.chain_defect(current, current.trust.as_deref()) } else { None };
+        let chain = chain.filter(|error| Violation::of(error) != Some(Violation::CaExpired));
         defects.retain(|check, _| match check {
             Check::NotAfter | Check::IntermediateValidity => false,
             Check::Name(_) => is_peer,
             Check::NotBefore | Check::IsLeaf | Check::ServerAuth | Check::ClientAuth => true,
         });
-        defects.into_values().chain(chain).collect()
+        defects.into_values().chain(chain.as_ref().map(tls::explain)).collect()
     }
 
     /// Returns why the certificate chain fails verification; `None` if it passes, or if there are no CAs to check.
-    fn chain_defect(&self, credentials: &Credentials, trust: Option<&Trust>) -> Option<String> {
+    fn chain_defect(&self, credentials: &Credentials, trust: Option<&Trust>) -> Option<Error> {
         let trust = trust?;
-        let verified = trust.verify_server(&credentials.chain).and_then(|()| match self {
-            Self::Peers { .. } => trust.verify_client(&credentials.outbound_chain),
+        let verified = trust.verify(Purpose::Server, &credentials.chain).and_then(|()| match self {
+            Self::Peers { .. } => trust.verify(Purpose::Client, &credentials.outbound_chain),
             Self::Clients { .. } => Ok(()),
         });
-        verified.err().as_ref().map(tls::explain)
+        verified.err()
     }
 
     /// Returns the certificate's defects that can be found without verifying a signature.
@@ -168,8 +168,8 @@ pub(super) fn unsupported(credentials: &Credentials) -> Option<String> {
         ));
     }
     let samples = [
-        (&credentials.chain, trust.verify_server(&credentials.chain)),
-        (&credentials.outbound_chain, trust.verify_client(&credentials.outbound_chain)),
+        (&credentials.chain, trust.verify(Purpose::Server, &credentials.chain)),
+        (&credentials.outbound_chain, trust.verify(Purpose::Client, &credentials.outbound_chain)),
     ];
     for (chain, verified) in samples {
         let Err(error) = verified else { continue };
@@ -186,7 +186,7 @@ pub(super) fn unsupported(credentials: &Credentials) -> Option<String> {
             .iter()
             .filter_map(|der| Certificate::read(der).ok())
             .any(|link| credentials.cas.iter().any(|ca| ca.subject == link.issuer));
-        if is_unsupported && is_from_trusted_ca {
+        if is_unsupported && Violation::of(&error).is_none() && is_from_trusted_ca {
             return Some(tls::explain(&error));
         }
     }

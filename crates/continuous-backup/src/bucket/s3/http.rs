@@ -21,7 +21,7 @@ use object_store::client::{
     HttpService,
 };
 use tokio::time::timeout;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use tokio_rustls::rustls::ClientConfig;
 
 use super::variable;
 
@@ -118,13 +118,12 @@ impl Http {
 fn tls_config() -> io::Result<ClientConfig> {
     let config = ClientConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions();
     let config = config.map_err(io::Error::other)?;
-    if let Some(path) = variable("AWS_CA_BUNDLE") {
-        let verifier = tls::ServerVerifier::load(path.as_ref()).map_err(io::Error::other)?;
-        return Ok(config.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth());
-    }
-    // An http:// endpoint needs none.
-    let roots = tls::system_roots().unwrap_or_else(|_| Arc::new(RootCertStore::empty()));
-    Ok(config.with_root_certificates(roots).with_no_client_auth())
+    let trust = match variable("AWS_CA_BUNDLE") {
+        Some(path) => tls::Trust::load(path.as_ref()).map_err(io::Error::other)?,
+        // The system may have no CAs, but an http:// endpoint needs none.
+        None => tls::Trust::system(),
+    };
+    Ok(config.dangerous().with_custom_certificate_verifier(trust).with_no_client_auth())
 }
 
 /// What a server might quote, and no log may contain. The longest come first, because one may contain another.

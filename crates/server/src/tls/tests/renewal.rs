@@ -149,6 +149,7 @@ fn a_ca_that_expires_is_reported_unless_it_was_reissued() {
         .unwrap();
     let issued = |name: &str, not_after: SystemTime| {
         let mut params = params(name, YEAR);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         (params.not_before, params.not_after) = ((system_time() - YEAR).into(), not_after.into());
         params.self_signed(&key).unwrap().pem()
     };
