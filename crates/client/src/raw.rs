@@ -434,7 +434,7 @@ impl RawClient {
     ) -> Result<A, Failure> {
         let connect = || self.endpoints[at].connection(deadline);
         match self.call(at, &*connect().await?, call, message.clone(), deadline, deadline).await {
-            // The node was closing the connection (at its maximum age, for example) and did not process the request.
+            // The node was closing the connection (an idle one, for example) and did not process the request.
             Err(Failure::NotConnected { .. }) => {}
             answer => return answer,
         }

@@ -35,7 +35,7 @@ const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum age of a link's TLS connection.
 ///
-/// 1 h: the same limit as for client connections.
+/// 1 h: a link picks up a peer's renewed certificate. It connects anew before it closes, so no request fails.
 const MAX_AGE: Duration = Duration::from_secs(60 * 60);
 
 /// Why a peer has not answered a request.

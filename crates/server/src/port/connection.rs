@@ -6,11 +6,12 @@
 //! | over HTTP/1.1, without a complete request head, also between requests | after [`HEAD`], or [`Timeouts::idle`] if shorter |
 //! | over HTTP/2, that does not answer a ping | after twice [`KEEPALIVE`] |
 //! | over HTTP/2, without a request | gracefully, after [`Timeouts::idle`], even if it answers pings |
-//! | of a client | gracefully, after [`Timeouts::age`]; open watches continue |
-//! | that was opened while the node [was starting](super::starting) | in the same way, once the node serves |
-//! | whose certificate has expired, or whose CA is no longer trusted | gracefully; by force after [`Timeouts::close_grace`] |
+//! | that was opened while the node [was starting](super::starting) | gracefully, once the node serves; open watches continue |
+//! | whose certificate chain has expired, is revoked or is no longer trusted | gracefully; by force after [`Timeouts::close_grace`] |
 //! | over HTTP/1.1, with an unread response | after one to two times [`Timeouts::unread`] |
 //! | over HTTP/2, with unread bytes that [resetting their stream](super::streams) does not free | after two to three times [`Timeouts::unread`] |
+//!
+//! No connection is closed for its age, because some clients end their watches when they are asked to reconnect.
 //!
 //! The time limit of a request's body is `--request-timeout`.
 
@@ -86,10 +87,6 @@ pub(crate) struct Timeouts {
     ///
     /// 5 min: clients keep a connection for the next request. They handle a graceful close, and reconnect on demand.
     pub(crate) idle: Duration,
-    /// The maximum age of a client connection.
-    ///
-    /// 1 h: clients reconnect, possibly to another node through a load balancer, and present their current certificate.
-    pub(crate) age: Duration,
     /// How long a connection may finish its open requests after its certificate has become invalid.
     ///
     /// 10 s is longer than a request normally takes.
@@ -102,7 +99,6 @@ impl Default for Timeouts {
             first_bytes: Duration::from_secs(10),
             unread: Duration::from_secs(60),
             idle: Duration::from_secs(300),
-            age: Duration::from_secs(60 * 60),
             close_grace: Duration::from_secs(10),
         }
     }
@@ -288,15 +284,10 @@ fn http_for_port(port: &Port, usage: &Arc<ConnectionUsage>) -> Http {
 /// Completes when the client should replace its connection.
 fn retirement(port: &Port) -> BoxFuture<'static, ()> {
     // A connection keeps the HTTP settings with which it began.
-    if let Some(starting) = port.starting() {
-        return Box::pin(Arc::clone(starting).wait_until_serving());
+    match port.starting() {
+        Some(starting) => Box::pin(Arc::clone(starting).wait_until_serving()),
+        None => Box::pin(pending()),
     }
-    // Only client connections have a maximum age. A peer connection is replaced by the node that opened it.
-    if port.audience != Audience::Clients {
-        return Box::pin(pending());
-    }
-    // Jitter the maximum age, so that connections that were opened together do not all close together.
-    Box::pin(sleep(port.timeouts.age.mul_f64(rand::random_range(0.75..1.0))))
 }
 
 /// Connects `remote` to the routes of `port`.
@@ -398,7 +389,7 @@ impl<S: Duplex + 'static> Connection<'_, S> {
                 }
                 () = &mut retirement => self.retire(),
                 () = &mut certificate_invalidated, if cut.is_none() => {
-                    debug!("closing connection: its certificate has expired, or its CA is no longer trusted");
+                    debug!("closing connection: its certificate has expired, is revoked or is no longer trusted");
                     self.is_closing.store(true, Ordering::Relaxed);
                     self.close_gracefully();
                     cut.set(Some(sleep(timeouts.close_grace)));
@@ -428,7 +419,7 @@ impl<S: Duplex + 'static> Connection<'_, S> {
 
     /// Asks the client to reconnect, and fails no request. Over HTTP/1.1, only the next response can do that.
     fn retire(&mut self) {
-        debug!("closing connection gracefully: it has reached its maximum age, or predates the start");
+        debug!("closing connection gracefully: it predates the start");
         self.is_closing.store(true, Ordering::Relaxed);
         if self.is_http_2() {
             self.close_gracefully();

@@ -5,7 +5,6 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::http;
-use lograft_client::{Options, RawClient};
 use lograft_node::limits::{KIB, Limits, MIB};
 use lograft_service::Reason;
 use lograft_service::admission::MAX_EXECUTING;
@@ -30,7 +29,7 @@ use lograft_proto::v1::kv_client::KvClient;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Timeouts that no test reaches.
-const LONG: Timeouts = Timeouts { first_bytes: HOUR, unread: HOUR, idle: HOUR, age: HOUR, close_grace: HOUR };
+const LONG: Timeouts = Timeouts { first_bytes: HOUR, unread: HOUR, idle: HOUR, close_grace: HOUR };
 const HOUR: Duration = Duration::from_secs(3600);
 
 const SHORT: Duration = Duration::from_millis(100);
@@ -224,45 +223,6 @@ async fn an_idle_connection_closes_gracefully_and_one_with_a_request_stays_open(
     let mut half = TcpStream::connect(port.address).await.unwrap();
     half.write_all(b"GET /version HT").await.unwrap();
     let _ = timeout(TIMEOUT, half.read_to_end(&mut response_bytes)).await.expect("the connection is closed");
-}
-
-#[tokio::test]
-async fn a_connection_at_its_maximum_age_closes_gracefully_without_client_errors() {
-    let port = Port::open_with(Limits::default(), 99, Timeouts { age: SHORT, ..LONG }).await;
-    let options = Options { endpoints: vec![port.address.to_string()], ..Options::default() };
-    let client = RawClient::new(&options).unwrap();
-    let mut watch = client.watch(v1::WatchRequest { key: "k".to_owned(), ..Default::default() });
-    watch.next().await.expect("the watch starts");
-    let begun = Instant::now();
-    let mut received = 0;
-    // The watch keeps the first connection open, although that connection accepts no new requests.
-    while begun.elapsed() < 10 * SHORT {
-        let revision = client.set(set("k", "v")).await.expect("a new connection").header.unwrap().revision;
-        client
-            .get(v1::GetRequest { key: "k".to_owned(), ..Default::default() })
-            .await
-            .expect("a read succeeds, too");
-        while received < revision {
-            let update =
-                timeout(TIMEOUT, watch.next()).await.expect("the watch continues").expect("without an error");
-            received = update.header.unwrap().revision;
-        }
-    }
-
-    // Over HTTP/1.1, the last response carries `connection: close`.
-    let mut plain = TcpStream::connect(port.address).await.unwrap();
-    let is_last = async |stream: &mut TcpStream| {
-        stream.write_all(b"GET /version HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
-        let mut answer = vec![0; 4096];
-        let bytes = timeout(TIMEOUT, stream.read(&mut answer)).await.expect("a response").unwrap();
-        let answer = String::from_utf8_lossy(&answer[..bytes]).into_owned();
-        assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
-        answer.contains("connection: close")
-    };
-    while !is_last(&mut plain).await {
-        tokio::time::sleep(SHORT / 4).await;
-    }
-    assert_eq!(timeout(TIMEOUT, plain.read(&mut [0])).await.expect("the connection closes").unwrap(), 0);
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use lograft_proto::v1::pipeline_operation::Request as Operation;
 use lograft_proto::v1::pipeline_result::Response;
 use lograft_service::audit::AuditLog;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Streaming;
@@ -18,7 +18,6 @@ use tonic::Streaming;
 use super::endings::{long_timeout_limits, long_timeouts, released};
 use super::wire::{Http2Connection, Protocol, RawRequest, TIMEOUT, framed, store, until};
 use super::*;
-use crate::port::connection::Timeouts;
 
 type Results = Streaming<v1::PipelineResponse>;
 
@@ -385,23 +384,6 @@ async fn an_idle_pipeline_does_not_keep_its_connection_from_closing() {
     port.begin_shutdown();
     assert_eq!(end(&mut results).await, (Reason::ShuttingDown, "not-applied".to_owned()));
     port.ended().await;
-}
-
-#[tokio::test]
-async fn a_pipeline_ends_at_the_maximum_age_of_its_connection() {
-    let mut age = Duration::from_millis(100);
-    // On a slow machine, the connection may reach its maximum age before the pipeline is open.
-    while age < TIMEOUT {
-        let port = Port::open_with(long_timeout_limits(), 9, Timeouts { age, ..long_timeouts() }).await;
-        let begun = Instant::now();
-        if let Ok(mut results) = stream(&port, None, tokio_stream::pending()).await
-            && begun.elapsed() < age / 2
-        {
-            return assert_eq!(end(&mut results).await.0, Reason::ShuttingDown);
-        }
-        age *= 2;
-    }
-    panic!("no pipeline was opened");
 }
 
 #[tokio::test]
