@@ -89,3 +89,35 @@ async fn host_name(address: IpAddr) -> Option<String> {
     std::thread::Builder::new().name("lograft-dns".to_owned()).spawn(lookup).ok()?;
     receiver.await.ok()?
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn certificate(host: &str) -> Certificate {
+        Certificate::read(rcgen::generate_simple_self_signed([host.to_owned()]).unwrap().cert.der()).unwrap()
+    }
+
+    #[test]
+    fn a_name_covers_itself_and_a_wildcard_its_subdomains() {
+        for (name, host, expected) in [
+            ("etcd.svc", "etcd.svc.", true),
+            ("etcd.svc", "a.etcd.svc", false),
+            ("*.etcd.svc", "a.b.etcd.svc", true),
+            ("*.etcd.svc", "etcd.svc", false),
+            ("*.etcd.svc", "not-etcd.svc", false),
+            ("*.etcd.svc", "a.etcd.svc.example", false),
+        ] {
+            assert_eq!(covers(&certificate(name), host), expected, "{name} for {host}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_host_counts_only_if_the_certificate_covers_it_and_it_has_the_source_address() {
+        let check = SourceCheck::default();
+        check.add_member_host("localhost".to_owned());
+        assert!(!check.has_name(&certificate("*.invalid"), IpAddr::from([127, 0, 0, 1])).await);
+        assert!(check.resolves_to("localhost".to_owned(), IpAddr::from([127, 0, 0, 1])).await);
+        assert!(!check.resolves_to("localhost".to_owned(), IpAddr::from([10, 0, 0, 1])).await);
+    }
+}

@@ -11,6 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 mod credentials;
 mod etcd;
+mod refusals;
 mod renewal;
 
 use super::*;

@@ -14,19 +14,19 @@ const PEER_FILES: &str =
     "--peer-cert-file @/node.crt --peer-key-file @/node.key --peer-trusted-ca-file @/ca.crt";
 
 /// Translates etcd's `flags` for a peer port. `@` stands for the CA's directory.
-fn peer_port(ca: &Ca, flags: &str) -> PortTls {
+pub(super) fn peer_port(ca: &Ca, flags: &str) -> PortTls {
     let line = format!("--data-dir @/data --listen-peer-urls https://127.0.0.1:2380 {flags}");
     let dir = ca.dir.path().to_str().unwrap();
     let words: Vec<_> = line.split_whitespace().map(|word| word.replace('@', dir)).collect();
     lograft_config::etcd::translate(&words, &BTreeMap::new()).unwrap().config.peer_tls.unwrap()
 }
 
-fn for_hosts(hosts: &[&str]) -> CertificateParams {
+pub(super) fn for_hosts(hosts: &[&str]) -> CertificateParams {
     CertificateParams::new(hosts.iter().map(|host| (*host).to_owned()).collect::<Vec<_>>()).unwrap()
 }
 
 /// The parameters of `openssl req -x509`.
-fn marked_as_ca() -> CertificateParams {
+pub(super) fn marked_as_ca() -> CertificateParams {
     let mut params = for_hosts(&["node", HERE]);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params
@@ -53,6 +53,7 @@ async fn a_peer_certificate_counts_only_from_its_hosts() {
         (&["10.0.0.1", "localhost"], "", true),
         (&["10.0.0.1"], "", false),
         (&["*.invalid"], "", false),
+        (&[], "", true),
         (&["10.0.0.1"], "--experimental-peer-skip-client-san-verification", true),
     ] {
         ca.issuer.issue("caller", for_hosts(hosts)).unwrap();
@@ -117,7 +118,7 @@ fn a_certificate_that_only_etcd_accepts_stops_a_takeover() {
     assert!(check().unwrap_err().contains("CA:TRUE"));
 }
 
-fn revocation_list(serial: u64) -> rcgen::CertificateRevocationList {
+pub(super) fn revocation_list(serial: u64) -> rcgen::CertificateRevocationList {
     let revoked = RevokedCertParams {
         serial_number: SerialNumber::from(serial),
         revocation_time: system_time().into(),
