@@ -50,7 +50,7 @@ mod corpora {
 
     #[test]
     fn authority_corpus() {
-        let reaches = ["unchanged", "repaired", "repaired in Huffman code", "repaired, but rejected"];
+        let reaches = ["unchanged", "repaired", "repaired, but rejected"];
         play("authority", super::authority, &reaches);
     }
 

@@ -264,6 +264,7 @@ impl Port {
         if self.tls.is_none() {
             self.hosts.check(request)?;
         }
+        authority::check(request)?;
         if !is_foreign(request.method(), request.headers(), request.uri()) {
             self.hosts.check_origin(request)?;
         } else if is_grpc(request) {

@@ -1,6 +1,7 @@
 //! A connection's stream that batches writes, and yields to other connections after a bounded amount of I/O. The I/O
 //! between two yields is called a turn. A connection that floods the node with HTTP/2 frames is throttled.
 
+use std::borrow::Cow;
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
@@ -8,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Sleep, sleep};
@@ -95,6 +96,8 @@ struct Inner<S> {
     held_back: Option<(usize, Arc<()>)>,
     pause: Option<(Pin<Box<Sleep>>, Option<OwnedSemaphorePermit>)>,
     authority: AuthorityRepair,
+    /// Output of `authority` that the HTTP library has not read yet.
+    repaired: Bytes,
 }
 
 /// Whether a connection may read, or must yield to the others.
@@ -129,7 +132,8 @@ impl<S: AsyncWrite + Unpin> PacedStream<S> {
             turn: Turn::Own,
             held_back: None,
             pause: None,
-            authority: AuthorityRepair::new(),
+            authority: AuthorityRepair::default(),
+            repaired: Bytes::new(),
         })))
     }
 
@@ -182,16 +186,43 @@ impl<S: AsyncRead + Unpin> AsyncRead for PacedStream<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut inner = self.inner();
-        ready!(inner.throttle(context))?;
-        ready!(inner.wait(context));
-        inner.held_back = None;
+        let before = buffer.filled().len();
+        while inner.repaired.is_empty() {
+            ready!(inner.receive(context, buffer))?;
+            if buffer.filled().len() == before {
+                return Poll::Ready(Ok(()));
+            }
+            let kept_bytes = match inner.authority.apply(&buffer.filled()[before..]) {
+                Cow::Borrowed(unchanged) => unchanged.len(),
+                Cow::Owned(repaired) => {
+                    inner.repaired = repaired.into();
+                    0
+                }
+            };
+            buffer.set_filled(before + kept_bytes);
+            // An empty read would mean the end of the stream.
+            if kept_bytes > 0 {
+                return Poll::Ready(Ok(()));
+            }
+        }
+        let len = inner.repaired.len().min(buffer.remaining());
+        buffer.put_slice(&inner.repaired.split_to(len));
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncRead + Unpin> Inner<S> {
+    /// Reads from the socket, once it is this connection's turn.
+    fn receive(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        ready!(self.throttle(context))?;
+        ready!(self.wait(context));
+        self.held_back = None;
         let before = buffer.filled().len();
         let max_bytes =
-            if inner.is_crowded { CROWDED_TURN_BYTES as u64 } else { inner.usage.port.max_read_bytes };
-        let result = Pin::new(&mut (&mut inner.stream).take(max_bytes)).poll_read(context, buffer);
-        inner.authority.apply(&mut buffer.filled_mut()[before..]);
+            if self.is_crowded { CROWDED_TURN_BYTES as u64 } else { self.usage.port.max_read_bytes };
+        let result = Pin::new(&mut (&mut self.stream).take(max_bytes)).poll_read(context, buffer);
         let read = buffer.filled().len() - before;
-        inner.read_bytes = if result.is_pending() { 0 } else { inner.read_bytes + read };
+        self.read_bytes = if result.is_pending() { 0 } else { self.read_bytes + read };
         result
     }
 }
