@@ -59,3 +59,27 @@ async fn a_signal_ends_the_command_and_removes_the_cluster() {
     }
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }
+
+#[tokio::test]
+async fn a_temporary_cluster_inherits_limits_but_no_resources() {
+    let dir = tempfile::tempdir().unwrap();
+    let production = tempfile::tempdir().unwrap();
+    let path = production.path().display();
+    let file = dir.path().join("lograft.toml");
+    fs::write(&file, format!("audit-log = '{path}/audit'\nmax-key-bytes = 7\n")).unwrap();
+    let mut cluster = Command::new(program());
+    cluster
+        .args(["cluster", "--temporary", "--nodes", "1", "--"])
+        .args(["sh", "-c", r#""$0" set k v && ! "$0" set a-long-key v"#, program()])
+        .env("LOGRAFT_CONFIG_FILE", &file)
+        .env("LOGRAFT_BACKUP_URL", format!("file://{path}"))
+        // A node with this setting would not start.
+        .env("LOGRAFT_LISTEN_METRICS_URLS", "no URL")
+        .kill_on_drop(true);
+
+    let output = timeout(TIMEOUT, cluster.output()).await.unwrap().unwrap();
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{printed}");
+    assert!(printed.contains("settings: listen-metrics-urls, audit-log, backup-url"), "{printed}");
+    assert_eq!(fs::read_dir(production.path()).unwrap().count(), 0);
+}

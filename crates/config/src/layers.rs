@@ -106,18 +106,17 @@ impl Layers {
         Ok(Self { given })
     }
 
+    /// The settings that were set explicitly, with their values.
+    pub fn explicit(&self) -> impl Iterator<Item = (&'static Setting, &str)> {
+        SETTINGS.iter().filter_map(move |setting| {
+            let value = self.given(setting.name).filter(|value| value.origin != Origin::Default)?;
+            Some((setting, value.text.as_str()))
+        })
+    }
+
     /// Returns the setting's value if it was set explicitly.
     pub(super) fn given(&self, name: &str) -> Option<&SettingValue> {
         self.given.get(name)
-    }
-
-    /// The names of the settings that do not come from a default.
-    pub(super) fn explicit(&self) -> Vec<&'static str> {
-        self.given
-            .iter()
-            .filter(|(_, value)| value.origin != Origin::Default)
-            .map(|(name, _)| *name)
-            .collect()
     }
 
     /// The text of a setting or its default; empty if it is not set and has no default.

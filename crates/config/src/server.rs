@@ -332,7 +332,7 @@ impl ServerConfig {
             token: layers.text("initial-cluster-token").to_owned(),
             join_existing: one_of(layers, "initial-cluster-state", &[("new", false), ("existing", true)])?,
             is_token_given: layers.given("initial-cluster-token").is_some(),
-            explicit: layers.explicit(),
+            explicit: layers.explicit().map(|(setting, _)| setting.name).collect(),
         })
     }
 }

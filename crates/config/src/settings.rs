@@ -20,6 +20,27 @@ pub struct Setting {
     pub help: &'static str,
 }
 
+impl Setting {
+    /// Whether the setting only adjusts how a node behaves. Any other one belongs to a particular cluster: it names
+    /// that cluster's members, addresses, files or services, or depends on a setting that does.
+    pub fn is_tuning(&self) -> bool {
+        const GROUPS: [&str; 4] = [ALL_TLS, TIMING, LIMITS, ETCD_API];
+        const OTHERS: [&str; 10] = [
+            "allowed-host",
+            "client-threads",
+            "auto-finalize-after",
+            "auth-token-ttl",
+            "bcrypt-cost",
+            "allow-plaintext-auth",
+            "etcd-version",
+            "log-level",
+            "log-format",
+            "slow-request",
+        ];
+        GROUPS.contains(&self.group) || OTHERS.contains(&self.name)
+    }
+}
+
 /// How a value is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {

@@ -153,7 +153,11 @@ impl NodeSupervisor {
         let log = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
         let log_start = log.metadata()?.len();
         let errors: File = log.try_clone()?;
-        let child = Command::new(&self.executable)
+        let mut command = Command::new(&self.executable);
+        for variable in &self.plan.withheld_variables {
+            command.env_remove(variable);
+        }
+        let child = command
             .args(self.plan.arguments(self.node))
             // The node shuts down when its stdin pipe closes, which happens when this process exits.
             .arg("--exit-on-stdin-eof")

@@ -8,11 +8,10 @@ use lograft_server::ca::{self, ADMIN, CertificateAuthority, Pair};
 
 use super::super::exit::one_line;
 use super::super::output::quoted;
-use super::super::serve;
 use super::bootstrap::other_cluster;
 use crate::cli::command_line::{Cli, CliCommand, ClusterArgs};
 use lograft_client::TlsFiles;
-use lograft_config::ServerConfig;
+use lograft_config::{CONFIG_FILE_SETTING, Layers, SETTINGS, ServerConfig, env_name};
 use lograft_storage::Directory;
 use lograft_types::Member;
 
@@ -23,6 +22,8 @@ pub(super) struct Plan {
     pub(super) dir: PathBuf,
     tls: bool,
     serve_flags: Vec<String>,
+    /// The variables that the nodes do not inherit. A temporary cluster is configured by flags alone.
+    pub(super) withheld_variables: Vec<String>,
 }
 
 /// The name, ports and paths of one node of a local cluster.
@@ -74,7 +75,9 @@ impl Plan {
             )
         })?;
         let (dir, serve_flags) = (args.data_dir.clone(), args.serve_flags.clone());
-        Ok(Self { nodes, dir, tls: args.tls, serve_flags })
+        let settings = SETTINGS.iter().map(|setting| setting.name).chain([CONFIG_FILE_SETTING]);
+        let withheld_variables = if args.temporary { settings.map(env_name).collect() } else { Vec::new() };
+        Ok(Self { nodes, dir, tls: args.tls, serve_flags, withheld_variables })
     }
 
     /// Prefixes `address` with `https://` or `http://`, depending on `--tls`.
@@ -133,7 +136,11 @@ impl Plan {
         let CliCommand::Serve(args) = cli.subcommand else {
             unreachable!("the arguments should begin with `serve`")
         };
-        let layers = serve::layers(&args.flags).map_err(|failure| failure.message)?;
+        let env = |name: &str| {
+            let is_withheld = self.withheld_variables.iter().any(|withheld| withheld == name);
+            if is_withheld { None } else { std::env::var_os(name) }
+        };
+        let layers = Layers::load(&args.flags, &env).map_err(|error| error.to_string())?;
         ServerConfig::from_layers(&layers).map_err(|error| error.to_string())
     }
 

@@ -22,6 +22,7 @@ use super::plan::Plan;
 use super::{Nodes, describe, failed_to_start, supervise};
 use crate::cli::command_line::ClusterArgs;
 use crate::cli::exit::{Code, Failure, cannot_start, print_stderr};
+use crate::cli::serve;
 use crate::cli::signals::{BY_SIGNAL, Signals};
 
 /// A shell's exit code for a command that cannot be executed.
@@ -50,7 +51,8 @@ async fn run_cluster(args: &ClusterArgs) -> Result<i32, Failure> {
     let dir =
         tempfile::Builder::new().prefix("lograft-").permissions(Permissions::from_mode(0o700)).tempdir();
     let dir = dir.map_err(|error| failure(format!("cannot create a directory: {error}; check TMPDIR")))?;
-    let node_args = ClusterArgs { data_dir: dir.path().to_owned(), serve_flags: Vec::new(), ..args.clone() };
+    let node_args =
+        ClusterArgs { data_dir: dir.path().to_owned(), serve_flags: inherited_flags()?, ..args.clone() };
     let mut plan = Plan::new(&node_args).map_err(failure)?;
     let _reserved = reserve_ports(&mut plan).map_err(cannot_start)?;
     plan.certify().map_err(failure)?;
@@ -67,6 +69,25 @@ async fn run_cluster(args: &ClusterArgs) -> Result<i32, Failure> {
     let code = run_command(command(&plan, program, arguments), &plan, &mut nodes, &mut signals).await;
     nodes.end(Stop::Immediate, &mut signals).await;
     code
+}
+
+/// The settings that the nodes take from the environment and the configuration file. Those may be production's, whose
+/// backup, audit log and ports a temporary cluster must not touch.
+fn inherited_flags() -> Result<Vec<String>, Failure> {
+    let layers = serve::layers(&[])?;
+    let mut flags = Vec::new();
+    let mut ignored = Vec::new();
+    for (setting, value) in layers.explicit() {
+        if setting.is_tuning() {
+            flags.push(format!("--{}={value}", setting.name));
+        } else {
+            ignored.push(setting.name);
+        }
+    }
+    if !ignored.is_empty() {
+        print_stderr(&format!("a temporary cluster ignores these settings: {}", ignored.join(", ")));
+    }
+    Ok(flags)
 }
 
 /// Gives the nodes free ports, which stay theirs until the sockets are dropped, also while a node restarts.
