@@ -431,10 +431,7 @@ async fn every_client_flag_has_an_environment_variable() {
     for name in
         ["LOGRAFT_WRITE_OUT", "LOGRAFT_COMMAND_TIMEOUT", "LOGRAFT_DIAL_TIMEOUT", "LOGRAFT_INSECURE_TOKEN"]
     {
-        assert_contains(
-            &fails(with(&[file, (name, "nonsense")], &["get", "k"]), BAD_ARGUMENTS),
-            &["nonsense"],
-        );
+        assert_contains(&fails(with(&[file, (name, "nonsense")], &["get", "k"]), BAD_ARGUMENTS), &[name]);
         succeeds(with(&[file, (name, ""), ("LOGRAFT_TOKEN", "")], &["get", "k"]));
         let mut offline = lograft(&["config"]);
         offline.env(name, "nonsense");

@@ -8,6 +8,7 @@ mod overview;
 mod reference_tests;
 #[cfg(test)]
 mod start_command_tests;
+mod variables;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -104,7 +105,10 @@ fn command() -> Command {
     let early = client_flags().map(|flag| flag.global(true).hide(true).env(None));
     // Only a terminal has a width. The notes below the flags are wrapped already.
     let width = rustix::termios::tcgetwinsize(std::io::stdout()).map_or(120, |size| size.ws_col.min(120));
-    Cli::command().args(early).term_width(width.into()).override_help(overview::styled())
+    variables::hide_in_help(Cli::command())
+        .args(early)
+        .term_width(width.into())
+        .override_help(overview::styled())
 }
 
 fn client_flags() -> impl Iterator<Item = Arg> {
@@ -121,7 +125,9 @@ pub fn parse(
     color: ColorChoice,
 ) -> Result<Cli, clap::Error> {
     let mut command = command().color(color);
-    let matches = command.try_get_matches_from_mut(arguments)?;
+    let matches = command
+        .try_get_matches_from_mut(arguments)
+        .map_err(|error| variables::hide_in_error(&command, error))?;
     check_client_flags(&mut command, &matches)?;
     Cli::from_arg_matches(&matches)
 }

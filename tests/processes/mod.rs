@@ -52,3 +52,4 @@ mod threads;
 mod tls;
 mod top;
 mod upgrade;
+mod variables;
