@@ -1,4 +1,4 @@
-//! `lograft backup-key`, and the flag `--backup-key-file` of other subcommands.
+//! `lograft backup-key`, and the flags `--backup-key-file` and `--accept-plaintext` of other subcommands.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -40,6 +40,19 @@ pub struct KeyFileArgs {
 impl KeyFileArgs {
     pub(super) fn load(&self) -> Result<Keys, Failure> {
         load(self.backup_key_file.as_deref())
+    }
+}
+
+#[derive(Debug, Args)]
+pub struct PlaintextArgs {
+    /// With --backup-key-file: also read data that is not encrypted, which anyone may have written
+    #[arg(long)]
+    accept_plaintext: bool,
+}
+
+impl PlaintextArgs {
+    pub(super) fn apply(&self, keys: Keys) -> Keys {
+        if self.accept_plaintext { keys.accepting_plaintext() } else { keys }
     }
 }
 

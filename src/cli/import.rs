@@ -64,6 +64,8 @@ pub struct ImportArgs {
     pub point: super::continuous_backup::PointArgs,
     #[command(flatten)]
     pub keys: super::backup_key::KeyFileArgs,
+    #[command(flatten)]
+    pub plaintext: super::backup_key::PlaintextArgs,
     /// Import only keys with this prefix; for a nested or an env file, prepend it to each name
     #[arg(long)]
     pub prefix: Option<OsString>,
@@ -101,7 +103,7 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
         return Err(Failure::new(Code::BadArguments, "--prune needs a prefix that is not empty"));
     }
     let client = client(&args.client)?;
-    let keys = args.keys.load()?;
+    let keys = args.plaintext.apply(args.keys.load()?);
     let mut contents = match args.point.replay(&args.file, &keys)? {
         Some(state) => {
             let mut contents = Contents {

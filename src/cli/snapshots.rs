@@ -49,7 +49,6 @@ impl From<RestoreError> for Failure {
                 Self::new(source_code(source), format!("nothing was restored: {error}"))
             }
             RestoreError::Unreadable(_)
-            | RestoreError::KeyFile(_)
             | RestoreError::Etcd(EtcdError::Io(_))
             | RestoreError::Inside { .. }
             | RestoreError::Directory(
@@ -72,7 +71,9 @@ const fn source_code(error: &SourceError) -> Code {
         | SourceError::Archive {
             source:
                 ArchiveError::Unsupported(_)
-                | ArchiveError::Key(KeyError::Missing | KeyError::Wrong | KeyError::Passphrase),
+                | ArchiveError::Key(
+                    KeyError::Missing | KeyError::Wrong | KeyError::Passphrase | KeyError::Plaintext,
+                ),
             ..
         } => Code::InvalidInput,
         SourceError::Archive {
@@ -230,7 +231,7 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         // Fail before the slow replay.
         Directory::check_for_restore(&config.data_dir).map_err(RestoreError::from)?;
     }
-    let keys = backup_key::load(config.backup_key_file.as_deref())?;
+    let keys = args.plaintext.apply(backup_key::load(config.backup_key_file.as_deref())?);
     let replayed = args.point.replay(&args.file, &keys)?;
     let bar = bar("restore");
     let progress = |done, total| {
@@ -239,7 +240,7 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     };
     let restored = match replayed {
         Some(state) => restore::restore_replayed(&state, args.point.goal(), &config, progress),
-        None => restore::restore(&args.file, &config, progress),
+        None => restore::restore(&args.file, &config, &keys, progress),
     };
     bar.finish_and_clear();
     let restored = restored.map_err(|error| restore_failure(&args.file, error))?;
@@ -270,7 +271,7 @@ fn warn_about_import(facts: &EtcdFacts) {
 /// Verifies running nodes, a data directory or a backup.
 pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
     let Some(path) = &args.path else { return scrub::verify_nodes(&args.nodes) };
-    let keys = args.keys.load()?;
+    let keys = args.plaintext.apply(args.keys.load()?);
     if let Some(url) = continuous_backup::as_url(path) {
         return continuous_backup::verify(url, &keys, args.series.as_deref(), args.nodes.client.write_out);
     }

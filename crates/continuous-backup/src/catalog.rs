@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use futures_util::future::try_join_all;
 use lograft_os::clock::unix_time_ms;
 use lograft_types::LogIndex;
 
@@ -118,8 +119,44 @@ impl Catalog {
         periods
     }
 
-    /// Checks that this node may continue the series: it has a key for the newest encrypted object, if there is one.
-    pub(crate) fn check_keys(&self) -> Result<(), Error> {
+    /// Checks that this node may continue the series.
+    ///
+    /// Encryption belongs to the URL, because a restored cluster has the secrets of its predecessor, but a series of its
+    /// own. So without a key, no other series may be encrypted either.
+    pub(crate) async fn check_writable(&self) -> Result<(), Error> {
+        self.check_keys()?;
+        let own = &self.series;
+        if !own.keys.ids().is_empty() {
+            return Ok(());
+        }
+
+        let dirs = match own.bucket.directories().await {
+            // The first upload creates the directory.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            dirs => dirs?,
+        };
+        let mut listings = Vec::new();
+        for dir in dirs {
+            if dir != own.to_string()
+                && let Some(other) = Series::parse(&own.bucket, &own.keys, &dir)
+            {
+                listings.push(Self::latest(other));
+            }
+        }
+        for other in try_join_all(listings).await? {
+            if other.check_keys().is_err() {
+                return Err(Error::Key(format!(
+                    "the key is missing: the series {} at this URL is encrypted, so no plaintext is uploaded \
+                     beside it: pass --backup-key-file, or use another --backup-url",
+                    other.series
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that there is a key for the newest encrypted object, if there is one.
+    fn check_keys(&self) -> Result<(), Error> {
         let objects = self.parts.iter().chain(&self.chunks).chain(&self.manifests);
         let newest = objects
             .filter(|object| !object.keys.is_empty())

@@ -148,7 +148,8 @@ impl Checker {
             sums.add(block).map_err(|_| mismatch())?;
             pace(&part).await;
         }
-        if sums.state_hash(manifest.label.point().revision).ok() != head.state_hash {
+        let state_hash = sums.state_hash(manifest.label.point().revision).map_err(|_| mismatch())?;
+        if Some(state_hash) != head.state_hash {
             return Err(mismatch());
         }
         Ok(head.link)

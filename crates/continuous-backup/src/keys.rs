@@ -27,13 +27,14 @@ pub const MAGIC: &[u8] = b"age-encryption.org/";
 pub struct Keys {
     keys: Arc<[(Identity, Recipient)]>,
     ids: KeyIds,
+    accepts_plaintext: bool,
 }
 
 /// A set of keys, each as a short hash of its public half. Empty for plaintext.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyIds([u32; MAX_KEYS]);
 
-/// Why encrypted data cannot be opened.
+/// Why data cannot be opened with the given keys.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// There is no key file.
@@ -45,6 +46,12 @@ pub enum KeyError {
     /// The data has a passphrase instead of a key.
     #[error("it is encrypted with a passphrase: decrypt it first, with `age -d`")]
     Passphrase,
+    /// There is a key, and the data is not encrypted.
+    #[error(
+        "it is not encrypted, so someone without the key in --backup-key-file may have written it (if you trust \
+         it, pass --accept-plaintext to `restore`, `verify` or `import`)"
+    )]
+    Plaintext,
     /// The data was changed.
     #[error("the encrypted data is corrupt or truncated: {0}")]
     Corrupt(String),
@@ -86,7 +93,7 @@ impl Keys {
         let Some(ids) = KeyIds::new(keys.iter().map(|(_, recipient)| id(recipient)).collect()) else {
             return Err(format!("it has {} keys, and must have 1 to {MAX_KEYS}", keys.len()));
         };
-        Ok(Self { keys: keys.into(), ids })
+        Ok(Self { keys: keys.into(), ids, accepts_plaintext: false })
     }
 
     /// Returns the text of a key file with one new key.
@@ -130,9 +137,26 @@ impl Keys {
         })
     }
 
-    /// Checks that data for the keys `needed` can be opened.
+    /// Lets [`Self::check_plaintext`] pass, because the operator trusts the data.
+    #[must_use]
+    pub fn accepting_plaintext(self) -> Self {
+        Self { accepts_plaintext: true, ..self }
+    }
+
+    /// Checks that data which is not encrypted may be read. Every reader of a backup asks this.
+    ///
+    /// # Errors
+    /// Fails if there is a key. Writing plaintext takes none, and one forged entry can open all data to its author.
+    pub fn check_plaintext(&self) -> Result<(), KeyError> {
+        if self.keys.is_empty() || self.accepts_plaintext { Ok(()) } else { Err(KeyError::Plaintext) }
+    }
+
+    /// Checks that data for the keys `needed` may be read.
     pub(crate) fn check(&self, needed: KeyIds) -> Result<(), String> {
-        if needed.is_empty() || needed.iter().any(|id| self.ids.0.contains(&id)) {
+        if needed.is_empty() {
+            return self.check_plaintext().map_err(|error| error.to_string());
+        }
+        if needed.iter().any(|id| self.ids.0.contains(&id)) {
             return Ok(());
         }
         Err(format!("{} (it needs the key {needed})", self.mismatch()))

@@ -14,9 +14,10 @@
 //! # Invariants
 //! - An object's name includes its checksum, so no upload changes an object. Two uploaders need no coordination: both
 //!   write only what is committed, and a replay skips the overlap.
-//! - Each bootstrap or restore of a cluster begins a [`Series`] of its own, and no node touches another series. A
+//! - Each bootstrap or restore of a cluster begins a [`Series`] of its own, and no node changes another series. A
 //!   cluster that finds a clone's entries in its series leaves it, and begins another.
-//! - No plaintext follows an encrypted object.
+//! - A node without a key writes nothing to a target where any series is encrypted: see `Catalog::check_writable`.
+//! - A reader with a key reads no plaintext: see [`keys::Keys::check_plaintext`].
 //! - A snapshot counts once its manifest exists. That is written last, and removed first.
 
 #![forbid(unsafe_code)]
@@ -53,7 +54,7 @@ pub enum Error {
     /// An object is missing or corrupt.
     #[error("{0}")]
     Corrupt(String),
-    /// A key is missing or wrong.
+    /// A key is missing or wrong, or there is a key and the data is plaintext.
     #[error("{0}")]
     Key(String),
     /// The backup does not have what was asked for.

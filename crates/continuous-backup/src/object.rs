@@ -289,9 +289,11 @@ impl Series {
         Ok(object)
     }
 
-    /// Checks that one of the keys decrypts an object.
+    /// Checks that one of the keys decrypts an object, or that it is plaintext which may be read.
     pub(crate) fn check_keys(&self, object: &Object) -> Result<(), Error> {
-        self.keys.check(object.keys).map_err(|why| Error::Key(format!("cannot use the series {self}: {why}")))
+        self.keys
+            .check(object.keys)
+            .map_err(|why| Error::Key(format!("cannot use {}: {why}", self.path(object))))
     }
 
     /// Reads an object's stored bytes, and checks them. This needs no key.

@@ -164,6 +164,8 @@ impl State {
                 Ok((head, entries)) => replay.add(chunk, head, &entries)?,
                 // Another uploader may have stored the same entries.
                 Err(Error::Corrupt(why)) => replay.state.warnings.push(why),
+                // Plaintext that was refused must not block the encrypted entries beside it.
+                Err(Error::Key(why)) if chunk.keys.is_empty() => replay.state.warnings.push(why),
                 Err(error) => return Err(ReplayError::Other(error)),
             }
             on_read(chunk.size_bytes);

@@ -219,6 +219,9 @@ impl Uploader {
             // An upload that has failed may have left an object.
             Err(_) => shift.listed = None,
         }
+        if matches!(result, Err(Error::Key(_))) {
+            shift.stop_tasks().await;
+        }
         result
     }
 
@@ -305,7 +308,7 @@ impl Uploader {
         let begun = Instant::now();
         let catalog = Catalog::latest(series.clone()).await?;
         self.reporter.update(|status| status.checked_ms = catalog.checked_ms().unwrap_or(0));
-        catalog.check_keys()?;
+        catalog.check_writable().await?;
         Ok((catalog, LONGEST_REST.min(REST_FACTOR * begun.elapsed())))
     }
 
@@ -328,7 +331,7 @@ impl Uploader {
             End::Foreign(object) => return Err(self.leave_series(shift, &object, header).await),
         };
         shift.listed = Some((Instant::now(), rest));
-        self.publish(shift.end());
+        self.publish(shift.cursor.as_ref().map(Cursor::reported_end).unwrap_or_default());
         if shift.duty != Duty::Leader {
             return Ok(());
         }
@@ -364,9 +367,7 @@ impl Uploader {
             shift.series,
             foreign.index()
         );
-        for tasks in [&mut shift.snapshot, &mut shift.maintenance, &mut shift.check] {
-            tasks.shutdown().await;
-        }
+        shift.stop_tasks().await;
         if shift.duty == Duty::Leader {
             // The clone of a running machine has the same random numbers.
             let new = (rand::random::<u64>() ^ header.state_hash as u64).max(1);
@@ -463,6 +464,13 @@ impl Uploader {
 }
 
 impl Shift {
+    /// Ends all that changes the series in the background.
+    async fn stop_tasks(&mut self) {
+        for tasks in [&mut self.snapshot, &mut self.maintenance, &mut self.check] {
+            tasks.shutdown().await;
+        }
+    }
+
     fn end(&self) -> Point {
         self.cursor.as_ref().map(|cursor| cursor.end).unwrap_or_default()
     }

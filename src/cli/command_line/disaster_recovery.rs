@@ -6,7 +6,7 @@ use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 use super::{ClientArgs, Format, config_file_flag, flag, given_settings};
 use crate::cli::args::{StatusArgs, unless_empty};
-use crate::cli::backup_key::KeyFileArgs;
+use crate::cli::backup_key::{KeyFileArgs, PlaintextArgs};
 use lograft_config::{SETTINGS, Setting};
 
 pub(super) const BACKUP_NOTES: &str = "\
@@ -96,6 +96,8 @@ pub struct RestoreArgs {
     pub file: PathBuf,
     #[command(flatten)]
     pub point: crate::cli::continuous_backup::PointArgs,
+    #[command(flatten)]
+    pub plaintext: PlaintextArgs,
     /// Output format
     #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
     #[arg(env = unless_empty("LOGRAFT_WRITE_OUT"))]
@@ -127,6 +129,8 @@ pub struct VerifyArgs {
     pub series: Option<String>,
     #[command(flatten)]
     pub keys: KeyFileArgs,
+    #[command(flatten)]
+    pub plaintext: PlaintextArgs,
     #[command(flatten)]
     pub nodes: StatusArgs,
 }

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use lograft_client::v1;
 use lograft_client::v1::member_change::Change;
+use lograft_continuous_backup::keys::Keys;
 use lograft_fuzzing::chance::Chance;
 use lograft_kv::KeyRange;
 use lograft_server::data_dir::recover::Recovery;
@@ -126,7 +127,7 @@ fn restore_in_place(cluster: &mut Cluster, node: usize) -> Result<(), Violation>
     cluster.simulation.disk(path).put(path, contents);
 
     cluster.lose_disk(node);
-    let restored = restore(path, &cluster.config(node), |_, _| ());
+    let restored = restore(path, &cluster.config(node), &Keys::default(), |_, _| ());
     restored.map(drop).map_err(|error| Violation(format!("the restore failed: {error}")))
 }
 

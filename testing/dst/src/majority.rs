@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use lograft_continuous_backup::keys::Keys;
 use lograft_fuzzing::chance::Chance;
 use lograft_server::data_dir::restore::restore;
 
@@ -77,7 +78,8 @@ fn prepare(cluster: &Cluster, node: usize, source: Source) {
         Source::Backup => {
             let path = Path::new("/backup/etcd.db");
             cluster.simulation.disk(path).put(path, files::SNAPSHOT.to_vec());
-            restore(path, &cluster.config(node), |_, _| ()).expect("the snapshot is intact");
+            restore(path, &cluster.config(node), &Keys::default(), |_, _| ())
+                .expect("the snapshot is intact");
         }
         Source::Etcd => {
             let disk = cluster.simulation.disk(&dir);

@@ -162,3 +162,38 @@ async fn a_leader_without_the_key_of_the_others_begins_no_series() {
     until("the key is missed", async || backup_status(keyless).await.error.contains("other members")).await;
     assert!(!dir.exists());
 }
+
+#[tokio::test]
+async fn with_a_key_no_command_reads_plaintext_unless_it_is_accepted() {
+    let key_file = KeyFile::new();
+    let url = url_of(&key_file.dir.path().join("all"));
+    let file = key_file.beside("plain.db");
+    let mut cluster = start(1, &url, &[]).await;
+    let node = &mut cluster.nodes[0];
+    let endpoint = node.endpoint();
+    backed_up(node, "k", "v").await;
+    assert_eq!(run(&["backup", &file, "--endpoints", &endpoint]).0, 0);
+
+    for (source, dir) in [(&url, key_file.beside("d1")), (&file, key_file.beside("d2"))] {
+        let commands: [&[&str]; 3] = [
+            &["verify", source],
+            &["import", source, "--endpoints", &endpoint],
+            &["restore", source, "--data-dir", &dir],
+        ];
+        for command in commands {
+            let (code, _, errors) = key_file.run(command);
+            assert!(code == 3 && errors.contains("--accept-plaintext"), "{command:?}: {errors}");
+            assert_eq!(key_file.run(&[command, &["--accept-plaintext"]].concat()).0, 0, "{command:?}");
+        }
+    }
+
+    // What a node with the key reports as backed up needs no plaintext.
+    node.terminate();
+    node.add_flags(&[key_file.flag()]);
+    node.start();
+    node.eventually_sets("k", "v").await;
+    let revision = backed_up(node, "k", "Secret").await;
+    node.kill();
+    let keys = Keys::parse(&key_file.text()).unwrap();
+    assert_eq!(replayed_from(&url, "", &keys, Goal::Latest).await.revision().get(), revision);
+}

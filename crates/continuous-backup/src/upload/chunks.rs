@@ -76,7 +76,7 @@ impl Uploader {
             cursor.link = link;
             cursor.chunks += 1;
             cursor.chunk_bytes += chunk.size_bytes;
-            self.publish(end);
+            self.publish(cursor.reported_end());
         }
         Ok(true)
     }

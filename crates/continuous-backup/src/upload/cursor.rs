@@ -26,6 +26,15 @@ pub(super) struct Cursor {
     pub(super) chunk_bytes: u64,
     /// Whether each of the node's keys decrypts all of that.
     pub(super) has_current_keys: bool,
+    /// Whether some of that is plaintext, although the node has a key.
+    rests_on_plaintext: bool,
+}
+
+impl Cursor {
+    /// The point that counts as backed up: none until a restore with the key would accept it.
+    pub(super) fn reported_end(&self) -> Point {
+        if self.rests_on_plaintext { Point::default() } else { self.end }
+    }
 }
 
 /// What a series holds.
@@ -114,6 +123,8 @@ impl Uploader {
                 chunks: chain.len() as u64,
                 chunk_bytes: chain.iter().map(|chunk| chunk.size_bytes).sum(),
                 has_current_keys: chain.iter().chain([&manifest]).all(|object| object.keys.includes(keys)),
+                rests_on_plaintext: !keys.is_empty()
+                    && chain.iter().chain([&manifest]).any(|object| object.keys.is_empty()),
             }));
         }
     }
@@ -133,7 +144,7 @@ impl Uploader {
             return Ok(Verdict::Foreign);
         }
         let series = &catalog.series;
-        // Its key was retired. That of the newest object was not, and a snapshot with the current keys follows.
+        // It is plaintext, or its key was retired. A snapshot with the current keys follows, which does not need it.
         if series.check_keys(&object).is_err() {
             verdicts.insert(object.id(), Verdict::Own(Link::begin()));
             return Ok(verdicts[&object.id()]);

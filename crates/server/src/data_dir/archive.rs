@@ -17,7 +17,7 @@ pub enum ArchiveError {
     /// The file has a known format that must be unpacked first. The text names it, and says how.
     #[error("it is {0}")]
     Unsupported(&'static str),
-    /// The file cannot be decrypted.
+    /// The file cannot be decrypted, or should be encrypted and is not.
     #[error(transparent)]
     Key(KeyError),
     /// The gzip stream ends early.
@@ -45,11 +45,23 @@ impl Unpacked {
     /// Fails if `reader` does, or with an [`ArchiveError`]. Reading `rest` fails in the same ways.
     pub fn new(reader: impl Read + 'static, keys: &Keys) -> io::Result<Self> {
         // Jobs apply the two in either order.
-        let unpacked = Self::from_reader(reader, false)?.decrypt(keys)?.decompress()?.decrypt(keys)?;
-        match describe(&unpacked.head) {
-            Some(format) => Err(io::Error::other(ArchiveError::Unsupported(format))),
-            None => Ok(unpacked),
+        let outer = Self::from_reader(reader, false)?;
+        let mut is_encrypted = outer.is_encrypted();
+        let inner = outer.decrypt(keys)?.decompress()?;
+        is_encrypted |= inner.is_encrypted();
+        let unpacked = inner.decrypt(keys)?;
+
+        if let Some(format) = describe(&unpacked.head) {
+            return Err(io::Error::other(ArchiveError::Unsupported(format)));
         }
+        if !is_encrypted {
+            keys.check_plaintext().map_err(|error| io::Error::other(ArchiveError::Key(error)))?;
+        }
+        Ok(unpacked)
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.head.starts_with(keys::MAGIC)
     }
 
     fn from_reader(mut reader: impl Read + 'static, is_packed: bool) -> io::Result<Self> {
@@ -64,7 +76,7 @@ impl Unpacked {
     }
 
     fn decrypt(self, keys: &Keys) -> io::Result<Self> {
-        if !self.head.starts_with(keys::MAGIC) {
+        if !self.is_encrypted() {
             return Ok(self);
         }
         let reader =
@@ -189,5 +201,30 @@ mod tests {
         };
         assert_eq!(read(&[&member, &member, &[0; 20_000]]).unwrap(), "datadata");
         read(&[&member, &[0; 512], b"something else"]).unwrap_err();
+    }
+
+    #[test]
+    fn with_a_key_a_file_must_be_encrypted_inside_or_outside_its_compression() {
+        let keys = Keys::parse(&Keys::generate()).unwrap();
+        let gzip = |data: &[u8]| {
+            let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::fast());
+            encoder.write_all(data).unwrap();
+            encoder.finish().unwrap()
+        };
+        let seal = |data: &[u8]| {
+            let mut sealed = keys.seal(Vec::new()).unwrap();
+            sealed.write_all(data).unwrap();
+            sealed.finish().unwrap()
+        };
+        let read =
+            |file: Vec<u8>, keys: &Keys| Unpacked::new(io::Cursor::new(file), keys).map(|file| file.head);
+
+        for file in [seal(b"data"), seal(&gzip(b"data")), gzip(&seal(b"data"))] {
+            assert_eq!(read(file, &keys).unwrap(), b"data");
+        }
+        for file in [b"data".to_vec(), gzip(b"data")] {
+            assert!(read(file.clone(), &keys).unwrap_err().to_string().contains("--accept-plaintext"));
+            assert_eq!(read(file, &keys.clone().accepting_plaintext()).unwrap(), b"data");
+        }
     }
 }

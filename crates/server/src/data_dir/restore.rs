@@ -66,9 +66,6 @@ pub enum RestoreError {
     /// The backup cannot be read, unpacked or copied to a temporary file.
     #[error(transparent)]
     Source(#[from] SourceError),
-    /// The key file cannot be used.
-    #[error("{0}")]
-    KeyFile(String),
     /// The cluster settings are invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -117,14 +114,13 @@ pub struct RestoreReport {
 pub fn restore(
     file: &Path,
     config: &ServerConfig,
-
+    keys: &Keys,
     mut progress: impl FnMut(u64, u64),
 ) -> Result<RestoreReport, RestoreError> {
     refuse_inside(file, &config.data_dir)?;
     // Fail early, before the slow verification of the backup. The check is repeated once the directory is locked.
     Directory::check_for_restore(&config.data_dir)?;
-    let keys = Keys::load(config.backup_key_file.as_deref()).map_err(RestoreError::KeyFile)?;
-    let source = Source::new(file, &keys)?;
+    let source = Source::new(file, keys)?;
     let backup = if etcd::is_snapshot(&source.path) {
         let limits =
             lograft_node::Limits { budget: detect_budget(config.limits.max_memory_bytes), ..config.limits };

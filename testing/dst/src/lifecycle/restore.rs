@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use lograft_client::v1::change_auth_request::Change;
 use lograft_client::{Client, Error, Mirror, RawClient, v1};
+use lograft_continuous_backup::keys::Keys;
 
 use super::ledger::get_at;
 use super::{Ledger, Lifecycle, WRITERS};
@@ -225,7 +226,12 @@ impl Lifecycle<'_> {
             if is_cut {
                 self.cluster.simulation.disk(&config.data_dir).stop_after(changes);
             }
-            let restored = lograft_server::data_dir::restore::restore(Path::new(BACKUP), &config, |_, _| ());
+            let restored = lograft_server::data_dir::restore::restore(
+                Path::new(BACKUP),
+                &config,
+                &Keys::default(),
+                |_, _| (),
+            );
             self.cluster.kill(node, !is_cut && self.chance.percent(50));
             match restored {
                 Ok(restored) => {

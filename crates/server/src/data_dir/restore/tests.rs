@@ -42,7 +42,7 @@ impl Bench {
     }
 
     fn restore(&self, name: &str) -> Result<RestoreReport, RestoreError> {
-        restore(self.backup.path(), &self.config(name), |_, _| {})
+        restore(self.backup.path(), &self.config(name), &Keys::default(), |_, _| {})
     }
 }
 
@@ -85,7 +85,7 @@ fn a_restored_cluster_has_a_unique_id() {
     let other = Bench::new(11, 10);
     assert_ne!(other.restore("n1").unwrap().meta.cluster_id, restored.cluster_id);
     let token = bench.config_with("n2", &[("initial-cluster-token", "other")]);
-    let token = restore(bench.backup.path(), &token, |_, _| {}).unwrap().meta;
+    let token = restore(bench.backup.path(), &token, &Keys::default(), |_, _| {}).unwrap().meta;
     assert_ne!(token.cluster_id, restored.cluster_id);
     // The restored node starts with the flags of the restore, without a warning.
     open_directory(&bench.config("n1")).unwrap();
@@ -107,7 +107,7 @@ fn a_node_alone_is_restored_without_a_list_of_members() {
     let data_dir = bench.dir.path().join("alone").display().to_string();
     let flags = [("name".to_owned(), "alone".to_owned()), ("data-dir".to_owned(), data_dir)];
     let alone = ServerConfig::from_layers(&Layers::load(&flags, &|_| None).unwrap()).unwrap();
-    let restored = restore(bench.backup.path(), &alone, |_, _| {}).unwrap();
+    let restored = restore(bench.backup.path(), &alone, &Keys::default(), |_, _| {}).unwrap();
     assert_eq!(restored.meta.members.len(), 1);
     open_directory(&alone).unwrap();
 }
@@ -119,7 +119,7 @@ fn a_corrupt_or_truncated_backup_is_refused_and_creates_no_directory() {
     let whole = fs::read(bench.backup.path()).unwrap();
     let refused = |bytes: &[u8], what: &str| {
         fs::write(&path, bytes).unwrap();
-        let restored = restore(&path, &bench.config("n1"), |_, _| {});
+        let restored = restore(&path, &bench.config("n1"), &Keys::default(), |_, _| {});
         match restored {
             Err(RestoreError::Snapshot(_)) => {}
             Err(RestoreError::UnknownFormat { .. }) if !snapshot::has_snapshot_prefix(bytes) => {}
@@ -140,7 +140,7 @@ fn a_corrupt_or_truncated_backup_is_refused_and_creates_no_directory() {
     refused(&[&whole[..], b"\n"].concat(), "a byte more");
     assert!(!bench.dir.path().join("n1").exists());
     fs::write(&path, &whole).unwrap();
-    restore(&path, &bench.config("n1"), |_, _| {}).unwrap();
+    restore(&path, &bench.config("n1"), &Keys::default(), |_, _| {}).unwrap();
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn a_directory_with_anything_in_it_is_refused_and_left_as_it_was() {
         fs::create_dir(&dir).unwrap();
         fs::write(dir.join(file), "precious").unwrap();
         let config = bench.config_with("n1", &[("data-dir", dir.to_str().unwrap())]);
-        let error = restore(bench.backup.path(), &config, |_, _| {}).unwrap_err();
+        let error = restore(bench.backup.path(), &config, &Keys::default(), |_, _| {}).unwrap_err();
         assert!(matches!(error, RestoreError::Directory(DirectoryError::NotEmpty { .. })), "{error}");
         assert!(error.to_string().contains(file), "{error}");
         let left: Vec<_> = fs::read_dir(&dir).unwrap().map(|item| item.unwrap().file_name()).collect();
@@ -209,7 +209,7 @@ fn a_backup_in_the_directory_to_be_filled_is_refused_and_left_as_it_was() {
         for file in [&inside, &link, &link_to_dir.join(name), &dir.join("..").join("n1").join(name)] {
             for dir in [&dir, &link_to_dir] {
                 let config = bench.config_with("n1", &[("data-dir", dir.to_str().unwrap())]);
-                let error = restore(file, &config, |_, _| {}).unwrap_err();
+                let error = restore(file, &config, &Keys::default(), |_, _| {}).unwrap_err();
                 assert!(matches!(error, RestoreError::Inside { .. }), "{file:?}: {error}");
                 assert!(error.to_string().contains("copy the backup to another directory"), "{error}");
                 assert_eq!(fs::read(&inside).unwrap(), whole);
@@ -218,10 +218,10 @@ fn a_backup_in_the_directory_to_be_filled_is_refused_and_left_as_it_was() {
         // Follow the error's advice. The restore is still refused: the file in the directory may be an only backup.
         let copied = outside.join("copied.db");
         fs::copy(&inside, &copied).unwrap();
-        let error = restore(&copied, &bench.config("n1"), |_, _| {}).unwrap_err();
+        let error = restore(&copied, &bench.config("n1"), &Keys::default(), |_, _| {}).unwrap_err();
         assert!(matches!(error, RestoreError::Directory(DirectoryError::NotEmpty { .. })), "{error}");
         fs::remove_file(&inside).unwrap();
-        restore(&copied, &bench.config("n1"), |_, _| {}).unwrap();
+        restore(&copied, &bench.config("n1"), &Keys::default(), |_, _| {}).unwrap();
         assert_eq!(fs::read(&copied).unwrap(), whole);
         fs::remove_file(&link).unwrap();
         fs::remove_dir_all(&dir).unwrap();
@@ -263,7 +263,7 @@ fn the_cluster_id_follows_the_state_in_a_snapshot_of_etcd() {
         let flags = [("name", name), ("data-dir", &data_dir), ("initial-cluster", members)];
         let flags = flags.map(|(flag, value)| (flag.to_owned(), value.to_owned()));
         let config = ServerConfig::for_restore(&Layers::load(&flags, &|_| None).unwrap()).unwrap();
-        restore(&Path::new(FIXTURES).join(fixture), &config, |_, _| {})
+        restore(&Path::new(FIXTURES).join(fixture), &config, &Keys::default(), |_, _| {})
     };
     let [one, two] = ["n1", "n2"].map(|name| restore("keys.db", name).unwrap());
     assert_eq!(one.meta.cluster_id, two.meta.cluster_id);
