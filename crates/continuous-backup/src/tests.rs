@@ -1,6 +1,7 @@
 //! Replay and expiry, on series that are built by hand. Entry N sets a key at revision N + 1 and at N seconds.
 
 mod encryption;
+mod refusals;
 
 use std::fs::File;
 use std::path::Path;
