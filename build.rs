@@ -47,7 +47,7 @@ const OMITTED_IF_DEFAULT: Fields = &[
     ("StatusResponse", &["leader_id", "others", "write_blockers", "incidents"]),
     ("OtherMember", &["error"]),
     ("Role", &["ranges"]),
-    ("ShowAuthResponse", &["users_with_password", "rate_limits"]),
+    ("ShowAuthResponse", &["users_with_password", "rate_limits", "rules"]),
     ("RateLimit", &["user", "address", "refusals"]),
     ("NodeSamples", &["error"]),
     ("TreeEntry", &["keys", "lease"]),

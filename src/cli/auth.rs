@@ -42,6 +42,14 @@ pub enum AuthCommand {
     Disable(ClientArgs),
     /// Show whether authentication is enabled, and all roles, users and tokens
     Show(ClientArgs),
+    /// Show or change the rules by which the cluster checks permissions
+    Rules {
+        /// The new rules
+        #[arg(value_parser = ["etcd", "lograft"])]
+        rules: Option<String>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -239,6 +247,10 @@ pub fn auth(subcommand: &AuthCommand) -> Result<(), Failure> {
             output::print(&render::auth::enabled(args.write_out, run(shown, INTERRUPTED_WRITE)?))
         }
         AuthCommand::Disable(args) => change(args, Change::Enabled(false)),
+        AuthCommand::Rules { rules: Some(rules), client } => change(client, Change::SetRules(rules.clone())),
+        AuthCommand::Rules { rules: None, client } => {
+            output::print(&render::auth::rules(client.write_out, show(client)?))
+        }
         AuthCommand::Show(args) => output::print(&render::auth::shown(args.write_out, show(args)?)),
     }
 }

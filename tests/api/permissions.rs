@@ -353,6 +353,7 @@ fn admin_cases() -> Vec<Case> {
         auth("set_rate_limit{user:'u' requests_per_s:1 bytes_per_s:1}").after(&[("Auth/Change", user)]),
         auth("remove_rate_limit{address:'10.0.0.7'}")
             .after(&[("Auth/Change", "set_rate_limit{address:'10.0.0.7' requests_per_s:1}")]),
+        auth("set_rules:'lograft'"),
         auth("remove_user:'u'").after(&[("Auth/Change", user)]),
         auth("remove_role:'r'").after(&[("Auth/Change", role)]),
         members(add),

@@ -9,6 +9,7 @@ use lograft_harness::auth::digest;
 use lograft_harness::etcd::{Etcd, assert_fails, bytes, next};
 use lograft_harness::in_process::Cluster;
 use lograft_harness::until;
+use lograft_node::limits::PermissionRules;
 use tonic::{Code, Status, Streaming};
 
 const DENIED: &str = "etcdserver: permission denied";
@@ -341,7 +342,10 @@ async fn the_last_credential_of_the_operators_cannot_be_removed() {
 
 #[tokio::test]
 async fn by_etcds_rules_the_keys_of_a_lease_decide_who_may_use_it() {
-    let cluster = Cluster::start_adjusted(1, &[], |config| config.limits.etcd_rules = true).await;
+    let cluster = Cluster::start_adjusted(1, &[], |config| {
+        config.limits.initial_permission_rules = PermissionRules::Etcd
+    })
+    .await;
     let ann = cluster.etcd(0).with("token", &cluster.add_user("ann", "a").await);
     let writer = cluster.etcd(0).with("token", &cluster.add_user("writer", "a").await);
     let keys = vec![v1::KeyPermission { prefix: "a".into(), write: true, ..Default::default() }];
@@ -352,7 +356,7 @@ async fn by_etcds_rules_the_keys_of_a_lease_decide_who_may_use_it() {
     let root = cluster.etcd(0).with("token", &cluster.root_token);
     root.grant(7, 600).await.unwrap();
     let time = |keys| pb::LeaseTimeToLiveRequest { id: 7, keys };
-    until("the rules apply", async || ann.put("a1", "v", 7).await.is_ok()).await;
+    ann.put("a1", "v", 7).await.unwrap();
 
     writer.put("a2", "v", 7).await.unwrap();
     let metadata = pb::RangeRequest { key: bytes("a2"), keys_only: true, ..Default::default() };
@@ -379,7 +383,10 @@ async fn by_etcds_rules_the_keys_of_a_lease_decide_who_may_use_it() {
 
 #[tokio::test]
 async fn by_etcds_rules_roles_have_no_size_limit_before_auth_is_enabled() {
-    let cluster = Cluster::start_adjusted(1, &[], |config| config.limits.etcd_rules = true).await;
+    let cluster = Cluster::start_adjusted(1, &[], |config| {
+        config.limits.initial_permission_rules = PermissionRules::Etcd
+    })
+    .await;
     let keys: Vec<_> = (0..50)
         .map(|number| v1::KeyPermission {
             prefix: format!("{number:0500}"),

@@ -106,8 +106,7 @@ differences! {
             "Logins are replicated, and must exhaust neither memory nor processors.";
         NO_PASSWORD: "A user without a password gets the error for a wrong one, and `root` can give them one.",
             "A login must not reveal which users exist.";
-        AUTH_SIZE: "Until auth is enabled, users and roles may grow to 256 KiB. A name may have 256 bytes. \
-            `authRevision` is always 1.",
+        AUTH_SIZE: "The name of a user or a role may have 256 bytes. `authRevision` is always 1.",
             "Every change copies the auth state.";
         STRICTER_PERMISSIONS: "With auth enabled, only Authenticate and AuthStatus need no user. Any user may call \
             Status, and one who may write all keys Compact.",

@@ -18,7 +18,7 @@ mod values;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use lograft_node::limits::MIB;
+use lograft_node::limits::{MIB, PermissionRules};
 use lograft_storage::etcd_layout::Database;
 use lograft_storage::{Directory, ETCD_SNAP_DIR, MEMBER_DIR};
 
@@ -217,7 +217,7 @@ fn choose_policies(config: &mut ServerConfig) {
         restricts_metrics_port: true,
         peer_port_extras: peer_port_extras(config),
     };
-    config.limits.etcd_rules = true;
+    config.limits.initial_permission_rules = PermissionRules::Etcd;
     config.limits.has_public_metrics = true;
     config.limits.has_strict_readiness = true;
     // Installers count on a new voter as soon as it serves.

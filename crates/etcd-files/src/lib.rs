@@ -28,7 +28,7 @@ mod wal;
 use std::io;
 use std::path::Path;
 
-use lograft_kv::Store;
+use lograft_kv::{PermissionRules, Store};
 use lograft_node::Limits;
 use lograft_node::budget::OutOfMemory;
 use lograft_os::{HostOs, Os, ReadFile};
@@ -146,6 +146,7 @@ fn convert(mut state: State, applied: LogIndex, limits: &Limits) -> Result<(Stor
     }
     let mut warnings = Vec::from_iter(limits::detach_missing_leases(&mut state.data));
     warnings.extend(limits::check(&state.data, limits)?);
+    state.data.access.rules = PermissionRules::Etcd;
     Ok((Store::import(applied, state.data), warnings))
 }
 

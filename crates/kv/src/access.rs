@@ -8,7 +8,7 @@
 //! view its status; see [`Privilege`].
 //!
 //! Leases and request ids belong to the user who created them. Only its owner and operators may use a lease, unless
-//! [`Access::etcd_rules`] is set.
+//! the cluster uses [`PermissionRules::Etcd`].
 //!
 //! A role may have a quota: once it is reached, the role's users cannot add to the resources that it covers. Other
 //! users who may write the same keys are not limited by the quota, but their writes count towards it.
@@ -20,6 +20,7 @@ mod change;
 mod grants;
 mod permission;
 mod rate_limit;
+mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -33,6 +34,7 @@ pub use change::AccessChange;
 pub(crate) use grants::{GrantCache, Grants, KeySet};
 pub use permission::KeyPermission;
 pub use rate_limit::{LimitedClient, MAX_RATE_LIMITS, RateLimit};
+pub use rules::PermissionRules;
 
 /// The maximum size of all roles and users in a snapshot, without their logins, in bytes. Must never change: nodes with
 /// different limits would diverge.
@@ -63,10 +65,9 @@ pub struct Access {
     /// The logins, keyed by the SHA-256 of their token in hexadecimal.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub logins: BTreeMap<String, Login>,
-    /// Whether etcd's rules apply: any user may grant leases, the permissions on a lease's keys decide who may use it,
-    /// write permission does not allow reading metadata, and [`MAX_ACCESS_BYTES`] is no limit.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub etcd_rules: bool,
+    /// The rules by which permissions are checked.
+    #[serde(rename = "etcd_rules", default, skip_serializing_if = "rules::is_default")]
+    pub rules: PermissionRules,
     /// How often logins were ended, by user; see [`Self::login_epoch`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub logouts: BTreeMap<String, u64>,
@@ -204,18 +205,9 @@ impl Access {
 
     /// Whether the states differ at most in rate limits, and in logins that were stored, have expired or were evicted.
     pub fn has_same_permissions(&self, other: &Self) -> bool {
-        let Self {
-            enabled,
-            roles,
-            users,
-            logins: _,
-            etcd_rules,
-            logouts,
-            base_epoch,
-            cache: _,
-            rate_limits: _,
-        } = self;
-        (*enabled, *etcd_rules, *base_epoch) == (other.enabled, other.etcd_rules, other.base_epoch)
+        let Self { enabled, roles, users, logins: _, rules, logouts, base_epoch, cache: _, rate_limits: _ } =
+            self;
+        (*enabled, *rules, *base_epoch) == (other.enabled, other.rules, other.base_epoch)
             && (roles, users, logouts) == (&other.roles, &other.users, &other.logouts)
     }
 
@@ -226,7 +218,10 @@ impl Access {
             Privilege::Read(range) => grants.readable.covers(range),
             Privilege::Write(range) => grants.writable.covers(range),
             Privilege::Lease => {
-                self.etcd_rules || grants.operator || grants.lease || grants.writable.has_ranges()
+                self.rules == PermissionRules::Etcd
+                    || grants.operator
+                    || grants.lease
+                    || grants.writable.has_ranges()
             }
             Privilege::Backup => grants.operator || grants.backup,
             Privilege::Observe => grants.operator || grants.observer,
@@ -270,7 +265,8 @@ impl Access {
 
     /// Whether the grants allow reading the metadata of a key.
     pub(crate) fn reveals_metadata(&self, grants: &Grants, key: &[u8]) -> bool {
-        grants.readable.contains(key) || (!self.etcd_rules && grants.writable.contains(key))
+        grants.readable.contains(key)
+            || (self.rules == PermissionRules::Lograft && grants.writable.contains(key))
     }
 
     /// Looks up a token by its SHA-256, and returns its owner's name with it.

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use twox_hash::XxHash3_128;
 
-use crate::access::{Access, AccessChange, GrantCache, MAX_ACCESS_BYTES, Resources, Role, owner_id};
+use crate::access::{
+    Access, AccessChange, GrantCache, MAX_ACCESS_BYTES, PermissionRules, Resources, Role, owner_id,
+};
 use crate::effect::Refusal;
 use crate::line::{BorrowedLine, Line};
 use crate::selection::KeyRange;
@@ -73,8 +75,8 @@ impl AuthState {
         let changed = Self::with_cache(Access::clone(&self.access).with_at(change, feature_level)?, cache);
         // These changes add a bounded number of bytes, and must always work.
         let is_full = changed.size_bytes() > MAX_ACCESS_BYTES
-            && !self.access.etcd_rules
-            && !matches!(change, AccessChange::Disable | AccessChange::EtcdRules(_))
+            && self.access.rules == PermissionRules::Lograft
+            && !matches!(change, AccessChange::Disable | AccessChange::SetRules(_))
             && changed.limited_bytes() > self.limited_bytes().max(MAX_ACCESS_BYTES);
         if is_full { Err(Refusal::AccessFull) } else { Ok(changed) }
     }

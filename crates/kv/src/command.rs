@@ -158,7 +158,7 @@ impl Command {
             Self::Idempotent(_, command) | Self::Authenticated(_, command) => command.feature(),
             Self::Publish(_) => Some(Feature::ClientUrls),
             Self::Txn(txn) if txn.is_large() => Some(Feature::LargeTxns),
-            Self::Access(AccessChange::EtcdRules(_)) => Some(Feature::EtcdRules),
+            Self::Access(AccessChange::SetRules(_)) => Some(Feature::PermissionRules),
             Self::Access(AccessChange::Logout { .. }) => Some(Feature::Logout),
             Self::Access(AccessChange::SetRateLimit(_) | AccessChange::RemoveRateLimit(_)) => {
                 Some(Feature::RateLimits)

@@ -40,8 +40,8 @@ mod txn;
 mod watcher;
 
 pub use access::{
-    Access, AccessChange, KeyPermission, LimitedClient, Login, MAX_ACCESS_BYTES, MAX_RATE_LIMITS, Privilege,
-    ROOT, RateLimit, Resources, Role, Token, User, owner_id,
+    Access, AccessChange, KeyPermission, LimitedClient, Login, MAX_ACCESS_BYTES, MAX_RATE_LIMITS,
+    PermissionRules, Privilege, ROOT, RateLimit, Resources, Role, Token, User, owner_id,
 };
 pub use capacity::{Capacity, MIN_HISTORY_BYTES, StateMemory};
 pub use cluster_state::{Publication, PublishedMember};

@@ -77,6 +77,7 @@ mod operator_log;
 mod peer;
 mod peers;
 mod pending;
+mod permission_rules;
 mod reconfiguration;
 mod repair;
 mod request;

@@ -4,6 +4,7 @@
 //! A node applies its limits to requests from its own clients. Requests from peers were admitted under another node's
 //! limits, so they are checked only against this module's constants, which are the same on every node.
 
+pub use lograft_kv::PermissionRules;
 use lograft_kv::{Command, MAX_LARGE_RETURNED_BYTES, MAX_TIME_BYTES};
 
 use crate::budget::Budget;
@@ -65,8 +66,8 @@ pub struct Limits {
     pub auth_token_ttl_s: u64,
     /// Whether `auth_token_ttl_s` counts from the login instead, as with etcd's JWTs.
     pub is_auth_token_ttl_fixed: bool,
-    /// Whether this node, as the leader, makes the cluster use etcd's rules for permissions.
-    pub etcd_rules: bool,
+    /// The permission rules that this node chooses if it leads a cluster that has not settled them yet.
+    pub initial_permission_rules: PermissionRules,
     /// The cost of new password hashes, from 4 to 31. Each step doubles the time.
     pub bcrypt_cost: u32,
     /// Whether passwords and tokens are accepted from other machines without TLS.
@@ -206,7 +207,7 @@ impl Default for Limits {
             strict_reconfig_check: true,
             auth_token_ttl_s: 300,
             is_auth_token_ttl_fixed: false,
-            etcd_rules: false,
+            initial_permission_rules: PermissionRules::Lograft,
             bcrypt_cost: 10,
             allows_plaintext_auth: false,
             has_public_metrics: false,

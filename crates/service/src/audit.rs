@@ -106,13 +106,6 @@ impl Audit {
         Ok(())
     }
 
-    /// Records a change that this node has made without a request.
-    pub(crate) fn own_change(&self, event: &AuditEvent, revision: Revision) {
-        if let Some(log) = &self.log {
-            log.record(None, event, Some(revision));
-        }
-    }
-
     /// Counts and audits a denied request, and returns `error`. `event` describes the action that was attempted.
     pub(crate) fn denied(&self, context: &RequestContext, error: Error, event: Option<AuditEvent>) -> Error {
         self.denials.record(|others| tracing::warn!(others, reason = %error.reason, "request denied"));

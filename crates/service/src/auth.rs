@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use lograft_actor::RequestOptions;
 use lograft_actor::tenants::Tenant;
 use lograft_kv::{
     Access, AccessChange, Command, Effect, KeyPermission, MAX_ACCESS_BYTES, Outcome, Privilege, Refusal,
@@ -12,8 +10,8 @@ use lograft_kv::{
 };
 use lograft_node::{ClientRequest, Consistency, Header, ResponseBody};
 use lograft_os::clock::date;
+use lograft_types::level::Feature;
 use lograft_types::{Reason, token};
-use tokio::time::sleep;
 
 use crate::audit::AuditEvent;
 use crate::authorizer::{Freshness, Permission};
@@ -24,9 +22,6 @@ use crate::{Error, Reply, RequestContext, Service, validate};
 /// The status shows a warning this long before the last operator token expires. One week is short enough that a new
 /// 30-day token causes no warning.
 const EXPIRY_WARNING_S: u64 = 7 * 86_400;
-
-/// How often the leader compares the cluster's rules for permissions with its own.
-const RULES_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The auth state and quota usage, as returned to an operator.
 #[derive(Clone, Debug)]
@@ -132,41 +127,7 @@ impl Service {
     /// # Errors
     /// Fails if there is no operator, or the write fails.
     pub async fn enable_auth_unchecked(&self, context: &RequestContext) -> Result<Header, Error> {
-        let header = self.write(context, Command::Access(AccessChange::Enable)).await?.header;
-        self.align_rules().await;
-        Ok(header)
-    }
-
-    /// While this node leads, makes the cluster use its rules for permissions. Never returns.
-    pub(crate) async fn keep_rules_aligned(&self) {
-        loop {
-            if self.misaligned_access().is_some()
-                && self.handle().status().await.is_ok_and(|status| status.leader == Some(status.header.node))
-            {
-                self.align_rules().await;
-            }
-            sleep(RULES_INTERVAL).await;
-        }
-    }
-
-    /// Returns the auth state if auth is enabled with other rules than this node's.
-    fn misaligned_access(&self) -> Option<Arc<Access>> {
-        self.0.node.auth().filter(|access| access.etcd_rules != self.limits().etcd_rules)
-    }
-
-    /// Proposes this node's rules in the name of an operator. After a failure, the leader tries again.
-    async fn align_rules(&self) {
-        let Some(access) = self.misaligned_access() else { return };
-        let Some((operator, _)) = access.operators().next() else { return };
-        let change = Command::Access(AccessChange::EtcdRules(self.limits().etcd_rules));
-        let event = AuditEvent::write(&change, None);
-        let command = Command::Authenticated(UserRef::User(operator.clone()), Box::new(change));
-        let result = self.handle().request(ClientRequest::Write(command), RequestOptions::default()).await;
-        if let (Ok(response), Some(event)) = (result, event)
-            && matches!(response.body, ResponseBody::Applied(Outcome { effect: Effect::Noted, .. }))
-        {
-            self.0.audit.own_change(&event, response.header.revision);
-        }
+        Ok(self.write(context, Command::Access(AccessChange::Enable)).await?.header)
     }
 
     /// Checks that the caller is an operator. Only a denial needs a majority.
@@ -207,6 +168,10 @@ impl Service {
                     return Err(Error::rejected(Reason::WouldLockOut, message));
                 }
             }
+            // Until then, a leader could undo the change.
+            AccessChange::SetRules(_) if !store.is_enabled(Feature::SettledPermissionRules) => {
+                return Err(Error::from(&Refusal::UpgradeRequired).not_applied());
+            }
             AccessChange::Disable
             | AccessChange::SetRole { .. }
             | AccessChange::RemoveRole { .. }
@@ -221,25 +186,16 @@ impl Service {
             | AccessChange::RevokePermission { .. }
             | AccessChange::SetRateLimit(_)
             | AccessChange::RemoveRateLimit(_)
-            | AccessChange::EtcdRules(_)
+            | AccessChange::SetRules(_)
             | AccessChange::Logout { .. }
             | AccessChange::Login { .. } => {}
         }
         if let Some(access) = store.enabled_access() {
             check_credential_remains(context, access, &change)?;
         }
-        let lacks_etcd_rules = self.limits().etcd_rules && !store.access().etcd_rules;
         drop(store);
 
-        let command = Command::Access(change);
-        let mut result = self.write(context, command.clone()).await;
-        // etcd's rules lift the size limit, but the leader proposes them only once auth is enabled.
-        let is_full = result.as_ref().is_err_and(|error| error.reason == Reason::AuthStateFull);
-        if is_full && lacks_etcd_rules {
-            self.write(context, Command::Access(AccessChange::EtcdRules(true))).await?;
-            result = self.write(context, command).await;
-        }
-        Ok(result?.header)
+        Ok(self.write(context, Command::Access(change)).await?.header)
     }
 
     /// Disables auth when the node is started with `--disable-auth`. The change is submitted in the name of one of the
@@ -318,9 +274,6 @@ impl Service {
                 validate::auth_name(name)
             }
             AccessChange::GrantPermission { keys, .. } => self.validate_permission(keys),
-            AccessChange::EtcdRules(_) => {
-                Err(Error::invalid("the rules follow from how the nodes are started"))
-            }
             AccessChange::SetRateLimit(limit) if limit.requests_per_s == 0 && limit.bytes_per_s == 0 => {
                 Err(Error::invalid("a rate limit needs requests_per_s, bytes_per_s or both"))
             }
@@ -340,6 +293,7 @@ impl Service {
             | AccessChange::RevokeRole { .. }
             | AccessChange::SetRateLimit(_)
             | AccessChange::RemoveRateLimit(_)
+            | AccessChange::SetRules(_)
             | AccessChange::RevokePermission { .. } => Ok(()),
         }
     }

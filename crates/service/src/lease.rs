@@ -1,11 +1,11 @@
 //! Granting, revoking and inspecting leases. With auth enabled, a user sees only their own leases and those without an
-//! owner, unless [etcd's rules](lograft_kv::Access::etcd_rules) apply.
+//! owner, unless [etcd's rules](lograft_kv::PermissionRules::Etcd) apply.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lograft_actor::tenants::{Pool, PoolPermit, is_fair};
-use lograft_kv::{Command, Effect, KeyValue, Label, Lease, Store, owner_id};
+use lograft_kv::{Command, Effect, KeyValue, Label, Lease, PermissionRules, Store, owner_id};
 use lograft_node::{ClientRequest, Consistency, Header, LeaseTime, ResponseBody};
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Reason};
 
@@ -241,7 +241,7 @@ impl Service {
         let (user, cost_bytes) = (user.map(str::to_owned), KEY_BYTES * store.lease_count());
         let _work = reserve_scan(context, cost_bytes).await?;
         context.reserve_response(LEASE_ID_BYTES * store.lease_count()).await?;
-        let required = if store.access().etcd_rules { store.lease_count() } else { 0 };
+        let required = if store.access().rules == PermissionRules::Etcd { store.lease_count() } else { 0 };
         let list =
             move || store.leases_for(user.as_deref(), LeaseId::NONE).map(|(id, _)| id).collect::<Vec<_>>();
         let value = offload(context, cost_bytes, list).await;

@@ -101,7 +101,6 @@ impl Service {
             self.record_samples(),
             self.record_events(),
             self.0.traffic.keep_recent(),
-            self.keep_rules_aligned(),
             self.keep_sessions()
         );
     }

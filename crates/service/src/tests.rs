@@ -1,5 +1,6 @@
 //! The permits of writes, keep-alives and watches. Most tests of the service go through a front end, in `lograft-api`.
 
+mod auth;
 mod budget;
 
 use std::path::Path;
@@ -84,6 +85,15 @@ impl Fixture {
         }
         assert!(fixture.service.0.node.auth().is_some());
         fixture
+    }
+
+    async fn finalize(&self) {
+        let upgrade = Command::Upgrade { feature_level: lograft_types::level::CURRENT };
+        self.service
+            .handle()
+            .request(ClientRequest::Write(upgrade), RequestOptions::default())
+            .await
+            .unwrap();
     }
 
     /// Admits a request of `user` on a new connection.

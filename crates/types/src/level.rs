@@ -57,8 +57,8 @@ pub enum Feature {
     ClientUrls,
     /// A transaction can be exempt from the limits on the keys that it touches, and on the keys of a lease.
     LargeTxns,
-    /// Under `lograft etcd`, permissions follow etcd's rules.
-    EtcdRules,
+    /// The permission rules are part of the replicated state, and can be etcd's.
+    PermissionRules,
     /// A login can be ended.
     Logout,
     /// A user can have 1,024 logins instead of 64.
@@ -67,6 +67,8 @@ pub enum Feature {
     RateLimits,
     /// A snapshot has an outline of the entries that it replaces.
     SnapshotOutline,
+    /// No leader chooses the permission rules anymore. Only an operator changes them.
+    SettledPermissionRules,
 }
 
 impl Feature {
@@ -75,11 +77,11 @@ impl Feature {
         match self {
             Self::ClientUrls
             | Self::LargeTxns
-            | Self::EtcdRules
+            | Self::PermissionRules
             | Self::Logout
             | Self::RateLimits
             | Self::ManyLogins => 2,
-            Self::SnapshotOutline => 3,
+            Self::SnapshotOutline | Self::SettledPermissionRules => 3,
         }
     }
 

@@ -71,7 +71,26 @@ pub(in super::super) fn shown(format: Format, auth: v1::ShowAuthResponse) -> Str
         return line(&auth);
     }
     let state = if auth.enabled { "authentication is enabled" } else { "authentication is disabled" };
-    format!("{state}\n{}{}{}", role_table(&auth), user_table(&auth), token_table(&auth))
+    let rules = rules_name(&auth);
+    format!(
+        "{state}\npermission rules: {rules}\n{}{}{}",
+        role_table(&auth),
+        user_table(&auth),
+        token_table(&auth)
+    )
+}
+
+/// Renders the permission rules.
+pub(in super::super) fn rules(format: Format, auth: v1::ShowAuthResponse) -> String {
+    match format {
+        Format::Json => line(&auth),
+        Format::Simple | Format::Table => format!("{}\n", rules_name(&auth)),
+    }
+}
+
+/// A node of release 0.3 does not report the rules.
+fn rules_name(auth: &v1::ShowAuthResponse) -> String {
+    if auth.rules.is_empty() { "unknown".to_owned() } else { name(&auth.rules) }
 }
 
 /// Renders the role list.

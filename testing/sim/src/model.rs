@@ -321,7 +321,7 @@ impl Model {
             | AccessChange::RevokePermission { .. }
             | AccessChange::SetRateLimit(_)
             | AccessChange::RemoveRateLimit(_)
-            | AccessChange::EtcdRules(_)
+            | AccessChange::SetRules(_)
             | AccessChange::Logout { .. }
             | AccessChange::Login { .. } => {
                 panic!("simulated clients never send this auth change: {change:?}")

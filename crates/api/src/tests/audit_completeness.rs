@@ -168,6 +168,7 @@ async fn every_method_that_changes_something_has_its_line() {
             json!({"change": "limit set", "target": "user bob", "requests_per_s": 5}),
         ),
         ("Auth/Change remove_rate_limit{user:'bob'}", target("limit remove", "user bob")),
+        ("Auth/Change set_rules:'lograft'", target("auth rules", "lograft")),
         ("Auth/Change remove_user:'bob'", target("user remove", "bob")),
         ("Auth/Change remove_role:'staff'", target("role remove", "staff")),
         (

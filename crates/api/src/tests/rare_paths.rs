@@ -38,6 +38,7 @@ async fn a_refused_request_names_its_cause_and_changes_nothing() {
         ("KV/Txn compare{key:'a' target:9}", "unknown result or target"),
         ("KV/Txn success{}", "etcdserver: key not found"),
         (r#"POST /v3/kv/txn {"success":{}}"#, "a list"),
+        (r#"POST /v1/auth {"set_rules":"other"}"#, "use lograft or etcd"),
         ("Lock/Unlock", "key is not provided"),
         ("Election/Resign leader{}", "key is not provided"),
         ("Election/Proclaim", "field must be provided"),

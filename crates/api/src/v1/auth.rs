@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use lograft_actor::tenants::network;
 use lograft_kv::{
-    AccessChange, KeyPermission, KeyRange, LimitedClient, RateLimit, Resources, Role, Token, User,
+    AccessChange, KeyPermission, KeyRange, LimitedClient, PermissionRules, RateLimit, Resources, Role, Token,
+    User,
 };
 use lograft_os::clock::unix_time_ms;
 use lograft_proto::v1;
@@ -27,6 +28,7 @@ impl Call {
         Ok(v1::ShowAuthResponse {
             header: header(reply.header),
             enabled: access.enabled,
+            rules: access.rules.name().to_owned(),
             rate_limits: access.rate_limits.iter().map(rate_limit).collect(),
             roles: roles.collect(),
             users: access.users.iter().map(|(name, stored)| user(name, stored)).collect(),
@@ -134,6 +136,11 @@ async fn access_change(call: &Call, request: v1::ChangeAuthRequest) -> Result<Ac
         Some(Change::SetRateLimit(limit)) => AccessChange::SetRateLimit(parse_rate_limit(limit)?),
         Some(Change::RemoveRateLimit(limit)) => {
             AccessChange::RemoveRateLimit(parse_rate_limit(limit)?.client)
+        }
+        Some(Change::SetRules(name)) => {
+            let unknown =
+                || Error::invalid(format!("unknown permission rules {}: use lograft or etcd", quote(&name)));
+            AccessChange::SetRules(PermissionRules::from_name(&name).ok_or_else(unknown)?)
         }
         None => return Err(Error::invalid("the auth change is missing, or unknown to this server version")),
     })

@@ -130,3 +130,9 @@ fn exactly_the_operators_become_root_in_etcd() {
     assert_eq!(again.access().users_of("root").collect::<Vec<_>>(), ["bob", "root"]);
     assert_eq!(again.access().roles_of("ann").collect::<Vec<_>>(), [&limited]);
 }
+
+#[test]
+fn an_import_has_etcds_permission_rules() {
+    let (store, _) = imported(&exported(&Store::new())).unwrap();
+    assert_eq!(store.access().rules, lograft_kv::PermissionRules::Etcd);
+}

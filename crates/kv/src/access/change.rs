@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use lograft_types::level::{self, Feature};
 use serde::{Deserialize, Serialize};
 
-use super::{Access, KeyPermission, LimitedClient, Login, ROOT, RateLimit, Role, Token, User, is_zero};
+use super::{
+    Access, KeyPermission, LimitedClient, Login, PermissionRules, ROOT, RateLimit, Role, Token, User, is_zero,
+};
 use crate::effect::Refusal;
 use crate::selection::KeyRange;
 
@@ -132,8 +134,9 @@ pub enum AccessChange {
         /// The SHA-256 of the login's token, in hexadecimal.
         sha256: String,
     },
-    /// Sets [`Access::etcd_rules`].
-    EtcdRules(bool),
+    /// Sets [`Access::rules`].
+    #[serde(rename = "etcd_rules")]
+    SetRules(PermissionRules),
     /// Adds a client's rate limit, or replaces it. A user must exist.
     SetRateLimit(RateLimit),
     /// Removes a client's rate limit.
@@ -242,7 +245,7 @@ impl Access {
             AccessChange::RemoveRateLimit(client) => {
                 self.remove_rate_limit(client).ok_or(Refusal::NoRateLimit)?;
             }
-            AccessChange::EtcdRules(apply) => self.etcd_rules = *apply,
+            AccessChange::SetRules(rules) => self.rules = *rules,
             AccessChange::Login { sha256, login, now_s, epoch } => {
                 if !self.logins.contains_key(sha256) && *epoch != self.login_epoch(&login.user) {
                     return Err(Refusal::Unauthenticated);

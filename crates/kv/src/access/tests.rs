@@ -604,7 +604,7 @@ fn logins_are_bounded_and_need_the_current_password_of_their_own_user() {
 #[test]
 fn etcds_rules_need_their_feature_level_and_lift_the_size_limit() {
     let mut bench = Bench::new();
-    let rules = Command::Access(AccessChange::EtcdRules(true));
+    let rules = Command::Access(AccessChange::SetRules(PermissionRules::Etcd));
     let large = Command::Access(AccessChange::AddRole { name: "r".repeat(MAX_ACCESS_BYTES as usize) });
     assert_eq!(bench.run_as("root", rules.clone()), Effect::Refused(Refusal::UpgradeRequired));
     bench.run(&Command::Upgrade { feature_level: lograft_types::level::CURRENT });
@@ -649,7 +649,7 @@ fn by_etcds_rules_a_condition_needs_read_permission() {
     let mut bench = Bench::new();
     bench.run(&Command::Upgrade { feature_level: lograft_types::level::CURRENT });
     bench.change(AccessChange::Enable);
-    bench.change(AccessChange::EtcdRules(true));
+    bench.change(AccessChange::SetRules(PermissionRules::Etcd));
     let delete = Command::Delete { key: bytes("a/1"), if_mod_revision: Some(Revision::new(1)) };
     assert_eq!(bench.run_as("writer", delete.clone()), forbidden());
     assert_ne!(bench.run_as("app", delete), forbidden());

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use lograft_types::{LeaseId, mark};
 
 use super::Store;
-use crate::access::{Access, AccessChange, KeySet, Privilege, owner_id};
+use crate::access::{Access, AccessChange, KeySet, PermissionRules, Privilege, owner_id};
 use crate::command::{Command, UserRef};
 use crate::effect::Refusal;
 use crate::lease::Lease;
@@ -30,7 +30,7 @@ impl Store {
     pub fn may_use(&self, user: Option<&str>, lease: &Lease) -> bool {
         let Some(access) = self.enabled_access() else { return true };
         let is_theirs = |user| lease.owner == owner_id(user) || access.is_operator(user);
-        access.etcd_rules || lease.owner == 0 || user.is_some_and(is_theirs)
+        access.rules == PermissionRules::Etcd || lease.owner == 0 || user.is_some_and(is_theirs)
     }
 
     /// Returns the leases with an id above `after` that are visible to the user, in order; see [`Self::may_use`].
@@ -40,7 +40,7 @@ impl Store {
         let has_all =
             self.enabled_access().is_none_or(|access| user.is_some_and(|user| access.is_operator(user)));
         let grants = match user {
-            Some(user) if self.access().etcd_rules => Some(self.access().grants(user)),
+            Some(user) if self.access().rules == PermissionRules::Etcd => Some(self.access().grants(user)),
             Some(_) | None => None,
         };
         self.leases_after(after).filter(move |(id, lease)| match &grants {
@@ -75,7 +75,7 @@ impl Store {
         let grants = self.access().grants(user);
         let is_unowned = self.lease(lease).is_some_and(|lease| lease.owner == 0);
         if is_unowned
-            && !self.access().etcd_rules
+            && self.access().rules == PermissionRules::Lograft
             && self.attached_keys(lease).any(|key| grants.writable.contains(key))
         {
             return true;
@@ -93,7 +93,7 @@ impl Store {
     /// operator role or write permission on the first attached key, if any. etcd's rules require it on all keys.
     pub(super) fn may_attach(&self, user: Option<&str>, lease: &Lease, id: LeaseId) -> bool {
         let (Some(access), Some(user)) = (self.enabled_access(), user) else { return true };
-        if access.etcd_rules {
+        if access.rules == PermissionRules::Etcd {
             return self.has_keys_within(id, &access.grants(user).writable);
         }
         if lease.owner != 0 {
@@ -161,8 +161,9 @@ impl Access {
         match command {
             Command::Set { key, if_mod_revision, .. } | Command::Delete { key, if_mod_revision } => {
                 self.missing_privilege(user, Privilege::Write(KeyRange::only(key))).or_else(|| {
-                    let is_hidden =
-                        self.etcd_rules && if_mod_revision.is_some() && !self.can_read_metadata(user, key);
+                    let is_hidden = self.rules == PermissionRules::Etcd
+                        && if_mod_revision.is_some()
+                        && !self.can_read_metadata(user, key);
                     is_hidden.then(|| Privilege::Read(KeyRange::only(key)))
                 })
             }

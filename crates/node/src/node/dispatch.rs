@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use lograft_kv::{Command, with_time};
+use lograft_kv::{AccessChange, Command, with_time};
 use lograft_raft::Input;
 use lograft_types::{EntryId, EntryKind, MemberChange, Membership, mark};
 
@@ -19,6 +19,7 @@ use crate::disk_reserve::{Candidate, DiskReserve};
 use crate::event::{Effects, ForwardFailure, ForwardRequest, ForwardToken};
 use crate::memberships::names;
 use crate::pending::{Kind, Operation, Origin, Read};
+use crate::permission_rules;
 use crate::request::{ClientRequest, ClientToken, Consistency, RequestError, ResponseBody};
 use crate::retention::{exceeds_quota, is_quota_reached};
 use crate::upgrade;
@@ -258,11 +259,15 @@ impl Node {
         let has_space = takes_commands && !self.credit.disk_full();
         self.disk_reserve.take_if(|reserve| has_space || reserve.term() != term);
 
+        let awaits_rules = permission_rules::is_choice_due(&self.config.limits, self.store());
         let mut waiters = Vec::new();
         let mut payloads = Vec::new();
         let mut refused = Vec::new();
         for (id, waiter) in self.pending.parked(Kind::Write) {
             let Operation::Write { payload, .. } = &waiter.operation else { continue };
+            if awaits_rules && permission_rules::enables_auth(payload) {
+                continue;
+            }
             let payload = self.entry_payload(payload.clone(), &payloads);
             let cost = credit::cost(EntryKind::Normal, &payload);
             let is_free = takes_commands && self.credit.leaves_the_reserve(cost, left_bytes);
@@ -343,18 +348,20 @@ impl Node {
             // - Lease renewals, which clear a lease's logged deadline. Without the renewal, the lease would expire and
             //   need a revocation entry instead. Each lease needs at most one renewal, because no new deadlines are
             //   logged while the disk is full.
+            let occurs_once = matches!(
+                command,
+                Command::Bump { .. } | Command::Upgrade { .. } | Command::Access(AccessChange::SetRules(_))
+            );
             let is_free = takes_commands
                 || command.only_deletes()
-                || matches!(command, Command::Bump { .. } | Command::Upgrade { .. })
+                || occurs_once
                 || matches!(&command, Command::Checkpoint(checkpoint) if checkpoint.is_renewal());
             // Clients decide how many leases expire or are renewed, so those must leave space for operators. But
             // they go further than users' writes, or one user could cost the others their leases. An operator's deletes
             // need the eviction to free any space.
             let fits = self.credit.leaves_half_the_end(cost, left_bytes)
-                || matches!(
-                    command,
-                    Command::EvictHistory { .. } | Command::Bump { .. } | Command::Upgrade { .. }
-                );
+                || occurs_once
+                || matches!(command, Command::EvictHistory { .. });
             // A state that is in dispute must not decide which leases expire.
             let is_held = self.has_alarm() && matches!(command, Command::Revoke { .. });
             if is_held || !is_free || !fits || self.credit.admit(cost, left_bytes) != Admission::Now {

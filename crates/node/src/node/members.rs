@@ -17,7 +17,7 @@ use crate::memberships::configuration;
 use crate::pending::{Kind, Operation, Stage, WaiterId};
 use crate::reconfiguration::Plan;
 use crate::request::RequestError;
-use crate::{client_urls, handover, identity, operator_log, reconfiguration};
+use crate::{client_urls, handover, identity, operator_log, permission_rules, reconfiguration};
 
 impl Node {
     /// On a leader: appends the cluster's first configuration, or the final one after a joint configuration, if due.
@@ -126,8 +126,8 @@ impl Node {
         }
     }
 
-    /// Proposes what the store lacks of the configuration's feature level, the client URLs and the capacity. That
-    /// configuration need not be committed, because later entries cannot commit without it.
+    /// Proposes what the store lacks of the permission rules, the configuration's feature level, the client URLs and the
+    /// capacity. That configuration need not be committed, because later entries cannot commit without it.
     fn propose_cluster_state(&mut self, effects: &mut Effects) {
         let feature_level = self.memberships.latest().feature_level;
         // There is no level before the first configuration. A leader that was rolled back during a finalization must not
@@ -136,7 +136,7 @@ impl Node {
             return;
         }
 
-        let mut commands = Vec::new();
+        let mut commands = permission_rules::choice(&self.config.limits, self.store());
         if self.store().feature_level() < feature_level {
             commands.push(Command::Upgrade { feature_level });
         }

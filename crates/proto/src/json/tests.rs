@@ -219,6 +219,7 @@ fn auth() -> v1::ShowAuthResponse {
     let tokens = vec![v1::Token { created_s: 1, expires_s: 2, ..token.clone() }, token];
     v1::ShowAuthResponse {
         users_with_password: Vec::new(),
+        rules: String::new(),
         rate_limits: Vec::new(),
         header: HEADER,
         enabled: true,

@@ -298,7 +298,7 @@ impl AuditEvent {
                 ..on("limit set", &limit.client.to_string())
             },
             AccessChange::RemoveRateLimit(client) => on("limit remove", &client.to_string()),
-            AccessChange::EtcdRules(_) => Self { change: "auth rules", ..Self::default() },
+            AccessChange::SetRules(rules) => on("auth rules", rules.name()),
             AccessChange::Logout { .. } => Self { change: "logout", ..Self::default() },
             AccessChange::Login { login, .. } => Self::login(&login.user),
         }

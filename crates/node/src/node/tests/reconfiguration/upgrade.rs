@@ -1,5 +1,7 @@
 //! Tests of finalizing an upgrade, and of publishing the client URLs.
 
+use lograft_kv::{AccessChange, PermissionRules, ROOT};
+
 use super::*;
 
 const DELAY_MS: u64 = 3000;
@@ -190,4 +192,27 @@ fn the_leader_publishes_each_change_of_the_client_urls_once() {
     bench.ask(change(vec![remove("n3")]));
     assert_eq!(published(&mut bench), [N2]);
     assert_eq!(commands(&bench).iter().filter(|command| matches!(command, Command::Publish(_))).count(), 3);
+}
+
+#[test]
+fn a_new_cluster_has_the_permission_rules_of_its_first_leader() {
+    let mut bench = three_nodes();
+    bench.node.config.limits.initial_permission_rules = PermissionRules::Etcd;
+    bench.turn([handshake(N2, level::CURRENT), handshake(N3, level::CURRENT)]);
+    bench.elect();
+    replicate_to_all(&mut bench);
+    assert_eq!(level_after(&mut bench, 500), level::CURRENT);
+    assert_eq!(bench.node.store().access().rules, PermissionRules::Etcd);
+}
+
+#[test]
+fn enabling_auth_waits_for_the_choice_of_the_permission_rules() {
+    let mut bench = mixed();
+    bench.node.config.limits.initial_permission_rules = PermissionRules::Etcd;
+    let user = AccessChange::SetUser { name: ROOT.to_owned(), roles: [ROOT.to_owned()].into() };
+    for write in [user, AccessChange::Enable] {
+        bench.ask(ClientRequest::Write(Command::Access(write)));
+    }
+    assert_eq!(level_after(&mut bench, 500), level::PREVIOUS);
+    assert_eq!(bench.node.store().enabled_access().unwrap().rules, PermissionRules::Etcd);
 }

@@ -1,0 +1,25 @@
+//! Changes of the auth state.
+
+use lograft_kv::PermissionRules;
+use lograft_types::level::Feature;
+
+use super::*;
+
+#[tokio::test]
+async fn only_an_operator_of_a_finalized_cluster_changes_the_permission_rules() {
+    let fixture = Fixture::with_auth().await;
+    let root = fixture.context("root").await;
+    let ann = fixture.context("ann").await;
+    let service = &fixture.service;
+    let upgrade = Command::Upgrade { feature_level: Feature::PermissionRules.level() };
+    service.handle().request(ClientRequest::Write(upgrade), RequestOptions::default()).await.unwrap();
+    let early = service.change_auth(&root, AccessChange::SetRules(PermissionRules::Etcd)).await;
+    assert_eq!(early.unwrap_err().reason, Reason::UpgradeRequired);
+
+    fixture.finalize().await;
+    for rules in [PermissionRules::Etcd, PermissionRules::Lograft] {
+        service.change_auth(&ann, AccessChange::SetRules(rules)).await.unwrap_err();
+        service.change_auth(&root, AccessChange::SetRules(rules)).await.unwrap();
+        assert_eq!(service.0.node.auth().unwrap().rules, rules);
+    }
+}
