@@ -76,6 +76,7 @@ impl AuthState {
         // These changes add a bounded number of bytes, and must always work.
         let is_full = changed.size_bytes() > MAX_ACCESS_BYTES
             && self.access.rules == PermissionRules::Lograft
+            && !keeps_grants
             && !matches!(change, AccessChange::Disable | AccessChange::SetRules(_))
             && changed.limited_bytes() > self.limited_bytes().max(MAX_ACCESS_BYTES);
         if is_full { Err(Refusal::AccessFull) } else { Ok(changed) }

@@ -3,8 +3,8 @@
 use lograft_actor::tasks::spawn;
 use lograft_actor::tenants::PoolPermit;
 use lograft_kv::{
-    Command, Effect, KeyRange, LARGE_PAIR_BYTES, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Refusal, Store,
-    Txn,
+    AccessChange, Command, Effect, KeyRange, LARGE_PAIR_BYTES, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op,
+    Refusal, Store, Txn,
 };
 use lograft_node::{ClientRequest, Consistency, ResponseBody};
 use lograft_types::Reason;
@@ -205,7 +205,9 @@ impl Cost {
                     .unwrap_or(0),
                 response_bytes: txn.max_returned_bytes(max_value_bytes),
             },
-            Command::Revoke { .. } => Self { keys: MAX_TOUCHED_KEYS, response_bytes: 0 },
+            Command::Revoke { .. } | Command::Access(AccessChange::Logout { .. }) => {
+                Self { keys: MAX_TOUCHED_KEYS, response_bytes: 0 }
+            }
             _ => Self::default(),
         }
     }
@@ -223,6 +225,10 @@ impl Cost {
                         + PAIR_OVERHEAD_BYTES * returned_pairs(store, txn)
                 };
                 Self { keys: keys.clamp(worst.keys / WORK_DIVISOR, worst.keys), response_bytes }
+            }
+            // Any user may send many logouts at once, whereas logins take turns.
+            Command::Access(AccessChange::Logout { .. }) => {
+                Self { keys: store.auth_change_work().min(worst.keys), response_bytes: 0 }
             }
             Command::Revoke { lease, .. } if lease::is_visible(context, store, *lease) => {
                 Self { keys: store.count_attached(*lease).min(worst.keys), response_bytes: 0 }

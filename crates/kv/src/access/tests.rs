@@ -654,3 +654,22 @@ fn by_etcds_rules_a_condition_needs_read_permission() {
     assert_eq!(bench.run_as("writer", delete.clone()), forbidden());
     assert_ne!(bench.run_as("app", delete), forbidden());
 }
+
+#[test]
+fn logins_and_logouts_count_all_roles_as_work_even_if_refused() {
+    let mut bench = Bench::new();
+    bench.run(&Command::Upgrade { feature_level: lograft_types::level::PREVIOUS });
+    bench.change(AccessChange::Enable);
+    let login = Login { user: "app".to_owned(), expires_s: 9 };
+    let login = Command::Access(AccessChange::Login { sha256: "a".to_owned(), login, now_s: 0, epoch: 0 });
+    let logout = Command::Access(AccessChange::Logout { user: "app".to_owned(), sha256: "a".to_owned() });
+    assert!(!bench.store.is_long(&logout, 5000));
+
+    let keys = vec![permission("other/", true, false); 3000];
+    bench.change(AccessChange::SetRole { name: "other".to_owned(), role: role(keys) });
+    for (command, is_accepted) in [(login.clone(), true), (logout, true), (login, false)] {
+        assert!(bench.store.is_long(&command, 5000));
+        assert_eq!(bench.run_as("app", command) == Effect::Noted, is_accepted);
+        assert!(bench.store.work() > 5000);
+    }
+}

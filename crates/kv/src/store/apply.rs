@@ -246,13 +246,16 @@ impl Store {
                 self.publish(publication);
                 Effect::Noted
             }
-            Command::Access(change) => match self.auth.changed(&change, self.feature_level()) {
-                Ok(auth) => {
-                    self.auth = auth;
-                    Effect::Noted
+            Command::Access(change) => {
+                self.touched_keys += self.auth_change_work();
+                match self.auth.changed(&change, self.feature_level()) {
+                    Ok(auth) => {
+                        self.auth = auth;
+                        Effect::Noted
+                    }
+                    Err(refusal) => Effect::Refused(refusal),
                 }
-                Err(refusal) => Effect::Refused(refusal),
-            },
+            }
             Command::Authenticated(..) | Command::Idempotent(..) => {
                 unreachable!("an Authenticated or Idempotent command was not unwrapped before execution")
             }

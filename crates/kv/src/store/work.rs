@@ -17,6 +17,9 @@ const COMPARED_BYTES: usize = 4096;
 /// Hashing or sending this many bytes of a value costs as much as scanning one key.
 pub(super) const HASHED_BYTES: usize = 1024;
 
+/// Copying, encoding and hashing this many bytes of the auth state costs as much as scanning one key.
+const AUTH_BYTES: usize = 16;
+
 /// The cost of keeping or returning a large value, in scanned keys.
 ///
 /// 1024: for 1 MiB.
@@ -58,6 +61,11 @@ impl Store {
     /// Whether a command changes, compares or compacts more than `keys` keys.
     pub fn is_long(&self, command: &Command, keys: usize) -> bool {
         self.count_command_keys(command, keys + 1) > keys
+    }
+
+    /// Returns the cost of any change of the auth state, in keys. Even a login hashes all roles and users again.
+    pub const fn auth_change_work(&self) -> usize {
+        self.auth.size_bytes() as usize / AUTH_BYTES
     }
 
     /// Returns the cost of a List that scans its range, in keys, but at most `max_keys`. Unlike the other estimates, it
@@ -105,6 +113,7 @@ impl Store {
                 let changesets = self.history.all_after(Revision::new(0)).take(max_keys);
                 changesets.map(|(_, changeset)| changeset.records().len()).sum()
             }
+            Command::Access(_) => self.auth_change_work(),
             Command::Revoke { lease, .. } => self.leases.count_keys(*lease),
             Command::Txn(txn) => self.count_txn_keys(txn, max_keys),
             Command::Authenticated(_, command) | Command::Idempotent(_, command) => {
@@ -116,8 +125,7 @@ impl Store {
             | Command::Upgrade { .. }
             | Command::Publish(_)
             | Command::Grant { .. }
-            | Command::Checkpoint(_)
-            | Command::Access(_) => 0,
+            | Command::Checkpoint(_) => 0,
         }
     }
 
