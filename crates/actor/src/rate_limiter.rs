@@ -239,4 +239,33 @@ mod tests {
         advance(wait).await;
         limiter.charge(&clients, Charge::Bytes(1)).unwrap();
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_client_with_the_longest_wait_is_refused_until_its_limit_changes() {
+        let limiter = RateLimiter::default();
+        let limits = [limit("a", 0, 1), limit("b", 0, 10)];
+        limiter.configure(&limits);
+        let clients = limits.map(|limit| limit.client);
+        limiter.charge(&clients, Charge::Bytes(100)).unwrap();
+        let excess = limiter.charge(&clients, Charge::Bytes(1)).unwrap_err();
+        assert_eq!((&excess.client, excess.rate), (&clients[0], Rate::Bytes(1)));
+        assert_eq!(limiter.wait(&clients, Charge::Bytes(1)), Some(Duration::from_secs(100)));
+        assert_eq!(limiter.refusals(), [(limit("a", 0, 1), 1), (limit("b", 0, 10), 0)]);
+
+        limiter.configure(&[limit("a", 0, 2), limit("b", 0, 10)]);
+        assert_eq!(limiter.charge(&clients, Charge::Bytes(1)).unwrap_err().client, clients[1]);
+        limiter.configure(&[]);
+        assert!(!limiter.has_limits());
+        limiter.charge(&clients, Charge::Bytes(1)).unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unlimited_client_does_not_exempt_the_other() {
+        let limiter = RateLimiter::default();
+        let limits = [limit("a", 1, 0), limit("b", 1, 0)];
+        limiter.configure(&limits[1..]);
+        let clients = limits.map(|limit| limit.client);
+        limiter.charge(&clients, Charge::WriteRequest).unwrap();
+        assert_eq!(limiter.charge(&clients, Charge::WriteRequest).unwrap_err().rate, Rate::Requests(1));
+    }
 }

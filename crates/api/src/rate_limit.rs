@@ -78,4 +78,31 @@ mod tests {
             assert!(methods::find(name).is_some() || http::has_operation(name), "{name}");
         }
     }
+
+    #[test]
+    fn a_method_counts_unless_it_is_listed_or_not_for_users() {
+        assert_eq!(metering(None, Audience::Public), Metering::Request);
+        for audience in [Audience::Observers, Audience::Probes, Audience::Public] {
+            assert_eq!(metering(Some("unlisted"), audience), Metering::Exempt);
+        }
+        for (expected, names) in [
+            (Metering::Request, "unlisted"),
+            (Metering::ExemptForOperators, "getAuth changeAuth getTop getSamples"),
+            (Metering::Release, "revokeLease logout /v3lockpb.Lock/Unlock"),
+            (Metering::Write, "set txn /lograft.v1.Kv/Txn /etcdserverpb.KV/Txn"),
+            (Metering::MultiWrite, "undo /v3electionpb.Election/Proclaim"),
+        ] {
+            for name in names.split(' ') {
+                assert_eq!(metering(Some(name), Audience::Users), expected, "{name}");
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_that_holds_no_memory_is_not_delayed() {
+        let send_at = tokio::time::Instant::now() + std::time::Duration::from_secs(1);
+        let refusal = DelayedRefusal { error: Error::invalid("refused"), send_at, reservation: None };
+        assert!(delay(refusal, Body::empty(), 0).await.1.is_none());
+        assert!(tokio::time::Instant::now() < send_at);
+    }
 }

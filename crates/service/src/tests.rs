@@ -2,6 +2,7 @@
 
 mod auth;
 mod budget;
+mod rate_limits;
 
 use std::path::Path;
 
@@ -98,8 +99,11 @@ impl Fixture {
 
     /// Admits a request of `user` on a new connection.
     async fn context(&self, user: &str) -> RequestContext {
-        let connection =
-            self.admission.connect(Remote { certificate_name: Some(user.into()), ..Remote::default() });
+        self.admit(Remote { certificate_name: Some(user.into()), ..Remote::default() }).await
+    }
+
+    async fn admit(&self, remote: Remote) -> RequestContext {
+        let connection = self.admission.connect(remote);
         let policy = MethodPolicy { is_public: false, is_stream: false };
         let head = RequestHead {
             policy,

@@ -101,4 +101,20 @@ mod tests {
         );
         assert_eq!(store.apply_command(LogIndex::new(3), &command).effect, Effect::Noted);
     }
+
+    #[test]
+    fn the_limit_of_a_user_needs_the_user_and_is_removed_with_them() {
+        let name = || "ann".to_owned();
+        let client = LimitedClient::User(name());
+        let remove = AccessChange::RemoveRateLimit(client.clone());
+        let limit = AccessChange::SetRateLimit(RateLimit { client, requests_per_s: 1, bytes_per_s: 0 });
+        let others = Access::default().with(&set(1)).unwrap();
+        assert_eq!(others.clone().with(&limit), Err(Refusal::NoUser(name())));
+        assert_eq!(others.clone().with(&remove), Err(Refusal::NoRateLimit));
+
+        let add = AccessChange::AddUser { name: name(), password: None };
+        let limited = others.clone().with(&add).unwrap().with(&limit).unwrap();
+        assert_eq!(limited.rate_limits[0].client, LimitedClient::User(name()), "the limits are sorted");
+        assert_eq!(limited.with(&AccessChange::RemoveUser { name: name() }), Ok(others));
+    }
 }
