@@ -117,10 +117,10 @@ differences! {
             join only while the cluster has a quorum.",
             "A member that has lost its disk must not be taken for a new one.";
         NEW_VOTER: "A member that is added as a voter is listed as one, but votes only once it has \
-            caught up. Its name must be unique, and its peer URL spelled as it was added, with the cluster's scheme.",
+            caught up. Its name must be unique, and its peer URL spelled as it was added. If all members use TLS, it must too.",
             "A member that never starts cannot cost the quorum.";
-        MEMBER_UPDATE: "MemberUpdate leaves a learner a learner, and does not move a running member to or from TLS.",
-            "The member would be unreachable. Restart it with its new URL, which it then registers itself.";
+        MEMBER_UPDATE: "MemberUpdate leaves a learner a learner.",
+            "etcd then lists it as a voter, although it has no vote.";
         ANY_MEMBER: "A learner serves every call. Any member accepts MoveLeader.",
             "Members forward requests to the leader.";
         UNAVAILABLE_WRITE: "A write that a node certainly did not apply, for example because it is stopping, fails \

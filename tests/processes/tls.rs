@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use lograft_client::{Error, Options, RawClient, TlsFiles, v1};
 use lograft_harness::process::{Cluster, Node, program, run};
-use lograft_harness::{TIMEOUT, pause};
+use lograft_harness::{TIMEOUT, pause, until};
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use tokio::sync::RwLock;
 use tokio::time::Instant;
@@ -294,9 +294,6 @@ async fn a_running_cluster_turns_on_tls_between_its_nodes_one_by_one() {
         }
     };
     let first = &mut cluster.nodes[0];
-    let endpoint = first.endpoint();
-    let (code, _, errors) = run(&["member", "update", "n1", &url(first), "--endpoints", &endpoint]);
-    assert!(code == 1 && errors.contains("until it restarts"), "{errors}");
     first.terminate();
     speak_tls(first);
     first.eventually_sets("it speaks TLS", "n1").await;
@@ -313,4 +310,59 @@ async fn a_running_cluster_turns_on_tls_between_its_nodes_one_by_one() {
     }
     cluster.heal("all speak TLS", "yes").await;
     cluster.converge().await;
+}
+
+/// Restarts a node with peer TLS and the certificates in `certs`, or without either.
+fn restart_with_peer_tls(node: &mut Node, certs: Option<&Path>) {
+    node.terminate();
+    node.has_initial_cluster = false;
+    let Some(certs) = certs else { return node.start() };
+    let mut command = Command::new(program());
+    command.args(node.arguments().iter().map(|word| word.replace("peer-urls=http:", "peer-urls=https:")));
+    command.arg("--peer-trusted-ca-file").arg(certs.join("ca.crt"));
+    command.arg("--peer-cert-file").arg(certs.join(&node.name).with_extension("crt"));
+    command.arg("--peer-key-file").arg(certs.join(&node.name).with_extension("key"));
+    node.start_as(command);
+}
+
+/// Gives a running node a peer URL with this scheme.
+async fn update_scheme(node: &Node, scheme: &str) {
+    let url = format!("{scheme}://127.0.0.1:{}", node.peer_port);
+    let update = || run(&["member", "update", &node.name, &url, "--endpoints", &node.endpoint()]);
+    until("the peer URL is updated", async || update().0 == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_move_to_tls_and_back_one_at_a_time_and_all_keep_serving() {
+    let mut cluster = Cluster::start(3).await;
+    let certs = cluster.nodes[0].data_dir.with_file_name("certs");
+    let made = run(&["cert", "all", "n1", "n2", "n3", "--dir", &certs.display().to_string()]);
+    assert_eq!(made.0, 0, "{made:?}");
+    for (scheme, certs) in [("https", Some(certs.as_path())), ("http", None)] {
+        for moving in 0..3 {
+            update_scheme(&cluster.nodes[moving], scheme).await;
+            restart_with_peer_tls(&mut cluster.nodes[moving], certs);
+            // Until the last step, these two have different schemes.
+            for leader in ["n1", "n3"] {
+                let transfer = || run(&["move-leader", leader, "--endpoints", &cluster.nodes[1].endpoint()]);
+                until("the leader has moved", async || transfer().0 == 0).await;
+                for node in &cluster.nodes {
+                    node.eventually_sets(scheme, &node.name).await;
+                }
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_cannot_return_to_plaintext_by_a_restart() {
+    let mut cluster = Cluster::start(3).await;
+    update_scheme(&cluster.nodes[0], "https").await;
+    cluster.nodes[0].terminate();
+    // Now that it lacks an entry, it cannot be elected over the links that it dials.
+    cluster.nodes[1].eventually_sets("n1", "is down").await;
+    cluster.nodes[0].start();
+    cluster.nodes[0].eventually_logs("only `member update` turns off peer TLS").await;
+    let url = peer_url_of(&cluster.nodes[1], "n1").await.expect("n1 is a member");
+    assert!(url.starts_with("https://"), "{url}");
 }

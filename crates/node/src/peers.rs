@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 
 use lograft_raft::Raft;
-use lograft_types::{EntryId, LogIndex, Member, Membership, NodeId, Term};
+use lograft_types::{EntryId, LogIndex, Member, Membership, NodeId, Term, is_downgrade};
 
 use crate::config::NodeConfig;
 use crate::log_history::AnnouncedLog;
@@ -383,8 +383,9 @@ impl Peers {
             && let Some(HandshakeInfo { name, peer_urls, .. }) = self.handshake_info(leader)
             && !peer_urls.is_empty()
         {
-            let needs_tls = peer_urls.iter().any(|url| is_secure(url));
-            let peer_urls = peer_urls.iter().filter(|url| is_secure(url) || !needs_tls).cloned().collect();
+            // The first URL is from the leader's settings. The others are former ones.
+            let peer_urls =
+                peer_urls.iter().filter(|url| !is_downgrade(&peer_urls[..1], url)).cloned().collect();
             wanted.push(Member { id: leader, name: name.clone(), peer_urls });
         }
         wanted.sort_unstable_by_key(|member| member.id);
@@ -396,10 +397,9 @@ impl Peers {
         let committed = committed.member(member.id).map(|member| &member.peer_urls);
         let announced = self.handshake_info(member.id).map(|announced| &announced.peer_urls);
         let listed = config.listed_peers.iter().filter(|(name, _)| *name == member.name).map(|(_, url)| url);
-        let needs_tls = member.peer_urls.iter().any(|url| is_secure(url));
         let mut urls = member.peer_urls.clone();
         for url in committed.into_iter().chain(announced).flatten().chain(listed) {
-            if urls.len() < MAX_PEER_URLS && !urls.contains(url) && (is_secure(url) || !needs_tls) {
+            if urls.len() < MAX_PEER_URLS && !urls.contains(url) && !is_downgrade(&member.peer_urls, url) {
                 urls.push(url.clone());
             }
         }
@@ -412,8 +412,4 @@ impl Peers {
         }
         urls
     }
-}
-
-fn is_secure(url: &str) -> bool {
-    url.starts_with("https://")
 }

@@ -11,8 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lograft_kv::Command;
 use lograft_raft::ChangeRefusal;
+use lograft_types::level::Feature;
 use lograft_types::{
-    ConfiguredMember, LogIndex, MAX_MEMBERS, MemberChange, Membership, NodeId, Revision, Term, mark,
+    ConfiguredMember, LogIndex, MAX_MEMBERS, MemberChange, Membership, NodeId, Revision, Term, is_downgrade,
+    is_tls_url, mark,
 };
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
@@ -341,6 +343,9 @@ impl Reconfiguration {
             ));
         }
         reachable(view, next, name, peer_urls)?;
+        if view.config.has_peer_tls {
+            check_keeps_tls(next, peer_urls)?;
+        }
         member.id = loop {
             let id = NodeId::new(self.rng.next_u64());
             if id.get() != 0 && next.member(id).is_none() {
@@ -473,8 +478,8 @@ fn lineage(view: ClusterView<'_>) -> u64 {
     Some(view.latest().lineage).filter(|lineage| *lineage != 0).unwrap_or(view.config.incarnation)
 }
 
-/// Validates the `peer_urls` of member `name`: the list must not be empty, the URL schemes must match the cluster's TLS
-/// setup, and no other member may use the same URLs.
+/// Validates the `peer_urls` of member `name`: the list must not be empty, all members must be able to reach
+/// them, and no other member may use the same URLs.
 fn reachable(
     view: ClusterView<'_>,
     next: &Membership,
@@ -484,51 +489,12 @@ fn reachable(
     if peer_urls.is_empty() {
         return Err(format!("{name} needs a peer URL"));
     }
-    let is_secure = |url: &String| url.starts_with("https://");
-    if let Some(secure) = peer_urls.iter().find(|url| is_secure(url) && !view.config.has_peer_tls) {
-        return Err(format!(
-            "{secure} needs TLS, and {} has no peer certificate: use http://, or first give all members \
-             --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
-            view.config.name
-        ));
-    }
+    check_tls_support(view, next, peer_urls)?;
     let stays = |member: &&ConfiguredMember| {
         member.name != name && (next.voters.contains(&member.id) || next.learners.contains(&member.id))
     };
-    let others = || next.members.iter().filter(stays);
-    // Infer that the cluster uses TLS only from members that have run. The `https://` URL of a member that was added
-    // but never started is no evidence.
-    let has_tls = |member: &&ConfiguredMember| member.has_started() && member.peer_urls.iter().any(is_secure);
-    // A cluster that uses TLS rejects `http://` peer URLs: any host at such an address could receive the whole log
-    // without presenting a certificate.
-    if let Some(plain) = peer_urls.iter().find(|url| !is_secure(url))
-        && let Some(secure) = others().find(has_tls)
-    {
-        let why = format!(
-            "{plain} does not use TLS, but member {} does ({})",
-            secure.name,
-            secure.peer_urls.join(", ")
-        );
-        return Err(format!("{why}: give an address that begins with https://"));
-    }
-    // Once one member uses TLS, all others need certificates to reach it.
-    let lacks_tls = |member: &&ConfiguredMember| {
-        let announced =
-            || view.peers.handshake_info(member.id).is_some_and(|announced| announced.has_peer_tls);
-        member.has_started() && member.id != view.id() && !announced()
-    };
-    if let Some(secure) = peer_urls.iter().find(|url| is_secure(url))
-        && !next.members.iter().any(|member| has_tls(&member))
-        && let Some(other) = others().find(lacks_tls)
-    {
-        return Err(format!(
-            "{secure} needs TLS, and {} has not yet reported having peer certificates: give it --peer-cert-file, \
-             --peer-key-file and --peer-trusted-ca-file, and start it",
-            other.name
-        ));
-    }
     let taken = |member: &&ConfiguredMember| member.peer_urls.iter().any(|url| peer_urls.contains(url));
-    match others().find(taken) {
+    match next.members.iter().filter(stays).find(taken) {
         Some(other) => Err(format!(
             "{0} already uses {1}; two members cannot share a peer URL. If {0} has moved elsewhere, first assign \
              it an unused URL: `lograft member update {0} URL`",
@@ -537,6 +503,39 @@ fn reachable(
         )),
         None => Ok(()),
     }
+}
+
+/// Refuses a plaintext URL for a new member if all others use TLS. Any host there would receive the whole log.
+fn check_keeps_tls(next: &Membership, peer_urls: &[String]) -> Result<(), String> {
+    let started = next.members.iter().filter(|member| member.has_started());
+    let in_use: Vec<_> = started.flat_map(|member| member.peer_urls.clone()).collect();
+    match peer_urls.iter().find(|url| is_downgrade(&in_use, url)) {
+        Some(url) => Err(format!("{url} does not use TLS, but all members do: give an https:// URL")),
+        None => Ok(()),
+    }
+}
+
+/// Until the cluster has [`Feature::PeerTunnels`], a member needs certificates to reach an `https://` URL.
+fn check_tls_support(view: ClusterView<'_>, next: &Membership, peer_urls: &[String]) -> Result<(), String> {
+    if Feature::PeerTunnels.is_enabled_at(next.feature_level) {
+        return Ok(());
+    }
+    let lacks_tls = |member: &&ConfiguredMember| {
+        if member.id == view.id() {
+            return !view.config.has_peer_tls;
+        }
+        view.peers.handshake_info(member.id).is_some_and(|announced| !announced.has_peer_tls)
+    };
+    if let Some(url) = peer_urls.iter().find(|url| is_tls_url(url))
+        && let Some(member) = next.members.iter().find(lacks_tls)
+    {
+        return Err(format!(
+            "{url} needs TLS, and {} has no peer certificate: first finalize the upgrade, or give all members \
+             --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
+            member.name
+        ));
+    }
+    Ok(())
 }
 
 /// On the leader: explains why `learner` has not been promoted yet, and suggests a remedy.

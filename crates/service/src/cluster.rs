@@ -300,9 +300,6 @@ impl Service {
         self.0.authorizer.authorize(context, Permission::Operate, Freshness::ConfirmDenial).await?;
         validate::member_changes(&mut changes)?;
         self.0.authorizer.authorize(context, Permission::Operate, Freshness::Confirmed).await?;
-        if let [MemberChange::Update { member, peer_urls }] = &changes[..] {
-            self.check_scheme(member, peer_urls).await?;
-        }
         let request = self.0.node.request(context, ClientRequest::ChangeMembers(changes.clone()));
         let response = self
             .0
@@ -346,38 +343,6 @@ impl Service {
     async fn members_reply(&self, header: Header, body: ResponseBody) -> Result<Reply<Members>, Error> {
         let ResponseBody::Members(membership) = body else { return Err(Error::unexpected_response()) };
         Ok(Reply { header, value: Members { membership, status: self.handle().status().await.ok() } })
-    }
-
-    /// Rejects a peer URL update that switches a running member to or from TLS, because the member would be unreachable
-    /// until it restarts.
-    async fn check_scheme(&self, name_or_id: &str, peer_urls: &[String]) -> Result<(), Error> {
-        let status = self.handle().status().await?;
-        let Some(member) = find_member(&status.members, name_or_id) else { return Ok(()) };
-        let is_tls = |url: &String| url.starts_with("https://");
-        let keeps_scheme =
-            member.peer_urls.iter().any(|known| peer_urls.iter().any(|url| is_tls(url) == is_tls(known)));
-        let others = status.members.iter().filter(|other| other.id != member.id);
-        // If another member uses TLS, the leader rejects a switch to plaintext, so no check is needed here.
-        let is_downgrade =
-            !peer_urls.iter().any(is_tls) && others.flat_map(|other| &other.peer_urls).any(is_tls);
-        if keeps_scheme || is_downgrade || member.peer_urls.is_empty() {
-            return Ok(());
-        }
-        let responds = async |member| self.0.environment.probe(status.header, member).await.is_ok();
-        let moved = MemberStatus { peer_urls: peer_urls.to_vec(), ..member.clone() };
-        if member.id != status.header.node && (!responds(member.clone()).await || responds(moved).await) {
-            return Ok(());
-        }
-        let (name, urls) = (&member.name, peer_urls.join(","));
-        let first = match peer_urls.first().is_some_and(is_tls) {
-            true => "give all members --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, then ",
-            false => "",
-        };
-        let message = format!(
-            "not applied: {name} is running, and would be unreachable at {urls} until it restarts; instead, {first}\
-             restart it with {urls} in --listen-peer-urls, and it updates its peer URL itself"
-        );
-        Err(Error::rejected(Reason::MemberChangeRejected, message))
     }
 
     /// Returns the node's status. If the node is shutting down or its required audit log cannot be written, adds that

@@ -69,6 +69,8 @@ pub enum Feature {
     SnapshotOutline,
     /// No leader chooses the permission rules anymore. Only an operator changes them.
     SettledPermissionRules,
+    /// A member without peer certificates reaches members with TLS, through tunnels that those open.
+    PeerTunnels,
 }
 
 impl Feature {
@@ -81,7 +83,7 @@ impl Feature {
             | Self::Logout
             | Self::RateLimits
             | Self::ManyLogins => 2,
-            Self::SnapshotOutline | Self::SettledPermissionRules => 3,
+            Self::SnapshotOutline | Self::SettledPermissionRules | Self::PeerTunnels => 3,
         }
     }
 

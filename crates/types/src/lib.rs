@@ -37,7 +37,7 @@ pub use membership::{
 };
 pub use names::{MAX_PEER_URLS, check_name, check_peer_urls, parse_advertised_url};
 pub use reason::Reason;
-pub use url::HttpUrl;
+pub use url::{HttpUrl, is_downgrade, is_tls_url};
 
 /// The etcd release whose behavior Lograft's implementation of etcd's API follows, and which it reports by default.
 pub const ETCD_VERSION: &str = "3.5.30";

@@ -134,6 +134,18 @@ impl HttpUrl {
     }
 }
 
+/// Whether a normalized URL has the scheme `https`.
+pub fn is_tls_url(url: &str) -> bool {
+    url.starts_with("https://")
+}
+
+/// Whether `url` is plaintext, although a member's `configured` peer URLs all use TLS.
+///
+/// No node dials the member at such a URL, wherever it has learned of it. Only an operator can configure it.
+pub fn is_downgrade(configured: &[String], url: &str) -> bool {
+    !configured.is_empty() && configured.iter().all(|url| is_tls_url(url)) && !is_tls_url(url)
+}
+
 impl Host {
     fn parse(text: &str) -> Option<Self> {
         if let Some(inner) = text.strip_prefix('[') {

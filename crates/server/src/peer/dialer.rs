@@ -7,11 +7,14 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use lograft_types::ClusterId;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Error};
 
 use super::preface;
+use super::tunnel::Tunnels;
+use crate::port::{Port, Routes};
 use crate::tls::Tls;
 use crate::tls::revocable::Revocable;
 use lograft_config::HttpUrl;
@@ -77,13 +80,34 @@ pub struct Dialer {
     cluster: Option<ClusterId>,
     /// The maximum age of a link's connection; `None` for no limit.
     max_age: Option<Duration>,
+    /// The connections to members with TLS, if this node has no certificates.
+    tunnels: Arc<Tunnels>,
+    /// Serves the tunnels that this node opens; `None` if every member can dial it.
+    tunnel_port: Option<Arc<Port>>,
 }
 
 impl Dialer {
     /// Creates a dialer for members of `cluster`, with the given peer TLS configuration.
     pub(crate) fn new(tls: Option<Arc<Tls>>, cluster: Option<ClusterId>) -> Self {
         let max_age = tls.as_ref().map(|_| MAX_AGE);
-        Self { resolver: Resolver::default(), tls, cluster, max_age }
+        Self { tls, cluster, max_age, ..Self::default() }
+    }
+
+    /// Makes the peer port accept [tunnels](super::tunnel) for this dialer, unless it has certificates.
+    pub(crate) fn accept_tunnels(&self, routes: Routes, stopping: watch::Receiver<bool>) -> Routes {
+        if self.tls.is_some() {
+            return routes;
+        }
+        Arc::clone(&self.tunnels).add_route(routes, stopping)
+    }
+
+    /// Makes links open tunnels to `port` for peers without certificates.
+    pub(crate) fn with_tunnel_port(self, port: Port) -> Self {
+        Self { tunnel_port: Some(Arc::new(port)), ..self }
+    }
+
+    pub(super) fn tunnel_port(&self) -> Option<&Port> {
+        self.tunnel_port.as_deref()
     }
 
     /// Whether this node's certificate is valid for `member` of `cluster`. Always true without TLS.
@@ -165,7 +189,8 @@ impl Dialer {
     async fn open(self, member: String, authority: String, is_tls: bool) -> io::Result<Box<dyn Duplex>> {
         if is_tls && self.tls.is_none() {
             let why = "the peer URL is https://, but peer TLS is not configured: set --peer-cert-file";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+            let tunnel = self.tunnels.take(&member).await;
+            return tunnel.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, why));
         }
         let target = self.resolver.resolve(&authority).await?;
         target

@@ -36,7 +36,7 @@ use lograft_proto::v1;
 use lograft_proto::v1::join_response::Answer;
 use lograft_types::{
     ClusterId, ConfiguredMember, Identity, Instance, LogIndex, MAX_NAME_BYTES, Member, Membership, NodeId,
-    level,
+    is_downgrade, level,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -323,8 +323,12 @@ impl JoiningNode {
             return None;
         }
         // Try all of the caller's URLs concurrently, since some may be stale and unresponsive.
-        let asked = peer_urls.iter().map(|url| ask(&self.dialer, &member, url, self.request()));
-        let mut answers: FuturesUnordered<_> = asked.collect();
+        let mut answers = FuturesUnordered::new();
+        for url in &peer_urls {
+            if !is_downgrade(&peer_urls[..1], url) {
+                answers.push(ask(&self.dialer, &member, url, self.request()));
+            }
+        }
         while let Some(answer) = answers.next().await {
             // The peer was authenticated only for the cluster in its handshake, so ignore a response for any other.
             let answer = answer.ok().filter(|response| response.cluster_id == cluster.get());

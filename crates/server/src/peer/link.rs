@@ -191,10 +191,19 @@ impl Link {
         let outstanding = OpenForwards::default();
         self.outbox.link_up();
         let (dialer, peer, url) = (self.dialer.clone(), self.peer.name.clone(), session.url.clone());
-        let liveness = LivenessSender { dialer, peer, url, envelope: self.envelope(), silence: self.silence };
+        let liveness = LivenessSender {
+            dialer,
+            peer,
+            url,
+            urls: self.urls.clone(),
+            envelope: self.envelope(),
+            silence: self.silence,
+        };
+        let tunnels = self.offer_tunnels(session.url.clone(), session.handshake_info.clone()).boxed();
         let served = async {
             tokio::select! {
                 never = liveness.while_leading(self.actor.leads().subscribe()) => match never {},
+                never = tunnels => match never {},
                 served = self.serve(session, &outstanding) => served,
             }
         };

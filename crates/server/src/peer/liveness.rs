@@ -57,6 +57,8 @@ pub(super) struct LivenessSender {
     /// The URL at which the link reached the peer.
     pub(super) url: String,
     pub(super) envelope: Envelope,
+    /// The peer's current URLs. A link can outlast its URL, which is then no longer dialed.
+    pub(super) urls: watch::Receiver<Vec<String>>,
     /// The HTTP/2 keepalive interval and timeout. See [`keep_alive`].
     pub(super) silence: Duration,
 }
@@ -91,6 +93,9 @@ impl LivenessSender {
 
     /// Sends liveness heartbeats until the connection fails.
     async fn send(&self, epoch: Instant) -> Result<(), Status> {
+        if !self.urls.borrow().contains(&self.url) {
+            return Err(Status::unavailable("the peer's URL has changed"));
+        }
         let channel = self.dialer.connect_once(&self.peer, &self.url, keep_alive(self.silence)).await;
         let channel = channel.map_err(|error| Status::unavailable(wording::root_cause(&error)))?;
         let Envelope { cluster, from, to, incarnation } = self.envelope;

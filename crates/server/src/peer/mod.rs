@@ -3,7 +3,8 @@
 //! The supervisor starts a link and a snapshot sender for each peer that the actor requests. A link connects to one
 //! peer, sends the messages in its outbox and returns the responses. The `Raft` service handles inbound streams once
 //! `gate` and `auth` have authenticated them. `liveness` sends the leader's liveness heartbeats. `wire` converts
-//! messages to and from protobuf. `repair` serves and fetches what a member has lost to corruption.
+//! messages to and from protobuf. `repair` serves and fetches what a member has lost to corruption. `tunnel` lets
+//! a member without certificates reach members with TLS.
 
 mod auth;
 mod dialer;
@@ -25,6 +26,7 @@ mod supervisor;
 #[cfg(test)]
 mod testing;
 mod transfer;
+mod tunnel;
 mod wire;
 
 pub(crate) use auth::Listed;

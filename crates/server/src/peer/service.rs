@@ -13,7 +13,7 @@ use lograft_node::{
     check_cluster,
 };
 use lograft_raft as raft;
-use lograft_types::{ClusterId, ClusterIdentity, LogIndex, MemberChange, Membership, NodeId};
+use lograft_types::{ClusterId, ClusterIdentity, LogIndex, MemberChange, Membership, NodeId, is_downgrade};
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
@@ -438,6 +438,11 @@ impl Raft for RaftService {
                 }
                 let peer_urls = lograft_types::check_peer_urls(&asks.name, &asks.peer_urls);
                 let peer_urls = peer_urls.map_err(Status::invalid_argument)?;
+                if let Some(member) = joining
+                    && peer_urls.iter().any(|url| is_downgrade(&member.peer_urls, url))
+                {
+                    return Err(Status::failed_precondition("only `member update` turns off peer TLS"));
+                }
                 self.change(vec![MemberChange::Update { member: asks.name.clone(), peer_urls }]).await?
             }
             JoinVerdict::Awaited => {

@@ -177,6 +177,13 @@ pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<
     }
 }
 
+/// Serves a peer's connection through a tunnel that this node has opened, until it closes or the future is dropped.
+pub(crate) async fn serve_tunnel(port: Port, tunnel: Box<dyn Duplex>) {
+    let (_running, stopping) = watch::channel(());
+    let remote = Remote { from: None, certificate: None, is_private: false };
+    serve_stream(port, tunnel, remote, Box::pin(pending()), stopping).await;
+}
+
 fn serve_plaintext(
     port: Port,
     stream: Stream,

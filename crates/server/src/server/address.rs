@@ -25,7 +25,7 @@ use lograft_node::{ClientRequest, Header, MemberStatus, Refusal, RequestError};
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
 use lograft_storage::{DirectoryState, Meta};
-use lograft_types::MemberChange;
+use lograft_types::{MemberChange, is_downgrade};
 
 /// The timeout for a response from the leader, or from a probed peer URL.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -129,6 +129,8 @@ impl OwnAddress {
             );
         }
         let listens: Vec<_> = config.listen_peer_urls.iter().map(HttpUrl::to_string).collect();
+        // A stale flag must not invite peers to dial in plaintext.
+        peer_urls.retain(|url| !is_downgrade(&listens, url));
         let run_id = rand::random_range(1..=u64::MAX);
         Self { name: meta.name.clone(), run_id, stated, listens: listens.join(","), peer_urls }
     }
@@ -181,13 +183,14 @@ impl OwnAddress {
     async fn ask_the_leader(&self, handle: &NodeHandle, dialer: &Dialer) -> Result<String, RequestError> {
         handle.request(ClientRequest::Barrier, RequestOptions::with_timeout(LEADER_TIMEOUT)).await?;
         let status = handle.status().await.map_err(|_| RequestError::ShuttingDown)?;
+        let has_peers = status.members.len() > 1;
         let own = status.members.into_iter().find(|member| member.id == status.header.node);
         let configured = own.map(|own| own.peer_urls).unwrap_or_default();
         let Some(AddressClaim { moved, source }) = &self.stated else {
             return Ok(configured.into_iter().next().unwrap_or_default());
         };
         let peer_url = moved.peer_url.clone();
-        if configured.is_empty() || configured == [peer_url.clone()] {
+        if configured.is_empty() || configured.contains(&peer_url) {
             return Ok(peer_url);
         }
         for url in &configured {
@@ -203,6 +206,10 @@ impl OwnAddress {
                 return Ok(url.clone());
             }
         }
+        if has_peers && is_downgrade(&configured, &peer_url) {
+            self.warn_of_missing_tls(&configured);
+            return Ok(configured.into_iter().next().unwrap_or_default());
+        }
         if *source == Source::List && !self.is_here(dialer, status.header, &peer_url).await {
             // This member cannot connect to itself at either URL. But it knows the leader, so the leader evidently
             // reaches it. Leave the URL in the cluster configuration unchanged.
@@ -216,6 +223,15 @@ impl OwnAddress {
         Ok(peer_url)
     }
 
+    fn warn_of_missing_tls(&self, configured: &[String]) {
+        warn!(
+            looked_for = configured.join(","),
+            listens = self.listens,
+            "the cluster configuration has an https:// peer URL for this member: restart it with https:// in \
+             --listen-peer-urls and with its peer certificates, or give it an http:// URL with `member update`"
+        );
+    }
+
     /// Warns if this member has no leader and is not reachable at any of its known peer URLs.
     async fn warn_if_unreachable(
         &self,
@@ -226,12 +242,7 @@ impl OwnAddress {
     ) {
         let Some(own) = own.into_iter().next().filter(|_| !has_leader) else { return };
         if own.peer_urls.iter().any(|url| url.starts_with("https://")) && !self.listens.contains("https://") {
-            warn!(
-                looked_for = own.peer_urls.join(","),
-                listens = self.listens,
-                "the cluster configuration has an https:// peer URL for this member: restart it with https:// in \
-                 --listen-peer-urls and with its peer certificates"
-            );
+            self.warn_of_missing_tls(&own.peer_urls);
             return;
         }
         let mut looked_for = own.peer_urls;

@@ -60,10 +60,12 @@ impl Server {
         let uploads = parts.start_uploads(&process.config, &mut background)?;
         let service = parts.client_service(&process, &uploads);
         let (stop_peer_streams, stopping) = watch::channel(false);
-        let raft = parts.peer_service(&process, meta, stopping);
+        let raft = parts.peer_service(&process, meta, stopping.clone());
 
         let ports = process.lifecycle.enter_serving();
         let peers = member_peer_router(&service, raft.clone(), parts.reader.clone(), parts.files.clone());
+        let peers = parts.dialer.accept_tunnels(peers, stopping);
+        let links = parts.links(&process.config, peer_queues, &peers);
         let client_ports = serve_peers(
             ports,
             &process.config,
@@ -76,7 +78,7 @@ impl Server {
         let client_addresses = ports.addresses(Audience::Clients);
         let peer_addresses = ports.addresses(Audience::Peers);
 
-        background.spawn(parts.links(&process.config, peer_queues).run().boxed());
+        background.spawn(links.run().boxed());
         let meta_writer = parts.start_maintenance(&process.config, &service, &mut background);
         let mut saving = JoinSet::new();
         saving.spawn(repair::save_changes(actor.incidents(), directory.path().to_owned()).boxed());
@@ -208,11 +210,16 @@ impl Parts {
         with_registry(raft, &process.config, meta, &self.dialer, &process.lifecycle.tls)
     }
 
-    fn links(&self, config: &ServerConfig, peer_queues: PeerQueues) -> Supervisor {
+    fn links(&self, config: &ServerConfig, peer_queues: PeerQueues, routes: &Routes) -> Supervisor {
+        let mut dialer = self.dialer.clone();
+        if config.listen_peer_urls.iter().any(HttpUrl::is_tls) {
+            // This port has no listener, and so needs no connection slots.
+            dialer = dialer.with_tunnel_port(Port::new(Audience::Peers, routes.clone(), 0, GRACE));
+        }
         Supervisor {
             peer_queues,
             actor: self.peer_handle.clone(),
-            dialer: self.dialer.clone(),
+            dialer,
             files: self.files.clone(),
             reader: self.reader.clone(),
             handshake_info: self.handshake_info.clone(),

@@ -234,18 +234,32 @@ fn an_update_moves_a_member() {
 }
 
 #[test]
-fn an_address_without_tls_is_refused_once_a_member_has_one_with_it() {
+fn a_cluster_with_tls_takes_no_new_member_without_it() {
     let mut bench = leading();
     bench.node.config.has_peer_tls = true;
-    let token = bench.ask(change(vec![update("n2", "https://n2:1")]));
-    replicate_to_all(&mut bench);
-    replicate_to_all(&mut bench);
-    assert!(changed(&bench, token).is_some(), "TLS can be turned on, one member after another");
-    for plain in [update("n3", "http://n3:1"), add("n4", "http://n4:1")] {
-        let refused = bench.ask(change(vec![plain]));
-        bench.acknowledge_heartbeat(N2);
-        let error = bench.error(refused).expect("a refusal").to_string();
-        assert!(error.contains("does not use TLS, but member n2 does (https://n2:1"), "{error}");
+    for name in ["n1", "n2", "n3"] {
+        bench.ask(change(vec![update(name, &format!("https://{name}:1"))]));
+        replicate_to_all(&mut bench);
+        replicate_to_all(&mut bench);
+    }
+    let refused = bench.ask(change(vec![add("n4", "http://n4:1")]));
+    bench.acknowledge_heartbeat(N2);
+    assert!(bench.error(refused).expect("a refusal").to_string().contains("does not use TLS"));
+}
+
+#[test]
+fn members_may_have_different_schemes() {
+    let mut bench = leading();
+    for mixed in [
+        update("n2", "https://n2:1"),
+        update("n3", "https://n3:1"),
+        update("n2", "http://n2:1"),
+        add("n4", "http://n4:1"),
+    ] {
+        let token = bench.ask(change(vec![mixed]));
+        replicate_to_all(&mut bench);
+        replicate_to_all(&mut bench);
+        assert!(changed(&bench, token).is_some());
     }
 }
 
@@ -650,30 +664,23 @@ fn a_restored_cluster_raises_its_revision_on_full_disks_too() {
 }
 
 #[test]
-fn an_address_that_needs_tls_is_refused_where_members_have_none() {
-    let mut bench = leading();
-    let token = bench.ask(change(vec![update("n2", "https://n2:1")]));
-    let error = bench.error(token).expect("an error").to_string();
-    assert!(error.contains("https://n2:1 needs TLS") && error.contains("--peer-cert-file"), "{error}");
-}
+fn before_the_upgrade_is_finalized_a_tls_url_needs_certificates_on_all_members() {
+    let mut bench = three_nodes();
+    bench.turn([handshake(N2, level::PREVIOUS), handshake(N3, level::PREVIOUS)]);
+    bench.elect();
+    bench.acknowledge(N3);
+    replicate_to_all(&mut bench);
+    let refusal = |bench: &mut Bench| {
+        let token = bench.ask(change(vec![update("n2", "https://n2:1")]));
+        bench.error(token).map(|error| error.to_string())
+    };
+    assert!(refusal(&mut bench).unwrap().contains("n1 has no peer certificate"));
 
-#[test]
-fn the_first_tls_address_waits_until_all_members_have_announced_certificates() {
-    let mut bench = leading();
     bench.node.config.has_peer_tls = true;
-    let without = HandshakeInfo { feature_level: level::CURRENT, ..HandshakeInfo::default() };
+    let without = HandshakeInfo { feature_level: level::PREVIOUS, ..HandshakeInfo::default() };
     bench.turn([Event::Handshake { from: N3, handshake_info: without, watermark: DiskWatermark::default() }]);
-    let token = bench.ask(change(vec![update("n2", "https://n2:1")]));
-    let error = bench.error(token).expect("an error").to_string();
-    assert!(error.contains("n3 has not yet reported having peer certificates"), "{error}");
-    bench.turn([handshake(N3, level::CURRENT)]);
-    let token = bench.ask(change(vec![update("n2", "https://n2:1")]));
-    replicate_to_all(&mut bench);
-    replicate_to_all(&mut bench);
-    assert!(changed(&bench, token).is_some());
-    // A member that already uses TLS may move to another TLS URL.
-    let without = HandshakeInfo { feature_level: level::CURRENT, ..HandshakeInfo::default() };
-    bench.turn([Event::Handshake { from: N3, handshake_info: without, watermark: DiskWatermark::default() }]);
-    let token = bench.ask(change(vec![update("n2", "https://n2:9")]));
-    assert_eq!(bench.error(token), None);
+    assert!(refusal(&mut bench).unwrap().contains("n3 has no peer certificate"));
+
+    bench.turn([handshake(N3, level::PREVIOUS)]);
+    assert_eq!(refusal(&mut bench), None);
 }

@@ -19,7 +19,7 @@ use lograft_proto::v1;
 use lograft_proto::v1::repair_server::RepairServer;
 use lograft_storage::snapshot::{self, SnapshotError, SnapshotId};
 use lograft_storage::{HostOs, Meta};
-use lograft_types::{ConfiguredMember, Identity, Membership, NodeId, Revision};
+use lograft_types::{ConfiguredMember, Identity, Membership, NodeId, Revision, is_downgrade};
 use tonic::Status;
 use tracing::warn;
 
@@ -343,6 +343,7 @@ impl Agreement {
 
     fn url<'a>(&'a self, member: &'a ConfiguredMember) -> &'a str {
         let moved = self.moved.iter().find(|(name, _)| *name == member.name).map(|(_, url)| url);
+        let moved = moved.filter(|url| !is_downgrade(&member.peer_urls, url));
         moved.or(member.peer_urls.first()).map_or("", String::as_str)
     }
 }

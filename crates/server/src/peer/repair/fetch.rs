@@ -22,7 +22,9 @@ use lograft_proto::v1;
 use lograft_proto::v1::repair_client::RepairClient;
 use lograft_storage::snapshot::{Progress, SnapshotError, SnapshotFile, SnapshotReceiver};
 use lograft_storage::{HostOs, LogOptions, Meta};
-use lograft_types::{ClusterId, ClusterIdentity, Instance, LogIndex, Member, check_name, check_peer_urls};
+use lograft_types::{
+    ClusterId, ClusterIdentity, Instance, LogIndex, Member, check_name, check_peer_urls, is_downgrade,
+};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tonic::Status;
@@ -188,11 +190,11 @@ impl Fetcher {
         range: &RangeInclusive<LogIndex>,
     ) -> Result<(RepairClient<Channel>, Offer), Status> {
         let listed = self.listed.iter().filter(|(name, _)| *name == peer.name).map(|(_, url)| url);
-        let mut urls: Vec<_> = peer.peer_urls.iter().chain(listed).cloned().collect();
-        // A peer that is known to have TLS is never asked without it.
-        if urls.iter().any(|url| url.starts_with("https://")) {
-            urls.retain(|url| url.starts_with("https://"));
-        }
+        // The log may have lost the peer's move to TLS, but the metadata has it.
+        let recorded = self.meta.peers.iter().flatten().find(|member| member.id == peer.id).unwrap_or(peer);
+        let mut urls: Vec<_> =
+            peer.peer_urls.iter().chain(&recorded.peer_urls).chain(listed).cloned().collect();
+        urls.retain(|url| !is_downgrade(&peer.peer_urls, url) && !is_downgrade(&recorded.peer_urls, url));
         urls.sort_unstable();
         urls.dedup();
         if urls.is_empty() {
