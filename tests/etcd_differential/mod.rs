@@ -7,6 +7,7 @@
 mod client;
 mod differences;
 mod generate;
+mod member_list;
 mod scripted;
 mod sequence;
 mod server;

@@ -42,7 +42,10 @@ pub(crate) async fn list(
 }
 
 pub(crate) async fn add(call: Call, request: pb::MemberAddRequest) -> Result<pb::MemberAddResponse, Failure> {
-    let (peer_urls, as_learner) = (normalize(&request.peer_ur_ls), request.is_learner);
+    let as_learner = request.is_learner;
+    let mut peer_urls = normalize(&request.peer_ur_ls);
+    // etcd sorts the URLs of a new member, but not those of an update.
+    peer_urls.sort();
     let name = format!("{UNNAMED_PREFIX}{:08x}", rand::random::<u32>());
     let addition = MemberChange::Add { name, peer_urls: peer_urls.clone(), no_auto_promote: as_learner };
     let check = |survey: &Survey, limits: &Limits| {
@@ -176,9 +179,7 @@ fn is_learner(membership: &Membership, member: &ConfiguredMember) -> bool {
 
 /// Returns no URL if one is invalid. That is reported only after the permission check.
 fn normalize(urls: &[String]) -> Vec<String> {
-    let mut urls = check_peer_urls("", urls).unwrap_or_default();
-    urls.sort();
-    urls
+    check_peer_urls("", urls).unwrap_or_default()
 }
 
 fn check_unused(survey: &Survey, urls: &[String], except: Option<NodeId>) -> Result<(), Failure> {
