@@ -172,6 +172,20 @@ async fn the_check_runs_beside_etcd_and_changes_nothing() {
 }
 
 #[tokio::test]
+async fn the_check_and_the_takeover_report_changed_urls() {
+    let mut cluster = unpack();
+    let node = &mut cluster.nodes[0];
+    let (code, findings) = check(node);
+    assert_eq!(code, 0, "{findings}");
+
+    node.start_as_etcd();
+    for change in ["changes the client URLs of n1", "changes the peer URLs of n3"] {
+        assert!(findings.contains(change), "{findings}");
+        node.eventually_logs(change).await;
+    }
+}
+
+#[tokio::test]
 async fn the_check_and_the_takeover_refuse_the_same_settings() {
     let mut cluster = unpack();
     cluster.nodes[0].add_flags(&[("name", "other")]);

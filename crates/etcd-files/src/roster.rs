@@ -64,7 +64,8 @@ impl Roster {
             let part =
                 |name| Member::decode(node["Children"][name]["Value"].as_str().unwrap_or("{}").as_bytes());
             let id = u64::from_str_radix(id, 16).map_err(|_| invalid())?;
-            members.insert(id, Member { id, name: part("attributes")?.name, ..part("raftAttributes")? });
+            let Member { name, client_urls, .. } = part("attributes")?;
+            members.insert(id, Member { id, name, client_urls, ..part("raftAttributes")? });
         }
         let mut v2_keys = v2::Keys::default();
         v2_keys.add_tree(&tree["Root"]);
@@ -103,9 +104,11 @@ impl Roster {
                 None => {}
             }
         }
-        // Members publish their names at every start.
+        // Members publish their names and client URLs at every start.
         let named = |member: Member| match database.members.get(&member.id) {
-            Some(Member { name, .. }) if !name.is_empty() => Member { name: name.clone(), ..member },
+            Some(Member { name, client_urls, .. }) if !name.is_empty() => {
+                Member { name: name.clone(), client_urls: client_urls.clone(), ..member }
+            }
             Some(_) | None => member,
         };
         Ok(members.into_values().map(named).collect())

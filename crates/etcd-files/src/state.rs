@@ -63,6 +63,9 @@ pub struct Member {
     /// `None` in the request that promotes a learner.
     #[serde(rename = "peerURLs")]
     pub peer_urls: Option<Vec<String>>,
+    /// `None` until the member has started.
+    #[serde(rename = "clientURLs")]
+    pub client_urls: Option<Vec<String>>,
     /// Whether the member has no vote.
     #[serde(rename = "isLearner")]
     pub is_learner: bool,

@@ -10,8 +10,8 @@
 //! etcd's files are only renamed. No takeover reads `snap.etcd`, so its outdated data never returns by accident.
 
 pub(crate) mod checks;
+mod members;
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -20,10 +20,8 @@ use lograft_etcd_files::EtcdError;
 use lograft_etcd_files::member::{self, MemberData};
 use lograft_node::budget::OutOfMemory;
 use lograft_os::{Lock, Os as _};
-use lograft_service::quote;
 use lograft_storage::etcd_layout::{self, DATABASE_FILE, Database, WAL_DIR};
 use lograft_storage::{Directory, DirectoryError, DirectoryState, ETCD_SNAP_DIR, FirstState, HostOs, Meta};
-use lograft_types::{Member, NodeId, check_name, check_peer_urls};
 use tracing::{info, warn};
 
 use super::{DataDirError, new_meta};
@@ -212,50 +210,12 @@ pub(crate) fn convert(
         cluster_id: identity.cluster,
         node_id: identity.node,
         state: DirectoryState::Restored(FirstState::Etcd(Some(backup.id))),
-        members: convert_members(config, identity.node, members)?,
+        members: members::convert(config, identity.node, &members)?,
         ..new_meta(&config.name)
     };
     let written = write_directory(target, backup, meta, writing);
     let report = written.map_err(|error| error.to_string())?;
     Ok((report.meta, Contents::from_etcd(store, committed_revision)))
-}
-
-fn convert_members(
-    config: &ServerConfig,
-    own: NodeId,
-    members: Vec<member::Member>,
-) -> Result<Vec<Member>, String> {
-    let (is_alone, mut listed) = (members.len() == 1, config.others());
-    listed.push((config.name.clone(), config.peer_url.to_string()));
-    if members.iter().all(|member| member.id != own.get()) {
-        return Err("this member was removed from the cluster: delete its data directory".to_owned());
-    }
-    let convert = |member::Member { id, name, peer_urls, .. }| {
-        let mut name = lograft_config::etcd::member_name(&name);
-        let (id, mut urls) = (NodeId::new(id), peer_urls.unwrap_or_default());
-        // `etcdutl snapshot restore` without flags makes a member `default`, which etcd would rename.
-        if is_alone && name != config.name {
-            (name, urls) = (config.name.clone(), Vec::new());
-        }
-        if name.is_empty() {
-            let unstarted = || format!("the member {:x} has never started: start or remove it", id.get());
-            name = listed.iter().find(|(_, url)| urls.contains(url)).ok_or_else(unstarted)?.0.clone();
-        }
-        if id == own && name != config.name {
-            return Err(format!("it belongs to the member {}: pass that as --name", quote(name)));
-        }
-        check_name(&name)?;
-        // etcd accepts URLs that cannot be dialed, such as 0.0.0.0. Those in the flags have been repaired.
-        let repaired = listed.iter().find(|(listed, _)| *listed == name).map(|(_, url)| vec![url.clone()]);
-        let peer_urls = check_peer_urls(&name, &urls).or_else(|why| repaired.ok_or(why))?;
-        Ok(Member { id, name, peer_urls })
-    };
-    let members = members.into_iter().map(convert).collect::<Result<Vec<_>, String>>()?;
-    let mut names = BTreeSet::new();
-    match members.iter().find(|member| !names.insert(&member.name)) {
-        Some(Member { name, .. }) => Err(format!("two members are named {name}: rename one in etcd")),
-        None => Ok(members),
-    }
 }
 
 pub(crate) fn refusal(config: &ServerConfig, why: impl Into<String>) -> DataDirError {

@@ -11,7 +11,7 @@ use lograft_service::quote;
 use lograft_storage::ETCD_SNAP_DIR;
 
 use crate::data_dir::in_memory_warning;
-use crate::data_dir::takeover::{self, Owner};
+use crate::data_dir::takeover::{self, Owner, members};
 
 /// What a snapshot's line has besides the key and the value.
 const LINE_OVERHEAD_BYTES: u64 = 120;
@@ -83,7 +83,7 @@ pub(crate) fn dialed_urls(config: &ServerConfig, survey: &Survey) -> Vec<HttpUrl
     }
     let id = survey.identity.node;
     // `check_members` reports the error.
-    let members = takeover::convert_members(config, id, survey.members.clone()).unwrap_or_default();
+    let members = members::convert(config, id, &survey.members).unwrap_or_default();
     let urls = members.iter().filter(|member| member.id == id).flat_map(|member| &member.peer_urls);
     urls.filter_map(|url| HttpUrl::parse(url).ok()).collect()
 }
@@ -118,11 +118,14 @@ fn check_v2(config: &ServerConfig, keys: &[String]) -> Finding {
 
 fn check_members(config: &ServerConfig, survey: &Survey) -> Vec<Finding> {
     let mut findings = Vec::new();
-    match takeover::convert_members(config, survey.identity.node, survey.members.clone()) {
+    match members::convert(config, survey.identity.node, &survey.members) {
         Ok(members) => {
             let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
             let text = format!("the takeover needs each of: {}", names.join(", "));
             findings.push(Finding::new(Grade::Ok, "members", text));
+            for change in members::changes(config, survey.identity.node, &survey.members, &members) {
+                findings.push(Finding::new(Grade::Warning, "members", change));
+            }
         }
         Err(why) => findings.push(Finding::new(Grade::Error, "members", why)),
     }
