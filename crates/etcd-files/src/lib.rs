@@ -13,6 +13,7 @@
 
 pub mod access;
 mod bolt;
+mod clients;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 pub mod keys;

@@ -13,6 +13,7 @@ use lograft_proto::etcd::etcdserverpb::AlarmType;
 use lograft_types::{EntryId, Identity, Revision, Term};
 
 use super::bolt::reader::Database;
+pub use super::clients::ClientFacts;
 use super::roster::Roster;
 pub use super::state::Member;
 use super::state::State;
@@ -60,6 +61,8 @@ pub struct Survey {
     pub memory: StateMemory,
     /// The keys of the v2 API, including those whose deletion is uncertain.
     pub v2_keys: Vec<String>,
+    /// What the database shows about the clients.
+    pub clients: ClientFacts,
     /// The limits that the data exceeds, one sentence each.
     pub warnings: Vec<String>,
 }
@@ -97,6 +100,7 @@ pub fn survey(
             records_bytes: 0,
         },
         v2_keys,
+        clients: ClientFacts::from_state(&state),
         warnings: crate::limits::check(&state.data, limits)?,
     })
 }

@@ -41,6 +41,8 @@ pub(super) struct State {
     /// The users who cannot be given a password.
     pub(super) without_password: BTreeSet<String>,
     pub(super) members: BTreeMap<u64, Member>,
+    /// The second number of the cluster version.
+    pub(super) minor_version: Option<u32>,
     /// The active alarms, as their type and their member.
     pub(super) alarms: BTreeSet<(i32, u64)>,
     max_history_bytes: usize,
@@ -84,8 +86,9 @@ type Add = fn(&mut State, &[u8], &[u8]) -> Result<(), EtcdError>;
 const REQUIRED: [&str; 4] = ["auth", "meta", "lease", "key"];
 
 /// The buckets that are read, in this order.
-const BUCKETS: [(&str, Add); 8] = [
+const BUCKETS: [(&str, Add); 9] = [
     ("alarm", State::add_alarm),
+    ("cluster", State::add_cluster),
     ("members", State::add_member),
     ("authRoles", State::add_role),
     ("authUsers", State::add_user),
@@ -183,6 +186,14 @@ impl State {
     fn add_alarm(&mut self, key: &[u8], _: &[u8]) -> Result<(), EtcdError> {
         let alarm: AlarmMember = decode("an alarm", key)?;
         self.alarms.insert((alarm.alarm, alarm.member_id));
+        Ok(())
+    }
+
+    fn add_cluster(&mut self, key: &[u8], value: &[u8]) -> Result<(), EtcdError> {
+        if key == b"clusterVersion" {
+            let version = String::from_utf8_lossy(value);
+            self.minor_version = version.split('.').nth(1).and_then(|minor| minor.parse().ok());
+        }
         Ok(())
     }
 

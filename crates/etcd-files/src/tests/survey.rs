@@ -34,3 +34,13 @@ fn the_sizes_are_those_of_the_imported_store() {
     assert_eq!(pairs.len(), store.len());
     assert_eq!(bytes as u64, store.usage(&lograft_kv::KeyRange::default()).bytes);
 }
+
+#[test]
+fn the_version_and_the_auth_status_are_read() {
+    for (name, auth_enabled) in [("keys.db", false), ("auth.db", true)] {
+        let state = State::read_sizes(&InMemory(fixture(name)), Budget::default(), &mut |_, _| {}).unwrap();
+        let facts = member::ClientFacts::from_state(&state);
+        assert_eq!(facts.minor_version, Some(5));
+        assert_eq!(facts.auth_enabled, auth_enabled);
+    }
+}

@@ -11,6 +11,7 @@
 
 pub(crate) mod checks;
 mod members;
+mod older_releases;
 
 use std::io;
 use std::path::{Path, PathBuf};

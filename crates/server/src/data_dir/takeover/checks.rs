@@ -11,7 +11,7 @@ use lograft_service::quote;
 use lograft_storage::ETCD_SNAP_DIR;
 
 use crate::data_dir::in_memory_warning;
-use crate::data_dir::takeover::{self, Owner, members};
+use crate::data_dir::takeover::{self, Owner, members, older_releases};
 
 /// What a snapshot's line has besides the key and the value.
 const LINE_OVERHEAD_BYTES: u64 = 120;
@@ -92,6 +92,9 @@ pub(crate) fn check_survey(config: &ServerConfig, survey: &Survey) -> Vec<Findin
     let mut findings = check_data(config, survey);
     findings.push(check_v2(config, &survey.v2_keys));
     findings.extend(check_members(config, survey));
+    for warning in older_releases::warnings(&survey.clients, config.client_tls.is_some()) {
+        findings.push(Finding::new(Grade::Warning, "clients", warning));
+    }
     findings.extend(check_resources(config, survey));
     findings
 }
