@@ -3,13 +3,12 @@
 use std::io;
 use std::sync::Arc;
 
-use futures_util::future::try_join_all;
 use lograft_os::clock::unix_time_ms;
 use lograft_types::LogIndex;
 
 use crate::Error;
 use crate::bucket::Bucket;
-use crate::keys::{KeyIds, Keys};
+use crate::keys::{KeyError, KeyIds, Keys};
 use crate::object::{CHECKS, CHUNKS, Label, MANIFESTS, Object, PARTS, Point, Series};
 
 /// The objects of a series, each kind in the order of their indexes.
@@ -21,6 +20,29 @@ pub struct Catalog {
     pub(crate) parts: Vec<Object>,
     pub(crate) chunks: Vec<Object>,
     checks: Vec<Object>,
+    /// The manifests and chunks that [`Trust`] has set aside.
+    refused: Vec<Object>,
+}
+
+/// The rule that a reader with a key sets aside plaintext after the first encrypted snapshot: anyone may have written it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Trust {
+    /// `None` if nothing is set aside.
+    plaintext_until: Option<LogIndex>,
+}
+
+impl Trust {
+    pub(crate) fn new(series: &Series, manifests: &[Object]) -> Self {
+        if series.keys.check_plaintext().is_ok() {
+            return Self { plaintext_until: None };
+        }
+        let first_encrypted = manifests.iter().find(|manifest| !manifest.keys.is_empty());
+        Self { plaintext_until: first_encrypted.map(Object::index) }
+    }
+
+    pub(crate) fn admits(self, object: &Object) -> bool {
+        !object.keys.is_empty() || self.plaintext_until.is_none_or(|until| object.index() <= until)
+    }
 }
 
 /// A period in which every point can be restored.
@@ -67,7 +89,7 @@ impl Catalog {
 
     /// Lists the objects from an index on. Manifests come first, because all that they refer to was uploaded earlier.
     pub(crate) async fn list(series: Series, from: LogIndex) -> io::Result<Self> {
-        let manifests = series.list(MANIFESTS, from).await?;
+        let manifests = series.list(MANIFESTS, LogIndex::ZERO).await?;
         Self::with_manifests(series, manifests, from).await
     }
 
@@ -78,20 +100,43 @@ impl Catalog {
 
     /// Lists the objects from the newest snapshot before an index on; all if there is none.
     pub(crate) async fn since_snapshot(series: Series, before: Option<LogIndex>) -> io::Result<Self> {
-        let mut manifests = series.list(MANIFESTS, LogIndex::ZERO).await?;
+        let manifests = series.list(MANIFESTS, LogIndex::ZERO).await?;
         let is_early = |index: &LogIndex| before.is_none_or(|before| *index < before);
-        let from = manifests.iter().map(Object::index).rfind(is_early).unwrap_or_default();
-        manifests.retain(|manifest| manifest.index() >= from);
+        let trust = Trust::new(&series, &manifests);
+        let admitted = manifests.iter().filter(|manifest| trust.admits(manifest));
+        let from = admitted.map(Object::index).rfind(is_early).unwrap_or_default();
         Self::with_manifests(series, manifests, from).await
     }
 
-    async fn with_manifests(series: Series, manifests: Vec<Object>, from: LogIndex) -> io::Result<Self> {
-        let (parts, chunks, checks) = tokio::try_join!(
+    async fn with_manifests(series: Series, mut manifests: Vec<Object>, from: LogIndex) -> io::Result<Self> {
+        let (parts, mut chunks, checks) = tokio::try_join!(
             series.list(PARTS, from),
             series.list(CHUNKS, from),
             series.list(CHECKS, LogIndex::new(1)),
         )?;
-        Ok(Self { series, manifests, parts, chunks, checks })
+        let trust = Trust::new(&series, &manifests);
+        manifests.retain(|manifest| manifest.index() >= from);
+        let mut refused = Vec::new();
+        for objects in [&mut manifests, &mut chunks] {
+            refused.extend(objects.iter().filter(|object| !trust.admits(object)).copied());
+            objects.retain(|object| trust.admits(object));
+        }
+        refused.sort_by_key(Object::index);
+        Ok(Self { series, manifests, parts, chunks, checks, refused })
+    }
+
+    /// Names the objects after `index` that were set aside, if there are any.
+    pub(crate) fn refusal_after(&self, index: LogIndex) -> Option<String> {
+        let refused = &self.refused[self.refused.partition_point(|object| object.index() <= index)..];
+        if refused.is_empty() {
+            return None;
+        }
+        Some(format!("cannot use {}: {}", self.series.paths(refused), KeyError::Plaintext))
+    }
+
+    /// The last index, including what was set aside. That may be genuine, so an earlier state is not the latest one.
+    pub(crate) fn claimed_end(&self) -> LogIndex {
+        self.end().index.max(self.refused.last().map_or(LogIndex::ZERO, Object::index))
     }
 
     /// When the cluster last found the latest state to be restorable, in milliseconds since the Unix epoch.
@@ -107,7 +152,7 @@ impl Catalog {
     /// Each set of keys that objects are encrypted for, with the last point that it was used for.
     pub fn key_periods(&self) -> Vec<(KeyIds, Point)> {
         let mut periods: Vec<(KeyIds, Point)> = Vec::new();
-        for object in self.manifests.iter().chain(&self.chunks) {
+        for object in self.manifests.iter().chain(&self.chunks).chain(&self.refused) {
             let point = object.label.point();
             match periods.iter_mut().find(|(keys, _)| *keys == object.keys) {
                 Some((_, last)) if last.index < point.index => *last = point,
@@ -119,44 +164,8 @@ impl Catalog {
         periods
     }
 
-    /// Checks that this node may continue the series.
-    ///
-    /// Encryption belongs to the URL, because a restored cluster has the secrets of its predecessor, but a series of its
-    /// own. So without a key, no other series may be encrypted either.
-    pub(crate) async fn check_writable(&self) -> Result<(), Error> {
-        self.check_keys()?;
-        let own = &self.series;
-        if !own.keys.ids().is_empty() {
-            return Ok(());
-        }
-
-        let dirs = match own.bucket.directories().await {
-            // The first upload creates the directory.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            dirs => dirs?,
-        };
-        let mut listings = Vec::new();
-        for dir in dirs {
-            if dir != own.to_string()
-                && let Some(other) = Series::parse(&own.bucket, &own.keys, &dir)
-            {
-                listings.push(Self::latest(other));
-            }
-        }
-        for other in try_join_all(listings).await? {
-            if other.check_keys().is_err() {
-                return Err(Error::Key(format!(
-                    "the key is missing: the series {} at this URL is encrypted, so no plaintext is uploaded \
-                     beside it: pass --backup-key-file, or use another --backup-url",
-                    other.series
-                )));
-            }
-        }
-        Ok(())
-    }
-
     /// Checks that there is a key for the newest encrypted object, if there is one.
-    fn check_keys(&self) -> Result<(), Error> {
+    pub(crate) fn check_keys(&self) -> Result<(), Error> {
         let objects = self.parts.iter().chain(&self.chunks).chain(&self.manifests);
         let newest = objects
             .filter(|object| !object.keys.is_empty())
@@ -244,6 +253,33 @@ impl Catalog {
     pub(crate) fn parts_of(&self, manifest: &Object) -> Result<Vec<Object>, Error> {
         find_parts(&self.series, &self.parts, manifest)
     }
+}
+
+/// Checks that a node without a key writes beside no series whose newest snapshot is encrypted.
+///
+/// Encryption belongs to the URL, because a restored cluster has the secrets of its predecessor, but a series of its own.
+pub(crate) async fn check_other_series(own: &Series) -> Result<(), Error> {
+    if !own.keys.ids().is_empty() {
+        return Ok(());
+    }
+    let mut dirs = match own.bucket.directories().await {
+        // The first upload creates the directory.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        dirs => dirs?,
+    };
+    dirs.retain(|dir| *dir != own.to_string());
+    for dir in dirs {
+        let Some(other) = Series::parse(&own.bucket, &own.keys, &dir) else { continue };
+        let manifests = other.list(MANIFESTS, LogIndex::ZERO).await?;
+        let newest = manifests.last().map(Object::index);
+        if manifests.iter().any(|manifest| Some(manifest.index()) == newest && !manifest.keys.is_empty()) {
+            return Err(Error::Key(format!(
+                "the key is missing: the series {other} at this URL is encrypted, so no plaintext is uploaded \
+                 beside it: pass --backup-key-file, or use another --backup-url"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Finds the parts of a snapshot among those that are `listed`.

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use crate::bucket::Listed;
-use crate::catalog::{Catalog, find_parts};
+use crate::catalog::{Catalog, Trust, find_parts};
 use crate::check::pace;
 use crate::object::{CHECKS, CHUNKS, Label, MANIFESTS, Object, ObjectId, PARTS, Series, sort_key};
 use crate::report::{Backoff, Reporter};
@@ -108,6 +108,9 @@ impl Expiry {
         Retention { clock_ms, retention_ms }: Retention,
     ) -> Result<Deletion, Error> {
         let mut old = self.series.list(MANIFESTS, LogIndex::ZERO).await?;
+        // A forged snapshot must not let the real ones expire.
+        let trust = Trust::new(&self.series, &old);
+        old.retain(|manifest| trust.admits(manifest));
         self.verdicts.retain(|id, _| old.iter().any(|manifest| manifest.id() == *id));
         keep_until(&mut old, clock_ms.saturating_sub(retention_ms));
         if old.is_empty() || old.last() == self.done.as_ref() {

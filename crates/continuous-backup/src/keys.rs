@@ -48,8 +48,8 @@ pub enum KeyError {
     Passphrase,
     /// There is a key, and the data is not encrypted.
     #[error(
-        "it is not encrypted, so someone without the key in --backup-key-file may have written it (if you trust \
-         it, pass --accept-plaintext to `restore`, `verify` or `import`)"
+        "it is not encrypted, so someone without the key in --backup-key-file or LOGRAFT_BACKUP_KEY_FILE may have \
+         written it (if you trust it, pass --accept-plaintext to `restore`, `verify` or `import`)"
     )]
     Plaintext,
     /// The data was changed.

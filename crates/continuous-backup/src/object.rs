@@ -245,6 +245,16 @@ impl Series {
         format!("{self}/{}-{:016x}.lz4{}", object.label, object.checksum, object.keys.suffix())
     }
 
+    /// Names objects in a message.
+    pub(crate) fn paths(&self, objects: &[Object]) -> String {
+        const MAX_NAMES: usize = 10;
+        let mut names: Vec<_> = objects.iter().take(MAX_NAMES).map(|object| self.path(object)).collect();
+        if objects.len() > MAX_NAMES {
+            names.push(format!("and {} more", objects.len() - MAX_NAMES));
+        }
+        names.join(", ")
+    }
+
     fn checksum(&self, label: Label, stored: &[u8]) -> u64 {
         XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(format!("{self}/{label}").as_bytes()), stored)
     }

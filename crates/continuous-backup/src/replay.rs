@@ -92,6 +92,8 @@ pub struct State {
     pub last: EntryId,
     time_ms: u64,
     link: Option<Link>,
+    /// The objects that were applied, and are not encrypted although there is a key.
+    plaintext: Vec<Object>,
     /// Corruption that did not prevent the restore, and other things that an operator should know.
     pub warnings: Vec<String>,
 }
@@ -125,7 +127,28 @@ impl State {
             }
         }
         let last = EntryId::new(Term::new(head.term), at.index);
-        Ok(Self { series: series.clone(), store, last, time_ms: at.time_ms, link: head.link, warnings })
+        let plaintext =
+            [manifest].into_iter().chain(parts).filter(|object| lacks_encryption(series, object)).collect();
+        Ok(Self {
+            series: series.clone(),
+            store,
+            last,
+            time_ms: at.time_ms,
+            link: head.link,
+            plaintext,
+            warnings,
+        })
+    }
+
+    /// Adds a warning that names the plaintext in this state.
+    pub(crate) fn warn_of_plaintext(&mut self) {
+        // A replay to a revision may have ended before the first entry of its last chunk.
+        let last = self.last.index;
+        self.plaintext.retain(|object| object.index() <= last || object.after() < last);
+        if !self.plaintext.is_empty() {
+            let paths = self.series.paths(&self.plaintext);
+            self.warnings.push(format!("this point includes data that was not encrypted: {paths}"));
+        }
     }
 
     /// Applies the entries up to `stop`.
@@ -164,8 +187,6 @@ impl State {
                 Ok((head, entries)) => replay.add(chunk, head, &entries)?,
                 // Another uploader may have stored the same entries.
                 Err(Error::Corrupt(why)) => replay.state.warnings.push(why),
-                // Plaintext that was refused must not block the encrypted entries beside it.
-                Err(Error::Key(why)) if chunk.keys.is_empty() => replay.state.warnings.push(why),
                 Err(error) => return Err(ReplayError::Other(error)),
             }
             on_read(chunk.size_bytes);
@@ -190,6 +211,7 @@ impl State {
 
     /// The error for a series that cannot be replayed beyond this state.
     pub(crate) fn interrupted(mut self, catalog: &Catalog) -> ReplayError {
+        self.warnings.extend(catalog.refusal_after(self.last.index));
         let fate = match catalog.gap_after(self.last.index) {
             Some(Gap::Recorded) => "were never uploaded",
             Some(Gap::Missing) | None => "are missing",
@@ -197,6 +219,10 @@ impl State {
         self.warnings.push(format!("the entries after index {} {fate}", self.last.index));
         ReplayError::Stuck { why: self.warnings.join("; "), last: self.point() }
     }
+}
+
+fn lacks_encryption(series: &Series, object: &Object) -> bool {
+    object.keys.is_empty() && !series.keys.ids().is_empty()
 }
 
 /// Builds a store while its parts are read; `None` if they do not fit together.
@@ -299,6 +325,9 @@ impl Replay {
             return self.on_fork(chunk);
         };
         self.state.link = link;
+        if !later.is_empty() && lacks_encryption(&self.state.series, chunk) {
+            self.state.plaintext.push(*chunk);
+        }
         for entry in later {
             match self.apply(entry) {
                 // An entry of a newer release prevents no restore of an earlier point.
@@ -359,7 +388,7 @@ impl Replay {
         }
         match result {
             Some(result) => Ok(State { warnings: state.warnings, ..result }),
-            None if state.last.index == catalog.end().index => Ok(state),
+            None if state.last.index == catalog.claimed_end() => Ok(state),
             None => Err(state.interrupted(catalog)),
         }
     }

@@ -41,7 +41,10 @@ pub async fn restore(
         restore.on_mismatch = on_mismatch;
         restored = restore.at_goal(goal).await;
     }
-    restored
+    let mut state = restored?;
+    state.warn_of_plaintext();
+    state.warnings.extend(catalog.refusal_after(LogIndex::ZERO));
+    Ok(state)
 }
 
 /// Returns the only series.
@@ -69,7 +72,7 @@ struct Restore<'a> {
 impl Restore<'_> {
     async fn at_goal(&mut self, goal: Goal) -> Result<State, Error> {
         match goal {
-            Goal::Latest => Ok(self.at(Stop::Index(self.catalog.end().index)).await?),
+            Goal::Latest => Ok(self.at(Stop::Index(self.catalog.claimed_end())).await?),
             Goal::Time(time_ms) => self.at_time(time_ms).await,
             Goal::Revision(revision) => self.at_revision(revision).await,
         }
@@ -104,6 +107,9 @@ impl Restore<'_> {
             Moment::TooEarly => return Err(self.too_early()),
         };
         if state.last.index == self.catalog.end().index && state.point().time_ms < time_ms {
+            if state.last.index < self.catalog.claimed_end() {
+                return Err(state.interrupted(self.catalog).into());
+            }
             state.warnings.push(format!("the backup has no write after {}", state.point()));
         }
         if let Some(date_ms) = moment::late_date_ms(self.catalog, state.last.index, time_ms) {
@@ -155,9 +161,6 @@ impl Restore<'_> {
             match State::load(catalog, *manifest, self.on_mismatch, &mut on_read).await {
                 Ok(mut state) => {
                     state.warnings.append(&mut warnings);
-                    if manifest.keys.is_empty() && !catalog.series.keys.ids().is_empty() {
-                        state.warnings.push("this point was not encrypted".to_owned());
-                    }
                     let replayed = state.replay(catalog, stop, self.on_mismatch, &mut on_read).await;
                     return replayed.map_err(|error| key_error.map_or(error, ReplayError::Other));
                 }
@@ -189,7 +192,7 @@ pub async fn verify(catalog: &Catalog, progress: Progress<'_>) -> Result<Vec<Str
         return Ok(vec!["all snapshots are missing".to_owned()]);
     }
     let mut on_read = counted(catalog.size_bytes(), progress);
-    let mut problems = Vec::new();
+    let mut problems = Vec::from_iter(catalog.refusal_after(LogIndex::ZERO));
     // The state at the next snapshot. It stands in for a corrupt one, so that the later chunks are still checked.
     let mut replayed: Option<State> = None;
     let capacity_bytes = lograft_actor::memory::detect_budget(None).capacity_bytes();

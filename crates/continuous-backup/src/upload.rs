@@ -33,7 +33,7 @@ use tracing::warn;
 
 use crate::Error;
 use crate::bucket::Bucket;
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, check_other_series};
 use crate::check::Checker;
 use crate::expiry::{Expiry, Members};
 use crate::keys::Keys;
@@ -50,6 +50,8 @@ const RETRY: Backoff = Backoff::new(PAUSE, Duration::from_secs(8));
 const RESEND: Backoff = Backoff::new(PAUSE, Duration::from_secs(600));
 /// A leader without writes lists the bucket at most this often.
 const IDLE_LISTING: Duration = Duration::from_secs(10);
+/// How often an uploader without a key looks for encrypted series beside its own.
+const OTHER_SERIES_PERIOD: Duration = Duration::from_secs(60);
 /// A listing is followed by a rest that is this many times as long, up to [`LONGEST_REST`].
 const REST_FACTOR: u32 = 50;
 const LONGEST_REST: Duration = Duration::from_secs(60);
@@ -109,6 +111,10 @@ struct Shift {
     verdicts: Verdicts,
     /// When the bucket was last listed, and the rest after that. `None` if it must be asked now.
     listed: Option<(Instant, Duration)>,
+    /// When the other series last allowed uploads.
+    others_checked: Option<Instant>,
+    /// What was last reported about plaintext in the series.
+    refusal: Option<String>,
     /// Whether an object was lost or corrupt, and no snapshot has followed.
     needs_snapshot: Arc<AtomicBool>,
     /// The upload of a snapshot beside the entries.
@@ -215,6 +221,8 @@ impl Uploader {
         let begun_ms = unix_time_ms();
         let result = self.catch_up(shift).await;
         match result {
+            // A restore with the key would refuse it, so the lag grows.
+            Ok(()) if shift.cursor.as_ref().is_some_and(|cursor| cursor.rests_on_plaintext) => {}
             Ok(()) => self.reporter.update(|status| status.current_at_ms = Some(begun_ms)),
             // An upload that has failed may have left an object.
             Err(_) => shift.listed = None,
@@ -244,6 +252,8 @@ impl Uploader {
             cursor: None,
             verdicts: Verdicts::new(),
             listed: None,
+            others_checked: None,
+            refusal: None,
             needs_snapshot: Arc::default(),
             snapshot: JoinSet::new(),
             last_snapshot: None,
@@ -272,6 +282,10 @@ impl Uploader {
 
     /// Brings the backup up to the node's current state.
     async fn catch_up(&self, shift: &mut Shift) -> Result<(), Error> {
+        if shift.others_checked.is_none_or(|checked| checked.elapsed() >= OTHER_SERIES_PERIOD) {
+            check_other_series(&shift.series).await?;
+            shift.others_checked = Some(Instant::now());
+        }
         let leads = shift.duty == Duty::Leader;
         let Some((header, store)) = self.export(shift).await? else { return Ok(()) };
         let head = Head::with_state(header.last.term, &store);
@@ -308,13 +322,19 @@ impl Uploader {
         let begun = Instant::now();
         let catalog = Catalog::latest(series.clone()).await?;
         self.reporter.update(|status| status.checked_ms = catalog.checked_ms().unwrap_or(0));
-        catalog.check_writable().await?;
+        catalog.check_keys()?;
         Ok((catalog, LONGEST_REST.min(REST_FACTOR * begun.elapsed())))
     }
 
     /// Asks the bucket where the series ends, which also reveals objects that are foreign or were lost.
     async fn examine(&self, shift: &mut Shift, header: &SnapshotHeader) -> Result<(), Error> {
         let (catalog, rest) = self.list(&shift.series).await?;
+        if let Some(refusal) = catalog.refusal_after(LogIndex::ZERO)
+            && shift.refusal.as_ref() != Some(&refusal)
+        {
+            self.reporter.incident(format!("the encrypted backup contains plaintext: {refusal}"));
+            shift.refusal = Some(refusal);
+        }
         let checked_ms = catalog.checked_ms();
         let uploaded = catalog.end().index.max(shift.end().index);
         let base = shift.cursor.as_ref().map(|cursor| cursor.manifest.index());

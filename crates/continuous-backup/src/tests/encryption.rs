@@ -1,6 +1,8 @@
 //! Where plaintext may be read and written, and which keys are refused.
 
 use super::*;
+use crate::catalog::check_other_series;
+use crate::expiry::Retention;
 use crate::keys::{KeyIds, MAX_KEYS};
 use crate::object::Object;
 
@@ -14,7 +16,7 @@ fn trusting(series: &Series) -> Series {
 
 async fn writable(series: &Series) -> Result<(), String> {
     let catalog = Catalog::latest(series.clone()).await.unwrap();
-    catalog.check_writable().await.map_err(|error| error.to_string())
+    catalog.check_keys().and(check_other_series(series).await).map_err(|error| error.to_string())
 }
 
 #[tokio::test]
@@ -30,13 +32,49 @@ async fn with_a_key_no_plaintext_chunk_is_applied() {
         let error = keyed.restored(goal).await.unwrap_err();
         assert!(error.contains(&forged) && error.contains("not encrypted"), "{error}");
     }
-    assert!(keyed.check().await.unwrap_err().contains("not encrypted"));
     assert_eq!(keyed.problems().await, 1);
     assert_eq!(keyed.restored(Goal::Revision(point(5).revision)).await, Ok(5));
     assert_eq!(trusting(&keyed).restored(Goal::Latest).await, Ok(9));
 
     keyed.chunk(5, 10).await;
     assert_eq!(keyed.restored(Goal::Latest).await, Ok(10));
+    assert_eq!(keyed.restored(Goal::Time(7500)).await, Ok(7));
+    assert_eq!(keyed.check().await, Ok(()));
+}
+
+#[tokio::test]
+async fn accepted_plaintext_is_named_if_it_is_applied() {
+    let dir = tempfile::tempdir().unwrap();
+    let plain = series(dir.path(), 1);
+    let keyed = trusting(&with_new_key(&plain));
+    keyed.snapshot(1, None).await;
+    keyed.chunk(1, 5).await;
+    let path = plain.chunk(5, 9).await;
+
+    let all = Catalog::all(&keyed.bucket, &keyed.keys, "").await.unwrap();
+    for (goal, is_named) in [(Goal::Latest, true), (Goal::Revision(point(5).revision), false)] {
+        let state = restore(&all, goal, OnMismatch::Fail, &mut |_, _| {}).await.unwrap();
+        assert_eq!(state.warnings.concat().contains(&path), is_named, "{goal:?}");
+    }
+    assert_eq!(keyed.problems().await, 0);
+}
+
+#[tokio::test]
+async fn forged_plaintext_neither_moves_the_end_nor_lets_anything_expire() {
+    let dir = tempfile::tempdir().unwrap();
+    let plain = series(dir.path(), 1);
+    let keyed = with_new_key(&plain);
+    keyed.snapshot(1, None).await;
+    keyed.chunk(1, 5).await;
+    let forged = plain.chunk(5, 9).await;
+    plain.snapshot(9, None).await;
+
+    let retention = Retention { clock_ms: u64::MAX, retention_ms: 0 };
+    Expiry::new(keyed.clone(), reporter()).expire(retention).await.unwrap();
+    let catalog = Catalog::latest(keyed).await.unwrap();
+    assert_eq!(catalog.start(), point(1));
+    assert_eq!(catalog.end(), point(5));
+    assert!(catalog.refusal_after(LogIndex::ZERO).unwrap().contains(&forged));
 }
 
 #[tokio::test]
@@ -86,9 +124,8 @@ async fn no_plaintext_is_written_where_any_series_is_encrypted() {
     ] {
         assert_eq!(writable(&new).await, Ok(()));
         let path = keyed.add(label, 2, &[]).await;
-        for keyless in [&old, &new] {
-            assert!(writable(keyless).await.unwrap_err().contains("--backup-key-file"), "{label}");
-        }
+        assert!(writable(&old).await.unwrap_err().contains("--backup-key-file"), "{label}");
+        assert_eq!(writable(&new).await.is_err(), matches!(label, Label::Manifest { .. }), "{label}");
         assert!(writable(&with_new_key(&old)).await.unwrap_err().contains("wrong key"));
         assert_eq!(writable(&keyed).await, Ok(()));
         assert_eq!(writable(&with_new_key(&new)).await, Ok(()));

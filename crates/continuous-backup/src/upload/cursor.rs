@@ -27,7 +27,7 @@ pub(super) struct Cursor {
     /// Whether each of the node's keys decrypts all of that.
     pub(super) has_current_keys: bool,
     /// Whether some of that is plaintext, although the node has a key.
-    rests_on_plaintext: bool,
+    pub(super) rests_on_plaintext: bool,
 }
 
 impl Cursor {
@@ -144,7 +144,7 @@ impl Uploader {
             return Ok(Verdict::Foreign);
         }
         let series = &catalog.series;
-        // It is plaintext, or its key was retired. A snapshot with the current keys follows, which does not need it.
+        // It predates the encryption, or its key was retired. A snapshot with the current keys replaces it.
         if series.check_keys(&object).is_err() {
             verdicts.insert(object.id(), Verdict::Own(Link::begin()));
             return Ok(verdicts[&object.id()]);
