@@ -12,6 +12,8 @@ use x509_parser::extensions::ParsedExtension;
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
 
+use super::EXPIRED;
+
 // The object identifiers of extended key usages, in DER (RFC 5280, §4.2.1.12).
 const ANY_USAGE: &[u8] = &[85, 29, 37, 0];
 const SERVER_AUTH: &[u8] = &[43, 6, 1, 5, 5, 7, 3, 1];
@@ -82,7 +84,7 @@ impl fmt::Display for Violation {
                 "the certificate has an issuer that may not sign: a CA needs basicConstraints CA:TRUE, and \
                  keyCertSign if it has a keyUsage"
             }
-            Self::CaExpired => "the certificate's CA has expired: renew the CA, and replace the CA file",
+            Self::CaExpired => return write!(f, "the CA {EXPIRED}: renew the CA, and replace the CA file"),
             Self::CaNotValidYet => "the certificate's CA is not valid yet: check the clocks",
             Self::UnknownExtension => "the certificate's CA has a critical extension that is not supported",
             Self::PathTooLong => "the certificate chain has more intermediates than its CA allows",

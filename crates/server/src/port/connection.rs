@@ -473,9 +473,10 @@ impl IdleTime {
 pub(super) async fn turn_away(stream: Stream, error: Error) {
     let usage = Arc::default();
     let http = http(1, &usage, TURN_AWAY);
-    let served = serve_http(
+    let stream = PacedStream::new(stream, Arc::clone(&usage));
+    let mut connection = Box::pin(serve_http(
         &http,
-        stream,
+        Box::new(stream.clone()),
         Handler {
             target: Target::Reject(error),
             etcd_api: None,
@@ -484,7 +485,8 @@ pub(super) async fn turn_away(stream: Stream, error: Error) {
             is_closing: Arc::default(),
             upgrade: Arc::default(),
         },
-    );
+    ));
+    let served = poll_fn(|context| and_sent(connection.as_mut().poll(context), stream.send(context)));
     // A timeout needs no handling: a client that has sent no request in time is disconnected without a response.
     let _ = timeout(TURN_AWAY, served).await;
 }
