@@ -7,7 +7,7 @@ use yaml_rust2::{Yaml, YamlLoader};
 
 use super::table::Flag;
 use crate::layers::SettingValue;
-use crate::{CONFIG_FILE_SETTING, ConfigError, Origin};
+use crate::{CONFIG_FILE_SETTING, ConfigError, Origin, SETTINGS, env_name};
 
 /// Flags that etcd still accepts and ignores, with any value or none.
 const OBSOLETE: &str = "cluster-active-size cluster-remove-delay cluster-sync-interval config force \
@@ -56,9 +56,9 @@ impl Input {
                 continue;
             }
             let flag = name.and_then(Flag::find).ok_or_else(|| {
-                ConfigError::Contradiction(format!(
-                    "{spelled:?} is not a flag of etcd: see `lograft etcd --help`"
-                ))
+                let advice =
+                    name.and_then(advise_variable).unwrap_or_else(|| "see `lograft etcd --help`".to_owned());
+                ConfigError::Contradiction(format!("{spelled:?} is not a flag of etcd: {advice}"))
             })?;
             let value = value.or_else(|| if flag.is_boolean { Some("true") } else { arguments.next() });
             let value =
@@ -78,7 +78,10 @@ impl Input {
                     self.warnings.push(format!("--{} overrides {variable}", flag.name))
                 }
                 Some(flag) => self.set(flag, value.clone(), Origin::Env(variable.clone())),
-                None => unknown.push(variable.as_str()),
+                None => match advise_variable(variable.trim_start_matches("ETCD_")) {
+                    Some(advice) => self.warnings.push(format!("ignoring {variable}: {advice}")),
+                    None => unknown.push(variable.as_str()),
+                },
             }
         }
         if !unknown.is_empty() {
@@ -137,7 +140,10 @@ impl Input {
                     return Err(malformed(&format!("{key} takes a value or a list of values")));
                 }
                 (None, _) => {
-                    self.warnings.push(format!("{}: ignoring the unknown key {key:?}", path.display()))
+                    let advice =
+                        advise_variable(&key).map(|advice| format!(": {advice}")).unwrap_or_default();
+                    self.warnings
+                        .push(format!("{}: ignoring the unknown key {key:?}{advice}", path.display()))
                 }
             }
         }
@@ -147,6 +153,13 @@ impl Input {
     fn set(&mut self, flag: Flag, text: String, origin: Origin) {
         self.given.insert(flag.name, (flag, SettingValue { text, origin }));
     }
+}
+
+/// If `name` is a setting that only Lograft has, says how to give it.
+fn advise_variable(name: &str) -> Option<String> {
+    let name = name.to_ascii_lowercase().replace('_', "-");
+    let setting = SETTINGS.iter().find(|setting| setting.name == name)?;
+    Some(format!("set the variable {} instead", env_name(setting.name)))
 }
 
 fn scalar(value: &Yaml) -> Option<String> {

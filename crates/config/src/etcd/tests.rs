@@ -275,3 +275,14 @@ fn a_member_with_tls_that_restarts_without_its_initial_flags_has_no_plaintext_ur
         format!("--listen-peer-urls https://10.0.0.1:7 --peer-auto-tls --data-dir {}", dir.path().display());
     assert_eq!(run(&line).unwrap().config.peer_url, "https://10.0.0.1:7");
 }
+
+#[test]
+fn a_setting_of_lograft_in_etcds_spelling_names_its_variable() {
+    for message in [
+        run("--backup-key-file k").unwrap_err(),
+        run("ETCD_BACKUP_KEY_FILE=k").unwrap().warnings.concat(),
+        run_file("backup-key-file: k").unwrap().warnings.concat(),
+    ] {
+        assert!(message.contains("LOGRAFT_BACKUP_KEY_FILE"), "{message}");
+    }
+}
