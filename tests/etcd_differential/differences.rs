@@ -42,7 +42,9 @@ differences! {
             "The response is read from the history as the client receives it, and is never held whole.";
         METRICS: "Only `lograft etcd` exports metrics of etcd: [those of its alerts and dashboard](metrics.md#etcds-metrics).",
             "Most of etcd's metrics describe parts that Lograft does not have.";
-        CERTIFICATES: "P-521 keys, RSA keys below 2048 bits and X.509 v1 certificates are unsupported.",
+        CERTIFICATES: "P-521 keys, ECDSA with SHA-512, RSA keys below 2048 bits and X.509 v1 \
+            certificates are unsupported. So are name constraints on URIs, and intermediate CAs with \
+            critical policies or dates before 1970.",
             "The TLS library does not accept them.";
         LOST_DIRECTORY: "A member that has lost its data directory must be removed and added again.",
             "It has forgotten its votes and entries. etcd lets it rejoin after the next election, which can lose \

@@ -163,7 +163,9 @@ fn unreadable(path: &Path, error: &impl fmt::Display) -> String {
 /// Rewords a client's TLS handshake error as an actionable message.
 pub fn client_handshake_error(error: io::Error) -> io::Error {
     let message = match error.get_ref().and_then(|error| error.downcast_ref()) {
-        Some(Error::InvalidMessage(_)) => "the port does not speak TLS: use http://".to_owned(),
+        Some(Error::InvalidMessage(_)) => {
+            "the port does not speak TLS: restart that node with certificates, or use http://".to_owned()
+        }
         // `BadSignature` occurs if a trusted CA has the same name as the actual issuer.
         Some(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
             "the node's certificate is signed by an untrusted CA (--cacert)".to_owned()
@@ -203,7 +205,7 @@ pub fn explain(error: &Error) -> String {
         Invalid::BadEncoding => "the certificate is malformed",
         Invalid::UnsupportedSignatureAlgorithmContext { .. }
         | Invalid::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            "the certificate has an unsupported signature algorithm, such as SHA-1"
+            "the certificate has an unsupported signature algorithm, such as SHA-1 or ECDSA with SHA-512"
         }
         // rustls does not export the type of these errors, so match on their text.
         Invalid::Other(other) => match other.to_string().as_str() {

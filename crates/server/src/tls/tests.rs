@@ -150,7 +150,7 @@ async fn mixing_up_http_and_https_gives_a_clear_error() {
         "this port speaks TLS: use https://",
     );
     let to_plain = get(format!("https://{}", plain.address), ours.client_files(None)).await;
-    assert_error_contains(to_plain, "the port does not speak TLS: use http://");
+    assert_error_contains(to_plain, "the port does not speak TLS");
     assert_error_contains(
         get(plain.address.to_string(), ours.client_files(None)).await,
         "no endpoint uses https://",
