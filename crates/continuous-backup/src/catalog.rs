@@ -43,6 +43,11 @@ impl Trust {
     pub(crate) fn admits(self, object: &Object) -> bool {
         !object.keys.is_empty() || self.plaintext_until.is_none_or(|until| object.index() <= until)
     }
+
+    /// Whether a snapshot may take the place of all others up to its index. Plaintext never replaces an encrypted one.
+    pub(crate) fn may_replace(self, manifest: &Object) -> bool {
+        !manifest.keys.is_empty() || self.plaintext_until.is_none_or(|until| manifest.index() < until)
+    }
 }
 
 /// A period in which every point can be restored.
@@ -255,24 +260,22 @@ impl Catalog {
     }
 }
 
-/// Checks that a node without a key writes beside no series whose newest snapshot is encrypted.
+/// Checks that a node without a key writes beside no encrypted snapshot, in any series.
 ///
 /// Encryption belongs to the URL, because a restored cluster has the secrets of its predecessor, but a series of its own.
-pub(crate) async fn check_other_series(own: &Series) -> Result<(), Error> {
+pub(crate) async fn check_encryption(own: &Series) -> Result<(), Error> {
     if !own.keys.ids().is_empty() {
         return Ok(());
     }
-    let mut dirs = match own.bucket.directories().await {
+    let dirs = match own.bucket.directories().await {
         // The first upload creates the directory.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         dirs => dirs?,
     };
-    dirs.retain(|dir| *dir != own.to_string());
     for dir in dirs {
         let Some(other) = Series::parse(&own.bucket, &own.keys, &dir) else { continue };
         let manifests = other.list(MANIFESTS, LogIndex::ZERO).await?;
-        let newest = manifests.last().map(Object::index);
-        if manifests.iter().any(|manifest| Some(manifest.index()) == newest && !manifest.keys.is_empty()) {
+        if manifests.iter().any(|manifest| !manifest.keys.is_empty()) {
             return Err(Error::Key(format!(
                 "the key is missing: the series {other} at this URL is encrypted, so no plaintext is uploaded \
                  beside it: pass --backup-key-file, or use another --backup-url"

@@ -124,7 +124,7 @@ impl Expiry {
             if Some(base) == self.done {
                 break;
             }
-            if is_old && self.is_intact(&base, &parts).await? {
+            if is_old && trust.may_replace(&base) && self.is_intact(&base, &parts).await? {
                 return self.remove_before(base, old).await;
             }
         }

@@ -16,7 +16,7 @@
 //!   write only what is committed, and a replay skips the overlap.
 //! - Each bootstrap or restore of a cluster begins a [`Series`] of its own, and no node changes another series. A
 //!   cluster that finds a clone's entries in its series leaves it, and begins another.
-//! - A node without a key writes nothing to a target where any series is encrypted: see `check_other_series`.
+//! - A node without a key writes nothing to a target where any series is encrypted: see `check_encryption`.
 //! - A reader with a key reads no plaintext: see [`keys::Keys::check_plaintext`].
 //! - A snapshot counts once its manifest exists. That is written last, and removed first.
 

@@ -33,7 +33,7 @@ use tracing::warn;
 
 use crate::Error;
 use crate::bucket::Bucket;
-use crate::catalog::{Catalog, check_other_series};
+use crate::catalog::{Catalog, check_encryption};
 use crate::check::Checker;
 use crate::expiry::{Expiry, Members};
 use crate::keys::Keys;
@@ -50,8 +50,8 @@ const RETRY: Backoff = Backoff::new(PAUSE, Duration::from_secs(8));
 const RESEND: Backoff = Backoff::new(PAUSE, Duration::from_secs(600));
 /// A leader without writes lists the bucket at most this often.
 const IDLE_LISTING: Duration = Duration::from_secs(10);
-/// How often an uploader without a key looks for encrypted series beside its own.
-const OTHER_SERIES_PERIOD: Duration = Duration::from_secs(60);
+/// How often an uploader without a key looks for encrypted series at its URL.
+const ENCRYPTION_CHECK_PERIOD: Duration = Duration::from_secs(60);
 /// A listing is followed by a rest that is this many times as long, up to [`LONGEST_REST`].
 const REST_FACTOR: u32 = 50;
 const LONGEST_REST: Duration = Duration::from_secs(60);
@@ -111,8 +111,8 @@ struct Shift {
     verdicts: Verdicts,
     /// When the bucket was last listed, and the rest after that. `None` if it must be asked now.
     listed: Option<(Instant, Duration)>,
-    /// When the other series last allowed uploads.
-    others_checked: Option<Instant>,
+    /// When the target last allowed uploads.
+    encryption_checked: Option<Instant>,
     /// What was last reported about plaintext in the series.
     refusal: Option<String>,
     /// Whether an object was lost or corrupt, and no snapshot has followed.
@@ -252,7 +252,7 @@ impl Uploader {
             cursor: None,
             verdicts: Verdicts::new(),
             listed: None,
-            others_checked: None,
+            encryption_checked: None,
             refusal: None,
             needs_snapshot: Arc::default(),
             snapshot: JoinSet::new(),
@@ -282,9 +282,9 @@ impl Uploader {
 
     /// Brings the backup up to the node's current state.
     async fn catch_up(&self, shift: &mut Shift) -> Result<(), Error> {
-        if shift.others_checked.is_none_or(|checked| checked.elapsed() >= OTHER_SERIES_PERIOD) {
-            check_other_series(&shift.series).await?;
-            shift.others_checked = Some(Instant::now());
+        if shift.encryption_checked.is_none_or(|checked| checked.elapsed() >= ENCRYPTION_CHECK_PERIOD) {
+            check_encryption(&shift.series).await?;
+            shift.encryption_checked = Some(Instant::now());
         }
         let leads = shift.duty == Duty::Leader;
         let Some((header, store)) = self.export(shift).await? else { return Ok(()) };

@@ -1,7 +1,7 @@
 //! Where plaintext may be read and written, and which keys are refused.
 
 use super::*;
-use crate::catalog::check_other_series;
+use crate::catalog::check_encryption;
 use crate::expiry::Retention;
 use crate::keys::{KeyIds, MAX_KEYS};
 use crate::object::Object;
@@ -16,7 +16,7 @@ fn trusting(series: &Series) -> Series {
 
 async fn writable(series: &Series) -> Result<(), String> {
     let catalog = Catalog::latest(series.clone()).await.unwrap();
-    catalog.check_keys().and(check_other_series(series).await).map_err(|error| error.to_string())
+    catalog.check_keys().and(check_encryption(series).await).map_err(|error| error.to_string())
 }
 
 #[tokio::test]
@@ -153,5 +153,22 @@ fn a_set_of_keys_has_one_spelling_and_includes_only_its_subsets() {
     assert!(both.includes(one) && !one.includes(both) && !KeyIds::default().includes(one));
     for suffix in [".age", ".1.age", ".00000000.age", ".00000002.00000001.age", ".00000001"] {
         assert_eq!(KeyIds::from_suffix(suffix), None, "{suffix}");
+    }
+}
+
+#[tokio::test]
+async fn a_forged_snapshot_neither_replaces_an_encrypted_one_nor_allows_plaintext() {
+    let dir = tempfile::tempdir().unwrap();
+    let plain = series(dir.path(), 1);
+    let keyed = with_new_key(&plain);
+    keyed.snapshot(1, None).await;
+    plain.snapshot(1, None).await;
+    let retention = Retention { clock_ms: u64::MAX, retention_ms: 0 };
+    Expiry::new(keyed.clone(), reporter()).expire(retention).await.unwrap();
+    assert_eq!(keyed.restored(Goal::Latest).await, Ok(1));
+
+    plain.snapshot(9, None).await;
+    for writer in [plain, series(dir.path(), 2)] {
+        assert!(writable(&writer).await.unwrap_err().contains("--backup-key-file"));
     }
 }
