@@ -32,18 +32,15 @@ use super::record::{
     self, HEADER_BYTES, MARKER_PAYLOAD_BYTES, Record, RecordKind, START_PAYLOAD_BYTES, SegmentStart,
     record_size_bytes,
 };
-use super::recovery::{Repair, SealedSegment};
+use super::recovery::SealedSegment;
 use super::segment::{
     FIRST_RECORD, MAX_SEGMENT_BYTES, Preparation, PreparedSegment, SegmentHeader, SegmentSize, segment_path,
 };
 use super::state::{State, plausible};
 use super::summary::{Position, SummaryFile, summary_path};
-use crate::LogOutline;
 use lograft_os::threads::{RwLock, RwLockWriteGuard};
 use lograft_os::{Os, Segment, is_disk_full, is_forbidden};
-use lograft_types::{
-    Entry, EntryId, EntryMeta, HardState, Identity, LogIndex, LogWrite, Term, WriteSeq, mark,
-};
+use lograft_types::{Entry, EntryId, HardState, Identity, LogIndex, LogWrite, Term, WriteSeq, mark};
 
 mod compact;
 mod open;
@@ -51,7 +48,7 @@ mod open;
 mod testing;
 
 pub use compact::Removal;
-pub use open::FreshLog;
+pub use open::{FreshLog, RecoveredLog};
 
 use compact::Removable;
 
@@ -83,27 +80,6 @@ impl Default for LogOptions {
     fn default() -> Self {
         Self { min_segment_bytes: 1 << 20, max_segment_bytes: 64 << 20, reserve_bytes: 64 << 10 }
     }
-}
-
-/// What the log held when it was opened. All of it is durable.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RecoveredLog {
-    /// The term and the vote.
-    pub hard_state: HardState,
-    /// The entry before the first one in the log. The snapshot covers it.
-    pub log_start: EntryId,
-    /// The entries after the log start.
-    pub entries: Vec<EntryMeta>,
-    /// Of the entries after the snapshot: the first few megabytes, and all configurations.
-    pub replay: Vec<Entry>,
-    /// The outline of the entries.
-    pub outline: LogOutline,
-    /// The last known commit index: at least the snapshot's index, at most the log's last index.
-    pub committed: LogIndex,
-    /// The sequence number that the first write must have.
-    pub next_write: WriteSeq,
-    /// The torn write that recovery truncated, if any. A power failure left it, and none of it was acknowledged.
-    pub repaired: Option<Repair>,
 }
 
 /// How much more data the log is guaranteed to accept.

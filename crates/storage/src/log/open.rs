@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use lograft_os::threads::RwLock;
 use lograft_os::{Os, ReadFile, Segment};
-use lograft_types::{Entry, EntryId, HardState, Identity, LogWrite, WriteSeq, mark};
+use lograft_types::{Entry, EntryId, EntryMeta, HardState, Identity, LogIndex, LogWrite, WriteSeq, mark};
 
-use super::{ActiveSegment, HARD_STATE_BYTES, Log, LogOptions, RESET_BYTES, RecoveredLog, SegmentHeader};
+use super::{ActiveSegment, HARD_STATE_BYTES, Log, LogOptions, RESET_BYTES, SegmentHeader};
 use crate::LogOutline;
 use crate::error::LogError;
 use crate::evidence::Evidence;
@@ -22,6 +22,27 @@ use crate::summary::{Copies, SummaryFile, summary_path};
 
 /// The entries that a rewrite holds at a time. A batch needs no flush, so a larger one would not be faster.
 const REWRITE_BATCH_ENTRIES: usize = 32;
+
+/// What the log held when it was opened. All of it is durable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecoveredLog {
+    /// The term and the vote.
+    pub hard_state: HardState,
+    /// The entry before the first one in the log. The snapshot covers it.
+    pub log_start: EntryId,
+    /// The entries after the log start.
+    pub entries: Vec<EntryMeta>,
+    /// Of the entries after the snapshot: the first few megabytes, and all configurations.
+    pub replay: Vec<Entry>,
+    /// The outline of the entries.
+    pub outline: LogOutline,
+    /// The last known commit index: at least the snapshot's index, at most the log's last index.
+    pub committed: LogIndex,
+    /// The sequence number that the first write must have.
+    pub next_write: WriteSeq,
+    /// The torn write that recovery truncated, if any. A power failure left it, and none of it was acknowledged.
+    pub repaired: Option<Repair>,
+}
 
 impl<O: Os> Log<O> {
     /// Flushes the log in `dir` and drops its cached pages, so that later reads come from the disk. Also starts

@@ -6,7 +6,10 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use rustix::io::Errno;
 
+use lograft_types::EntryMeta;
+
 use super::*;
+use crate::recovery::Repair;
 use crate::testing::{
     IDENTITY, SMALL, all, dir, entries, entry, hard_state, open, open_after, try_open, write,
 };
