@@ -56,10 +56,10 @@ groups:
         annotations:
           summary: "Writes that add data are refused: delete keys, or raise the memory limits"
       - alert: LograftShortOfMemory
-        expr: lograft_memory_used_bytes / (lograft_memory_limit_bytes > 0) > 0.85 or lograft_memory_withheld_bytes > 0
+        expr: lograft_memory_used_bytes / (lograft_memory_limit_bytes > 0) > 0.9
         for: 2m
         annotations:
-          summary: "{{ $labels.instance }} is near its memory limit: raise the limit, or restart the node"
+          summary: "{{ $labels.instance }} is near its memory limit: raise the limit, or move clients"
       - alert: LograftDiskLostData
         expr: lograft_member_data_loss_total > 0
         labels: {severity: critical}

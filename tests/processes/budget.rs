@@ -41,7 +41,7 @@ async fn has_alarm(node: &Node) -> bool {
     alarms.contains("NOSPACE")
 }
 
-/// Adds keys. It retries, because a peak in a node's memory lowers the capacity for a while.
+/// Adds keys. It retries, because a node refuses large requests during a peak in its memory.
 async fn fill(node: &Node, keys: usize) {
     let value = "x".repeat(VALUE_BYTES);
     for number in 0..keys {

@@ -579,7 +579,7 @@ impl Actor {
             self.peer_queues.push(to, message);
         }
         if let Some(hashes) = &effects.hashes {
-            self.peer_queues.push_hashes(hashes, self.node.memory_report());
+            self.peer_queues.push_hashes(hashes, self.node.capacity_bytes());
         }
         for PeerResponse { reply_to, result } in take(&mut effects.peer_responses) {
             self.respond_to_peer(reply_to, result);

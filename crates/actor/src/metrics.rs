@@ -105,7 +105,7 @@ impl Stage {
 /// A gauge derived from the status: its name, help text and getter.
 type StatusMetric = (&'static str, &'static str, fn(&Status) -> u64);
 
-const STATUS_METRICS: [StatusMetric; 20] = [
+const STATUS_METRICS: [StatusMetric; 19] = [
     ("lograft_has_leader", "Whether the node has a leader.", |status| status.leader.is_some().into()),
     ("lograft_is_leader", "Whether the node is the leader.", |status| {
         (status.leader == Some(status.header.node)).into()
@@ -142,11 +142,6 @@ const STATUS_METRICS: [StatusMetric; 20] = [
         "lograft_memory_data_limit_bytes",
         "The memory of the data from which on it cannot grow; 0 for no limit.",
         |status| status.memory.capacity.data_limit_bytes().unwrap_or(0),
-    ),
-    (
-        "lograft_memory_withheld_bytes",
-        "How far this node has lowered its capacity, because it is short of memory.",
-        |status| status.memory.own.nominal_bytes - status.memory.own.memory_bytes,
     ),
 ];
 

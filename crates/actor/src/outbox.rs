@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use crate::tenants::Pool;
 use lograft_node::limits::Limits;
-use lograft_node::{DiskWatermark, Forward, ForwardId, MemoryReport, Payloads, PeerMessage};
+use lograft_node::{DiskWatermark, Forward, ForwardId, Payloads, PeerMessage};
 use lograft_raft::{AppendEntries, RequestVote, TimeoutNow};
 use lograft_storage::incidents::IndexedHash;
 use tokio::sync::{Notify, watch};
@@ -61,7 +61,7 @@ struct Queue {
     held_notice: Option<AppendEntries>,
     vote: Option<RequestVote>,
     timeout_now: Option<TimeoutNow>,
-    hashes: Option<(Vec<IndexedHash>, MemoryReport)>,
+    hashes: Option<(Vec<IndexedHash>, u64)>,
     appends: VecDeque<(AppendEntries, Payloads)>,
     appends_weight: Weight,
     /// Forwarded requests, each with the time at which it was queued.
@@ -79,7 +79,7 @@ pub enum OutboundMessage {
     /// Tells the peer to campaign at once.
     TimeoutNow(TimeoutNow),
     /// This node's recent state hashes, and its capacity.
-    Hashes(Vec<IndexedHash>, MemoryReport),
+    Hashes(Vec<IndexedHash>, u64),
 }
 
 impl Outbox {
@@ -148,8 +148,8 @@ impl Outbox {
     }
 
     /// Queues this node's state hashes, in place of any earlier ones.
-    pub(crate) fn push_hashes(&self, hashes: Vec<IndexedHash>, memory: MemoryReport) {
-        self.lock().hashes = Some((hashes, memory));
+    pub(crate) fn push_hashes(&self, hashes: Vec<IndexedHash>, capacity_bytes: u64) {
+        self.lock().hashes = Some((hashes, capacity_bytes));
         self.urgent.notify_one();
     }
 
@@ -284,8 +284,8 @@ impl Queue {
         if let Some(request) = self.timeout_now.take() {
             return Some(OutboundMessage::TimeoutNow(request));
         }
-        if let Some((hashes, memory)) = self.hashes.take() {
-            return Some(OutboundMessage::Hashes(hashes, memory));
+        if let Some((hashes, capacity_bytes)) = self.hashes.take() {
+            return Some(OutboundMessage::Hashes(hashes, capacity_bytes));
         }
         self.heartbeat.take().map(OutboundMessage::Heartbeat)
     }

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use lograft_node::limits::Limits;
-use lograft_node::{DiskWatermark, Forward, MemoryReport, PeerMessage, Transfer};
+use lograft_node::{DiskWatermark, Forward, PeerMessage, Transfer};
 use lograft_storage::incidents::IndexedHash;
 use lograft_types::{Member, NodeId, UNNAMED_PREFIX};
 use tokio::sync::{mpsc, watch};
@@ -109,8 +109,8 @@ impl PeerQueues {
     }
 
     /// Queues this node's state hashes for every peer.
-    pub(super) fn push_hashes(&self, hashes: &[IndexedHash], memory: MemoryReport) {
-        self.peers.values().for_each(|queue| queue.outbox.push_hashes(hashes.to_vec(), memory));
+    pub(super) fn push_hashes(&self, hashes: &[IndexedHash], capacity_bytes: u64) {
+        self.peers.values().for_each(|queue| queue.outbox.push_hashes(hashes.to_vec(), capacity_bytes));
     }
 
     /// Advances every outbox by one tick.

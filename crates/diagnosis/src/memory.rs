@@ -7,6 +7,9 @@ use crate::{Finding, MEMORY_FULL, see, v1};
 /// The share of the data limit from which on there is a warning, as in the Prometheus alert.
 const NEAR_PERCENT: u64 = 80;
 
+/// The share of its memory limit from which on a member is short of memory, as in the Prometheus alert.
+const SHORT_PERCENT: u64 = 90;
+
 const REMEDY: &str = "delete keys (`lograft du` finds the largest), or raise the voters' memory limits";
 
 pub(super) fn findings(cluster: &Cluster<'_>) -> Vec<Finding> {
@@ -61,13 +64,11 @@ pub(super) fn unmet_need<'a>(cluster: &Cluster<'a>, member: &v1::Member) -> Opti
 }
 
 fn check_shortage(name: &str, memory: &v1::MemoryStatus) -> Option<Finding> {
-    if memory.withheld_bytes == 0 {
+    if memory.limit_bytes == 0 || memory.used_bytes < memory.limit_bytes / 100 * SHORT_PERCENT {
         return None;
     }
     let text = format!(
-        "{name} is short of memory, and holds {} less data and history: it uses {} of {}; if this outlasts the load, \
-         its heap is fragmented, so restart it; otherwise raise its limit{}",
-        mebibytes(memory.withheld_bytes.max(1 << 20)),
+        "{name} is short of memory: it uses {} of {}; raise its limit, or move clients to other members{}",
         mebibytes(memory.used_bytes),
         mebibytes(memory.limit_bytes),
         see(MEMORY_FULL)

@@ -425,10 +425,10 @@ fn memory_is_a_problem_only_if_the_data_or_a_member_nears_its_limit() {
     let mut status = with_memory(1, 256, 80);
     assert_found(&[at_home(status.clone())], &["Warning", "80 MiB", "beyond 90 MiB"]);
 
-    status.memory.as_mut().unwrap().withheld_bytes = 8 << 10;
+    status.memory.as_mut().unwrap().used_bytes = 240 << 20;
     status.members[2].waits_for = "more memory: it needs 230 MiB".to_owned();
     let answers = [at_home(status)];
-    assert_found(&answers, &["n1 is short of memory", "holds 1 MiB less", "restart it"]);
+    assert_found(&answers, &["n1 is short of memory", "240 MiB of 256 MiB"]);
     assert_found(&answers, &["learner n3", "230 MiB"]);
 }
 

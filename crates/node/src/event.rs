@@ -13,7 +13,6 @@ use lograft_types::{
 use crate::applier::{AppliedEntry, Load, LongEntry};
 use crate::budget::{Budget, OutOfMemory};
 use crate::halt::HaltReason;
-use crate::memory_monitor::MemoryReport;
 use crate::peer::{Envelope, PeerMessage, PeerRequest, PeerResponse};
 use crate::peers::{HandshakeInfo, Process};
 use crate::request::{ClientRequest, ClientResponse, ClientToken, LeaseTime, RequestError};
@@ -204,12 +203,12 @@ pub enum Event {
         /// The anonymous memory in use.
         used_bytes: u64,
     },
-    /// A peer has sent its [`Node::memory_report`](crate::Node::memory_report).
+    /// A peer has sent its [`Node::capacity_bytes`](crate::Node::capacity_bytes).
     PeerMemory {
         /// The sender and the recipient.
         envelope: Envelope,
-        /// How large a state the peer can hold.
-        report: MemoryReport,
+        /// How large a state the peer can hold; 0 if it has no limit.
+        capacity_bytes: u64,
     },
     /// A peer reports that this node was removed from the cluster.
     Removed {

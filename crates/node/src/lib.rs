@@ -103,7 +103,7 @@ pub use join::{InitialMemberInfo, JoinResult, JoinVerdict, JoinedMember, Joiner,
 pub use limits::Limits;
 pub use log_history::AnnouncedLog;
 pub use lograft_raft::RoleName;
-pub use memory_monitor::{MemoryReport, MemoryStatus};
+pub use memory_monitor::MemoryStatus;
 pub use node::Node;
 #[cfg(any(test, fuzzing))]
 pub use node::fuzzing;

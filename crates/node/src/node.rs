@@ -296,7 +296,7 @@ impl Node {
             Event::StateCorrupt => effects.halt = Some(HaltReason::CorruptState),
             Event::Hashes { envelope, hashes } => self.on_hashes(&envelope, hashes, effects),
             Event::Memory { budget, used_bytes } => self.on_memory(budget, used_bytes, effects),
-            Event::PeerMemory { envelope, report } => self.on_peer_memory(&envelope, report),
+            Event::PeerMemory { envelope, capacity_bytes } => self.on_peer_memory(&envelope, capacity_bytes),
             // An entry that a peer needs cannot be read from the log.
             Event::EntryCorrupt { index, reason } => self.on_entry_corrupt(index, reason, effects),
             // This node is no longer a member.

@@ -239,7 +239,7 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
 }
 
 fn memory_status(status: MemoryStatus, usage: lograft_service::MemoryUsage) -> v1::MemoryStatus {
-    let MemoryStatus { budget, used_bytes, state, own, capacity } = status;
+    let MemoryStatus { budget, used_bytes, state, capacity } = status;
     v1::MemoryStatus {
         limit_bytes: budget.limit_bytes,
         limit_source: budget.source.name().to_owned(),
@@ -251,8 +251,10 @@ fn memory_status(status: MemoryStatus, usage: lograft_service::MemoryUsage) -> v
         other_bytes: usage.other_bytes,
         capacity_bytes: capacity.memory_bytes,
         data_limit_bytes: capacity.data_limit_bytes().unwrap_or(0),
-        own_data_limit_bytes: lograft_kv::Capacity::new(own.nominal_bytes).data_limit_bytes().unwrap_or(0),
-        withheld_bytes: own.nominal_bytes - own.memory_bytes,
+        own_data_limit_bytes: lograft_kv::Capacity::new(budget.capacity_bytes())
+            .data_limit_bytes()
+            .unwrap_or(0),
+        withheld_bytes: 0,
         history_capped_by: usage.history_capped_by.unwrap_or_default().to_owned(),
     }
 }

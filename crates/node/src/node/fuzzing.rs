@@ -559,8 +559,7 @@ fn memory(shape: u8) -> Event {
     match usize::from(shape) {
         shape @ 1..=4 => Event::Memory { budget, used_bytes: [0, 85 << 20, 90 << 20, u64::MAX][shape - 1] },
         shape @ 5..=13 => {
-            let report = MemoryReport { nominal_bytes: sizes[shape / 3 % 3], memory_bytes: sizes[shape % 3] };
-            Event::PeerMemory { envelope: envelope(NodeId::new(2)), report }
+            Event::PeerMemory { envelope: envelope(NodeId::new(2)), capacity_bytes: sizes[shape % 3] }
         }
         _ => Event::Refused,
     }

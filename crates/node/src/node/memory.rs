@@ -1,20 +1,18 @@
 //! Acts on the measurements of the [`MemoryMonitor`](crate::memory_monitor::MemoryMonitor).
 
 use lograft_kv::StateMemory;
-use tracing::{info, warn};
 
 use super::Node;
 use crate::budget::{Budget, Pressure, grown_state};
 use crate::event::Effects;
 use crate::halt::HaltReason;
 use crate::identity;
-use crate::memory_monitor::MemoryReport;
 use crate::peer::Envelope;
 
 impl Node {
-    /// What to send to the peers along with [`Effects::hashes`].
-    pub fn memory_report(&self) -> MemoryReport {
-        self.memory.report()
+    /// How large a state this node can hold; 0 without a limit. Send it to the peers along with [`Effects::hashes`].
+    pub fn capacity_bytes(&self) -> u64 {
+        self.memory.capacity_bytes()
     }
 
     /// How close the process was to its memory limit at the last measurement.
@@ -22,16 +20,18 @@ impl Node {
         self.memory.pressure()
     }
 
-    pub(super) fn on_peer_memory(&mut self, envelope: &Envelope, report: MemoryReport) {
+    pub(super) fn on_peer_memory(&mut self, envelope: &Envelope, capacity_bytes: u64) {
         if identity::check_sender(view!(self), envelope).is_ok() {
-            self.memory.received(view!(self), envelope.from, report);
+            self.memory.received(view!(self), envelope.from, capacity_bytes);
         }
     }
 
     pub(super) fn on_memory(&mut self, budget: Budget, used_bytes: u64, effects: &mut Effects) {
-        let before = self.memory.report();
+        if budget.capacity_bytes() != self.capacity_bytes() {
+            self.comparison.report_now();
+        }
         let state = self.store().memory();
-        self.memory.measured(budget, used_bytes, self.pending.now_ms());
+        self.memory.measured(budget, used_bytes);
         if self.applier.is_replacing() {
             return;
         }
@@ -44,23 +44,9 @@ impl Node {
             self.snapshots.require_snapshot(self.applied());
         }
 
-        if self.memory.pressure() > Pressure::None && self.snapshots.holds_store() {
-            // Evicting would free nothing that the snapshot keeps alive.
+        if self.memory.pressure() > Pressure::None {
+            // A scheduled snapshot keeps alive all that later entries replace.
             self.snapshots.hurry();
-        } else {
-            self.memory.adjust(state, self.pending.now_ms());
-        }
-
-        let after = self.memory.report();
-        if after == before {
-            return;
-        }
-        self.comparison.report_now();
-        let limit_bytes = budget.limit_bytes;
-        if after.memory_bytes == after.nominal_bytes {
-            info!(node = %self.config.name, used_bytes, limit_bytes, "the whole memory budget is available");
-        } else if before.memory_bytes == before.nominal_bytes {
-            warn!(node = %self.config.name, used_bytes, limit_bytes, "short of memory: lowering the cluster's capacity");
         }
     }
 

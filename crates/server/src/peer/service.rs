@@ -567,11 +567,8 @@ impl Raft for RaftService {
         self.admit(envelope).await?;
         self.authenticate_sender(auth, envelope.from).await?;
         self.actor.report(Event::Hashes { envelope, hashes }).await.map_err(gone)?;
-        let report = lograft_node::MemoryReport {
-            nominal_bytes: message.nominal_capacity_bytes,
-            memory_bytes: message.capacity_bytes,
-        };
-        self.actor.report(Event::PeerMemory { envelope, report }).await.map_err(gone)?;
+        let capacity_bytes = message.nominal_capacity_bytes;
+        self.actor.report(Event::PeerMemory { envelope, capacity_bytes }).await.map_err(gone)?;
         Ok(Response::new(v1::CompareHashesResponse {}))
     }
 

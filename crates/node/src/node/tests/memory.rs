@@ -106,10 +106,20 @@ fn the_capacity_follows_the_smallest_voter() {
         (bench.envelope_from(N3), 0, 20 << 20),
         (bench.envelope_from(N2), 1 << 30, BUDGET.capacity_bytes()),
     ] {
-        let report = MemoryReport { nominal_bytes: reported_bytes, memory_bytes: reported_bytes };
-        bench.turn([Event::PeerMemory { envelope, report }]);
+        bench.turn([Event::PeerMemory { envelope, capacity_bytes: reported_bytes }]);
         let node = &bench.node;
         let capacity = node.memory.capacity(view!(node), node.store().capacity());
-        assert_eq!(capacity.memory_bytes, expected_bytes, "{report:?}");
+        assert_eq!(capacity.memory_bytes, expected_bytes, "{reported_bytes}");
+    }
+}
+
+#[test]
+fn pressure_does_not_lower_the_capacity() {
+    let mut bench = alone();
+    for used_mib in [HIGH_MIB, CRITICAL_MIB, EXHAUSTED_MIB] {
+        measure(&mut bench, used_mib);
+        let node = &bench.node;
+        let capacity = node.memory.capacity(view!(node), node.store().capacity());
+        assert_eq!(capacity.memory_bytes, BUDGET.capacity_bytes());
     }
 }

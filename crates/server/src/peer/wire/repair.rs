@@ -11,7 +11,7 @@ use super::{entry_from_wire, entry_id, entry_to_wire};
 pub(in crate::peer) fn hashes_to_wire(
     envelope: Envelope,
     hashes: &[IndexedHash],
-    memory: lograft_node::MemoryReport,
+    capacity_bytes: u64,
 ) -> v1::CompareHashesRequest {
     let convert = |&IndexedHash { index, hash }| v1::StateHash {
         index: index.get(),
@@ -24,8 +24,8 @@ pub(in crate::peer) fn hashes_to_wire(
         to: envelope.to.get(),
         incarnation: envelope.incarnation,
         hashes: hashes.iter().map(convert).collect(),
-        nominal_capacity_bytes: memory.nominal_bytes,
-        capacity_bytes: memory.memory_bytes,
+        nominal_capacity_bytes: capacity_bytes,
+        capacity_bytes,
     }
 }
 
