@@ -14,6 +14,7 @@ pub(crate) mod changeset;
 mod deque;
 mod eviction;
 mod group;
+mod repack;
 pub(crate) mod retention;
 mod usage;
 

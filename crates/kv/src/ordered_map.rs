@@ -20,6 +20,8 @@
 //! Caveats: a long-lived clone keeps old nodes and values in memory while the map changes. Dropping the last clone of a
 //! large map takes as long as walking through it.
 
+mod repack;
+
 use std::cmp::Ordering;
 use std::hint::black_box;
 use std::iter::Sum;

@@ -33,6 +33,7 @@ use crate::lease::Lease;
 use crate::leases::Leases;
 use crate::line::change::HistoryLine;
 use crate::ordered_map::{OrderedMap, Usage};
+use crate::repack::{RepackCursor, RepackPause, Step};
 use crate::requests::{RequestMark, Requests};
 use crate::selection::KeyRange;
 use crate::state_hash::state_hash;
@@ -126,6 +127,21 @@ impl Store {
     /// The members' client URLs, as last published by a leader.
     pub fn published_members(&self) -> &[PublishedMember] {
         self.cluster.members()
+    }
+
+    /// Moves about `max_bytes` of keys and values to new allocations, from the cursor on, so that the allocator can
+    /// return sparse pages. The state does not change.
+    ///
+    /// # Errors
+    /// Returns the reason if the pass is not complete yet. Call again with the same cursor.
+    pub fn repack(&mut self, cursor: &mut RepackCursor, max_bytes: usize) -> Result<(), RepackPause> {
+        let mut step = Step { left_bytes: max_bytes };
+        if let Some(key) = &mut cursor.key {
+            self.map.repack(key, &mut step)?;
+            cursor.key = None;
+            cursor.last_revision = self.revision;
+        }
+        self.history.repack(cursor, &mut step)
     }
 
     pub(crate) const fn history(&self) -> &History {

@@ -49,7 +49,7 @@ struct Extra {
     large: Option<Large>,
 }
 
-/// A value of more than [`INLINE_BYTES`]. It is never copied, and replacing it need not read it again.
+/// A value of more than [`INLINE_BYTES`]. Reads do not copy it, and replacing it need not read it again.
 #[derive(Clone, Debug)]
 struct Large {
     value: Bytes,
@@ -91,6 +91,12 @@ impl StoredValue {
     /// Returns the same value with the revisions, version and lease of `metadata`. Does not read a large value.
     pub(crate) fn with_metadata(&self, metadata: Metadata) -> Self {
         Self::from_parts(metadata, self.large().cloned(), &self.0.slice)
+    }
+
+    /// Returns a copy that shares no allocation. It keeps the hash, so that a scrub still finds a corrupt value.
+    pub(crate) fn reallocated(&self) -> Self {
+        let large = self.large().map(|large| Large { value: Bytes::copy_from_slice(&large.value), ..*large });
+        Self::from_parts(self.metadata(), large, &self.0.slice)
     }
 
     #[inline]

@@ -75,6 +75,14 @@ impl Archive {
         self.queues.values().filter_map(last).max()
     }
 
+    /// Returns the changeset of a revision, unless a clone shares it.
+    pub(super) fn get_unshared(&mut self, revision: Revision) -> Option<&mut Changeset> {
+        Arc::get_mut(&mut self.queues)?.values_mut().find_map(|queue| {
+            let (found, changeset) = queue.get_unshared(queue.partition_point(|(at, _)| *at < revision))?;
+            (*found == revision).then_some(changeset)
+        })
+    }
+
     /// Adds a changeset that is newer than all others.
     pub(super) fn push(&mut self, group: Group, revision: Revision, changeset: Changeset) {
         Arc::make_mut(&mut self.queues).entry(group).or_default().push_back((revision, changeset));

@@ -255,6 +255,14 @@ impl Changeset {
         }
     }
 
+    /// Returns the records, unless a clone shares them.
+    pub(super) fn unshared_records(&mut self) -> Option<&mut [Record]> {
+        match &mut self.records {
+            Records::One(record) => Some(slice::from_mut(record)),
+            Records::Many { records, .. } => Arc::get_mut(records),
+        }
+    }
+
     /// Drops the retained values, and keeps their metadata.
     pub(super) fn drop_values(&mut self) {
         let records = match &mut self.records {

@@ -64,6 +64,13 @@ impl<T: Clone> Deque<T> {
         Some(&mut Arc::make_mut(&mut branch[leaf])[item])
     }
 
+    /// Like [`Self::get_mut`], but returns `None` instead of copying what a clone shares.
+    pub(crate) fn get_unshared(&mut self, index: usize) -> Option<&mut T> {
+        let [branch, leaf, item] = self.path(index)?;
+        let branch = Arc::get_mut(&mut Arc::get_mut(&mut self.branches)?[branch])?;
+        Some(&mut Arc::get_mut(&mut branch[leaf])?[item])
+    }
+
     pub(crate) fn push_back(&mut self, item: T) {
         fn last<U: Clone>(level: &mut Shared<Shared<U>>, is_full: bool) -> &mut Shared<U> {
             let level = Arc::make_mut(level);

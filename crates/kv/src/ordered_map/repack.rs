@@ -1,0 +1,40 @@
+//! [Repacks](crate::repack) the nodes, keys and values of a map.
+
+use std::sync::Arc;
+
+use super::{Node, OrderedMap, child_index, find};
+use crate::key::{Key, SearchKey};
+use crate::repack::{RepackPause, Step};
+use crate::stored_value::StoredValue;
+
+impl OrderedMap<StoredValue> {
+    /// Repacks the pairs from the key `next` on, and advances `next` to where the following step continues.
+    pub(crate) fn repack(&mut self, next: &mut Vec<u8>, step: &mut Step) -> Result<(), RepackPause> {
+        repack(&mut self.root, next, step)
+    }
+}
+
+fn repack(node: &mut Arc<Node<StoredValue>>, next: &mut Vec<u8>, step: &mut Step) -> Result<(), RepackPause> {
+    match Arc::get_mut(node).ok_or(RepackPause::Shared)? {
+        Node::Leaf(pairs) => {
+            let first = find(pairs, &SearchKey::new(next)).unwrap_or_else(|at| at);
+            for (key, value) in &mut pairs[first..] {
+                step.take(key.len() + value.value().len())?;
+                *key = Key::from(&**key);
+                *value = value.reallocated();
+                next.clear();
+                next.extend_from_slice(key);
+                next.push(0);
+            }
+        }
+        Node::Inner(children) => {
+            let first = child_index(children, &SearchKey::new(next));
+            for (bound, branch) in &mut children[first..] {
+                repack(&mut branch.node, next, step)?;
+                *bound = Key::from(&**bound);
+            }
+        }
+    }
+    *node = Arc::new(Node::clone(node));
+    Ok(())
+}
