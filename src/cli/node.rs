@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::FutureExt;
-use lograft_os::process::{conserve_memory, raise_descriptor_limit, release_free_memory};
+use lograft_os::process::{
+    conserve_memory, fill_pages_in_order, raise_descriptor_limit, release_free_memory,
+};
 use tokio::runtime::Runtime;
 use tracing::{error, info, warn};
 
@@ -30,6 +32,7 @@ const SMALL_LIMIT_BYTES: u64 = 1 << 30;
 
 /// Adapts the allocator to the memory limit of the process.
 pub(super) fn tune_allocator(max_memory_bytes: Option<u64>) {
+    fill_pages_in_order();
     if (1..SMALL_LIMIT_BYTES).contains(&detect_budget(max_memory_bytes).limit_bytes) {
         conserve_memory();
     }

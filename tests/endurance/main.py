@@ -354,7 +354,6 @@ class Endurance:
         result = f"disk_mib at most {peak_mib:.0f}"
         expect(f"{SURVIVOR} levels off: {result}", peak_mib <= MAX_DISK_MIB, True)
         self.results.append(result)
-        # Near its limit, a node makes up for a leak by evicting history.
 
 
 def main(minutes, lograft, previous, tools, samples, image):

@@ -31,7 +31,7 @@ macro_rules! differences {
 differences! {
     /// The differences that an operator should check before replacing etcd.
     NOTABLE {
-        MEMORY: "All data must fit into memory, so NOSPACE can come before the quota. Defragment has nothing to do.",
+        MEMORY: "All data must fit into memory, so NOSPACE can come before the quota. Defragment frees only memory.",
             "Lograft serves from memory, and keeps a log and snapshots on disk.";
         HISTORY_LIMIT: "Near the [quota](limits.md#space-quota) or the memory limit, the oldest revisions are compacted without a Compact.",
             "etcd would stop all writes with NOSPACE.";

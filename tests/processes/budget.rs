@@ -161,3 +161,24 @@ async fn a_new_member_that_is_too_small_says_what_it_needs_and_shrinks_nothing()
     assert!(!is_limited(first).await);
     assert!(first.eventually_status().await.members.iter().any(|member| member.learner));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn defragment_frees_the_pages_that_a_few_values_keep() {
+    let mut cluster = Cluster::new(1);
+    cluster.nodes[0].add_flags(&[("memory-limit", "512MiB")]);
+    let cluster = cluster.started().await;
+    let node = &cluster.nodes[0];
+    node.eventually_sets("ready", "").await;
+    let value = "x".repeat(20_000);
+    for number in 0..2400 {
+        let key = if number % 8 == 0 { format!("kept/{number}") } else { "busy".to_owned() };
+        node.set(&key, &value).await.expect("there is space");
+    }
+    operate(node, &["compact", "--yes"]);
+    let used_bytes = async || node.eventually_status().await.memory.expect("a status has it").used_bytes;
+    let sparse_bytes = used_bytes().await;
+
+    assert_eq!(node.http("POST", "/v3/maintenance/defragment", "{}").await.0, 200);
+    until("the pages are free", async || used_bytes().await + (30 << 20) < sparse_bytes).await;
+    assert_eq!(node.get("kept/8").await.unwrap(), Some(value));
+}

@@ -18,7 +18,7 @@ use std::time::Duration;
 pub use delivery_queue::DeliveryQueue;
 use interval_tree::IntervalTree;
 use lograft_kv::{Access, HistoryRead, HistoryStatus, Store, Watcher};
-use lograft_node::Header;
+use lograft_node::{Header, Node};
 use lograft_types::Revision;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -257,6 +257,17 @@ impl ChangeFeed {
             first.remove().ring();
         }
         expired.map(|(store, ..)| store)
+    }
+
+    /// Runs `work` while the feed has no clone of the node's store. The state must be as published, and stay so.
+    pub(crate) fn without_store<T>(&self, node: &mut Node, work: impl FnOnce(&mut Node) -> T) -> T {
+        let mut state = self.state();
+        let was_published = state.store.take().is_some();
+        let result = work(node);
+        if was_published {
+            state.store = node.loaded_store().cloned();
+        }
+        result
     }
 
     /// Terminates all watches and rejects new ones, because the node is shutting down.

@@ -54,7 +54,7 @@ impl Actor {
                     pending.respond.send(Err(RequestError::ShuttingDown), None)
                 }
                 // Drop the status request without a response. Its sender then gets a "shutting down" error.
-                ClientMessage::Status(_) => {}
+                ClientMessage::Status(_) | ClientMessage::Repack(_) => {}
                 // Drop the report: the next startup or scrub detects the corruption again.
                 ClientMessage::Corruption(_) => {}
             }

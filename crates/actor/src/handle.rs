@@ -19,7 +19,7 @@ use crate::metrics::{Metrics, Stage};
 use crate::tenants::{Pool, PoolPermit, Tenant};
 use crate::traces::Trace;
 
-/// The number of slots in the actor's mailbox that are reserved for status requests and corruption reports.
+/// The number of slots in the actor's mailbox that are reserved for status requests, repacking and corruption reports.
 /// When all of these slots are in use, further senders wait.
 const STATUS_SLOTS: usize = 64;
 
@@ -72,6 +72,8 @@ pub enum ClientMessage {
     Forward(PendingForward),
     /// Asks for the node's status.
     Status(StatusRequest),
+    /// Asks the node to repack its state in memory.
+    Repack(RepackRequest),
     /// Reports corruption in this node's state or files.
     Corruption(CorruptionReport),
 }
@@ -145,6 +147,13 @@ pub struct ForwardResponder {
 #[derive(Debug)]
 pub struct StatusRequest {
     pub(crate) respond: oneshot::Sender<Status>,
+    _slot: OwnedSemaphorePermit,
+}
+
+/// An operator's request to repack the state.
+#[derive(Debug)]
+pub struct RepackRequest {
+    pub(crate) done: oneshot::Sender<()>,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -368,12 +377,20 @@ impl NodeHandle {
     /// # Errors
     /// [`RequestError::ShuttingDown`] once the actor has ended.
     pub async fn status(&self) -> Result<Status, RequestError> {
-        let slot = Arc::clone(&self.status_slots).acquire_owned().await;
-        let slot = slot.map_err(|_| RequestError::ShuttingDown)?;
         let (respond, status) = oneshot::channel();
-        let message = ClientMessage::Status(StatusRequest { respond, _slot: slot });
-        self.clients.send(message).await.map_err(|_| RequestError::ShuttingDown)?;
+        self.send_in_slot(|slot| ClientMessage::Status(StatusRequest { respond, _slot: slot })).await?;
         status.await.map_err(|_| RequestError::ShuttingDown)
+    }
+
+    /// Starts to [repack](lograft_kv::Store::repack) the state, and waits at most `patience` for the end.
+    ///
+    /// # Errors
+    /// [`RequestError::ShuttingDown`] once the actor has ended.
+    pub async fn repack(&self, patience: Duration) -> Result<(), RequestError> {
+        let (done, end) = oneshot::channel();
+        self.send_in_slot(|slot| ClientMessage::Repack(RepackRequest { done, _slot: slot })).await?;
+        let Ok(ended) = tokio::time::timeout(patience, end).await else { return Ok(()) };
+        ended.map_err(|_| RequestError::ShuttingDown)
     }
 
     /// Reports corruption, such as [`Event::SnapshotCorrupt`]. The node handles it before any later request.
@@ -381,10 +398,18 @@ impl NodeHandle {
     /// # Errors
     /// [`RequestError::ShuttingDown`] once the actor has ended.
     pub async fn report_corruption(&self, event: Event) -> Result<(), RequestError> {
+        let event = Box::new(event);
+        self.send_in_slot(|slot| ClientMessage::Corruption(CorruptionReport { event, _slot: slot })).await
+    }
+
+    /// Waits for one of the [`STATUS_SLOTS`], and sends a message that holds it.
+    async fn send_in_slot(
+        &self,
+        message: impl FnOnce(OwnedSemaphorePermit) -> ClientMessage,
+    ) -> Result<(), RequestError> {
         let slot = Arc::clone(&self.status_slots).acquire_owned().await;
         let slot = slot.map_err(|_| RequestError::ShuttingDown)?;
-        let report = CorruptionReport { event: Box::new(event), _slot: slot };
-        self.clients.send(ClientMessage::Corruption(report)).await.map_err(|_| RequestError::ShuttingDown)
+        self.clients.send(message(slot)).await.map_err(|_| RequestError::ShuttingDown)
     }
 
     fn send(&self, message: ClientMessage) -> Result<(), RequestError> {

@@ -32,6 +32,7 @@ mod peer_queues;
 mod peers;
 pub mod rate_limited_log;
 pub mod rate_limiter;
+mod repacker;
 pub mod sanitize;
 pub mod shared_runtime;
 pub mod single_flight;
@@ -75,6 +76,7 @@ use lograft_types::{Identity, LogIndex, Membership, NodeId};
 use memory::MemoryGauge;
 use peer_queues::PeerQueues;
 use peers::{PEER_LANE, PeerStream, PendingCall};
+use repacker::Repacker;
 use slow_requests::{SlowRequests, Timing};
 use timeline::Timeline;
 use tokens::{OpenForward, OpenRequest, Tokens};
@@ -169,6 +171,7 @@ pub struct Actor {
     removed: Option<LogIndex>,
     metrics: Arc<Metrics>,
     timeline: Timeline,
+    repacker: Repacker,
     slow: SlowRequests,
     /// The sequence number of the current event loop iteration.
     turn: u64,
@@ -257,6 +260,7 @@ impl Actor {
             timeline: Timeline::new(Arc::clone(&metrics)),
             slow: SlowRequests::new(Arc::clone(&metrics)),
             metrics,
+            repacker: Repacker::default(),
             turn: 0,
             leader: None,
             had_leader_at: None,
@@ -343,7 +347,8 @@ impl Actor {
         }
         let mut turn = Turn { events: take(&mut self.own_events), ..Turn::default() };
         if turn.events.is_empty() && !self.unfinished {
-            let ticks = self.node.idle_ticks().filter(|_| !self.peer_queues.awaits_tick()).unwrap_or(1);
+            let awaits_tick = self.peer_queues.awaits_tick() || self.repacker.is_running();
+            let ticks = self.node.idle_ticks().filter(|_| !awaits_tick).unwrap_or(1);
             tokio::select! {
                 biased;
                 changed = self.reports.changed() => match changed {
@@ -383,6 +388,7 @@ impl Actor {
         self.unfinished = effects.unfinished;
         self.removed = self.removed.or(effects.removed);
         self.execute_effects(effects, now);
+        self.unfinished |= self.repacker.step(&mut self.node, &self.feed, now);
         self.turn += 1;
         for request in self.status_requests.drain(..) {
             // Ignore the error: the caller may have been cancelled.
@@ -443,6 +449,7 @@ impl Actor {
             let measured = self.memory.tick(ticks, self.node.applied(), self.node.memory_pressure());
             if let Some(Event::Memory { budget, used_bytes }) = measured {
                 self.feed.spare_bytes.store(budget.spare_bytes(used_bytes), Ordering::Relaxed);
+                self.repacker.measured(budget, used_bytes, self.node.store().memory().total_bytes());
             }
             turn.events.extend(measured);
             self.space_due_in = self.space_due_in.saturating_sub(ticks);
@@ -482,6 +489,7 @@ impl Actor {
                 turn.events.push(Event::Forwarded { token, request, timeout_ms });
             }
             ClientMessage::Status(request) => self.status_requests.push(request),
+            ClientMessage::Repack(request) => self.repacker.request(&self.node, request.done),
             ClientMessage::Corruption(CorruptionReport { event, .. }) => turn.events.push(*event),
         }
     }

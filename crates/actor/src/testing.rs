@@ -140,6 +140,7 @@ impl Script {
                 }
             }
             ClientMessage::Forward(pending) => unreachable!("clients ask, not peers: {pending:?}"),
+            ClientMessage::Repack(request) => _ = request.done.send(()),
             ClientMessage::Status(request) => drop(request.respond.send(state.status())),
             ClientMessage::Corruption(report) => {
                 if let lograft_node::Event::SnapshotCorrupt { id, .. } = *report.event {

@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
 
-use lograft_kv::{DecodedEntry, Outcome, RequestMark, Store};
+use lograft_kv::{DecodedEntry, Outcome, RepackCursor, RepackPause, RequestMark, Store};
 use lograft_raft::Raft;
 use lograft_storage::LogOutline;
 use lograft_storage::snapshot::SnapshotId;
@@ -114,6 +114,7 @@ pub(crate) struct Applier {
     long_entry: Option<Entry>,
     /// The snapshot from the leader that is being loaded into memory. The store is empty until the load completes.
     replacing: Option<SnapshotId>,
+    is_repacking: bool,
 }
 
 /// Entries that are being read back from the log.
@@ -137,6 +138,7 @@ impl Applier {
             loading: None,
             long_entry: None,
             replacing: None,
+            is_repacking: false,
         }
     }
 
@@ -156,6 +158,18 @@ impl Applier {
     /// See [`Store::inject_bit_flip`].
     pub(crate) fn inject_bit_flip(&mut self, key: &[u8], position: usize) -> bool {
         self.store.inject_bit_flip(key, position)
+    }
+
+    /// See [`Store::repack`].
+    pub(crate) fn repack(&mut self, cursor: &mut RepackCursor, max_bytes: usize) -> Result<(), RepackPause> {
+        let result = self.store.repack(cursor, max_bytes);
+        self.is_repacking = result == Err(RepackPause::StepDone);
+        result
+    }
+
+    /// Whether a pass of repacking is making progress.
+    pub(crate) const fn is_repacking(&self) -> bool {
+        self.is_repacking
     }
 
     /// The last entry known to be committed.

@@ -86,6 +86,18 @@ pub fn conserve_memory() {
     platform::disable_huge_pages();
 }
 
+/// Makes the allocator fill sparse pages in the order of their addresses, so that repacking empties the others.
+/// Otherwise it takes turns among them, and pages that are more than half full never drain.
+#[cfg(feature = "mimalloc")]
+#[expect(unsafe_code, reason = "the mimalloc crate has no safe wrapper for this function")]
+pub fn fill_pages_in_order() {
+    /// `mi_option_page_max_reclaim` of mimalloc 3, which the bindings lack: how many sparse pages of one size class a
+    /// thread keeps for itself.
+    const PAGE_MAX_RECLAIM: libmimalloc_sys::mi_option_t = 41;
+    // SAFETY: the call only stores an integer.
+    unsafe { libmimalloc_sys::mi_option_set(PAGE_MAX_RECLAIM, 16) };
+}
+
 /// The CPU time that this process has used; 0 on a simulated machine.
 pub fn cpu_time() -> Duration {
     if crate::host::is_simulated() {

@@ -1,5 +1,7 @@
 //! The state of a node as client libraries see it, and a hash for comparing the keys of members.
 
+use std::time::Duration;
+
 use lograft_kv::KeyRange;
 use lograft_node::{Consistency, Header, Status, WriteBlocker};
 use lograft_types::{LogIndex, NodeId, Revision};
@@ -8,6 +10,9 @@ use crate::admission::Work;
 use crate::authorizer::{Freshness, Permission};
 use crate::history::View;
 use crate::{Error, Reply, RequestContext, Service};
+
+/// How long [`Service::repack`] waits. It is well below the five seconds after which `etcdctl` gives up.
+const MAX_REPACK_WAIT: Duration = Duration::from_secs(2);
 
 /// The part of a node's status that every user may see, because client libraries choose nodes and features by it.
 #[derive(Clone, Debug)]
@@ -71,6 +76,15 @@ impl Service {
             quota_bytes: memory.effective_quota_bytes(self.limits().quota_bytes, used_bytes),
             write_blockers,
         })
+    }
+
+    /// Repacks this node's state, to return memory to the system. After two seconds, that continues in the background.
+    ///
+    /// # Errors
+    /// Fails if the principal is not an operator, or the node has stopped.
+    pub async fn repack(&self, context: &RequestContext) -> Result<(), Error> {
+        self.require_operator(context).await?;
+        Ok(self.0.node.handle().repack(MAX_REPACK_WAIT).await?)
     }
 
     /// Whether a majority confirms within a second that this node is up to date.

@@ -82,12 +82,12 @@ const fn alarm_for(blocker: &WriteBlocker) -> Option<pb::AlarmType> {
     }
 }
 
-/// Does nothing, because snapshots have no free space to reclaim. etcd's response has no header either.
+/// Repacks the memory, because the files have no free space to reclaim. etcd's response has no header either.
 pub(crate) async fn defragment(
     call: Call,
     _: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse, Failure> {
-    call.service().require_operator(&call.context).await?;
+    call.service().repack(&call.context).await?;
     Ok(pb::DefragmentResponse { header: None })
 }
 

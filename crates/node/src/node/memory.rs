@@ -1,6 +1,6 @@
 //! Acts on the measurements of the [`MemoryMonitor`](crate::memory_monitor::MemoryMonitor).
 
-use lograft_kv::StateMemory;
+use lograft_kv::{RepackCursor, RepackPause, StateMemory};
 
 use super::Node;
 use crate::budget::{Budget, Pressure, grown_state};
@@ -18,6 +18,14 @@ impl Node {
     /// How close the process was to its memory limit at the last measurement.
     pub const fn memory_pressure(&self) -> Pressure {
         self.memory.pressure()
+    }
+
+    /// Runs one step of [`Store::repack`](lograft_kv::Store::repack).
+    ///
+    /// # Errors
+    /// Returns the reason if the pass is not complete. The caller must complete it, because applying may wait for that.
+    pub fn repack(&mut self, cursor: &mut RepackCursor, max_bytes: usize) -> Result<(), RepackPause> {
+        self.applier.repack(cursor, max_bytes)
     }
 
     pub(super) fn on_peer_memory(&mut self, envelope: &Envelope, capacity_bytes: u64) {
@@ -69,8 +77,9 @@ impl Node {
         grown_state(state, self.store().capacity(), entries, self.raft.log_bytes_after(self.applied()))
     }
 
-    /// Whether applying must wait for a snapshot, which keeps alive all that later entries replace.
+    /// Whether applying must wait for the memory that the end of a snapshot or of repacking frees.
     pub(super) fn awaits_memory(&self) -> bool {
-        self.memory.pressure() >= Pressure::Critical && self.snapshots.holds_store()
+        self.memory.pressure() >= Pressure::Critical
+            && (self.snapshots.holds_store() || self.applier.is_repacking())
     }
 }

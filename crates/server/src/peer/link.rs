@@ -313,9 +313,9 @@ impl Link {
             match self.outbox.next_urgent().await {
                 OutboundMessage::Vote(vote) => self.ask_for_vote(client.clone(), url.to_owned(), vote),
                 OutboundMessage::TimeoutNow(request) => self.hand_over(client.clone(), request),
-                OutboundMessage::Hashes(hashes, memory) => {
+                OutboundMessage::Hashes(hashes, capacity_bytes) => {
                     let mut request =
-                        Request::new(wire::repair::hashes_to_wire(self.envelope(), &hashes, memory));
+                        Request::new(wire::repair::hashes_to_wire(self.envelope(), &hashes, capacity_bytes));
                     request.set_timeout(self.silence);
                     let (mut client, metrics, sent_at) =
                         (client.clone(), self.etcd_metrics.clone(), Instant::now());

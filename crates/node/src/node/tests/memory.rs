@@ -123,3 +123,23 @@ fn pressure_does_not_lower_the_capacity() {
         assert_eq!(capacity.memory_bytes, BUDGET.capacity_bytes());
     }
 }
+
+#[test]
+fn applying_waits_for_repacking_only_while_memory_is_critical_and_it_makes_progress() {
+    let mut bench = alone();
+    write(&mut bench);
+    let mut cursor = lograft_kv::RepackCursor::default();
+    bench.node.repack(&mut cursor, 1).unwrap_err();
+    measure(&mut bench, HIGH_MIB);
+    let before = write(&mut bench);
+    assert!(bench.applied(before).is_some());
+
+    measure(&mut bench, CRITICAL_MIB);
+    let during = write(&mut bench);
+    assert_eq!(bench.applied(during), None);
+
+    let _reader = bench.node.store().clone();
+    assert_eq!(bench.node.repack(&mut cursor, 1), Err(lograft_kv::RepackPause::Shared));
+    measure(&mut bench, CRITICAL_MIB);
+    assert!(bench.applied(during).is_some());
+}
