@@ -67,7 +67,7 @@ pub use store::apply::{ApplyError, DecodedEntry};
 pub use store::browse::{LockCandidate, TreeEntry};
 pub use store::import::{Import, ImportedChange};
 pub use store::lines::{BlockCheck, StoreBlock, StoreCheck, StoreLines};
-pub use store::past::{ChangePosition, KeyDiff, PastChange};
+pub use store::past::{ChangePosition, KeyDiff, PastChange, RangeCount};
 pub use stored_value::{StoredValue, ValueHeader};
 pub use tombstones::{MAX_TOMBSTONES, MAX_TOMBSTONES_BYTES};
 pub use txn::{

@@ -91,6 +91,12 @@ impl KeyRange {
         *key >= *self.start && self.end.as_ref().is_none_or(|end| *key < **end)
     }
 
+    /// Whether the bounds of `other` are within those of this range.
+    pub fn encloses(&self, other: &Self) -> bool {
+        let ends_within = |end: &Bytes| other.end.as_ref().is_some_and(|other_end| other_end <= end);
+        self.start <= other.start && self.end.as_ref().is_none_or(ends_within)
+    }
+
     /// Whether the range is empty.
     pub fn is_empty(&self) -> bool {
         self.end.as_ref().is_some_and(|end| *end <= self.start)

@@ -116,6 +116,7 @@ struct Parts {
     environment: Box<dyn Environment>,
     backups: Arc<Semaphore>,
     undos: Arc<Pool>,
+    counts: range::counts::RecentCounts,
     logins: login::Logins,
     sessions: session::Sessions,
     /// Whether campaigns must end because the node is about to stop. Each running campaign holds a receiver.
@@ -188,6 +189,7 @@ impl Service {
             environment,
             backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
             undos: Pool::new(undo::UNDOS_PER_TENANT),
+            counts: range::counts::RecentCounts::default(),
             logins: login::Logins::new(),
             sessions: session::Sessions::default(),
             campaigns_end: tokio::sync::watch::Sender::default(),

@@ -7,6 +7,8 @@
 //! While the client does not read, a large result holds neither the view nor a permit for work. It continues from the
 //! history, and fails if that no longer has the revision.
 
+pub(crate) mod counts;
+
 use std::cmp::max_by_key;
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -28,6 +30,7 @@ use crate::offload::{offload, search};
 use crate::parked::Parked;
 use crate::stream::StreamPermission;
 use crate::{Error, Reply, RequestContext, Service, validate};
+use counts::RecentCounts;
 
 /// The size of the keys and values in a chunk, and in all results that are returned at once. A single larger pair is a
 /// chunk of its own.
@@ -215,6 +218,7 @@ fn response_bytes(pairs: &[KeyValue]) -> usize {
 /// Executes the operations of a read-only transaction on one view.
 struct Reader {
     store: Store,
+    counts: RecentCounts,
     measure: Measure,
     /// Dangles once the request has been dropped.
     request: Weak<()>,
@@ -281,7 +285,7 @@ impl Reader {
     }
 
     fn page(&mut self, selection: Selection, revision: Revision) -> Result<Page, Compacted> {
-        let count = Some(self.store.count_at(&selection.range, revision)?);
+        let count = Some(self.counts.count(&self.store, &selection, revision)?);
         if selection.count_only {
             self.large.push(None);
             return Ok(Page { count, ..Page::default() });
@@ -387,6 +391,7 @@ impl Service {
         let share_bytes = self.limits().shares().request_bytes;
         let mut reader = Reader {
             store,
+            counts: self.0.counts.clone(),
             measure,
             request,
             inline_bytes: 0,
@@ -440,6 +445,7 @@ mod tests {
             let (store, measure) = (Store::new(), KeyValue::size_bytes);
             let mut reader = Reader {
                 store,
+                counts: RecentCounts::default(),
                 measure,
                 request,
                 inline_bytes: 0,

@@ -76,6 +76,17 @@ impl KeyDiff {
     }
 }
 
+/// The number of keys that a range had at a revision. No later write changes it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RangeCount {
+    /// The range.
+    pub range: KeyRange,
+    /// The revision.
+    pub revision: Revision,
+    /// The number of keys.
+    pub keys: u64,
+}
+
 /// The last change of a key: its current value, or its deletion.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Latest<'a> {
@@ -184,6 +195,29 @@ impl Store {
             }
         }
         Ok(count)
+    }
+
+    /// Returns the same as [`Self::count_at`] at the revision of `known`. If that is the count of a slightly
+    /// larger range, it scans only the changed keys by which the two ranges differ.
+    ///
+    /// # Errors
+    /// Fails if the history lacks a record that the count needs.
+    pub fn count_from(&self, known: &RangeCount, range: &KeyRange) -> Result<u64, Compacted> {
+        let revision = known.revision;
+        // Below the floor, only a scan of the range shows whether the history has all of its records.
+        let has_records = revision >= self.history.floor();
+        let visits = |range: &KeyRange| self.usage(range).keys + self.tombstones_in(range);
+        if !has_records || !known.range.encloses(range) || visits(&known.range) >= 2 * visits(range) {
+            return self.count_at(range, revision);
+        }
+
+        let before = KeyRange { start: known.range.start.clone(), end: Some(range.start.clone()) };
+        let mut outside = self.count_at(&before, revision)?;
+        if let Some(end) = &range.end {
+            let after = KeyRange { start: end.clone(), end: known.range.end.clone() };
+            outside += self.count_at(&after, revision)?;
+        }
+        Ok(known.keys.saturating_sub(outside))
     }
 
     /// Returns the result of a List in a transaction that has not changed anything yet, or that reads the present.

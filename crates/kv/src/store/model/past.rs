@@ -10,7 +10,7 @@ use lograft_types::Revision;
 use super::{Model, is_in};
 use crate::{
     Author, Change, ChangePosition, Compacted, EventFilter, HistoryRead, Key, KeyDiff, KeyRange, Metadata,
-    Op, Page, Position, Refusal, Selection, Store, Txn, Version, VersionedValue, Watcher,
+    Op, Page, Position, RangeCount, Refusal, Selection, Store, Txn, Version, VersionedValue, Watcher,
 };
 
 type Map = BTreeMap<Bytes, VersionedValue>;
@@ -202,6 +202,29 @@ impl Model {
             self.check_diff(store, range, revision, to);
         }
         self.check_changes(store, range, revision, selection.limit.max(1) as usize);
+        self.check_counts(store, range, revision);
+    }
+
+    /// Checks that a known count of any other range changes neither a count nor its error.
+    fn check_counts(&self, store: &Store, range: &KeyRange, revision: Revision) {
+        let map = self.past.map_at(revision);
+        let ranges = [
+            range.clone(),
+            KeyRange { start: range.start.clone(), end: None },
+            KeyRange { start: Bytes::new(), end: range.end.clone() },
+            KeyRange::default(),
+        ];
+        let counts = ranges.map(|range| {
+            let keys = map.keys().filter(|key| is_in(key, &range)).count() as u64;
+            RangeCount { range, revision, keys }
+        });
+        for RangeCount { range, keys, .. } in &counts {
+            let scanned = store.count_at(range, revision);
+            assert!(scanned == Ok(*keys) || scanned == Err(Compacted), "{range:?} at {revision}");
+            for known in &counts {
+                assert_eq!(store.count_from(known, range), scanned, "{range:?} from {known:?}");
+            }
+        }
     }
 
     /// Checks that a read failed if it had to, and only if it was allowed to. Returns its result.
