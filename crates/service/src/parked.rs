@@ -21,8 +21,12 @@ pub(crate) struct Parked<T>(Arc<Mutex<Option<(T, Timer)>>>);
 struct Timer(AbortHandle);
 
 impl<T: Send + 'static> Parked<T> {
+    pub(crate) fn empty() -> Self {
+        Self(Arc::default())
+    }
+
     pub(crate) fn new(value: T) -> Self {
-        let parked = Self(Arc::default());
+        let parked = Self::empty();
         parked.put(value);
         parked
     }

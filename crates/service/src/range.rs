@@ -1,15 +1,17 @@
 //! Reads of any size: ranges without a page limit, alone or in a read-only transaction.
 //!
-//! A read works on one view of the store. Small results are returned at once. A large one is measured first, and then
-//! read again in chunks as the client receives it, so that it takes constant memory however large it is. Only the keys
-//! of a sorted range are collected as a whole.
+//! A read works on one view of the store. Small results are returned at once. A large one is measured first,
+//! and then sent in chunks as the client receives it. The first chunks are kept from the measurement, if
+//! memory can be reserved for them. The others are read again, so that a result takes bounded memory however
+//! large it is. Only the keys of a sorted range are collected as a whole.
 //!
-//! While the client does not read, a large result holds neither the view nor a permit for work. It continues from the
-//! history, and fails if that no longer has the revision.
+//! While the client does not read, a large result holds neither the view, nor kept chunks, nor a permit for
+//! work. It continues from the history, and fails if that no longer has the revision.
 
 pub(crate) mod counts;
 
 use std::cmp::max_by_key;
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
@@ -29,7 +31,7 @@ use crate::kv::PAIR_OVERHEAD_BYTES;
 use crate::offload::{offload, search};
 use crate::parked::Parked;
 use crate::stream::StreamPermission;
-use crate::{Error, Reply, RequestContext, Service, validate};
+use crate::{Error, Reply, RequestContext, Reservation, ResponsePermit, Service, validate};
 use counts::RecentCounts;
 
 /// The size of the keys and values in a chunk, and in all results that are returned at once. A single larger pair is a
@@ -38,6 +40,9 @@ const CHUNK_BYTES: usize = 256 * KIB;
 
 /// The most pairs in a chunk.
 const CHUNK_KEYS: u32 = 2048;
+
+/// The most that a transaction keeps of the chunks that it has measured: enough for 500 objects of 8 KB.
+const MAX_KEPT_BYTES: usize = 4 * MIB;
 
 /// A transaction fails once its sorted results hold this much memory. It can reserve that memory only at the end.
 const MAX_HELD_BYTES: usize = 64 * MIB;
@@ -159,11 +164,28 @@ impl Cursor {
     }
 }
 
+/// A chunk that was built to measure its result, and is ready to be sent.
+struct KeptChunk {
+    pairs: Vec<KeyValue>,
+    permit: ResponsePermit,
+    after: Cursor,
+}
+
+/// A result that is sent in chunks.
+struct LargeResult {
+    start: Cursor,
+    encoded_bytes: usize,
+    /// Its first chunks.
+    kept: VecDeque<KeptChunk>,
+}
+
 /// Reads the chunks of a [`Scan`].
 struct Scanner {
     service: Service,
     context: RequestContext,
     cursor: Cursor,
+    /// The chunks that follow the cursor.
+    kept: Parked<VecDeque<KeptChunk>>,
     /// Shared by the scans of one transaction.
     view: Parked<Store>,
 }
@@ -173,6 +195,12 @@ impl Scanner {
     async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, Error> {
         // Let other requests run between the chunks for a fast client.
         tokio::task::yield_now().await;
+        if let Some(KeptChunk { pairs, permit, after }) = self.take_kept() {
+            self.context.reservation.attach(permit);
+            self.cursor = after;
+            return Ok(Some(pairs));
+        }
+
         let mut bytes = CHUNK_BYTES + PAIR_OVERHEAD_BYTES * CHUNK_KEYS as usize;
         while !self.cursor.is_done() {
             // Reserve first, so that no chunk is in memory during a wait.
@@ -188,6 +216,26 @@ impl Scanner {
         Ok(None)
     }
 
+    /// Returns the next chunk if it was kept, and restarts the timeouts of the others and of the view.
+    fn take_kept(&self) -> Option<KeptChunk> {
+        let mut kept = self.kept.take()?;
+        let chunk = kept.pop_front()?;
+        if !kept.is_empty() {
+            self.kept.put(kept);
+        }
+        if let Some(store) = self.view.take() {
+            self.park(store);
+        }
+        Some(chunk)
+    }
+
+    fn park(&self, store: Store) {
+        // A view keeps replaced values alive.
+        if !self.service.lacks_memory() {
+            self.view.put(store);
+        }
+    }
+
     /// Returns the next chunk, and the cursor after it.
     async fn read(&self) -> Result<(Vec<KeyValue>, Cursor), Error> {
         let store = match self.view.take() {
@@ -197,10 +245,7 @@ impl Scanner {
         let (cost_bytes, mut cursor) = (self.cursor.cost_bytes(&store), self.cursor.clone());
         let read = move || (cursor.next(&store), cursor, store);
         let (pairs, cursor, store) = offload(&self.context, cost_bytes, read).await;
-        // A view keeps replaced values alive.
-        if !self.service.lacks_memory() {
-            self.view.put(store);
-        }
+        self.park(store);
         let compacted = |Compacted| {
             let revision = cursor.revision;
             let message =
@@ -228,8 +273,12 @@ struct Reader {
     held_bytes: usize,
     /// What the memory budget allows them to hold, including the last one.
     share_bytes: usize,
-    /// The start and the encoded size of each result, if it is large.
-    large: Vec<Option<(Cursor, usize)>>,
+    /// Each result, if it is large.
+    large: Vec<Option<LargeResult>>,
+    /// What kept chunks are charged to; `None` once no more are kept.
+    reservation: Option<Reservation>,
+    /// The size of the kept chunks.
+    kept_bytes: usize,
 }
 
 /// The reason why a range cannot be read.
@@ -292,24 +341,40 @@ impl Reader {
         }
         let start = Cursor::new(&self.store, Selection { is_complete: false, ..selection }, revision)?;
         let mut cursor = start.clone();
-        let items = cursor.next(&self.store)?;
-        let (mut encoded_bytes, mut is_large) = (items.iter().map(self.measure).sum::<usize>(), false);
-        loop {
-            let rest = cursor.next(&self.store)?;
-            if rest.is_empty() {
-                break;
+        let mut pairs = cursor.next(&self.store)?;
+        let is_one_chunk = cursor.is_done();
+        if pairs.is_empty() || is_one_chunk && self.inline_bytes <= CHUNK_BYTES {
+            self.inline_bytes += response_bytes(&pairs);
+            self.large.push(None);
+            return Ok(Page { items: pairs, more: cursor.more, count });
+        }
+
+        self.held_bytes += start.held_bytes();
+        let mut result = LargeResult { start, encoded_bytes: 0, kept: VecDeque::new() };
+        while !pairs.is_empty() {
+            result.encoded_bytes += pairs.iter().map(self.measure).sum::<usize>();
+            // Small responses are not charged, so many small results would add up to unreserved memory.
+            if !is_one_chunk && let Some(permit) = self.reserve_kept(&pairs) {
+                result.kept.push_back(KeptChunk { pairs, permit, after: cursor.clone() });
             }
-            encoded_bytes += rest.iter().map(self.measure).sum::<usize>();
-            is_large = true;
+            pairs = cursor.next(&self.store)?;
         }
-        if is_large || self.inline_bytes > CHUNK_BYTES && !items.is_empty() {
-            self.held_bytes += start.held_bytes();
-            self.large.push(Some((start, encoded_bytes)));
-            return Ok(Page { items: Vec::new(), more: cursor.more, count });
+        self.large.push(Some(result));
+        Ok(Page { items: Vec::new(), more: cursor.more, count })
+    }
+
+    /// Reserves memory to keep a chunk, without waiting. After one failure it always fails, so that the kept
+    /// chunks have no gap.
+    fn reserve_kept(&mut self, pairs: &[KeyValue]) -> Option<ResponsePermit> {
+        let reservation = self.reservation.take()?;
+        let bytes = response_bytes(pairs);
+        if self.kept_bytes + bytes > MAX_KEPT_BYTES {
+            return None;
         }
-        self.inline_bytes += response_bytes(&items);
-        self.large.push(None);
-        Ok(Page { items, more: cursor.more, count })
+        let permit = reservation.try_reserve_response(bytes)?;
+        self.kept_bytes += bytes;
+        self.reservation = Some(reservation);
+        Some(permit)
     }
 }
 
@@ -398,6 +463,8 @@ impl Service {
             held_bytes: 0,
             share_bytes,
             large: Vec::new(),
+            reservation: if self.lacks_memory() { None } else { Some(context.reservation.clone()) },
+            kept_bytes: 0,
         };
         let (effect, reader) = search(context, cost_bytes, move || (reader.txn(txn), reader)).await?;
         let Reader { store, inline_bytes, held_bytes, large, .. } = reader;
@@ -421,16 +488,19 @@ impl Service {
             self.admit_large_work(context)?;
         }
         context.reservation.cover_body(memory_bytes + held_bytes)?;
-        context.reserve_response(inline_bytes).await?;
-        let scan = |((cursor, encoded_bytes), view): ((Cursor, usize), _)| {
+        let scan = |(result, view): (LargeResult, _)| {
+            let LargeResult { start: cursor, encoded_bytes, kept } = result;
+            let kept = if kept.is_empty() { Parked::empty() } else { Parked::new(kept) };
             let permission = StreamPermission::Read(cursor.selection.range.clone());
-            let scanner = Scanner { service: self.clone(), context: context.next_step(), cursor, view };
+            let scanner = Scanner { service: self.clone(), context: context.next_step(), cursor, kept, view };
             let chunks = stream::try_unfold(scanner, |mut scanner| async {
                 Ok(scanner.next().await?.map(|pairs| (pairs, scanner)))
             });
             Scan { encoded_bytes, chunks: self.while_authorized(context, permission, chunks.boxed()) }
         };
         let scans = large.into_iter().map(|large| large.zip(view.clone()).map(scan)).collect();
+        // The kept chunks are parked by now, so a long wait releases their permits.
+        context.reserve_response(inline_bytes).await?;
         Ok(Reply { header, value: Read { effect, scans } })
     }
 }
@@ -452,6 +522,8 @@ mod tests {
                 held_bytes: 0,
                 share_bytes: MAX_HELD_BYTES,
                 large: Vec::new(),
+                reservation: None,
+                kept_bytes: 0,
             };
             reader.txn(Txn { success: vec![Op::Get { key: "k".into() }], ..Txn::default() })
         };

@@ -434,6 +434,19 @@ async fn a_range_keeps_its_view_only_while_it_is_read_and_then_continues_from_th
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_range_reserves_its_first_chunks_and_releases_them_when_its_client_pauses() {
+    let fixture = Fixture::with_auth().await;
+    fixture.fill(1).await;
+    let reserved_chunks = || fixture.admission.reserved_bytes() / LARGE_BYTES;
+    let chunks = fixture.start_scan(Sort::Key).await;
+    assert_eq!(reserved_chunks(), 8);
+    pause().await;
+    assert_eq!(reserved_chunks(), 1, "only the chunk that is being sent");
+    let rest = chunks.try_concat().await.unwrap();
+    assert_eq!(rest.iter().map(|pair| pair.key[0]).collect::<Vec<_>>(), b"123456789");
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_unread_range_holds_no_permit_for_work_and_ends_with_its_user() {
     let fixture = Fixture::with_auth().await;
     fixture.fill(1).await;
