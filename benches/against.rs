@@ -6,7 +6,7 @@
 //!     scripts/bench state 2GiB
 //!
 //! Lograft and etcd are both driven through etcd's protocol, by the same client, except for the load `pipelined`.
-//! That comparison has three more loads, which [`kubernetes`] describes. [`tails`] compares tail latencies,
+//! That comparison has four more loads, which [`kubernetes`] describes. [`tails`] compares tail latencies,
 //! and [`state`] measures the memory and start time of this build alone.
 //!
 //! Each row is one load. Rates are medians over the rounds. The ratio is this build's rate divided by the other's:
@@ -65,7 +65,7 @@ struct Arguments {
     /// Run only these loads.
     #[arg(long, value_delimiter = ',', value_parser = KINDS.map(|kind| kind.name))]
     kinds: Vec<String>,
-    /// Number of keys. The transactions and lists use a tenth as many.
+    /// Number of keys. The loads `txns` and `lists` use a tenth as many.
     #[arg(long, default_value_t = 100_000)]
     keys: u64,
     /// Instead of comparing, fill this build with a state of this size, such as 2GiB, and restart one node.
@@ -107,6 +107,7 @@ enum Workload {
     Pipelined,
     Txns,
     Lists,
+    LargeLists,
     Watches,
 }
 
@@ -120,7 +121,7 @@ impl Kind {
     }
 }
 
-const KINDS: [Kind; 8] = [
+const KINDS: [Kind; 9] = [
     Kind::keys("sets", 0, false),
     Kind::keys("gets", 100, false),
     Kind::keys("serializable", 100, true),
@@ -129,6 +130,7 @@ const KINDS: [Kind; 8] = [
     Kind { name: "txns", workload: Workload::Txns, max_clients: usize::MAX },
     // A page has almost 3 MiB, so more clients would only measure the machine's memory.
     Kind { name: "lists", workload: Workload::Lists, max_clients: 16 },
+    Kind { name: "large-lists", workload: Workload::LargeLists, max_clients: 16 },
     // The client is the writer.
     Kind { name: "watches", workload: Workload::Watches, max_clients: 1 },
 ];
@@ -215,6 +217,9 @@ async fn fill<N: Node>(cluster: &Cluster, kinds: &[Kind], keys: u64) {
     if kinds.iter().any(|kind| matches!(kind.workload, Workload::Txns | Workload::Lists)) {
         kubernetes::fill(&leader, keys / 10, kubernetes::OBJECT_BYTES).await;
     }
+    if kinds.iter().any(|kind| matches!(kind.workload, Workload::LargeLists)) {
+        kubernetes::write_secrets(&leader, keys, 1).await;
+    }
 }
 
 async fn turn<N: Node>(cluster: &Cluster, kind: Kind, clients: usize, arguments: &Arguments) -> Turn {
@@ -231,6 +236,9 @@ async fn turn<N: Node>(cluster: &Cluster, kind: Kind, clients: usize, arguments:
         Workload::Pipelined => (0, false),
         Workload::Txns => return kubernetes::txns(&leader, clients, duration).await.into_turn(at),
         Workload::Lists => return kubernetes::lists(&leader, clients, duration).await.into_turn(at),
+        Workload::LargeLists => {
+            return kubernetes::large_lists(&leader, keys, clients, duration).await.into_turn(at);
+        }
         Workload::Watches => return kubernetes::watches(&leader, duration).await.into_turn(at),
     };
     let plan = Plan { clients, keys, reads_percent, serializable, duration, ..Plan::default() };

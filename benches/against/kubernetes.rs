@@ -4,6 +4,9 @@
 //!   update separate objects, so there are no conflicts.
 //! - `lists`: all objects in pages of 500, at the revision of the first page, without concurrent writes. An operation
 //!   is a key; the latency is that of a page.
+//! - `large-lists`: like `lists`, with ten times as many objects of 1,000 bytes. All pages of a turn are read
+//!   at one revision, after which a tenth of the objects have changed. One writer changes 100 more per second.
+//!   The costs include these writes.
 //! - `watches`: 1,000 watchers of one prefix, and one writer of 256-byte values with one put in flight. An operation is
 //!   a delivered event; its latency starts when the put is sent. A turn lasts until all events are delivered.
 
@@ -16,7 +19,7 @@ use futures_util::{StreamExt, stream};
 use hdrhistogram::Histogram;
 use lograft::proto::etcd::etcdserverpb::{self as pb, compare, request_op, response_op, watch_request};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, interval, sleep, timeout_at};
 use tonic::Streaming;
 use tonic::codegen::http::uri::PathAndQuery;
 
@@ -27,6 +30,11 @@ use crate::{CONNECTIONS, Turn};
 pub(crate) const OBJECT_BYTES: RangeInclusive<usize> = 1 << 10..=10 << 10;
 const OBJECTS: &str = "/registry/pods/";
 const PAGE_KEYS: i64 = 500;
+/// The objects of the large lists.
+const SECRETS: &str = "/registry/secrets/";
+const SECRET_BYTES: usize = 1000;
+/// The writer beside the large lists is paced, so that both stores get the same writes.
+const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 const WATCHED: &str = "/registry/events/";
 const WATCHERS: usize = 1000;
 const EVENT_BYTES: usize = 256;
@@ -182,11 +190,62 @@ pub(crate) async fn txns(endpoint: &str, clients: usize, duration: Duration) -> 
 }
 
 pub(crate) async fn lists(endpoint: &str, clients: usize, duration: Duration) -> Tally {
+    list_pages(endpoint, all_objects(), clients, duration).await
+}
+
+fn put_secret(object: u64) -> pb::PutRequest {
+    let key = format!("{SECRETS}default/secret-{object:010}").into();
+    pb::PutRequest { key, value: random_value(SECRET_BYTES..=SECRET_BYTES), ..Default::default() }
+}
+
+/// Writes every `step`th object of the large lists, in transactions of 100.
+pub(crate) async fn write_secrets(endpoint: &str, objects: u64, step: usize) {
+    let etcd = Etcd::dial(endpoint).await.expect("the node listens");
+    let put =
+        |object: &u64| pb::RequestOp { request: Some(request_op::Request::RequestPut(put_secret(*object))) };
+    let written: Vec<u64> = (0..objects).step_by(step).collect();
+    for batch in written.chunks(100) {
+        let txn = pb::TxnRequest { success: batch.iter().map(put).collect(), ..Default::default() };
+        let path = PathAndQuery::from_static("/etcdserverpb.KV/Txn");
+        etcd.0.call_path::<pb::TxnResponse>(path, txn).await.expect("the objects are written");
+    }
+}
+
+pub(crate) async fn large_lists(endpoint: &str, objects: u64, clients: usize, duration: Duration) -> Tally {
+    let writer = Etcd::dial(endpoint).await.expect("the node listens");
+    let written = writer.put(put_secret(0)).await.expect("an object is written");
+    let revision = written.header.expect("a header").revision;
+    write_secrets(endpoint, objects, 10).await;
+
+    let write = async {
+        let started = Instant::now();
+        let mut ticks = interval(WRITE_INTERVAL);
+        let mut failed = 0_u64;
+        while started.elapsed() < duration {
+            ticks.tick().await;
+            let put = put_secret(rand::random_range(0..objects));
+            failed += u64::from(writer.put(put).await.is_err());
+        }
+        failed
+    };
+    let range = pb::RangeRequest {
+        key: SECRETS.into(),
+        range_end: prefix_end(SECRETS),
+        revision,
+        ..Default::default()
+    };
+    let (mut tally, failed_writes) = tokio::join!(list_pages(endpoint, range, clients, duration), write);
+    tally.failed += failed_writes;
+    tally
+}
+
+/// Lists a range repeatedly. If it has no revision, each list continues at that of its first page.
+async fn list_pages(endpoint: &str, range: pb::RangeRequest, clients: usize, duration: Duration) -> Tally {
     let connections = connect(endpoint, clients).await;
     let (mut tasks, started) = (JoinSet::new(), Instant::now());
     for etcd in connections {
+        let first_page = pb::RangeRequest { limit: PAGE_KEYS, ..range.clone() };
         tasks.spawn(async move {
-            let first_page = pb::RangeRequest { limit: PAGE_KEYS, ..all_objects() };
             let (mut tally, mut request) = (Tally::new(), first_page.clone());
             while started.elapsed() < duration {
                 let sent = Instant::now();
