@@ -13,7 +13,7 @@ storage:
   # Storage class; empty means the default class. It must honor fsync, with low latency.
   className: ""
 
-# Add `limits: {memory: ...}`, or a pod takes the whole machine for its budget. A limit of 512Mi holds 192 MiB of
+# Add `limits: {memory: ...}`, or a pod takes the whole machine for its budget. A limit of 512Mi holds 295 MiB of
 # data: see `lograft help memory`.
 resources:
   requests: {cpu: 250m, memory: 512Mi}

@@ -8,13 +8,13 @@ use tonic::Code;
 
 const SMALL: &[(&str, &str)] = &[("memory-limit", "96MiB")];
 
-/// What that limit leaves for the state, rounded up.
-const CAPACITY_BYTES: u64 = 35 << 20;
+/// What that limit leaves for the state.
+const CAPACITY_BYTES: u64 = 40 << 20;
 
 const VALUE_BYTES: usize = 256 << 10;
 
-/// The last of this many values reaches the data's three quarters of the capacity.
-const FULL_KEYS: usize = 103;
+/// The last of this many values reaches the data's seven eighths of the capacity.
+const FULL_KEYS: usize = 140;
 
 /// Starts a cluster whose last node is small, and waits until all nodes have its capacity.
 async fn with_one_small(count: usize) -> Cluster {

@@ -1,11 +1,12 @@
 //! The replicated limits on the size of the state, and the estimates of memory that they apply to.
 //!
-//! The history gets whatever the rest of the state leaves of the capacity, so it gives way first. The data may take most
-//! of the capacity, and then stops growing. The remainder holds request records, tombstones, and enough history for
-//! watches.
+//! The history gets whatever the rest of the state leaves of the capacity, so it gives way first. The data may take seven
+//! eighths of the capacity, and then stops growing. Of the remainder, request records may take half and tombstones an
+//! eighth, which leaves enough history for watches.
 //!
 //! All numbers here decide what is evicted or refused, so nodes that disagreed about them would diverge.
 
+use lograft_types::level::Feature;
 use serde::{Deserialize, Serialize};
 
 use crate::ordered_map::Usage;
@@ -22,8 +23,14 @@ const LARGE_VALUE_BYTES: u64 = 144;
 /// What each key counts towards the space quota, besides its name and value.
 const QUOTA_KEY_BYTES: u64 = 64;
 
-/// The data leaves a quarter of the capacity, but at most this much, which holds all request records and tombstones.
+/// The data leaves at most this much of the capacity, which holds all request records and tombstones.
 const MAX_REMAINDER_BYTES: u64 = 512 << 20;
+
+/// The capacity divided by this is the remainder, from which all limits follow.
+const fn remainder_divisor(feature_level: u32) -> u64 {
+    // The old rule, with which the logs and backups of lower levels replay, leaves a quarter.
+    if Feature::LargerCapacity.is_enabled_at(feature_level) { 8 } else { 4 }
+}
 
 /// The limits that the leader has published. In each field, 0 means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +38,7 @@ const MAX_REMAINDER_BYTES: u64 = 512 << 20;
 pub struct Capacity {
     /// The memory that the smallest voter's limit leaves for the state.
     pub nominal_bytes: u64,
-    /// The memory that the state may take now. It is below `nominal_bytes` while a voter is short of memory.
+    /// The memory that the state may take. Only a leader of release 0.3 publishes less than `nominal_bytes`.
     pub memory_bytes: u64,
     /// The leader's `--quota-backend-bytes`. With a quota, the history does not expire with age.
     pub quota_bytes: u64,
@@ -76,8 +83,9 @@ impl Capacity {
     }
 
     /// Returns the smallest `memory_bytes` that holds a state, and has a data limit above its data.
-    pub fn needed_bytes(state: StateMemory) -> u64 {
-        let remainder_bytes = (state.data_bytes / 3).min(MAX_REMAINDER_BYTES);
+    pub fn needed_bytes(state: StateMemory, feature_level: u32) -> u64 {
+        let remainder_bytes =
+            (state.data_bytes / (remainder_divisor(feature_level) - 1)).min(MAX_REMAINDER_BYTES);
         state.total_bytes().max(state.data_bytes + remainder_bytes + 1)
     }
 
@@ -85,10 +93,14 @@ impl Capacity {
         *self == Self::default()
     }
 
+    /// What the data leaves of the capacity.
+    fn remainder_bytes(self, feature_level: u32) -> u64 {
+        (self.memory_bytes / remainder_divisor(feature_level)).min(MAX_REMAINDER_BYTES)
+    }
+
     /// The [`StateMemory::data_bytes`] from which on the data cannot grow; `None` without a limit.
-    pub fn data_limit_bytes(self) -> Option<u64> {
-        let remainder_bytes = (self.memory_bytes / 4).min(MAX_REMAINDER_BYTES);
-        (self.memory_bytes > 0).then_some(self.memory_bytes - remainder_bytes)
+    pub fn data_limit_bytes(self, feature_level: u32) -> Option<u64> {
+        (self.memory_bytes > 0).then_some(self.memory_bytes - self.remainder_bytes(feature_level))
     }
 
     /// The most that the history may take beside the rest of the state; `u64::MAX` without a limit.
@@ -106,25 +118,59 @@ impl Capacity {
     }
 
     /// The memory for request records; `None` without a limit.
-    pub(crate) fn requests_bytes(self) -> Option<u64> {
-        (self.nominal_bytes > 0).then_some(self.nominal_bytes / 8)
+    pub(crate) fn requests_bytes(self, feature_level: u32) -> Option<u64> {
+        (self.nominal_bytes > 0).then_some(self.nominal_bytes / remainder_divisor(feature_level) / 2)
     }
 
     /// The memory for tombstones that the history does not need; `None` without a limit.
-    pub(crate) fn tombstones_bytes(self) -> Option<u64> {
-        (self.nominal_bytes > 0).then_some(self.nominal_bytes / 32)
+    pub(crate) fn tombstones_bytes(self, feature_level: u32) -> Option<u64> {
+        (self.nominal_bytes > 0).then_some(self.nominal_bytes / remainder_divisor(feature_level) / 8)
     }
 
     /// The memory that one command may take to record its deletions, before anything is evicted for them.
-    pub(crate) const fn deletions_bytes(self, state: StateMemory) -> u64 {
+    ///
+    /// It may exceed the capacity by an eighth. A node's budget has that much to spare beside the allocator's overhead.
+    pub(crate) const fn deletions_bytes(self, state: StateMemory, feature_level: u32) -> u64 {
         if self.memory_bytes == 0 {
             return u64::MAX;
         }
-        self.memory_bytes.saturating_sub(state.total_bytes()).saturating_add(self.nominal_bytes / 4)
+        let free_bytes = self.memory_bytes.saturating_sub(state.total_bytes());
+        free_bytes.saturating_add(self.nominal_bytes / remainder_divisor(feature_level))
     }
 }
 
 /// The peak memory that it takes to record the deletion of a key: a record, a tombstone and an entry of the index.
 pub(crate) const fn deletion_bytes(key: &[u8]) -> u64 {
     448 + 4 * key.len() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use lograft_types::level;
+
+    use super::*;
+    use crate::requests::MAX_REQUESTS_BYTES;
+    use crate::tombstones::{MAX_TOMBSTONES, MAX_TOMBSTONES_BYTES, TOMBSTONE_BYTES};
+
+    #[test]
+    fn the_limits_of_level_2_never_change() {
+        let capacity = Capacity { nominal_bytes: 3231, memory_bytes: 2003, quota_bytes: 0 };
+        let state = StateMemory { data_bytes: 1503, ..StateMemory::default() };
+        assert_eq!(capacity.data_limit_bytes(2), Some(1503));
+        assert_eq!(capacity.requests_bytes(2), Some(403));
+        assert_eq!(capacity.tombstones_bytes(2), Some(100));
+        assert_eq!(capacity.deletions_bytes(state, 2), 500 + 807);
+    }
+
+    #[test]
+    fn a_full_state_leaves_history_for_watches() {
+        let max_tombstones_bytes = MAX_TOMBSTONES as u64 * TOMBSTONE_BYTES + 2 * MAX_TOMBSTONES_BYTES as u64;
+        for memory_bytes in [40 << 20, 1 << 30, 6 << 30, 1 << 40] {
+            let capacity = Capacity::new(memory_bytes);
+            let taken_bytes = capacity.data_limit_bytes(level::CURRENT).unwrap()
+                + capacity.requests_bytes(level::CURRENT).unwrap().min(MAX_REQUESTS_BYTES / 2 * 3)
+                + capacity.tombstones_bytes(level::CURRENT).unwrap().min(max_tombstones_bytes);
+            assert!(taken_bytes + MIN_HISTORY_BYTES < memory_bytes, "{capacity:?}");
+        }
+    }
 }

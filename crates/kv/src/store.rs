@@ -171,16 +171,22 @@ impl Store {
         }
     }
 
+    /// The data's part of the capacity; `None` without a limit.
+    pub fn data_limit_bytes(&self) -> Option<u64> {
+        self.capacity().data_limit_bytes(self.feature_level())
+    }
+
     /// Whether the data has reached its part of the capacity, so that it cannot grow.
     pub fn is_memory_full(&self) -> bool {
-        self.capacity().data_limit_bytes().is_some_and(|limit_bytes| self.memory().data_bytes >= limit_bytes)
+        self.data_limit_bytes().is_some_and(|limit_bytes| self.memory().data_bytes >= limit_bytes)
     }
 
     /// Passes the capacity on to the parts that have a share of it.
     fn divide_capacity(&mut self) {
         let capacity = self.capacity();
-        self.tombstones.max_memory_bytes = capacity.tombstones_bytes();
-        self.requests.limit_memory(capacity.requests_bytes());
+        let feature_level = self.feature_level();
+        self.tombstones.max_memory_bytes = capacity.tombstones_bytes(feature_level);
+        self.requests.limit_memory(capacity.requests_bytes(feature_level));
     }
 
     fn data_size(&self) -> DataSize {

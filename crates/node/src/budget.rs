@@ -3,21 +3,22 @@
 //! | Part | Size |
 //! |---|---|
 //! | the program | [`PROGRAM_BYTES`] |
-//! | buffers for requests, watches, entries and snapshots | a quarter of the limit, up to [`MAX_BUFFER_BYTES`] |
-//! | the state: data, history and records | five sevenths of the rest |
-//! | headroom for the allocator, and for what a snapshot keeps alive | two sevenths of the rest |
+//! | the capacity of the state: data, history and records | five sevenths of the rest |
+//! | headroom | two sevenths of the rest |
 //!
-//! The size of the state is an estimate. `memory_monitor.rs` corrects the budget with measurements.
+//! The headroom is for the allocator, whose size classes add up to a quarter to the state. Clients have no part of their
+//! own: whatever memory is measured to be free serves them.
 
 use lograft_kv::{Capacity, StateMemory};
+use lograft_types::level;
 
 const MIB: u64 = 1 << 20;
 
 /// The lowest memory limit that is supported.
 pub const MIN_MEMORY_LIMIT_BYTES: u64 = 96 * MIB;
 
-/// The code, stacks and fixed structures of an idle node.
-const PROGRAM_BYTES: u64 = 24 * MIB;
+/// The code, stacks and fixed structures of a node, and the buffers that it needs for replication.
+const PROGRAM_BYTES: u64 = 40 * MIB;
 
 /// With this much, all buffers have their full size.
 pub const MAX_BUFFER_BYTES: u64 = 1024 * MIB;
@@ -99,17 +100,14 @@ impl Budget {
     pub fn capacity_bytes(self) -> u64 {
         match self.limit_bytes {
             0 => 0,
-            limit_bytes => {
-                (limit_bytes.saturating_sub(PROGRAM_BYTES + self.buffer_bytes()) / 7 * 5).max(8 * MIB)
-            }
+            limit_bytes => (limit_bytes.saturating_sub(PROGRAM_BYTES) / 7 * 5).max(8 * MIB),
         }
     }
 
     /// The lowest memory limit that holds a state and accepts more data, in whole MiB.
     pub fn needed_bytes(state: StateMemory) -> u64 {
-        let rest_bytes = Capacity::needed_bytes(state).div_ceil(5) * 7 + PROGRAM_BYTES;
-        let buffer_bytes = rest_bytes.div_ceil(3).min(MAX_BUFFER_BYTES);
-        (rest_bytes + buffer_bytes).next_multiple_of(MIB).max(MIN_MEMORY_LIMIT_BYTES)
+        let rest_bytes = Capacity::needed_bytes(state, level::CURRENT).div_ceil(5) * 7;
+        (PROGRAM_BYTES + rest_bytes).next_multiple_of(MIB).max(MIN_MEMORY_LIMIT_BYTES)
     }
 
     /// The error for a state that does not fit.
@@ -170,8 +168,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_small_node_holds_about_half_its_limit_in_values() {
+        for (limit_mib, values_bytes) in [(256, 120_000_000), (512, 280_000_000)] {
+            let keys = values_bytes / 3000;
+            let pairs = lograft_kv::Usage { keys, bytes: values_bytes + keys * 64 };
+            let state = StateMemory { data_bytes: pairs.memory_bytes(), ..StateMemory::default() };
+            assert!(Budget::needed_bytes(state) <= limit_mib * MIB, "{state:?}");
+        }
+    }
+
+    #[test]
     fn the_needed_limit_is_the_lowest_that_holds_the_state() {
-        for (data_mib, history_mib) in [(30, 0), (1, 250), (90, 30), (1500, 0), (8192, 2048)] {
+        for (data_mib, history_mib) in [(40, 0), (1, 250), (90, 30), (1500, 0), (8192, 2048)] {
             let state = StateMemory {
                 data_bytes: data_mib * MIB,
                 history_bytes: history_mib * MIB,
@@ -180,7 +188,7 @@ mod tests {
             let holds = |limit_bytes| {
                 let capacity = Capacity::new(Budget { limit_bytes, ..Budget::default() }.capacity_bytes());
                 state.total_bytes() <= capacity.memory_bytes
-                    && Some(state.data_bytes) < capacity.data_limit_bytes()
+                    && Some(state.data_bytes) < capacity.data_limit_bytes(level::CURRENT)
             };
             let needed_bytes = Budget::needed_bytes(state);
             assert!(holds(needed_bytes) && !holds(needed_bytes - 2 * MIB), "{state:?}: {needed_bytes}");

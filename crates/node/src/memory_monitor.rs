@@ -22,6 +22,8 @@ pub struct MemoryStatus {
     pub state: StateMemory,
     /// How large a state the cluster allows.
     pub capacity: Capacity,
+    /// The store's feature level, which determines how the capacity is divided.
+    pub feature_level: u32,
 }
 
 impl MemoryStatus {
@@ -30,7 +32,9 @@ impl MemoryStatus {
     /// They take the difference for the space that is left, so it must not exceed what the data can still grow by. The
     /// history adds to both numbers, because it gives way.
     pub fn effective_quota_bytes(&self, quota_bytes: u64, size_bytes: u64) -> u64 {
-        let Some(limit_bytes) = self.capacity.data_limit_bytes() else { return quota_bytes };
+        let Some(limit_bytes) = self.capacity.data_limit_bytes(self.feature_level) else {
+            return quota_bytes;
+        };
         let free_bytes = limit_bytes.saturating_sub(self.state.data_bytes);
         quota_bytes.min(size_bytes.max(1).saturating_add(free_bytes))
     }
@@ -67,6 +71,7 @@ impl MemoryMonitor {
             used_bytes: self.used_bytes,
             state: store.memory(),
             capacity: store.capacity(),
+            feature_level: store.feature_level(),
         }
     }
 
@@ -102,7 +107,9 @@ impl MemoryMonitor {
         };
         // Machines of the same type differ slightly in their memory.
         let is_smaller = nominal_bytes.saturating_add(nominal_bytes / 32) < store.capacity().nominal_bytes;
-        nominal_bytes > 0 && is_smaller && nominal_bytes < Capacity::needed_bytes(store.memory())
+        nominal_bytes > 0
+            && is_smaller
+            && nominal_bytes < Capacity::needed_bytes(store.memory(), store.feature_level())
     }
 
     /// On the leader: the capacity of the smallest voter. A voter that has not reported counts with the `published` one.

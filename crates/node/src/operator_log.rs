@@ -101,7 +101,7 @@ impl OperatorLog {
         self.is_memory_full = is_full;
 
         let data_bytes = store.memory().data_bytes;
-        let data_limit_bytes = store.capacity().data_limit_bytes();
+        let data_limit_bytes = store.data_limit_bytes();
         if is_full {
             self.next_data_warning_ms = view.now_ms + DATA_LIMIT_WARN_MS;
             warn!(

@@ -71,6 +71,8 @@ pub enum Feature {
     SettledPermissionRules,
     /// A member without peer certificates reaches members with TLS, through tunnels that those open.
     PeerTunnels,
+    /// The state may take more of a node's memory, and the data more of the capacity.
+    LargerCapacity,
 }
 
 impl Feature {
@@ -83,7 +85,10 @@ impl Feature {
             | Self::Logout
             | Self::RateLimits
             | Self::ManyLogins => 2,
-            Self::SnapshotOutline | Self::SettledPermissionRules | Self::PeerTunnels => 3,
+            Self::SnapshotOutline
+            | Self::SettledPermissionRules
+            | Self::PeerTunnels
+            | Self::LargerCapacity => 3,
         }
     }
 

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lograft_types::level::Feature;
 use lograft_types::{LeaseId, LogIndex, Revision, mark};
 
 use super::Store;
@@ -168,7 +169,7 @@ impl Store {
     /// Executes a command, unless it would exceed a quota of its user.
     fn execute(&mut self, index: LogIndex, user: Option<&str>, command: Command) -> Outcome {
         let (next, before) = (self.revision.next(), self.data_size());
-        self.deletions_bytes = Some(self.capacity().deletions_bytes(self.memory()));
+        self.deletions_bytes = Some(self.capacity().deletions_bytes(self.memory(), self.feature_level()));
         let max_trimmed = match command {
             Command::CompactTombstones { .. } => (TRIMMED_BY_NOOP, TRIMMED_BY_NOOP),
             // A new limit holds at once. The node applies this command on another thread.
@@ -239,7 +240,7 @@ impl Store {
                 Effect::Noted
             }
             Command::Upgrade { feature_level } => {
-                self.cluster.upgrade(feature_level);
+                self.upgrade(feature_level);
                 Effect::Noted
             }
             Command::Publish(publication) => {
@@ -262,6 +263,13 @@ impl Store {
         };
         self.record_changes(user, before, max_trimmed);
         Outcome { revision: self.revision, effect }
+    }
+
+    fn upgrade(&mut self, feature_level: u32) {
+        self.cluster.upgrade(feature_level);
+        if self.is_enabled(Feature::LargerCapacity) {
+            self.divide_capacity();
+        }
     }
 
     fn publish(&mut self, publication: Publication) {

@@ -247,7 +247,7 @@ impl Store {
         if growth.leases == 0 && after_bytes <= before.memory_bytes() {
             return None;
         }
-        Some(Refusal::MemoryFull { limit_bytes: self.capacity().data_limit_bytes()? })
+        Some(Refusal::MemoryFull { limit_bytes: self.data_limit_bytes()? })
     }
 
     /// Returns a role's current usage of its quota, excluding watches. All 0 if the role has no quota.

@@ -3,7 +3,9 @@
 use lograft_types::{LeaseId, level};
 
 use super::*;
-use crate::{Attachment, Capacity, Compacted, Op, Publication, Refusal, RequestId, StoreBlock, Txn};
+use crate::{
+    Attachment, Capacity, Compacted, MIN_HISTORY_BYTES, Op, Publication, Refusal, RequestId, StoreBlock, Txn,
+};
 
 const CAPACITY_BYTES: u64 = 16 << 20;
 
@@ -35,9 +37,12 @@ fn delete_prefix(prefix: &str) -> Command {
 fn fill(store: &mut Store, value: &str) -> usize {
     for number in 0.. {
         let effect = apply(store, &with_id(number, set(&format!("k/{number}"), value)));
-        assert!(store.memory().total_bytes() <= CAPACITY_BYTES + 1024, "{:?}", store.memory());
+        let memory = store.memory();
+        let is_history_minimal = memory.history_bytes <= MIN_HISTORY_BYTES;
+        assert!(memory.total_bytes() <= CAPACITY_BYTES + 1024 || is_history_minimal, "{memory:?}");
         if !effect.is_change() {
-            assert_eq!(effect, Effect::Refused(Refusal::MemoryFull { limit_bytes: CAPACITY_BYTES / 4 * 3 }));
+            let limit_bytes = store.data_limit_bytes().unwrap();
+            assert_eq!(effect, Effect::Refused(Refusal::MemoryFull { limit_bytes }));
             return number;
         }
     }
@@ -71,6 +76,25 @@ fn the_history_gives_way_and_then_only_growth_is_refused() {
     assert!(apply(&mut store, &delete_prefix("hot")).is_change());
     let retry = with_id(refused, set(&format!("k/{refused}"), &value));
     assert!(apply(&mut store, &retry).is_change(), "the refusal is not recorded");
+}
+
+#[test]
+fn an_upgrade_moves_capacity_from_the_records_to_the_data() {
+    let mut store = Store::new();
+    let capacity = Capacity::new(CAPACITY_BYTES);
+    apply(&mut store, &Command::Upgrade { feature_level: 2 });
+    apply(&mut store, &Command::Publish(Publication { members: Vec::new(), capacity }));
+    apply(&mut store, &set("renewed", "v"));
+    fill(&mut store, &"v".repeat(800));
+    assert_eq!(store.data_limit_bytes(), Some(CAPACITY_BYTES / 4 * 3));
+    assert!(store.requests.memory_bytes() > CAPACITY_BYTES / 16);
+    assert!(!apply(&mut store, &set("renewed", "vv")).is_change());
+
+    apply(&mut store, &Command::Upgrade { feature_level: level::CURRENT });
+    assert_eq!(store.data_limit_bytes(), Some(CAPACITY_BYTES / 8 * 7));
+    assert!(store.requests.memory_bytes() <= CAPACITY_BYTES / 16);
+    assert_eq!(reloaded(&store), store);
+    assert!(apply(&mut store, &set("new", "v")).is_change());
 }
 
 #[test]

@@ -246,7 +246,7 @@ mod tests {
     fn data_that_could_not_grow_is_an_error_and_a_shorter_history_a_warning() {
         let budget = Budget { limit_bytes: 256 << 20, ..Budget::default() };
         for (data_mib, history_mib, grade) in
-            [(89_u64, 30_u64, Grade::Ok), (1, 250, Grade::Warning), (90, 0, Grade::Error)]
+            [(134_u64, 20_u64, Grade::Ok), (1, 250, Grade::Warning), (135, 0, Grade::Error)]
         {
             let state = StateMemory {
                 data_bytes: data_mib << 20,
