@@ -100,6 +100,8 @@ async fn a_full_cluster_refuses_only_growth_until_keys_are_deleted() {
         assert_eq!(node.get("flag").await.unwrap().as_deref(), Some("1"));
         assert_eq!(node.http("POST", "/v1/leases/7", "").await.0, 200);
     }
+    cluster.nodes[0].set("flag", "10").await.expect("a few bytes fit into the growth reserve");
+    cluster.etcd(1).put("flag", "100", 0).await.expect("etcd's API has the same reserve");
     let small = &mut cluster.nodes[1];
     operate(small, &["history", "keep", "2MiB"]);
     operate(small, &["compact", "--yes"]);

@@ -1,8 +1,8 @@
 //! The replicated limits on the size of the state, and the estimates of memory that they apply to.
 //!
 //! The history gets whatever the rest of the state leaves of the capacity, so it gives way first. The data may take seven
-//! eighths of the capacity, and then stops growing. Of the remainder, request records may take half and tombstones an
-//! eighth, which leaves enough history for watches.
+//! eighths of the capacity, and then stops growing. Of the remainder, request records may take half, tombstones an
+//! eighth and the growth reserve a sixteenth, which leaves enough history for watches.
 //!
 //! All numbers here decide what is evicted or refused, so nodes that disagreed about them would diverge.
 
@@ -25,6 +25,10 @@ const QUOTA_KEY_BYTES: u64 = 64;
 
 /// The data leaves at most this much of the capacity, which holds all request records and tombstones.
 const MAX_REMAINDER_BYTES: u64 = 512 << 20;
+
+/// The most that one command may add to the length of values at the data limit. That is enough for a longer timestamp,
+/// counter or holder's name, as in the renewal of a Kubernetes lease.
+pub(crate) const MAX_SMALL_GROWTH_BYTES: u64 = 128;
 
 /// The capacity divided by this is the remainder, from which all limits follow.
 const fn remainder_divisor(feature_level: u32) -> u64 {
@@ -117,6 +121,11 @@ impl Capacity {
         ceiling_bytes.max(MIN_HISTORY_BYTES)
     }
 
+    /// The growth reserve: how much all small overwrites together may add to data that has reached its limit.
+    pub(crate) fn reserve_bytes(self, feature_level: u32) -> u64 {
+        self.remainder_bytes(feature_level) / 16
+    }
+
     /// The memory for request records; `None` without a limit.
     pub(crate) fn requests_bytes(self, feature_level: u32) -> Option<u64> {
         (self.nominal_bytes > 0).then_some(self.nominal_bytes / remainder_divisor(feature_level) / 2)
@@ -168,6 +177,7 @@ mod tests {
         for memory_bytes in [40 << 20, 1 << 30, 6 << 30, 1 << 40] {
             let capacity = Capacity::new(memory_bytes);
             let taken_bytes = capacity.data_limit_bytes(level::CURRENT).unwrap()
+                + capacity.reserve_bytes(level::CURRENT)
                 + capacity.requests_bytes(level::CURRENT).unwrap().min(MAX_REQUESTS_BYTES / 2 * 3)
                 + capacity.tombstones_bytes(level::CURRENT).unwrap().min(max_tombstones_bytes);
             assert!(taken_bytes + MIN_HISTORY_BYTES < memory_bytes, "{capacity:?}");

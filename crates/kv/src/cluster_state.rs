@@ -60,6 +60,8 @@ impl StoredLevel {
 pub(crate) struct ClusterState {
     feature_level: u32,
     published: Arc<Publication>,
+    /// The size of the data at which the growth reserve is used up; `None` while the reserve is not in use.
+    reserve_end_bytes: Option<u64>,
     /// The hash of the snapshot line; 0 if there is none.
     hash: u128,
     /// The length of the snapshot line.
@@ -68,13 +70,17 @@ pub(crate) struct ClusterState {
 
 impl Default for ClusterState {
     fn default() -> Self {
-        Self::new(level::BASE, Arc::default())
+        Self::new(level::BASE, Arc::default(), None)
     }
 }
 
 impl ClusterState {
-    pub(crate) fn new(feature_level: u32, published: Arc<Publication>) -> Self {
-        let mut state = Self { feature_level, published, hash: 0, size_bytes: 0 };
+    pub(crate) fn new(
+        feature_level: u32,
+        published: Arc<Publication>,
+        reserve_end_bytes: Option<u64>,
+    ) -> Self {
+        let mut state = Self { feature_level, published, reserve_end_bytes, hash: 0, size_bytes: 0 };
         if let Some(line) = state.line() {
             let mut bytes = Vec::new();
             line.append_to(&mut bytes);
@@ -86,11 +92,29 @@ impl ClusterState {
 
     /// Raises the level. It never falls.
     pub(crate) fn upgrade(&mut self, feature_level: u32) {
-        *self = Self::new(self.feature_level.max(feature_level), Arc::clone(&self.published));
+        *self = Self::new(
+            self.feature_level.max(feature_level),
+            Arc::clone(&self.published),
+            self.reserve_end_bytes,
+        );
     }
 
+    /// Replaces what is published. A different capacity has a new growth reserve.
     pub(crate) fn publish(&mut self, publication: Publication) {
-        *self = Self::new(self.feature_level, publication.into());
+        let is_same = publication.capacity.memory_bytes == self.capacity().memory_bytes;
+        let reserve_end_bytes = if is_same { self.reserve_end_bytes } else { None };
+        *self = Self::new(self.feature_level, publication.into(), reserve_end_bytes);
+    }
+
+    pub(crate) const fn reserve_end_bytes(&self) -> Option<u64> {
+        self.reserve_end_bytes
+    }
+
+    #[inline]
+    pub(crate) fn set_reserve_end(&mut self, end_bytes: Option<u64>) {
+        if end_bytes != self.reserve_end_bytes {
+            *self = Self::new(self.feature_level, Arc::clone(&self.published), end_bytes);
+        }
     }
 
     pub(crate) const fn feature_level(&self) -> u32 {

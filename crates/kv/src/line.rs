@@ -193,6 +193,9 @@ impl<'a> BorrowedLine<'a> {
                     serde_json::to_writer(&mut *out, &cluster.capacity())
                         .expect("writing to a Vec cannot fail");
                 }
+                if let Some(end_bytes) = cluster.reserve_end_bytes() {
+                    append_number(",\"reserve_end_bytes\":", end_bytes, out);
+                }
             }
             Self::Access(access) => {
                 out.extend_from_slice(b"{\"access\":");

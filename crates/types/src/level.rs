@@ -73,6 +73,8 @@ pub enum Feature {
     PeerTunnels,
     /// The state may take more of a node's memory, and the data more of the capacity.
     LargerCapacity,
+    /// Overwrites that add a few bytes pass at the data limit.
+    GrowthReserve,
 }
 
 impl Feature {
@@ -88,7 +90,8 @@ impl Feature {
             Self::SnapshotOutline
             | Self::SettledPermissionRules
             | Self::PeerTunnels
-            | Self::LargerCapacity => 3,
+            | Self::LargerCapacity
+            | Self::GrowthReserve => 3,
         }
     }
 

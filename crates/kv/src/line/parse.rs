@@ -270,6 +270,7 @@ struct RawCluster {
     members: Vec<PublishedMember>,
     #[serde(default)]
     capacity: Capacity,
+    reserve_end_bytes: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -306,7 +307,7 @@ fn parse_cluster(line: &[u8]) -> Result<OwnedLine, String> {
         return Err(format!("feature_level must exceed {}", level::BASE));
     }
     let published = Publication { members: raw.members, capacity: raw.capacity };
-    Ok(Line::Cluster(ClusterState::new(raw.feature_level, Arc::new(published))))
+    Ok(Line::Cluster(ClusterState::new(raw.feature_level, Arc::new(published), raw.reserve_end_bytes)))
 }
 
 fn parse_access(line: &[u8]) -> Result<OwnedLine, String> {

@@ -329,7 +329,7 @@ impl Store {
     ) -> Option<Refusal> {
         let (refusal, work) = self.over_quota(user, || growth(self));
         self.touched_keys += work;
-        refusal.or_else(|| self.over_capacity(|| growth(self)))
+        refusal.or_else(|| self.admit_growth(growth))
     }
 
     /// Executes a command, or returns the recorded outcome if it is a duplicate.

@@ -9,10 +9,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lograft_types::LeaseId;
+use lograft_types::level::Feature;
 
 use super::Store;
 use crate::access::Resources;
 use crate::auth_state::Quota;
+use crate::capacity::MAX_SMALL_GROWTH_BYTES;
 use crate::effect::Refusal;
 use crate::lease::Attachment;
 use crate::leases::Leases;
@@ -193,6 +195,13 @@ impl<'c> Growth<'c> {
         }
     }
 
+    /// Whether the command creates a key or a lease, or attaches a key that had no lease.
+    fn creates_anything(&self, store: &Store) -> bool {
+        self.leases > 0
+            || self.attached_bytes > 0
+            || self.keys.iter().any(|(key, value_bytes)| value_bytes.is_some() && store.get(key).is_none())
+    }
+
     /// The number of written keys and deleted ranges.
     fn changes(&self) -> usize {
         self.keys.len() + self.removed.len()
@@ -233,19 +242,35 @@ impl<'c> Growth<'c> {
 }
 
 impl Store {
-    /// Returns the refusal if the memory is full, and `growth` would add to the data. The command that reaches the limit
-    /// is accepted, so that refusals and the alarm begin together.
-    pub(super) fn over_capacity<'c>(&self, growth: impl FnOnce() -> Growth<'c>) -> Option<Refusal> {
+    /// Returns the refusal if the memory is full, and `growth` would add to the data. Only small overwrites may then
+    /// draw on the growth reserve. The command that reaches the limit is accepted, so that refusals and the alarm begin
+    /// together.
+    pub(super) fn admit_growth<'c>(&mut self, growth: impl FnOnce(&Self) -> Growth<'c>) -> Option<Refusal> {
         if !self.is_memory_full() {
+            self.cluster.set_reserve_end(None);
             return None;
         }
-        let growth = growth();
+
+        let growth = growth(self);
         let (added, removed) = growth.within(&[KeyRange::default()], self, &mut 0);
         // The estimate is not additive, so only totals can be compared.
         let before = self.total_usage();
         let after_bytes = (before + added - removed).memory_bytes() + growth.attached_bytes;
         if growth.leases == 0 && after_bytes <= before.memory_bytes() {
             return None;
+        }
+
+        let is_small =
+            added.bytes <= removed.bytes + MAX_SMALL_GROWTH_BYTES && !growth.creates_anything(self);
+        if is_small && self.is_enabled(Feature::GrowthReserve) {
+            // The reserve begins where the data is at its first use, which may be far beyond the limit.
+            let data_bytes = self.memory().data_bytes;
+            let reserve_bytes = self.capacity().reserve_bytes(self.feature_level());
+            let end_bytes = self.cluster.reserve_end_bytes().unwrap_or(data_bytes + reserve_bytes);
+            if data_bytes < end_bytes {
+                self.cluster.set_reserve_end(Some(end_bytes));
+                return None;
+            }
         }
         Some(Refusal::MemoryFull { limit_bytes: self.data_limit_bytes()? })
     }

@@ -8,6 +8,7 @@ use crate::{
 };
 
 const CAPACITY_BYTES: u64 = 16 << 20;
+const RESERVE_BYTES: u64 = CAPACITY_BYTES / 128;
 
 fn apply(store: &mut Store, command: &Command) -> Effect {
     store.apply_command(store.applied().next(), command).effect
@@ -68,7 +69,7 @@ fn the_history_gives_way_and_then_only_growth_is_refused() {
     let refused = fill(&mut store, &value);
     assert!(store.is_memory_full());
     let grant = Command::Grant { lease: LeaseId::new(1), ttl_ms: 1000, label: None };
-    for growth in [grant, set("hot", &format!("{value}v"))] {
+    for growth in [grant, set("hot", &value.repeat(2))] {
         assert!(matches!(apply(&mut store, &growth), Effect::Refused(Refusal::MemoryFull { .. })));
     }
     assert!(apply(&mut store, &set("hot", &value)).is_change());
@@ -76,6 +77,71 @@ fn the_history_gives_way_and_then_only_growth_is_refused() {
     assert!(apply(&mut store, &delete_prefix("hot")).is_change());
     let retry = with_id(refused, set(&format!("k/{refused}"), &value));
     assert!(apply(&mut store, &retry).is_change(), "the refusal is not recorded");
+}
+
+/// Returns a store with 2,000 empty values, whose last write has exceeded the data limit by more than the reserve.
+fn overfull_store() -> Store {
+    let mut store = small_store();
+    for number in 0..2000 {
+        apply(&mut store, &set(&format!("small/{number}"), ""));
+    }
+    fill(&mut store, &"v".repeat(1_000_000));
+    assert!(store.memory().data_bytes > store.data_limit_bytes().unwrap() + RESERVE_BYTES);
+    store
+}
+
+#[test]
+fn only_small_overwrites_draw_on_the_growth_reserve() {
+    let mut store = overfull_store();
+    let txn = |keys: [&str; 2], length: usize| {
+        let value = Some(bytes(&"v".repeat(length)));
+        let puts = keys.map(|key| Op::Set {
+            key: bytes(key),
+            value: value.clone(),
+            lease: Attachment::None,
+            prev_kv: false,
+        });
+        Command::Txn(Txn { success: puts.into(), ..Txn::default() })
+    };
+    for (command, passes) in [
+        (set("new", ""), false),
+        (set("small/0", &"v".repeat(129)), false),
+        (set("small/0", &"v".repeat(128)), true),
+        (txn(["small/1", "new"], 1), false),
+        (txn(["small/1", "small/2"], 65), false),
+        (txn(["small/1", "small/2"], 64), true),
+    ] {
+        assert_eq!(apply(&mut store, &command).is_change(), passes, "{command:?}");
+    }
+}
+
+#[test]
+fn the_growth_reserve_bounds_the_net_growth_until_the_data_is_below_its_limit() {
+    let mut store = overfull_store();
+    let grows = |store: &mut Store, number: u64| {
+        apply(store, &set(&format!("small/{number}"), &"v".repeat(128))).is_change()
+    };
+    let refused = RESERVE_BYTES / 128;
+    for number in 0..refused {
+        assert!(grows(&mut store, number), "{number}");
+    }
+    assert_eq!(reloaded(&store), store);
+    store = reloaded(&store);
+    publish(&mut store, Capacity::new(CAPACITY_BYTES));
+    assert!(!grows(&mut store, refused));
+
+    let mut lowered = store.clone();
+    publish(&mut lowered, Capacity::new(CAPACITY_BYTES / 2));
+    assert!(grows(&mut lowered, refused), "another capacity has its own reserve");
+
+    apply(&mut store, &set("small/0", ""));
+    assert!(grows(&mut store, refused), "a value that shrinks returns its bytes");
+    assert!(!grows(&mut store, 0));
+
+    apply(&mut store, &set("k/0", ""));
+    apply(&mut store, &set("k/0", &"v".repeat(1_000_000)));
+    assert!(store.is_memory_full());
+    assert!(grows(&mut store, 0));
 }
 
 #[test]
@@ -98,7 +164,7 @@ fn an_upgrade_moves_capacity_from_the_records_to_the_data() {
 }
 
 #[test]
-fn no_transaction_adds_to_full_data() {
+fn no_transaction_adds_keys_or_attachments_to_full_data() {
     let mut store = small_store();
     let lease = LeaseId::new(1);
     apply(&mut store, &Command::Grant { lease, ttl_ms: 1000, label: None });
