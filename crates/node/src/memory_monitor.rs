@@ -46,6 +46,8 @@ pub(crate) struct MemoryMonitor {
     budget: Budget,
     used_bytes: u64,
     pressure: Pressure,
+    /// The feature level of the latest configuration; 0 if it is not known yet.
+    pub(crate) feature_level: u32,
     /// Whether the state has been larger than the capacity, so that a start from the files may not fit.
     was_oversized: bool,
     /// The capacities that the peers have reported, in bytes; 0 for no limit.
@@ -53,8 +55,8 @@ pub(crate) struct MemoryMonitor {
 }
 
 impl MemoryMonitor {
-    pub(crate) fn new(budget: Budget) -> Self {
-        Self { budget, ..Self::default() }
+    pub(crate) fn new(budget: Budget, feature_level: u32) -> Self {
+        Self { budget, feature_level, ..Self::default() }
     }
 
     pub(crate) const fn pressure(&self) -> Pressure {
@@ -62,7 +64,7 @@ impl MemoryMonitor {
     }
 
     pub(crate) fn capacity_bytes(&self) -> u64 {
-        self.budget.capacity_bytes()
+        self.budget.offered_capacity_bytes(self.feature_level)
     }
 
     pub(crate) fn status(&self, store: &Store) -> MemoryStatus {

@@ -251,7 +251,7 @@ fn memory_status(status: MemoryStatus, usage: lograft_service::MemoryUsage) -> v
         other_bytes: usage.other_bytes,
         capacity_bytes: capacity.memory_bytes,
         data_limit_bytes: capacity.data_limit_bytes(feature_level).unwrap_or(0),
-        own_data_limit_bytes: lograft_kv::Capacity::new(budget.capacity_bytes())
+        own_data_limit_bytes: lograft_kv::Capacity::new(budget.offered_capacity_bytes(feature_level))
             .data_limit_bytes(feature_level)
             .unwrap_or(0),
         withheld_bytes: 0,

@@ -35,11 +35,13 @@ impl Node {
     }
 
     pub(super) fn on_memory(&mut self, budget: Budget, used_bytes: u64, effects: &mut Effects) {
-        if budget.capacity_bytes() != self.capacity_bytes() {
+        let reported_bytes = self.capacity_bytes();
+        let state = self.store().memory();
+        self.memory.feature_level = self.memberships.latest().feature_level;
+        self.memory.measured(budget, used_bytes);
+        if self.capacity_bytes() != reported_bytes {
             self.comparison.report_now();
         }
-        let state = self.store().memory();
-        self.memory.measured(budget, used_bytes);
         if self.applier.is_replacing() {
             return;
         }
