@@ -25,7 +25,7 @@
 //! | `lag_monitor` | whether this node keeps up with the committed entries |
 //! | `comparison` | the recent state hashes of this node and of the voters |
 //! | `handover` | whether this node is eligible to lead |
-//! | `leases`, `tombstone_expiry` | the timers that expire leases and tombstones (the state machine has no clock) |
+//! | `leases`, `history_trimmer` | when leases, history and tombstones expire (the state machine has no clock) |
 //! | `upgrade` | how long all members have run this release |
 //! | `operator_log` | the state last reported in log messages for the operator |
 //!
@@ -63,7 +63,7 @@ mod failure_detector;
 mod forwarding;
 mod halt;
 mod handover;
-mod history_eviction;
+mod history_trimmer;
 mod identity;
 mod join;
 mod lag_monitor;
@@ -78,15 +78,14 @@ mod peer;
 mod peers;
 mod pending;
 mod permission_rules;
+mod quota;
 mod reconfiguration;
 mod repair;
 mod request;
-mod retention;
 mod snapshot_file;
 mod snapshots;
 mod stale_directory;
 mod status;
-mod tombstone_expiry;
 mod upgrade;
 mod write_blocker;
 

@@ -52,7 +52,7 @@ use crate::failure_detector::{FailureDetector, MAX_COALESCED_TICKS};
 use crate::forwarding::Forwarding;
 use crate::halt::HaltReason;
 use crate::handover::Eligibility;
-use crate::history_eviction::HistoryEviction;
+use crate::history_trimmer::HistoryTrimmer;
 use crate::lag_monitor::LagMonitor;
 use crate::leases::LeaseClock;
 use crate::log_history::{AnnouncedLog, Yielding};
@@ -64,11 +64,9 @@ use crate::peers::{HandshakeInfo, Peers};
 use crate::pending::Pending;
 use crate::reconfiguration::Reconfiguration;
 use crate::request::{ClientToken, Header, Status};
-use crate::retention::Retention;
 use crate::snapshots::Snapshots;
 use crate::stale_directory::DiskWatermark;
 use crate::status::{is_pinned, member_status};
-use crate::tombstone_expiry::TombstoneExpiry;
 use crate::upgrade::FinalizeTimer;
 use crate::{failure, identity};
 
@@ -100,9 +98,7 @@ pub struct Node {
     lag_monitor: LagMonitor,
     eligibility: Eligibility,
     lease_clock: LeaseClock,
-    tombstone_expiry: TombstoneExpiry,
-    history_eviction: HistoryEviction,
-    retention: Retention,
+    history_trimmer: HistoryTrimmer,
     memory: MemoryMonitor,
     operator_log: OperatorLog,
     comparison: Comparison,
@@ -161,9 +157,7 @@ impl Node {
             lag_monitor: LagMonitor::default(),
             eligibility: Eligibility::default(),
             lease_clock: LeaseClock::default(),
-            tombstone_expiry: TombstoneExpiry::default(),
-            history_eviction: HistoryEviction::default(),
-            retention: Retention::default(),
+            history_trimmer: HistoryTrimmer::default(),
             operator_log: OperatorLog::new(&raft),
             wall_clock_ms: 0,
             config,
@@ -342,9 +336,7 @@ impl Node {
         self.update_cluster_state(effects);
         self.snapshots.tick(self.pending.now_ms(), self.config.tick_ms);
         effects.committed = self.applier.record_commit().or(effects.committed);
-        self.expire_tombstones(effects);
-        self.expire_history(effects);
-        self.apply_retention(effects);
+        self.tick_history(effects);
         self.cache.tick();
         self.report_hashes(effects);
         self.confirm_logs();

@@ -7,7 +7,7 @@ use lograft_types::{LogIndex, NodeId, Term};
 use super::Node;
 use super::step::StepPayloads;
 use crate::event::Effects;
-use crate::history_eviction::halve_recent_history;
+use crate::history_trimmer::Trigger;
 use crate::request::{ClientToken, RequestError, ResponseBody};
 use crate::snapshot_file::SnapshotInfo;
 use crate::snapshots::snapshot_header;
@@ -125,10 +125,7 @@ impl Node {
             &self.config,
         );
         let needs_space = self.snapshots.space_is_critical() || self.space_blocker().is_some();
-        let command = self.history_eviction.measured(self.applier.store());
-        if let Some(command) = command.or_else(|| needs_space.then(|| halve_recent_history(self.store()))?)
-            && self.propose_own([command], effects) > 0
-        {
+        if self.trim_history(Trigger::Disk { needs_space }, effects) {
             tracing::warn!(node = %self.config.name, "discarding history to free space on a full disk");
         }
     }

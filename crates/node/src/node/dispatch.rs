@@ -20,8 +20,8 @@ use crate::event::{Effects, ForwardFailure, ForwardRequest, ForwardToken};
 use crate::memberships::names;
 use crate::pending::{Kind, Operation, Origin, Read};
 use crate::permission_rules;
+use crate::quota::{exceeds_quota, is_quota_reached};
 use crate::request::{ClientRequest, ClientToken, Consistency, RequestError, ResponseBody};
-use crate::retention::{exceeds_quota, is_quota_reached};
 use crate::upgrade;
 use crate::write_blocker::WriteBlocker;
 
@@ -296,7 +296,7 @@ impl Node {
                             refused.push(id);
                             continue;
                         }
-                        self.history_eviction.deleted_on_full_disk();
+                        self.history_trimmer.deleted_on_full_disk();
                     }
                     left_bytes -= cost;
                     waiters.push(id);

@@ -8,6 +8,7 @@ use lograft_types::LogIndex;
 
 use super::Node;
 use crate::event::{Effects, ForwardResponse};
+use crate::history_trimmer::Trigger;
 use crate::leases::LeaseAnswer;
 use crate::pending::{Operation, Origin, WaiterId};
 
@@ -75,35 +76,19 @@ impl Node {
         }
     }
 
-    /// Called every tick: proposes an entry with the current time if the store has history to evict, and no other entry
-    /// is on its way.
-    pub(super) fn expire_history(&mut self, effects: &mut Effects) {
-        if self.applied() == self.raft.last().index && self.store().is_eviction_due(self.wall_clock_ms) {
-            self.propose_own([Command::NOOP], effects);
-        }
+    pub(super) fn tick_history(&mut self, effects: &mut Effects) {
+        let trigger = Trigger::Tick {
+            now_ms: self.pending.now_ms(),
+            wall_clock_ms: self.wall_clock_ms,
+            may_compact: self.raft.takes_changes() && !self.has_alarm() && !self.is_lagging(),
+            is_idle: self.applied() == self.raft.last().index,
+        };
+        self.trim_history(trigger, effects);
     }
 
-    /// Called every tick: proposes to compact the history, if automatic compaction is due.
-    pub(super) fn apply_retention(&mut self, effects: &mut Effects) {
-        if self.raft.takes_changes()
-            && !self.has_alarm()
-            && !self.is_lagging()
-            && let Some(command) = self.retention.tick(
-                &self.config.limits,
-                self.applier.store(),
-                self.pending.now_ms(),
-                self.wall_clock_ms,
-            )
-        {
-            self.propose_own([command], effects);
-        }
-    }
-
-    /// Called every tick: proposes to compact the tombstones that are past their retention period.
-    pub(super) fn expire_tombstones(&mut self, effects: &mut Effects) {
-        let (now_ms, age_ms) = (self.pending.now_ms(), self.config.limits.tombstone_retention_ms);
-        if let Some(command) = self.tombstone_expiry.tick(now_ms, age_ms, self.applier.store()) {
-            self.propose_own([command], effects);
-        }
+    /// Proposes to trim the history if that is due. Returns whether an entry was appended.
+    pub(super) fn trim_history(&mut self, trigger: Trigger, effects: &mut Effects) -> bool {
+        let command = self.history_trimmer.due(trigger, self.applier.store(), &self.config.limits);
+        command.is_some_and(|command| self.propose_own([command], effects) > 0)
     }
 }
