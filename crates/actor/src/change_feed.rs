@@ -24,6 +24,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::old_states::OldStates;
 use crate::rate_limiter::RateLimiter;
 use crate::tenants::{Pool, PoolPermit, Tenant};
 
@@ -44,6 +45,7 @@ pub struct ChangeFeed {
     /// Notifies streams when the auth state changes.
     auth_changes: watch::Sender<()>,
     rate_limiter: Arc<RateLimiter>,
+    old_states: OldStates,
     leader: watch::Sender<LeaderState>,
     /// Whether the node cannot keep up with the committed entries.
     is_lagging: watch::Sender<bool>,
@@ -189,6 +191,7 @@ impl ChangeFeed {
             is_auth_enabled: AtomicBool::new(false),
             auth_changes: watch::Sender::default(),
             rate_limiter: Arc::default(),
+            old_states: OldStates::default(),
             leader: watch::Sender::new(LeaderState::Known),
             is_lagging: watch::Sender::default(),
             is_short_of_memory: watch::Sender::default(),
@@ -308,34 +311,20 @@ impl ChangeFeed {
         drop(self.is_lagging.subscribe().wait_for(|is_lagging| *is_lagging).await);
     }
 
+    /// The signals for tasks that hold a clone of the store.
+    pub const fn old_states(&self) -> &OldStates {
+        &self.old_states
+    }
+
     /// Records whether the process is near its memory limit.
     pub fn set_short_of_memory(&self, is_short: bool) {
         self.is_short_of_memory.send_if_modified(|known| std::mem::replace(known, is_short) != is_short);
     }
 
     /// Follows whether the process is near its memory limit or loads an installed snapshot. Meanwhile, a task with a
-    /// clone of the store must hurry or give it up.
+    /// clone of the store should hurry. On a full node this can last indefinitely.
     pub fn memory_shortage(&self) -> watch::Receiver<bool> {
         self.is_short_of_memory.subscribe()
-    }
-
-    /// Runs `work`. If there is a [shortage](Self::memory_shortage) meanwhile, drops `held` on another thread.
-    pub async fn holding<H: Send + 'static, T>(
-        &self,
-        held: &mut Option<H>,
-        work: impl Future<Output = T>,
-    ) -> T {
-        let mut work = std::pin::pin!(work);
-        let mut shortage = self.memory_shortage();
-        let is_short = async { shortage.wait_for(|is_short| *is_short).await.is_ok() };
-        tokio::select! {
-            biased;
-            _ = is_short => {}
-            done = &mut work => return done,
-        }
-        let released = held.take();
-        crate::tasks::blocking(move || drop(released)).await;
-        work.await
     }
 
     /// How much more memory the process could safely take at the last measurement.

@@ -27,6 +27,7 @@ mod latency;
 mod log_outbox;
 pub mod memory;
 pub mod metrics;
+pub mod old_states;
 mod outbox;
 mod peer_queues;
 mod peers;
@@ -450,6 +451,9 @@ impl Actor {
             if let Some(Event::Memory { budget, used_bytes }) = measured {
                 self.feed.spare_bytes.store(budget.spare_bytes(used_bytes), Ordering::Relaxed);
                 self.repacker.measured(budget, used_bytes, self.node.store().memory().total_bytes());
+                let old_states = self.feed.old_states();
+                old_states.update(budget.pressure(used_bytes), self.node.loaded_store().is_none());
+                self.node.set_state_pinned(old_states.is_pinned());
             }
             turn.events.extend(measured);
             self.space_due_in = self.space_due_in.saturating_sub(ticks);

@@ -291,7 +291,7 @@ impl Uploader {
         let head = Head::with_state(header.last.term, &store);
         // The target may be slow, and only a snapshot needs the store.
         let mut store = Some(store);
-        let feed = self.node.feed();
+        let old_states = self.node.feed().old_states();
 
         if let Some(ended) = shift.snapshot.try_join_next() {
             raise(ended);
@@ -300,12 +300,12 @@ impl Uploader {
         let is_idle = shift.cursor.as_ref().is_some_and(|cursor| cursor.end.revision == header.revision);
         let least_rest = if is_idle { IDLE_LISTING.min(self.retention) } else { Duration::ZERO };
         if shift.listed.is_none_or(|(listed, rest)| listed.elapsed() >= rest.max(least_rest)) {
-            feed.holding(&mut store, self.examine(shift, &header)).await?;
+            old_states.holding(&mut store, self.examine(shift, &header)).await?;
         }
 
         let may_wait = !self.is_snapshot_due(shift);
         let is_continued =
-            feed.holding(&mut store, self.send_entries(shift, &header, head, may_wait)).await?;
+            old_states.holding(&mut store, self.send_entries(shift, &header, head, may_wait)).await?;
         if leads && !is_continued {
             blocking(move || drop(store)).await;
             self.restart(shift).await?;

@@ -107,6 +107,8 @@ pub struct Node {
     sealed_through: Option<LogIndex>,
     /// See [`Self::set_wall_clock`].
     wall_clock_ms: u64,
+    /// See [`Self::set_state_pinned`].
+    is_state_pinned: bool,
 }
 
 impl Node {
@@ -160,6 +162,7 @@ impl Node {
             history_trimmer: HistoryTrimmer::default(),
             operator_log: OperatorLog::new(&raft),
             wall_clock_ms: 0,
+            is_state_pinned: false,
             config,
             raft,
         }
@@ -169,6 +172,12 @@ impl Node {
     /// and derives the first revision of a restored cluster from it. No timeout depends on it.
     pub const fn set_wall_clock(&mut self, time_ms: u64) {
         self.wall_clock_ms = time_ms;
+    }
+
+    /// Sets whether a backup holds a clone of the store that it will soon release. Under critical memory pressure,
+    /// applying waits for that.
+    pub const fn set_state_pinned(&mut self, is_pinned: bool) {
+        self.is_state_pinned = is_pinned;
     }
 
     /// Runs one pass of the event loop: handles `events`, and returns the effects that the caller must carry out.

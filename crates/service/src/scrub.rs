@@ -135,11 +135,13 @@ impl Service {
                 || memory_checked.elapsed() >= MEMORY.period(status.state_bytes)
             {
                 match self.is_state_intact().await {
-                    Ok(true) => memory_checked = Instant::now(),
+                    Ok(true) => {}
                     // The node halts, and repeats a requested pass after its restart.
                     Ok(false) => return self.report(Event::StateCorrupt).await,
                     Err(error) => outcome = Err(error.to_string()),
                 }
+                // An early retry of a check that ran out of memory would keep the node under pressure.
+                memory_checked = Instant::now();
             }
             if request.is_some() || files_checked.elapsed() >= FILES.period(file_bytes) {
                 let scrubbed = self.scrub_files(log.clone(), &meta).await;
@@ -164,14 +166,17 @@ impl Service {
         }
     }
 
-    /// A clone keeps alive all that is overwritten meanwhile, so the check gives way, and is repeated later.
+    /// A clone keeps alive all that is overwritten meanwhile, so the check hurries if memory is short, and gives up
+    /// if that is not enough.
     async fn rehash_while_memory_lasts(&self, store: Store) -> Result<bool, Error> {
         let shortage = self.handle().feed().memory_shortage();
+        let old_states = self.handle().feed().old_states().clone();
         let checked = self.paced(move |progress| {
             let mut is_short = false;
             let is_intact = rehash(store, &mut |bytes| {
-                is_short = *shortage.borrow();
-                if is_short { ControlFlow::Break(()) } else { progress(bytes) }
+                is_short = old_states.must_release();
+                let paced_bytes = if *shortage.borrow() { 0 } else { bytes };
+                if is_short { ControlFlow::Break(()) } else { progress(paced_bytes) }
             });
             (!is_short).then_some(is_intact)
         });

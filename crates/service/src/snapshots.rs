@@ -275,6 +275,7 @@ impl Service {
         else {
             return Err(Error::unexpected_response());
         };
+        let _pin = self.handle().feed().old_states().pin();
         let store = exported.1.clone();
         // The check stops early if this future is dropped.
         let alive = Arc::new(());

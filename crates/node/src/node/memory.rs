@@ -79,9 +79,9 @@ impl Node {
         grown_state(state, self.store().capacity(), entries, self.raft.log_bytes_after(self.applied()))
     }
 
-    /// Whether applying must wait for the memory that the end of a snapshot or of repacking frees.
+    /// Whether applying must wait for the memory that the end of a snapshot, a backup or repacking frees.
     pub(super) fn awaits_memory(&self) -> bool {
         self.memory.pressure() >= Pressure::Critical
-            && (self.snapshots.holds_store() || self.applier.is_repacking())
+            && (self.snapshots.holds_store() || self.is_state_pinned || self.applier.is_repacking())
     }
 }
