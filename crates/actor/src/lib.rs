@@ -39,8 +39,8 @@ pub mod shared_runtime;
 pub mod single_flight;
 mod slow_requests;
 pub mod snapshot_files;
+pub mod spool;
 pub mod tasks;
-pub mod temporary_file;
 pub mod tenants;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

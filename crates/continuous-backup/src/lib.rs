@@ -66,10 +66,6 @@ pub enum Error {
 }
 
 impl Error {
-    fn short_of_memory() -> Self {
-        Self::node("this node is too short of memory to upload a snapshot")
-    }
-
     fn node(error: impl ToString) -> Self {
         Self::Node(error.to_string())
     }

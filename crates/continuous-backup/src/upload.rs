@@ -6,7 +6,6 @@
 
 mod chunks;
 mod cursor;
-mod parts;
 mod probe;
 mod snapshot;
 

@@ -6,12 +6,10 @@
 //!
 //! If no snapshot can be written because the disk is full or failing, the backup is encoded from a clone of the
 //! in-memory store instead. That is when a backup is needed most. So is a backup in etcd's format. Both go through a
-//! temporary file if memory may run short (`snapshots/spool.rs`).
+//! temporary file if memory may run short (see [`Spool`]).
 //!
 //! The last bytes are sent only if the file's checksum matches. Otherwise the backup ends with an error, and the node
 //! writes a new snapshot. The client must still verify the backup that it received, as the CLI does.
-
-mod spool;
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -20,11 +18,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use lograft_actor::memory::{detect_budget, used_bytes};
 use lograft_actor::snapshot_files::Pace;
+use lograft_actor::spool::{Encoder, Spool, SpoolError};
 use lograft_actor::tasks::{blocking, spawn};
 use lograft_kv::Store;
-use lograft_node::budget::Pressure;
 use lograft_node::{
     ClientRequest, ClientResponse, Event, Header, RequestError, ResponseBody, SnapshotInfo, rehash,
     snapshot_lines,
@@ -42,7 +39,6 @@ use tracing::{debug, warn};
 use crate::authorizer::{Freshness, Permission};
 use crate::stream::StreamPermission;
 use crate::{Error, Reply, RequestContext, Service};
-use spool::Spool;
 
 /// How many backups a node serves concurrently. The limit is low because backups compete with the Raft log for disk
 /// I/O.
@@ -56,9 +52,6 @@ const QUEUED_CHUNKS: usize = 2;
 
 /// The rate limit for reading a backup: about a third of a modest disk's throughput.
 const BYTES_PER_SECOND: u64 = 96 << 20;
-
-/// How often a backup from memory checks for a shortage while it waits for its client.
-const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How many times a backup tries to open a snapshot. If a newer one has replaced it, the next attempt uses that one.
 const OPEN_ATTEMPTS: usize = 3;
@@ -80,7 +73,7 @@ pub struct Encoded {
     /// The total size of the chunks.
     pub size_bytes: u64,
     /// The parts of the file. None is empty.
-    pub chunks: Box<dyn Iterator<Item = Result<Vec<u8>, SnapshotError>> + Send>,
+    pub chunks: Encoder,
 }
 
 impl fmt::Debug for Encoded {
@@ -148,7 +141,7 @@ impl Source {
     fn next_chunk(&mut self) -> Result<Vec<u8>, SnapshotError> {
         match self {
             Self::File(_, file) => file.next(CHUNK_BYTES),
-            Self::Memory(spool) => spool.next_chunk(),
+            Self::Memory(spool) => Ok(spool.next_chunk()?.expect("the chunks should add up to the size")),
         }
     }
 }
@@ -275,7 +268,8 @@ impl Service {
         else {
             return Err(Error::unexpected_response());
         };
-        let _pin = self.handle().feed().old_states().pin();
+        let old_states = self.handle().feed().old_states().clone();
+        let _pin = old_states.pin();
         let store = exported.1.clone();
         // The check stops early if this future is dropped.
         let alive = Arc::new(());
@@ -288,53 +282,20 @@ impl Service {
             return Err(Error::new(Reason::Repairing, "the state of this node is corrupt: use another node"));
         }
         let dir = self.0.files.dir().to_owned();
+        let max_memory_bytes = self.limits().max_memory_bytes;
         let contents = blocking_with(permit, move || {
             let (header, store) = *exported;
             let encoded =
                 encoder.map_or_else(|| Encoded::snapshot(&header, &store), |encode| Ok(encode(&store)))?;
+            let spool = Spool::new(encoded.chunks, encoded.size_bytes, dir, max_memory_bytes, old_states);
             Ok(Contents {
                 index: header.last.index,
                 revision: header.revision,
                 size_bytes: encoded.size_bytes,
-                source: Source::Memory(Spool::new(dir, encoded)),
+                source: Source::Memory(spool),
             })
         });
         Ok((response, contents.await.map_err(|error: SnapshotError| failed(&error))?))
-    }
-
-    /// Keeps a backup from exhausting the memory, until the client can take a chunk or `deadline` has passed.
-    async fn await_client(
-        &self,
-        mut spool: Spool,
-        is_tight: bool,
-        chunks: &mpsc::Sender<Result<Bytes, Error>>,
-        deadline: Instant,
-    ) -> Result<Spool, Error> {
-        let shortage = self.handle().feed().memory_shortage();
-        while spool.held_bytes() > 0 && Instant::now() < deadline {
-            let is_short = *shortage.borrow();
-            if is_short && self.is_out_of_memory() {
-                let message = "backup aborted: the node is out of memory; retry, or use another node";
-                return Err(Error::new(Reason::BackupAborted, message));
-            }
-
-            let mut wait = MEMORY_CHECK_INTERVAL;
-            if (is_tight || is_short) && spool.can_spill() {
-                let spilled = blocking(move || spool.spill().map(|()| spool)).await;
-                spool = spilled.map_err(|error| failed(&error))?;
-                wait = Duration::ZERO;
-            }
-            if timeout(wait, chunks.reserve()).await.is_ok() {
-                break;
-            }
-        }
-        Ok(spool)
-    }
-
-    fn is_out_of_memory(&self) -> bool {
-        // The limit may have changed since the start.
-        let budget = detect_budget(self.limits().max_memory_bytes);
-        budget.pressure(used_bytes(budget)) == Pressure::Exhausted
     }
 
     /// Sends the snapshot followed by the backup stamp (time and version). Stops early if the client disconnects or
@@ -347,15 +308,14 @@ impl Service {
     ) {
         let (mut pace, mut offset, stall) = (Pace::new(BYTES_PER_SECOND), 0, self.0.timing.backup_stall);
         let Contents { size_bytes, mut source, .. } = contents;
-        // If there is no space for replacing every value, waiting for the shortage could be too late.
-        let budget = self.limits().budget;
-        let is_tight = budget.pressure(used_bytes(budget) + size_bytes) > Pressure::None;
         while offset < size_bytes {
             let deadline = Instant::now() + stall;
             if let Source::Memory(spool) = source {
-                source = match self.await_client(spool, is_tight, &chunks, deadline).await {
-                    Ok(spool) => Source::Memory(spool),
+                let can_send = async { drop(timeout_at(deadline, chunks.reserve()).await) };
+                source = match spool.wait_for(can_send).await {
+                    Ok((spool, ())) => Source::Memory(spool),
                     Err(error) => {
+                        let error = given_up(&error);
                         warn!(offset, "{error}");
                         // The client may be gone.
                         let _ = timeout(stall, chunks.send(Err(error))).await;
@@ -396,6 +356,10 @@ impl Service {
                 Ok(Err(_)) => return,
                 Err(_) => return warn!(offset, "{}", aborted(stall)),
             }
+        }
+        if let Source::Memory(spool) = source {
+            // This may be the last reference to many old values.
+            blocking(move || drop(spool)).await;
         }
     }
 }
@@ -442,6 +406,15 @@ async fn within_client_deadline<T>(
 
 fn failed(error: &SnapshotError) -> Error {
     Error::new(Reason::SnapshotFailed, format!("the backup failed: {error}; retry, or use another node"))
+}
+
+fn given_up(error: &SpoolError) -> Error {
+    match error {
+        SpoolError::OutOfMemory => {
+            Error::new(Reason::BackupAborted, format!("backup aborted: {error}; retry, or use another node"))
+        }
+        SpoolError::Failed(error) => failed(error),
+    }
 }
 
 fn aborted(stall: Duration) -> Error {

@@ -1,11 +1,8 @@
 //! Uploads a snapshot in parts, so that a failure repeats only one part. It needs disk space only if memory is tight.
 
-use std::pin::pin;
-
 use bytes::Bytes;
-use futures_util::future::join;
-use lograft_actor::memory::detect_budget;
 use lograft_actor::snapshot_files::Pace;
+use lograft_actor::spool::Spool;
 use lograft_actor::tasks::blocking;
 use lograft_kv::{BlockCheck, Store, StoreCheck};
 use lograft_node::Event;
@@ -15,7 +12,6 @@ use lograft_types::LogIndex;
 use tokio::time::sleep;
 use tracing::info;
 
-use super::parts::Parts;
 use super::{PAUSE, Uploader};
 use crate::Error;
 use crate::link::Link;
@@ -52,12 +48,10 @@ pub(super) async fn upload(
     let mut head = Head::with_state(header.last.term, &store);
     head.link = Some(link);
 
-    let parts = Parts::new(store, uploader.object_bytes());
-    let dir = uploader.spool_dir.clone();
-    let budget = detect_budget(uploader.max_memory_bytes);
-    let parts = blocking(move || parts.spill_if_tight(&dir, budget)).await?;
+    let parts = spool_parts(uploader, store);
+    let (parts, entry_hash) = parts.wait_for(uploader.entry_hash(at.index)).await.map_err(Error::node)?;
+    head.entry_hash = entry_hash;
 
-    head.entry_hash = uploader.entry_hash(at.index).await;
     let mut paths = Vec::new();
     let store_all = async {
         upload_parts(uploader, series, &header, parts, upload, &mut paths).await?;
@@ -85,11 +79,26 @@ pub(super) async fn upload(
     Ok(at)
 }
 
+/// Divides the store's lines into parts. Consumes the store, so that the lines release the history as they pass it.
+fn spool_parts(uploader: &Uploader, store: Store) -> Spool {
+    let part_bytes = uploader.object_bytes();
+    let mut lines = store.lines();
+    let parts = std::iter::from_fn(move || {
+        let mut body = Vec::new();
+        while body.len() < part_bytes && lines.next(&mut body) > 0 {}
+        (!body.is_empty()).then_some(body)
+    });
+
+    let dir = uploader.spool_dir.clone();
+    let old_states = uploader.node.feed().old_states().clone();
+    Spool::new(Box::new(parts.map(Ok)), store.size_bytes(), dir, uploader.max_memory_bytes, old_states)
+}
+
 async fn upload_parts(
     uploader: &Uploader,
     series: &Series,
     header: &SnapshotHeader,
-    mut parts: Parts,
+    mut parts: Spool,
     upload: u64,
     paths: &mut Vec<String>,
 ) -> Result<(), Error> {
@@ -101,7 +110,7 @@ async fn upload_parts(
         let (own, head) = (series.clone(), Head::new(header.last.term));
         let part;
         (part, parts, check) = blocking(move || {
-            let part = parts.next_part()?.map(|body| {
+            let part = parts.next_chunk().map_err(Error::node)?.map(|body| {
                 BlockCheck::parse(&body)
                     .and_then(|block| check.add(block))
                     .map(|()| own.encode(label, &head, &body))
@@ -112,7 +121,9 @@ async fn upload_parts(
         match part {
             Some(Ok(part)) => {
                 paths.push(series.path(&part.0));
-                parts = put_part(uploader, series, part, parts).await?;
+                let sent;
+                (parts, sent) = parts.wait_for(put(series, part)).await.map_err(Error::node)?;
+                sent?;
                 sleep(pace.pause_after(part_bytes)).await;
             }
             Some(Err(_)) => break false,
@@ -126,29 +137,6 @@ async fn upload_parts(
         return Err(Error::node("the state of this node is corrupt"));
     }
     Ok(())
-}
-
-/// Uploads one part. If memory runs short meanwhile, moves the `rest` to the disk.
-async fn put_part(
-    uploader: &Uploader,
-    series: &Series,
-    part: (Object, Bytes),
-    rest: Parts,
-) -> Result<Parts, Error> {
-    let mut sending = pin!(put(series, part));
-    let mut shortage = uploader.node.feed().memory_shortage();
-    let is_short = async { shortage.wait_for(|is_short| *is_short).await.is_ok() };
-    let is_in_memory = rest.is_in_memory();
-    tokio::select! {
-        biased;
-        _ = is_short, if is_in_memory => {}
-        sent = &mut sending => return sent.map(|()| rest),
-    }
-
-    let dir = uploader.spool_dir.clone();
-    let budget = detect_budget(uploader.max_memory_bytes);
-    let (sent, spilled) = join(sending, blocking(move || rest.spill(&dir, budget))).await;
-    sent.and(spilled)
 }
 
 async fn put(series: &Series, (object, data): (Object, Bytes)) -> Result<(), Error> {

@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use lograft_os::{HostOs, Os, Output, ReadFile, file_system};
 
 /// How much is written between two syncs, so that the file's dirty pages neither fill the memory nor delay the log.
-pub const STEP_BYTES: u64 = 16 << 20;
+pub(super) const STEP_BYTES: u64 = 16 << 20;
 
 /// The file leaves this much of the disk for the log, and its own size for the node's next snapshot.
 const MIN_FREE_BYTES: u64 = 128 << 20;
 
 /// A file without a name, so that it disappears with the backup.
-pub struct TemporaryFile {
+pub(super) struct TemporaryFile {
     output: Box<dyn Output>,
     input: Box<dyn ReadFile>,
     /// The lengths of the unread chunks. etcd's clients expect the checksum as a chunk of its own.
@@ -24,7 +24,7 @@ pub struct TemporaryFile {
 
 impl TemporaryFile {
     /// Creates a file in `dir`. Fails unless that is on a disk with ample space for `size_bytes`.
-    pub fn create(dir: &Path, size_bytes: u64) -> io::Result<Self> {
+    pub(super) fn create(dir: &Path, size_bytes: u64) -> io::Result<Self> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         if file_system::is_in_memory(dir) || HostOs.free_bytes(dir)? < 2 * size_bytes + MIN_FREE_BYTES {
             return Err(io::ErrorKind::StorageFull.into());
@@ -39,19 +39,19 @@ impl TemporaryFile {
     }
 
     /// Appends a chunk.
-    pub fn push(&mut self, chunk: &[u8]) -> io::Result<()> {
+    pub(super) fn push(&mut self, chunk: &[u8]) -> io::Result<()> {
         self.output.append(chunk)?;
         self.lengths.push_back(chunk.len());
         Ok(())
     }
 
     /// Writes the chunks to the disk. Call it after every [`STEP_BYTES`], and before reading.
-    pub fn sync(&mut self) -> io::Result<()> {
+    pub(super) fn sync(&mut self) -> io::Result<()> {
         self.output.sync()
     }
 
     /// Reads the oldest unread chunk.
-    pub fn pop(&mut self) -> io::Result<Option<Vec<u8>>> {
+    pub(super) fn pop(&mut self) -> io::Result<Option<Vec<u8>>> {
         let Some(length) = self.lengths.pop_front() else { return Ok(None) };
         let mut chunk = vec![0; length];
         self.input.read_at(self.read_bytes, &mut chunk)?;
