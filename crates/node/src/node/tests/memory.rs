@@ -40,6 +40,23 @@ fn oversized_follower() -> Bench {
 }
 
 #[test]
+fn applying_waits_for_a_backup_only_under_critical_pressure() {
+    let mut bench = alone();
+    bench.node.set_state_pinned(true);
+    measure(&mut bench, HIGH_MIB);
+    let before = write(&mut bench);
+    assert!(bench.applied(before).is_some());
+
+    measure(&mut bench, CRITICAL_MIB);
+    let during = write(&mut bench);
+    assert_eq!(bench.applied(during), None);
+
+    bench.node.set_state_pinned(false);
+    measure(&mut bench, CRITICAL_MIB);
+    assert!(bench.applied(during).is_some());
+}
+
+#[test]
 fn applying_waits_while_a_snapshot_holds_the_last_memory() {
     let reliefs: [fn(&mut Bench); 3] =
         [|bench| drop(bench.written()), Bench::unwritten, |bench| measure(bench, HIGH_MIB)];
