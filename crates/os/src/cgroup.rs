@@ -9,8 +9,13 @@ use crate::host::is_simulated;
 /// cgroup v1 reports "no limit" as a number just below 2^63.
 const UNLIMITED_BYTES: u64 = 1 << 62;
 
+const V1_FILES: &[&str] = &["memory.limit_in_bytes"];
+const V2_FILES: &[&str] = &["memory.max", "memory.high"];
+
 /// Returns the lowest memory limit of this process's cgroup and its visible ancestors; `None` if there is none. Each
 /// call reads the limits again, because a running container can be resized.
+///
+/// `memory.high` counts as a limit: above it, the kernel throttles a process so much that it stops responding.
 pub fn memory_limit_bytes() -> Option<u64> {
     static FILES: LazyLock<Vec<PathBuf>> = LazyLock::new(|| {
         let read = |path| fs::read_to_string(path).unwrap_or_default();
@@ -29,10 +34,10 @@ fn limit_files(cgroups: &str, mounts: &str) -> Vec<PathBuf> {
     let has = |list: &str, item: &str| list.split(',').any(|listed| listed == item);
     let files = |mount: &str| {
         let fields: Vec<_> = mount.split(' ').collect();
-        let (root, mount_point, controller, name) = match fields[..] {
-            [_, _, _, root, point, .., "-", "cgroup2", _, _] => (root, point, "", "memory.max"),
+        let (root, mount_point, controller, names) = match fields[..] {
+            [_, _, _, root, point, .., "-", "cgroup2", _, _] => (root, point, "", V2_FILES),
             [_, _, _, root, point, .., "-", "cgroup", _, options] if has(options, "memory") => {
-                (root, point, "memory", "memory.limit_in_bytes")
+                (root, point, "memory", V1_FILES)
             }
             _ => return None,
         };
@@ -40,7 +45,8 @@ fn limit_files(cgroups: &str, mounts: &str) -> Vec<PathBuf> {
         let (_, group) = groups.find(|(controllers, _)| has(controllers, controller))?;
         // In a container, the root of the mount may be the container's own group.
         let groups = Path::new(group).strip_prefix(root).ok()?.ancestors();
-        Some(groups.map(|group| Path::new(mount_point).join(group).join(name)).collect::<Vec<_>>())
+        let dirs = groups.map(|group| Path::new(mount_point).join(group));
+        Some(dirs.flat_map(|dir| names.iter().map(move |name| dir.join(name))).collect::<Vec<_>>())
     };
     mounts.lines().filter_map(files).flatten().collect()
 }
@@ -68,6 +74,24 @@ mod tests {
             }
             let mounts = format!("40 36 0:36 {root} {} rw shared:9 - {kind}\n", dir.path().display());
             assert_eq!(lowest_limit(&limit_files(cgroups, &mounts)), expected, "{cgroups}");
+        }
+    }
+
+    #[test]
+    fn the_lower_of_memory_high_and_memory_max_is_the_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir_all(dir.path().join("a/b")).unwrap();
+        let mounts = format!("40 36 0:36 / {} rw - cgroup2 cgroup2 rw\n", dir.path().display());
+        let files = limit_files("0::/a/b", &mounts);
+        for (file, limit, expected) in [
+            ("a/b/memory.high", "max", None),
+            ("a/b/memory.max", "9", Some(9)),
+            ("a/b/memory.high", "10", Some(9)),
+            ("a/b/memory.high", "8", Some(8)),
+            ("a/memory.high", "7", Some(7)),
+        ] {
+            fs::write(dir.path().join(file), limit).unwrap();
+            assert_eq!(lowest_limit(&files), expected, "{file}: {limit}");
         }
     }
 }
