@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use futures_util::future;
 use humantime::format_duration;
+use lograft_actor::memory::detect_budget;
 use lograft_storage::Directory;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -46,7 +47,7 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), Failure> {
     if args.temporary {
         return temporary::run(args);
     }
-    let plan = Plan::new(args).map_err(|message| Failure::new(Code::BadArguments, message))?;
+    let mut plan = Plan::new(args).map_err(|message| Failure::new(Code::BadArguments, message))?;
     let failure = |message| Failure::new(Code::Error, message);
     check_symlinks(&args.data_dir)?;
     plan.nodes.iter().try_for_each(|node| check_symlinks(&node.data_dir))?;
@@ -54,6 +55,7 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), Failure> {
     let lock = args.data_dir.exists().then(|| lock(&args.data_dir)).transpose()?;
     plan.try_directories().map_err(failure)?;
     plan.try_ports().map_err(failure)?;
+    plan.divide_memory(detect_budget(None)).map_err(failure)?;
     Directory::make(&args.data_dir).map_err(|error| failure(error.to_string()))?;
     let _lock = lock.map_or_else(|| self::lock(&args.data_dir), Ok)?;
     plan.certify().map_err(failure)?;

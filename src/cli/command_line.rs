@@ -362,6 +362,9 @@ port.
 
 Each node logs to DIR/NAME.log. The nodes stop when this process exits, even if it is killed.
 
+The nodes get equal parts of the memory of the machine or cgroup. To set the limit of each node
+instead, use `-- --memory-limit BYTES` or LOGRAFT_MEMORY_LIMIT.
+
 With --temporary, COMMAND starts once the cluster is ready, and finds it in LOGRAFT_ENDPOINTS,
 ETCDCTL_ENDPOINTS and LOGRAFT_URL. The cluster ends with the command, and returns its exit code.")]
 pub struct ClusterArgs {

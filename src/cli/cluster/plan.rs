@@ -12,6 +12,7 @@ use super::bootstrap::other_cluster;
 use crate::cli::command_line::{Cli, CliCommand, ClusterArgs};
 use lograft_client::TlsFiles;
 use lograft_config::{CONFIG_FILE_SETTING, Layers, SETTINGS, ServerConfig, env_name};
+use lograft_node::budget::{Budget, MIN_MEMORY_LIMIT_BYTES};
 use lograft_storage::Directory;
 use lograft_types::Member;
 
@@ -78,6 +79,32 @@ impl Plan {
         let settings = SETTINGS.iter().map(|setting| setting.name).chain([CONFIG_FILE_SETTING]);
         let withheld_variables = if args.temporary { settings.map(env_name).collect() } else { Vec::new() };
         Ok(Self { nodes, dir, tls: args.tls, serve_flags, withheld_variables })
+    }
+
+    /// Gives each node an equal part of `total` as its `--memory-limit`, unless the user has set that.
+    ///
+    /// # Errors
+    /// Fails if a part is below the minimum, or if the nodes' configuration is invalid.
+    pub(super) fn divide_memory(&mut self, total: Budget) -> Result<(), String> {
+        if total.limit_bytes == 0 || self.config(0)?.is_set("memory-limit") {
+            return Ok(());
+        }
+
+        let nodes = self.nodes.len() as u64;
+        let total_mib = total.limit_bytes >> 20;
+        let node_mib = total_mib / nodes;
+        let min_mib = MIN_MEMORY_LIMIT_BYTES >> 20;
+        if node_mib < min_mib {
+            return Err(format!(
+                "not enough memory: {total_mib} MiB ({}) leave {node_mib} MiB for each node, but a node needs \
+                 {min_mib} MiB: provide {} MiB, or lower --nodes; nothing was started",
+                total.source.name(),
+                nodes * min_mib
+            ));
+        }
+
+        self.serve_flags.push(format!("--memory-limit={node_mib}MiB"));
+        Ok(())
     }
 
     /// Prefixes `address` with `https://` or `http://`, depending on `--tls`.
@@ -346,6 +373,39 @@ mod tests {
             {
                 assert!(line.contains(part), "{line}");
             }
+        }
+    }
+
+    fn machine(mebibytes: u64) -> Budget {
+        Budget { limit_bytes: mebibytes << 20, ..Budget::default() }
+    }
+
+    #[test]
+    fn the_nodes_get_equal_parts_of_the_memory() {
+        for (total_mib, expected) in [(1024, Some(341 << 20)), (288, Some(96 << 20)), (0, None)] {
+            let mut plan = plan(3, None).unwrap();
+            plan.divide_memory(machine(total_mib)).unwrap();
+            for node in 0..3 {
+                assert_eq!(plan.config(node).unwrap().limits.max_memory_bytes, expected);
+            }
+        }
+    }
+
+    #[test]
+    fn an_explicit_memory_limit_applies_to_each_node() {
+        for (limit, expected) in [("128MiB", Some(128 << 20)), ("0", None)] {
+            let mut plan = plan(3, None).unwrap();
+            plan.serve_flags.push(format!("--memory-limit={limit}"));
+            plan.divide_memory(machine(256)).unwrap();
+            assert_eq!(plan.config(2).unwrap().limits.max_memory_bytes, expected);
+        }
+    }
+
+    #[test]
+    fn too_little_memory_for_all_nodes_is_refused() {
+        let line = plan(3, None).unwrap().divide_memory(machine(256)).unwrap_err();
+        for part in ["256 MiB (machine)", "85 MiB for each node", "provide 288 MiB"] {
+            assert!(line.contains(part), "{line}");
         }
     }
 

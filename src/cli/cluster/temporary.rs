@@ -9,6 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
 use std::sync::Arc;
 
+use lograft_actor::memory::detect_budget;
 use lograft_client::TlsFiles;
 use lograft_os::process::terminate_on_parent_exit;
 use rustix::process::{Pid, Signal, getpgrp, kill_process};
@@ -55,6 +56,7 @@ async fn run_cluster(args: &ClusterArgs) -> Result<i32, Failure> {
         ClusterArgs { data_dir: dir.path().to_owned(), serve_flags: inherited_flags()?, ..args.clone() };
     let mut plan = Plan::new(&node_args).map_err(failure)?;
     let _reserved = reserve_ports(&mut plan).map_err(cannot_start)?;
+    plan.divide_memory(detect_budget(None)).map_err(failure)?;
     plan.certify().map_err(failure)?;
     plan.bootstrap().map_err(failure)?;
     let plan = Arc::new(plan);
