@@ -73,8 +73,25 @@ def test_members_and_verdict(page, cluster):
     page.wait_for_text(f".member[data-key={cluster.leader()}]", "Leader")
     assert page.texts(".member h2") == NAMES
     until("free disk and memory", lambda: len(re.findall(r"\d [KMGT]iB", " ".join(page.texts(".member dd")))) == 6)
-    page.wait_for_text(".member .memory", "history")
     assert page.find("#events time").get_attribute("title")
+
+
+def test_memory_bar_expands_to_its_figures(page, cluster):
+    page.open("overview")
+    bar = page.find(".member[data-key=n1] .memory summary")
+    assert len(page.all(".member[data-key=n1] .memory-bar span")) == 5
+    assert "History: " in bar.get_attribute("title")
+    legend = lambda: page.find(".member[data-key=n1] .memory").text
+    assert legend() == "Memory"
+
+    bar.send_keys(Keys.ENTER)
+    until("the figures", lambda: re.search(r"Limit\s+[\d.,]+ [MGT]iB", legend()))
+
+    before = page.text(".banner-text p")
+    cluster.run("set", "memory-bar", "redraw")
+    cluster.run("del", "memory-bar")
+    until("the next poll", lambda: page.text(".banner-text p") != before)
+    assert "History" in legend()
 
 
 def test_write_rate_ignores_the_time_between_polls(page, cluster):

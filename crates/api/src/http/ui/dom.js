@@ -64,6 +64,8 @@ function morph(old, next) {
     if (old.data !== next.data) old.data = next.data;
     return;
   }
+  // What the user has expanded stays so.
+  if (old instanceof HTMLDetailsElement) next.open = old.open;
   for (const name of old.getAttributeNames()) if (!next.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of next.attributes) {
     if (old.getAttribute(name) === value) continue;

@@ -32,6 +32,13 @@ const SAME_EVENT_MS = 10_000;
 const MAX_LISTED = 50;
 const RANGES = { 5: "5 min", 15: "15 min", 60: "1 hour" };
 const STAGES = ["mailbox", "append", "flush", "majority", "apply", "answer"];
+const MEMORY_COLORS = {
+  data: "series-0",
+  history: "series-1",
+  records: "series-2",
+  buffers: "series-3",
+  other: "series-5",
+};
 
 const stageOf = (sample, name) => sample?.stages?.find(({ stage }) => stage === name);
 const sumRate = (field) => (samples) =>
@@ -119,12 +126,33 @@ function banner() {
 
 const sizeOf = (bytes, limit) => (limit ? `${size(bytes)} of ${size(limit)}` : size(bytes));
 
-function memoryByPurpose(memory) {
-  const rest = ["history", "records", "buffers", "other"].map((name) => `${name} ${size(memory[`${name}_bytes`])}`);
-  const state = sizeOf(memory.data_bytes + memory.history_bytes + memory.records_bytes, memory.capacity_bytes);
-  const limit = memory.limit_bytes ? `Memory limit ${size(memory.limit_bytes)} (${memory.limit_source})` : "Memory";
-  const text = `${limit}: data ${sizeOf(memory.data_bytes, memory.data_limit_bytes)}, ${rest.join(", ")}`;
-  return h("p.soft.memory", { title: `Data, history and records take ${state}` }, text);
+/** A stacked bar whose full width is the memory limit. It expands to a legend with the figures. */
+function memoryBar(memory) {
+  const parts = Object.entries(MEMORY_COLORS).map(([name, color]) => {
+    const bytes = memory[`${name}_bytes`];
+    const figure = name === "data" ? sizeOf(bytes, memory.data_limit_bytes) : size(bytes);
+    return { name: capitalize(name), color, bytes, figure };
+  });
+  // The parts are estimates, so their sum may exceed the limit.
+  const sumBytes = parts.reduce((sum, { bytes }) => sum + bytes, 0);
+  const fullBytes = Math.max(memory.limit_bytes, sumBytes, 1);
+  const stateBytes = memory.data_bytes + memory.history_bytes + memory.records_bytes;
+  const rows = [
+    ...parts,
+    { name: "Data, history and records", figure: sizeOf(stateBytes, memory.capacity_bytes) },
+    { name: "Limit", figure: memory.limit_bytes ? `${size(memory.limit_bytes)} (${memory.limit_source})` : "none" },
+  ];
+
+  const segment = ({ color, bytes }) => h("span", { class: color, style: `width: ${(100 * bytes) / fullBytes}%` });
+  const row = ({ name, color, figure }) =>
+    h("li", color && h("span.swatch", { class: color }), h("span.soft", name), " ", h("b", figure));
+  const title = rows.map(({ name, figure }) => `${name}: ${figure}`).join("\n");
+  const bar = h("span.memory-bar", parts.map(segment));
+  return h(
+    "details.memory",
+    h("summary", { title }, "Memory", bar, icon("chevron")),
+    h("ul", rows.map(row)),
+  );
 }
 
 function memberCard({ name, status, error, role }, sample) {
@@ -150,7 +178,7 @@ function memberCard({ name, status, error, role }, sample) {
   const backup = newest ? h("p.soft", { title: status.backup.url }, "Newest backed-up write: ", time(newest)) : null;
   const checked = status.backup?.checked_ms;
   const check = newest ? h("p.soft", {}, "Last good check of the backup: ", checked ? time(checked) : "none yet") : null;
-  const memory = status.memory ? memoryByPurpose(status.memory) : null;
+  const memory = status.memory ? memoryBar(status.memory) : null;
   return h("section.card.member", { "data-key": name }, head, numbers, memory, backup, check);
 }
 
