@@ -90,3 +90,53 @@ async fn a_node_replays_a_log_that_does_not_fit_beside_its_state() {
     }
     assert!(peak_bytes < LOWEST_LIMIT_MIB << 20, "{} MiB", peak_bytes >> 20);
 }
+
+/// Leaves 10 MiB of data, and more history than the lowest limit holds.
+async fn fill_history(node: &Node) {
+    for _ in 0..11 {
+        fill(node, 10).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+async fn a_lone_node_evicts_history_to_start_with_a_lower_limit() {
+    for is_in_snapshot in [false, true] {
+        let mut cluster = Cluster::start(1).await;
+        let node = &mut cluster.nodes[0];
+        fill_history(node).await;
+        if is_in_snapshot {
+            compact(node).await;
+        }
+
+        limit_memory(node, LOWEST_LIMIT_MIB);
+        for marker in ["before", "after"] {
+            node.eventually_sets("marker", marker).await;
+            node.kill();
+            node.start();
+            node.eventually_gets("marker", |value| value == Some(marker)).await;
+            node.eventually_logs("evicted the oldest").await;
+        }
+        let (code, _, errors) = run(&["verify", "--endpoints", &node.endpoint()]);
+        assert_eq!(code, 0, "{errors}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+async fn a_lone_node_keeps_its_history_if_its_data_does_not_fit() {
+    let mut cluster = Cluster::start(1).await;
+    let node = &mut cluster.nodes[0];
+    fill(node, 50).await;
+    fill(node, 50).await;
+    compact(node).await;
+    node.terminate();
+
+    let snapshots = node.files("db");
+    let needed_mib = refused_start(node);
+    assert_eq!(node.files("db"), snapshots);
+
+    limit_memory(node, needed_mib);
+    node.start();
+    node.eventually_gets("marker", |value| value == Some("newest")).await;
+}

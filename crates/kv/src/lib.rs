@@ -68,6 +68,7 @@ pub use store::browse::{LockCandidate, TreeEntry};
 pub use store::import::{Import, ImportedChange};
 pub use store::lines::{BlockCheck, StoreBlock, StoreCheck, StoreLines};
 pub use store::past::{ChangePosition, KeyDiff, PastChange, RangeCount};
+pub use store::rebuild::{Rebuild, RebuildError};
 pub use stored_value::{StoredValue, ValueHeader};
 pub use tombstones::{MAX_TOMBSTONES, MAX_TOMBSTONES_BYTES};
 pub use txn::{

@@ -16,6 +16,7 @@ pub(crate) mod past;
 mod plan;
 mod quota;
 mod reads;
+pub(crate) mod rebuild;
 mod work;
 
 use lograft_types::level::Feature;

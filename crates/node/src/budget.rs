@@ -129,7 +129,7 @@ impl Budget {
     }
 
     /// The error for a state whose load has run out of memory.
-    pub(crate) fn exhausted_by(self, state: StateMemory) -> OutOfMemory {
+    pub fn exhausted_by(self, state: StateMemory) -> OutOfMemory {
         // The size of a state is an estimate, but the present limit is known to be too low.
         let needed_bytes = Self::needed_bytes(state).max(self.limit_bytes / 4 * 5);
         OutOfMemory { needed_bytes, budget: self }
@@ -160,12 +160,7 @@ impl Budget {
 }
 
 /// Estimates the largest state while `entries` more entries are applied, whose payloads have `log_bytes`.
-pub(crate) fn grown_state(
-    state: StateMemory,
-    capacity: Capacity,
-    entries: u64,
-    log_bytes: u64,
-) -> StateMemory {
+pub fn grown_state(state: StateMemory, capacity: Capacity, entries: u64, log_bytes: u64) -> StateMemory {
     /// What a small entry adds to the state, beyond its own size.
     const ENTRY_BYTES: u64 = 256;
     let mut growth_bytes = log_bytes + entries * ENTRY_BYTES;

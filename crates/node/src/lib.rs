@@ -117,8 +117,8 @@ pub use request::{
     ResponseBody, Status,
 };
 pub use snapshot_file::{
-    LoadError, LoadLimit, SnapshotInfo, load, load_within, rehash, snapshot_level, snapshot_lines,
-    snapshot_writer, verify,
+    LoadError, LoadLimit, SnapshotInfo, load, load_rebuilding, load_within, rehash, snapshot_level,
+    snapshot_lines, snapshot_memory, snapshot_writer, verify,
 };
 pub use snapshots::{RETAINED_SNAPSHOTS, SnapshotOrder, Transfer};
 pub use stale_directory::DiskWatermark;

@@ -85,8 +85,7 @@ impl MemoryMonitor {
 
     /// Whether the state is clearly larger than the budget allows.
     pub(crate) fn is_oversized(&self, state: StateMemory) -> bool {
-        let nominal_bytes = self.budget.capacity_bytes();
-        nominal_bytes > 0 && state.total_bytes() > nominal_bytes + nominal_bytes / 8
+        state.is_oversized(self.budget.capacity_bytes())
     }
 
     /// Returns true once when a state that was oversized fits.

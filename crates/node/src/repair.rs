@@ -19,19 +19,17 @@ use std::collections::BTreeMap;
 use std::ops::{ControlFlow, RangeInclusive};
 use std::path::{Path, PathBuf};
 
-use lograft_kv::Store;
+use lograft_kv::{Rebuild, RebuildError, StateMemory, Store};
 use lograft_storage::incidents::IndexedHash;
 use lograft_storage::snapshot::{self, SnapshotError, SnapshotFile};
 use lograft_storage::{Evidence, Log, LogError, LogOptions, LogOutline, Os, Salvage};
-use lograft_types::{
-    ClusterIdentity, Entry, EntryId, EntryKind, Identity, LogIndex, Member, Membership, NodeId,
-};
+use lograft_types::{ClusterIdentity, Entry, EntryId, Identity, LogIndex, Member, Membership, NodeId};
 use tracing::warn;
 
 use crate::budget::{OutOfMemory, grown_state};
 use crate::log_history::AnnouncedLog;
 use crate::peer::check_payload;
-use crate::snapshot_file::{LoadError, LoadLimit, SnapshotInfo, load_within, verify};
+use crate::snapshot_file::{LoadError, LoadLimit, SnapshotInfo, load_rebuilding, verify};
 
 mod offer;
 mod rounds;
@@ -423,8 +421,21 @@ impl<O: Os> Repair<O> {
     /// # Errors
     /// Fails if the snapshot cannot be loaded, an entry cannot be read or applied, or the state does not fit.
     pub fn replay(&self, last: LogIndex) -> Result<(Store, EntryId), RepairError> {
+        self.replay_rebuilding(last, &mut Rebuild::default())
+    }
+
+    /// Like [`Self::replay`], but lets `rebuild` evict history.
+    ///
+    /// # Errors
+    /// Fails like [`Self::replay`].
+    pub fn replay_rebuilding(
+        &self,
+        last: LogIndex,
+        rebuild: &mut Rebuild,
+    ) -> Result<(Store, EntryId), RepairError> {
+        let LoadLimit { budget, has_memory } = self.limit;
         let mut store = match &self.snapshot {
-            Some(file) => load_within(file, 1, self.limit, &|_, _| ControlFlow::Continue(()))?,
+            Some(file) => load_rebuilding(file, 1, self.limit, rebuild, &|_, _| ControlFlow::Continue(()))?,
             None => Store::default(),
         };
         let mut applied = self.base();
@@ -435,38 +446,40 @@ impl<O: Os> Repair<O> {
             unmeasured_bytes += crate::cache::weight(&entry);
             if unmeasured_bytes >= MEASURE_INTERVAL_BYTES {
                 unmeasured_bytes = 0;
-                self.check_memory(&store)?;
+                if !has_memory(budget) {
+                    let state = self.grown(&store, rebuild.essential(store.memory()))?;
+                    return Err(RepairError::OutOfMemory(budget.exhausted_by(state)));
+                }
             }
 
-            let Entry { id, kind, payload } = &entry;
-            match kind {
-                EntryKind::Normal => {
-                    if let Err(error) = store.apply(id.index, payload) {
-                        return Err(RepairError::UnknownCommand(*id, error.to_string()));
-                    }
+            match rebuild.apply(&mut store, &entry) {
+                Ok(()) => applied = entry.id,
+                Err(RebuildError::Apply(error)) => {
+                    return Err(RepairError::UnknownCommand(entry.id, error.to_string()));
                 }
-                EntryKind::NoOp | EntryKind::Configuration => store.skip(id.index),
+                Err(RebuildError::NeedsHistory) => {
+                    let state = self.grown(&store, rebuild.original(store.memory()))?;
+                    return Err(RepairError::OutOfMemory(budget.exhausted_by(state)));
+                }
             }
-            applied = *id;
+        }
+
+        // The history is not given up for data that needs a higher limit anyway.
+        if rebuild.has_evicted() && store.memory().data_bytes > budget.capacity_bytes() {
+            return Err(RepairError::OutOfMemory(budget.exceeded_by(rebuild.essential(store.memory()))));
         }
         Ok((store, applied))
     }
 
-    /// Fails if `store` must not grow any more. The error names a limit for the whole log, which a start applies.
-    fn check_memory(&self, store: &Store) -> Result<(), RepairError> {
-        let LoadLimit { budget, has_memory } = self.limit;
-        if has_memory(budget) {
-            return Ok(());
-        }
-
+    /// Estimates how far the `state` of `store` grows in the rest of the log, all of which a start applies.
+    fn grown(&self, store: &Store, state: StateMemory) -> Result<StateMemory, RepairError> {
         let mut entries = 0;
         let mut log_bytes = 0;
         for entry in self.salvage.entries.read_after(store.applied()) {
             entries += 1;
             log_bytes += entry?.payload.len() as u64;
         }
-        let state = grown_state(store.memory(), store.capacity(), entries, log_bytes);
-        Err(RepairError::OutOfMemory(budget.exhausted_by(state)))
+        Ok(grown_state(state, store.capacity(), entries, log_bytes))
     }
 
     /// Rewrites the log if nothing is missing. Returns whether it did, so that the node can start.

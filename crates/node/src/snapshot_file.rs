@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::mpsc;
 
-use lograft_kv::{BlockCheck, LineError, Store, StoreBlock, StoreCheck, StoreLines};
+use lograft_kv::{BlockCheck, LineError, Rebuild, StateMemory, Store, StoreBlock, StoreCheck, StoreLines};
 use lograft_storage::Os;
 use lograft_storage::snapshot::{
     CheckLines, Lines, SnapshotBlock, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId, SnapshotWriter,
@@ -82,7 +82,7 @@ pub fn snapshot_lines(lines: StoreLines) -> Lines {
 /// # Errors
 /// Fails if the snapshot is unreadable or corrupt, or was written by a newer version.
 pub fn load<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<Store, SnapshotError> {
-    read_blocks(file, threads, WITH_PAIRS, |blocks| assemble(file, blocks))
+    read_blocks(file, threads, WITH_PAIRS, |blocks| assemble(file, blocks, &mut Rebuild::default()))
 }
 
 /// Like [`load`], but stops before it exceeds `limit`. Calls `progress` with the number of blocks read and their total.
@@ -93,6 +93,20 @@ pub fn load_within<O: Os>(
     file: &SnapshotFile<O>,
     threads: usize,
     limit: LoadLimit,
+    progress: &dyn Fn(u64, u64) -> ControlFlow<()>,
+) -> Result<Store, LoadError> {
+    load_rebuilding(file, threads, limit, &mut Rebuild::default(), progress)
+}
+
+/// Like [`load_within`], but lets `rebuild` evict history. The whole file is still verified.
+///
+/// # Errors
+/// Fails like [`load_within`].
+pub fn load_rebuilding<O: Os>(
+    file: &SnapshotFile<O>,
+    threads: usize,
+    limit: LoadLimit,
+    rebuild: &mut Rebuild,
     progress: &dyn Fn(u64, u64) -> ControlFlow<()>,
 ) -> Result<Store, LoadError> {
     let LoadLimit { budget, has_memory } = limit;
@@ -107,17 +121,29 @@ pub fn load_within<O: Os>(
             let source = io::Error::from(io::ErrorKind::Interrupted);
             Err(SnapshotError::Io { action: "load", path: file.path().to_owned(), source })
         });
-        assemble(file, &mut admitted)
+        assemble(file, &mut admitted, rebuild)
     });
     if fits {
         return Ok(loaded?);
     }
 
-    let state = sum_blocks(file, 1)?.memory().map_err(|error| file.corrupt(error.to_string()))?;
+    let state = rebuild.essential(snapshot_memory(file)?);
     Err(LoadError::OutOfMemory(budget.exhausted_by(state)))
 }
 
-fn assemble<O: Os>(file: &SnapshotFile<O>, blocks: Blocks<'_, StoreBlock>) -> Result<Store, SnapshotError> {
+/// Returns the memory that the state of a snapshot would take, without loading it.
+///
+/// # Errors
+/// Fails like [`verify`], but does not check the state hash.
+pub fn snapshot_memory<O: Os>(file: &SnapshotFile<O>) -> Result<StateMemory, SnapshotError> {
+    sum_blocks(file, 1)?.memory().map_err(|error| file.corrupt(error.to_string()))
+}
+
+fn assemble<O: Os>(
+    file: &SnapshotFile<O>,
+    blocks: Blocks<'_, StoreBlock>,
+    rebuild: &mut Rebuild,
+) -> Result<Store, SnapshotError> {
     let header = file.header();
     let mut read = Ok(());
     let blocks = blocks.map_while(|block| match block {
@@ -127,11 +153,11 @@ fn assemble<O: Os>(file: &SnapshotFile<O>, blocks: Blocks<'_, StoreBlock>) -> Re
             None
         }
     });
-    let store = Store::assemble(blocks, header.last.index, header.revision);
+    let store = rebuild.assemble(blocks, header.last.index, header.revision);
     read?;
 
-    let store = store.map_err(|error| file.corrupt(error.to_string()))?;
-    check(file, store.len() as u64, store.state_hash())?;
+    let (store, state_hash) = store.map_err(|error| file.corrupt(error.to_string()))?;
+    check(file, store.len() as u64, state_hash)?;
     Ok(store)
 }
 

@@ -35,6 +35,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use lograft_types::{LeaseId, LogIndex, Revision};
 
+use super::rebuild::Rebuild;
 use super::{Pair, Store};
 use crate::auth_state::AuthState;
 use crate::capacity::StateMemory;
@@ -217,17 +218,45 @@ impl Store {
         applied: LogIndex,
         revision: Revision,
     ) -> Result<Self, LineError> {
-        let mut check = StoreCheck { keeps_records: true, ..StoreCheck::default() };
+        let (store, _) = Rebuild::default().assemble(blocks, applied, revision)?;
+        Ok(store)
+    }
+}
+
+impl Rebuild {
+    /// Like [`Store::assemble`], but evicts the history that does not fit. Also returns the state hash of all blocks.
+    ///
+    /// # Errors
+    /// Fails like [`Store::assemble`].
+    pub fn assemble(
+        &mut self,
+        blocks: impl IntoIterator<Item = StoreBlock>,
+        applied: LogIndex,
+        revision: Revision,
+    ) -> Result<(Store, u128), LineError> {
+        let mut check = StoreCheck { keeps_records: true, rebuild: *self, ..StoreCheck::default() };
         let mut added = Ok(());
         let blocks = blocks.into_iter().map_while(|block| {
             added = check.add(block.check);
+            check.evict_excess();
             added.is_ok().then_some(block.pairs)
         });
         let map = OrderedMap::from_sorted(blocks.flatten());
         added?;
         let map = map.map_err(|_| LineError::BlocksOutOfOrder)?;
         let pair_bytes = map.usage(&[], None).bytes;
-        Ok(Self { map, applied, pair_bytes, ..check.finish(revision)? })
+
+        check.close_changeset()?;
+        *self = check.rebuild;
+        let history = check.tallied_history(revision);
+        let mut store = Store { map, applied, pair_bytes, ..check.finish(revision)? };
+        let state_hash = if self.has_evicted() {
+            Store { history, ..store.clone() }.state_hash()
+        } else {
+            store.state_hash()
+        };
+        self.fit(&mut store);
+        Ok((store, state_hash))
     }
 }
 
@@ -331,6 +360,13 @@ pub struct StoreCheck {
     pair_bytes: u64,
     /// The revision whose change lines are being read, with its author and its records so far.
     open: Option<(Revision, Author, Vec<Record>)>,
+    /// The length of the values that the `open` revision has replaced.
+    open_bytes: u64,
+    /// The revision of the last change line.
+    last_change: Option<Revision>,
+    /// The history's settings as they were read. Evicting changes those of `store`.
+    settings: HistoryLine,
+    rebuild: Rebuild,
     /// The hash and length of the change lines so far.
     change_totals: (u128, u64),
     keys: u64,
@@ -354,6 +390,9 @@ impl StoreCheck {
         self.keys += next.keys;
         self.pair_bytes += next.pair_bytes;
         next.others.into_iter().try_for_each(|line| self.add_line(line))?;
+        if next.keys > 0 {
+            self.close_changeset()?;
+        }
         // The leases came before the keys.
         for (lease, key) in next.attached {
             if self.store.leases.get(lease).is_none() {
@@ -366,6 +405,19 @@ impl StoreCheck {
             }
         }
         Ok(())
+    }
+
+    fn evict_excess(&mut self) {
+        let mut state = self.store.memory();
+        state.data_bytes += Usage { keys: self.keys, bytes: self.pair_bytes }.memory_bytes();
+        state.history_bytes += self.open_bytes;
+        self.rebuild.evict_excess(&mut self.store.history, state);
+    }
+
+    /// Returns a history without changesets that has the hash of all lines.
+    fn tallied_history(&self, revision: Revision) -> History {
+        let (hash_sum, line_bytes) = self.change_totals;
+        History::new(self.settings.clone(), revision).with_totals(hash_sum, line_bytes)
     }
 
     fn add_line(&mut self, line: OwnedLine) -> Result<(), LineError> {
@@ -395,7 +447,10 @@ impl StoreCheck {
                     return Err(LineError::Requests { found });
                 }
             }
-            Line::History(settings) => store.history.settings = settings,
+            Line::History(settings) => {
+                self.settings = settings.clone();
+                store.history.settings = settings;
+            }
             Line::Change(change) => self.add_change(change)?,
             Line::Pair(..) => unreachable!("found a key-value pair among a snapshot block's metadata lines"),
         }
@@ -418,13 +473,15 @@ impl StoreCheck {
             }
             self.close_changeset()?;
             self.open = Some((revision, author.into_owned(), Vec::new()));
+            self.last_change = Some(revision);
         }
         let open =
             self.open.as_mut().filter(|(open, _, records)| (*open, records.len()) == (revision, op as usize));
         let (_, _, records) = open.ok_or(LineError::History { revision })?;
         let mut record = record.into_owned();
+        self.open_bytes += record.value().map_or(0, |stored| stored.value().len() as u64);
         // One revision may have deleted all values of the store.
-        if !self.keeps_records
+        if (!self.keeps_records || self.rebuild.excludes(self.open_bytes))
             && op > 0
             && let Before::Retained { stored, .. } = &mut record.before
         {
@@ -446,9 +503,13 @@ impl StoreCheck {
         }
         if self.keeps_records {
             self.store.history.load(revision, changeset);
+            if self.rebuild.excludes(self.open_bytes) {
+                self.rebuild.evict(&mut self.store.history, revision);
+            }
         } else {
             History::tally(&mut self.omitted, revision, &changeset);
         }
+        self.open_bytes = 0;
         Ok(())
     }
 
@@ -490,8 +551,8 @@ impl StoreCheck {
         if let Some(found) = self.newest.filter(|found| *found > revision) {
             return Err(LineError::Revision { found, revision });
         }
-        let settings = self.store.history.settings.clone();
-        if let Some((last, ..)) = self.open
+        let settings = &self.settings;
+        if let Some(last) = self.last_change
             && last > settings.archived
             && ![last, settings.restored].contains(&revision)
         {
@@ -501,8 +562,7 @@ impl StoreCheck {
         if self.keeps_records {
             self.store.history.load_through(revision);
         } else {
-            let (hash_sum, line_bytes) = self.change_totals;
-            self.store.history = History::new(settings, revision).with_totals(hash_sum, line_bytes);
+            self.store.history = self.tallied_history(revision);
         }
         Ok(Store { revision, ..self.store })
     }

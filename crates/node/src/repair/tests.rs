@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lograft_mem_os::MemOs;
-use lograft_types::{ClusterId, HardState, LogWrite, Term, WriteSeq};
+use lograft_types::{ClusterId, EntryKind, HardState, LogWrite, Term, WriteSeq};
 
 use super::*;
 use crate::budget::{Budget, LimitSource};

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use lograft_config::ConfigError;
-use lograft_node::LoadError;
 use lograft_node::budget::OutOfMemory;
+use lograft_node::{LoadError, RepairError};
 use lograft_storage::snapshot::SnapshotError;
 use lograft_storage::{DirectoryError, LogError};
 
@@ -26,6 +26,9 @@ pub enum DataDirError {
     /// The state does not fit into the memory limit.
     #[error(transparent)]
     OutOfMemory(OutOfMemory),
+    /// The state cannot be rebuilt with less history.
+    #[error(transparent)]
+    Rebuild(#[from] RepairError),
     /// The log cannot be used.
     #[error(transparent)]
     Log(#[from] LogError),

@@ -3,6 +3,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `open` | Locks, checks and loads a directory. |
+//! | `shrink` | Evicts the history of a lone member that does not fit into its memory. |
 //! | `admission` | Records that its node has become a member, or has stopped for good. |
 //! | [`restore`] | Creates a directory from a backup, which [`source`] and [`archive`] read. |
 //! | [`recover`] | Creates a directory from those of a cluster that has lost its majority. |
@@ -16,6 +17,7 @@ pub(crate) mod open;
 pub mod receiver;
 pub mod recover;
 pub mod restore;
+mod shrink;
 pub mod source;
 pub(crate) mod takeover;
 pub mod verify;

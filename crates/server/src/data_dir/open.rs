@@ -15,7 +15,7 @@ use lograft_types::LogIndex;
 use lograft_types::file::check_symlinks;
 use tracing::{info, warn};
 
-use super::{DataDirError, new_meta};
+use super::{DataDirError, new_meta, shrink};
 
 /// Locks the data directory and checks that it belongs to this node. An empty directory is initialized, and the node
 /// must then ask the other members whether to bootstrap or to join.
@@ -147,8 +147,30 @@ pub(crate) async fn in_background<T: Send + 'static>(
     .await
 }
 
-/// Loads the newest snapshot, and recovers and flushes the log.
+/// Loads the newest snapshot, and recovers and flushes the log. A lone member evicts the history that does not fit.
 pub(crate) fn load(
+    options: LogOptions,
+    budget: Budget,
+    directory: &mut Directory,
+    progress: &(dyn Fn(u64, u64) + Sync),
+) -> Result<OpenDirectory, DataDirError> {
+    let meta = directory.meta().expect("an initialized data directory should have metadata").clone();
+    let shortage = match load_unchanged(options, budget, directory, progress) {
+        Ok(opened) if shrink::may_be_needed(&opened, &meta, budget) => None,
+        Err(DataDirError::OutOfMemory(error)) => Some(error),
+        result => return result,
+    };
+
+    lograft_os::process::release_all_free_memory();
+    let has_evicted = shrink::evict_history(directory, &meta, options, budget)?;
+    if !has_evicted && let Some(error) = shortage {
+        return Err(DataDirError::OutOfMemory(error));
+    }
+    lograft_os::process::release_all_free_memory();
+    load_unchanged(options, budget, directory, progress)
+}
+
+fn load_unchanged(
     options: LogOptions,
     budget: Budget,
     directory: &mut Directory,
