@@ -57,6 +57,7 @@ impl From<RestoreError> for Failure {
             RestoreError::Directory(_)
             | RestoreError::Snapshot(_)
             | RestoreError::Etcd(EtcdError::Corrupt(_) | EtcdError::TooLarge(_) | EtcdError::Memory(_))
+            | RestoreError::Load(_)
             | RestoreError::Members(_)
             | RestoreError::UnknownFormat { .. } => {
                 Self::new(Code::Error, format!("nothing was restored: {error}"))
@@ -245,6 +246,9 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     bar.finish_and_clear();
     let restored = restored.map_err(|error| restore_failure(&args.file, error))?;
     restored.etcd.iter().for_each(warn_about_import);
+    if let Some(warning) = &restored.warning {
+        print_stderr(&format!("warning: {warning}"));
+    }
     if restored.etcd.is_none()
         && let Some(warning) = lograft_types::level::new_cluster_warning(restored.feature_level)
     {

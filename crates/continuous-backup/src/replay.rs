@@ -3,7 +3,8 @@
 //! # Invariants
 //! - Entries are applied once each, in order.
 //! - A replay ends only after it has read, to its end, every chunk that has an entry of the result. So the hashes and
-//!   links of those chunks vouch for it, and a second history is noticed.
+//!   links of those chunks vouch for it, and a second history is noticed. Once a [`Rebuild`] has evicted history, only
+//!   the links do, because the state hashes cover the history.
 
 use std::sync::mpsc;
 
@@ -11,10 +12,10 @@ use futures_util::future::join;
 use futures_util::{StreamExt, stream};
 use lograft_actor::memory::{detect_budget, used_bytes};
 use lograft_actor::tasks::blocking;
-use lograft_kv::{BlockCheck, StateMemory, Store, StoreBlock, StoreCheck, time_of};
-use lograft_node::budget::{Budget, OutOfMemory, Pressure};
+use lograft_kv::{BlockCheck, Rebuild, RebuildError, StateMemory, Store, StoreBlock, StoreCheck, time_of};
+use lograft_node::budget::{Budget, Pressure};
 use lograft_os::host::is_simulated;
-use lograft_types::{Entry, EntryId, EntryKind, LogIndex, Revision, Term, level};
+use lograft_types::{Entry, EntryId, LogIndex, Revision, Term, level};
 
 use crate::Error;
 use crate::catalog::{Catalog, Gap};
@@ -92,6 +93,7 @@ pub struct State {
     pub last: EntryId,
     time_ms: u64,
     link: Option<Link>,
+    rebuild: Rebuild,
     /// The objects that were applied, and are not encrypted although there is a key.
     plaintext: Vec<Object>,
     /// Corruption that did not prevent the restore, and other things that an operator should know.
@@ -108,6 +110,7 @@ impl State {
     pub(crate) async fn load(
         catalog: &Catalog,
         manifest: Object,
+        rebuild: Rebuild,
         on_mismatch: OnMismatch,
         on_read: OnRead<'_>,
     ) -> Result<Self, Error> {
@@ -116,11 +119,13 @@ impl State {
         let parts = catalog.parts_of(&manifest)?;
         let at = manifest.label.point();
         let mismatch = format!("{} does not match its state hash", series.path(&manifest));
-        let Some(store) = load_parts(series, &parts, at, on_read).await? else {
+        let Some(Loaded { store, state_hash, rebuild }) =
+            load_parts(series, &parts, at, rebuild, on_read).await?
+        else {
             return Err(Error::Corrupt(mismatch));
         };
         let mut warnings = Vec::new();
-        if Some(store.state_hash()) != head.state_hash {
+        if Some(state_hash) != head.state_hash {
             match on_mismatch {
                 OnMismatch::Fail => return Err(Error::Corrupt(format!("{mismatch}; {ACCEPT_ADVICE}"))),
                 OnMismatch::Accept => warnings.push(format!("{mismatch}: check all data")),
@@ -135,9 +140,19 @@ impl State {
             last,
             time_ms: at.time_ms,
             link: head.link,
+            rebuild,
             plaintext,
             warnings,
         })
+    }
+
+    /// Adds a warning if history was evicted on the way to this state.
+    pub(crate) fn warn_of_eviction(&mut self) {
+        if let Some(warning) = self.rebuild.warning() {
+            self.warnings.push(format!(
+                "{warning}; later entries were checked by their checksums, but not by state hashes"
+            ));
+        }
     }
 
     /// Adds a warning that names the plaintext in this state.
@@ -180,7 +195,8 @@ impl State {
                 break;
             }
             if !has_memory(budget) {
-                return Err(ReplayError::Other(out_of_memory(budget, replay.state.store.memory())));
+                let state = replay.state.rebuild.essential(replay.state.store.memory());
+                return Err(ReplayError::Other(out_of_memory(budget, state)));
             }
             match contents.next().await.expect("each chunk should be read") {
                 Ok(_) if chunk.after() > replay.state.last.index => {}
@@ -196,12 +212,15 @@ impl State {
 
     fn apply(&mut self, entry: &Entry) -> Result<(), ReplayError> {
         assert_eq!(entry.id.index, self.last.index.next(), "entries should be applied in order");
-        if entry.kind == EntryKind::Normal {
-            let last = self.point();
-            let applied = self.store.apply(entry.id.index, &entry.payload);
-            applied.map_err(|error| ReplayError::Stuck { why: error.to_string(), last })?;
-        } else {
-            self.store.skip(entry.id.index);
+        match self.rebuild.apply(&mut self.store, entry) {
+            Ok(()) => {}
+            Err(RebuildError::Apply(error)) => {
+                return Err(ReplayError::Stuck { why: error.to_string(), last: self.point() });
+            }
+            Err(RebuildError::NeedsHistory) => {
+                let state = self.rebuild.original(self.store.memory());
+                return Err(ReplayError::Other(out_of_memory(detect_budget(None), state)));
+            }
         }
         self.last = entry.id;
         self.time_ms = time_of(&entry.payload).unwrap_or(self.time_ms);
@@ -225,13 +244,22 @@ fn lacks_encryption(series: &Series, object: &Object) -> bool {
     object.keys.is_empty() && !series.keys.ids().is_empty()
 }
 
+/// The state of a snapshot.
+struct Loaded {
+    store: Store,
+    /// The hash of all parts, including the history that was evicted.
+    state_hash: u128,
+    rebuild: Rebuild,
+}
+
 /// Builds a store while its parts are read; `None` if they do not fit together.
 async fn load_parts(
     series: &Series,
     parts: &[Object],
     at: Point,
+    mut rebuild: Rebuild,
     on_read: OnRead<'_>,
-) -> Result<Option<Store>, Error> {
+) -> Result<Option<Loaded>, Error> {
     let budget = detect_budget(None);
     let (sender, blocks) = mpsc::channel::<StoreBlock>();
     let read_all = async move {
@@ -253,7 +281,10 @@ async fn load_parts(
         }
         Ok::<_, Error>(true)
     };
-    let assemble = blocking(move || Store::assemble(blocks, at.index, at.revision).ok());
+    let assemble = blocking(move || {
+        let (store, state_hash) = rebuild.assemble(blocks, at.index, at.revision).ok()?;
+        Some(Loaded { store, state_hash, rebuild })
+    });
     // A simulated thread must not wait for a real channel.
     let (fits, store) =
         if is_simulated() { (read_all.await, assemble.await) } else { join(read_all, assemble).await };
@@ -263,7 +294,7 @@ async fn load_parts(
 
     drop(store);
     match measure_parts(series, parts).await? {
-        Some(state) => Err(out_of_memory(budget, state)),
+        Some(state) => Err(out_of_memory(budget, rebuild.essential(state))),
         None => Ok(None),
     }
 }
@@ -292,9 +323,7 @@ fn has_memory(budget: Budget) -> bool {
 }
 
 fn out_of_memory(budget: Budget, state: StateMemory) -> Error {
-    // The size of a state is an estimate, but the present limit is known to be too low.
-    let needed_bytes = Budget::needed_bytes(state).max(budget.limit_bytes / 4 * 5);
-    Error::node(OutOfMemory { needed_bytes, budget })
+    Error::node(budget.exhausted_by(state))
 }
 
 /// A replay in progress.
@@ -340,7 +369,7 @@ impl Replay {
         if head.state_hash == Some(self.state.store.state_hash()) {
             self.confirmed = self.state.point();
             self.mismatch = None;
-        } else if head.state_hash.is_some() {
+        } else if head.state_hash.is_some() && !self.state.rebuild.has_evicted() {
             self.mismatch = Some(head);
         }
         Ok(())
@@ -387,7 +416,7 @@ impl Replay {
             ));
         }
         match result {
-            Some(result) => Ok(State { warnings: state.warnings, ..result }),
+            Some(result) => Ok(State { warnings: state.warnings, rebuild: state.rebuild, ..result }),
             None if state.last.index == catalog.claimed_end() => Ok(state),
             None => Err(state.interrupted(catalog)),
         }

@@ -1,5 +1,7 @@
 //! Restores a point, and verifies a series. If several series or several moments fit a request, it fails and lists them.
 
+use lograft_actor::memory::detect_budget;
+use lograft_kv::Rebuild;
 use lograft_types::{LogIndex, Revision};
 
 use crate::Error;
@@ -43,6 +45,7 @@ pub async fn restore(
     }
     let mut state = restored?;
     state.warn_of_plaintext();
+    state.warn_of_eviction();
     state.warnings.extend(catalog.refusal_after(LogIndex::ZERO));
     Ok(state)
 }
@@ -153,12 +156,13 @@ impl Restore<'_> {
         let catalog = self.catalog;
         let mut warnings = Vec::new();
         let mut key_error = None;
+        let rebuild = Rebuild::within(detect_budget(None).capacity_bytes());
         for manifest in catalog.manifests.iter().rev() {
             if !stop.includes(manifest.label.point()) {
                 continue;
             }
             let mut on_read = counted(size_bytes(catalog, manifest, stop), self.progress);
-            match State::load(catalog, *manifest, self.on_mismatch, &mut on_read).await {
+            match State::load(catalog, *manifest, rebuild, self.on_mismatch, &mut on_read).await {
                 Ok(mut state) => {
                     state.warnings.append(&mut warnings);
                     let replayed = state.replay(catalog, stop, self.on_mismatch, &mut on_read).await;
@@ -195,7 +199,7 @@ pub async fn verify(catalog: &Catalog, progress: Progress<'_>) -> Result<Vec<Str
     let mut problems = Vec::from_iter(catalog.refusal_after(LogIndex::ZERO));
     // The state at the next snapshot. It stands in for a corrupt one, so that the later chunks are still checked.
     let mut replayed: Option<State> = None;
-    let capacity_bytes = lograft_actor::memory::detect_budget(None).capacity_bytes();
+    let capacity_bytes = detect_budget(None).capacity_bytes();
     for (number, manifest) in catalog.manifests.iter().enumerate() {
         let replayed_hash = replayed.as_ref().map(|replayed| replayed.store.state_hash());
         let state_bytes = replayed.as_ref().map_or(0, |replayed| replayed.store.memory().total_bytes());
@@ -204,7 +208,7 @@ pub async fn verify(catalog: &Catalog, progress: Progress<'_>) -> Result<Vec<Str
             replayed = None;
         }
 
-        match State::load(catalog, *manifest, OnMismatch::Fail, &mut on_read).await {
+        match State::load(catalog, *manifest, Rebuild::default(), OnMismatch::Fail, &mut on_read).await {
             Ok(loaded) => {
                 if replayed_hash.is_some_and(|hash| hash != loaded.store.state_hash()) {
                     problems.push(format!("the entries do not lead to {}", catalog.series.path(manifest)));

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use lograft_actor::memory::{detect_budget, load_limit};
 use lograft_actor::snapshot_files::SnapshotFiles;
-use lograft_kv::Store;
+use lograft_kv::{Rebuild, Store};
 use lograft_node::{Repair, RepairError};
 use lograft_os::Os as _;
 use lograft_service::Encoded;
@@ -227,6 +227,7 @@ pub struct Recovery {
     pub absent: Vec<String>,
     /// Whether the state is known to differ from that of the former majority.
     pub has_diverged: bool,
+    rebuild: Rebuild,
 }
 
 impl Recovery {
@@ -273,7 +274,8 @@ impl Recovery {
                 return Err(RecoverError::Disagreement(other.directory.path().to_owned(), rival.clone()));
             }
         }
-        let (store, last) = chosen.repair.replay(chosen.repair.last().index)?;
+        let mut rebuild = Rebuild::within(detect_budget(None).capacity_bytes());
+        let (store, last) = chosen.repair.replay_rebuilding(chosen.repair.last().index, &mut rebuild)?;
         if last == EntryId::ORIGIN {
             return Err(RecoverError::NoState(dir));
         }
@@ -300,6 +302,7 @@ impl Recovery {
             unconfirmed: committed.next()..=last.index,
             lost: last.index.next()..=newest.index,
             has_diverged: chosen.has_diverged,
+            rebuild,
         })
     }
 
@@ -327,6 +330,7 @@ impl Recovery {
             lost: last.index.next()..=last.index,
             ambiguities: Vec::new(),
             has_diverged: false,
+            rebuild: Rebuild::default(),
             directory,
         }))
     }
@@ -385,6 +389,9 @@ impl Recovery {
         if *has_diverged {
             lines
                 .push("This member's state has differed from the majority's, so values may be wrong. Consider leaving it out.".to_owned());
+        }
+        if let Some(warning) = self.rebuild.warning() {
+            lines.push(format!("The recovery has {warning}."));
         }
         if let Some(warning) = level::new_cluster_warning(store.feature_level()) {
             lines.push(format!("Note that {warning}."));

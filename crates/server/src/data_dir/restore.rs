@@ -19,13 +19,16 @@
 //! clusters and refuse each other.
 
 use std::fs;
+use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use lograft_continuous_backup::keys::Keys;
 use lograft_continuous_backup::{Goal, State};
 use lograft_etcd_files::{self as etcd, EtcdError, EtcdFacts, IMPORT_ENTRY};
-use lograft_kv::Store;
+use lograft_kv::{Rebuild, Store};
+use lograft_node::LoadError;
+use lograft_node::budget::Budget;
 use lograft_storage::snapshot::{
     self, BackupStamp, Lines, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId,
 };
@@ -38,7 +41,7 @@ use super::new_meta;
 use crate::data_dir::receiver::parent_of;
 use crate::data_dir::source::{STDIN, Source, SourceError};
 use crate::fingerprint::state_id;
-use lograft_actor::memory::detect_budget;
+use lograft_actor::memory::{detect_budget, load_limit};
 use lograft_actor::snapshot_files::{drive, load_threads};
 use lograft_config::{ConfigError, ServerConfig};
 
@@ -51,6 +54,9 @@ pub enum RestoreError {
     /// The backup cannot be used, or the new file cannot be written.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
+    /// The backup cannot be loaded in order to evict history.
+    #[error(transparent)]
+    Load(#[from] LoadError),
     /// The file starts like no known format.
     #[error("{name} is neither a Lograft backup nor an etcd snapshot: its first bytes match no known format")]
     UnknownFormat {
@@ -102,6 +108,8 @@ pub struct RestoreReport {
     pub stamp: Option<BackupStamp>,
     /// The metadata of the file, if it was a snapshot of etcd.
     pub etcd: Option<EtcdFacts>,
+    /// Says how much history was evicted, if any.
+    pub warning: Option<String>,
 }
 
 /// Creates the data directory of `config` from the backup or etcd snapshot in `file`; `-` stands for stdin. Calls
@@ -127,7 +135,7 @@ pub fn restore(
         let (store, facts) = etcd::import(&source.path, &limits, &mut progress)?;
         Backup { etcd: Some(facts), ..Backup::from_store(&store, IMPORT_ENTRY, None) }
     } else if source.has_snapshot_prefix {
-        Backup::open(&source)?
+        Backup::open(&source, shared_budget(config))?
     } else {
         return Err(RestoreError::UnknownFormat { name: source.name });
     };
@@ -158,7 +166,11 @@ pub fn restore_replayed(
         crc32c: crc32c::crc32c(format!("{} {kind}", state.series).as_bytes()),
     };
     let source = Instance { lineage: state.series.lineage, ..Instance::new(state.series.cluster) };
-    let backup = Backup::from_store(&state.store, state.last, Some(source.into()));
+    let mut store = state.store.clone();
+    let mut rebuild = Rebuild::within(shared_budget(config).capacity_bytes());
+    rebuild.fit(&mut store);
+    let backup =
+        Backup { warning: rebuild.warning(), ..Backup::from_store(&store, state.last, Some(source.into())) };
     let first = FirstState::Backup(backup.id);
     let mut meta = restored_meta(config, request)?;
     meta.state = if config.others().is_empty() {
@@ -167,6 +179,17 @@ pub fn restore_replayed(
         DirectoryState::Provisional(first)
     };
     write_directory(&config.data_dir, backup, meta, progress)
+}
+
+/// The budget that the restored state must fit. A lone member has none, because it can evict history when it starts.
+fn shared_budget(config: &ServerConfig) -> Budget {
+    if config.others().is_empty() {
+        return Budget::default();
+    }
+    // Machines of the same type differ slightly in their memory, but should evict the same.
+    let budget = detect_budget(config.limits.max_memory_bytes);
+    let step_bytes = 1_u64 << (budget.limit_bytes / 32).max(1).ilog2();
+    Budget { limit_bytes: budget.limit_bytes / step_bytes * step_bytes, ..budget }
 }
 
 fn restored_meta(config: &ServerConfig, backup: SnapshotId) -> Result<Meta, ConfigError> {
@@ -221,6 +244,7 @@ pub(super) fn write_directory(
         size_bytes: new.size_bytes(),
         stamp: backup.stamp,
         etcd: backup.etcd,
+        warning: backup.warning,
     })
 }
 
@@ -239,23 +263,33 @@ pub(super) struct Backup {
     size_bytes: u64,
     stamp: Option<BackupStamp>,
     etcd: Option<EtcdFacts>,
+    warning: Option<String>,
 }
 
 impl Backup {
-    /// Opens and verifies a Lograft snapshot.
-    fn open(source: &Source) -> Result<Self, RestoreError> {
+    /// Opens and verifies a Lograft snapshot. If only its history exceeds `budget`, evicts some. That changes the id, so
+    /// members that evict differently refuse each other.
+    fn open(source: &Source, budget: Budget) -> Result<Self, RestoreError> {
         let file = source.open().map_err(|error| match error {
             SnapshotError::Io { .. } => RestoreError::Unreadable(error),
             error => error.into(),
         })?;
         lograft_node::verify(&file, load_threads())?;
         let SnapshotHeader { cluster, last, revision, state_hash, keys, .. } = *file.header();
+        let cluster = Some(
+            ClusterIdentity::from(Instance::new(cluster)).with_configuration(&file.header().configuration),
+        );
+
+        if let Some((store, warning)) = with_less_history(&file, budget)? {
+            return Ok(Self {
+                stamp: file.stamp().cloned(),
+                warning: Some(format!("{warning}: restore all members with the same limit")),
+                ..Self::from_store(&store, last, cluster)
+            });
+        }
         Ok(Self {
             id: file.id(),
-            cluster: Some(
-                ClusterIdentity::from(Instance::new(cluster))
-                    .with_configuration(&file.header().configuration),
-            ),
+            cluster,
             last,
             revision,
             state_hash,
@@ -263,6 +297,7 @@ impl Backup {
             size_bytes: file.size_bytes(),
             stamp: file.stamp().cloned(),
             etcd: None,
+            warning: None,
             lines: block_lines(file),
         })
     }
@@ -280,8 +315,31 @@ impl Backup {
             size_bytes: store.size_bytes(),
             stamp: None,
             etcd: None,
+            warning: None,
         }
     }
+}
+
+/// Loads a state that fits only with less history, and returns it with a warning. `None` for any other state: data that
+/// is too large for this process may still fit the node, whose start otherwise names the limit that it needs.
+fn with_less_history(
+    file: &SnapshotFile<HostOs>,
+    budget: Budget,
+) -> Result<Option<(Store, String)>, LoadError> {
+    let capacity_bytes = budget.capacity_bytes();
+    if capacity_bytes == 0 {
+        return Ok(None);
+    }
+    let state = lograft_node::snapshot_memory(file)?;
+    if !state.is_oversized(capacity_bytes) || state.data_bytes > capacity_bytes {
+        return Ok(None);
+    }
+
+    let mut rebuild = Rebuild::within(capacity_bytes);
+    let store = lograft_node::load_rebuilding(file, 1, load_limit(budget), &mut rebuild, &|_, _| {
+        ControlFlow::Continue(())
+    })?;
+    Ok(rebuild.warning().map(|warning| (store, warning)))
 }
 
 /// Rejects a backup file that is inside the data directory, either directly or through symbolic links. A restore
