@@ -14,7 +14,7 @@ use super::import::{Exclusions, copy};
 use super::keys::{SMALL_PAGE, Target, bytes, not_empty};
 use super::output::{self, quoted_bytes};
 use super::render::history::{self as render, ChangeLines, Detail};
-use super::subcommands::{INTERRUPTED_WRITE, raw_client, run};
+use super::subcommands::{INTERRUPTED_WRITE, client_endpoint, connect_to, raw_client, run};
 use lograft_client::{Error, RawClient, Reason, v1};
 use lograft_config::{parse_duration, parse_size};
 use lograft_os::clock::unix_time_ms;
@@ -37,7 +37,8 @@ Examples:
   lograft history keep 1GiB       set a hard limit for the cluster, within what memory and the quota leave
   lograft history keep default    keep the last ten minutes and some older changes: 288 MiB for small data
 
-At the limit, the prefix that uses the most loses its oldest changes first.";
+At the limit, the prefix that uses the most loses its oldest changes first. After lowering the limit,
+the command waits for a snapshot on every member, so that each can restart with less memory.";
 
 pub const DIFF_NOTES: &str = "\
 Examples:
@@ -374,7 +375,11 @@ fn keep(args: &KeepArgs) -> Result<(), Failure> {
     let client = raw_client(&args.client)?;
     let status = async {
         if let Some(limit_bytes) = args.limit_bytes {
+            let before = client.history_status().await?;
             client.set_history_limit(limit_bytes).await?;
+            if (1..=before.limit_bytes).contains(&limit_bytes) {
+                snapshot_members(&client, &args.client).await?;
+            }
         }
         Ok(client.history_status().await?)
     };
@@ -386,6 +391,42 @@ fn keep(args: &KeepArgs) -> Result<(), Failure> {
         ));
     }
     output::print(&render::status(args.client.write_out, &status))
+}
+
+/// Has each member write a snapshot of the present state, so that its next start does not load an earlier history.
+async fn snapshot_members(client: &RawClient, args: &ClientArgs) -> Result<(), Failure> {
+    let members = client.status().await?.members;
+    if members.len() == 1 {
+        // Its advertised URL need not be reachable from here.
+        client.snapshot().await?;
+        return Ok(());
+    }
+
+    let mut failures = Vec::new();
+    for member in &members {
+        if let Err(failure) = snapshot_member(member, args).await {
+            failures.push(format!("{}: {}", member.name, failure.message));
+        }
+    }
+    if failures.is_empty() {
+        return Ok(());
+    }
+    let why = format!(
+        "the limit is set, but not every member has written a snapshot ({}): repeat this command before you \
+         lower their memory limits",
+        failures.join("; ")
+    );
+    Err(Failure::new(Code::Error, why))
+}
+
+async fn snapshot_member(member: &v1::Member, args: &ClientArgs) -> Result<(), Failure> {
+    let endpoint =
+        client_endpoint(member).ok_or_else(|| Failure::new(Code::Error, "its client URL is unknown"))?;
+    let client = connect_to(vec![endpoint], args)?;
+    // A linearizable read waits until the member has applied the limit.
+    client.member_list(false).await?;
+    client.snapshot().await?;
+    Ok(())
 }
 
 /// Prints the keys that differ between two revisions, page by page.

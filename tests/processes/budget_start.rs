@@ -140,3 +140,31 @@ async fn a_lone_node_keeps_its_history_if_its_data_does_not_fit() {
     node.start();
     node.eventually_gets("marker", |value| value == Some("newest")).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+async fn a_member_with_peers_evicts_nothing_and_names_the_command_that_lets_it_fit() {
+    let mut cluster = Cluster::start(2).await;
+    let node = &mut cluster.nodes[0];
+    fill_history(node).await;
+    compact(node).await;
+    node.terminate();
+
+    let needed_mib = refused_start(node);
+    let line = node.logged("not enough memory").pop().expect("the reason");
+    let (_, rest) = line.split_once("lograft history keep ").expect("the command");
+    let (size, _) = rest.split_once('`').expect("a size");
+    limit_memory(node, needed_mib);
+    node.start();
+    node.eventually_sets("marker", "last").await;
+    let (code, _, errors) = run(&["history", "keep", size, "--endpoints", &node.endpoint()]);
+    assert_eq!(code, 0, "{errors}");
+
+    for node in &mut cluster.nodes {
+        node.kill();
+        limit_memory(node, LOWEST_LIMIT_MIB);
+        node.start();
+        node.eventually_gets("marker", |value| value == Some("last")).await;
+        assert!(node.logged("evicted the oldest").is_empty(), "{}", node.log_tail());
+    }
+}

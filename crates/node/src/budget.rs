@@ -73,17 +73,27 @@ pub enum Pressure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "not enough memory: the data and history need a limit of {} MiB, but this node has {} MiB ({}): raise the \
-     limit. No data is lost. For a new member, `lograft doctor` has the current figure. To need less, see \
+     limit. No data is lost. For a new member, `lograft doctor` has the current figure. To need less, {}see \
      `lograft help memory`",
     needed_bytes.div_ceil(MIB),
     budget.limit_bytes / MIB,
-    budget.source.name()
+    budget.source.name(),
+    history_advice(*history_limit_bytes)
 )]
 pub struct OutOfMemory {
     /// The memory limit with which the state fits.
     pub needed_bytes: u64,
     /// What the node has.
     pub budget: Budget,
+    /// A limit of the history with which the state would fit; 0 if there is none.
+    pub history_limit_bytes: u64,
+}
+
+fn history_advice(limit_bytes: u64) -> String {
+    match limit_bytes / MIB {
+        0 => String::new(),
+        mebibytes => format!("run `lograft history keep {mebibytes}MiB` while all members are up; "),
+    }
 }
 
 impl Budget {
@@ -125,14 +135,17 @@ impl Budget {
 
     /// The error for a state that does not fit.
     pub fn exceeded_by(self, state: StateMemory) -> OutOfMemory {
-        OutOfMemory { needed_bytes: Self::needed_bytes(state), budget: self }
+        // The other half is for what is written until the next start.
+        let half_bytes = self.capacity_bytes().saturating_sub(state.data_bytes + state.records_bytes) / 2;
+        let history_limit_bytes = if state.history_bytes > half_bytes { half_bytes } else { 0 };
+        OutOfMemory { needed_bytes: Self::needed_bytes(state), budget: self, history_limit_bytes }
     }
 
     /// The error for a state whose load has run out of memory.
     pub fn exhausted_by(self, state: StateMemory) -> OutOfMemory {
         // The size of a state is an estimate, but the present limit is known to be too low.
         let needed_bytes = Self::needed_bytes(state).max(self.limit_bytes / 4 * 5);
-        OutOfMemory { needed_bytes, budget: self }
+        OutOfMemory { needed_bytes, ..self.exceeded_by(state) }
     }
 
     /// How much more a process may use before its memory is [exhausted](Pressure::Exhausted).

@@ -47,7 +47,9 @@ impl Node {
         }
 
         if !self.state_fits(state) {
-            effects.halt = Some(HaltReason::OutOfMemory(budget.exceeded_by(self.peak_memory(state))));
+            let mut error = budget.exceeded_by(state);
+            error.needed_bytes = Budget::needed_bytes(self.peak_memory(state));
+            effects.halt = Some(HaltReason::OutOfMemory(error));
             return;
         }
         if self.memory.has_shrunk(state) {

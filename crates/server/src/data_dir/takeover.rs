@@ -174,7 +174,7 @@ fn explain(error: EtcdError) -> String {
             format!("cannot read etcd's files: {error}: check the disk, and run as etcd's user")
         }
         EtcdError::Corrupt(why) => format!("{why}: if that persists, replace this member in etcd"),
-        EtcdError::Memory(OutOfMemory { needed_bytes, budget }) => format!(
+        EtcdError::Memory(OutOfMemory { needed_bytes, budget, .. }) => format!(
             "the data needs a memory limit of {} MiB, but has {} MiB: raise the limit, or delete keys and run \
              `etcdctl compact`",
             needed_bytes >> 20,
