@@ -24,6 +24,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::free_memory::FreeMemory;
 use crate::old_states::OldStates;
 use crate::rate_limiter::RateLimiter;
 use crate::tenants::{Pool, PoolPermit, Tenant};
@@ -51,8 +52,7 @@ pub struct ChangeFeed {
     is_lagging: watch::Sender<bool>,
     /// Whether the process is near its memory limit.
     is_short_of_memory: watch::Sender<bool>,
-    /// See [`Self::spare_bytes`].
-    pub(crate) spare_bytes: AtomicU64,
+    free_memory: Arc<FreeMemory>,
     slots: Arc<Pool>,
     /// Cancelled when the node is about to stop.
     closing: CancellationToken,
@@ -195,7 +195,7 @@ impl ChangeFeed {
             leader: watch::Sender::new(LeaderState::Known),
             is_lagging: watch::Sender::default(),
             is_short_of_memory: watch::Sender::default(),
-            spare_bytes: AtomicU64::new(u64::MAX),
+            free_memory: Arc::default(),
             slots: Pool::new(max_watches),
             closing: CancellationToken::new(),
         }
@@ -327,9 +327,9 @@ impl ChangeFeed {
         self.is_short_of_memory.subscribe()
     }
 
-    /// How much more memory the process could safely take at the last measurement.
-    pub fn spare_bytes(&self) -> u64 {
-        self.spare_bytes.load(Ordering::Relaxed)
+    /// The memory on which the node's clients draw.
+    pub const fn free_memory(&self) -> &Arc<FreeMemory> {
+        &self.free_memory
     }
 
     /// Waits until the node is about to stop.

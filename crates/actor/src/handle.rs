@@ -15,6 +15,7 @@ use super::slow_requests;
 use super::timeline::Batch;
 use crate::Origin;
 use crate::change_feed::ChangeFeed;
+use crate::free_memory::{FreeMemory, Tenure};
 use crate::metrics::{Metrics, Stage};
 use crate::tenants::{Pool, PoolPermit, Tenant};
 use crate::traces::Trace;
@@ -36,6 +37,8 @@ pub struct NodeHandle {
     clients: mpsc::Sender<ClientMessage>,
     requests: Arc<Pool>,
     kibibytes: Arc<Pool>,
+    /// The memory of forwarded requests. Those of this node's clients have reserved theirs at the port.
+    forwarded_bytes: Arc<Pool>,
     status_slots: Arc<Semaphore>,
     limits: Limits,
     leaving: Arc<AtomicBool>,
@@ -170,6 +173,7 @@ pub struct CorruptionReport {
 pub(crate) struct Permit {
     request: PoolPermit,
     _kibibytes: PoolPermit,
+    _memory: Option<PoolPermit>,
 }
 
 impl Permit {
@@ -213,6 +217,11 @@ impl NodeHandle {
             clients,
             requests: Pool::new(limits.max_pending_requests),
             kibibytes: Pool::new(limits.max_pending_bytes / KIB),
+            forwarded_bytes: feed.free_memory().pool(
+                Tenure::Brief,
+                FreeMemory::ANY_BYTES,
+                limits.largest_write_bytes(),
+            ),
             status_slots: Arc::new(Semaphore::new(STATUS_SLOTS)),
             limits,
             leaving: Arc::default(),
@@ -364,7 +373,11 @@ impl NodeHandle {
         responses: mpsc::Sender<ForwardResult>,
         traceparent: &str,
     ) -> Result<(), RequestError> {
-        let permit = self.permit(tenant, request.size_bytes())?;
+        let size_bytes = request.size_bytes();
+        // The request is held as received and as encoded for the log.
+        let memory = self.forwarded_bytes.take(tenant, 2 * size_bytes + KIB);
+        let memory = memory.ok_or_else(|| self.feed.free_memory().refusal())?;
+        let permit = Permit { _memory: Some(memory), ..self.permit(tenant, size_bytes)? };
         let trace = self.metrics.traces().filter(|_| !traceparent.is_empty());
         let trace = trace.and_then(|traces| traces.begin("Raft/Forward", Some(traceparent)));
         let respond = ForwardResponder { id, responses, sent_at: Instant::now(), trace };
@@ -424,19 +437,14 @@ impl NodeHandle {
         // size, so that the request can still be admitted when no other request is pending.
         let kibibytes = size_bytes.div_ceil(KIB).clamp(1, self.limits.max_pending_bytes / KIB);
         let one = self.requests.take(tenant, 1).ok_or_else(|| self.overloaded_requests())?;
-        let too_many = RequestError::Overloaded {
-            what: self.limits.pending_bytes_name(),
-            limit: self.limits.max_pending_bytes,
-        };
+        let too_many =
+            RequestError::Overloaded { what: "max-pending-bytes", limit: self.limits.max_pending_bytes };
         let kibibytes = self.kibibytes.take(tenant, kibibytes).ok_or(too_many)?;
-        Ok(Permit { request: one, _kibibytes: kibibytes })
+        Ok(Permit { request: one, _kibibytes: kibibytes, _memory: None })
     }
 
     fn overloaded_requests(&self) -> RequestError {
-        RequestError::Overloaded {
-            what: self.limits.pending_requests_name(),
-            limit: self.limits.max_pending_requests,
-        }
+        RequestError::Overloaded { what: "max-pending-requests", limit: self.limits.max_pending_requests }
     }
 
     fn timeout_ms(&self, asked: Option<Duration>) -> u64 {

@@ -20,6 +20,7 @@
 mod activity;
 pub mod change_feed;
 mod clock;
+pub mod free_memory;
 mod halt;
 mod handle;
 mod jobs;
@@ -216,7 +217,7 @@ impl Actor {
         let identity = config.identity;
         let tick = Duration::from_millis(config.tick_ms);
         let (peer_handle, peers) = PeerHandle::new(identity, config.incarnation);
-        let peer_handle = peer_handle.within(config.limits.shares().peer_lane_bytes);
+        let peer_handle = peer_handle.within(config.limits.buffer_sizes().peer_lane_bytes);
         let (peer_queues, begins) = PeerQueues::new(config.limits, peer_handle.known());
         let (limits, election_timeout) = (config.limits, tick * config.raft.election_timeout_ticks);
         let report = reports.borrow().clone();
@@ -241,7 +242,7 @@ impl Actor {
             peers,
             job_results,
             jobs,
-            memory: MemoryGauge::new(&limits),
+            memory: MemoryGauge::new(&limits, Arc::clone(feed.free_memory())),
             // A node that restarts on a full disk accepts all writes until the first measurement.
             space_due_in: 1,
             clients,
@@ -447,9 +448,8 @@ impl Actor {
             let received = active.filter_map(|stream| stream.from).map(|from| Event::PeerActivity { from });
             turn.events.splice(before_clients..before_clients, received.chain([Event::Ticks(ticks)]));
             self.peer_queues.tick();
-            let measured = self.memory.tick(ticks, self.node.applied(), self.node.memory_pressure());
+            let measured = self.memory.tick(ticks, &self.node);
             if let Some(Event::Memory { budget, used_bytes }) = measured {
-                self.feed.spare_bytes.store(budget.spare_bytes(used_bytes), Ordering::Relaxed);
                 self.repacker.measured(budget, used_bytes, self.node.store().memory().total_bytes());
                 let old_states = self.feed.old_states();
                 old_states.update(budget.pressure(used_bytes), self.node.loaded_store().is_none());
@@ -482,7 +482,6 @@ impl Actor {
                 let timing = Timing::client(&request, origin, sent_at);
                 let open = OpenRequest { respond, permit, turn: self.turn, timing, trace };
                 let token = ClientToken(self.requests.insert(open));
-                self.memory.has_requests = true;
                 turn.sent_at.push(sent_at);
                 turn.events.push(Event::Client { token, request, timeout_ms });
             }

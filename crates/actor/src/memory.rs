@@ -1,13 +1,15 @@
 //! Finds the memory limit of the process, and measures its use.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use lograft_node::budget::{Budget, LimitSource, Pressure};
-use lograft_node::{Event, Limits, LoadLimit};
+use lograft_node::{Event, Limits, LoadLimit, Node};
 use lograft_os::{cgroup, process, threads};
 use lograft_types::LogIndex;
 
 use crate::TICK_MS;
+use crate::free_memory::FreeMemory;
 
 /// The most ticks between two measurements, and between two readings of the limit: one second.
 const IDLE_TICKS: u32 = 1000 / TICK_MS as u32;
@@ -61,18 +63,17 @@ pub(crate) struct MemoryGauge {
     due_in: u32,
     /// The applied index at the last measurement.
     applied: LogIndex,
-    /// Whether a client request has arrived since.
-    pub(crate) has_requests: bool,
+    free: Arc<FreeMemory>,
 }
 
 impl MemoryGauge {
-    pub(crate) const fn new(limits: &Limits) -> Self {
+    pub(crate) const fn new(limits: &Limits, free: Arc<FreeMemory>) -> Self {
         Self {
             max_memory_bytes: limits.max_memory_bytes,
             budget: limits.budget,
             due_in: 0,
             applied: LogIndex::ZERO,
-            has_requests: false,
+            free,
         }
     }
 
@@ -81,10 +82,12 @@ impl MemoryGauge {
     }
 
     /// Returns a measurement, if one is due after `ticks`. The files that it reads are not on a disk, and never block.
-    pub(crate) fn tick(&mut self, ticks: u32, applied: LogIndex, pressure: Pressure) -> Option<Event> {
+    pub(crate) fn tick(&mut self, ticks: u32, node: &Node) -> Option<Event> {
         if self.budget.limit_bytes == 0 {
             return None;
         }
+        let applied = node.applied();
+        let pressure = node.memory_pressure();
         self.due_in = self.due_in.saturating_sub(ticks);
         if self.due_in == 0 {
             self.due_in = IDLE_TICKS;
@@ -93,11 +96,18 @@ impl MemoryGauge {
             if budget.limit_bytes > 0 && process::anonymous_bytes() > 0 {
                 self.budget = budget;
             }
-        } else if applied == self.applied && pressure == Pressure::None && !self.has_requests {
+        } else if applied == self.applied && pressure == Pressure::None && !self.free.needs_measurement() {
             return None;
         }
         self.applied = applied;
-        self.has_requests = false;
-        Some(Event::Memory { budget: self.budget, used_bytes: used_bytes(self.budget) })
+
+        let used_bytes = used_bytes(self.budget);
+        // A failed measurement yields 0.
+        if used_bytes > 0 {
+            let state_bytes = node.loaded_store().map_or(0, |store| store.memory().total_bytes());
+            self.free.measured(self.budget, used_bytes, state_bytes);
+            self.free.shed(self.budget.pressure(used_bytes), u64::from(ticks) * TICK_MS);
+        }
+        Some(Event::Memory { budget: self.budget, used_bytes })
     }
 }

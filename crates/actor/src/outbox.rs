@@ -97,7 +97,7 @@ impl Outbox {
             },
             forward_bounds: Weight {
                 count: Pool::size(limits.max_pending_requests),
-                bytes: Pool::size(limits.max_pending_bytes),
+                bytes: Pool::size(limits.max_pending_bytes.min(limits.buffer_sizes().forward_bytes)),
             },
         }
     }

@@ -5,6 +5,8 @@
 //! Shares shrink as tenants are added and converge to equal parts, without any count of the tenants. The last unit of a
 //! small pool is reserved for a tenant that holds nothing yet.
 //!
+//! A pool of bytes may also draw on the node's [free memory](crate::free_memory).
+//!
 //! Source: the dynamic thresholds of Choudhury and Hahne (1998), designed for the packet buffers of network switches.
 
 use std::collections::btree_map::Entry;
@@ -17,8 +19,10 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use twox_hash::XxHash3_64;
 
+use crate::free_memory::Backing;
+
 /// The fairness factor: one user or client address may hold at most this many times as much of a pool as remains free.
-const FACTOR: usize = 3;
+pub(crate) const FACTOR: usize = 3;
 
 /// The unit of fair sharing on a node: a user or a client address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,8 +83,18 @@ pub struct Pool {
     taken: Mutex<Occupancy>,
 }
 
+/// Why a pool has refused a permit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shortfall {
+    /// The tenant has its share of the pool's size.
+    Quota,
+    /// The tenant has its share of the node's free memory.
+    Memory,
+}
+
 #[derive(Debug, Default)]
 struct Occupancy {
+    backing: Option<Backing>,
     total: usize,
     by_tenant: BTreeMap<Tenant, usize>,
     /// The callers waiting for a permit, grouped by user or client address, in arrival order.
@@ -120,6 +134,11 @@ impl Pool {
         Arc::new(Self { size: Self::size(for_one), taken: Mutex::default() })
     }
 
+    pub(crate) fn backed(for_one: usize, backing: Backing) -> Arc<Self> {
+        let taken = Occupancy { backing: Some(backing), ..Occupancy::default() };
+        Arc::new(Self { size: Self::size(for_one), taken: Mutex::new(taken) })
+    }
+
     /// Returns the total size of a pool from which a single user or client address can take `for_one` units.
     pub const fn size(for_one: usize) -> usize {
         for_one + for_one.div_ceil(FACTOR)
@@ -138,11 +157,29 @@ impl Pool {
     /// Acquires `amount` units without waiting. Returns `None` unless the quota of `tenant` would still allow a further
     /// `more` units afterwards.
     pub fn take_leaving(self: &Arc<Self>, tenant: Tenant, amount: usize, more: usize) -> Option<PoolPermit> {
+        self.try_take(tenant, amount, more).ok()
+    }
+
+    /// Like [`Self::take_leaving`]. Unless `more` is 0, it also leaves a part of the tenant's free memory.
+    ///
+    /// # Errors
+    /// What the tenant is short of.
+    pub fn try_take(
+        self: &Arc<Self>,
+        tenant: Tenant,
+        amount: usize,
+        more: usize,
+    ) -> Result<PoolPermit, Shortfall> {
         let mut taken = self.taken();
-        let is_taken =
-            taken.has_capacity(self.size, tenant, amount + more) && taken.take(self.size, tenant, amount);
+        taken.check(self.size, tenant, amount, more)?;
+        taken.add(tenant, amount);
         drop(taken);
-        is_taken.then(|| PoolPermit { pool: Arc::clone(self), tenant, amount })
+        Ok(PoolPermit { pool: Arc::clone(self), tenant, amount })
+    }
+
+    /// Returns what keeps `tenant` from taking `amount` now.
+    pub fn shortfall(&self, tenant: Tenant, amount: usize) -> Option<Shortfall> {
+        self.taken().check(self.size, tenant, amount, 0).err()
     }
 
     /// Returns how many units of the pool are in use.
@@ -179,7 +216,7 @@ impl Pool {
     ///
     /// Tenants that hold no permits are served first. If there is not enough capacity for one of these tenants, the
     /// round stops there, so that smaller requests of other tenants cannot starve it.
-    fn hand_out(self: &Arc<Self>) {
+    pub(crate) fn hand_out(self: &Arc<Self>) {
         let mut given = Vec::new();
         let mut taken = self.taken();
         loop {
@@ -234,18 +271,37 @@ impl PoolPermit {
 }
 
 impl Occupancy {
-    /// Whether `tenant` may take `amount` from a pool of `size`.
-    fn has_capacity(&self, size: usize, tenant: Tenant, amount: usize) -> bool {
+    /// Checks that `tenant` may take `amount` from a pool of `size`, and `more` afterwards.
+    fn check(&self, size: usize, tenant: Tenant, amount: usize, more: usize) -> Result<(), Shortfall> {
         let own = self.by_tenant.get(&tenant).map_or(amount, |own| own + amount);
-        is_fair(size, self.total + amount, own)
+        let total = self.total + amount;
+        if !is_fair(size, total + more, own + more) {
+            return Err(Shortfall::Quota);
+        }
+
+        let Some(backing) = &self.backing else { return Ok(()) };
+        // `more` suits the size of the pool, of which only a small part may be free.
+        let more = more.min(own / 8);
+        if backing.admits(tenant, amount + more, own + more, total + more) {
+            Ok(())
+        } else {
+            Err(Shortfall::Memory)
+        }
+    }
+
+    fn add(&mut self, tenant: Tenant, amount: usize) {
+        self.total += amount;
+        *self.by_tenant.entry(tenant).or_default() += amount;
+        if let Some(backing) = &self.backing {
+            backing.take(tenant, amount);
+        }
     }
 
     /// Takes `amount` units, unless that exceeds the quota of `tenant` or the free capacity. Returns whether it did.
     fn take(&mut self, size: usize, tenant: Tenant, amount: usize) -> bool {
-        let is_there = self.has_capacity(size, tenant, amount);
+        let is_there = self.check(size, tenant, amount, 0).is_ok();
         if is_there {
-            self.total += amount;
-            *self.by_tenant.entry(tenant).or_default() += amount;
+            self.add(tenant, amount);
         }
         is_there
     }
@@ -318,6 +374,9 @@ impl Drop for PoolPermit {
     fn drop(&mut self) {
         let mut taken = self.pool.taken();
         taken.total -= self.amount;
+        if let Some(backing) = &taken.backing {
+            backing.release(self.tenant, self.amount);
+        }
         if let Entry::Occupied(mut own) = taken.by_tenant.entry(self.tenant) {
             *own.get_mut() -= self.amount;
             if *own.get() == 0 {

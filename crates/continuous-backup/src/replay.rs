@@ -314,7 +314,8 @@ async fn measure_parts(series: &Series, parts: &[Object]) -> Result<Option<State
 }
 
 fn read_ahead(budget: Budget) -> usize {
-    (budget.buffer_bytes() / READ_BYTES).clamp(1, MAX_READ_AHEAD) as usize
+    // The reads get a quarter of the limit.
+    (budget.scale_bytes() as u64 / 4 / READ_BYTES).clamp(1, MAX_READ_AHEAD) as usize
 }
 
 /// Whether another object can be read.

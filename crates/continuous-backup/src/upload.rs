@@ -63,8 +63,8 @@ const MAX_CHUNKS: u64 = 5000;
 /// It is also due once the chunks are this many times as large as the last one, or as [`MIN_SNAPSHOT_BYTES`].
 const GROWTH_FACTOR: u64 = 4;
 const MIN_SNAPSHOT_BYTES: u64 = 64 << 20;
-/// An object takes at most this fraction of the buffers. The uploads and the check each hold several copies of one.
-const OBJECTS_PER_BUFFER: u64 = 64;
+/// An object takes at most this fraction of the memory limit. Uploads and the check hold several copies.
+const OBJECTS_PER_LIMIT: usize = 256;
 
 /// What the task needs. See the [crate](crate).
 #[derive(Clone, Debug)]
@@ -275,8 +275,7 @@ impl Uploader {
 
     /// The size at which an object ends.
     fn object_bytes(&self) -> usize {
-        let buffer_bytes = detect_budget(self.max_memory_bytes).buffer_bytes();
-        OBJECT_BYTES.min((buffer_bytes / OBJECTS_PER_BUFFER) as usize)
+        OBJECT_BYTES.min(detect_budget(self.max_memory_bytes).scale_bytes() / OBJECTS_PER_LIMIT)
     }
 
     /// Brings the backup up to the node's current state.

@@ -153,6 +153,11 @@ impl Budget {
         self.limit_bytes.saturating_sub(used_bytes + self.step_bytes())
     }
 
+    /// How much more a process may use before the pressure is [critical](Pressure::Critical).
+    pub fn free_bytes(self, used_bytes: u64) -> u64 {
+        self.spare_bytes(used_bytes).saturating_sub(self.step_bytes())
+    }
+
     /// A small limit needs larger steps of pressure, for what is allocated between two measurements.
     fn step_bytes(self) -> u64 {
         (self.limit_bytes / 20).max(6 * MIB)

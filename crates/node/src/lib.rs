@@ -45,7 +45,7 @@
 
 mod applier;
 pub mod budget;
-pub mod buffers;
+pub mod buffer_sizes;
 mod cache;
 mod client_urls;
 pub mod cluster_events;

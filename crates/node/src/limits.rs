@@ -167,7 +167,8 @@ impl Limits {
     /// response memory. Half of that leaves space for the user's other requests.
     pub fn max_large_result_bytes(&self) -> usize {
         let largest_response_bytes = self.max_list_bytes.max(self.max_key_bytes + self.max_value_bytes);
-        (self.max_pending_bytes / 2).max(largest_response_bytes).min(MAX_LARGE_RETURNED_BYTES)
+        let bytes = (self.max_pending_bytes / 2).min(self.buffer_sizes().result_bytes);
+        bytes.max(largest_response_bytes).min(MAX_LARGE_RETURNED_BYTES)
     }
 
     /// The most comparisons and operations in a transaction, including nested ones. It bounds the time to validate,

@@ -14,8 +14,8 @@ use lograft_types::EntryId;
 
 use crate::budget::{Budget, OutOfMemory};
 
-/// A load uses at most one thread for this much of the buffer memory, because each thread holds a parsed block.
-const THREAD_BUFFER_BYTES: u64 = 24 << 20;
+/// A load uses at most one thread for this much of the memory limit, because each thread holds a parsed block.
+const LIMIT_BYTES_PER_THREAD: usize = 96 << 20;
 
 /// The memory that a process may fill by loading a snapshot. The default has no limit.
 #[derive(Clone, Copy, Debug)]
@@ -110,7 +110,7 @@ pub fn load_rebuilding<O: Os>(
     progress: &dyn Fn(u64, u64) -> ControlFlow<()>,
 ) -> Result<Store, LoadError> {
     let LoadLimit { budget, has_memory } = limit;
-    let threads = threads.min((budget.buffer_bytes() / THREAD_BUFFER_BYTES) as usize);
+    let threads = threads.min(budget.scale_bytes() / LIMIT_BYTES_PER_THREAD);
     let mut fits = true;
     let loaded = read_blocks(file, threads, WITH_PAIRS, |blocks| {
         let mut admitted = blocks.zip(0..).map(|(block, number)| {

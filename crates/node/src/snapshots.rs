@@ -241,7 +241,7 @@ impl Snapshots {
         // snapshots frees disk space.
         let is_outgrown = |file: &SnapshotInfo| file.size_bytes > 2 * state_bytes + limits.min_snapshot_bytes;
         let by_deletes = self.space_is_low && self.files.iter().any(is_outgrown);
-        let by_memory = entries >= limits.shares().snapshot_entries;
+        let by_memory = entries >= limits.buffer_sizes().snapshot_entries;
         let is_free = matches!(self.stage, SnapshotStage::Idle) && self.pause_ticks == 0;
         let by_corruption = self.lacks_snapshot() && store.applied() >= self.missing;
         is_free && (by_corruption || entries > 0 && (by_growth || by_space || by_deletes || by_memory))

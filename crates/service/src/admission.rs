@@ -15,6 +15,8 @@
 //! may stay open indefinitely and must not starve unary calls, so streams have their own three pools. One more pool
 //! bounds concurrent work instead of memory.
 //!
+//! All memory pools also draw on the node's [free memory](lograft_actor::free_memory).
+//!
 //! A stream reserves each of its responses separately, so a response of any size can be sent in pieces, and any number
 //! of watches can share one stream.
 //!
@@ -25,15 +27,19 @@
 //! Caveats: a response's size is estimated from its keys, its values and a fixed amount per pair, but JSON can be six
 //! times as large if every character is escaped. The HTTP library buffers up to 64 KiB of small messages per stream.
 
+mod responses;
+
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use lograft_actor::free_memory::{FreeMemory, LASTING_FLOOR_BYTES, Tenure};
 use lograft_actor::metrics::Metrics;
-use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
+use lograft_actor::tenants::{Pool, PoolPermit, Shortfall, Tenant};
 use lograft_kv::MAX_TOUCHED_KEYS;
 use lograft_node::RequestError;
-use lograft_node::buffers::{BufferShares, REQUEST_SHARE_NAME};
+use lograft_node::buffer_sizes::BufferSizes;
 use lograft_node::limits::{KIB, Limits, MIB};
+pub use responses::ResponsePermit;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -45,7 +51,7 @@ const REQUEST_OVERHEAD_BYTES: usize = 8 * KIB;
 /// A body or a response up to this size is covered by the request's fixed overhead.
 pub(crate) const SMALL_BYTES: usize = 4 * KIB;
 
-/// A request up to this size may use [`HEADROOM_BYTES`], and is admitted while the process is short of memory.
+/// A request up to this size may use [`HEADROOM_BYTES`].
 pub(crate) const SMALL_REQUEST_BYTES: usize = 16 * KIB;
 
 /// The maximum size of a request's head: its request line and headers.
@@ -101,15 +107,13 @@ pub struct Admission {
     request_pool_bytes: usize,
     /// The request memory that the streams of one user or client address may hold.
     stream_pool_bytes: usize,
-    pipeline_pool_bytes: usize,
-    anonymous_pool_bytes: usize,
-    shares: BufferShares,
+    memory: Arc<FreeMemory>,
+    buffer_sizes: BufferSizes,
     max_watches: usize,
     /// The response memory that one connection may hold: a quarter of the per-user limit. A client that stops reading
     /// therefore blocks only its own connection, and not the user's other connections.
     connection_response_bytes: usize,
     max_pending_bytes: usize,
-    pending_bytes_name: &'static str,
     /// The pipelines of a connection start no operation while it has this many open requests. It is a quarter of
     /// `--max-pending-requests`, and at least [`MAX_EXECUTING`].
     max_pipelined: usize,
@@ -184,10 +188,6 @@ struct Held {
     is_revoked: bool,
 }
 
-/// Memory reserved for response bytes, released on drop. Small responses need none, so their permit is empty.
-#[derive(Debug, Default)]
-pub struct ResponsePermit(Option<(OwnedSemaphorePermit, PoolPermit)>);
-
 /// A class of requests whose concurrency is limited. Each user has a separate quota and queue for each class, so that a
 /// backlog in one class cannot stall the others.
 #[derive(Clone, Copy, Debug)]
@@ -201,8 +201,8 @@ pub(crate) enum Work {
 }
 
 impl Admission {
-    /// Creates the memory pools, sized from `--max-pending-bytes`, `--max-pending-requests` and the memory budget.
-    pub fn new(limits: &Limits) -> Arc<Self> {
+    /// Creates the memory pools, sized from `--max-pending-bytes` and `--max-pending-requests`.
+    pub fn new(limits: &Limits, memory: &Arc<FreeMemory>) -> Arc<Self> {
         // The pool covers all requests that may be pending in the node, plus one maximum-size request.
         let request_pool_bytes = limits.max_pending_bytes.max(limits.max_request_bytes)
             + limits.max_pending_requests * REQUEST_OVERHEAD_BYTES
@@ -214,32 +214,30 @@ impl Admission {
         let stream_pool_bytes =
             STREAM_POOL_BYTES * limits.max_watches.div_ceil(Limits::default().max_watches);
 
-        let shares = limits.shares();
-        let request_pool_bytes = request_pool_bytes.min(shares.request_bytes);
-        let stream_pool_bytes = stream_pool_bytes.min(shares.stream_bytes);
-        let pipeline_pool_bytes = PIPELINE_POOL_BYTES.min(shares.pipeline_bytes);
-        let anonymous_pool_bytes = ANONYMOUS_POOL_BYTES.min(shares.anonymous_bytes);
+        let buffer_sizes = limits.buffer_sizes();
+        let connection_response_bytes = (response_pool_bytes / 4).min(buffer_sizes.result_bytes / 2);
+        // With two responses, one stalled connection does not block the others.
+        let response_floor_bytes = (2 * largest_response_bytes).max(limits.max_large_result_bytes());
 
-        let pools = |request_pool_bytes| Pools {
-            requests: Pool::new(request_pool_bytes),
-            responses: Pool::new(response_pool_bytes),
-            anonymous: Pool::new(anonymous_pool_bytes),
+        let pools = |requests| Pools {
+            requests,
+            responses: memory.pool(Tenure::Brief, response_pool_bytes, response_floor_bytes),
+            anonymous: memory.pool(Tenure::Brief, ANONYMOUS_POOL_BYTES, 2 * MIB),
         };
         Arc::new(Self {
-            calls: pools(request_pool_bytes),
-            streams: pools(stream_pool_bytes),
-            pipelines: Pool::new(pipeline_pool_bytes),
-            refusals: Pool::new(REFUSAL_POOL_BYTES.min(shares.pipeline_bytes)),
+            calls: pools(memory.pool(Tenure::Brief, request_pool_bytes, limits.largest_write_bytes())),
+            streams: pools(memory.pool(Tenure::Lasting, stream_pool_bytes, LASTING_FLOOR_BYTES)),
+            // Flow control needs this floor to pause one pipeline.
+            pipelines: memory.pool(Tenure::Brief, PIPELINE_POOL_BYTES, 2 * MAX_UNREAD_INPUT_BYTES),
+            refusals: memory.pool(Tenure::Brief, REFUSAL_POOL_BYTES, MIB),
             work: Pool::new(WORK_POOL_KEYS),
             request_pool_bytes,
             stream_pool_bytes,
-            pipeline_pool_bytes,
-            anonymous_pool_bytes,
-            shares,
+            memory: Arc::clone(memory),
+            buffer_sizes,
             max_watches: limits.max_watches,
-            connection_response_bytes: (response_pool_bytes / 4).max(largest_response_bytes),
+            connection_response_bytes: connection_response_bytes.max(largest_response_bytes),
             max_pending_bytes: limits.max_pending_bytes,
-            pending_bytes_name: limits.pending_bytes_name(),
             max_pipelined: (limits.max_pending_requests / 4).max(MAX_EXECUTING),
             pipelined_total: AtomicU64::new(0),
         })
@@ -250,9 +248,14 @@ impl Admission {
         self.max_watches
     }
 
-    /// What the memory budget allows.
-    pub const fn shares(&self) -> &BufferShares {
-        &self.shares
+    /// The sizes of buffers that the memory limit allows.
+    pub const fn buffer_sizes(&self) -> &BufferSizes {
+        &self.buffer_sizes
+    }
+
+    /// The memory on which the pools draw.
+    pub const fn free_memory(&self) -> &Arc<FreeMemory> {
+        &self.memory
     }
 
     /// Registers a new connection.
@@ -293,20 +296,25 @@ impl Admission {
         if account.is_stream() { &self.streams } else { &self.calls }
     }
 
-    fn exhausted(&self) -> Error {
-        Error::overloaded(self.pending_bytes_name, self.max_pending_bytes)
-    }
-
-    fn requests_exhausted(&self) -> Error {
-        // The budget can cap this pool even if it does not cap the flag.
-        if self.request_pool_bytes == self.shares.request_bytes {
-            return Error::overloaded(REQUEST_SHARE_NAME, self.request_pool_bytes);
+    /// The error for a pool whose own size comes from `what`, with the value `limit`.
+    #[cold]
+    fn refusal(&self, shortfall: Shortfall, what: &'static str, limit: usize) -> Error {
+        match shortfall {
+            Shortfall::Quota => Error::overloaded(what, limit),
+            Shortfall::Memory => self.memory.refusal().into(),
         }
-        self.exhausted()
     }
 
-    fn anonymous_exhausted(&self) -> Error {
-        Error::overloaded("the memory limit for unauthenticated requests", self.anonymous_pool_bytes)
+    fn exhausted(&self, shortfall: Shortfall) -> Error {
+        self.refusal(shortfall, "max-pending-bytes", self.max_pending_bytes)
+    }
+
+    fn streams_exhausted(&self, shortfall: Shortfall) -> Error {
+        self.refusal(shortfall, "the stream memory limit", self.stream_pool_bytes)
+    }
+
+    fn anonymous_exhausted(&self, shortfall: Shortfall) -> Error {
+        self.refusal(shortfall, "the memory limit for unauthenticated requests", ANONYMOUS_POOL_BYTES)
     }
 }
 
@@ -375,39 +383,45 @@ impl Connection {
         let (admission, tenant) = (&self.admission, account.tenant);
         let pools = admission.pools(account);
         if account.is_anonymous {
-            return pools.anonymous.take(tenant, bytes).ok_or_else(|| admission.anonymous_exhausted());
+            return pools
+                .anonymous
+                .try_take(tenant, bytes, 0)
+                .map_err(|why| admission.anonymous_exhausted(why));
         }
         if account.is_stream() {
-            let exhausted = || Error::overloaded("the stream memory limit", admission.stream_pool_bytes);
-            return pools.requests.take(tenant, bytes).ok_or_else(exhausted);
+            return pools.requests.try_take(tenant, bytes, 0).map_err(|why| admission.streams_exhausted(why));
         }
         // The more calls a connection has open, the more memory it must leave for its user's other connections.
         let headroom_bytes = match self.calls.load(Ordering::Relaxed) {
             ..=FEW_CALLS if total_bytes <= SMALL_REQUEST_BYTES => 0,
-            calls if calls <= MAX_EXECUTING => HEADROOM_BYTES.min(admission.shares.headroom_bytes),
+            calls if calls <= MAX_EXECUTING => HEADROOM_BYTES,
             _ => admission.request_pool_bytes / 4 * 3,
         };
-        pools
-            .requests
-            .take_leaving(tenant, bytes, headroom_bytes)
-            .ok_or_else(|| admission.requests_exhausted())
+        pools.requests.try_take(tenant, bytes, headroom_bytes).map_err(|why| admission.exhausted(why))
     }
 }
 
 impl Reservation {
-    /// Moves the response memory permit out of the reservation, and shrinks it to the `bytes` that are about to be
-    /// sent. The caller must hold the permit until those bytes are written to the connection.
-    pub fn take_response_permit(&self, bytes: usize) -> ResponsePermit {
-        let mut permit = std::mem::take(&mut self.held().response);
-        permit.shrink_to(bytes);
-        permit
-    }
-
     /// Reserves memory for bytes that a stream has received and not decoded yet.
     ///
     /// # Errors
     /// Fails with [`crate::Reason::Overloaded`] if the user or client address has reached its memory limit.
     pub fn reserve_queued(&self, bytes: usize) -> Result<PoolPermit, Error> {
+        let account = self.0.account;
+        if account.is_anonymous || !account.is_stream() {
+            return self.0.connection.take(account, bytes, bytes);
+        }
+        let admission = &self.0.connection.admission;
+        match admission.streams.requests.try_take(account.tenant, bytes, 0) {
+            Ok(permit) => Ok(permit),
+            Err(Shortfall::Quota) => Err(admission.streams_exhausted(Shortfall::Quota)),
+            // An open stream must go on when watches have taken the free memory, so it uses another floor.
+            Err(Shortfall::Memory) => self.reserve_for_pipeline(bytes),
+        }
+    }
+
+    /// Reserves memory for one more watch on a stream.
+    pub(crate) fn reserve_watch(&self, bytes: usize) -> Result<PoolPermit, Error> {
         self.0.connection.take(self.0.account, bytes, bytes)
     }
 
@@ -433,8 +447,8 @@ impl Reservation {
             return self.reserve_queued(bytes);
         }
         let admission = &self.0.connection.admission;
-        let exhausted = || Error::overloaded("the pipeline memory limit", admission.pipeline_pool_bytes);
-        admission.pipelines.take(self.tenant(), bytes).ok_or_else(exhausted)
+        let exhausted = |why| admission.refusal(why, "the pipeline memory limit", PIPELINE_POOL_BYTES);
+        admission.pipelines.try_take(self.tenant(), bytes, 0).map_err(exhausted)
     }
 
     /// Reserves memory for the frames that a pipeline leaves in the HTTP library from now on, and completes when that
@@ -446,7 +460,7 @@ impl Reservation {
         let (connection, account) = (Arc::clone(&self.0.connection), self.0.account);
         let pool = &connection.admission.pipelines;
         // Leave memory for the frames that have to be read.
-        let spare_bytes = (2 * MAX_UNREAD_INPUT_BYTES).min(connection.admission.pipeline_pool_bytes / 4);
+        let spare_bytes = 2 * MAX_UNREAD_INPUT_BYTES;
         let memory = (!account.is_anonymous)
             .then(|| pool.take_leaving(account.tenant, MAX_UNREAD_INPUT_BYTES, spare_bytes));
         let before = connection.input_bytes.load(Ordering::Relaxed);
@@ -502,7 +516,8 @@ impl Reservation {
     pub(crate) fn is_contended(&self) -> bool {
         let admission = &self.0.connection.admission;
         let own_bytes = self.held().request.amount();
-        admission.calls.requests.used() > own_bytes + admission.request_pool_bytes / 4
+        let allowed_bytes = admission.request_pool_bytes.min(admission.memory.bytes() / 4);
+        admission.calls.requests.used() > own_bytes + allowed_bytes / 4
     }
 
     /// Grows the reservation to cover both copies of a pending write of `size_bytes`: the command, which is kept for
@@ -526,76 +541,6 @@ impl Reservation {
     /// Whether the request is a stream whose caller has lost permission. Its unread responses should be dropped.
     pub fn is_revoked(&self) -> bool {
         self.held().is_revoked
-    }
-
-    /// Reserves memory for a response if it is available now and no earlier request is waiting for it.
-    pub(crate) fn try_reserve_response(&self, bytes: usize) -> Option<ResponsePermit> {
-        let Some((pool, bytes)) = self.response_cost(bytes) else { return Some(ResponsePermit::default()) };
-        let own =
-            Arc::clone(&self.0.connection.response_bytes).try_acquire_many_owned(permits(bytes)).ok()?;
-        Some(ResponsePermit(Some((own, pool.take_in_turn(self.tenant(), bytes)?))))
-    }
-
-    /// Reserves memory for a response, waiting at most until `deadline`. The caller must not hold another permit during
-    /// the wait, because that could block the requests that would free the memory.
-    pub(crate) async fn reserve_response(
-        &self,
-        bytes: usize,
-        deadline: Instant,
-    ) -> Result<ResponsePermit, Error> {
-        let bytes = self.response_cost(bytes).map_or(0, |(_, bytes)| bytes);
-        self.reserve_whole_response(bytes, deadline).await
-    }
-
-    /// Like [`Self::reserve_response`], but also charges the pool for what exceeds the connection's limit.
-    pub(crate) async fn reserve_whole_response(
-        &self,
-        bytes: usize,
-        deadline: Instant,
-    ) -> Result<ResponsePermit, Error> {
-        let Some((pool, own_bytes)) = self.response_cost(bytes) else { return Ok(ResponsePermit::default()) };
-        let connection = &self.0.connection;
-        let permit = async {
-            let own =
-                Arc::clone(&connection.response_bytes).acquire_many_owned(permits(own_bytes)).await.ok()?;
-            Some(ResponsePermit(Some((own, pool.wait(self.tenant(), bytes, deadline).await?))))
-        };
-        // Boxed to keep the enclosing future small, because most responses never reach this point.
-        let permit = Box::pin(timeout_at(deadline, permit)).await;
-        permit.ok().flatten().ok_or_else(|| {
-            if self.0.account.is_anonymous {
-                connection.admission.anonymous_exhausted()
-            } else {
-                connection.admission.exhausted()
-            }
-        })
-    }
-
-    /// Whether `permit` is enough for a response of `bytes`.
-    pub(crate) fn covers(&self, permit: &ResponsePermit, bytes: usize) -> bool {
-        self.response_cost(bytes).is_none_or(|(_, bytes)| bytes <= permit.bytes())
-    }
-
-    /// Grows `permit` to cover a response of `bytes`, if the memory is available now. This bypasses the queue of
-    /// waiting requests, because the response is already in memory.
-    pub(crate) fn grow(&self, mut permit: ResponsePermit, bytes: usize) -> Option<ResponsePermit> {
-        let Some((pool, bytes)) = self.response_cost(bytes).filter(|(_, bytes)| *bytes > permit.bytes())
-        else {
-            return Some(permit);
-        };
-        let missing = bytes - permit.bytes();
-        // Continue even if the connection's own response memory limit is exhausted. That limit only throttles the
-        // connection; the shared pool is what bounds total memory.
-        let own =
-            |bytes| Arc::clone(&self.0.connection.response_bytes).try_acquire_many_owned(permits(bytes));
-        let own = own(missing).or_else(|_| own(0)).ok()?;
-        permit.merge(ResponsePermit(Some((own, pool.take(self.tenant(), missing)?))));
-        Some(permit)
-    }
-
-    /// Stores `permit` in the reservation, to be held until the next part of the response is written.
-    pub(crate) fn attach(&self, permit: ResponsePermit) {
-        self.held().response.merge(permit);
     }
 
     /// Waits until the node is executing fewer than [`MAX_EXECUTING`] requests of this connection. A pipelined
@@ -634,19 +579,6 @@ impl Reservation {
         pooled.ok_or_else(|| Error::overloaded(what, limit))
     }
 
-    /// The memory pool that a response is charged to, and the bytes to charge; `None` if the response is small enough
-    /// for the request's fixed overhead.
-    fn response_cost(&self, bytes: usize) -> Option<(&Arc<Pool>, usize)> {
-        let admission = &self.0.connection.admission;
-        let pools = admission.pools(self.0.account);
-        let limited = bytes.min(admission.connection_response_bytes);
-        (bytes > SMALL_BYTES).then(|| match self.0.account.is_anonymous {
-            // The request itself holds a part of the same pool.
-            true => (&pools.anonymous, limited.min(admission.anonymous_pool_bytes / 2)),
-            false => (&pools.responses, limited),
-        })
-    }
-
     fn held(&self) -> MutexGuard<'_, Held> {
         self.0.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -656,36 +588,4 @@ impl Drop for ReservationState {
     fn drop(&mut self) {
         self.connection.calls.fetch_sub(usize::from(!self.account.is_stream()), Ordering::Relaxed);
     }
-}
-
-impl ResponsePermit {
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.0.is_none()
-    }
-
-    fn bytes(&self) -> usize {
-        self.0.as_ref().map_or(0, |(_, pooled)| pooled.amount())
-    }
-
-    pub(crate) fn merge(&mut self, more: Self) {
-        match (&mut self.0, more.0) {
-            (Some((own, pooled)), Some((more_own, more_pooled))) => {
-                own.merge(more_own);
-                pooled.merge(more_pooled);
-            }
-            (Some(_), None) => {}
-            (empty @ None, more) => *empty = more,
-        }
-    }
-
-    fn shrink_to(&mut self, bytes: usize) {
-        if let Some((own, pooled)) = &mut self.0 {
-            let excess = pooled.amount().saturating_sub(bytes);
-            drop((own.split(own.num_permits().saturating_sub(bytes)), pooled.split(excess)));
-        }
-    }
-}
-
-fn permits(bytes: usize) -> u32 {
-    u32::try_from(bytes).unwrap_or(u32::MAX)
 }

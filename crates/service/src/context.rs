@@ -160,9 +160,6 @@ impl Service {
         received: Instant,
         timeout: Option<Duration>,
     ) -> Option<RequestContext> {
-        if size_bytes > SMALL_REQUEST_BYTES {
-            self.admit_large_work(stream).ok()?;
-        }
         let (connection, request_timeout) = (stream.reservation.connection(), stream.request_timeout);
         let principal = stream.principal.for_new_request();
         let identity = self.0.authorizer.authenticate(&principal, &connection.remote);
@@ -205,9 +202,6 @@ impl Service {
     /// body.
     pub fn receive(&self, context: &RequestContext, total_bytes: usize) -> Result<(), Error> {
         self.check_allowance(context, total_bytes)?;
-        if total_bytes > SMALL_REQUEST_BYTES {
-            self.admit_large_work(context)?;
-        }
         context.reservation.cover_body(total_bytes)
     }
 
@@ -227,19 +221,6 @@ impl Service {
         self.receive(context, received_bytes)?;
         if received_bytes > SMALL_REQUEST_BYTES && context.reservation.is_contended() {
             context.reservation.cover_write(declared_bytes.min(self.limits().max_request_bytes))?;
-        }
-        Ok(())
-    }
-
-    /// Refuses work that would hold much memory, or hold it for long, if buffers contribute to a shortage. A shortage with
-    /// another cause, such as a snapshot, thus leaves a moderate load alone.
-    pub(crate) fn admit_large_work(&self, context: &RequestContext) -> Result<(), Error> {
-        let admission = &context.reservation.connection().admission;
-        // On its way through the log to the store, a write takes more than it has reserved.
-        let spare_bytes = usize::try_from(self.handle().feed().spare_bytes() / 3).unwrap_or(usize::MAX);
-        let limit_bytes = admission.shares().shortage_bytes.min(spare_bytes);
-        if self.lacks_memory() && admission.reserved_bytes() > limit_bytes {
-            return Err(Error::overloaded("the buffer memory of a node near its memory limit", limit_bytes));
         }
         Ok(())
     }

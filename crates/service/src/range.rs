@@ -453,7 +453,7 @@ impl Service {
         }
         let (cost_bytes, alive) = (usize::try_from(total * VISIT_BYTES).unwrap_or(usize::MAX), Arc::new(()));
         let request = Arc::downgrade(&alive);
-        let share_bytes = self.limits().shares().request_bytes;
+        let share_bytes = self.limits().buffer_sizes().sort_bytes;
         let mut reader = Reader {
             store,
             counts: self.0.counts.clone(),
@@ -484,9 +484,6 @@ impl Service {
             }
         };
         let view = large.iter().any(Option::is_some).then(|| Parked::new(store));
-        if view.is_some() {
-            self.admit_large_work(context)?;
-        }
         context.reservation.cover_body(memory_bytes + held_bytes)?;
         let scan = |(result, view): (LargeResult, _)| {
             let LargeResult { start: cursor, encoded_bytes, kept } = result;

@@ -66,7 +66,7 @@ impl Fixture {
             timing: Timing::default(),
         });
         service.0.node.confirm().await.unwrap();
-        Self { service, admission: Admission::new(limits), script }
+        Self { admission: service.new_admission(), service, script }
     }
 
     /// Enables auth. The users root and ann may write all keys.
@@ -238,7 +238,7 @@ async fn the_keep_alives_of_one_user_leave_permits_for_those_of_another() {
 
 #[test]
 fn streams_use_no_memory_of_unary_calls_and_leave_some_for_other_users() {
-    let admission = Admission::new(&Limits::default());
+    let admission = Admission::new(&Limits::default(), &Arc::default());
     let reserve = |user, is_stream| {
         let kind = if is_stream { RequestKind::Stream } else { RequestKind::Unary };
         let account = Account { tenant: Tenant::user(user), is_anonymous: false, kind };

@@ -119,7 +119,6 @@ impl Service {
     ) -> Result<Watch, Error> {
         validate::range(&range, self.limits())?;
         self.check_current()?;
-        self.admit_large_work(context)?;
         // Copy the bounds: a slice would keep the whole request in memory for as long as the watch lasts.
         let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         let range = KeyRange { start: copy(&range.start), end: range.end.as_ref().map(copy) };

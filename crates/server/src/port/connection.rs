@@ -278,7 +278,7 @@ fn http_for_port(port: &Port, usage: &Arc<ConnectionUsage>) -> Http {
     http.http1().header_read_timeout(HEAD.min(port.timeouts.idle));
     if let Routes::Api(front_end) = &port.routes {
         http.http2()
-            .max_send_buf_size(SEND_BUFFER_BYTES.min(front_end.admission().shares().send_buffer_bytes));
+            .max_send_buf_size(SEND_BUFFER_BYTES.min(front_end.admission().buffer_sizes().send_buffer_bytes));
     }
     if port.starting().is_some() {
         http.http2()

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::Audience;
+use super::connection_memory::Charge;
 
 use lograft_actor::tenants::network;
 use lograft_service::{Error, Reason};
@@ -107,7 +108,7 @@ impl Drop for ConnectionSlot {
 /// The admission decision for a new connection.
 pub(super) enum SlotResult {
     /// The connection is within the limit and will be served.
-    Served(ConnectionSlot),
+    Served(ConnectionSlot, Charge),
     /// The connection limit is reached: the connection receives this error and is closed.
     TurnedAway(OwnedSemaphorePermit, Error),
     /// Too many rejections are pending: the connection is closed without an error.
@@ -156,27 +157,34 @@ impl ConnectionSlots {
         Some(ConnectionSlot { _permit: permit, from, slots: self })
     }
 
-    pub(super) fn take(self: Arc<Self>, from: IpAddr) -> SlotResult {
+    /// Decides on a new connection. `charge` is `None` if there is no memory for it.
+    pub(super) fn take(self: Arc<Self>, from: IpAddr, charge: Option<Charge>) -> SlotResult {
         let (audience, limit) = (self.audience, self.limit);
         if self.descriptors.is_over() {
             info!("file descriptors available: connections from {audience} can be accepted again");
         }
-        if let Some(slot) = Arc::clone(&self).try_take(from) {
+        let has_memory = charge.is_some();
+        if let Some(charge) = charge
+            && let Some(slot) = Arc::clone(&self).try_take(from)
+        {
             if self.full.is_over() {
                 info!("below the connection limit; accepting new {audience} again");
             }
-            return SlotResult::Served(slot);
+            return SlotResult::Served(slot, charge);
         }
+        let limit = if has_memory { limit } else { self.taken() };
         self.refused.fetch_add(1, Ordering::Relaxed);
         if self.full.record() {
-            warn!(limit, "connection limit reached; rejecting new {audience}");
+            warn!(limit, has_memory, "connection limit reached; rejecting new {audience}");
         }
         match Arc::clone(&self.turned_away).try_acquire_owned() {
             Ok(permit) => {
                 let source = if audience == Audience::Peers.as_str() {
                     "no flag raises it"
+                } else if has_memory {
+                    "--max-connections, capped by its file descriptors"
                 } else {
-                    "--max-connections, capped by its memory limit and file descriptors"
+                    "the node's free memory is exhausted"
                 };
                 let message = format!(
                     "not applied: this node is at its limit of {limit} connections from {audience} \

@@ -9,7 +9,7 @@
 //! | Resource | Guard | When it is exhausted |
 //! |---|---|---|
 //! | file descriptors | [`connection_limit`]; [`connection`] closes idle ones | the connection gets an error and is closed |
-//! | memory | [`lograft_service::admission`]; [`body`] keeps the reservation | the request is rejected |
+//! | memory | [`connection_memory`], [`lograft_service::admission`]; [`body`] keeps the reservation | the request is rejected |
 //! | CPU time | [`handshakes`] before the first byte, [`paced_stream`] after it | the connection yields to others |
 //!
 //! Each port has its own guards, so that a flood of clients cannot lock out peers.
@@ -18,6 +18,7 @@ pub(crate) mod authority;
 mod body;
 pub(crate) mod connection;
 pub(crate) mod connection_limit;
+mod connection_memory;
 mod frames;
 mod handshakes;
 pub(crate) mod hosts;
@@ -44,6 +45,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::{HeaderName, Request, Version};
 use futures_util::future::{BoxFuture, OptionFuture};
+use lograft_actor::free_memory::FreeMemory;
 use lograft_actor::rate_limited_log::RateLimitedLog;
 use lograft_api::FrontEnd;
 use lograft_api::grpc::is_grpc;
@@ -58,6 +60,7 @@ use tracing::debug;
 
 use connection::Timeouts;
 use connection_limit::{ConnectionSlots, SlotResult};
+use connection_memory::ConnectionMemory;
 use handshakes::Handshakes;
 use hosts::Hosts;
 use request_filter::RequestFilter;
@@ -152,6 +155,7 @@ pub(crate) struct Port {
     /// The allowed values of the `Host` header.
     hosts: Hosts,
     slots: Arc<ConnectionSlots>,
+    memory: ConnectionMemory,
     grace: Grace,
 }
 
@@ -172,17 +176,22 @@ impl Port {
         };
         let usage = match &routes {
             Routes::Api(front_end) => {
-                let shares = front_end.admission().shares();
+                let sizes = front_end.admission().buffer_sizes();
                 PortUsage {
-                    max_read_bytes: shares.read_bytes as u64,
-                    throttle_ceiling_bytes: shares.throttle_ceiling_bytes,
-                    ..PortUsage::new(shares.throttled_connections)
+                    max_read_bytes: sizes.read_bytes as u64,
+                    throttle_ceiling_bytes: sizes.throttle_ceiling_bytes,
+                    ..PortUsage::new(sizes.throttled_connections)
                 }
             }
             Routes::Router(_) | Routes::Starting(_) => PortUsage::default(),
         };
+        let memory = match &routes {
+            Routes::Api(front_end) => ConnectionMemory::new(front_end.admission().free_memory()),
+            Routes::Router(_) | Routes::Starting(_) => ConnectionMemory::unmeasured(FreeMemory::ANY_BYTES),
+        };
         Self {
             audience,
+            memory,
             routes,
             etcd_api: None,
             throttled: Arc::default(),
@@ -292,6 +301,11 @@ impl Port {
         Self { slots: Arc::clone(&other.slots), ..self }
     }
 
+    /// Limits the memory for the connections of each address, on a node that does not measure it yet.
+    pub(crate) fn with_connection_bytes(self, max_bytes: usize) -> Self {
+        Self { memory: ConnectionMemory::unmeasured(max_bytes), ..self }
+    }
+
     fn starting(&self) -> Option<&Arc<Starting>> {
         let Routes::Starting(starting) = &self.routes else { return None };
         Some(starting)
@@ -393,9 +407,11 @@ fn admit(
     from: IpAddr,
     stopping: watch::Receiver<()>,
 ) -> Option<BoxFuture<'static, ()>> {
-    match Arc::clone(&port.slots).take(from) {
-        SlotResult::Served(slot) => {
-            let served = connection::serve(port.current(), stream, stopping);
+    let current = port.current();
+    let charge = current.memory.charge(from, port.tls.is_some());
+    match Arc::clone(&port.slots).take(from, charge) {
+        SlotResult::Served(slot, charge) => {
+            let served = charge.hold_during(Box::pin(connection::serve(current, stream, stopping)));
             Some(Box::pin(async move {
                 served.await;
                 drop(slot);

@@ -132,7 +132,7 @@ impl ConnectionUsage {
     /// Counts a pause without a throttle slot. Returns whether it is within `limit`, and memory is plentiful.
     pub(super) fn admit_slotless_pause(&self, limit: usize) -> bool {
         let earlier = self.slotless_pauses.fetch_add(1, Ordering::Relaxed);
-        // Refused requests do not reach the actor, so its measurement may be a second old. A failed one yields 0.
+        // A flood of frames reserves nothing, so the last measurement may be a second old. A failed one yields 0.
         earlier < limit && (1..self.port.throttle_ceiling_bytes).contains(&anonymous_bytes())
     }
 

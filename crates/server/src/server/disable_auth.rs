@@ -5,7 +5,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use lograft_service::{Admission, Error, MethodPolicy, Remote, RequestHead, Service};
+use lograft_service::{Error, MethodPolicy, Remote, RequestHead, Service};
 use tracing::warn;
 
 /// The pause between two attempts to disable authentication.
@@ -35,7 +35,7 @@ async fn try_to_disable(service: &Service) -> Result<(), Error> {
         requires_leader: false,
         trace: None,
     };
-    let context = service.admit(&Admission::new(service.limits()).connect(Remote::default()), head).await?;
+    let context = service.admit(&service.new_admission().connect(Remote::default()), head).await?;
     if service.force_disable_auth(&context).await? {
         warn!(
             "--disable-auth: authentication is now disabled, and every client has full access. Create new tokens, \

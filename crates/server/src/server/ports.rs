@@ -134,6 +134,7 @@ struct Socket {
 pub(super) struct Ports {
     sockets: Vec<Socket>,
     limits: ConnectionLimits,
+    early_connection_bytes: usize,
     hosts: Hosts,
     /// The client and metrics ports while the node starts.
     starting: Vec<(Port, Arc<Starting>)>,
@@ -152,6 +153,7 @@ impl Ports {
         let mut ports = Self {
             sockets: Vec::new(),
             limits: connection_limits(config),
+            early_connection_bytes: config.limits.buffer_sizes().early_connection_bytes,
             hosts: Hosts::from_config(config),
             starting: Vec::new(),
             stop_clients: watch::Sender::default(),
@@ -224,6 +226,7 @@ impl Ports {
         for audience in [Audience::Clients, Audience::Observers] {
             let starting = Starting::new(stage.clone(), status.clone());
             let port = self.port(audience, Routes::Starting(Arc::clone(&starting)), GRACE);
+            let port = port.with_connection_bytes(self.early_connection_bytes);
             self.accept_after(Duration::ZERO, &port);
             self.starting.push((port, starting));
         }
@@ -348,5 +351,5 @@ fn connection_limits(config: &ServerConfig) -> ConnectionLimits {
             "there are not enough file descriptors for --max-connections: raise the limit of the process (ulimit -n)"
         );
     }
-    ConnectionLimits { clients: limits.clients.min(config.limits.shares().connections), ..limits }
+    limits
 }

@@ -6,7 +6,14 @@ use super::*;
 
 async fn smallest_node(limits: Limits) -> Fixture {
     let budget = Budget { limit_bytes: MIN_MEMORY_LIMIT_BYTES, ..Budget::default() };
-    Fixture::with_limits(&Limits { request_timeout_ms: LONG_MS, ..limits }.within(budget)).await
+    let fixture =
+        Fixture::with_limits(&Limits { request_timeout_ms: LONG_MS, ..limits }.within(budget)).await;
+    measure(&fixture, 24);
+    fixture
+}
+
+fn measure(fixture: &Fixture, used_mib: u64) {
+    fixture.admission.free_memory().measured(fixture.service.limits().budget, used_mib << 20, 0);
 }
 
 #[tokio::test]
@@ -23,18 +30,18 @@ async fn the_largest_value_passes_in_the_smallest_budget() {
 async fn a_node_that_is_short_of_memory_refuses_large_work_until_its_buffers_drain() {
     let fixture = smallest_node(Limits::default()).await;
     let service = &fixture.service;
-    let busy = fixture.context("").await;
-    let backlog = busy.reservation().reserve_for_pipeline(7 << 20).unwrap();
-    service.receive(&fixture.context("").await, 50_000).unwrap();
+    let account = Account { tenant: Tenant::user("busy"), is_anonymous: false, kind: RequestKind::Unary };
+    let backlog = fixture.admission.connect(Remote::default()).reserve(account, 7 << 20).unwrap();
+    service.receive(&fixture.context("").await, 500_000).unwrap();
 
-    service.handle().feed().set_short_of_memory(true);
+    measure(&fixture, 84);
     let context = fixture.context("").await;
-    assert_eq!(service.receive(&context, 50_000).unwrap_err().reason, Reason::Overloaded);
+    assert_eq!(service.receive(&context, 500_000).unwrap_err().reason, Reason::Overloaded);
     service.receive(&context, 1000).unwrap();
     fixture.delete_all().await.unwrap();
 
     drop(backlog);
-    service.receive(&context, 50_000).unwrap();
+    service.receive(&context, 500_000).unwrap();
 }
 
 #[tokio::test]
@@ -58,14 +65,14 @@ async fn large_bodies_leave_memory_for_small_requests() {
     let fixture = smallest_node(Limits::default()).await;
     let large = fixture.context("").await;
     let refusal = (1..10_000).find_map(|part| fixture.service.receive(&large, part * 4096).err()).unwrap();
-    assert!(refusal.to_string().contains("memory limit"), "{refusal}");
+    assert!(refusal.to_string().contains("free memory"), "{refusal}");
     fixture.service.receive(&fixture.context("").await, 10_000).unwrap();
 }
 
 #[tokio::test]
-async fn a_request_pool_that_the_budget_caps_does_not_name_the_flag() {
+async fn a_refusal_for_a_flag_names_the_flag() {
     let fixture = smallest_node(Limits { max_pending_bytes: 4 << 20, ..Limits::default() }).await;
     let context = fixture.context("").await;
     let error = context.reservation().reserve_queued(64 << 20).unwrap_err();
-    assert!(error.to_string().contains("the node's memory limit"), "{error}");
+    assert!(error.to_string().contains("max-pending-bytes"), "{error}");
 }

@@ -285,7 +285,7 @@ impl<T: Clone + Send> WatchSet<T> {
         options: WatchOptions,
         tag: T,
     ) -> Result<(), Error> {
-        let memory = self.context.reservation.reserve_queued(WATCH_BYTES + range.size_bytes())?;
+        let memory = self.context.reservation.reserve_watch(WATCH_BYTES + range.size_bytes())?;
         self.service.0.node.catch_up_for(Consistency::Serializable).await;
         // The revision of a restore has no events, so a watch from it needs nothing that was lost.
         let restored = self.feed().history().restored;

@@ -77,7 +77,7 @@ async fn a_connection_over_the_limit_gets_the_reason_and_a_free_slot_is_reused()
     assert_eq!(refused.code(), Code::Unavailable, "{refused:?}");
     assert!(
         refused.message().contains("1 connections from clients")
-            && refused.message().contains("--max-connections, capped by its memory limit")
+            && refused.message().contains("--max-connections, capped by its file descriptors")
     );
     assert_eq!(refused.metadata().get(OUTCOME).unwrap(), "not-applied");
     let mut plain = TcpStream::connect(port.address).await.unwrap();

@@ -1,0 +1,124 @@
+//! Closes client connections while the pressure stays critical, as when the state grows after clients have
+//! taken the free memory.
+//!
+//! A connection belongs to its address. With auth enabled, watches belong to their users instead, so that
+//! addresses are ranked by their connections alone.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, MutexGuard, PoisonError};
+
+use lograft_node::budget::Pressure;
+use tokio::sync::oneshot;
+use tracing::warn;
+
+use super::{FreeMemory, LASTING_FLOOR_BYTES};
+use crate::rate_limited_log::RateLimitedLog;
+use crate::tenants::{Pool, Tenant};
+
+/// Critical pressure for less than this is a peak, such as that of a snapshot.
+const PEAK_MS: u64 = 3000;
+
+/// The time between two rounds under critical pressure, in which freed memory returns to the system.
+const CRITICAL_ROUND_MS: u64 = 250;
+
+/// The same while memory is exhausted.
+const EXHAUSTED_ROUND_MS: u64 = 30;
+
+/// A round closes at most one in this many connections.
+const ROUND_DIVISOR: usize = 32;
+
+#[derive(Debug, Default)]
+pub(super) struct Shedder {
+    /// The open connections, oldest first. Dropping a sender closes its connection.
+    open: BTreeMap<u64, (Tenant, oneshot::Sender<()>)>,
+    last_id: u64,
+    /// How long the pressure has been critical or worse.
+    critical_ms: u64,
+    /// The part of that time since the last round.
+    round_ms: u64,
+    log: RateLimitedLog,
+}
+
+impl Shedder {
+    /// Advances the time. Returns whether a round is due.
+    fn advance(&mut self, pressure: Pressure, passed_ms: u64) -> bool {
+        self.critical_ms += passed_ms;
+        self.round_ms += passed_ms;
+        match pressure {
+            Pressure::None | Pressure::High => {
+                self.critical_ms = 0;
+                self.round_ms = 0;
+                false
+            }
+            Pressure::Critical => self.critical_ms >= PEAK_MS && self.round_ms >= CRITICAL_ROUND_MS,
+            Pressure::Exhausted => self.round_ms >= EXHAUSTED_ROUND_MS,
+        }
+    }
+}
+
+/// A client connection that the node may close to get memory back.
+#[derive(Debug)]
+pub struct Sheddable {
+    memory: Arc<FreeMemory>,
+    id: u64,
+    shed: oneshot::Receiver<()>,
+}
+
+impl Sheddable {
+    /// Completes when the connection must be closed.
+    pub async fn shed(mut self) {
+        // Nothing is ever sent.
+        let _ = (&mut self.shed).await;
+    }
+}
+
+impl Drop for Sheddable {
+    fn drop(&mut self) {
+        self.memory.shedder().open.remove(&self.id);
+    }
+}
+
+impl FreeMemory {
+    /// Registers a client connection of `tenant`.
+    pub fn sheddable(self: &Arc<Self>, tenant: Tenant) -> Sheddable {
+        let (keep, shed) = oneshot::channel();
+        let mut shedder = self.shedder();
+        shedder.last_id += 1;
+        let id = shedder.last_id;
+        shedder.open.insert(id, (tenant, keep));
+        Sheddable { memory: Arc::clone(self), id, shed }
+    }
+
+    /// Records `passed_ms` under `pressure`. If a round is due, closes the newest connections of the tenants
+    /// that hold most.
+    pub(crate) fn shed(&self, pressure: Pressure, passed_ms: u64) {
+        let mut shedder = self.shedder();
+        let is_due = shedder.advance(pressure, passed_ms);
+        // What is within the floors of connections and streams would be admitted again at once.
+        let floor_bytes = 2 * Pool::size(self.floor_bytes(LASTING_FLOOR_BYTES));
+        if !is_due || self.lasting_bytes.load(Relaxed) <= floor_bytes {
+            return;
+        }
+        shedder.round_ms = 0;
+
+        let mut ranked: Vec<_> =
+            shedder.open.iter().map(|(id, (tenant, _))| (self.held_by(*tenant).load(Relaxed), *id)).collect();
+        ranked.sort_unstable();
+        let Some(&(most_bytes, _)) = ranked.last() else { return };
+        let before = ranked.len();
+        ranked.retain(|(bytes, _)| *bytes >= most_bytes / 2);
+
+        for (_, id) in ranked.iter().rev().take(before.div_ceil(ROUND_DIVISOR)) {
+            shedder.open.remove(id);
+        }
+        let closed = before - shedder.open.len();
+        shedder.log.record(|others| {
+            warn!(closed, others, "short of memory: closing client connections; give the node more memory");
+        });
+    }
+
+    fn shedder(&self) -> MutexGuard<'_, Shedder> {
+        self.shedder.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
