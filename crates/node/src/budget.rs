@@ -20,9 +20,6 @@ pub const MIN_MEMORY_LIMIT_BYTES: u64 = 96 * MIB;
 /// The code, stacks and fixed structures of a node, and the buffers that it needs for replication.
 const PROGRAM_BYTES: u64 = 40 * MIB;
 
-/// With this much, all buffers have their full size.
-pub const MAX_BUFFER_BYTES: u64 = 1024 * MIB;
-
 /// The memory limit of a node, and its parts. The default has no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Budget {
@@ -97,15 +94,6 @@ fn history_advice(limit_bytes: u64) -> String {
 }
 
 impl Budget {
-    /// The memory for buffers, in bytes.
-    #[inline]
-    pub fn buffer_bytes(self) -> u64 {
-        match self.limit_bytes {
-            0 => MAX_BUFFER_BYTES,
-            limit_bytes => (limit_bytes.max(MIN_MEMORY_LIMIT_BYTES) / 4).min(MAX_BUFFER_BYTES),
-        }
-    }
-
     /// The memory for the state, in bytes; 0 without a limit.
     pub fn capacity_bytes(self) -> u64 {
         match self.limit_bytes {
