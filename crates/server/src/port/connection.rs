@@ -7,6 +7,7 @@
 //! | over HTTP/2, that does not answer a ping | after twice [`KEEPALIVE`] |
 //! | over HTTP/2, without a request | gracefully, after [`Timeouts::idle`], even if it answers pings |
 //! | that was opened while the node [was starting](super::starting) | gracefully, once the node serves; open watches continue |
+//! | that is beyond the connection limit | as [`overflow`] describes |
 //! | whose certificate chain has expired, is revoked or is no longer trusted | gracefully; by force after [`Timeouts::close_grace`] |
 //! | over HTTP/1.1, with an unread response | after one to two times [`Timeouts::unread`] |
 //! | over HTTP/2, with unread bytes that [resetting their stream](super::streams) does not free | after two to three times [`Timeouts::unread`] |
@@ -48,7 +49,7 @@ use super::starting::EarlyConnection;
 use super::streams::StreamExecutor;
 use super::usage::ConnectionUsage;
 use super::websocket::PendingUpgrade;
-use super::{Audience, Port, Routes};
+use super::{Audience, Port, Routes, overflow};
 use crate::tls::{AcceptedStream, Certificate, HANDSHAKE};
 
 /// The HTTP/2 flow-control window of a stream. It fits a whole request, so that a Set never waits for a window update.
@@ -61,14 +62,16 @@ const _: () = assert!(
     (STREAM_WINDOW_BYTES as usize) < MAX_UNREAD_INPUT_BYTES
         && MAX_UNREAD_INPUT_BYTES < CONNECTION_WINDOW_BYTES as usize
 );
-/// Both windows of a connection to a starting node, where nothing else bounds the bodies of the waiting requests. It is
-/// the protocol's default.
+/// Both windows of a connection to a starting node or beyond the connection limit, where nothing else bounds the bodies
+/// of requests. It is the protocol's default.
 const EARLY_WINDOW_BYTES: u32 = 65_535;
 /// The timeout for receiving the headers of an HTTP/1.1 request, measured from the end of the previous request.
 const HEAD: Duration = Duration::from_secs(90);
 /// A silent HTTP/2 connection is pinged after this time, and closed if it does not respond within the same time
 /// again.
 const KEEPALIVE: Duration = Duration::from_secs(20);
+/// The concurrent requests of a connection beyond the connection limit.
+const OVERFLOW_STREAMS: u32 = 4;
 /// How long a rejected connection has to send a request and receive the error.
 const TURN_AWAY: Duration = Duration::from_secs(1);
 
@@ -258,13 +261,24 @@ async fn serve_stream(
     }
 }
 
-/// Lets an HTTP/2 connection [wait for a starting node](super::starting). Returns `None` if it is to be closed.
+/// Lets an HTTP/2 connection [wait for a starting node](super::starting), and paces those [beyond the
+/// limit](overflow). Returns `None` if it is to be closed.
 async fn hold_handshake(port: &Port, stream: Box<dyn Duplex>) -> Option<Box<dyn Duplex>> {
-    let Some(starting) = port.starting() else { return Some(stream) };
+    if port.starting().is_none() && port.refusal.is_none() {
+        return Some(stream);
+    }
     // Later reads are larger, and bypass this buffer.
     let mut stream = BufReader::with_capacity(PREFACE.len(), stream);
     let first = timeout(port.timeouts.first_bytes, stream.fill_buf()).await.ok()?.ok()?;
-    if first.starts_with(b"PRI") && !starting.hold_handshake().await {
+    let is_http_2 = first.starts_with(b"PRI");
+    if is_http_2 && port.refusal.is_some() && !port.overflow.admit_http_2() {
+        debug!("closing HTTP/2 connection: too many are beyond the connection limit");
+        return None;
+    }
+    if is_http_2
+        && let Some(starting) = port.starting()
+        && !starting.hold_handshake().await
+    {
         debug!("closing HTTP/2 connection: the node is still loading");
         return None;
     }
@@ -280,7 +294,10 @@ fn http_for_port(port: &Port, usage: &Arc<ConnectionUsage>) -> Http {
         http.http2()
             .max_send_buf_size(SEND_BUFFER_BYTES.min(front_end.admission().buffer_sizes().send_buffer_bytes));
     }
-    if port.starting().is_some() {
+    if port.refusal.is_some() {
+        http.http2().max_concurrent_streams(OVERFLOW_STREAMS);
+    }
+    if port.starting().is_some() || port.refusal.is_some() {
         http.http2()
             .initial_stream_window_size(EARLY_WINDOW_BYTES)
             .initial_connection_window_size(EARLY_WINDOW_BYTES);
@@ -290,6 +307,9 @@ fn http_for_port(port: &Port, usage: &Arc<ConnectionUsage>) -> Http {
 
 /// Completes when the client should replace its connection.
 fn retirement(port: &Port) -> BoxFuture<'static, ()> {
+    if port.refusal.is_some() {
+        return Box::pin(sleep(overflow::REQUEST_WINDOW));
+    }
     // A connection keeps the HTTP settings with which it began.
     match port.starting() {
         Some(starting) => Box::pin(Arc::clone(starting).wait_until_serving()),
@@ -300,6 +320,7 @@ fn retirement(port: &Port) -> BoxFuture<'static, ()> {
 /// Connects `remote` to the routes of `port`.
 fn handler(port: Port, remote: Remote, usage: Arc<ConnectionUsage>) -> Handler {
     let has_certificate = remote.certificate.is_some();
+    let is_closing = Arc::new(AtomicBool::new(port.refusal.is_some()));
     // A peer's certificate names no user.
     let anonymous = Remote { certificate: None, ..remote };
     let etcd_api = port.etcd_api.as_ref().map(|front_end| anonymous.connect(&port, front_end));
@@ -314,7 +335,7 @@ fn handler(port: Port, remote: Remote, usage: Arc<ConnectionUsage>) -> Handler {
             Target::Router(Box::new(port), router, peer)
         }
     };
-    Handler { target, etcd_api, has_certificate, usage, is_closing: Arc::default(), upgrade: Arc::default() }
+    Handler { target, etcd_api, has_certificate, usage, is_closing, upgrade: Arc::default() }
 }
 
 /// Reports all that `stream` receives to `preface` and to `target`.
@@ -426,7 +447,7 @@ impl<S: Duplex + 'static> Connection<'_, S> {
 
     /// Asks the client to reconnect, and fails no request. Over HTTP/1.1, only the next response can do that.
     fn retire(&mut self) {
-        debug!("closing connection gracefully: it predates the start");
+        debug!("closing connection gracefully: it predates the start, or is beyond the limit");
         self.is_closing.store(true, Ordering::Relaxed);
         if self.is_http_2() {
             self.close_gracefully();
@@ -470,7 +491,7 @@ impl IdleTime {
 }
 
 /// Rejects a connection: answers each request with `error`, and closes the connection after [`TURN_AWAY`].
-pub(super) async fn turn_away(stream: Stream, error: Error) {
+async fn turn_away(stream: Stream, error: Error) {
     let usage = Arc::default();
     let http = http(1, &usage, TURN_AWAY);
     let stream = PacedStream::new(stream, Arc::clone(&usage));

@@ -1,8 +1,7 @@
 //! How many connections a port may have, and what happens to those over the limit.
 //!
-//! A connection over the limit is accepted, receives an error, and is closed, so that its client can try another node.
-//! If it stayed in the listen backlog, the client would wait without an explanation. If too many rejected connections
-//! are open, further connections are closed without an error.
+//! A connection over the limit is accepted as [overflow](super::overflow). If it stayed in the listen backlog, the
+//! client would wait without an explanation.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -15,14 +14,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::Audience;
 use super::connection_memory::Charge;
+use super::{Audience, overflow};
 
 use lograft_actor::tenants::network;
 use lograft_service::{Error, Reason};
-
-/// How many connections over the limit may wait for their error response at a time.
-const MAX_PENDING_REJECTIONS: usize = 16;
 
 /// A shortage of connections or file descriptors counts as over after this long without a recurrence. So an
 /// intermittent shortage is logged only once.
@@ -54,11 +50,13 @@ impl ConnectionLimits {
     pub(crate) fn new(descriptors: u64, asked: Option<usize>, has_observers: bool) -> Self {
         let descriptors = usize::try_from(descriptors).unwrap_or(usize::MAX);
         let peers = (descriptors / 8).clamp(1, MAX_PEERS);
+        let ports = 1 + usize::from(has_observers);
         let available = match asked {
             None => descriptors / 2,
-            Some(_) => descriptors.saturating_sub(peers + MAX_PENDING_REJECTIONS + OTHER_DESCRIPTORS),
+            Some(_) => {
+                descriptors.saturating_sub(peers + ports * overflow::MAX_CONNECTIONS + OTHER_DESCRIPTORS)
+            }
         };
-        let ports = 1 + usize::from(has_observers);
         Self { clients: asked.unwrap_or(DEFAULT_MAX_CLIENTS).min(available / ports).max(1), peers }
     }
 }
@@ -74,7 +72,6 @@ const FEW_CONNECTIONS: usize = 8;
 #[derive(Debug)]
 pub(crate) struct ConnectionSlots {
     free: Arc<Semaphore>,
-    turned_away: Arc<Semaphore>,
     /// How many connections each address has.
     addresses: Mutex<BTreeMap<IpAddr, usize>>,
     limit: usize,
@@ -109,17 +106,14 @@ impl Drop for ConnectionSlot {
 pub(super) enum SlotResult {
     /// The connection is within the limit and will be served.
     Served(ConnectionSlot, Charge),
-    /// The connection limit is reached: the connection receives this error and is closed.
-    TurnedAway(OwnedSemaphorePermit, Error),
-    /// Too many rejections are pending: the connection is closed without an error.
-    Closed,
+    /// The connection limit is reached: requests other than probes receive this error.
+    TurnedAway(Error),
 }
 
 impl ConnectionSlots {
     pub(crate) fn new(audience: &'static str, limit: usize) -> Self {
         Self {
             free: Arc::new(Semaphore::new(limit)),
-            turned_away: Arc::new(Semaphore::new(MAX_PENDING_REJECTIONS)),
             addresses: Mutex::default(),
             limit,
             audience,
@@ -177,23 +171,18 @@ impl ConnectionSlots {
         if self.full.record() {
             warn!(limit, has_memory, "connection limit reached; rejecting new {audience}");
         }
-        match Arc::clone(&self.turned_away).try_acquire_owned() {
-            Ok(permit) => {
-                let source = if audience == Audience::Peers.as_str() {
-                    "no flag raises it"
-                } else if has_memory {
-                    "--max-connections, capped by its file descriptors"
-                } else {
-                    "the node's free memory is exhausted"
-                };
-                let message = format!(
-                    "not applied: this node is at its limit of {limit} connections from {audience} \
-                     ({source}): use another node, or try again later"
-                );
-                SlotResult::TurnedAway(permit, Error::rejected(Reason::TooManyConnections, message))
-            }
-            Err(_) => SlotResult::Closed,
-        }
+        let source = if audience == Audience::Peers.as_str() {
+            "no flag raises it"
+        } else if has_memory {
+            "--max-connections, capped by its file descriptors"
+        } else {
+            "the node's free memory is exhausted"
+        };
+        let message = format!(
+            "not applied: this node is at its limit of {limit} connections from {audience} \
+             ({source}): use another node, or try again later"
+        );
+        SlotResult::TurnedAway(Error::rejected(Reason::TooManyConnections, message))
     }
 
     /// Logs that `accept` failed for lack of file descriptors, once per shortage.
@@ -233,7 +222,7 @@ mod tests {
             (1 << 20, None, 10_000, 64),
             (1024, Some(300), 300, 64),
             // Clients never get more connections than the descriptors allow.
-            (1024, Some(5000), 880, 64),
+            (1024, Some(5000), 864, 64),
             (1 << 20, Some(50_000), 50_000, 64),
             (u64::MAX, None, 10_000, 64),
             (10, None, 5, 1),
@@ -243,7 +232,7 @@ mod tests {
             assert_eq!(shares, ConnectionLimits { clients, peers }, "{descriptors}, {asked:?}");
         }
         for (descriptors, asked, clients) in
-            [(1024, None, 256), (1024, Some(300), 300), (1024, Some(5000), 440), (1 << 20, None, 10_000)]
+            [(1024, None, 256), (1024, Some(300), 300), (1024, Some(5000), 416), (1 << 20, None, 10_000)]
         {
             let each = ConnectionLimits::new(descriptors, asked, true).clients;
             assert_eq!(each, clients, "observers get as many: {descriptors}, {asked:?}");

@@ -8,7 +8,7 @@
 //!
 //! | Resource | Guard | When it is exhausted |
 //! |---|---|---|
-//! | file descriptors | [`connection_limit`]; [`connection`] closes idle ones | the connection gets an error and is closed |
+//! | file descriptors | [`connection_limit`]; [`connection`] closes idle ones | only probes are served: [`overflow`] |
 //! | memory | [`connection_memory`], [`lograft_service::admission`]; [`body`] keeps the reservation | the request is rejected |
 //! | CPU time | [`handshakes`] before the first byte, [`paced_stream`] after it | the connection yields to others |
 //!
@@ -22,6 +22,7 @@ mod connection_memory;
 mod frames;
 mod handshakes;
 pub(crate) mod hosts;
+mod overflow;
 mod paced_stream;
 pub(crate) mod peer_routes;
 pub(crate) mod request_filter;
@@ -63,6 +64,7 @@ use connection_limit::{ConnectionSlots, SlotResult};
 use connection_memory::ConnectionMemory;
 use handshakes::Handshakes;
 use hosts::Hosts;
+use overflow::Overflow;
 use request_filter::RequestFilter;
 use starting::Starting;
 use usage::PortUsage;
@@ -156,6 +158,9 @@ pub(crate) struct Port {
     hosts: Hosts,
     slots: Arc<ConnectionSlots>,
     memory: ConnectionMemory,
+    overflow: Arc<Overflow>,
+    /// Set in the copy that serves a connection beyond the limit: the error for its requests.
+    refusal: Option<Arc<Error>>,
     grace: Grace,
 }
 
@@ -206,6 +211,8 @@ impl Port {
             replaced: None,
             hosts: Hosts::default(),
             slots: Arc::new(ConnectionSlots::new(audience.as_str(), connections)),
+            overflow: Arc::default(),
+            refusal: None,
             grace,
         }
     }
@@ -268,7 +275,13 @@ impl Port {
     }
 
     /// Rejects what etcd's settings forbid, requests for another cluster, DNS rebinding attempts, and cross-origin gRPC calls.
+    /// Beyond the connection limit, also rejects everything but monitoring.
     fn check<B>(&self, request: &Request<B>) -> Result<(), Error> {
+        if let Some(refusal) = &self.refusal
+            && !is_monitoring(request)
+        {
+            return Err(Error::clone(refusal));
+        }
         self.request_filter.check(request, self.tls.is_some())?;
         if self.tls.is_none() {
             self.hosts.check(request)?;
@@ -298,7 +311,7 @@ impl Port {
 
     /// Counts the connections of `other` against this port's limit.
     pub(crate) fn with_connections_of(self, other: &Self) -> Self {
-        Self { slots: Arc::clone(&other.slots), ..self }
+        Self { slots: Arc::clone(&other.slots), overflow: Arc::clone(&other.overflow), ..self }
     }
 
     /// Limits the memory for the connections of each address, on a node that does not measure it yet.
@@ -316,7 +329,7 @@ impl Port {
         let Some(successor) = self.starting().and_then(|starting| starting.successor()) else {
             return self.clone();
         };
-        successor
+        Self { refusal: self.refusal.clone(), ..successor }
             .with_tls(self.tls.clone())
             .with_plaintext(self.accepts_plaintext)
             .with_request_filter(Arc::clone(&self.request_filter))
@@ -324,7 +337,7 @@ impl Port {
 
     /// The version of HTTP for a TLS client that offers both. A probe must not wait in the handshake of HTTP/2.
     fn preferred_version(&self) -> Version {
-        if self.starting().is_some_and(|starting| starting.is_reading()) {
+        if self.refusal.is_some() || self.starting().is_some_and(|starting| starting.is_reading()) {
             Version::HTTP_11
         } else {
             Version::HTTP_2
@@ -375,8 +388,10 @@ pub(crate) async fn serve(
             Some(()) = OptionFuture::from(pause.as_mut().as_pin_mut()), if pause.is_some() => pause.set(None),
             accepted = listener.accept(), if pause.is_none() => match accepted {
                 Ok((stream, from)) => {
-                    if let Some(served) = admit(&port, stream, from.ip().to_canonical(), stopping.clone()) {
-                        connections.spawn(served);
+                    connections.spawn(admit(&port, stream, from.ip().to_canonical(), stopping.clone()));
+                    if port.overflow.is_full() {
+                        // Let the open connections proceed before the next one displaces any.
+                        tokio::task::yield_now().await;
                     }
                 }
                 Err(error) if is_connection_error(&error) => {
@@ -400,29 +415,37 @@ pub(crate) async fn serve(
     }
 }
 
-/// Returns the task that serves or rejects a new connection, or `None` if the connection is closed at once.
-fn admit(
-    port: &Port,
-    stream: Stream,
-    from: IpAddr,
-    stopping: watch::Receiver<()>,
-) -> Option<BoxFuture<'static, ()>> {
+/// Returns the task that serves a new connection.
+fn admit(port: &Port, stream: Stream, from: IpAddr, stopping: watch::Receiver<()>) -> BoxFuture<'static, ()> {
     let current = port.current();
     let charge = current.memory.charge(from, port.tls.is_some());
     match Arc::clone(&port.slots).take(from, charge) {
         SlotResult::Served(slot, charge) => {
             let served = charge.hold_during(Box::pin(connection::serve(current, stream, stopping)));
-            Some(Box::pin(async move {
+            Box::pin(async move {
                 served.await;
                 drop(slot);
-            }))
+            })
         }
-        SlotResult::TurnedAway(permit, error) => Some(Box::pin(async move {
-            connection::turn_away(stream, error).await;
-            drop(permit);
-        })),
-        SlotResult::Closed => None,
+        SlotResult::TurnedAway(error) => {
+            let mut port = port.current();
+            port.refusal = Some(Arc::new(error));
+            port.timeouts.first_bytes = overflow::REQUEST_WINDOW;
+            let displaced = port.overflow.enter(from);
+            Box::pin(async move {
+                tokio::select! {
+                    biased;
+                    _ = tokio::time::timeout(overflow::LIFETIME, displaced) => {}
+                    () = connection::serve(port, stream, stopping) => {}
+                }
+            })
+        }
     }
+}
+
+/// Whether a request is served beyond the connection limit.
+fn is_monitoring<B>(request: &Request<B>) -> bool {
+    starting::asks_for_status(request) || matches!(request.uri().path(), "/v1/status" | "/metrics")
 }
 
 /// Whether an error of `accept` concerns one connection only. Any other error is a lack of file descriptors or of

@@ -90,7 +90,7 @@ impl Starting {
 
     /// Lets a request wait, but not so long that the client would miss the error.
     async fn hold_request(&self, request: &mut Request<Body>) {
-        if STATUS_METHODS.contains(&request.uri().path()) || probe_before_serving(request, "").is_some() {
+        if asks_for_status(request) {
             return;
         }
         let Ok(_permit) = self.waiting_bytes.try_acquire_many(size_bytes(request)) else { return };
@@ -129,6 +129,11 @@ impl Starting {
         }
         error_response(request, &Error::rejected(Reason::Bootstrapping, status))
     }
+}
+
+/// Whether a request is a probe, or one of [`STATUS_METHODS`].
+pub(super) fn asks_for_status<B>(request: &Request<B>) -> bool {
+    STATUS_METHODS.contains(&request.uri().path()) || probe_before_serving(request, "").is_some()
 }
 
 fn size_bytes(request: &Request<Body>) -> u32 {

@@ -83,6 +83,11 @@ impl Port {
             .await
     }
 
+    /// Opens a port with TLS on which every connection is beyond the limit.
+    pub(crate) async fn open_full_tls(tls: Arc<Tls>) -> Self {
+        Self::open_client(Limits::default(), ANY_ADDRESS, 0, |port| port.with_tls(Some(tls))).await
+    }
+
     /// Opens the client port of a service with this configuration.
     pub(crate) async fn open_service(config: ServiceConfig, script: Script) -> Self {
         Self::open_api(config, script, ANY_ADDRESS, |routes| {

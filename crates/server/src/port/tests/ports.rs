@@ -200,3 +200,22 @@ async fn a_shutdown_answers_accepted_requests_and_rejects_new_ones() {
     waiting.await.unwrap().expect("a request taken before the shutdown succeeds");
     port.ended().await;
 }
+
+#[tokio::test]
+async fn probes_and_status_are_served_beyond_the_connection_limit() {
+    let port = Port::open_with(Limits::default(), 0, Default::default()).await;
+    let mut silent = Vec::new();
+    for _ in 0..2 * crate::port::overflow::MAX_CONNECTIONS {
+        silent.push(TcpStream::connect(port.address).await.unwrap());
+    }
+    for (path, status) in [("/livez", 200), ("/readyz/non_learner", 200), ("/health", 200), ("/v1/kv/k", 503)]
+    {
+        let answer = http1(&port, format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n").as_bytes()).await;
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{path}: {answer}");
+    }
+
+    let channel = port.channel().await;
+    assert_eq!(health_of(&mut HealthClient::new(channel.clone()), "").await, Ok(ServingStatus::Serving));
+    let status = ClusterClient::new(channel).status(v1::StatusRequest::default()).await.unwrap().into_inner();
+    assert_eq!(status.name, "n1");
+}

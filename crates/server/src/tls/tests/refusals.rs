@@ -281,3 +281,15 @@ fn a_ca_with_an_unsupported_key_stops_a_takeover() {
     let port = load_port(ca.port_files("node", Some(&ca))).unwrap();
     assert!(port.check_takeover().unwrap_err().contains("unsupported key"));
 }
+
+#[tokio::test]
+async fn the_status_is_served_over_tls_beyond_the_connection_limit() {
+    let ca = Ca::with_node(HERE);
+    let tls = load_port(ca.port_files("node", None)).unwrap();
+    let port = scripted_node::Port::open_full_tls(Arc::new(tls)).await;
+    let endpoints = vec![format!("https://{}", port.address)];
+    let client =
+        RawClient::new(&Options { endpoints, tls: ca.client_files(None), ..Options::default() }).unwrap();
+    let statuses = client.statuses().await;
+    assert!(statuses[0].1.is_ok(), "{statuses:?}");
+}
