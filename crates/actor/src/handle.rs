@@ -24,6 +24,9 @@ use crate::traces::Trace;
 /// When all of these slots are in use, further senders wait.
 const STATUS_SLOTS: usize = 64;
 
+/// The permits that are reserved for the read barriers of this node and its followers, on which readiness depends.
+const RESERVED_BARRIERS: usize = 48;
+
 /// A cloneable handle to the node's actor.
 ///
 /// # Invariants
@@ -39,6 +42,7 @@ pub struct NodeHandle {
     kibibytes: Arc<Pool>,
     /// The memory of forwarded requests. Those of this node's clients have reserved theirs at the port.
     forwarded_bytes: Arc<Pool>,
+    barriers: Arc<Pool>,
     status_slots: Arc<Semaphore>,
     limits: Limits,
     leaving: Arc<AtomicBool>,
@@ -212,7 +216,9 @@ impl NodeHandle {
         feed: Arc<ChangeFeed>,
         metrics: Arc<Metrics>,
     ) -> (Self, mpsc::Receiver<ClientMessage>) {
-        let (clients, mailbox) = mpsc::channel(Pool::size(limits.max_pending_requests) + STATUS_SLOTS);
+        let (clients, mailbox) = mpsc::channel(
+            Pool::size(limits.max_pending_requests) + Pool::size(RESERVED_BARRIERS) + STATUS_SLOTS,
+        );
         let handle = Self {
             clients,
             requests: Pool::new(limits.max_pending_requests),
@@ -222,6 +228,7 @@ impl NodeHandle {
                 FreeMemory::ANY_BYTES,
                 limits.largest_write_bytes(),
             ),
+            barriers: Pool::new(RESERVED_BARRIERS),
             status_slots: Arc::new(Semaphore::new(STATUS_SLOTS)),
             limits,
             leaving: Arc::default(),
@@ -304,7 +311,12 @@ impl NodeHandle {
         trace: Option<Trace>,
         origin: Option<Arc<Origin>>,
     ) -> Result<oneshot::Receiver<Answer>, RequestError> {
-        let permit = self.permit(tenant, request.size_bytes())?;
+        let permit = match self.permit(tenant, request.size_bytes()) {
+            Err(error) if matches!(request, ClientRequest::Barrier) && tenant == Tenant::default() => {
+                self.barrier_permit(tenant).ok_or(error)?
+            }
+            result => result?,
+        };
         let (respond, response) = oneshot::channel();
         let respond = Responder(respond);
         self.send(ClientMessage::Request(PendingRequest {
@@ -373,11 +385,12 @@ impl NodeHandle {
         responses: mpsc::Sender<ForwardResult>,
         traceparent: &str,
     ) -> Result<(), RequestError> {
-        let size_bytes = request.size_bytes();
-        // The request is held as received and as encoded for the log.
-        let memory = self.forwarded_bytes.take(tenant, 2 * size_bytes + KIB);
-        let memory = memory.ok_or_else(|| self.feed.free_memory().refusal())?;
-        let permit = Permit { _memory: Some(memory), ..self.permit(tenant, size_bytes)? };
+        let permit = match self.forward_permit(tenant, request.size_bytes()) {
+            Err(error) if matches!(request, ForwardRequest::ReadIndex) => {
+                self.barrier_permit(tenant).ok_or(error)?
+            }
+            result => result?,
+        };
         let trace = self.metrics.traces().filter(|_| !traceparent.is_empty());
         let trace = trace.and_then(|traces| traces.begin("Raft/Forward", Some(traceparent)));
         let respond = ForwardResponder { id, responses, sent_at: Instant::now(), trace };
@@ -395,14 +408,14 @@ impl NodeHandle {
         status.await.map_err(|_| RequestError::ShuttingDown)
     }
 
-    /// Starts to [repack](lograft_kv::Store::repack) the state, and waits at most `patience` for the end.
+    /// Starts to [repack](lograft_kv::Store::repack) the state, and waits at most `max_wait` for the end.
     ///
     /// # Errors
     /// [`RequestError::ShuttingDown`] once the actor has ended.
-    pub async fn repack(&self, patience: Duration) -> Result<(), RequestError> {
+    pub async fn repack(&self, max_wait: Duration) -> Result<(), RequestError> {
         let (done, end) = oneshot::channel();
         self.send_in_slot(|slot| ClientMessage::Repack(RepackRequest { done, _slot: slot })).await?;
-        let Ok(ended) = tokio::time::timeout(patience, end).await else { return Ok(()) };
+        let Ok(ended) = tokio::time::timeout(max_wait, end).await else { return Ok(()) };
         ended.map_err(|_| RequestError::ShuttingDown)
     }
 
@@ -432,6 +445,13 @@ impl NodeHandle {
         })
     }
 
+    fn forward_permit(&self, tenant: Tenant, size_bytes: usize) -> Result<Permit, RequestError> {
+        // The request is held as received and as encoded for the log.
+        let memory = self.forwarded_bytes.take(tenant, 2 * size_bytes + KIB);
+        let memory = memory.ok_or_else(|| self.feed.free_memory().refusal())?;
+        Ok(Permit { _memory: Some(memory), ..self.permit(tenant, size_bytes)? })
+    }
+
     fn permit(&self, tenant: Tenant, size_bytes: usize) -> Result<Permit, RequestError> {
         // A node with higher limits may forward a request that exceeds this node's `--max-pending-bytes`. Clamp the
         // size, so that the request can still be admitted when no other request is pending.
@@ -441,6 +461,14 @@ impl NodeHandle {
             RequestError::Overloaded { what: "max-pending-bytes", limit: self.limits.max_pending_bytes };
         let kibibytes = self.kibibytes.take(tenant, kibibytes).ok_or(too_many)?;
         Ok(Permit { request: one, _kibibytes: kibibytes, _memory: None })
+    }
+
+    /// Takes one of the [`RESERVED_BARRIERS`].
+    #[cold]
+    fn barrier_permit(&self, tenant: Tenant) -> Option<Permit> {
+        let mut request = self.barriers.take(tenant, 1)?;
+        let no_bytes = request.split(0);
+        Some(Permit { request, _kibibytes: no_bytes, _memory: None })
     }
 
     fn overloaded_requests(&self) -> RequestError {

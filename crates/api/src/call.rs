@@ -105,6 +105,7 @@ impl Session {
             policy: MethodPolicy {
                 is_public: matches!(admit.audience, Audience::Public | Audience::Probes),
                 is_stream: admit.is_stream,
+                is_probe: matches!(admit.audience, Audience::Observers | Audience::Probes),
             },
             line: (parts.method.as_str(), parts.uri.path()),
             authorization: authorization.as_deref(),

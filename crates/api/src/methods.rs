@@ -143,7 +143,7 @@ pub(crate) static METHODS: &[Method] = methods! {
         "Election/Resign" ["/election/resign"]: Unary, Users, Range, None => unary(election::resign);
     }
     Lograft "grpc.health.v1" {
-        "Health/Check" as "health": Unary, Public, Name, None => Health;
+        "Health/Check" as "health": Unary, Probes, Name, None => Health;
         "Health/Watch" as "health": ServerStream, Public, Name, None => Health;
     }
     Lograft "grpc.reflection.v1" {

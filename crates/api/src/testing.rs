@@ -84,7 +84,7 @@ pub(crate) async fn call(
     is_stream: bool,
 ) -> Result<Call, Error> {
     let head = RequestHead {
-        policy: MethodPolicy { is_public: false, is_stream },
+        policy: MethodPolicy { is_public: false, is_stream, is_probe: false },
         line: ("POST", "/test"),
         authorization: authorization.map(str::as_bytes),
         size_bytes: 0,

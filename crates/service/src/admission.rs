@@ -51,6 +51,9 @@ const REQUEST_OVERHEAD_BYTES: usize = 8 * KIB;
 /// A body or a response up to this size is covered by the request's fixed overhead.
 pub(crate) const SMALL_BYTES: usize = 4 * KIB;
 
+/// The memory that each connection has for probes while the pools are exhausted. It is enough for one.
+const PROBE_BYTES: usize = REQUEST_OVERHEAD_BYTES + SMALL_BYTES;
+
 /// A request up to this size may use [`HEADROOM_BYTES`].
 pub(crate) const SMALL_REQUEST_BYTES: usize = 16 * KIB;
 
@@ -136,6 +139,7 @@ pub struct Connection {
     pub(crate) remote: Remote,
     response_bytes: Arc<Semaphore>,
     executing: Arc<Semaphore>,
+    probes: Arc<Pool>,
     /// The number of open unary calls and pipelined operations.
     calls: AtomicUsize,
     /// Whether the connection closes once its open requests have finished.
@@ -171,6 +175,8 @@ pub(crate) enum RequestKind {
     Stream,
     /// An operation of a pipeline.
     Pipelined,
+    /// A probe for which the pools had no memory. It uses its connection's [`PROBE_BYTES`].
+    Probe,
 }
 
 impl Account {
@@ -265,6 +271,7 @@ impl Admission {
             remote,
             response_bytes: Arc::new(Semaphore::new(self.connection_response_bytes)),
             executing: Arc::new(Semaphore::new(MAX_EXECUTING)),
+            probes: Pool::new(PROBE_BYTES),
             calls: AtomicUsize::new(0),
             is_closing: watch::Sender::default(),
             input_bytes: AtomicUsize::new(0),
@@ -381,6 +388,10 @@ impl Connection {
     /// Takes `bytes` more for a head, a body or a buffer of `total_bytes`.
     fn take(&self, account: Account, bytes: usize, total_bytes: usize) -> Result<PoolPermit, Error> {
         let (admission, tenant) = (&self.admission, account.tenant);
+        if account.kind == RequestKind::Probe {
+            let exhausted = || Error::overloaded("this connection's memory for probes", PROBE_BYTES);
+            return self.probes.take(tenant, bytes).ok_or_else(exhausted);
+        }
         let pools = admission.pools(account);
         if account.is_anonymous {
             return pools

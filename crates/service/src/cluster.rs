@@ -174,7 +174,14 @@ impl Service {
         if self.handle().is_leaving() {
             return Err(RequestError::ShuttingDown.into());
         }
-        self.0.node.request(context, ClientRequest::Barrier).await?;
+        match self.0.node.request(context, ClientRequest::Barrier).await {
+            Ok(_) => {}
+            // A busy node is ready. The node's own barrier is shared, and needs none of the clients' permits.
+            Err(RequestError::Overloaded { .. } | RequestError::LeaderOverloaded(_)) => {
+                self.0.node.confirm().await?
+            }
+            Err(error) => return Err(error.into()),
+        }
         let status = self.handle().status().await?;
         // Report "bootstrapping" if all initial members have been heard from (their feature level is known) but the
         // first configuration entry is not committed yet. While an initial member has not started, that entry cannot be

@@ -25,6 +25,8 @@ pub struct MethodPolicy {
     pub is_public: bool,
     /// Whether the method is a stream, which may stay open indefinitely.
     pub is_stream: bool,
+    /// Whether the method reports the node's health or status, and is admitted even if the pools are exhausted.
+    pub is_probe: bool,
 }
 
 /// The parts of a request that are available before its body is read.
@@ -116,7 +118,7 @@ impl Service {
         connection: &Arc<Connection>,
         head: &RequestHead<'_>,
     ) -> Result<RequestContext, Error> {
-        let (remote, MethodPolicy { is_public, is_stream }) = (&connection.remote, head.policy);
+        let (remote, MethodPolicy { is_public, is_stream, is_probe }) = (&connection.remote, head.policy);
         let principal = Principal::new(head.authorization, remote);
         let principal = self.resume_login(&principal).unwrap_or(principal);
         let identity = self.0.authorizer.authenticate(&principal, remote);
@@ -126,7 +128,12 @@ impl Service {
         let denial = identity.denial.filter(|_| !is_public);
         let kind = if is_stream { RequestKind::Stream } else { RequestKind::Unary };
         let account = Account { tenant: identity.tenant, is_anonymous, kind };
-        let reservation = connection.reserve(account, head.size_bytes)?;
+        let reservation = match connection.reserve(account, head.size_bytes) {
+            Err(_) if is_probe => {
+                connection.reserve(Account { kind: RequestKind::Probe, ..account }, head.size_bytes)?
+            }
+            result => result?,
+        };
         let (now, request_timeout) =
             (Instant::now(), Duration::from_millis(self.limits().request_timeout_ms));
         Ok(RequestContext {

@@ -2,6 +2,7 @@
 
 mod auth;
 mod budget;
+mod overload;
 mod rate_limits;
 
 use std::path::Path;
@@ -104,7 +105,7 @@ impl Fixture {
 
     async fn admit(&self, remote: Remote) -> RequestContext {
         let connection = self.admission.connect(remote);
-        let policy = MethodPolicy { is_public: false, is_stream: false };
+        let policy = MethodPolicy { is_public: false, is_stream: false, is_probe: false };
         let head = RequestHead {
             policy,
             line: ("", ""),

@@ -27,7 +27,7 @@ pub(super) async fn disable(service: Service) -> Infallible {
 
 async fn try_to_disable(service: &Service) -> Result<(), Error> {
     let head = RequestHead {
-        policy: MethodPolicy { is_public: true, is_stream: false },
+        policy: MethodPolicy { is_public: true, is_stream: false, is_probe: false },
         line: ("START", "--disable-auth"),
         authorization: None,
         size_bytes: 0,

@@ -1,0 +1,41 @@
+//! What a node still serves while clients have exhausted a limit.
+
+use super::*;
+
+#[tokio::test]
+async fn each_connection_has_memory_for_one_probe() {
+    let fixture = Fixture::new(LONG_MS).await;
+    let connection = fixture.admission.connect(Remote::default());
+    let head = |is_probe| RequestHead {
+        policy: MethodPolicy { is_public: true, is_stream: false, is_probe },
+        line: ("", ""),
+        authorization: None,
+        size_bytes: 1000,
+        timeout: None,
+        requires_leader: false,
+        trace: None,
+    };
+    let mut held = Vec::new();
+    while let Ok(context) = fixture.service.admit(&connection, head(false)).await {
+        held.push(context);
+    }
+
+    let _probe = fixture.service.admit(&connection, head(true)).await.unwrap();
+    assert_eq!(fixture.service.admit(&connection, head(true)).await.unwrap_err().reason, Reason::Overloaded);
+}
+
+#[tokio::test]
+async fn a_node_without_permits_for_clients_is_ready() {
+    let fixture = Fixture::with_limits(&Limits { max_pending_requests: 1, ..Limits::default() }).await;
+    fixture.script.hold_writes();
+    for user in ["a", "b"] {
+        let write =
+            ClientRequest::Write(Command::Set { key: "k".into(), value: "v".into(), if_mod_revision: None });
+        let options = RequestOptions { tenant: Tenant::user(user), ..RequestOptions::default() };
+        assert!(fixture.service.handle().request(write, options).now_or_never().is_none());
+    }
+
+    let context = fixture.admit(Remote { address: Some([10, 0, 0, 1].into()), ..Remote::default() }).await;
+    assert_eq!(fixture.service.0.node.barrier(&context).await.unwrap_err().reason, Reason::Overloaded);
+    fixture.service.ready(&context).await.unwrap();
+}
