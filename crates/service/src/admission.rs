@@ -431,9 +431,11 @@ impl Reservation {
         }
     }
 
-    /// Reserves memory for one more watch on a stream.
-    pub(crate) fn reserve_watch(&self, bytes: usize) -> Result<PoolPermit, Error> {
-        self.0.connection.take(self.0.account, bytes, bytes)
+    /// Reserves memory for one more watch on a stream, if that leaves `spare_bytes` of the user's quota.
+    pub(crate) fn reserve_watch(&self, bytes: usize, spare_bytes: usize) -> Result<PoolPermit, Error> {
+        let admission = &self.0.connection.admission;
+        let permit = admission.streams.requests.try_take(self.tenant(), bytes, spare_bytes);
+        permit.map_err(|why| admission.streams_exhausted(why))
     }
 
     /// Reserves memory so that a stream can execute one more of its requests concurrently.

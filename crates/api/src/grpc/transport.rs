@@ -39,6 +39,11 @@ const BATCH_BYTES: usize = 32 * KIB;
 /// The memory overhead of a queued client stream frame, in addition to its payload.
 const FRAME_OVERHEAD_BYTES: usize = 128;
 
+/// The fixed overhead of a request covers this many queued frames of up to [`SMALL_FRAME_BYTES`]. So a stream whose
+/// client waits for its responses survives while no memory is available.
+const FREE_FRAMES: usize = 8;
+const SMALL_FRAME_BYTES: usize = 384;
+
 /// The size limit for health and reflection requests, which contain only a name or two.
 pub(super) const MAX_NAME_REQUEST_BYTES: usize = 16 * KIB;
 
@@ -242,8 +247,8 @@ pub(crate) fn split_prefix(bytes: &[u8]) -> Option<(u8, usize, &[u8])> {
 ///
 /// If the client stops reading responses, the handler stops reading requests. Those requests would then queue up in the
 /// HTTP library, outside any memory limit. So this function moves them to its own queue, and reserves memory for every
-/// queued frame except the first. It fails the stream if no memory is available, or an unauthenticated client exceeds
-/// its allowance.
+/// queued frame except the first, or the first few small ones. It fails the stream if no memory is available, or an
+/// unauthenticated client exceeds its allowance.
 pub(crate) fn read_ahead(call: &Call, body: Body) -> Body {
     let reservation = call.context.reservation().clone();
     read_ahead_with(call, body, move |bytes| reservation.reserve_queued(bytes), || std::future::ready(()))
@@ -286,7 +291,8 @@ fn read_ahead_with<P: Future<Output = ()> + Send>(
                 total_bytes = total_bytes.saturating_add(bytes.len());
                 call.service().check_allowance(&call.context, total_bytes).map_err(|error| status(&error))?;
                 let reserve = || reserve(FRAME_OVERHEAD_BYTES + bytes.len());
-                let memory = (!backlog.is_closed()).then(reserve).transpose();
+                let free_frames = if bytes.len() <= SMALL_FRAME_BYTES { FREE_FRAMES } else { 1 };
+                let memory = (backlog.receiver_count() >= free_frames).then(reserve).transpose();
                 // Copy the frame: a slice would keep the HTTP library's whole buffer alive.
                 Ok((
                     Bytes::copy_from_slice(&bytes),

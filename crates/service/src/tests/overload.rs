@@ -39,3 +39,23 @@ async fn a_node_without_permits_for_clients_is_ready() {
     assert_eq!(fixture.service.0.node.barrier(&context).await.unwrap_err().reason, Reason::Overloaded);
     fixture.service.ready(&context).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_watch_without_memory_is_refused_alone_and_leaves_memory_for_queued_requests() {
+    let fixture = Fixture::new(LONG_MS).await;
+    let context = fixture.context("").await;
+    let commands = stream::iter([Ok(watch_all(None)), Ok(watch_all(None))]).boxed();
+    let mut updates = fixture.service.watch_set(&context, commands, Change::encoded_bytes);
+    assert!(matches!(updates.next().await, Some(Ok((_, WatchUpdate::Created(0))))));
+
+    let mut held: Vec<_> =
+        std::iter::from_fn(|| context.reservation.reserve_watch(1 << 19, 0).ok()).collect();
+    held.pop();
+    let (_, update) = updates.next().await.unwrap().unwrap();
+    let WatchUpdate::Refused(WatchRefusal::Error(error)) = update else { panic!("{update:?}") };
+    assert_eq!(error.reason, Reason::Overloaded);
+
+    drop(held);
+    fixture.swap(1).await.unwrap();
+    assert!(matches!(updates.next().await, Some(Ok((_, WatchUpdate::Events(_))))));
+}

@@ -28,6 +28,10 @@ use crate::{Detail, Error, RequestContext, ResponsePermit, Service};
 /// The memory reserved for each watch of a stream, in addition to its range. Covers a response too small for a permit.
 const WATCH_BYTES: usize = 5 * KIB;
 
+/// A new watch must leave this much memory for the requests that are queued behind it, because a stream ends if it
+/// cannot queue one. 2 MiB holds 10,000 requests with short keys.
+const BACKLOG_BYTES: usize = 2048 * KIB;
+
 /// A stream reads about this many bytes of events before it lets its client, and other tasks, catch up.
 const ROUND_BYTES: usize = 256 * KIB;
 
@@ -103,7 +107,7 @@ pub enum WatchRefusal {
     EmptyRange,
     /// Another watch of the stream has this id.
     DuplicateId,
-    /// The request is invalid or not permitted.
+    /// The request is invalid, is not permitted, or exceeds a limit.
     Error(Error),
 }
 
@@ -259,9 +263,11 @@ impl<T: Clone + Send> WatchSet<T> {
             WatchCommand::Create { id, range, start, filter, progress, tag } => {
                 let options = WatchOptions { filter, progress, coalesce: false };
                 match self.create(id, range, start, options, tag).await {
+                    // A limit concerns only the new watch.
+                    Err(error) if error.reason == Reason::Overloaded => self.refuse(error),
                     // The client would give up a refused watch, but it retries a broken stream.
                     Err(error) if is_transient(&error) => return Err(error),
-                    Err(error) => self.queue(WatchUpdate::Refused(WatchRefusal::Error(error))),
+                    Err(error) => self.refuse(error),
                     Ok(()) => {}
                 }
             }
@@ -285,7 +291,8 @@ impl<T: Clone + Send> WatchSet<T> {
         options: WatchOptions,
         tag: T,
     ) -> Result<(), Error> {
-        let memory = self.context.reservation.reserve_watch(WATCH_BYTES + range.size_bytes())?;
+        let memory =
+            self.context.reservation.reserve_watch(WATCH_BYTES + range.size_bytes(), BACKLOG_BYTES)?;
         self.service.0.node.catch_up_for(Consistency::Serializable).await;
         // The revision of a restore has no events, so a watch from it needs nothing that was lost.
         let restored = self.feed().history().restored;
@@ -325,6 +332,10 @@ impl<T: Clone + Send> WatchSet<T> {
         }
         self.awake.push_back(subscription);
         Ok(())
+    }
+
+    fn refuse(&mut self, error: Error) {
+        self.queue(WatchUpdate::Refused(WatchRefusal::Error(error)));
     }
 
     fn queue(&mut self, update: WatchUpdate<T>) {
