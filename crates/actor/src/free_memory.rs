@@ -98,6 +98,9 @@ impl FreeMemory {
     /// A size for a pool that only the free memory limits.
     pub const ANY_BYTES: usize = usize::MAX / 16;
 
+    /// What refusals call this limit.
+    pub const LIMIT_NAME: &str = "the node's free memory";
+
     /// Creates a pool of which one tenant can take `max_bytes` at most, and `floor_bytes` if nothing is free.
     pub fn pool(self: &Arc<Self>, tenure: Tenure, max_bytes: usize, floor_bytes: usize) -> Arc<Pool> {
         let pool = Pool::backed(max_bytes, Backing { memory: Arc::clone(self), tenure, floor_bytes });
@@ -119,7 +122,7 @@ impl FreeMemory {
     /// The error for work that is refused for lack of memory.
     #[cold]
     pub fn refusal(&self) -> RequestError {
-        RequestError::Overloaded { what: "the node's free memory", limit: self.limit_bytes.load(Relaxed) }
+        RequestError::Overloaded { what: Self::LIMIT_NAME, limit: self.limit_bytes.load(Relaxed) }
     }
 
     /// Records that the process uses `used_bytes`, of which about `state_bytes` are its state. Serves the

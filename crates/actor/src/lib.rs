@@ -34,6 +34,7 @@ mod peer_queues;
 mod peers;
 pub mod rate_limited_log;
 pub mod rate_limiter;
+pub mod refusals;
 mod repacker;
 pub mod sanitize;
 pub mod shared_runtime;

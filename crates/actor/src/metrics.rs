@@ -22,6 +22,7 @@ use crate::Origin;
 use crate::latency::Latencies;
 pub use crate::latency::Summary;
 use crate::rate_limited_log::RateLimitedLog;
+use crate::refusals::Refusals;
 use crate::traces::Traces;
 use etcd::EtcdMetrics;
 use prometheus::{
@@ -164,6 +165,7 @@ pub struct Metrics {
     pub(crate) disk_free: IntGaugeVec,
     status_gauges: Vec<IntGauge>,
     refused_messages: IntCounter,
+    refusals: Refusals,
     lag: IntGaugeVec,
     data_loss: IntCounterVec,
     corruptions: IntCounterVec,
@@ -244,6 +246,8 @@ impl Metrics {
             "lograft_member_data_loss_total",
             "On the leader: the number of times a member lost acknowledged entries.",
         );
+        let refusals =
+            Opts::new("lograft_refusals_total", "Connections, requests and watches refused at a limit.");
         let by_kind =
             |name, help| registered(&registry, IntCounterVec::new(Opts::new(name, help), &["kind"]));
         let stages = histograms(
@@ -289,6 +293,7 @@ impl Metrics {
                 "lograft_refused_messages_total",
                 "Messages from peers that were refused.",
             ),
+            refusals: Refusals::new(registered(&registry, IntCounterVec::new(refusals, &["kind", "limit"]))),
             lag: registered(&registry, IntGaugeVec::new(lag, &["member"])),
             data_loss: registered(&registry, IntCounterVec::new(data_loss, &["member"])),
             corruptions: by_kind(
@@ -326,6 +331,11 @@ impl Metrics {
     /// etcd's series, if they are exported.
     pub const fn etcd(&self) -> Option<&Arc<EtcdMetrics>> {
         self.etcd.as_ref()
+    }
+
+    /// What the node has refused because of its limits.
+    pub const fn refusals(&self) -> &Refusals {
+        &self.refusals
     }
 
     /// The tracer, if requests are traced.

@@ -12,13 +12,14 @@ use axum::http::{HeaderMap, Request, Response};
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
+use lograft_actor::refusals::Refused;
 use lograft_actor::traces::TRACEPARENT;
 use lograft_node::Limits;
 use lograft_service::{Error, MethodPolicy, Reason, RequestContext, RequestHead, Service};
 use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, timeout_at};
 
-use crate::error::code_name;
+use crate::error::{LIMIT, code_name};
 use crate::rate_limit::{self, metering};
 use crate::session::{FrontEnd, Served, Session};
 
@@ -133,8 +134,15 @@ impl Session {
             }
             Err(error) => (Err(error), None),
         };
+        let limit = result.as_ref().err().and_then(|error| error.limit);
         let response = result.unwrap_or_else(|error| render(&error));
         let code = outcome_label(&response);
+        // A handler may have rendered its error itself.
+        if code != "OK"
+            && let Some(limit) = limit.or_else(|| response.headers().get(LIMIT)?.to_str().ok())
+        {
+            metrics.refusals().record(Refused::Request, limit);
+        }
         metrics.record_request(admit.label, code, started.elapsed());
         if let Some(trace) = trace {
             trace.end(code);

@@ -9,6 +9,9 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
+/// The response header that holds [`Error::limit`].
+pub(crate) const LIMIT: &str = "lograft-limit";
+
 /// The error type of an API's handlers, which determines how the error appears to its clients.
 pub(crate) trait ToStatus: 'static {
     fn status(&self) -> Status;
@@ -89,6 +92,9 @@ pub(crate) fn metadata(error: &Error) -> MetadataMap {
     let mut metadata = MetadataMap::new();
     if let Some(outcome) = error.outcome {
         metadata.insert(OUTCOME, MetadataValue::from_static(outcome.as_str()));
+    }
+    if let Some(limit) = error.limit {
+        metadata.insert(LIMIT, MetadataValue::from_static(limit));
     }
     if error.reason == Reason::UnsupportedEncoding {
         metadata.insert("grpc-accept-encoding", MetadataValue::from_static("gzip,identity"));

@@ -7,6 +7,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::Response;
 use futures_util::future::BoxFuture;
+use lograft_actor::metrics::Metrics;
 use lograft_node::{Header, MemberStatus};
 use lograft_service::{Admission, Connection, Remote, Reservation, Service};
 use tonic::service::Routes;
@@ -75,6 +76,11 @@ impl FrontEnd {
     /// The port's admission control.
     pub const fn admission(&self) -> &Arc<Admission> {
         &self.admission
+    }
+
+    /// The node's metrics.
+    pub fn metrics(&self) -> &Metrics {
+        self.service.handle().metrics()
     }
 
     /// Registers a new connection.

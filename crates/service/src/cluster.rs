@@ -137,6 +137,7 @@ impl Service {
             if node.disk_full { blocking(move || file_system::usage(files.dir())).await } else { None };
         let mut warnings = self.0.environment.warnings();
         warnings.extend(self.0.node.auth().and_then(|access| auth::expiry_warning(&access)));
+        warnings.extend(self.handle().metrics().refusals().warnings());
         let is_exposed = |port: &PortStatus| port.audience == "clients" && !port.is_tls;
         if self.limits().allows_plaintext_auth
             && self.0.node.auth().is_some()

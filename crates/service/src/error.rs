@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use lograft_actor::metrics::Metrics;
+use lograft_actor::refusals::Refused;
 use lograft_kv::{
     MAX_ACCESS_BYTES, MAX_LEASE_KEYS, MAX_RATE_LIMITS, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Refusal,
 };
@@ -65,6 +67,8 @@ pub struct Error {
     pub outcome: Option<WriteOutcome>,
     /// Structured data about the error, if its reason has any.
     pub detail: Option<Detail>,
+    /// The name of the limit on clients that caused the error, if one did.
+    pub limit: Option<&'static str>,
     message: String,
 }
 
@@ -76,7 +80,7 @@ impl Error {
         if message.len() > MAX_MESSAGE_BYTES {
             message = format!("{}…", &message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)]);
         }
-        Self { reason, outcome: None, detail: None, message }
+        Self { reason, outcome: None, detail: None, limit: None, message }
     }
 
     /// Creates an error for a request that was rejected before it had any effect.
@@ -113,6 +117,19 @@ impl Error {
     #[must_use]
     pub fn with_detail(self, detail: Detail) -> Self {
         Self { detail: Some(detail), ..self }
+    }
+
+    /// Names the limit on clients that caused the error. The node counts its refusals under that name.
+    #[must_use]
+    pub fn with_limit(self, limit: &'static str) -> Self {
+        Self { limit: Some(limit), ..self }
+    }
+
+    /// Counts the error as a refusal, if a limit caused it. Call this where the error is sent to a client.
+    pub fn record_refusal(&self, metrics: &Metrics, refused: Refused) {
+        if let Some(limit) = self.limit {
+            metrics.refusals().record(refused, limit);
+        }
     }
 
     /// Marks the error as "not applied". Use this if a write failed before it was submitted, or was rejected.
@@ -227,7 +244,14 @@ impl From<RequestError> for Error {
             RequestError::ReadBehind { .. } | RequestError::NothingApplied => (Reason::NodeLagging, None),
             RequestError::SnapshotFailed { .. } => (Reason::SnapshotFailed, None),
         };
-        Self { outcome, ..Self::new(reason, error.to_string()) }
+        let limit = if let RequestError::Overloaded { what, .. } = &error {
+            Some(*what)
+        } else if reason == Reason::Overloaded {
+            Some("the leader's limits on pending requests")
+        } else {
+            None
+        };
+        Self { outcome, limit, ..Self::new(reason, error.to_string()) }
     }
 }
 

@@ -178,7 +178,9 @@ fn rate_limited(excess: &Excess, send_at: Instant) -> Error {
     };
     let message =
         format!("not applied: the {client} has exceeded its rate limit of {rate}: retry in {wait_ms} ms");
-    Error::rejected(Reason::RateLimited, message).with_detail(Detail::RetryAfterMs(wait_ms))
+    Error::rejected(Reason::RateLimited, message)
+        .with_detail(Detail::RetryAfterMs(wait_ms))
+        .with_limit("a rate limit")
 }
 
 /// Exports the current limits and their refusals.

@@ -177,7 +177,8 @@ impl Service {
         for (name, role) in access.quotas_of(user) {
             let quota = role.quota.watches;
             if quota > 0 && self.role_watches(access, name) > quota {
-                return Err(Error::over_quota(Reason::TooManyWatches, name, "watches", quota));
+                return Err(Error::over_quota(Reason::TooManyWatches, name, "watches", quota)
+                    .with_limit("a role's quota"));
             }
         }
         Ok(())
@@ -413,7 +414,8 @@ impl From<FeedError> for Error {
                 Reason::TooManyWatches,
                 "too many watches: cancel a watch, use another node, or raise --max-watches (a memory limit \
                  below 4 GiB caps it)",
-            ),
+            )
+            .with_limit("max-watches"),
             FeedError::Closed => Self::new(
                 Reason::ShuttingDown,
                 "watch canceled: the node is shutting down; resume on another node",

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
+use lograft_actor::refusals::Refused;
 use lograft_actor::tasks::spawn;
 use lograft_actor::tenants::PoolPermit;
 use lograft_node::limits::{KIB, MIB};
@@ -298,6 +299,7 @@ impl Pipeline {
         let memory: Memory = Either::Left(reservation.unwrap_or_else(|| context.reservation().clone()));
         let delay = send_at.saturating_duration_since(Instant::now());
         let metrics = self.call.service().handle().metrics();
+        error.record_refusal(metrics, Refused::Request);
         metrics.record_request(label(operation), code_name(code(&error)), delay);
         let response = Some(Response::Error(pipeline_error(&error)));
         let result = v1::PipelineResult { id: operation.id, response };
@@ -406,6 +408,9 @@ where
             Ok(request) => handler(call, request).await,
             Err(error) => Err(error),
         };
+        if let Err(error) = &result {
+            error.record_refusal(&metrics, Refused::Request);
+        }
         let outcome = result.as_ref().map_or_else(|error| code_name(code(error)), |_| "OK");
         metrics.record_request(label, outcome, started.elapsed());
         if let Some(trace) = trace {

@@ -17,6 +17,7 @@ use tracing::{info, warn};
 use super::connection_memory::Charge;
 use super::{Audience, overflow};
 
+use lograft_actor::free_memory::FreeMemory;
 use lograft_actor::tenants::network;
 use lograft_service::{Error, Reason};
 
@@ -182,7 +183,8 @@ impl ConnectionSlots {
             "not applied: this node is at its limit of {limit} connections from {audience} \
              ({source}): use another node, or try again later"
         );
-        SlotResult::TurnedAway(Error::rejected(Reason::TooManyConnections, message))
+        let name = if has_memory { "max-connections" } else { FreeMemory::LIMIT_NAME };
+        SlotResult::TurnedAway(Error::rejected(Reason::TooManyConnections, message).with_limit(name))
     }
 
     /// Logs that `accept` failed for lack of file descriptors, once per shortage.

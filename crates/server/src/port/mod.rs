@@ -48,6 +48,7 @@ use axum::http::{HeaderName, Request, Version};
 use futures_util::future::{BoxFuture, OptionFuture};
 use lograft_actor::free_memory::FreeMemory;
 use lograft_actor::rate_limited_log::RateLimitedLog;
+use lograft_actor::refusals::Refused;
 use lograft_api::FrontEnd;
 use lograft_api::grpc::is_grpc;
 use lograft_api::http::{foreign_origin, is_foreign};
@@ -429,6 +430,9 @@ fn admit(port: &Port, stream: Stream, from: IpAddr, stopping: watch::Receiver<()
         }
         SlotResult::TurnedAway(error) => {
             let mut port = port.current();
+            if let Routes::Api(front_end) = &port.routes {
+                error.record_refusal(front_end.metrics(), Refused::Connection);
+            }
             port.refusal = Some(Arc::new(error));
             port.timeouts.first_bytes = overflow::REQUEST_WINDOW;
             let displaced = port.overflow.enter(from);

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_actor::change_feed::{ChangeFeed, FeedError, WakeGroup};
+use lograft_actor::refusals::Refused;
 use lograft_actor::tenants::PoolPermit;
 use lograft_kv::{Change, EventFilter, HistoryRead, HistoryStatus, KeyRange, Position};
 use lograft_node::limits::KIB;
@@ -335,6 +336,7 @@ impl<T: Clone + Send> WatchSet<T> {
     }
 
     fn refuse(&mut self, error: Error) {
+        error.record_refusal(self.service.handle().metrics(), Refused::Watch);
         self.queue(WatchUpdate::Refused(WatchRefusal::Error(error)));
     }
 

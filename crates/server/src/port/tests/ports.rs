@@ -217,5 +217,15 @@ async fn probes_and_status_are_served_beyond_the_connection_limit() {
     let channel = port.channel().await;
     assert_eq!(health_of(&mut HealthClient::new(channel.clone()), "").await, Ok(ServingStatus::Serving));
     let status = ClusterClient::new(channel).status(v1::StatusRequest::default()).await.unwrap().into_inner();
-    assert_eq!(status.name, "n1");
+    assert!(status.warnings.concat().contains("connections were refused because of max-connections"));
+}
+
+#[tokio::test]
+async fn the_status_reports_the_refusals_of_both_protocols() {
+    let (port, mut kv) = port().await;
+    port.script.fail_with(RequestError::Overloaded { what: "max-pending-requests", limit: 9 });
+    kv.get(get("k")).await.unwrap_err();
+    http1(&port, b"GET /v1/kv/k HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
+    let status = http1(&port, b"GET /v1/status HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
+    assert!(status.contains("requests were refused because of max-pending-requests (2 so far"), "{status}");
 }
