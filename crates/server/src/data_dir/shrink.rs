@@ -4,9 +4,12 @@
 //! and saves the result as a snapshot.
 //!
 //! The log does not lead to that state, so nobody may replay it again. The snapshot therefore takes the index *after*
-//! the last entry, as if the eviction were one more. Recovery treats it like a snapshot from a leader, and discards the
-//! log and the older snapshots. Members that join later, and the continuous backup, must begin with the snapshot. Its
-//! rename is the only step that changes the state, so a crash leaves either the old one or the new one.
+//! the last entry, in a new term, as if the node had elected itself and appended the eviction. In the old term, a leader
+//! that was removing itself may have another entry at that index (Log Matching, Raft §5.3).
+//!
+//! Recovery treats the snapshot like one from a leader, and discards the log and the older snapshots. Members that join
+//! later, and the continuous backup, must begin with it. Its rename is the only step that changes the state, so a crash
+//! leaves either the old one or the new one.
 
 use lograft_actor::memory::load_limit;
 use lograft_actor::snapshot_files::drive;
@@ -60,6 +63,7 @@ pub(super) fn evict_history(
     let (_, recovered) = Log::open(HostOs, dir, meta.identity(), options, covered)?;
     let Some(configuration) = lone_membership(&first, &recovered, meta) else { return Ok(false) };
     let end = recovered.entries.last().map_or(covered, |entry| entry.id);
+    let last = EntryId::new(recovered.hard_state.term.next(), end.index.next());
     let mut outline = recovered.outline.clone();
     drop(recovered);
     if let Some(header) = base {
@@ -75,7 +79,6 @@ pub(super) fn evict_history(
         return Ok(false);
     }
 
-    let last = EntryId::new(end.term, end.index.next());
     outline.put(last, EntryKind::NoOp, &[]);
     let header = SnapshotHeader {
         cluster: meta.cluster_id,
