@@ -162,9 +162,11 @@ pub(crate) fn load(
     };
 
     lograft_os::process::release_all_free_memory();
-    let has_evicted = shrink::evict_history(directory, &meta, options, budget)?;
-    if !has_evicted && let Some(error) = shortage {
-        return Err(DataDirError::OutOfMemory(error));
+    match (shrink::evict_history(directory, &meta, options, budget), shortage) {
+        (Ok(false), Some(error)) => return Err(DataDirError::OutOfMemory(error)),
+        // An estimate alone never stops a voter. If it runs, the operator can still delete keys.
+        (Ok(_), _) | (Err(DataDirError::OutOfMemory(_)), None) => {}
+        (Err(error), _) => return Err(error),
     }
     lograft_os::process::release_all_free_memory();
     load_unchanged(options, budget, directory, progress)

@@ -15,7 +15,7 @@ use lograft_actor::memory::load_limit;
 use lograft_actor::snapshot_files::drive;
 use lograft_kv::Rebuild;
 use lograft_node::budget::{Budget, grown_state};
-use lograft_node::{Repair, snapshot_lines, snapshot_writer};
+use lograft_node::{Repair, RepairError, snapshot_lines, snapshot_writer};
 use lograft_storage::snapshot::{self, SnapshotHeader};
 use lograft_storage::{Directory, HostOs, Log, LogOptions, Meta, RecoveredLog};
 use lograft_types::{EntryId, EntryKind, Membership};
@@ -72,7 +72,10 @@ pub(super) fn evict_history(
 
     let files = Repair::open(HostOs, dir, meta.identity(), &meta.members, meta.added_index)?;
     let mut rebuild = Rebuild::within(budget.capacity_bytes());
-    let (store, applied) = files.within(load_limit(budget)).replay_rebuilding(end.index, &mut rebuild)?;
+    let (store, applied) = match files.within(load_limit(budget)).replay_rebuilding(end.index, &mut rebuild) {
+        Err(RepairError::OutOfMemory(error)) => return Err(DataDirError::OutOfMemory(error)),
+        replayed => replayed?,
+    };
     let Some(warning) = rebuild.warning() else { return Ok(false) };
     if applied != end {
         // An entry has become unreadable meanwhile, and the snapshot would lack it.
