@@ -15,6 +15,7 @@ use super::args::{Format, parse_revision, unless_empty};
 use super::exit::{Code, Failure, print_stderr};
 use super::output;
 use super::render::{line, table};
+use super::serve::adopt_budget;
 use super::snapshots::bar;
 use super::subcommands::run_to_completion;
 
@@ -96,8 +97,13 @@ impl PointArgs {
             .unwrap_or(Goal::Latest)
     }
 
-    /// Returns the selected state if `source` is a URL.
-    pub(super) fn replay(&self, source: &Path, keys: &Keys) -> Result<Option<State>, Failure> {
+    /// Returns the selected state if `source` is a URL. `flags` of `serve` may limit its memory.
+    pub(super) fn replay(
+        &self,
+        source: &Path,
+        keys: &Keys,
+        flags: &[(String, String)],
+    ) -> Result<Option<State>, Failure> {
         let Some(url) = as_url(source) else {
             if self.goal() == Goal::Latest
                 && self.series.is_none()
@@ -117,10 +123,17 @@ impl PointArgs {
             return Err(Failure::new(Code::InvalidInput, "--at is in the future: check its time zone"));
         }
         let on_mismatch = if self.accept_hash_mismatch { OnMismatch::Accept } else { OnMismatch::Fail };
+        let budget = adopt_budget(flags)?;
         let state = run_to_completion(async {
             let all = catalogs(url, keys, self.series.as_deref()).await?;
-            Ok(lograft_continuous_backup::restore(&all, self.goal(), on_mismatch, &mut progress("replay"))
-                .await?)
+            Ok(lograft_continuous_backup::restore(
+                &all,
+                self.goal(),
+                on_mismatch,
+                budget,
+                &mut progress("replay"),
+            )
+            .await?)
         })?;
         state.warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
         print_stderr(&format!("using the state of {}, from the series {}", state.point(), state.series));
@@ -137,10 +150,12 @@ pub(super) fn list(args: &BackupsArgs) -> Result<(), Failure> {
 }
 
 pub(super) fn verify(url: &str, keys: &Keys, series: Option<&str>, format: Format) -> Result<(), Failure> {
+    let budget = adopt_budget(&[])?;
     let mut all = Vec::new();
     run_to_completion(async {
         for catalog in catalogs(url, keys, series).await? {
-            let problems = lograft_continuous_backup::verify(&catalog, &mut progress("verify")).await?;
+            let problems =
+                lograft_continuous_backup::verify(&catalog, budget, &mut progress("verify")).await?;
             all.push((catalog, Some(problems)));
         }
         Ok(())

@@ -104,7 +104,7 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
     }
     let client = client(&args.client)?;
     let keys = args.plaintext.apply(args.keys.load()?);
-    let mut contents = match args.point.replay(&args.file, &keys)? {
+    let mut contents = match args.point.replay(&args.file, &keys, &[])? {
         Some(state) => {
             let mut contents = Contents {
                 name: args.file.display().to_string(),

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use lograft_node::budget::Budget;
 use lograft_server::data_dir::recover::{RecoverError, Recovery};
 use lograft_storage::{Directory, DirectoryError};
 
@@ -40,7 +41,7 @@ impl From<RecoverError> for Failure {
 pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
     args.dirs.iter().chain(&args.data_dir).try_for_each(|dir| check_symlinks(dir))?;
     args.data_dir.as_deref().map(Directory::check_for_restore).transpose().map_err(RecoverError::from)?;
-    let recovery = plan(&args.dirs)?;
+    let recovery = plan(&args.dirs, super::serve::adopt_budget(&[])?)?;
     let target = shown(args.data_dir.as_deref().unwrap_or(recovery.source()));
     output::print(&recovery.describe())?;
     if !args.yes {
@@ -61,8 +62,8 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
 }
 
 /// Plans a recovery. If the directories cannot be combined, prints what each one holds.
-pub(super) fn plan(dirs: &[PathBuf]) -> Result<Recovery, RecoverError> {
-    let planned = Recovery::plan(dirs);
+pub(super) fn plan(dirs: &[PathBuf], budget: Budget) -> Result<Recovery, RecoverError> {
+    let planned = Recovery::plan(dirs, budget);
     if let Err(RecoverError::OtherCluster(lines) | RecoverError::OtherHistory(_, _, lines)) = &planned {
         for line in lines {
             print_stderr(line);

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use lograft_actor::memory::detect_budget;
 use lograft_config::{ConfigError, Layers, LogFormat, ServerConfig, etcd, render};
+use lograft_node::budget::Budget;
 
 use super::exit::Failure;
 use super::{logging, node, output, parent};
@@ -55,6 +57,13 @@ pub(super) fn print_config(args: &ServeArgs) -> Result<(), Failure> {
     let config = ServerConfig::from_layers(&layers);
     output::print(&render(&layers, config.as_ref().ok()))?;
     config.map(drop).map_err(Failure::from)
+}
+
+/// Prepares a command to load a state in the memory that a node with `flags` would have, and returns that budget.
+pub(super) fn adopt_budget(flags: &[(String, String)]) -> Result<Budget, Failure> {
+    let max_memory_bytes = lograft_config::max_memory_bytes(&layers(flags)?)?;
+    node::tune_allocator(max_memory_bytes);
+    Ok(detect_budget(max_memory_bytes))
 }
 
 /// Merges `flags` with the environment and the configuration file.

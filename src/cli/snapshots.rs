@@ -170,7 +170,8 @@ pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
 /// Returns the most advanced state in the directories of stopped nodes.
 fn read_stopped(dirs: &[PathBuf]) -> Result<Recovery, Failure> {
     let failed = |why: String| Failure::new(Code::Error, format!("no backup was made: {why}"));
-    let state = super::recover::plan(dirs).map_err(|error| failed(error.to_string()))?;
+    let budget = serve::adopt_budget(&[])?;
+    let state = super::recover::plan(dirs, budget).map_err(|error| failed(error.to_string()))?;
     if state.has_diverged || !state.lost.is_empty() {
         let dir = state.source().display();
         return Err(failed(format!("{dir} is corrupt: use another member, or run `lograft recover` first")));
@@ -180,6 +181,9 @@ fn read_stopped(dirs: &[PathBuf]) -> Result<Recovery, Failure> {
             "{}: {ambiguity}; leave it out, or run `lograft recover` first",
             dir.display()
         )));
+    }
+    if let Some(eviction) = &state.eviction {
+        print_stderr(&format!("warning: the backup has {eviction}"));
     }
     if state.absent.len() >= dirs.len() {
         let absent = state.absent.join(", ");
@@ -233,7 +237,7 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         Directory::check_for_restore(&config.data_dir).map_err(RestoreError::from)?;
     }
     let keys = args.plaintext.apply(backup_key::load(config.backup_key_file.as_deref())?);
-    let replayed = args.point.replay(&args.file, &keys)?;
+    let replayed = args.point.replay(&args.file, &keys, &args.settings.flags)?;
     let bar = bar("restore");
     let progress = |done, total| {
         bar.set_length(total);
@@ -241,7 +245,10 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     };
     let restored = match replayed {
         Some(state) => restore::restore_replayed(&state, args.point.goal(), &config, progress),
-        None => restore::restore(&args.file, &config, &keys, progress),
+        None => {
+            serve::adopt_budget(&args.settings.flags)?;
+            restore::restore(&args.file, &config, &keys, progress)
+        }
     };
     bar.finish_and_clear();
     let restored = restored.map_err(|error| restore_failure(&args.file, error))?;

@@ -15,6 +15,7 @@ use lograft_harness::cluster::set_request;
 use lograft_harness::process::{Cluster, Node, run};
 use lograft_harness::{pause, until};
 use lograft_kv::{KeyRange, Store};
+use lograft_node::budget::Budget;
 use lograft_types::Revision;
 use lograft_types::uploads::BackupUrl;
 use serde_json::Value;
@@ -65,7 +66,10 @@ async fn replayed_from(url: &str, series: &str, keys: &Keys, goal: Goal) -> Stor
     let all = Catalog::all(&bucket::open(&BackupUrl::parse(url).unwrap(), None).unwrap(), keys, series)
         .await
         .unwrap();
-    lograft_continuous_backup::restore(&all, goal, OnMismatch::Fail, &mut |_, _| {}).await.unwrap().store
+    lograft_continuous_backup::restore(&all, goal, OnMismatch::Fail, Budget::default(), &mut |_, _| {})
+        .await
+        .unwrap()
+        .store
 }
 
 async fn backup_status(node: &Node) -> lograft_proto::v1::BackupStatus {

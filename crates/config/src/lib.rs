@@ -47,6 +47,7 @@ pub use duration::parse_duration;
 pub use error::ConfigError;
 pub use identity::{NewIdentity, StoredIdentity, node_id};
 pub use layers::{Layers, Origin};
+pub use limits::max_memory_bytes;
 pub use listeners::{Listen, ListenAddress, PortOptions, Purpose};
 pub use lograft_types::HttpUrl;
 pub use policies::{PeerPortExtras, Policies};

@@ -79,7 +79,11 @@ pub(super) fn complete(mut limits: Limits, layers: &Layers) -> Result<Limits, Co
     Ok(limits)
 }
 
-fn max_memory_bytes(layers: &Layers) -> Result<Option<u64>, ConfigError> {
+/// Reads `--memory-limit`; `None` if it sets no limit.
+///
+/// # Errors
+/// Fails if the value is not a size, or is out of range.
+pub fn max_memory_bytes(layers: &Layers) -> Result<Option<u64>, ConfigError> {
     const NAME: &str = "memory-limit";
     match layers.number::<u64>(NAME, 0, u64::MAX)? {
         0 => Ok(None),

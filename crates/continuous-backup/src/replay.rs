@@ -10,7 +10,7 @@ use std::sync::mpsc;
 
 use futures_util::future::join;
 use futures_util::{StreamExt, stream};
-use lograft_actor::memory::{detect_budget, used_bytes};
+use lograft_actor::memory::used_bytes;
 use lograft_actor::tasks::blocking;
 use lograft_kv::{BlockCheck, Rebuild, RebuildError, StateMemory, Store, StoreBlock, StoreCheck, time_of};
 use lograft_node::budget::{Budget, Pressure};
@@ -93,6 +93,7 @@ pub struct State {
     pub last: EntryId,
     time_ms: u64,
     link: Option<Link>,
+    budget: Budget,
     rebuild: Rebuild,
     /// The objects that were applied, and are not encrypted although there is a key.
     plaintext: Vec<Object>,
@@ -110,6 +111,7 @@ impl State {
     pub(crate) async fn load(
         catalog: &Catalog,
         manifest: Object,
+        budget: Budget,
         rebuild: Rebuild,
         on_mismatch: OnMismatch,
         on_read: OnRead<'_>,
@@ -120,7 +122,7 @@ impl State {
         let at = manifest.label.point();
         let mismatch = format!("{} does not match its state hash", series.path(&manifest));
         let Some(Loaded { store, state_hash, rebuild }) =
-            load_parts(series, &parts, at, rebuild, on_read).await?
+            load_parts(series, &parts, at, budget, rebuild, on_read).await?
         else {
             return Err(Error::Corrupt(mismatch));
         };
@@ -140,6 +142,7 @@ impl State {
             last,
             time_ms: at.time_ms,
             link: head.link,
+            budget,
             rebuild,
             plaintext,
             warnings,
@@ -177,7 +180,7 @@ impl State {
         if stop == Stop::Index(self.last.index) {
             return Ok(self);
         }
-        let budget = detect_budget(None);
+        let budget = self.budget;
         let chunks = catalog.chunks_after(self.last.index);
         let read = |position: usize| catalog.series.read(chunks[position], decode_entries);
         let mut contents = stream::iter(0..chunks.len()).map(read).buffered(read_ahead(budget));
@@ -219,7 +222,7 @@ impl State {
             }
             Err(RebuildError::NeedsHistory) => {
                 let state = self.rebuild.original(self.store.memory());
-                return Err(ReplayError::Other(out_of_memory(detect_budget(None), state)));
+                return Err(ReplayError::Other(out_of_memory(self.budget, state)));
             }
         }
         self.last = entry.id;
@@ -257,10 +260,10 @@ async fn load_parts(
     series: &Series,
     parts: &[Object],
     at: Point,
+    budget: Budget,
     mut rebuild: Rebuild,
     on_read: OnRead<'_>,
 ) -> Result<Option<Loaded>, Error> {
-    let budget = detect_budget(None);
     let (sender, blocks) = mpsc::channel::<StoreBlock>();
     let read_all = async move {
         let read = |position: usize| {

@@ -1,7 +1,7 @@
 //! Restores a point, and verifies a series. If several series or several moments fit a request, it fails and lists them.
 
-use lograft_actor::memory::detect_budget;
 use lograft_kv::Rebuild;
+use lograft_node::budget::Budget;
 use lograft_types::{LogIndex, Revision};
 
 use crate::Error;
@@ -24,7 +24,7 @@ pub enum Goal {
     Revision(Revision),
 }
 
-/// Rebuilds the state at `goal`.
+/// Rebuilds the state at `goal`, and evicts the history that exceeds `budget`.
 ///
 /// # Errors
 /// Fails if several series or moments fit, or none, or if a key is missing. If an object is missing or corrupt, the error
@@ -33,11 +33,12 @@ pub async fn restore(
     all: &[Catalog],
     goal: Goal,
     on_mismatch: OnMismatch,
+    budget: Budget,
     progress: Progress<'_>,
 ) -> Result<State, Error> {
     let catalog = choose(all)?;
     // An exact state from an older snapshot is better than a doubtful one from the newest.
-    let mut restore = Restore { catalog, on_mismatch: OnMismatch::Fail, progress };
+    let mut restore = Restore { catalog, on_mismatch: OnMismatch::Fail, budget, progress };
     let mut restored = restore.at_goal(goal).await;
     if on_mismatch == OnMismatch::Accept && matches!(restored, Err(Error::Corrupt(_))) {
         restore.on_mismatch = on_mismatch;
@@ -69,6 +70,7 @@ fn choose(all: &[Catalog]) -> Result<&Catalog, Error> {
 struct Restore<'a> {
     catalog: &'a Catalog,
     on_mismatch: OnMismatch,
+    budget: Budget,
     progress: Progress<'a>,
 }
 
@@ -156,13 +158,14 @@ impl Restore<'_> {
         let catalog = self.catalog;
         let mut warnings = Vec::new();
         let mut key_error = None;
-        let rebuild = Rebuild::within(detect_budget(None).capacity_bytes());
+        let rebuild = Rebuild::within(self.budget.capacity_bytes());
         for manifest in catalog.manifests.iter().rev() {
             if !stop.includes(manifest.label.point()) {
                 continue;
             }
             let mut on_read = counted(size_bytes(catalog, manifest, stop), self.progress);
-            match State::load(catalog, *manifest, rebuild, self.on_mismatch, &mut on_read).await {
+            match State::load(catalog, *manifest, self.budget, rebuild, self.on_mismatch, &mut on_read).await
+            {
                 Ok(mut state) => {
                     state.warnings.append(&mut warnings);
                     let replayed = state.replay(catalog, stop, self.on_mismatch, &mut on_read).await;
@@ -191,7 +194,7 @@ fn size_bytes(catalog: &Catalog, manifest: &Object, stop: Stop) -> u64 {
 ///
 /// # Errors
 /// Fails if the bucket does, or if a key is missing.
-pub async fn verify(catalog: &Catalog, progress: Progress<'_>) -> Result<Vec<String>, Error> {
+pub async fn verify(catalog: &Catalog, budget: Budget, progress: Progress<'_>) -> Result<Vec<String>, Error> {
     if catalog.manifests.is_empty() {
         return Ok(vec!["all snapshots are missing".to_owned()]);
     }
@@ -199,7 +202,7 @@ pub async fn verify(catalog: &Catalog, progress: Progress<'_>) -> Result<Vec<Str
     let mut problems = Vec::from_iter(catalog.refusal_after(LogIndex::ZERO));
     // The state at the next snapshot. It stands in for a corrupt one, so that the later chunks are still checked.
     let mut replayed: Option<State> = None;
-    let capacity_bytes = detect_budget(None).capacity_bytes();
+    let capacity_bytes = budget.capacity_bytes();
     for (number, manifest) in catalog.manifests.iter().enumerate() {
         let replayed_hash = replayed.as_ref().map(|replayed| replayed.store.state_hash());
         let state_bytes = replayed.as_ref().map_or(0, |replayed| replayed.store.memory().total_bytes());
@@ -208,7 +211,9 @@ pub async fn verify(catalog: &Catalog, progress: Progress<'_>) -> Result<Vec<Str
             replayed = None;
         }
 
-        match State::load(catalog, *manifest, Rebuild::default(), OnMismatch::Fail, &mut on_read).await {
+        match State::load(catalog, *manifest, budget, Rebuild::default(), OnMismatch::Fail, &mut on_read)
+            .await
+        {
             Ok(loaded) => {
                 if replayed_hash.is_some_and(|hash| hash != loaded.store.state_hash()) {
                     problems.push(format!("the entries do not lead to {}", catalog.series.path(manifest)));

@@ -9,6 +9,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, UNIX_EPOCH};
 
 use lograft_kv::{Command, Store, with_time};
+use lograft_node::budget::Budget;
 use lograft_types::uploads::BackupUrl;
 use lograft_types::{ClusterId, Entry, EntryId, EntryKind, LogIndex, Revision, Term};
 
@@ -109,6 +110,7 @@ impl Series {
             &Catalog::all(&self.bucket, &self.keys, "").await.unwrap(),
             goal,
             OnMismatch::Fail,
+            Budget::default(),
             &mut |_, _| {},
         )
         .await
@@ -124,7 +126,7 @@ impl Series {
     }
 
     async fn problems(&self) -> usize {
-        verify(&Catalog::list(self.clone(), LogIndex::ZERO).await.unwrap(), &mut |_, _| {})
+        verify(&Catalog::list(self.clone(), LogIndex::ZERO).await.unwrap(), Budget::default(), &mut |_, _| {})
             .await
             .unwrap()
             .len()
@@ -186,7 +188,7 @@ async fn a_hash_mismatch_can_be_accepted_but_a_missing_chunk_cannot() {
     let series = series(dir.path(), 1);
     let accept = async || {
         let all = Catalog::all(&series.bucket, &series.keys, "").await.unwrap();
-        restore(&all, Goal::Latest, OnMismatch::Accept, &mut |_, _| {}).await
+        restore(&all, Goal::Latest, OnMismatch::Accept, Budget::default(), &mut |_, _| {}).await
     };
     series.snapshot(1, None).await;
     series.chunk(1, 5).await;

@@ -14,6 +14,7 @@ use lograft_continuous_backup::keys::Keys;
 use lograft_continuous_backup::{Catalog, Error, Gap, Goal, OnMismatch, State, restore};
 use lograft_fuzzing::chance::Chance;
 use lograft_kv::KeyRange;
+use lograft_node::budget::Budget;
 use lograft_os::clock::unix_time_ms;
 use lograft_types::Revision;
 
@@ -206,9 +207,9 @@ impl Truth {
 
         let mut verified = 0;
         for (goal, is_due) in goals {
-            let mut restored = restore(&all, goal, OnMismatch::Fail, &mut |_, _| {}).await;
+            let mut restored = restore(&all, goal, OnMismatch::Fail, Budget::default(), &mut |_, _| {}).await;
             if matches!(&restored, Err(Error::NotFound(why)) if why.contains("--series")) {
-                restored = restore(own, goal, OnMismatch::Fail, &mut |_, _| {}).await;
+                restored = restore(own, goal, OnMismatch::Fail, Budget::default(), &mut |_, _| {}).await;
             }
             match restored {
                 Ok(state) => {

@@ -22,6 +22,7 @@ use lograft_client::v1::member_change::Change;
 use lograft_continuous_backup::keys::Keys;
 use lograft_fuzzing::chance::Chance;
 use lograft_kv::KeyRange;
+use lograft_node::budget::Budget;
 use lograft_server::data_dir::recover::Recovery;
 use lograft_server::data_dir::restore::restore;
 use lograft_types::Revision;
@@ -110,7 +111,8 @@ fn stored_writes(cluster: &Cluster, node: usize) -> Result<Writes, Violation> {
 }
 
 fn plan(cluster: &Cluster, node: usize) -> Result<Recovery, Violation> {
-    Recovery::plan(&[cluster.data_dir(node)]).map_err(|error| Violation(format!("cannot recover: {error}")))
+    Recovery::plan(&[cluster.data_dir(node)], Budget::default())
+        .map_err(|error| Violation(format!("cannot recover: {error}")))
 }
 
 /// Runs `lograft recover` on the directory of a stopped node.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use lograft_actor::snapshot_files::drive;
 use lograft_fuzzing::chance::Chance;
 use lograft_kv::{Import, KeyRange, Store};
+use lograft_node::budget::Budget;
 use lograft_os::{HostOs, Os};
 use lograft_server::data_dir::recover::Recovery;
 use lograft_storage::Directory;
@@ -122,8 +123,8 @@ fn recover_from(
 ) -> Result<usize, Violation> {
     let mut target: Option<PathBuf> = None;
     loop {
-        let recovery =
-            Recovery::plan(&dirs).map_err(|error| Violation(format!("cannot recover: {error}")))?;
+        let recovery = Recovery::plan(&dirs, Budget::default())
+            .map_err(|error| Violation(format!("cannot recover: {error}")))?;
         let meta = recovery.meta.clone();
         let node = cluster.nodes.iter().position(|node| node.name == meta.name).expect("the name is kept");
         let changes = chance.below(REWRITE_CHANGES);
@@ -154,7 +155,8 @@ fn recover_from(
 
 /// Writes a valid snapshot of the member's last state, but with a wrong value.
 fn write_wrong_value(dir: &Path) {
-    let Recovery { store, last, .. } = Recovery::plan(&[dir.to_owned()]).expect("the directory is intact");
+    let Recovery { store, last, .. } =
+        Recovery::plan(&[dir.to_owned()], Budget::default()).expect("the directory is intact");
     let mut import = Import { revision: store.revision(), ..Import::default() };
     for (key, stored) in store.range(&KeyRange::default()) {
         let mut versioned = stored.to_versioned();

@@ -53,7 +53,7 @@ async fn accepted_plaintext_is_named_if_it_is_applied() {
 
     let all = Catalog::all(&keyed.bucket, &keyed.keys, "").await.unwrap();
     for (goal, is_named) in [(Goal::Latest, true), (Goal::Revision(point(5).revision), false)] {
-        let state = restore(&all, goal, OnMismatch::Fail, &mut |_, _| {}).await.unwrap();
+        let state = restore(&all, goal, OnMismatch::Fail, Budget::default(), &mut |_, _| {}).await.unwrap();
         assert_eq!(state.warnings.concat().contains(&path), is_named, "{goal:?}");
     }
     assert_eq!(keyed.problems().await, 0);

@@ -12,9 +12,10 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-use lograft_actor::memory::{detect_budget, load_limit};
+use lograft_actor::memory::load_limit;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_kv::{Rebuild, Store};
+use lograft_node::budget::Budget;
 use lograft_node::{Repair, RepairError};
 use lograft_os::Os as _;
 use lograft_service::Encoded;
@@ -116,7 +117,7 @@ struct Survivor {
 }
 
 impl Survivor {
-    fn open(dir: &Path) -> Result<Self, RecoverError> {
+    fn open(dir: &Path, budget: Budget) -> Result<Self, RecoverError> {
         let directory = Directory::open_for_inspection(dir)?;
         let meta = directory.meta().expect("an inspected directory should have metadata").clone();
         if !meta.state.has_log() {
@@ -131,7 +132,7 @@ impl Survivor {
         let newest_intact = salvage.newest_intact;
         let repair =
             Repair::with_salvage(HostOs, dir, meta.identity(), &meta.members, meta.added_index, salvage)?
-                .within(load_limit(detect_budget(None)));
+                .within(load_limit(budget));
         let mut newest = repair.last();
         if ambiguity == Some(Ambiguity::Entries) {
             newest = max_by_key(newest, newest_intact, |id| (id.term, id.index));
@@ -227,7 +228,8 @@ pub struct Recovery {
     pub absent: Vec<String>,
     /// Whether the state is known to differ from that of the former majority.
     pub has_diverged: bool,
-    rebuild: Rebuild,
+    /// Says how much history was evicted, if any.
+    pub eviction: Option<String>,
 }
 
 impl Recovery {
@@ -239,10 +241,10 @@ impl Recovery {
     ///
     /// # Panics
     /// Panics if `dirs` is empty.
-    pub fn plan(dirs: &[PathBuf]) -> Result<Self, RecoverError> {
+    pub fn plan(dirs: &[PathBuf], budget: Budget) -> Result<Self, RecoverError> {
         // Such members have all chosen the same state.
         if let Some(mut all) =
-            dirs.iter().map(|dir| Self::after_takeover(dir)).collect::<Result<Option<Vec<_>>, _>>()?
+            dirs.iter().map(|dir| Self::after_takeover(dir, budget)).collect::<Result<Option<Vec<_>>, _>>()?
         {
             inventory::require_one_cluster(&all.iter().collect::<Vec<_>>())?;
             let first = all.swap_remove(0);
@@ -252,7 +254,8 @@ impl Recovery {
             }
             return Ok(first);
         }
-        let mut others = dirs.iter().rev().map(|dir| Survivor::open(dir)).collect::<Result<Vec<_>, _>>()?;
+        let mut others =
+            dirs.iter().rev().map(|dir| Survivor::open(dir, budget)).collect::<Result<Vec<_>, _>>()?;
         inventory::require_one_cluster(&others.iter().rev().collect::<Vec<_>>())?;
         inventory::require_one_history(&others)?;
         compare_states(&mut others)?;
@@ -274,7 +277,7 @@ impl Recovery {
                 return Err(RecoverError::Disagreement(other.directory.path().to_owned(), rival.clone()));
             }
         }
-        let mut rebuild = Rebuild::within(detect_budget(None).capacity_bytes());
+        let mut rebuild = Rebuild::within(budget.capacity_bytes());
         let (store, last) = chosen.repair.replay_rebuilding(chosen.repair.last().index, &mut rebuild)?;
         if last == EntryId::ORIGIN {
             return Err(RecoverError::NoState(dir));
@@ -302,12 +305,12 @@ impl Recovery {
             unconfirmed: committed.next()..=last.index,
             lost: last.index.next()..=newest.index,
             has_diverged: chosen.has_diverged,
-            rebuild,
+            eviction: rebuild.warning(),
         })
     }
 
     /// Plans the recovery of a member that has taken over from etcd, but still waits for the others to do the same.
-    fn after_takeover(dir: &Path) -> Result<Option<Self>, RecoverError> {
+    fn after_takeover(dir: &Path, budget: Budget) -> Result<Option<Self>, RecoverError> {
         let directory = Directory::open_for_inspection(dir)?;
         let Some(old) =
             directory.meta().filter(|meta| meta.state.first().continues_etcd() && !meta.state.has_log())
@@ -315,7 +318,7 @@ impl Recovery {
             return Ok(None);
         };
         let state = SnapshotFiles::new(dir, old.cluster_id)
-            .open(&old.members, detect_budget(None), &|_, _| {})
+            .open(&old.members, budget, &|_, _| {})
             .map_err(RepairError::from)?;
         let last = state.files.first().ok_or_else(|| RecoverError::NoState(dir.to_owned()))?.last;
         let others = old.members.iter().filter(|member| member.id != old.node_id);
@@ -330,7 +333,7 @@ impl Recovery {
             lost: last.index.next()..=last.index,
             ambiguities: Vec::new(),
             has_diverged: false,
-            rebuild: Rebuild::default(),
+            eviction: None,
             directory,
         }))
     }
@@ -390,7 +393,7 @@ impl Recovery {
             lines
                 .push("This member's state has differed from the majority's, so values may be wrong. Consider leaving it out.".to_owned());
         }
-        if let Some(warning) = self.rebuild.warning() {
+        if let Some(warning) = &self.eviction {
             lines.push(format!("The recovery has {warning}."));
         }
         if let Some(warning) = level::new_cluster_warning(store.feature_level()) {
@@ -435,8 +438,12 @@ impl Recovery {
 }
 
 /// Drops the other members, if there are any, for etcd's `--force-new-cluster`.
-pub(crate) fn force_new_cluster(dir: &Path, progress: impl FnMut(u64, u64)) -> Result<(), RecoverError> {
-    let recovery = match Recovery::plan(&[dir.to_owned()]) {
+pub(crate) fn force_new_cluster(
+    dir: &Path,
+    budget: Budget,
+    progress: impl FnMut(u64, u64),
+) -> Result<(), RecoverError> {
+    let recovery = match Recovery::plan(&[dir.to_owned()], budget) {
         Err(RecoverError::NeverStarted(_)) => return Ok(()),
         planned => planned?,
     };

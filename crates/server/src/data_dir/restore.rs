@@ -166,11 +166,7 @@ pub fn restore_replayed(
         crc32c: crc32c::crc32c(format!("{} {kind}", state.series).as_bytes()),
     };
     let source = Instance { lineage: state.series.lineage, ..Instance::new(state.series.cluster) };
-    let mut store = state.store.clone();
-    let mut rebuild = Rebuild::within(shared_budget(config).capacity_bytes());
-    rebuild.fit(&mut store);
-    let backup =
-        Backup { warning: rebuild.warning(), ..Backup::from_store(&store, state.last, Some(source.into())) };
+    let backup = Backup::from_store(&state.store, state.last, Some(source.into()));
     let first = FirstState::Backup(backup.id);
     let mut meta = restored_meta(config, request)?;
     meta.state = if config.others().is_empty() {

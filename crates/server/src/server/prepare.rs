@@ -65,6 +65,7 @@ async fn drop_other_members(config: &ServerConfig, lifecycle: &mut Lifecycle) ->
 
     let dir = config.data_dir.clone();
     let progress = lifecycle.progress("writing the new cluster's snapshot");
-    let recovered = blocking(move || force_new_cluster(&dir, progress)).await;
+    let budget = config.budget;
+    let recovered = blocking(move || force_new_cluster(&dir, budget, progress)).await;
     recovered.map_err(|error| StartError::Recovery(Box::new(error)))
 }

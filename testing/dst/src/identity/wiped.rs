@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use lograft_fuzzing::chance::Chance;
+use lograft_node::budget::Budget;
 use lograft_server::data_dir::recover::{RecoverError, Recovery};
 
 use super::{
@@ -54,7 +55,7 @@ pub(super) fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Vio
     require!(stored_writes(cluster, survivor)? == before, "the survivor's data has changed");
     let mut dirs: Vec<_> = nodes[..chance.pick(&[2, 3])].iter().map(|node| cluster.data_dir(*node)).collect();
     chance.shuffle(&mut dirs);
-    let planned = Recovery::plan(&dirs).map(|recovery| recovery.describe());
+    let planned = Recovery::plan(&dirs, Budget::default()).map(|recovery| recovery.describe());
     require!(
         matches!(planned, Err(RecoverError::OtherCluster(_))),
         "a recovery of two clusters yields {planned:?}"
