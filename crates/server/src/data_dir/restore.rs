@@ -128,7 +128,7 @@ pub fn restore(
     refuse_inside(file, &config.data_dir)?;
     // Fail early, before the slow verification of the backup. The check is repeated once the directory is locked.
     Directory::check_for_restore(&config.data_dir)?;
-    let source = Source::new(file, keys)?;
+    let source = Source::for_restore(file, keys, &config.data_dir)?;
     let backup = if etcd::is_snapshot(&source.path) {
         let limits =
             lograft_node::Limits { budget: detect_budget(config.limits.max_memory_bytes), ..config.limits };

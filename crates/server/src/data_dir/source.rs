@@ -69,6 +69,28 @@ impl Source {
     /// Resolves `file`. A compressed file, a named pipe, or stdin if `file` is `-`, is read to its end into a temporary
     /// file.
     pub(crate) fn new(file: &Path, keys: &Keys) -> Result<Self, SourceError> {
+        Self::with_spool_dir(file, keys, std::env::temp_dir)
+    }
+
+    /// Like [`Self::new`], but keeps the temporary file out of memory, which a restore may need for the state. Unless
+    /// the operator has chosen a directory, the disk of `data_dir` stands in for an unsuitable one.
+    pub(crate) fn for_restore(file: &Path, keys: &Keys, data_dir: &Path) -> Result<Self, SourceError> {
+        Self::with_spool_dir(file, keys, || {
+            let usual = std::env::temp_dir();
+            if std::env::var_os("TMPDIR").is_some() || is_writable_disk(&usual) {
+                return usual;
+            }
+            // The data directory may not exist yet.
+            let data_dir = Path::new(".").join(data_dir);
+            data_dir.ancestors().find(|dir| is_writable_disk(dir)).map_or(usual, Path::to_owned)
+        })
+    }
+
+    fn with_spool_dir(
+        file: &Path,
+        keys: &Keys,
+        spool_dir: impl FnOnce() -> PathBuf,
+    ) -> Result<Self, SourceError> {
         let from_stdin = file.as_os_str() == STDIN;
         let name = if from_stdin { PathBuf::from("stdin") } else { file.to_owned() };
         let is_pipe = from_stdin || fs::metadata(file).is_ok_and(|found| found.file_type().is_fifo());
@@ -87,7 +109,7 @@ impl Source {
         if !is_pipe && !unpacked.is_packed {
             return Ok(Self { path: file.to_owned(), name, has_snapshot_prefix, _spool: None });
         }
-        let dir = std::env::temp_dir();
+        let dir = spool_dir();
         match spool(&dir, &mut unpacked.into_reader()).map_err(io::Error::downcast) {
             Ok(spool) => {
                 let path = path_of(&spool);
@@ -120,11 +142,21 @@ impl<F: ReadFile> io::Read for Sequential<F> {
     }
 }
 
+fn is_writable_disk(dir: &Path) -> bool {
+    !lograft_os::file_system::is_in_memory(dir) && unlinked_file(dir).is_ok()
+}
+
+fn unlinked_file(dir: &Path) -> io::Result<File> {
+    let path = dir.join(format!("lograft-backup-{:016x}", rand::random::<u64>()));
+    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+    fs::remove_file(&path)?;
+    Ok(file)
+}
+
 /// Copies all input to an unlinked temporary file in `dir`.
 fn spool(dir: &Path, from: &mut impl io::Read) -> io::Result<File> {
-    let path = dir.join(format!("lograft-backup-{:016x}", rand::random::<u64>()));
-    let mut file = match OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path) {
-        Ok(file) => fs::remove_file(&path).map(|()| file)?,
+    let mut file = match unlinked_file(dir) {
+        Ok(file) => file,
         // A container may have no directory for temporary files.
         Err(_) if std::env::var_os("TMPDIR").is_none() => anonymous_file()?,
         Err(error) => return Err(error),
