@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use clap::{ArgGroup, Args, Subcommand};
+use futures_util::future::join_all;
 
 use super::args::{ClientArgs, EXIT_CODES, Format, parse_revision};
 use super::confirm::confirm;
@@ -37,8 +38,9 @@ Examples:
   lograft history keep 1GiB       set a hard limit for the cluster, within what memory and the quota leave
   lograft history keep default    keep the last ten minutes and some older changes: 288 MiB for small data
 
-At the limit, the prefix that uses the most loses its oldest changes first. After lowering the limit,
-the command waits for a snapshot on every member, so that each can restart with less memory.";
+At the limit, the prefix that uses the most loses its oldest changes first. With a lower limit, each
+member writes a snapshot, so that it can restart with less memory. The command waits for that, and warns
+about members that do not confirm it.";
 
 pub const DIFF_NOTES: &str = "\
 Examples:
@@ -378,7 +380,7 @@ fn keep(args: &KeepArgs) -> Result<(), Failure> {
             let before = client.history_status().await?;
             client.set_history_limit(limit_bytes).await?;
             if (1..=before.limit_bytes).contains(&limit_bytes) {
-                snapshot_members(&client, &args.client).await?;
+                confirm_snapshots(&client, &args.client).await?;
             }
         }
         Ok(client.history_status().await?)
@@ -393,39 +395,45 @@ fn keep(args: &KeepArgs) -> Result<(), Failure> {
     output::print(&render::status(args.client.write_out, &status))
 }
 
-/// Has each member write a snapshot of the present state, so that its next start does not load an earlier history.
-async fn snapshot_members(client: &RawClient, args: &ClientArgs) -> Result<(), Failure> {
+/// Waits for the snapshots that the members write after a lower limit, and warns about those that it cannot confirm.
+async fn confirm_snapshots(client: &RawClient, args: &ClientArgs) -> Result<(), Failure> {
     let members = client.status().await?.members;
-    if members.len() == 1 {
+    let results = if let [only] = &members[..] {
         // Its advertised URL need not be reachable from here.
-        client.snapshot().await?;
-        return Ok(());
-    }
+        vec![confirm_snapshot(client, only).await]
+    } else {
+        join_all(members.iter().map(|member| confirm_at_client_url(member, args))).await
+    };
 
-    let mut failures = Vec::new();
-    for member in &members {
-        if let Err(failure) = snapshot_member(member, args).await {
-            failures.push(format!("{}: {}", member.name, failure.message));
+    for (member, result) in members.iter().zip(&results) {
+        if let Err(failure) = result {
+            print_stderr(&format!("warning: {} has not confirmed its snapshot: {failure}", member.name));
         }
     }
-    if failures.is_empty() {
-        return Ok(());
+    if results.iter().any(Result::is_err) {
+        print_stderr(
+            "the limit is set for the whole cluster, and each running member saves the shorter history by itself. \
+             Before you lower the memory limit of a member above, confirm that with \
+             `lograft snapshot --endpoints HOST:PORT` once it has caught up",
+        );
     }
-    let why = format!(
-        "the limit is set, but not every member has written a snapshot ({}): repeat this command before you \
-         lower their memory limits",
-        failures.join("; ")
-    );
-    Err(Failure::new(Code::Error, why))
+    Ok(())
 }
 
-async fn snapshot_member(member: &v1::Member, args: &ClientArgs) -> Result<(), Failure> {
+async fn confirm_at_client_url(member: &v1::Member, args: &ClientArgs) -> Result<(), Failure> {
     let endpoint =
         client_endpoint(member).ok_or_else(|| Failure::new(Code::Error, "its client URL is unknown"))?;
     let client = connect_to(vec![endpoint], args)?;
+    confirm_snapshot(&client, member).await
+}
+
+async fn confirm_snapshot(client: &RawClient, member: &v1::Member) -> Result<(), Failure> {
     // A linearizable read waits until the member has applied the limit.
     client.member_list(false).await?;
-    client.snapshot().await?;
+    let header = client.snapshot().await?.header.unwrap_or_default();
+    if header.node_id != member.id {
+        return Err(Failure::new(Code::Error, "from here, its client URL leads to another node"));
+    }
     Ok(())
 }
 

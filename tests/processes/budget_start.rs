@@ -1,6 +1,7 @@
 //! A node starts and installs snapshots within its memory limit, or says how much it needs.
 
 use lograft_harness::process::{Cluster, Node, run};
+use lograft_harness::until;
 
 const LOWEST_LIMIT_MIB: u64 = 96;
 
@@ -167,4 +168,27 @@ async fn a_member_with_peers_evicts_nothing_and_names_the_command_that_lets_it_f
         node.eventually_gets("marker", |value| value == Some("last")).await;
         assert!(node.logged("evicted the oldest").is_empty(), "{}", node.log_tail());
     }
+}
+
+/// Runs a command against a node, and returns its warnings.
+#[track_caller]
+fn operate(node: &Node, arguments: &[&str]) -> String {
+    let (code, _, errors) = run(&[arguments, &["--endpoints", &node.endpoint()]].concat());
+    assert_eq!(code, 0, "{arguments:?}: {errors}");
+    errors
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+async fn a_member_that_missed_a_lower_history_limit_is_named_and_saves_it_by_itself() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.nodes[2].terminate();
+    cluster.nodes[0].eventually_sets("marker", "last").await;
+    let warnings = operate(&cluster.nodes[0], &["history", "keep", "1MiB"]);
+    assert!(warnings.contains("n3 has not confirmed") && !warnings.contains("n1 has not"), "{warnings}");
+
+    let node = &mut cluster.nodes[2];
+    let snapshots = node.files("db");
+    node.start();
+    until("it writes a snapshot", async || node.files("db") != snapshots).await;
 }

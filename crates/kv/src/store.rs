@@ -350,6 +350,14 @@ impl Store {
             + cluster.size_bytes()
     }
 
+    /// Returns the limit that an operator has set for the history; `u64::MAX` if there is none.
+    pub const fn hard_history_limit_bytes(&self) -> u64 {
+        match self.history.settings.limit_bytes {
+            0 => u64::MAX,
+            limit_bytes => limit_bytes,
+        }
+    }
+
     /// Returns the part of [`Self::size_bytes`] that is history. O(1).
     pub fn history_line_bytes(&self) -> u64 {
         self.history.line_bytes()

@@ -105,6 +105,8 @@ pub(crate) struct Snapshots {
     since: Growth,
     /// The size of the history in the last snapshot that was taken or loaded, in bytes.
     history_bytes: u64,
+    /// The hard limit of the history at that snapshot, or at a later [`Self::follow_history_limit`].
+    history_limit_bytes: u64,
     stage: SnapshotStage,
     /// The ticks remaining before a failed snapshot write is retried.
     pause_ticks: u64,
@@ -155,13 +157,24 @@ enum SnapshotStage {
 
 impl Snapshots {
     pub(crate) fn new(files: Vec<SnapshotInfo>, store: &Store) -> Self {
-        let history_bytes = store.history_line_bytes();
-        Self { files, history_bytes, compaction_is_due: true, pruning_is_due: true, ..Self::default() }
+        let mut snapshots = Self { files, compaction_is_due: true, pruning_is_due: true, ..Self::default() };
+        snapshots.loaded(store);
+        snapshots
     }
 
     /// Records that an installed snapshot was loaded into `store`.
     pub(crate) fn loaded(&mut self, store: &Store) {
         self.history_bytes = store.history_line_bytes();
+        self.history_limit_bytes = store.hard_history_limit_bytes();
+    }
+
+    /// Requires a snapshot if the history's limit was lowered, so that the next start does not load the longer history.
+    pub(crate) fn follow_history_limit(&mut self, store: &Store) {
+        let limit_bytes = store.hard_history_limit_bytes();
+        if limit_bytes < self.history_limit_bytes {
+            self.require_snapshot(store.applied());
+        }
+        self.history_limit_bytes = limit_bytes;
     }
 
     /// The newest snapshot, if any.
@@ -288,6 +301,7 @@ impl Snapshots {
         // at the same index however long their writes take.
         let before = std::mem::take(&mut self.since);
         self.history_bytes = store.history_line_bytes();
+        self.history_limit_bytes = store.hard_history_limit_bytes();
         self.stage = SnapshotStage::Taken { order, delay_ticks, before };
         mark!(SnapshotTaken);
     }

@@ -52,6 +52,7 @@ impl Node {
             effects.halt = Some(HaltReason::OutOfMemory(error));
             return;
         }
+        self.snapshots.follow_history_limit(self.applier.store());
         if self.memory.has_shrunk(state) {
             self.snapshots.require_snapshot(self.applied());
         }

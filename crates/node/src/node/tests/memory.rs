@@ -111,6 +111,20 @@ fn a_state_that_has_shrunk_into_the_budget_is_saved_once() {
 }
 
 #[test]
+fn only_a_lower_limit_of_the_history_is_saved_at_once() {
+    let mut bench = alone();
+    for (limit_mib, is_saved) in [(4, true), (4, false), (8, false), (6, true), (0, false)] {
+        bench.ask(ClientRequest::Write(Command::LimitHistory { limit_bytes: limit_mib << 20 }));
+        bench.persist();
+        measure(&mut bench, LOW_MIB);
+        assert_eq!(bench.snapshot.is_some(), is_saved, "{limit_mib}");
+        if is_saved {
+            assert_eq!(bench.written().header.last.index, bench.node.applied());
+        }
+    }
+}
+
+#[test]
 fn the_capacity_follows_the_smallest_voter() {
     let mut bench = three_nodes();
     measure(&mut bench, LOW_MIB);
