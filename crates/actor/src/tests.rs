@@ -8,7 +8,7 @@ use lograft_kv::{Command, EventFilter, KeyRange, Position, Watcher};
 use lograft_node::limits::Limits;
 use lograft_node::{
     AppendRequest, ClientRequest, Consistency, DiskWatermark, Envelope, Event, HandshakeInfo, PeerRequest,
-    RequestError,
+    PeerResult, RequestError,
 };
 use lograft_raft as raft;
 use lograft_raft::RequestVote;
