@@ -113,17 +113,20 @@ async fn a_user_sees_the_locks_of_their_keys_but_not_the_leases_of_others() {
 
 #[tokio::test]
 async fn a_page_of_locks_ends_between_two_locks() {
-    let cluster = Cluster::start(1, |config| config.limits.max_list_keys = 3).await;
-    for lease in 1..=4 {
+    let cluster = Cluster::start(1, |_| {}).await;
+    // One more than fits into a page.
+    for lease in 1..=1001 {
         cluster.run("Lease/Grant", &format!("id:{lease} ttl_ms:3600000")).await;
     }
-    let keys = [("a", 2), ("b", 4), ("c", 1)].into_iter();
+    let keys = [("a", 2), ("b", 1001), ("c", 1)].into_iter();
     set_all(
         &cluster,
-        keys.flat_map(|(name, count)| (1..=count).map(move |id| format!("key:'{name}/{id}' lease:{id}"))),
+        keys.flat_map(|(name, count)| (1..=count).map(move |id| format!("key:'{name}/{id:x}' lease:{id}"))),
     )
     .await;
-    for (after, expected) in [("", ("a", 2, 2, true)), ("a", ("b", 3, 4, true)), ("b", ("c", 1, 1, false))] {
+    for (after, expected) in
+        [("", ("a", 2, 2, true)), ("a", ("b", 1000, 1001, true)), ("b", ("c", 1, 1, false))]
+    {
         let page: v1::LocksResponse =
             ask(&cluster.nodes[0], "Lease/Locks", &format!("start_after:'{after}'")).await;
         let [lock] = &page.locks[..] else { panic!("{page:?}") };

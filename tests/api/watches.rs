@@ -178,11 +178,7 @@ impl Reader {
 #[tokio::test]
 async fn every_watch_receives_exactly_the_events_of_the_model() {
     // The budget holds only a few large responses, so watches wait for each other.
-    let cluster = Cluster::start(1, |config| {
-        config.limits.max_pending_bytes = 2 << 20;
-        config.limits.max_list_bytes = 1 << 20;
-    })
-    .await;
+    let cluster = Cluster::start(1, |config| config.limits.max_pending_bytes = 4 << 20).await;
     let (node, script) = (&cluster.nodes[0], script());
     let history = Arc::new(history(&script));
     cluster.run("Lease/Grant", &format!("id:{LEASE} ttl_ms:3600000")).await;

@@ -218,9 +218,10 @@ impl Actor {
         let identity = config.identity;
         let tick = Duration::from_millis(config.tick_ms);
         let (peer_handle, peers) = PeerHandle::new(identity, config.incarnation);
-        let peer_handle = peer_handle.within(config.limits.buffer_sizes().peer_lane_bytes);
-        let (peer_queues, begins) = PeerQueues::new(config.limits, peer_handle.known());
-        let (limits, election_timeout) = (config.limits, tick * config.raft.election_timeout_ticks);
+        let peer_handle = peer_handle.within(config.buffer_sizes.peer_lane_bytes);
+        let (peer_queues, begins) = PeerQueues::new(config.limits, config.buffer_sizes, peer_handle.known());
+        let NodeConfig { limits, budget, .. } = config;
+        let election_timeout = tick * config.raft.election_timeout_ticks;
         let report = reports.borrow().clone();
         let node = Node::new(config, start_state, recovered, &report);
         peer_handle.committed_members().send_replace(node.committed_members().clone());
@@ -243,7 +244,7 @@ impl Actor {
             peers,
             job_results,
             jobs,
-            memory: MemoryGauge::new(&limits, Arc::clone(feed.free_memory())),
+            memory: MemoryGauge::new(&limits, budget, Arc::clone(feed.free_memory())),
             // A node that restarts on a full disk accepts all writes until the first measurement.
             space_due_in: 1,
             clients,

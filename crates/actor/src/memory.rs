@@ -67,14 +67,8 @@ pub(crate) struct MemoryGauge {
 }
 
 impl MemoryGauge {
-    pub(crate) const fn new(limits: &Limits, free: Arc<FreeMemory>) -> Self {
-        Self {
-            max_memory_bytes: limits.max_memory_bytes,
-            budget: limits.budget,
-            due_in: 0,
-            applied: LogIndex::ZERO,
-            free,
-        }
+    pub(crate) const fn new(limits: &Limits, budget: Budget, free: Arc<FreeMemory>) -> Self {
+        Self { max_memory_bytes: limits.max_memory_bytes, budget, due_in: 0, applied: LogIndex::ZERO, free }
     }
 
     pub(crate) const fn budget(&self) -> Budget {

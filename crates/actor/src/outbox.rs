@@ -20,9 +20,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::tenants::Pool;
+use lograft_node::buffer_sizes::BufferSizes;
 use lograft_node::limits::Limits;
 use lograft_node::{DiskWatermark, Forward, ForwardId, Payloads, PeerMessage};
-use lograft_raft::{AppendEntries, RequestVote, TimeoutNow};
+use lograft_raft::{
+    AppendEntries, DEFAULT_MAX_APPEND_BYTES, DEFAULT_MAX_INFLIGHT_MESSAGES, RequestVote, TimeoutNow,
+};
 use lograft_storage::incidents::IndexedHash;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -84,7 +87,7 @@ pub enum OutboundMessage {
 
 impl Outbox {
     /// An empty outbox.
-    pub fn new(limits: &Limits) -> Self {
+    pub fn new(limits: &Limits, sizes: &BufferSizes) -> Self {
         Self {
             queue: Mutex::default(),
             urgent: Notify::new(),
@@ -92,12 +95,12 @@ impl Outbox {
             bulk: Notify::new(),
             closed: watch::Sender::new(false),
             append_bounds: Weight {
-                count: 2 * limits.max_inflight_messages,
-                bytes: 2 * (limits.max_inflight_bytes + limits.max_append_bytes),
+                count: 2 * DEFAULT_MAX_INFLIGHT_MESSAGES,
+                bytes: 2 * (sizes.inflight_bytes + DEFAULT_MAX_APPEND_BYTES),
             },
             forward_bounds: Weight {
                 count: Pool::size(limits.max_pending_requests),
-                bytes: Pool::size(limits.max_pending_bytes.min(limits.buffer_sizes().forward_bytes)),
+                bytes: Pool::size(limits.max_pending_bytes.min(sizes.forward_bytes)),
             },
         }
     }

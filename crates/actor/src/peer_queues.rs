@@ -15,6 +15,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use lograft_node::buffer_sizes::BufferSizes;
 use lograft_node::limits::Limits;
 use lograft_node::{DiskWatermark, Forward, PeerMessage, Transfer};
 use lograft_storage::incidents::IndexedHash;
@@ -41,6 +42,7 @@ pub struct PeerQueueHandle {
 #[derive(Debug)]
 pub(super) struct PeerQueues {
     limits: Limits,
+    buffer_sizes: BufferSizes,
     peers: BTreeMap<NodeId, PeerQueue>,
     /// Passes each new peer's queues to the supervisor task, which spawns the tasks that connect to the peer. The
     /// channel is unbounded, because the actor must not wait. It stays short, because there is only one message per new
@@ -61,9 +63,13 @@ struct PeerQueue {
 impl PeerQueues {
     /// Creates an empty set of queues. The returned receiver yields the queues of each added peer, so that the caller
     /// can connect to that peer. The full peer list is published to `known`.
-    pub(super) fn new(limits: Limits, known: KnownPeers) -> (Self, mpsc::UnboundedReceiver<PeerQueueHandle>) {
+    pub(super) fn new(
+        limits: Limits,
+        buffer_sizes: BufferSizes,
+        known: KnownPeers,
+    ) -> (Self, mpsc::UnboundedReceiver<PeerQueueHandle>) {
         let (begun, begins) = mpsc::unbounded_channel();
-        (Self { limits, peers: BTreeMap::new(), begun, known }, begins)
+        (Self { limits, buffer_sizes, peers: BTreeMap::new(), begun, known }, begins)
     }
 
     /// Replaces the set of peers.
@@ -90,7 +96,7 @@ impl PeerQueues {
     }
 
     fn begin(&mut self, peer: Member) {
-        let outbox = Arc::new(Outbox::new(&self.limits));
+        let outbox = Arc::new(Outbox::new(&self.limits, &self.buffer_sizes));
         let (snapshot_sender, transfers) = watch::channel(None);
         let (sender, urls) = watch::channel(peer.peer_urls.clone());
         self.peers.insert(
@@ -181,7 +187,8 @@ mod tests {
 
     #[test]
     fn new_peers_get_a_queue_and_removed_peers_lose_theirs() {
-        let (mut peer_queues, mut begins) = PeerQueues::new(Limits::default(), KnownPeers::new(None));
+        let (mut peer_queues, mut begins) =
+            PeerQueues::new(Limits::default(), BufferSizes::default(), KnownPeers::new(None));
         peer_queues.set(vec![peer(2, "a"), peer(3, "b")]);
         let first = begun(&mut begins);
         assert_eq!(first.iter().map(|handle| handle.peer.id.get()).collect::<Vec<_>>(), [2, 3]);
@@ -205,7 +212,8 @@ mod tests {
 
     #[test]
     fn a_message_for_an_unknown_peer_is_returned() {
-        let (mut peer_queues, mut begins) = PeerQueues::new(Limits::default(), KnownPeers::new(None));
+        let (mut peer_queues, mut begins) =
+            PeerQueues::new(Limits::default(), BufferSizes::default(), KnownPeers::new(None));
         peer_queues.set(vec![peer(2, "a")]);
         let handle = begun(&mut begins).pop().unwrap();
         handle.outbox.link_up();

@@ -15,7 +15,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use lograft_actor::refusals::Refused;
 use lograft_actor::traces::TRACEPARENT;
 use lograft_node::Limits;
-use lograft_service::{Error, MethodPolicy, Reason, RequestContext, RequestHead, Service};
+use lograft_service::{Error, MethodPolicy, Reason, RequestContext, RequestHead, Service, ServiceSettings};
 use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, timeout_at};
 
@@ -154,6 +154,10 @@ impl Session {
 impl Call {
     pub(crate) fn service(&self) -> &Service {
         &self.front_end.service
+    }
+
+    pub(crate) fn settings(&self) -> &ServiceSettings {
+        self.service().settings()
     }
 
     pub(crate) fn limits(&self) -> &Limits {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use lograft_actor::testing::{Script, node};
 use lograft_kv::{AccessChange, Command};
 use lograft_node::ClientRequest;
-use lograft_node::limits::{KIB, Limits, MIN_HISTORY_BYTES};
+use lograft_node::limits::{KIB, Limits, MAX_LIST_KEYS, MIN_HISTORY_BYTES};
 use lograft_os::RealOs;
 use lograft_os::host::{DynOs, Host, simulate};
 use lograft_proto::v1;
@@ -23,13 +23,7 @@ use crate::{Session, testing};
 
 /// Small limits, so that short inputs can exceed them.
 fn limits() -> Limits {
-    Limits {
-        max_key_bytes: 12,
-        max_value_bytes: 20,
-        max_list_keys: 10,
-        max_list_bytes: 100,
-        ..Limits::default()
-    }
+    Limits { max_key_bytes: 12, max_value_bytes: 20, ..Limits::default() }
 }
 
 /// A host without extra threads, so that the outcome of an input does not depend on the OS scheduler.
@@ -183,7 +177,7 @@ pub fn list(list: v1::ListRequest) -> &'static str {
         && fits(&list.start_after, &list.start_after_bytes)
         && fits(&list.start, &list.start_bytes)
         && fits(&list.end, &list.end_bytes)
-        && list.limit <= limits().max_list_keys
+        && list.limit <= MAX_LIST_KEYS
         && (0..4).contains(&list.sort)
         && (list.sort == 0 || !has_start);
     taken(submit(async |call| call.list(list).await), fits).map_or("refused", |_| "list")
@@ -252,7 +246,7 @@ pub(crate) fn keeps_to(asked: &ClientRequest, limits: &Limits) {
         ClientRequest::List { selection, .. } => {
             // The successor of a key is one byte longer than the key.
             assert!(selection.range.size_bytes() <= 2 * limits.max_key_bytes + 1);
-            assert!((1..=limits.max_list_keys).contains(&selection.limit));
+            assert!((1..=MAX_LIST_KEYS).contains(&selection.limit));
         }
         ClientRequest::ChangeMembers(changes) => {
             assert!((1..=MAX_MEMBER_CHANGES).contains(&changes.len()), "{} changes", changes.len());

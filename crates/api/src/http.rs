@@ -202,7 +202,7 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
     let route = routes.iter().find(|route| route.methods().any(|method| method == request.method()));
     let (is_head, is_data) = (request.method() == Method::HEAD, request.uri().path().starts_with(DATA));
     let is_observer = session.is_observer;
-    let has_public_metrics = session.front_end.service.limits().has_public_metrics;
+    let has_public_metrics = session.front_end.service.settings().probes.has_public_metrics;
     let audience = match route {
         // A scrape that needs no login must not wait for a leader to confirm its credentials.
         Some(route) if has_public_metrics && route.path == "/metrics" => Probes,

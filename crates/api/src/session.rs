@@ -85,7 +85,7 @@ impl FrontEnd {
 
     /// Registers a new connection.
     pub fn connect(self: &Arc<Self>, mut remote: Remote) -> Session {
-        remote.is_private |= self.service.limits().allows_plaintext_auth;
+        remote.is_private |= self.service.settings().auth.allows_plaintext;
         let is_observer = remote.is_observer;
         Session { front_end: Arc::clone(self), connection: self.admission.connect(remote), is_observer }
     }

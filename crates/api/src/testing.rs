@@ -10,10 +10,13 @@ use futures_util::future::BoxFuture;
 use lograft_actor::NodeHandle;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::testing::CLUSTER;
+use lograft_node::budget::Budget;
+use lograft_node::buffer_sizes::BufferSizes;
 use lograft_node::{Header, MemberStatus};
 use lograft_proto::v1;
 use lograft_service::{
-    Environment, Error, MethodPolicy, PortStatus, RequestHead, Service, ServiceConfig, Timing,
+    Environment, Error, MethodPolicy, PortStatus, RequestHead, Service, ServiceConfig, ServiceSettings,
+    Timing,
 };
 
 use crate::call::Call;
@@ -62,12 +65,14 @@ impl PeerStatus for Isolated {
 /// The configuration of a service without a data directory or an audit log.
 pub fn config(handle: NodeHandle) -> ServiceConfig {
     ServiceConfig {
+        buffer_sizes: BufferSizes::new(Budget::default(), handle.limits()),
         handle,
         files: SnapshotFiles::new(Path::new("no such directory"), CLUSTER),
         audit_log: None,
         environment: Box::new(Isolated),
         version: VERSION,
         timing: Timing::default(),
+        settings: ServiceSettings::default(),
     }
 }
 

@@ -18,7 +18,8 @@ mod values;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use lograft_node::limits::{MIB, PermissionRules};
+use lograft_node::limits::MIB;
+use lograft_node::settings::PermissionRules;
 use lograft_storage::etcd_layout::Database;
 use lograft_storage::{Directory, ETCD_SNAP_DIR, MEMBER_DIR};
 
@@ -174,7 +175,7 @@ impl Translator<'_> {
             let collector = HttpUrl::parse(&format!("http://{}", layers.text(ADDRESS)));
             config.otlp_endpoint = Some(collector.map_err(|why| layers.invalid(ADDRESS, why))?);
         }
-        config.limits.keeps_lease_deadlines |= enables_lease_checkpoints(layers.text(FEATURE_GATES));
+        config.leader.keeps_lease_deadlines |= enables_lease_checkpoints(layers.text(FEATURE_GATES));
         // With a limit of its own, the longest value must fit into a request together with the longest key.
         if !config.is_set("max-key-bytes") && !config.is_set("max-value-bytes") {
             config.limits.max_key_bytes = MIB;
@@ -217,11 +218,11 @@ fn choose_policies(config: &mut ServerConfig) {
         restricts_metrics_port: true,
         peer_port_extras: peer_port_extras(config),
     };
-    config.limits.initial_permission_rules = PermissionRules::Etcd;
-    config.limits.has_public_metrics = true;
-    config.limits.has_strict_readiness = true;
+    config.leader.initial_permission_rules = PermissionRules::Etcd;
+    config.probes.has_public_metrics = true;
+    config.probes.has_strict_readiness = true;
     // Installers count on a new voter as soon as it serves.
-    config.limits.promote_after_ms = 0;
+    config.leader.promote_after_ms = 0;
 }
 
 /// Milvus's start script runs etcdctl with the peer URLs. That must not bypass the TLS of either port, nor expose a

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use lograft_kv::Command;
-use lograft_node::limits::{KIB, LARGEST_COMMAND_BYTES, Limits, MAX_PEER_MESSAGE_BYTES};
+use lograft_node::limits::{LARGEST_COMMAND_BYTES, Limits, MAX_PEER_MESSAGE_BYTES};
 
 use super::settings::Kind;
 use super::{ConfigError, HttpUrl, Layers, SETTINGS, ServerConfig, StoredIdentity, render};
@@ -64,6 +64,8 @@ fn check_layers(layers: &Layers) -> &'static str {
     };
     let printed = ServerConfig::from_layers(&again).expect("the printed configuration is valid");
     assert_eq!((printed.limits, printed.timings), (config.limits, config.timings));
+    assert_eq!((printed.leader, printed.raft_log), (config.leader, config.raft_log));
+    assert_eq!((printed.auth, printed.etcd_api), (config.auth, config.etcd_api));
     assert_eq!(printed.peer_url, config.peer_url);
     assert_invariants(&config);
     "configured"
@@ -112,12 +114,8 @@ fn normalize(kind: Kind, text: &str) -> Vec<String> {
 pub(super) fn assert_limits_fit(limits: &Limits) {
     let set = limits.max_key_bytes + limits.max_value_bytes;
     assert!(limits.max_value_bytes <= limits.max_request_bytes && set <= limits.max_pending_bytes);
-    assert!(limits.min_segment_bytes <= limits.max_segment_bytes);
     let entry = Command::max_encoded_bytes(limits.max_key_bytes, limits.max_value_bytes);
     assert!(entry <= LARGEST_COMMAND_BYTES && LARGEST_COMMAND_BYTES < MAX_PEER_MESSAGE_BYTES);
-    // Entries of one byte have the largest overhead on the wire: at most 32 bytes each for id, tags and lengths.
-    let batch = limits.max_append_bytes + limits.max_append_entries * 32 + KIB;
-    assert!(batch <= MAX_PEER_MESSAGE_BYTES);
 }
 
 /// Checks the invariants of [`ServerConfig`], and the identity that follows from it.

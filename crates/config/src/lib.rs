@@ -22,6 +22,7 @@
 
 #![forbid(unsafe_code)]
 
+mod behavior;
 mod cluster;
 mod duration;
 mod error;

@@ -3,38 +3,24 @@
 use std::time::Duration;
 
 use lograft_node::budget::MIN_MEMORY_LIMIT_BYTES;
-use lograft_node::limits::{AutoCompaction, KIB, LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES, Limits, MIB};
+use lograft_node::limits::{KIB, LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES, Limits, MIB};
 
 use super::error::ConfigError;
 use super::layers::Layers;
-use super::server::one_of;
 
 const GIB: usize = MIB << 10;
-/// A segment reserves 64 KiB for terms and votes, so this is the smallest power of two with space for entries.
-const SMALLEST_SEGMENT: u64 = 128 * KIB as u64;
 
 /// The upper bound of `--max-lease-ttl`: about 285 years, as in etcd.
 const LONGEST_LEASE: Duration = Duration::from_secs(9_000_000_000);
 
-const YEAR: Duration = Duration::from_hours(365 * 24);
-
 /// Parses each limit by itself.
 pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
-    let defaults = Limits::default();
     let bytes = |name, min: usize, max: usize| layers.number(name, min as u64, max as u64);
-    let max_segment_bytes: u64 = layers.number("max-segment-bytes", SMALLEST_SEGMENT, GIB as u64)?;
-    if !max_segment_bytes.is_power_of_two() {
-        let next = max_segment_bytes.next_power_of_two();
-        let message = format!("{max_segment_bytes} is not a power of two: use {next}");
-        return Err(layers.invalid("max-segment-bytes", message));
-    }
     Ok(Limits {
         max_key_bytes: bytes("max-key-bytes", 1, LARGEST_KEY_BYTES)?,
         max_value_bytes: bytes("max-value-bytes", 1, LARGEST_VALUE_BYTES)?,
         max_request_bytes: bytes("max-request-bytes", 1, 512 * MIB)?,
         max_txn_ops: layers.number("max-txn-ops", 1, u32::MAX.into())?,
-        progress_notify_ms: layers
-            .milliseconds("watch-progress-notify-interval", Duration::from_millis(10)..=YEAR)?,
         allows_large_txns: layers.is_on("large-transactions")?,
         max_pending_requests: bytes("max-pending-requests", 1, 1 << 20)?,
         max_pending_bytes: bytes("max-pending-bytes", KIB, 64 * GIB)?,
@@ -43,21 +29,8 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
         max_watches: layers.number("max-watches", 1, 1 << 30)?,
         max_leases: layers.number("max-leases", 1, 1 << 30)?,
         max_lease_ttl_ms: layers.milliseconds("max-lease-ttl", Duration::from_millis(1)..=LONGEST_LEASE)?,
-        keeps_lease_deadlines: layers.is_on("enable-lease-checkpoint")?,
-        max_segment_bytes,
-        snapshot_count: layers.number("snapshot-count", 1, 1 << 40)?,
         quota_bytes: layers.number("quota-backend-bytes", 0, i64::MAX.cast_unsigned())?,
         max_memory_bytes: max_memory_bytes(layers)?,
-        auto_compaction: auto_compaction(layers)?,
-        max_learners: layers.number("max-learners", 0, u32::MAX.into())?,
-        strict_reconfig_check: layers.is_on("strict-reconfig-check")?,
-        auth_token_ttl_s: layers.number("auth-token-ttl", 1, u32::MAX.into())?,
-        bcrypt_cost: layers.number("bcrypt-cost", 4, 31)?,
-        allows_plaintext_auth: layers.is_on("allow-plaintext-auth")?,
-        min_log_bytes: layers.number::<u64>("backup-log-bytes", 0, 1 << 40)?
-            * u64::from(!layers.text("backup-url").is_empty()),
-        min_segment_bytes: defaults.min_segment_bytes.min(max_segment_bytes),
-        ..defaults
     })
 }
 
@@ -89,18 +62,6 @@ pub fn max_memory_bytes(layers: &Layers) -> Result<Option<u64>, ConfigError> {
         0 => Ok(None),
         _ => layers.number(NAME, MIN_MEMORY_LIMIT_BYTES, 1 << 50).map(Some),
     }
-}
-
-fn auto_compaction(layers: &Layers) -> Result<Option<AutoCompaction>, ConfigError> {
-    const NAME: &str = "auto-compaction-retention";
-    let is_periodic = one_of(layers, "auto-compaction-mode", &[("periodic", true), ("revision", false)])?;
-    let kept = match layers.text(NAME).parse::<u64>() {
-        _ if !is_periodic => layers.number(NAME, 0, u64::MAX)?,
-        Ok(hours) => hours.saturating_mul(3_600_000),
-        Err(_) => layers.milliseconds(NAME, Duration::ZERO..=100 * YEAR)?,
-    };
-    let mode = if is_periodic { AutoCompaction::Periodic } else { AutoCompaction::Revisions };
-    Ok((kept > 0).then(|| mode(kept)))
 }
 
 /// Parses a setting as a count from `min` to `max`. Returns `None` for `auto`.

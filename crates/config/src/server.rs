@@ -7,11 +7,17 @@ use std::time::Duration;
 
 use humantime::format_duration;
 
+use lograft_node::Tuning;
+use lograft_node::budget::Budget;
+use lograft_node::buffer_sizes::BufferSizes;
 use lograft_node::limits::Limits;
-use lograft_storage::Directory;
+use lograft_node::settings::{LeaderSettings, LogSettings};
+use lograft_storage::{Directory, LogOptions};
+use lograft_types::api_settings::{AuthSettings, EtcdApiSettings, ProbeSettings};
 use lograft_types::uploads::BackupUrl;
 
 use super::HttpUrl;
+use super::behavior;
 use super::cluster::InitialCluster;
 use super::error::ConfigError;
 use super::layers::Layers;
@@ -89,6 +95,20 @@ pub struct ServerConfig {
     pub etcd_v2: bool,
     /// Limits on sizes, queues and timeouts.
     pub limits: Limits,
+    /// What the node decides while it leads.
+    pub leader: LeaderSettings,
+    /// The growth and compaction of the Raft log.
+    pub raft_log: LogSettings,
+    /// The constants that simulators change.
+    pub tuning: Tuning,
+    /// The handling of passwords and logins.
+    pub auth: AuthSettings,
+    /// The behavior of etcd's API.
+    pub etcd_api: EtcdApiSettings,
+    /// The behavior of health checks and metrics.
+    pub probes: ProbeSettings,
+    /// The lowest of `--memory-limit` and the limits of the cgroup and the machine. The server sets it when it starts.
+    pub budget: Budget,
     /// The client connection limit. `None` derives it from the file descriptor limit.
     pub max_connections: Option<usize>,
     /// How many threads serve clients; 0: the node's own thread serves them. `None`: depends on the number of cores.
@@ -197,6 +217,23 @@ impl ServerConfig {
     /// Whether the operator has given this setting, which is named like its flag without the dashes.
     pub fn is_set(&self, setting: &str) -> bool {
         self.explicit.contains(&setting)
+    }
+
+    /// The sizes that follow from [`Self::budget`].
+    pub fn buffer_sizes(&self) -> BufferSizes {
+        BufferSizes::new(self.budget, &self.limits)
+    }
+
+    /// The sizes of the log's segments. A small budget lowers them, unless the operator has set them.
+    pub fn log_options(&self) -> LogOptions {
+        let mut max_segment_bytes = self.raft_log.max_segment_bytes;
+        if !self.is_set("max-segment-bytes") {
+            max_segment_bytes = max_segment_bytes.min(self.buffer_sizes().segment_bytes);
+        }
+
+        let defaults = LogOptions::default();
+        let min_segment_bytes = defaults.min_segment_bytes.min(max_segment_bytes);
+        LogOptions { min_segment_bytes, max_segment_bytes, ..defaults }
     }
 
     /// The advertised peer URL, if `--initial-advertise-peer-urls` was set explicitly or port 0 was replaced.
@@ -325,6 +362,13 @@ impl ServerConfig {
             force_new_cluster: false,
             etcd_v2: false,
             limits: limits::from_layers(layers)?,
+            leader: behavior::leader(layers)?,
+            raft_log: behavior::raft_log(layers)?,
+            tuning: Tuning::default(),
+            auth: behavior::auth(layers)?,
+            etcd_api: behavior::etcd_api(layers)?,
+            probes: ProbeSettings::default(),
+            budget: Budget::default(),
             max_connections: limits::count_or_auto(layers, "max-connections", 1, 1 << 20)?,
             client_threads: limits::count_or_auto(layers, "client-threads", 0, 256)?,
             feature_level: lograft_types::level::CURRENT,

@@ -52,6 +52,10 @@ fn the_default_is_a_single_node_cluster_on_the_default_ports() {
     assert_eq!(config.advertise_client_urls, config.listen_client_urls);
     assert_eq!(config.listen_peer_urls[0].to_string(), "http://127.0.0.1:2380");
     assert_eq!(config.limits, Limits::default());
+    assert_eq!(config.leader, Default::default());
+    assert_eq!(config.raft_log, Default::default());
+    assert_eq!(config.auth, Default::default());
+    assert_eq!(config.etcd_api, Default::default());
     assert_eq!(config.timings, Timings { heartbeat_interval_ms: 100, election_timeout_ms: 1000 });
     let bootstrapped = config.bootstrap_identity(42).unwrap();
     assert_eq!(bootstrapped.identity.cluster, ClusterId::new(42));
@@ -126,11 +130,22 @@ fn an_invalid_duration_is_rejected_with_a_suggestion() {
 }
 
 #[test]
+fn a_small_budget_shrinks_the_segments_unless_their_size_is_set() {
+    let segment_mib = |mut config: ServerConfig, limit_mib: u64| {
+        config.budget.limit_bytes = limit_mib << 20;
+        config.log_options().max_segment_bytes >> 20
+    };
+    assert_eq!(segment_mib(config(&[]).unwrap(), 4096), 64);
+    assert_eq!(segment_mib(config(&[]).unwrap(), 320), 8, "a power of two");
+    assert_eq!(segment_mib(config(&[("max-segment-bytes", "32MiB")]).unwrap(), 320), 32);
+}
+
+#[test]
 fn the_first_segment_size_is_one_mib_or_the_maximum_if_that_is_smaller() {
     let sizes = |largest: &str| {
         let flags = [("max-segment-bytes", largest), ("max-value-bytes", "1KiB")];
-        let limits = config(&flags).unwrap().limits;
-        (limits.min_segment_bytes, limits.max_segment_bytes)
+        let options = config(&flags).unwrap().log_options();
+        (options.min_segment_bytes, options.max_segment_bytes)
     };
     assert_eq!(sizes("128KiB"), (128 << 10, 128 << 10));
     assert_eq!(sizes("1MiB"), (1 << 20, 1 << 20));

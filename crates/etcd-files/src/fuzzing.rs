@@ -4,6 +4,7 @@ use std::io;
 
 use lograft_kv::{KeyRange, Store, StoreBlock};
 use lograft_node::Limits;
+use lograft_node::budget::Budget;
 use lograft_os::ReadFile;
 use prost::Message;
 
@@ -42,15 +43,16 @@ impl ReadFile for InMemory {
 pub fn etcd_snapshot(bytes: &[u8]) -> &'static str {
     let mut file = InMemory(bytes.to_vec());
     file.0.chunks_mut(MIN_PAGE_BYTES as usize).take(2).for_each(seal_meta_page);
-    let (store, facts) = match read(&file, &Limits::default(), &mut |done, total| assert!(done <= total)) {
-        Ok(imported) => imported,
-        Err(EtcdError::Corrupt(_)) => return "corrupt",
-        Err(EtcdError::TooLarge(_) | EtcdError::Memory(_)) => return "too large",
-        Err(EtcdError::Io(error)) => unreachable!("reading from memory failed: {error}"),
-    };
+    let (store, facts) =
+        match read(&file, &Limits::default(), Budget::default(), &mut |done, total| assert!(done <= total)) {
+            Ok(imported) => imported,
+            Err(EtcdError::Corrupt(_)) => return "corrupt",
+            Err(EtcdError::TooLarge(_) | EtcdError::Memory(_)) => return "too large",
+            Err(EtcdError::Io(error)) => unreachable!("reading from memory failed: {error}"),
+        };
     assert_loads(&store);
     if let Ok(state) = Database::open(&file, &mut |_, _| {})
-        .and_then(|mut database| State::read(&mut database, HISTORY_BYTES, Limits::default().budget))
+        .and_then(|mut database| State::read(&mut database, HISTORY_BYTES, Budget::default()))
     {
         let (with_history, _) =
             convert(state, store.applied(), &Limits::default()).expect("the history has no limits");

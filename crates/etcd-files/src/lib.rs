@@ -31,7 +31,7 @@ use std::path::Path;
 
 use lograft_kv::{PermissionRules, Store};
 use lograft_node::Limits;
-use lograft_node::budget::OutOfMemory;
+use lograft_node::budget::{Budget, OutOfMemory};
 use lograft_os::{HostOs, Os, ReadFile};
 use lograft_types::{EntryId, LogIndex, Revision, Term};
 
@@ -110,18 +110,20 @@ pub fn check_sha256(path: &Path) -> Result<(), EtcdError> {
 pub fn import(
     path: &Path,
     limits: &Limits,
+    budget: Budget,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<(Store, EtcdFacts), EtcdError> {
-    read(&HostOs.open(path)?, limits, progress)
+    read(&HostOs.open(path)?, limits, budget, progress)
 }
 
 fn read(
     input: &dyn ReadFile,
     limits: &Limits,
+    budget: Budget,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<(Store, EtcdFacts), EtcdError> {
     let mut database = Database::open(input, progress)?;
-    let mut state = State::read(&mut database, 0, limits.budget)?;
+    let mut state = State::read(&mut database, 0, budget)?;
     // The first leader raises the revision, which ends every watch from this one. The cluster id depends on both fields.
     state.data.compacted = Revision::default();
     if state.data.revision > Revision::EMPTY_STORE {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use lograft_kv::{MIN_RECENT_HISTORY_BYTES, StateMemory, Store, Usage};
 use lograft_node::Limits;
+use lograft_node::budget::Budget;
 use lograft_os::{HostOs, Os, ReadFile};
 use lograft_proto::etcd::etcdserverpb::AlarmType;
 use lograft_types::{EntryId, Identity, Revision, Term};
@@ -72,9 +73,10 @@ pub fn survey(
     snap_dir: &Path,
     wal_dir: &Path,
     limits: &Limits,
+    budget: Budget,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Survey, EtcdError> {
-    let mut state = State::read_sizes(&HostOs.open(&snap_dir.join("db"))?, limits.budget, progress)?;
+    let mut state = State::read_sizes(&HostOs.open(&snap_dir.join("db"))?, budget, progress)?;
     let (mut roster, log) = retry(LOG_RETRIES, || {
         let (roster, wal) = read_log(&HostOs, snap_dir, wal_dir, &mut state)?;
         Ok((roster, wal.finish()?))
@@ -112,9 +114,10 @@ pub fn read(
     snap_dir: &Path,
     wal_dir: &Path,
     limits: &Limits,
+    budget: Budget,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<MemberData, EtcdError> {
-    read_from(&HostOs, snap_dir, wal_dir, limits, progress)
+    read_from(&HostOs, snap_dir, wal_dir, limits, budget, progress)
 }
 
 pub(super) fn read_from(
@@ -122,14 +125,12 @@ pub(super) fn read_from(
     snap_dir: &Path,
     wal_dir: &Path,
     limits: &Limits,
+    budget: Budget,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<MemberData, EtcdError> {
     let database = os.open(&snap_dir.join("db"))?;
-    let mut state = State::read(
-        &mut Database::open(&database, progress)?,
-        MIN_RECENT_HISTORY_BYTES as usize,
-        limits.budget,
-    )?;
+    let mut state =
+        State::read(&mut Database::open(&database, progress)?, MIN_RECENT_HISTORY_BYTES as usize, budget)?;
     let (roster, wal) = read_log(os, snap_dir, wal_dir, &mut state)?;
     replay(state, roster, wal, limits)
 }

@@ -30,7 +30,7 @@ fn fixture(name: &str) -> Vec<u8> {
 }
 
 fn imported(file: &[u8]) -> Result<(Store, EtcdFacts), EtcdError> {
-    read(&InMemory(file.to_vec()), &Limits::default(), &mut |_, _| {})
+    read(&InMemory(file.to_vec()), &Limits::default(), Budget::default(), &mut |_, _| {})
 }
 
 #[track_caller]
@@ -245,7 +245,8 @@ fn exceeding_a_setting_warns_and_does_not_change_the_state() {
         max_leases: 1,
         ..Limits::default()
     };
-    let (store, facts) = read(&InMemory(fixture("keys.db")), &limits, &mut |_, _| {}).unwrap();
+    let (store, facts) =
+        read(&InMemory(fixture("keys.db")), &limits, Budget::default(), &mut |_, _| {}).unwrap();
     assert_eq!(store, imported(&fixture("keys.db")).unwrap().0);
     let expected = [
         "than 7 bytes: \"greeting\" (8 bytes)",

@@ -3,6 +3,7 @@
 //! They do not limit the load of clients, which draws on the free memory that the actor measures.
 
 use lograft_kv::MAX_LARGE_RETURNED_BYTES;
+use lograft_raft::{DEFAULT_MAX_APPEND_BYTES, DEFAULT_MAX_INFLIGHT_BYTES};
 
 use crate::budget::{Budget, MIN_MEMORY_LIMIT_BYTES};
 use crate::limits::{KIB, Limits, MIB};
@@ -13,8 +14,10 @@ const FULL_SIZE_LIMIT_BYTES: u64 = 4 << 30;
 /// Ceilings on buffers, which apply in addition to their own limits.
 #[derive(Clone, Copy, Debug)]
 pub struct BufferSizes {
-    /// The result of one large transaction.
+    /// What the memory limit allows for one result.
     pub result_bytes: usize,
+    /// The most that a large transaction may return, within all limits.
+    pub large_result_bytes: usize,
     /// The keys of one sorted range.
     pub sort_bytes: usize,
     /// The forwarded requests that wait for the link to a peer. They can outlast their clients.
@@ -33,6 +36,13 @@ pub struct BufferSizes {
     pub peer_lane_bytes: usize,
     /// The entries between two snapshots. The Raft core keeps four bytes for each entry of the log.
     pub snapshot_entries: u64,
+    /// The entries in flight to one peer.
+    pub inflight_bytes: usize,
+    /// The cached entries that a peer or the state machine still needs.
+    pub entry_cache_bytes: usize,
+    /// A log segment, unless the operator sets its size. A power of two. It bounds the entries that wait for the log
+    /// thread, and the dirty pages, which a cgroup counts.
+    pub segment_bytes: u64,
 }
 
 impl Budget {
@@ -46,60 +56,55 @@ impl Budget {
     }
 }
 
-impl Limits {
-    /// Sets the budget, and fits the buffers of the log into it.
-    #[must_use]
-    pub fn within(self, budget: Budget) -> Self {
+impl BufferSizes {
+    /// Fits the buffers into `budget`. The largest request and response that `limits` allow always pass.
+    pub fn new(budget: Budget, limits: &Limits) -> Self {
         let bytes = budget.scale_bytes();
-        let inflight_bytes = (bytes / 128).max(self.max_append_bytes);
-        // A segment bounds the entries that wait for the log thread, and the dirty pages, which a cgroup counts.
-        let segment_bytes = 1_u64 << (bytes / 32).max(4 * MIB).ilog2();
+        let inflight_bytes = (bytes / 128).clamp(DEFAULT_MAX_APPEND_BYTES, DEFAULT_MAX_INFLIGHT_BYTES);
+        let result_bytes = (bytes / 64).max(limits.max_request_bytes / 2);
+
+        // A large result is reserved at once, so it must fit into a user's response memory. Half of that leaves space
+        // for the user's other requests.
+        let share_bytes = (limits.max_pending_bytes / 2).min(result_bytes);
+        let large_result_bytes =
+            share_bytes.max(limits.largest_response_bytes()).min(MAX_LARGE_RETURNED_BYTES);
 
         Self {
-            budget,
-            max_inflight_bytes: self.max_inflight_bytes.min(inflight_bytes),
-            entry_cache_bytes: self.entry_cache_bytes.min(2 * inflight_bytes),
-            max_segment_bytes: self.max_segment_bytes.min(segment_bytes),
-            min_segment_bytes: self.min_segment_bytes.min(segment_bytes),
-            ..self
-        }
-    }
-
-    /// What errors say about the source of [`Self::max_large_result_bytes`].
-    pub fn large_result_source(&self) -> &'static str {
-        let bytes = self.max_large_result_bytes();
-        if bytes == MAX_LARGE_RETURNED_BYTES {
-            "a fixed limit"
-        } else if bytes < self.buffer_sizes().result_bytes {
-            "see --max-pending-bytes"
-        } else {
-            "the most that the node's memory limit allows"
-        }
-    }
-
-    /// The memory of the largest pending write. It is held twice, and has a head.
-    pub const fn largest_write_bytes(&self) -> usize {
-        2 * self.max_request_bytes + MIB
-    }
-
-    /// The sizes of the buffers that have no field here.
-    #[inline]
-    pub fn buffer_sizes(&self) -> BufferSizes {
-        let bytes = self.budget.scale_bytes();
-        BufferSizes {
-            result_bytes: (bytes / 64).max(self.max_request_bytes / 2),
-            sort_bytes: (bytes / 16).max(self.largest_write_bytes()),
-            forward_bytes: (bytes / 8).max(self.largest_write_bytes()),
+            result_bytes,
+            large_result_bytes,
+            sort_bytes: (bytes / 16).max(limits.largest_write_bytes()),
+            forward_bytes: (bytes / 8).max(limits.largest_write_bytes()),
             early_connection_bytes: bytes / 16,
             throttled_connections: bytes / (8 * MIB),
             // Well below any pressure.
-            throttle_ceiling_bytes: self.budget.limit_bytes / 3 * 2,
+            throttle_ceiling_bytes: budget.limit_bytes / 3 * 2,
             send_buffer_bytes: (bytes / (16 * KIB)).max(16 * KIB),
             // Just below a power of two, at which the library would double its buffer.
             read_bytes: if bytes == usize::MAX { bytes } else { 16 * KIB - 1 },
             peer_lane_bytes: bytes / 64,
             snapshot_entries: bytes as u64 / 256,
+            inflight_bytes,
+            entry_cache_bytes: 2 * inflight_bytes,
+            segment_bytes: 1 << (bytes / 32).max(4 * MIB).ilog2(),
         }
+    }
+
+    /// What errors say about the source of [`Self::large_result_bytes`].
+    pub const fn large_result_source(&self) -> &'static str {
+        if self.large_result_bytes == MAX_LARGE_RETURNED_BYTES {
+            "a fixed limit"
+        } else if self.large_result_bytes < self.result_bytes {
+            "see --max-pending-bytes"
+        } else {
+            "the most that the node's memory limit allows"
+        }
+    }
+}
+
+/// The full sizes, with the default limits.
+impl Default for BufferSizes {
+    fn default() -> Self {
+        Self::new(Budget::default(), &Limits::default())
     }
 }
 
@@ -107,30 +112,25 @@ impl Limits {
 mod tests {
     use super::*;
 
-    #[test]
-    fn errors_name_a_flag_only_if_raising_it_helps() {
-        let budget = Budget { limit_bytes: 256 << 20, ..Budget::default() };
-        let low = Limits { max_pending_bytes: 4 * MIB, ..Limits::default() };
-        for limits in [Limits::default(), low.within(budget)] {
-            assert_eq!(limits.large_result_source(), "see --max-pending-bytes");
-        }
-        assert!(Limits::default().within(budget).large_result_source().contains("memory limit"));
-
-        let high = Limits { max_pending_bytes: 512 * MIB, ..Limits::default() };
-        assert_eq!(high.large_result_source(), "a fixed limit");
+    fn sizes(limit_mib: u64, limits: &Limits) -> BufferSizes {
+        BufferSizes::new(Budget { limit_bytes: limit_mib << 20, ..Budget::default() }, limits)
     }
 
     #[test]
-    fn a_small_budget_shrinks_the_buffers_of_the_log_and_no_limit_on_clients() {
-        let asked = Limits { max_watches: 1_000_000, ..Limits::default() };
-        for limit_bytes in [0, 4 << 30] {
-            let budget = Budget { limit_bytes, ..Budget::default() };
-            assert_eq!(asked.within(budget), Limits { budget, ..asked });
-        }
+    fn errors_name_a_flag_only_if_raising_it_helps() {
+        let low = Limits { max_pending_bytes: 4 * MIB, ..Limits::default() };
+        assert_eq!(sizes(256, &low).large_result_source(), "see --max-pending-bytes");
+        assert_eq!(BufferSizes::default().large_result_source(), "see --max-pending-bytes");
+        assert!(sizes(256, &Limits::default()).large_result_source().contains("memory limit"));
 
-        let small = asked.within(Budget { limit_bytes: 320 << 20, ..Budget::default() });
-        assert_eq!(small.max_pending_bytes, asked.max_pending_bytes);
-        assert_eq!(small.max_watches, asked.max_watches);
-        assert_eq!(small.max_segment_bytes, 8 << 20, "a power of two");
+        let high = Limits { max_pending_bytes: 512 * MIB, ..Limits::default() };
+        assert_eq!(sizes(0, &high).large_result_source(), "a fixed limit");
+    }
+
+    #[test]
+    fn only_a_small_budget_shrinks_the_buffers_of_replication() {
+        for (limit_mib, inflight_mib) in [(0, 8), (4096, 8), (256, 2), (96, 1)] {
+            assert_eq!(sizes(limit_mib, &Limits::default()).inflight_bytes, inflight_mib * MIB);
+        }
     }
 }

@@ -6,8 +6,12 @@ use lograft_storage::LogOutline;
 use lograft_storage::incidents::Incidents;
 use lograft_types::{EntryId, Identity, LogIndex, Member, Membership, level};
 
+use crate::budget::Budget;
+use crate::buffer_sizes::BufferSizes;
 use crate::limits::Limits;
+use crate::settings::{LeaderSettings, LogSettings};
 use crate::snapshot_file::SnapshotInfo;
+use crate::tuning::Tuning;
 
 /// The shortest timeout of the failure detector.
 ///
@@ -46,6 +50,16 @@ pub struct NodeConfig {
     pub auto_finalize_ms: Option<u64>,
     /// The size, count and time limits.
     pub limits: Limits,
+    /// What the node decides while it leads.
+    pub leader: LeaderSettings,
+    /// The growth and compaction of the Raft log.
+    pub raft_log: LogSettings,
+    /// The constants that simulators change.
+    pub tuning: Tuning,
+    /// The memory limit when the node started.
+    pub budget: Budget,
+    /// The sizes that follow from `budget`.
+    pub buffer_sizes: BufferSizes,
     /// The Raft core's settings, with timeouts in ticks.
     pub raft: raft::Config,
     /// The tick length in milliseconds; at least 1.
@@ -70,6 +84,11 @@ impl NodeConfig {
             feature_level: level::CURRENT,
             auto_finalize_ms: None,
             limits: Limits::default(),
+            leader: LeaderSettings::default(),
+            raft_log: LogSettings::default(),
+            tuning: Tuning::default(),
+            budget: Budget::default(),
+            buffer_sizes: BufferSizes::default(),
             raft: raft::Config::new(identity.node),
             tick_ms: 10,
             seed: 7,

@@ -16,7 +16,9 @@ use std::collections::VecDeque;
 use lograft_kv::{Command, Store, UserRef};
 use lograft_types::Revision;
 
-use crate::limits::{AutoCompaction, Limits, MIB};
+use crate::limits::MIB;
+use crate::settings::{AutoCompaction, LeaderSettings};
+use crate::tuning::Tuning;
 
 /// The number of revision samples per tombstone retention period.
 const SAMPLES: u64 = 64;
@@ -65,14 +67,20 @@ impl HistoryTrimmer {
     }
 
     /// Returns the command to propose, if one is due.
-    pub(crate) fn due(&mut self, trigger: Trigger, store: &Store, limits: &Limits) -> Option<Command> {
+    pub(crate) fn due(
+        &mut self,
+        trigger: Trigger,
+        store: &Store,
+        leader: &LeaderSettings,
+        tuning: &Tuning,
+    ) -> Option<Command> {
         match trigger {
             Trigger::Tick { now_ms, wall_clock_ms, may_compact, is_idle } => {
-                if let Some(through) = self.expired_tombstones(store, limits.tombstone_retention_ms, now_ms) {
+                if let Some(through) = self.expired_tombstones(store, tuning.tombstone_retention_ms, now_ms) {
                     return Some(Command::CompactTombstones { through });
                 }
                 if may_compact
-                    && let Some(kept) = limits.auto_compaction
+                    && let Some(kept) = leader.auto_compaction
                     && let Some(revision) = self.compaction(store, kept, now_ms, wall_clock_ms)
                 {
                     return Some(as_operator(store, Command::Compact { revision }));
@@ -177,11 +185,11 @@ mod tests {
             (AutoCompaction::Periodic(4500), 4500, compact(5)),
             (AutoCompaction::Periodic(9000), 9000, None),
         ] {
-            let limits = Limits { auto_compaction: Some(kept), ..Limits::default() };
+            let leader = LeaderSettings { auto_compaction: Some(kept), ..LeaderSettings::default() };
             let mut trimmer = HistoryTrimmer::default();
             let mut tick = |now_ms, may_compact| {
                 let trigger = Trigger::Tick { now_ms, wall_clock_ms: 10_000, may_compact, is_idle: false };
-                trimmer.due(trigger, &store, &limits)
+                trimmer.due(trigger, &store, &leader, &Tuning::default())
             };
             assert_eq!(tick(0, false), None);
             let ticks = [0, period_ms - 1, period_ms].map(|now_ms| tick(now_ms, true));
@@ -191,7 +199,7 @@ mod tests {
 
     fn measure_twice(trimmer: &mut HistoryTrimmer, store: &Store) -> [Option<Command>; 2] {
         [Trigger::Disk { needs_space: false }; 2]
-            .map(|trigger| trimmer.due(trigger, store, &Limits::default()))
+            .map(|trigger| trimmer.due(trigger, store, &LeaderSettings::default(), &Tuning::default()))
     }
 
     #[test]

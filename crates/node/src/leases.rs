@@ -7,7 +7,7 @@
 //! **A lease never expires early.**
 //!
 //! - A holder may rely on its lease for the TTL, counted from when it *sent* the last acknowledged keep-alive. The
-//!   leader counts from when it *handles* the keep-alive, and adds [`Limits::clock_drift_percent`].
+//!   leader counts from when it *handles* the keep-alive, and adds [`Tuning::clock_drift_percent`].
 //! - The leader handles a keep-alive only after a majority has confirmed its leadership, as for a linearizable read.
 //!   Any later leader therefore takes over after the keep-alive was sent. A new leader gives a full TTL to each lease
 //!   that has no deadline in the log.
@@ -17,7 +17,7 @@
 //! lease has gone without a keep-alive for half its TTL, or for [`MAX_UNLOGGED_MS`] if that is less. A new leader
 //! immediately checkpoints all deadlines that are not in the log yet. While the log has any deadline, the leader also
 //! checkpoints the lease clock periodically, which takes one small entry for any number of leases. A leader without
-//! [`Limits::keeps_lease_deadlines`] gives up this guarantee, as etcd does. It still writes and clears deadlines, because
+//! `keeps_lease_deadlines` gives up this guarantee, as etcd does. It still writes and clears deadlines, because
 //! the next leader may use them.
 //!
 //! A holder that was paused may not notice that its lease has expired. The `if_lease` condition fences its writes.
@@ -30,9 +30,9 @@ use lograft_types::{LeaseId, LogIndex, Term, mark};
 
 use crate::applier::Applier;
 use crate::config::NodeConfig;
-use crate::limits::Limits;
 use crate::pending::Pending;
 use crate::request::LeaseTime;
+use crate::tuning::Tuning;
 
 /// The most leases that one tick revokes, and the most deadlines in one checkpoint. The rest wait for the next tick.
 ///
@@ -113,7 +113,7 @@ impl Tenure {
             let unlogged =
                 (!lease.is_checkpointed()).then_some(Unlogged { since: LogIndex::ZERO, due_ms: now_ms });
             let from_ms = if unlogged.is_some() { now_ms } else { lease.measured_at_ms };
-            let deadline_ms = if config.limits.keeps_lease_deadlines {
+            let deadline_ms = if config.leader.keeps_lease_deadlines {
                 deadline_ms(from_ms, lease.left_ms, config)
             } else {
                 deadline_ms(now_ms, lease.ttl_ms, config)
@@ -146,8 +146,8 @@ impl Tenure {
 
     /// How long the holder may still rely on a lease. Rounded up, so that a deadline recomputed from the result is
     /// never earlier than the timer's deadline.
-    fn left_ms(&self, timer: Timer, limits: &Limits) -> u64 {
-        relied_on_ms(timer.deadline_ms.saturating_sub(self.now_ms), limits).min(timer.ttl_ms)
+    fn left_ms(&self, timer: Timer, tuning: &Tuning) -> u64 {
+        relied_on_ms(timer.deadline_ms.saturating_sub(self.now_ms), tuning).min(timer.ttl_ms)
     }
 
     fn insert(&mut self, id: LeaseId, timer: Timer) {
@@ -169,10 +169,10 @@ impl Tenure {
     ///
     /// If no deadline is due, returns `None` unless the clock itself needs a checkpoint. It needs one if some lease has
     /// a deadline in the log, and the last logged clock value is more than `max_lag_ms` old.
-    fn checkpoint(&self, due_ms: u64, max_lag_ms: u64, limits: &Limits) -> Option<Checkpoint> {
+    fn checkpoint(&self, due_ms: u64, max_lag_ms: u64, tuning: &Tuning) -> Option<Checkpoint> {
         let remaining = |lease| {
             let timer = self.timers[&lease];
-            RemainingTtl { lease, granted: timer.granted, left_ms: self.left_ms(timer, limits) }
+            RemainingTtl { lease, granted: timer.granted, left_ms: self.left_ms(timer, tuning) }
         };
         let leases: Vec<_> = due_by(&self.unlogged, due_ms).take(MAX_PER_TICK).map(remaining).collect();
         let lags = self.unlogged.len() < self.timers.len() && self.now_ms - self.logged_ms > max_lag_ms;
@@ -267,16 +267,16 @@ impl LeaseClock {
     }
 
     /// The lease checkpoint to propose in this tick, if one is due.
-    pub(crate) fn due_checkpoint(&self, limits: &Limits) -> Option<Checkpoint> {
+    pub(crate) fn due_checkpoint(&self, tuning: &Tuning) -> Option<Checkpoint> {
         let tenure = self.tenure();
         let max_lag_ms = ((tenure.now_ms - tenure.resumed_ms) / UNLOGGED_TERM_PARTS).min(MAX_UNLOGGED_MS);
-        tenure.checkpoint(tenure.now_ms, max_lag_ms, limits)
+        tenure.checkpoint(tenure.now_ms, max_lag_ms, tuning)
     }
 
     /// Returns the next checkpoint to propose before a leadership handover, even if none is due. `None` once the log
     /// has all lease deadlines and the current lease clock.
-    pub(crate) fn final_checkpoint(&self, limits: &Limits) -> Option<Checkpoint> {
-        self.tenure().checkpoint(u64::MAX, 0, limits)
+    pub(crate) fn final_checkpoint(&self, tuning: &Tuning) -> Option<Checkpoint> {
+        self.tenure().checkpoint(u64::MAX, 0, tuning)
     }
 
     /// Records that `checkpoint` was appended to the log at `index`.
@@ -309,7 +309,7 @@ impl LeaseClock {
             return LeaseAnswer::Time(None);
         };
         if !keeps_alive {
-            let left_ms = tenure.left_ms(timer, &config.limits);
+            let left_ms = tenure.left_ms(timer, &config.tuning);
             return LeaseAnswer::Time(Some(LeaseTime { ttl_ms, left_ms }));
         }
         match unlogged {
@@ -341,15 +341,15 @@ fn due_by(schedule: &BTreeSet<(u64, LeaseId)>, until_ms: u64) -> impl Iterator<I
 /// Two margins prevent early expiry: a percentage for clock drift between machines, and one extra tick, because time is
 /// counted in whole ticks and the current tick may be almost over.
 fn deadline_ms(now_ms: u64, left_ms: u64, config: &NodeConfig) -> u64 {
-    let percent = u128::from(100 + config.limits.clock_drift_percent);
+    let percent = u128::from(100 + config.tuning.clock_drift_percent);
     let kept_ms = u64::try_from((u128::from(left_ms) * percent).div_ceil(100)).unwrap_or(u64::MAX);
     now_ms.saturating_add(kept_ms).saturating_add(config.tick_ms)
 }
 
 /// Converts a lease's remaining time on the leader, `kept_ms`, to the time that the holder may rely on, by removing the
 /// margin for clock drift.
-fn relied_on_ms(kept_ms: u64, limits: &Limits) -> u64 {
-    let percent = u128::from(100 + limits.clock_drift_percent);
+fn relied_on_ms(kept_ms: u64, tuning: &Tuning) -> u64 {
+    let percent = u128::from(100 + tuning.clock_drift_percent);
     u64::try_from((u128::from(kept_ms) * 100).div_ceil(percent))
         .expect("a lease TTL that was reduced for clock drift must fit in a u64")
 }

@@ -82,10 +82,12 @@ mod quota;
 mod reconfiguration;
 mod repair;
 mod request;
+pub mod settings;
 mod snapshot_file;
 mod snapshots;
 mod stale_directory;
 mod status;
+mod tuning;
 mod upgrade;
 mod write_blocker;
 
@@ -122,4 +124,5 @@ pub use snapshot_file::{
 };
 pub use snapshots::{RETAINED_SNAPSHOTS, SnapshotOrder, Transfer};
 pub use stale_directory::DiskWatermark;
+pub use tuning::Tuning;
 pub use write_blocker::WriteBlocker;

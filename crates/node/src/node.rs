@@ -135,7 +135,9 @@ impl Node {
             mark!(JoiningNodeStarted);
         }
         Self {
-            cache: EntryCache::new(config.limits.entry_cache_bytes),
+            cache: EntryCache::new(
+                config.tuning.entry_cache_bytes.min(config.buffer_sizes.entry_cache_bytes),
+            ),
             credit: LogCredit::new(report),
             disk_reserve: None,
             snapshots,
@@ -145,7 +147,7 @@ impl Node {
             applier: Applier::new(store, compacted, recovered.committed, recovered.replay),
             pending: Pending::new(config.tick_ms),
             forwarding: Forwarding::default(),
-            memory: MemoryMonitor::new(config.limits.budget, memberships.latest().feature_level),
+            memory: MemoryMonitor::new(config.budget, memberships.latest().feature_level),
             memberships,
             reconfiguration: Reconfiguration::new(config.seed),
             finalize_timer: FinalizeTimer::default(),

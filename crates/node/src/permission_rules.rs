@@ -7,27 +7,27 @@
 use lograft_kv::{AccessChange, Command, PermissionRules, Store};
 use lograft_types::level::Feature;
 
-use crate::limits::Limits;
+use crate::settings::LeaderSettings;
 
-/// Whether a leader with these limits has yet to record its rules.
-pub(crate) fn is_choice_due(limits: &Limits, store: &Store) -> bool {
-    limits.initial_permission_rules == PermissionRules::Etcd
+/// Whether a leader with these settings has yet to record its rules.
+pub(crate) fn is_choice_due(settings: &LeaderSettings, store: &Store) -> bool {
+    settings.initial_permission_rules == PermissionRules::Etcd
         && store.access().rules == PermissionRules::Lograft
         && !store.access().enabled
         && !store.is_enabled(Feature::SettledPermissionRules)
 }
 
 /// Returns the commands that record the leader's rules, if that is due. They must precede any further upgrade.
-pub(crate) fn choice(limits: &Limits, store: &Store) -> Vec<Command> {
+pub(crate) fn choice(settings: &LeaderSettings, store: &Store) -> Vec<Command> {
     let mut commands = Vec::new();
-    if !is_choice_due(limits, store) {
+    if !is_choice_due(settings, store) {
         return commands;
     }
     if !store.is_enabled(Feature::PermissionRules) {
         commands.push(Command::Upgrade { feature_level: Feature::PermissionRules.level() });
     }
     // The command has no user, so it is refused if an earlier entry enables auth.
-    commands.push(Command::Access(AccessChange::SetRules(limits.initial_permission_rules)));
+    commands.push(Command::Access(AccessChange::SetRules(settings.initial_permission_rules)));
     commands
 }
 
@@ -52,9 +52,10 @@ mod tests {
         {
             open.apply_command(open.applied().next(), &command);
         }
-        let etcd = Limits { initial_permission_rules: PermissionRules::Etcd, ..Limits::default() };
+        let etcd =
+            LeaderSettings { initial_permission_rules: PermissionRules::Etcd, ..LeaderSettings::default() };
         assert!(is_choice_due(&etcd, &open));
-        assert!(!is_choice_due(&Limits::default(), &open));
+        assert!(!is_choice_due(&LeaderSettings::default(), &open));
 
         for command in [
             Command::Access(AccessChange::SetRules(PermissionRules::Etcd)),
@@ -64,7 +65,7 @@ mod tests {
             let mut store = open.clone();
             store.apply_command(store.applied().next(), &command);
             assert!(choice(&etcd, &store).is_empty(), "{command:?}");
-            assert!(choice(&Limits::default(), &store).is_empty(), "{command:?}");
+            assert!(choice(&LeaderSettings::default(), &store).is_empty(), "{command:?}");
         }
     }
 }

@@ -400,7 +400,7 @@ impl Reconfiguration {
         for &id in &waiting {
             *self.caught_up_ticks.entry(id).or_default() += 1;
         }
-        let due_ms = view.config.limits.promote_after_ms;
+        let due_ms = view.config.leader.promote_after_ms;
         let is_due =
             self.caught_up_ticks.values().any(|&ticks| u64::from(ticks) * view.config.tick_ms >= due_ms);
         if !is_due {

@@ -33,9 +33,9 @@ use crate::applier::Applier;
 use crate::cluster_view::ClusterView;
 use crate::config::NodeConfig;
 use crate::credit::LogCredit;
-use crate::limits::Limits;
 use crate::request::ClientToken;
 use crate::snapshot_file::SnapshotInfo;
+use crate::tuning::Tuning;
 
 /// The number of snapshots kept. The older one is a fallback in case the newest is unreadable.
 pub const RETAINED_SNAPSHOTS: usize = 2;
@@ -242,19 +242,20 @@ impl Snapshots {
         self.newest().map_or(LogIndex::ZERO, |newest| newest.last.index) < self.missing
     }
 
-    fn is_due(&self, store: &Store, limits: &Limits) -> bool {
+    fn is_due(&self, store: &Store, config: &NodeConfig) -> bool {
+        let tuning = &config.tuning;
         let state_bytes = store.size_bytes();
         let Growth { entries, bytes } = self.since;
-        let threshold = growth_threshold_bytes(state_bytes, limits);
-        let by_growth = bytes >= threshold.max(history_threshold_bytes(self.history_bytes, limits))
-            && (entries >= limits.snapshot_count || bytes >= limits.max_log_growth_bytes);
+        let threshold = growth_threshold_bytes(state_bytes, tuning);
+        let by_growth = bytes >= threshold.max(history_threshold_bytes(self.history_bytes, tuning))
+            && (entries >= config.raft_log.snapshot_count || bytes >= tuning.max_log_growth_bytes);
         // With little space left, a snapshot is worth writing even if it frees only a little of the log.
         let by_space = self.space_is_low && bytes >= threshold / 4;
         // After many deletes, the retained snapshots are much larger than the current state, so replacing them with new
         // snapshots frees disk space.
-        let is_outgrown = |file: &SnapshotInfo| file.size_bytes > 2 * state_bytes + limits.min_snapshot_bytes;
+        let is_outgrown = |file: &SnapshotInfo| file.size_bytes > 2 * state_bytes + tuning.min_snapshot_bytes;
         let by_deletes = self.space_is_low && self.files.iter().any(is_outgrown);
-        let by_memory = entries >= limits.buffer_sizes().snapshot_entries;
+        let by_memory = entries >= config.buffer_sizes.snapshot_entries;
         let is_free = matches!(self.stage, SnapshotStage::Idle) && self.pause_ticks == 0;
         let by_corruption = self.lacks_snapshot() && store.applied() >= self.missing;
         is_free && (by_corruption || entries > 0 && (by_growth || by_space || by_deletes || by_memory))
@@ -271,7 +272,7 @@ impl Snapshots {
     /// Clones the store if a snapshot is due. A snapshot can become due when an entry is applied, when the retry delay
     /// after a failed write ends, when the previous snapshot is complete, or when disk space runs low.
     pub(crate) fn take_if_due(&mut self, view: ClusterView<'_>, applier: &Applier) {
-        if may_take_snapshot(view, applier) && self.is_due(applier.store(), &view.config.limits) {
+        if may_take_snapshot(view, applier) && self.is_due(applier.store(), view.config) {
             let turn = if self.lacks_snapshot() { 0 } else { turn_among_replicas(view.raft, view.id()) };
             self.take(turn, view, applier);
         }
@@ -291,7 +292,7 @@ impl Snapshots {
         let bytes_per_second = growth.saturating_mul(FILE_SPEEDUP).max(min_bytes_per_second);
         let file_ms = state_bytes * 1000 / bytes_per_second;
         let interval_ms =
-            growth_threshold_bytes(state_bytes, &view.config.limits).saturating_mul(1000) / growth.max(1);
+            growth_threshold_bytes(state_bytes, &view.config.tuning).saturating_mul(1000) / growth.max(1);
         // The log cannot be compacted until this snapshot is complete, so aim to finish within half the interval
         // between snapshots. Verification reads the file back, which doubles the write time.
         let spare_ms = (interval_ms / 2).saturating_sub(2 * file_ms);
@@ -492,9 +493,9 @@ impl Snapshots {
         };
         let mut through = view.raft.index_before(older, tail_bytes);
         // Followers keep these entries too, because any of them may have to continue the backup.
-        if !self.space_is_low && credit.takes_commands() && view.config.limits.min_log_bytes > 0 {
-            through =
-                through.min(view.raft.index_before(view.raft.last().index, view.config.limits.min_log_bytes));
+        if !self.space_is_low && credit.takes_commands() && view.config.raft_log.min_log_bytes > 0 {
+            through = through
+                .min(view.raft.index_before(view.raft.last().index, view.config.raft_log.min_log_bytes));
         }
         // An installed snapshot may cover log entries that are not durable yet.
         through = through.min(view.raft.persisted_index());
@@ -631,13 +632,13 @@ impl Snapshots {
 }
 
 /// The log growth in bytes between two snapshots.
-fn growth_threshold_bytes(state_bytes: u64, limits: &Limits) -> u64 {
-    (state_bytes / STATE_DIVISOR).max(limits.min_snapshot_bytes)
+fn growth_threshold_bytes(state_bytes: u64, tuning: &Tuning) -> u64 {
+    (state_bytes / STATE_DIVISOR).max(tuning.min_snapshot_bytes)
 }
 
 /// The log growth in bytes that is worth rewriting a history of this size.
-fn history_threshold_bytes(history_bytes: u64, limits: &Limits) -> u64 {
-    (HISTORY_FACTOR * history_bytes).min(limits.min_snapshot_bytes.saturating_mul(MAX_HISTORY_FACTOR))
+fn history_threshold_bytes(history_bytes: u64, tuning: &Tuning) -> u64 {
+    (HISTORY_FACTOR * history_bytes).min(tuning.min_snapshot_bytes.saturating_mul(MAX_HISTORY_FACTOR))
         + LARGE_HISTORY_FACTOR * history_bytes.saturating_sub(MIN_OLD_HISTORY_BYTES)
 }
 
@@ -689,7 +690,7 @@ mod tests {
     #[test]
     fn the_log_between_snapshots_grows_with_a_large_history() {
         let growth_mib =
-            |history_mib: u64| history_threshold_bytes(history_mib << 20, &Limits::default()) >> 20;
+            |history_mib: u64| history_threshold_bytes(history_mib << 20, &Tuning::default()) >> 20;
         assert_eq!([1, 32, 256, 1024].map(growth_mib), [5, 160, 608, 2144]);
     }
 }

@@ -7,12 +7,20 @@ pub const DEFAULT_ELECTION_TIMEOUT_TICKS: u32 = 100;
 /// The time between heartbeats: 100 ms at 10 ms a tick.
 pub const DEFAULT_HEARTBEAT_TICKS: u32 = 10;
 /// The maximum bytes of entries in one message.
+///
+/// 1 MiB: large enough to amortize the per-message overhead, small enough not to delay heartbeats.
 pub const DEFAULT_MAX_APPEND_BYTES: usize = 1 << 20;
 /// The maximum number of entries in one message.
+///
+/// 4096: bounds the framing overhead of many small entries, which is up to 32 bytes each.
 pub const DEFAULT_MAX_APPEND_ENTRIES: usize = 4096;
 /// The maximum number of messages with entries in flight to a peer.
+///
+/// 64: keeps the pipeline full at one batch per millisecond and a round trip of tens of milliseconds.
 pub const DEFAULT_MAX_INFLIGHT_MESSAGES: usize = 64;
 /// The maximum bytes of entries in flight to a peer.
+///
+/// 8 MiB: saturates a gigabit link with a 60 ms round trip, and bounds the memory that a hung peer ties up.
 pub const DEFAULT_MAX_INFLIGHT_BYTES: usize = 8 << 20;
 
 /// The Raft settings of one node.

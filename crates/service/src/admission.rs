@@ -208,22 +208,21 @@ pub(crate) enum Work {
 
 impl Admission {
     /// Creates the memory pools, sized from `--max-pending-bytes` and `--max-pending-requests`.
-    pub fn new(limits: &Limits, memory: &Arc<FreeMemory>) -> Arc<Self> {
+    pub fn new(limits: &Limits, buffer_sizes: BufferSizes, memory: &Arc<FreeMemory>) -> Arc<Self> {
         // The pool covers all requests that may be pending in the node, plus one maximum-size request.
         let request_pool_bytes = limits.max_pending_bytes.max(limits.max_request_bytes)
             + limits.max_pending_requests * REQUEST_OVERHEAD_BYTES
             + limits.max_request_bytes
             + MAX_HEAD_BYTES
             + HEADROOM_BYTES;
-        let largest_response_bytes = limits.max_list_bytes.max(limits.max_key_bytes + limits.max_value_bytes);
+        let largest_response_bytes = limits.largest_response_bytes();
         let response_pool_bytes = limits.max_pending_bytes.max(largest_response_bytes);
         let stream_pool_bytes =
             STREAM_POOL_BYTES * limits.max_watches.div_ceil(Limits::default().max_watches);
 
-        let buffer_sizes = limits.buffer_sizes();
         let connection_response_bytes = (response_pool_bytes / 4).min(buffer_sizes.result_bytes / 2);
         // With two responses, one stalled connection does not block the others.
-        let response_floor_bytes = (2 * largest_response_bytes).max(limits.max_large_result_bytes());
+        let response_floor_bytes = (2 * largest_response_bytes).max(buffer_sizes.large_result_bytes);
 
         let pools = |requests| Pools {
             requests,

@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use lograft_kv::{CompareTarget, KeyRange, LockCandidate, Store, TreeEntry, Usage};
-use lograft_node::limits::MIB;
-use lograft_node::{Consistency, Header, Limits};
+use lograft_node::limits::{MAX_LIST_BYTES, MIB};
+use lograft_node::{Consistency, Header};
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Revision};
 
 use crate::admission::Work;
@@ -101,8 +101,8 @@ struct Budget {
 }
 
 impl Budget {
-    fn new(limit: u32, limits: &Limits) -> Result<Self, Error> {
-        Ok(Self { items: validate::list_limit(limit.into(), limits)? as usize, bytes: limits.max_list_bytes })
+    fn new(limit: u32) -> Result<Self, Error> {
+        Ok(Self { items: validate::list_limit(limit.into())? as usize, bytes: MAX_LIST_BYTES })
     }
 
     const fn is_spent(&self) -> bool {
@@ -136,7 +136,7 @@ impl Service {
         consistency: Consistency,
     ) -> Result<Reply<Tree>, Error> {
         let TreeQuery { prefix, start, skips_start, reverse, limit } = query;
-        let (range, mut budget) = (KeyRange::prefix(&prefix), Budget::new(limit, self.limits())?);
+        let (range, mut budget) = (KeyRange::prefix(&prefix), Budget::new(limit)?);
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let (header, store, _) = self.authorized_view(context, Permission::Read(&range), consistency).await?;
@@ -170,7 +170,7 @@ impl Service {
         if depth > MAX_DEPTH {
             return Err(Error::invalid(format!("the depth is {depth}, the limit is {MAX_DEPTH}")));
         }
-        let (range, budget) = (KeyRange::prefix(&prefix), Budget::new(limit, self.limits())?);
+        let (range, budget) = (KeyRange::prefix(&prefix), Budget::new(limit)?);
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let (header, store, _) = self.authorized_view(context, Permission::Read(&range), consistency).await?;
@@ -207,7 +207,7 @@ impl Service {
         limit: u32,
         consistency: Consistency,
     ) -> Result<Reply<Matches>, Error> {
-        let mut budget = Budget::new(limit, self.limits())?;
+        let mut budget = Budget::new(limit)?;
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let (header, store, _) =
@@ -246,7 +246,7 @@ impl Service {
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let (header, store, user) =
             self.authorized_view(context, Permission::Authenticated, Consistency::Linearizable).await?;
-        let (names, budget) = (KeyRange::after(prefix, start_after), Budget::new(0, self.limits())?);
+        let (names, budget) = (KeyRange::after(prefix, start_after), Budget::new(0)?);
         let cost_bytes = KEY_BYTES * (store.lease_count() + store.len());
         let value =
             search(context, cost_bytes, move || locks(&store, user.as_deref(), &names, budget)).await?;

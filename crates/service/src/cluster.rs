@@ -139,7 +139,7 @@ impl Service {
         warnings.extend(self.0.node.auth().and_then(|access| auth::expiry_warning(&access)));
         warnings.extend(self.handle().metrics().refusals().warnings());
         let is_exposed = |port: &PortStatus| port.audience == "clients" && !port.is_tls;
-        if self.limits().allows_plaintext_auth
+        if self.settings().auth.allows_plaintext
             && self.0.node.auth().is_some()
             && self.0.environment.ports().iter().any(is_exposed)
         {

@@ -10,7 +10,7 @@ use lograft_kv::{
     ChangePosition, Command, Compacted, CompareTarget, HistoryStatus, KeyDiff, KeyRange, KeyValue, Page,
     PastChange, Selection, Store, Usage,
 };
-use lograft_node::limits::MIN_HISTORY_BYTES;
+use lograft_node::limits::{MAX_LIST_BYTES, MIN_HISTORY_BYTES};
 use lograft_node::{Consistency, Header, WriteBlocker};
 use lograft_os::clock::unix_time_ms;
 use lograft_types::Revision;
@@ -257,7 +257,7 @@ impl Service {
         revision: Revision,
         consistency: Consistency,
     ) -> Result<Reply<Page>, Error> {
-        validate::selection(&mut selection, self.limits().max_list_bytes, self.limits())?;
+        validate::selection(&mut selection, MAX_LIST_BYTES, self.limits())?;
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let view = self.view_range(context, selection.range.clone(), consistency).await?;
@@ -453,9 +453,9 @@ impl Service {
         values: bool,
     ) -> Result<PageSize, Error> {
         validate::range(range, self.limits())?;
-        let limit = validate::list_limit(limit.into(), self.limits())? as usize;
+        let limit = validate::list_limit(limit.into())? as usize;
         self.deny_unauthenticated(context)?;
-        Ok(PageSize { limit, max_bytes: self.limits().max_list_bytes, values })
+        Ok(PageSize { limit, max_bytes: MAX_LIST_BYTES, values })
     }
 }
 

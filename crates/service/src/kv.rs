@@ -5,6 +5,7 @@ use lograft_kv::{
     Attachment, Command, Compare, CompareTarget, Effect, KeyRange, KeyValue, MAX_RETURNED_BYTES, Op,
     OpEffect, Operand, Ordering, Page, RequestId, Selection, StoredValue, Txn, TxnEffect,
 };
+use lograft_node::limits::MAX_LIST_BYTES;
 use lograft_node::{ClientRequest, Consistency, ResponseBody};
 use lograft_types::{LeaseId, Reason, Revision};
 
@@ -98,7 +99,7 @@ impl Service {
         mut selection: Selection,
         consistency: Consistency,
     ) -> Result<Reply<Page>, Error> {
-        validate::selection(&mut selection, self.limits().max_list_bytes, self.limits())?;
+        validate::selection(&mut selection, MAX_LIST_BYTES, self.limits())?;
         self.0.node.catch_up_for(consistency).await;
         let permission = Permission::Read(&selection.range);
         match self.0.authorizer.authorize(context, permission, Freshness::ConfirmDenial).await {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use lograft_actor::tenants::{Pool, PoolPermit, is_fair};
 use lograft_kv::{Command, Effect, KeyValue, Label, Lease, PermissionRules, Store, owner_id};
+use lograft_node::limits::MAX_LIST_BYTES;
 use lograft_node::{ClientRequest, Consistency, Header, LeaseTime, ResponseBody};
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Reason};
 
@@ -150,15 +151,14 @@ impl Service {
         let time = time.ok_or_else(|| Error::lease_expired(lease))?;
         let mut keys = Listed { items: Vec::new(), more: false };
         if let Some(after) = keys_after {
-            let (cost_bytes, max_bytes) =
-                (KEY_BYTES * store.count_attached(lease), self.limits().max_list_bytes);
+            let cost_bytes = KEY_BYTES * store.count_attached(lease);
             let _work = reserve_scan(context, cost_bytes).await?;
             let page = store.attached_keys_after(lease, &after).take(MAX_LISTED);
             let page_bytes = page.map(|key| KEY_BYTES + key.len()).sum::<usize>();
-            context.reserve_response(page_bytes.min(max_bytes)).await?;
+            context.reserve_response(page_bytes.min(MAX_LIST_BYTES)).await?;
             let list = move || {
                 let is_allowed = user.is_none_or(|user| store.can_list_lease_keys(&user, lease));
-                is_allowed.then(|| attached_keys(&store, lease, &after, max_bytes))
+                is_allowed.then(|| attached_keys(&store, lease, &after))
             };
             let denied = || {
                 self.0.audit.denied(context, Denial::LeaseKeys(context.admitted_user.clone()).into(), None)
@@ -370,11 +370,11 @@ fn list(store: &Store, user: Option<&str>, after: LeaseId, limit: usize) -> List
     Listed { items, more: rest.next().is_some() }
 }
 
-fn attached_keys(store: &Store, lease: LeaseId, after: &[u8], max_bytes: usize) -> Listed<KeyValue> {
+fn attached_keys(store: &Store, lease: LeaseId, after: &[u8]) -> Listed<KeyValue> {
     let (mut items, mut bytes) = (Vec::new(), 0);
     for key in store.attached_keys_after(lease, after) {
         bytes += key.len();
-        if items.len() == MAX_LISTED || bytes > max_bytes {
+        if items.len() == MAX_LISTED || bytes > MAX_LIST_BYTES {
             return Listed { items, more: true };
         }
         let stored = store.get(key).expect("a key attached to a lease should exist");

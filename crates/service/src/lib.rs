@@ -61,9 +61,11 @@ use std::time::Duration;
 use lograft_actor::NodeHandle;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::tenants::Pool;
-use lograft_node::{Header, Limits};
+use lograft_node::buffer_sizes::BufferSizes;
+use lograft_node::{Header, Limits, Tuning};
 pub use lograft_storage::incidents::Incident;
 pub use lograft_types::Reason;
+use lograft_types::api_settings::{AuthSettings, EtcdApiSettings, ProbeSettings};
 use tokio::sync::Semaphore;
 
 pub use admission::{Admission, Connection, Reservation, ResponsePermit};
@@ -130,6 +132,8 @@ struct Parts {
     scrubber: scrub::Scrubber,
     version: &'static str,
     timing: Timing,
+    settings: ServiceSettings,
+    buffer_sizes: BufferSizes,
 }
 
 /// The dependencies and settings of a [`Service`].
@@ -147,6 +151,23 @@ pub struct ServiceConfig {
     pub version: &'static str,
     /// The intervals of backups and watches. Only tests change the defaults.
     pub timing: Timing,
+    /// The settings that are no limits.
+    pub settings: ServiceSettings,
+    /// The sizes that follow from the node's memory limit.
+    pub buffer_sizes: BufferSizes,
+}
+
+/// The settings that the service and its front ends follow, besides the node's [`Limits`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ServiceSettings {
+    /// The handling of passwords and logins.
+    pub auth: AuthSettings,
+    /// The behavior of etcd's API.
+    pub etcd_api: EtcdApiSettings,
+    /// The behavior of health checks and metrics.
+    pub probes: ProbeSettings,
+    /// The constants that simulators change.
+    pub tuning: Tuning,
 }
 
 /// Intervals of the streaming operations.
@@ -176,7 +197,8 @@ pub struct Reply<T> {
 impl Service {
     /// Creates the service and registers its metrics with those of the node.
     pub fn new(config: ServiceConfig) -> Self {
-        let ServiceConfig { handle, files, audit_log, environment, version, timing } = config;
+        let ServiceConfig { handle, files, audit_log, environment, version, timing, settings, buffer_sizes } =
+            config;
         let quota_gauges = metrics::QuotaGauges::new(handle.metrics());
         let memory_gauges = metrics::memory_gauges(handle.metrics());
         let node = Arc::new(NodeClient::new(handle));
@@ -202,6 +224,8 @@ impl Service {
             scrubber: scrub::Scrubber::default(),
             version,
             timing,
+            settings,
+            buffer_sizes,
         }));
         service.register_metrics();
         service
@@ -215,6 +239,11 @@ impl Service {
     /// The configured limits on request sizes, counts and timeouts.
     pub fn limits(&self) -> &Limits {
         self.handle().limits()
+    }
+
+    /// The settings that are no limits.
+    pub fn settings(&self) -> &ServiceSettings {
+        &self.0.settings
     }
 
     /// The program's version.

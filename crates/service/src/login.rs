@@ -123,8 +123,8 @@ impl Service {
         if password.len() > MAX_PASSWORD_BYTES {
             return Err(Error::invalid(format!("a password has at most {MAX_PASSWORD_BYTES} bytes")));
         }
-        let (turn, cost) =
-            (self.0.logins.turn(context, context.reservation.tenant()).await?, self.limits().bcrypt_cost);
+        let turn = self.0.logins.turn(context, context.reservation.tenant()).await?;
+        let cost = self.settings().auth.bcrypt_cost;
         Ok(blocking(move || (hash(&password, cost), turn)).await.0)
     }
 
@@ -186,8 +186,9 @@ impl Service {
             return Ok(token);
         }
         let found = access.users.get(user);
-        let (given, stored, cost) =
-            (password.to_owned(), found.and_then(|user| user.password.clone()), self.limits().bcrypt_cost);
+        let given = password.to_owned();
+        let stored = found.and_then(|user| user.password.clone());
+        let cost = self.settings().auth.bcrypt_cost;
         // The thread holds the turn, because it goes on if the client disconnects.
         let (matches, _turn) = blocking(move || (verify(&given, stored.as_deref(), cost), turn)).await;
         let password_id =
@@ -196,8 +197,8 @@ impl Service {
         let token = token::new();
         let sha256 = token::digest(&token).expect("a new token should be well-formed");
         let issued_s = now_s();
-        let is_fixed = self.limits().is_auth_token_ttl_fixed;
-        let ttl_s = self.limits().auth_token_ttl_s;
+        let is_fixed = self.settings().auth.is_token_ttl_fixed;
+        let ttl_s = self.settings().auth.token_ttl_s;
         let extra_s = if sharing == TokenSharing::Shared { ttl_s / FIXED_SHARING_DIVISOR } else { 0 };
         let fixed_end_s = is_fixed.then_some(issued_s + ttl_s + extra_s);
         let epoch = access.login_epoch(user).into();

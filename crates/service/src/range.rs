@@ -453,7 +453,7 @@ impl Service {
         }
         let (cost_bytes, alive) = (usize::try_from(total * VISIT_BYTES).unwrap_or(usize::MAX), Arc::new(()));
         let request = Arc::downgrade(&alive);
-        let share_bytes = self.limits().buffer_sizes().sort_bytes;
+        let share_bytes = self.0.buffer_sizes.sort_bytes;
         let mut reader = Reader {
             store,
             counts: self.0.counts.clone(),

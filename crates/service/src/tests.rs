@@ -18,6 +18,7 @@ use lograft_kv::{
     AccessChange, Attachment, Change, Command, EventFilter, KeyPermission, KeyRange, KeyValue, Op, Role,
     Selection, Sort, Txn, UserRef,
 };
+use lograft_node::budget::Budget;
 use lograft_node::limits::MIN_HISTORY_BYTES;
 use lograft_node::{ClientRequest, Consistency, MemberStatus, RequestError};
 use lograft_types::{LeaseId, Revision};
@@ -57,6 +58,10 @@ impl Fixture {
     }
 
     async fn with_limits(limits: &Limits) -> Self {
+        Self::within(Budget::default(), limits).await
+    }
+
+    async fn within(budget: Budget, limits: &Limits) -> Self {
         let (handle, script) = node(*limits);
         let service = Service::new(ServiceConfig {
             handle,
@@ -65,6 +70,8 @@ impl Fixture {
             environment: Box::new(Isolated),
             version: "",
             timing: Timing::default(),
+            settings: ServiceSettings::default(),
+            buffer_sizes: BufferSizes::new(budget, limits),
         });
         service.0.node.confirm().await.unwrap();
         Self { admission: service.new_admission(), service, script }
@@ -239,7 +246,7 @@ async fn the_keep_alives_of_one_user_leave_permits_for_those_of_another() {
 
 #[test]
 fn streams_use_no_memory_of_unary_calls_and_leave_some_for_other_users() {
-    let admission = Admission::new(&Limits::default(), &Arc::default());
+    let admission = Admission::new(&Limits::default(), BufferSizes::default(), &Arc::default());
     let reserve = |user, is_stream| {
         let kind = if is_stream { RequestKind::Stream } else { RequestKind::Unary };
         let account = Account { tenant: Tenant::user(user), is_anonymous: false, kind };
@@ -572,7 +579,7 @@ async fn a_large_write_waits_for_memory_before_it_is_applied() {
         let success = vec![Op::DeleteRange { range: KeyRange::default(), prev_kv: true }];
         let command = Command::Txn(Txn {
             success,
-            large_result_bytes: Some(limits.max_large_result_bytes()),
+            large_result_bytes: Some(fixture.admission.buffer_sizes().large_result_bytes),
             ..Txn::default()
         });
         fixture.service.write(&fixture.context("").await, command).await.map(drop)

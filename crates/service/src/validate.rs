@@ -4,7 +4,7 @@
 //! error that uses the field names of its wire format, and to check a size before the data has arrived.
 
 use lograft_kv::{CompareTarget, KeyRange, Op, Operand, RequestId, Selection, Txn};
-use lograft_node::limits::{LARGEST_VALUE_BYTES, Limits};
+use lograft_node::limits::{LARGEST_VALUE_BYTES, Limits, MAX_LIST_BYTES, MAX_LIST_KEYS};
 use lograft_types::{LeaseId, MemberChange, Reason, check_name, check_peer_urls};
 
 use crate::{Error, MAX_QUOTED_BYTES, quote};
@@ -46,14 +46,13 @@ pub fn value(bytes: usize, limits: &Limits) -> Result<(), Error> {
 ///
 /// # Errors
 /// [`Reason::InvalidRequest`] if `requested` exceeds the server's limit.
-pub fn list_limit(requested: u64, limits: &Limits) -> Result<u32, Error> {
-    let limit = limits.max_list_keys;
+pub fn list_limit(requested: u64) -> Result<u32, Error> {
     match u32::try_from(requested) {
-        Ok(0) => Ok(limit),
-        Ok(requested) if requested <= limit => Ok(requested),
-        Ok(_) | Err(_) => {
-            Err(Error::invalid(format!("the requested limit is {requested} keys, the maximum is {limit}")))
-        }
+        Ok(0) => Ok(MAX_LIST_KEYS),
+        Ok(requested) if requested <= MAX_LIST_KEYS => Ok(requested),
+        Ok(_) | Err(_) => Err(Error::invalid(format!(
+            "the requested limit is {requested} keys, the maximum is {MAX_LIST_KEYS}"
+        ))),
     }
 }
 
@@ -164,7 +163,7 @@ pub(crate) fn member_changes(changes: &mut [MemberChange]) -> Result<(), Error> 
 /// Validates a List request, and limits its response to `max_bytes`.
 pub(crate) fn selection(selection: &mut Selection, max_bytes: usize, limits: &Limits) -> Result<(), Error> {
     if !selection.is_complete {
-        selection.limit = list_limit(selection.limit.into(), limits)?;
+        selection.limit = list_limit(selection.limit.into())?;
         selection.max_bytes = max_bytes;
     }
     range(&selection.range, limits)
@@ -183,7 +182,7 @@ pub(crate) fn txn(txn: &mut Txn, limits: &Limits) -> Result<usize, Error> {
         return Err(Error::rejected(Reason::TooManyOperations, message));
     }
     txn.if_lease.map_or(Ok(()), lease)?;
-    parts(txn, limits.max_list_bytes / lists.max(1), limits)?;
+    parts(txn, MAX_LIST_BYTES / lists.max(1), limits)?;
     txn.check().map_err(|twice| {
         let message = format!("the transaction changes {} twice: each key may change once", quote(twice.0));
         Error::rejected(Reason::DuplicateKey, message)

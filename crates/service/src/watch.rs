@@ -96,7 +96,7 @@ impl Service {
         if !options.coalesce && position.is_exact() && position.complete < history.floor.max(history.restored)
         {
             // Fail the call rather than the stream, unless the evicted changes did not touch the range.
-            watch.read_behind(self.limits().watch_response_bytes).await?;
+            watch.read_behind(self.settings().tuning.watch_response_bytes).await?;
             watch.subscription.watcher.seek(position);
         }
         let batches = stream::unfold(Some(watch), |watch| async {
@@ -249,7 +249,7 @@ impl Watch {
                     batch
                 }
                 HistoryRead::Behind => {
-                    match self.read_behind(self.service.limits().watch_response_bytes).await? {
+                    match self.read_behind(self.service.settings().tuning.watch_response_bytes).await? {
                         Some(batch) => batch,
                         None => continue,
                     }
@@ -298,7 +298,7 @@ impl Watch {
     /// Reads the next batch from the feed. First waits in the queue that all watches of this user
     /// share, so that one user's watches cannot monopolize the thread.
     async fn read_feed(&mut self) -> Result<HistoryRead, Error> {
-        let batch_bytes = self.service.limits().watch_response_bytes;
+        let batch_bytes = self.service.settings().tuning.watch_response_bytes;
         self.subscription.queue.turn().await;
         let read = self.subscription.read(batch_bytes)?;
         let work_bytes = match &read {

@@ -63,13 +63,13 @@ impl Service {
     }
 
     async fn submit_large(&self, context: &RequestContext, txn: &Txn) -> Result<Reply<Effect>, Error> {
-        let max_bytes = self.limits().max_large_result_bytes();
+        let max_bytes = self.0.buffer_sizes.large_result_bytes;
         let large_result_bytes = Some(large_result_bytes(txn, max_bytes));
         let large = Command::Txn(Txn { large_result_bytes, ..txn.clone() });
         let command = self.0.authorizer.authorize_write(context, large).await?;
         let reply = self.submit(context, &command).await?;
         if matches!(reply.value, Effect::Refused(Refusal::TooLarge)) {
-            let source = self.limits().large_result_source();
+            let source = self.0.buffer_sizes.large_result_source();
             let message = format!(
                 "the write could return more than {max_bytes} bytes ({source}), or would scan \
                  the same keys too often: process fewer keys at a time"

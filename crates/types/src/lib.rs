@@ -13,6 +13,7 @@ compile_error!(
     "Lograft does not build on Windows: use WSL (https://learn.microsoft.com/windows/wsl/install)."
 );
 
+pub mod api_settings;
 mod cluster_identity;
 pub mod file;
 pub mod level;

@@ -14,7 +14,8 @@ use lograft_config::{Layers, ServerConfig};
 use lograft_fuzzing::chance::Chance;
 use lograft_kv::Command;
 use lograft_mem_os::MemOs;
-use lograft_node::{ClientRequest, HaltReason, Limits, RoleName, Status};
+use lograft_node::settings::LogSettings;
+use lograft_node::{ClientRequest, HaltReason, RoleName, Status, Tuning};
 use lograft_server::server::{Server, StartError};
 use lograft_storage::{Directory, LOCK_FILE};
 use lograft_types::{ClusterId, LogIndex, NodeId, Term, level};
@@ -53,8 +54,10 @@ pub struct Cluster {
     /// The machines that run clients. Clients share the first one unless they need their own.
     pub client_machines: Vec<MachineId>,
     network: [u8; 2],
-    /// The limits of each node, set low so that little data is needed to reach them.
-    pub limits: Limits,
+    /// The log settings of each node, set low so that little data causes new segments and snapshots.
+    pub raft_log: LogSettings,
+    /// The constants of each node, set low so that little data is needed to reach them.
+    pub tuning: Tuning,
     /// The limit of the history that each node proposes when it starts; `None` keeps the default, which no run fills.
     pub history_limit_bytes: Option<u64>,
     /// The clients' TLS files, if all ports use TLS.
@@ -264,16 +267,15 @@ impl Cluster {
         let clients = simulation.add_machine("clients", address(network, 1, 1));
         drop(simulation.start(clients, async {}));
         let mut chance = Chance::new(seed, 4);
-        let limits = Limits {
-            min_segment_bytes: 128 << 10,
-            max_segment_bytes: 128 << 10,
-            snapshot_count: 40,
+        let raft_log =
+            LogSettings { max_segment_bytes: 128 << 10, snapshot_count: 40, ..LogSettings::default() };
+        let tuning = Tuning {
             min_snapshot_bytes: 2 << 10,
             tombstone_retention_ms: TOMBSTONE_AGE_MS,
             long_entry_keys: chance.pick(&[2, 5_000]),
             entry_cache_bytes: chance.pick(&[1 << 10, 1 << 20]),
             watch_response_bytes: chance.pick(&[1, 200, 64 << 10]),
-            ..Limits::default()
+            ..Tuning::default()
         };
         let verdict = Verdict::default();
         let seen = Arc::new(Mutex::new(Seen { verdict: verdict.clone(), ..Seen::default() }));
@@ -283,7 +285,8 @@ impl Cluster {
             nodes,
             client_machines,
             network,
-            limits,
+            raft_log,
+            tuning,
             history_limit_bytes: None,
             tls: None,
             faults,
@@ -464,7 +467,8 @@ impl Cluster {
         // All tasks of a process run on one thread here.
         config.client_threads = Some(0);
         config.max_connections = Some(1000);
-        config.limits = self.limits;
+        config.raft_log = self.raft_log;
+        config.tuning = self.tuning;
         config.feature_level = self.nodes[node].feature_level;
         config.etcd_wal_dir.clone_from(&self.nodes[node].etcd_wal_dir);
         config.policies.replaces_etcd_files = config.etcd_wal_dir.is_some();

@@ -8,7 +8,8 @@ use std::thread;
 use clap::ValueEnum;
 use futures_util::future::join_all;
 use lograft_client::RawClient;
-use lograft_node::Limits;
+use lograft_node::Tuning;
+use lograft_node::settings::LogSettings;
 use tracing::Level;
 
 use crate::cluster::{Cluster, NETWORK};
@@ -44,7 +45,8 @@ pub enum Operation {
 pub fn play(operation: Operation, unary: bool, seed: u64) -> Result<(), Violation> {
     let run = move || {
         let mut cluster = Cluster::new(seed, Trace::at(Level::INFO, Lines::default()), NETWORK);
-        cluster.limits = Limits::default();
+        cluster.raft_log = LogSettings::default();
+        cluster.tuning = Tuning::default();
         cluster.bootstrap(3);
         let leader = cluster.until("a leader", Cluster::leader)?;
         let connections = if unary { CLIENTS } else { SHARED_CONNECTIONS };

@@ -11,7 +11,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use lograft_client::{Options, RawClient};
 use lograft_fuzzing::chance::Chance;
-use lograft_node::{Limits, RoleName};
+use lograft_node::settings::LogSettings;
+use lograft_node::{RoleName, Tuning};
 use lograft_types::Term;
 
 use crate::cluster::Cluster;
@@ -96,7 +97,8 @@ fn play(
     let mut profile = cluster.profile();
     (profile.nodes.spike, profile.clients) = (Duration::ZERO, Path::LOCAL);
     cluster.set_profile(profile);
-    cluster.limits = Limits { max_segment_bytes: 4 << 20, ..Limits::default() };
+    cluster.raft_log = LogSettings { max_segment_bytes: 4 << 20, ..LogSettings::default() };
+    cluster.tuning = Tuning::default();
     let nodes = cluster.bootstrap(chance.pick(&[3, 5]));
     let client = |node: &usize| {
         let options = Options { command_timeout: Duration::from_secs(20), ..cluster.options(&[*node]) };

@@ -32,11 +32,14 @@ use super::{Summary, Violation, ensure};
 use agenda::{Append, Exchange, Sender, SimEvent};
 use files::Flight;
 use lograft_fuzzing::chance::Chance;
-use lograft_node::Limits;
+use lograft_node::budget::Budget;
+use lograft_node::buffer_sizes::BufferSizes;
+use lograft_node::settings::{LeaderSettings, LogSettings};
 use lograft_node::{
     ClientRequest, ClientToken, Envelope, Event, ForwardFailure, ForwardToken, HaltReason, NodeConfig,
     RoleName,
 };
+use lograft_node::{Limits, Tuning};
 use lograft_raft as raft;
 use lograft_raft::{ReplyTo, RequestVoteResponse};
 use lograft_storage::LogReport;
@@ -604,18 +607,24 @@ impl<'t> World<'t> {
             has_peer_tls: true,
             feature_level: lograft_types::level::CURRENT,
             auto_finalize_ms: None,
-            limits: Limits {
+            limits: Limits::default(),
+            leader: LeaderSettings {
+                promote_after_ms: scenario.promote_after_ms,
+                ..LeaderSettings::default()
+            },
+            raft_log: LogSettings { snapshot_count: scenario.snapshot_count, ..LogSettings::default() },
+            tuning: Tuning {
                 entry_cache_bytes: scenario.entry_cache_bytes,
                 max_turn_bytes: scenario.max_append_bytes,
-                snapshot_count: scenario.snapshot_count,
                 min_snapshot_bytes: scenario.min_snapshot_bytes,
                 max_log_growth_bytes: scenario.max_log_growth_bytes,
-                promote_after_ms: scenario.promote_after_ms,
                 tombstone_retention_ms: scenario.tombstone_retention_ms,
                 long_entry_keys: 2,
                 clock_drift_percent: Holders::clock_drift_percent(scenario),
-                ..Limits::default()
+                ..Tuning::default()
             },
+            budget: Budget::default(),
+            buffer_sizes: BufferSizes::default(),
             raft,
             tick_ms: TICK_MS,
             seed: self.timing.seed(),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::FutureExt;
 use lograft_node::ForwardRequest;
-use lograft_raft::RequestVote;
+use lograft_raft::{DEFAULT_MAX_INFLIGHT_BYTES, RequestVote};
 use lograft_types::{EntryId, EntryMeta, LogIndex, NodeId, Term};
 
 use super::*;
@@ -11,7 +11,7 @@ use super::*;
 const KIB: u32 = 1024;
 
 fn linked(limits: &Limits) -> Outbox {
-    let outbox = Outbox::new(limits);
+    let outbox = Outbox::new(limits, &BufferSizes::default());
     outbox.link_up();
     outbox
 }
@@ -50,8 +50,8 @@ fn the_queue_to_a_stalled_peer_stays_bounded() {
         outbox.push(entries(request_id, 64 * KIB));
         outbox.push(PeerMessage::Heartbeat(append(request_id, 0)));
         let weight = outbox.lock().appends_weight;
-        assert!(weight.count <= 2 * limits.max_inflight_messages, "{weight:?}");
-        assert!(weight.bytes <= 2 * (limits.max_inflight_bytes + limits.max_append_bytes), "{weight:?}");
+        assert!(weight.count <= 2 * DEFAULT_MAX_INFLIGHT_MESSAGES, "{weight:?}");
+        assert!(weight.bytes <= 2 * (DEFAULT_MAX_INFLIGHT_BYTES + DEFAULT_MAX_APPEND_BYTES), "{weight:?}");
         assert_eq!(weight.count, outbox.lock().appends.len());
     }
     let newest = outbox.lock().appends.back().map(|(request, _)| request.request_id);
@@ -66,7 +66,7 @@ fn the_queue_to_a_stalled_peer_stays_bounded() {
 fn a_full_inflight_window_is_delivered_in_order() {
     let limits = Limits::default();
     let outbox = linked(&limits);
-    let count = limits.max_inflight_messages as u64;
+    let count = DEFAULT_MAX_INFLIGHT_MESSAGES as u64;
     (1..=count).for_each(|request_id| outbox.push(entries(request_id, KIB)));
     let delivered: Vec<_> = (1..=count)
         .map(|_| outbox.next_append().now_or_never().expect("entries wait").0.request_id)

@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
-use lograft_node::{Header, Limits};
+use lograft_node::Header;
 use lograft_proto::etcd::etcdserverpb as pb;
 use lograft_service::{Members, Reason, Reply, Survey};
+use lograft_types::api_settings::EtcdApiSettings;
 use lograft_types::{
     ConfiguredMember, MemberChange, Membership, NodeId, Revision, UNNAMED_PREFIX, check_peer_urls,
 };
@@ -48,17 +49,17 @@ pub(crate) async fn add(call: Call, request: pb::MemberAddRequest) -> Result<pb:
     peer_urls.sort();
     let name = format!("{UNNAMED_PREFIX}{:08x}", rand::random::<u32>());
     let addition = MemberChange::Add { name, peer_urls: peer_urls.clone(), no_auto_promote: as_learner };
-    let check = |survey: &Survey, limits: &Limits| {
+    let check = |survey: &Survey, settings: &EtcdApiSettings| {
         require(!peer_urls.is_empty(), INVALID_URLS)?;
         let voters = Voters::count(survey, None);
         // A single member must be able to grow.
-        if limits.strict_reconfig_check && voters.all > 1 {
+        if settings.strict_reconfig_check && voters.all > 1 {
             require(as_learner || voters.started >= quorum(voters.all + 1), NOT_STARTED)?;
             require(voters.responding >= quorum(voters.all + 1), UNHEALTHY)?;
         }
         check_unused(survey, &peer_urls, None)?;
         require(
-            !as_learner || survey.membership.members.len() - voters.all < limits.max_learners,
+            !as_learner || survey.membership.members.len() - voters.all < settings.max_learners,
             TOO_MANY_LEARNERS,
         )
     };
@@ -72,9 +73,9 @@ pub(crate) async fn remove(
     request: pb::MemberRemoveRequest,
 ) -> Result<pb::MemberRemoveResponse, Failure> {
     let id = NodeId::new(request.id);
-    let check = |survey: &Survey, limits: &Limits| {
+    let check = |survey: &Survey, settings: &EtcdApiSettings| {
         let member = survey.membership.member(id).ok_or(NOT_FOUND)?;
-        if !limits.strict_reconfig_check || is_learner(&survey.membership, member) {
+        if !settings.strict_reconfig_check || is_learner(&survey.membership, member) {
             return Ok(());
         }
         let others = Voters::count(survey, Some(id));
@@ -91,7 +92,7 @@ pub(crate) async fn update(
     request: pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse, Failure> {
     let (id, peer_urls) = (NodeId::new(request.id), normalize(&request.peer_ur_ls));
-    let check = |survey: &Survey, _: &Limits| {
+    let check = |survey: &Survey, _: &EtcdApiSettings| {
         require(!peer_urls.is_empty(), INVALID_URLS)?;
         survey.membership.member(id).ok_or(NOT_FOUND)?;
         check_unused(survey, &peer_urls, Some(id))
@@ -106,7 +107,7 @@ pub(crate) async fn promote(
     request: pb::MemberPromoteRequest,
 ) -> Result<pb::MemberPromoteResponse, Failure> {
     let id = NodeId::new(request.id);
-    let check = |survey: &Survey, _: &Limits| {
+    let check = |survey: &Survey, _: &EtcdApiSettings| {
         let member = survey.membership.member(id).ok_or(NOT_FOUND)?;
         require(member.has_started(), NOT_IN_SYNC)?;
         require(is_learner(&survey.membership, member), NOT_LEARNER)?;
@@ -120,7 +121,7 @@ pub(crate) async fn promote(
     }
 }
 
-type Check<'a> = dyn Fn(&Survey, &Limits) -> Result<(), Failure> + Sync + 'a;
+type Check<'a> = dyn Fn(&Survey, &EtcdApiSettings) -> Result<(), Failure> + Sync + 'a;
 
 /// Makes a change if `check` allows it, and returns the members after it.
 async fn change(
@@ -130,7 +131,10 @@ async fn change(
 ) -> Result<pb::MemberListResponse, Failure> {
     let started = Instant::now();
     loop {
-        check(&call.service().survey_members(&call.context).await?.ok_or(UNHEALTHY)?, call.limits())?;
+        check(
+            &call.service().survey_members(&call.context).await?.ok_or(UNHEALTHY)?,
+            &call.settings().etcd_api,
+        )?;
         match call.service().change_members(&call.context, vec![change.clone()]).await {
             Err(error)
                 if error.reason == Reason::MemberChangeRejected && started.elapsed() < RETRY_PERIOD =>

@@ -16,7 +16,7 @@ pub(super) async fn tree(call: Call, _: Parts, query: Query, _: Bytes) -> Handle
         start_bytes: query.key("start")?,
         start_after_bytes: query.bytes("start_after"),
         reverse: query.flag("reverse")?,
-        limit: validate::list_limit(query.number("limit")?.unwrap_or_default(), call.limits())?,
+        limit: validate::list_limit(query.number("limit")?.unwrap_or_default())?,
         serializable: query.flag("serializable")?,
         ..Default::default()
     };
@@ -28,7 +28,7 @@ pub(super) async fn usage(call: Call, _: Parts, query: Query, _: Bytes) -> Handl
     let request = v1::UsageRequest {
         prefix_bytes: query.bytes("prefix"),
         depth: query.number("depth")?.unwrap_or_default().try_into().unwrap_or(u32::MAX),
-        limit: validate::list_limit(query.number("limit")?.unwrap_or_default(), call.limits())?,
+        limit: validate::list_limit(query.number("limit")?.unwrap_or_default())?,
         serializable: query.flag("serializable")?,
         ..Default::default()
     };
@@ -41,7 +41,7 @@ pub(super) async fn search(call: Call, _: Parts, query: Query, _: Bytes) -> Hand
         text_bytes: query.bytes("text"),
         prefix_bytes: query.bytes("prefix"),
         start_after_bytes: query.bytes("start_after"),
-        limit: validate::list_limit(query.number("limit")?.unwrap_or_default(), call.limits())?,
+        limit: validate::list_limit(query.number("limit")?.unwrap_or_default())?,
         serializable: query.flag("serializable")?,
         ..Default::default()
     };

@@ -21,7 +21,7 @@ const MAX_REQUESTS: usize = 8;
 /// Asserts that no request causes an internal error, that no request over a limit reaches the node, and that a stored
 /// value can be read back. Responses of etcd's gateway and of gRPC are checked by [`etcd::fuzzing::exchange`].
 pub fn http(bytes: &[u8]) -> &'static str {
-    let limits = Limits { max_key_bytes: 24, max_value_bytes: 64, max_list_keys: 10, ..Limits::default() };
+    let limits = Limits { max_key_bytes: 24, max_value_bytes: 64, ..Limits::default() };
     run(limits, async |session, script| {
         let reached = play(session, bytes).await;
         script.seen().iter().for_each(|(request, _)| keeps_to(request, &limits));

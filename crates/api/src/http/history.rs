@@ -39,7 +39,7 @@ pub(super) async fn changes(call: Call, _: Parts, query: Query, _: Bytes) -> Han
     let values = query.flag("values")?;
     let selection = selection!(ChangesRequest, query);
     let request = v1::ChangesRequest {
-        limit: validate::list_limit(query.number("limit")?.unwrap_or_default(), call.limits())?,
+        limit: validate::list_limit(query.number("limit")?.unwrap_or_default())?,
         values,
         user: query.text("user")?.unwrap_or_default().to_owned(),
         no_locks: query.flag("no_locks")?,
@@ -60,7 +60,7 @@ pub(super) async fn diff(call: Call, _: Parts, query: Query, _: Bytes) -> Handle
     let keys_only = query.flag("keys_only")?;
     let selection = selection!(DiffRequest, query);
     let request = v1::DiffRequest {
-        limit: validate::list_limit(query.number("limit")?.unwrap_or_default(), call.limits())?,
+        limit: validate::list_limit(query.number("limit")?.unwrap_or_default())?,
         keys_only,
         start_after_bytes: query.bytes("start_after"),
         serializable: query.flag("serializable")?,

@@ -174,7 +174,7 @@ fn sort(query: &Query) -> Result<Sort, Error> {
 
 /// Lists keys in order, or counts them.
 pub(super) async fn list(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
-    let limit = validate::list_limit(query.number("limit")?.unwrap_or(0), call.limits())?;
+    let limit = validate::list_limit(query.number("limit")?.unwrap_or(0))?;
     let keys_only = query.flag("keys_only")?;
     let revision = |name| query.number(name).map(Option::unwrap_or_default);
     let list = v1::ListRequest {

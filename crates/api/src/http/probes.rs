@@ -182,7 +182,7 @@ pub fn probe_before_serving<B>(request: &Request<B>, reason: &str) -> Option<Res
 /// Answers a probe for a node that serves.
 pub(super) async fn probe(call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
     let probe = Probe::parse(parts.uri.path(), &query)?;
-    if call.limits().has_strict_readiness && parts.uri.path() == "/readyz" {
+    if call.settings().probes.has_strict_readiness && parts.uri.path() == "/readyz" {
         for (name, check) in [("data_corruption", Check::NoCorruption), ("non_learner", Check::Voter)] {
             if !query.has("exclude", name)
                 && let Err(reason) = run(check, call.clone()).await

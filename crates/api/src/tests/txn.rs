@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lograft_kv::{Op, Txn};
 use lograft_node::Consistency;
-use lograft_node::limits::LARGEST_VALUE_BYTES;
+use lograft_node::limits::{LARGEST_VALUE_BYTES, MAX_LIST_BYTES};
 use lograft_proto::json::parse_txn;
 
 use super::*;
@@ -139,7 +139,7 @@ async fn the_lists_of_a_transaction_share_one_page_limit() {
         other => panic!("{other:?}"),
     });
     let sizes: Vec<usize> = sizes.collect();
-    assert_eq!(sizes, [Limits::default().max_list_bytes / 2; 2]);
+    assert_eq!(sizes, [MAX_LIST_BYTES / 2; 2]);
 }
 
 #[tokio::test]

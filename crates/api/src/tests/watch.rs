@@ -4,12 +4,14 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use lograft_actor::tenants::Tenant;
 use lograft_kv::{EventFilter, KeyRange, Position, Watcher};
+use lograft_node::Tuning;
 use lograft_node::limits::MIB;
 
 use super::*;
 
 fn with_frequent_progress() -> Client {
-    Client::configured(Limits { progress_notify_ms: 20, ..Limits::default() }, |config| {
+    Client::configured(Limits::default(), |config| {
+        config.settings.etcd_api.progress_notify_ms = 20;
         config.timing.watch_progress = Duration::from_millis(20)
     })
 }
@@ -121,7 +123,7 @@ fn to_strings(items: &[&str]) -> Vec<String> {
 async fn an_initial_watch_sends_the_current_state_in_batches() {
     let api = Client::new();
     for key in ["a", "b", "c"] {
-        set(&api, key, "x".repeat(Limits::default().watch_response_bytes)).await;
+        set(&api, key, "x".repeat(Tuning::default().watch_response_bytes)).await;
     }
     let mut watch = api.watch(v1::WatchRequest { initial: true, ..Default::default() }).await.unwrap();
     for (key, restart, complete) in [("a=2", true, 0), ("b=3", false, 0), ("c=4", false, 4)] {
@@ -289,7 +291,7 @@ async fn many_busy_watches_delay_no_write() {
     assert!(before < 20, "the write has waited for {before} responses");
     for response in responses {
         assert!(
-            response.await.unwrap() < Limits::default().watch_response_bytes + 100,
+            response.await.unwrap() < Tuning::default().watch_response_bytes + 100,
             "short keys count with their numbers"
         );
     }

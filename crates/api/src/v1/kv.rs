@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use lograft_kv::{Attachment, KeyRange, KeyValue, Page, Revisions, Selection, Sort};
 use lograft_node::Limits;
+use lograft_node::limits::MAX_LIST_BYTES;
 use lograft_proto::v1;
 use lograft_service::{DeleteRange, Error, Reply, WriteOptions};
 use lograft_types::{LeaseId, Revision};
@@ -155,7 +156,7 @@ pub(super) fn selection(list: v1::ListRequest, limits: &Limits) -> Result<Select
         sort,
         reverse: list.reverse,
         limit: list.limit,
-        max_bytes: limits.max_list_bytes,
+        max_bytes: MAX_LIST_BYTES,
         keys_only: list.keys_only,
         count_only: list.count_only,
         ..Selection::default()

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
-use lograft_node::limits::AutoCompaction;
+use lograft_node::settings::AutoCompaction;
 use lograft_types::LARGEST_VALUE_BYTES;
 
 use crate::server::LEVELS;
@@ -73,17 +73,18 @@ impl Values {
         config.port_options.max_streams = self.max_streams;
 
         let limits = &mut config.limits;
-        set(&mut limits.snapshot_count, self.snapshot_count);
         set(&mut limits.quota_bytes, self.quota_bytes);
         set(&mut limits.max_request_bytes, self.max_request_bytes.map(|bytes| bytes as usize));
         set(&mut limits.max_txn_ops, self.max_txn_ops.map(|count| count.max(1) as usize));
-        limits.refuses_etcd_txns = self.max_txn_ops == Some(0);
-        set(&mut limits.max_learners, self.max_learners.map(|count| count as usize));
-        set(&mut limits.bcrypt_cost, self.bcrypt_cost);
-        set(&mut limits.auth_token_ttl_s, self.jwt_ttl_s.or(self.token_ttl_s));
-        limits.is_auth_token_ttl_fixed = self.jwt_ttl_s.is_some();
-        set(&mut limits.progress_notify_ms, self.progress_notify_ms);
-        limits.auto_compaction = self.auto_compaction.or(limits.auto_compaction);
+
+        set(&mut config.raft_log.snapshot_count, self.snapshot_count);
+        config.etcd_api.refuses_txns = self.max_txn_ops == Some(0);
+        set(&mut config.etcd_api.max_learners, self.max_learners.map(|count| count as usize));
+        set(&mut config.auth.bcrypt_cost, self.bcrypt_cost);
+        set(&mut config.auth.token_ttl_s, self.jwt_ttl_s.or(self.token_ttl_s));
+        config.auth.is_token_ttl_fixed = self.jwt_ttl_s.is_some();
+        set(&mut config.etcd_api.progress_notify_ms, self.progress_notify_ms);
+        config.leader.auto_compaction = self.auto_compaction.or(config.leader.auto_compaction);
     }
 }
 

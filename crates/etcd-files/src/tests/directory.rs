@@ -29,6 +29,7 @@ fn read_member(os: &MemOs) -> Result<MemberData, EtcdError> {
         Path::new("/member/snap"),
         Path::new("/member/wal"),
         &Limits::default(),
+        Budget::default(),
         &mut |_, _| {},
     )
 }

@@ -24,12 +24,12 @@ impl Node {
     /// Applies committed entries from memory, up to the byte and key limits for one pass of the event loop. Requests a
     /// log read if the next entry is not in memory.
     pub(super) fn apply_committed(&mut self, effects: &mut Effects) {
-        let (mut left_bytes, mut left_keys) = (self.config.limits.max_turn_bytes, MAX_TURN_KEYS);
+        let (mut left_bytes, mut left_keys) = (self.config.tuning.max_turn_bytes, MAX_TURN_KEYS);
         if self.applier.is_replacing() {
             return;
         }
         // Reserve capacity up front to avoid repeated reallocation.
-        let due = self.applier.due().min(self.config.limits.max_append_entries);
+        let due = self.applier.due().min(self.config.raft.max_append_entries);
         effects.client_responses.reserve(due.min(self.pending.len()));
         let mut prefetched = self.applied();
         while self.applier.due() > 0 && !self.awaits_memory() {
@@ -42,7 +42,7 @@ impl Node {
                 prefetched = self.applier.prefetch(&self.cache);
             }
             let Some(entry) = self.applier.next_entry(&self.raft, &mut self.cache) else {
-                effects.load = Some(self.applier.load(&self.raft, self.config.limits.max_turn_bytes));
+                effects.load = Some(self.applier.load(&self.raft, self.config.tuning.max_turn_bytes));
                 break;
             };
             left_bytes = left_bytes.saturating_sub(cache::weight(&entry));
@@ -92,7 +92,7 @@ impl Node {
 
     /// Applies an entry. Returns how many keys it has changed or compared.
     fn apply(&mut self, entry: &Entry, effects: &mut Effects) -> Result<usize, HaltReason> {
-        match self.applier.apply(entry, &self.raft, self.config.limits.long_entry_keys)? {
+        match self.applier.apply(entry, &self.raft, self.config.tuning.long_entry_keys)? {
             Progress::Applied(command) => {
                 self.command_applied(entry, &command, effects);
                 return Ok(command.keys);

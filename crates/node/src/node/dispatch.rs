@@ -259,7 +259,7 @@ impl Node {
         let has_space = takes_commands && !self.credit.disk_full();
         self.disk_reserve.take_if(|reserve| has_space || reserve.term() != term);
 
-        let awaits_rules = permission_rules::is_choice_due(&self.config.limits, self.store());
+        let awaits_rules = permission_rules::is_choice_due(&self.config.leader, self.store());
         let mut waiters = Vec::new();
         let mut payloads = Vec::new();
         let mut refused = Vec::new();

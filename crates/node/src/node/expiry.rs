@@ -23,7 +23,7 @@ impl Node {
         let revocations: Vec<_> = expired.iter().map(|id| self.lease_clock.revocation(*id)).collect();
         let proposed = self.propose_own(revocations, effects);
         expired[..proposed].iter().for_each(|id| self.lease_clock.revoked(*id));
-        if let Some(checkpoint) = self.lease_clock.due_checkpoint(&self.config.limits) {
+        if let Some(checkpoint) = self.lease_clock.due_checkpoint(&self.config.tuning) {
             self.checkpoint(&checkpoint, effects);
         }
     }
@@ -36,7 +36,7 @@ impl Node {
     /// to the log, as far as log space allows. The next leader then resumes the timers instead of extending the leases.
     pub(super) fn checkpoint_before_handover(&mut self, effects: &mut Effects) {
         while self.runs_lease_timers()
-            && let Some(checkpoint) = self.lease_clock.final_checkpoint(&self.config.limits)
+            && let Some(checkpoint) = self.lease_clock.final_checkpoint(&self.config.tuning)
             && self.checkpoint(&checkpoint, effects).is_some()
         {}
     }
@@ -88,7 +88,8 @@ impl Node {
 
     /// Proposes to trim the history if that is due. Returns whether an entry was appended.
     pub(super) fn trim_history(&mut self, trigger: Trigger, effects: &mut Effects) -> bool {
-        let command = self.history_trimmer.due(trigger, self.applier.store(), &self.config.limits);
+        let command =
+            self.history_trimmer.due(trigger, self.applier.store(), &self.config.leader, &self.config.tuning);
         command.is_some_and(|command| self.propose_own([command], effects) > 0)
     }
 }

@@ -22,6 +22,7 @@ use lograft_types::{
 };
 
 use super::*;
+use crate::settings::LogSettings;
 use crate::*;
 
 mod checks;
@@ -88,12 +89,8 @@ impl Harness {
     fn begin(choices: &mut Unstructured<'_>) -> Self {
         let count = 1 + u64::from(choices.byte() % 5);
         let config = NodeConfig {
-            limits: Limits {
-                entry_cache_bytes: 256,
-                snapshot_count: 2,
-                min_snapshot_bytes: 1,
-                ..Limits::default()
-            },
+            raft_log: LogSettings { snapshot_count: 2, ..LogSettings::default() },
+            tuning: Tuning { entry_cache_bytes: 256, min_snapshot_bytes: 1, ..Tuning::default() },
             raft: raft::Config {
                 election_timeout_ticks: ELECTION_TIMEOUT_TICKS,
                 heartbeat_ticks: 2,

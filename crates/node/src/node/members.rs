@@ -136,7 +136,7 @@ impl Node {
             return;
         }
 
-        let mut commands = permission_rules::choice(&self.config.limits, self.store());
+        let mut commands = permission_rules::choice(&self.config.leader, self.store());
         if self.store().feature_level() < feature_level {
             commands.push(Command::Upgrade { feature_level });
         }

@@ -51,20 +51,15 @@ pub(super) struct Bench {
 
 impl Bench {
     pub(super) fn new(members: &[NodeId]) -> Self {
-        Self::recovered(members, recovered(0, &[]), Limits::default())
+        Self::recovered(members, recovered(0, &[]), default_config())
     }
 
-    pub(super) fn recovered(members: &[NodeId], recovered: RecoveredLog, limits: Limits) -> Self {
-        Self::started(StartState::empty(&configured(members)), recovered, limits)
+    pub(super) fn recovered(members: &[NodeId], recovered: RecoveredLog, config: NodeConfig) -> Self {
+        Self::started(StartState::empty(&configured(members)), recovered, config)
     }
 
     /// Starts a node from a snapshot state and a recovered log.
-    pub(super) fn started(state: StartState, recovered: RecoveredLog, limits: Limits) -> Self {
-        let config = NodeConfig {
-            has_peer_tls: false,
-            limits,
-            ..NodeConfig::new(Identity { cluster: CLUSTER, node: N1 }, 11, "n1")
-        };
+    pub(super) fn started(state: StartState, recovered: RecoveredLog, config: NodeConfig) -> Self {
         let report = LogReport { credit_bytes: PLENTY, segment_bytes: 1 << 20, ..LogReport::default() };
         Self {
             node: Node::new(config, state, recovered, &report),
@@ -388,15 +383,31 @@ pub(super) fn with_files(members: &[NodeId], files: &[u64], log: (u64, u64), com
         replay: (newest + 1..=last).map(nth).collect(),
         ..recovered(1, &entries)
     };
-    Bench::started(state, recovered, Limits::default())
+    Bench::started(state, recovered, default_config())
+}
+
+pub(super) fn default_config() -> NodeConfig {
+    NodeConfig { has_peer_tls: false, ..NodeConfig::new(Identity { cluster: CLUSTER, node: N1 }, 11, "n1") }
+}
+
+pub(super) fn tuned(tuning: Tuning) -> NodeConfig {
+    NodeConfig { tuning, ..default_config() }
+}
+
+/// Settings that allow a snapshot every `snapshot_count` entries, however small the entries are.
+pub(super) fn every(snapshot_count: u64) -> NodeConfig {
+    let mut config = default_config();
+    config.raft_log.snapshot_count = snapshot_count;
+    config.tuning.min_snapshot_bytes = 1;
+    config
 }
 
 pub(super) fn alone() -> Bench {
-    alone_within(Limits::default())
+    alone_within(default_config())
 }
 
-pub(super) fn alone_within(limits: Limits) -> Bench {
-    let mut bench = Bench::recovered(&[N1], recovered(0, &[]), limits);
+pub(super) fn alone_within(config: NodeConfig) -> Bench {
+    let mut bench = Bench::recovered(&[N1], recovered(0, &[]), config);
     // At this level, the log has no command that a test has not caused.
     bench.node.config.feature_level = lograft_types::level::BASE;
     bench.ticks(160);

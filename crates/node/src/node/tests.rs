@@ -386,7 +386,8 @@ fn forwarded_requests_are_rejected_if_leadership_is_lost_within_the_turn() {
 #[test]
 fn a_leaders_entry_may_be_larger_than_what_clients_of_this_node_may_send() {
     let limits = Limits { max_key_bytes: 4, max_value_bytes: 4, ..Limits::default() };
-    let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), limits);
+    let mut bench =
+        Bench::recovered(&[N1, N2, N3], recovered(0, &[]), NodeConfig { limits, ..default_config() });
     bench.report_credit(16 << 20, false);
     let entry = entry(1, 1, payload("longer", &"x".repeat(3 << 20)));
     assert_eq!(bench.peer(N2, append(N2, 1, (0, 0), vec![entry.clone()], 0)), None);

@@ -116,14 +116,6 @@ pub fn in_memory_warning(dir: &Path) -> Option<String> {
     })
 }
 
-pub(crate) fn log_options(config: &ServerConfig) -> LogOptions {
-    LogOptions {
-        min_segment_bytes: config.limits.min_segment_bytes,
-        max_segment_bytes: config.limits.max_segment_bytes,
-        ..LogOptions::default()
-    }
-}
-
 /// A data directory after recovery, with its state loaded and its log open for writing.
 pub(crate) struct OpenDirectory {
     pub(crate) files: SnapshotFiles,

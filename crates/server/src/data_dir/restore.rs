@@ -130,9 +130,8 @@ pub fn restore(
     Directory::check_for_restore(&config.data_dir)?;
     let source = Source::for_restore(file, keys, &config.data_dir)?;
     let backup = if etcd::is_snapshot(&source.path) {
-        let limits =
-            lograft_node::Limits { budget: detect_budget(config.limits.max_memory_bytes), ..config.limits };
-        let (store, facts) = etcd::import(&source.path, &limits, &mut progress)?;
+        let budget = detect_budget(config.limits.max_memory_bytes);
+        let (store, facts) = etcd::import(&source.path, &config.limits, budget, &mut progress)?;
         Backup { etcd: Some(facts), ..Backup::from_store(&store, IMPORT_ENTRY, None) }
     } else if source.has_snapshot_prefix {
         Backup::open(&source, shared_budget(config))?

@@ -193,12 +193,17 @@ pub(crate) fn convert(
     mut reading: impl FnMut(u64, u64),
     writing: impl FnMut(u64, u64),
 ) -> Result<(Meta, Contents), String> {
-    let read =
-        member::read(&config.data_dir.join(ETCD_SNAP_DIR), &wal_dir(config), &config.limits, &mut reading);
+    let read = member::read(
+        &config.data_dir.join(ETCD_SNAP_DIR),
+        &wal_dir(config),
+        &config.limits,
+        config.budget,
+        &mut reading,
+    );
     let MemberData { identity, mut members, last, committed_revision, replayed, store, warnings, .. } =
         read.map_err(explain)?;
     // The earlier check did not count the writes that are only in the log.
-    let findings = checks::check_space(&config.limits, store.total_usage(), store.memory());
+    let findings = checks::check_space(&config.limits, config.budget, store.total_usage(), store.memory());
     if let Some(error) = findings.into_iter().find(|finding| finding.grade == Grade::Error) {
         return Err(error.text);
     }

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use lograft_continuous_backup::keys::Keys;
 use lograft_etcd_files::{self as etcd, EtcdError, EtcdFacts};
 use lograft_node::Limits;
+use lograft_node::budget::Budget;
 use lograft_storage::inspect::{InspectedRecord, Problem, records};
 use lograft_storage::snapshot::{
     self, BackupStamp, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId, snapshot_path,
@@ -200,7 +201,7 @@ pub fn verify_with_progress(
     }
     let source = Source::new(path, keys)?;
     if etcd::is_snapshot(&source.path) {
-        let result = match etcd::import(&source.path, &Limits::default(), &mut progress) {
+        let result = match etcd::import(&source.path, &Limits::default(), Budget::default(), &mut progress) {
             Err(EtcdError::Io(error)) => return Err(VerifyError::Io { path: source.name, source: error }),
             result => result.map(|(_, facts)| facts),
         };

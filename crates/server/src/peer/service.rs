@@ -49,6 +49,11 @@ pub(crate) trait StatusSource: std::fmt::Debug + Send + Sync {
 /// How long a member tries to confirm that its membership is current before it refuses a joining node.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The most unanswered requests on one peer stream. Further requests stay unread in the connection.
+///
+/// 1024: far more appends than a leader keeps in flight, and a quarter of the requests that a node may forward.
+const MAX_STREAM_REQUESTS: usize = 1024;
+
 /// Implements the `lograft.v1.Raft` gRPC service on the peer port.
 #[derive(Clone, Debug)]
 pub struct RaftService {
@@ -66,6 +71,7 @@ pub struct RaftService {
     /// The end of the period in which this node checks whether it has taken the address of another cluster's member.
     probation_ends: Instant,
     election_timeout: Duration,
+    max_stream_requests: usize,
     receiver: Receiver,
     /// Rate-limits log messages about peers.
     recent_logs: Arc<RecentLines>,
@@ -101,6 +107,7 @@ impl RaftService {
             dialer: Arc::default(),
             probation_ends: Instant::now(),
             election_timeout: Duration::from_secs(1),
+            max_stream_requests: MAX_STREAM_REQUESTS,
             receiver,
             recent_logs: Arc::default(),
             stopping,
@@ -515,7 +522,7 @@ impl Raft for RaftService {
         request: Request<Streaming<v1::AppendEntriesRequest>>,
     ) -> Result<Response<Self::AppendEntriesStream>, Status> {
         let auth = self.auth(request.extensions());
-        let max_requests = self.handle.limits().max_stream_requests;
+        let max_requests = self.max_stream_requests;
         let activity = request.extensions().get::<Activity>().cloned().unwrap_or_default();
         Ok(Response::new(
             appends::open(
@@ -595,7 +602,7 @@ impl Raft for RaftService {
         &self,
         request: Request<Streaming<v1::ForwardRequest>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
-        let max_requests = self.handle.limits().max_stream_requests;
+        let max_requests = self.max_stream_requests;
         let (answers, answered) = mpsc::channel::<ForwardResult>(max_requests);
         let slots = Arc::new(Semaphore::new(max_requests));
         let auth = self.auth(request.extensions());

@@ -6,7 +6,7 @@ use axum::http;
 use lograft_actor::RequestOptions;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_kv::{AccessChange, Command, KeyPermission, Role, UserRef};
-use lograft_node::limits::{Limits, MIB};
+use lograft_node::limits::{Limits, MAX_LIST_BYTES, MIB};
 use lograft_node::{ClientRequest, Consistency, RequestError};
 use lograft_service::{Reason, ServiceConfig};
 use lograft_types::{LogIndex, MemberChange, NodeId, token};
@@ -238,7 +238,7 @@ async fn list_limits_are_checked_and_zero_is_the_servers_own_bound() {
     kv.list(list(0)).await.unwrap();
     for (request, _) in port.script.seen() {
         let ClientRequest::List { selection: list, .. } = request else { panic!("{request:?}") };
-        assert_eq!((list.limit, list.max_bytes), (1000, Limits::default().max_list_bytes));
+        assert_eq!((list.limit, list.max_bytes), (1000, MAX_LIST_BYTES));
     }
     let long = "p".repeat(4097);
     let prefix = v1::ListRequest { prefix: long.clone(), ..Default::default() };

@@ -14,7 +14,7 @@ use lograft_config::{HttpUrl, PeerPortExtras, ServerConfig, Timings};
 use lograft_node::{ClientRequest, HandshakeInfo, NodeConfig};
 use lograft_raft as raft;
 use lograft_service::audit::AuditLog;
-use lograft_service::{Service, ServiceConfig, Timing};
+use lograft_service::{Service, ServiceConfig, ServiceSettings, Timing};
 use lograft_storage::incidents::Incidents;
 use lograft_storage::{Directory, FirstState, HostOs, Log, LogReader, LogReport, LogThread, Meta};
 use lograft_types::LogIndex;
@@ -189,6 +189,7 @@ impl Parts {
             neighbours: self.neighbours.clone(),
             backup: uploads.status.clone(),
         };
+        let ServerConfig { auth, etcd_api, probes, tuning, .. } = process.config;
         Service::new(ServiceConfig {
             handle: self.handle.clone(),
             files: self.files.clone(),
@@ -196,6 +197,8 @@ impl Parts {
             environment: Box::new(environment),
             version: env!("CARGO_PKG_VERSION"),
             timing: Timing::default(),
+            settings: ServiceSettings { auth, etcd_api, probes, tuning },
+            buffer_sizes: process.config.buffer_sizes(),
         })
     }
 
@@ -387,7 +390,7 @@ fn spawn_log(log: Log<HostOs>, metrics: Arc<Metrics>) -> (LogThread, watch::Rece
 fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
     let ticks =
         |ms: u64| u32::try_from(ms.div_ceil(TICK_MS)).expect("a validated timeout should fit in u32 ticks");
-    let limits = config.limits;
+    let buffer_sizes = config.buffer_sizes();
     let Timings { heartbeat_interval_ms, election_timeout_ms } = config.timings;
     NodeConfig {
         identity: meta.identity(),
@@ -402,14 +405,16 @@ fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
         has_peer_tls: config.peer_tls.is_some(),
         feature_level: config.feature_level,
         auto_finalize_ms: config.auto_finalize_ms,
-        limits,
+        limits: config.limits,
+        leader: config.leader,
+        raft_log: config.raft_log,
+        tuning: config.tuning,
+        budget: config.budget,
+        buffer_sizes,
         raft: raft::Config {
             election_timeout_ticks: ticks(election_timeout_ms),
             heartbeat_ticks: ticks(heartbeat_interval_ms),
-            max_append_bytes: limits.max_append_bytes,
-            max_append_entries: limits.max_append_entries,
-            max_inflight_messages: limits.max_inflight_messages,
-            max_inflight_bytes: limits.max_inflight_bytes,
+            max_inflight_bytes: buffer_sizes.inflight_bytes,
             ..raft::Config::new(meta.node_id)
         },
         tick_ms: TICK_MS,

@@ -47,7 +47,7 @@ pub(super) async fn settle(
     let (dir, advice) =
         (directory.path(), "Restore the same URL with the same flags for every member, and start them");
     let mut stage = Stage::open(config, lifecycle, Phase::Agreeing).await?;
-    let contents = load_restored(dir, &own, load_limit(config.limits.budget)).await?;
+    let contents = load_restored(dir, &own, load_limit(config.budget)).await?;
     let meta = match stage.agree(dir, own.clone(), contents, dir, advice).await? {
         Outcome::Own => Meta { state: DirectoryState::Restored(own.state.first()), ..own },
         Outcome::Other(meta) => *meta,

@@ -6,7 +6,6 @@
 
 mod address;
 mod assemble;
-mod budget;
 mod disable_auth;
 mod environment;
 mod error;
@@ -29,6 +28,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, FusedFuture};
+use lograft_actor::memory::detect_budget;
 use lograft_actor::tasks::{blocking, raise};
 use lograft_actor::traces::Traces;
 use lograft_actor::{ActorEnd, NodeHandle};
@@ -171,7 +171,7 @@ impl Server {
         // Box the future, so that the node's async code is compiled in this crate and not in the calling crate, which
         // is built with less optimisation.
         Box::pin(async {
-            budget::fit_limits(&mut config);
+            config.budget = detect_budget(config.limits.max_memory_bytes);
             let lifecycle = Lifecycle::new(&config)?;
             let audit = open_audit(&config)?;
             Self::assemble(Process { config, lifecycle, lock, audit, incidents: None }).await

@@ -153,7 +153,7 @@ impl Ports {
         let mut ports = Self {
             sockets: Vec::new(),
             limits: connection_limits(config),
-            early_connection_bytes: config.limits.buffer_sizes().early_connection_bytes,
+            early_connection_bytes: config.buffer_sizes().early_connection_bytes,
             hosts: Hosts::from_config(config),
             starting: Vec::new(),
             stop_clients: watch::Sender::default(),

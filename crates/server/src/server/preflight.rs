@@ -14,7 +14,7 @@ use crate::data_dir::takeover::checks::{check_survey, dialed_urls, survey};
 /// Runs all checks. Blocks while it reads etcd's files.
 pub fn check(config: &ServerConfig) -> Vec<Finding> {
     let mut config = config.clone();
-    config.limits.budget = detect_budget(config.limits.max_memory_bytes);
+    config.budget = detect_budget(config.limits.max_memory_bytes);
     match PortsTls::open(&config) {
         Ok(tls) => check_with(&config, Some(&tls), &mut |_, _| {}),
         Err(error) => {

@@ -25,7 +25,7 @@ use tracing::{error, warn};
 use super::lifecycle::{Lifecycle, Phase};
 use super::{StartError, address};
 use crate::data_dir::admission::record_dismissal;
-use crate::data_dir::open::{OpenDirectory, in_background, load, log_options};
+use crate::data_dir::open::{OpenDirectory, in_background, load};
 use crate::data_dir::{DataDirError, name_entries};
 use crate::peer::Dialer;
 use crate::peer::repair::{Fetcher, Round};
@@ -121,8 +121,8 @@ struct Startup<'a> {
 
 impl Startup<'_> {
     async fn load(&mut self, directory: Directory) -> (Directory, Result<OpenDirectory, DataDirError>) {
-        let options = log_options(self.config);
-        let budget = self.config.limits.budget;
+        let options = self.config.log_options();
+        let budget = self.config.budget;
         let progress = self.lifecycle.progress(LOADING);
         in_background(directory, move |directory| load(options, budget, directory, &progress)).await
     }
@@ -142,7 +142,7 @@ impl Startup<'_> {
             }
             Ok(repair)
         });
-        let repair = scanned.await.map_err(failed)?.within(load_limit(self.config.limits.budget));
+        let repair = scanned.await.map_err(failed)?.within(load_limit(self.config.budget));
         let (dialer, listed) = (
             Dialer::new(self.lifecycle.tls.peers.clone(), Some(meta.cluster_id)),
             address::listed_peers(self.config, meta),
@@ -157,7 +157,7 @@ impl Startup<'_> {
         self.lifecycle.notify_ready(&status.borrow());
         let (begun, mut pause) = (Instant::now(), RETRY.0);
         let outcome = loop {
-            match fetcher.round(log_options(self.config)).await {
+            match fetcher.round(self.config.log_options()).await {
                 Ok(Round::Done) => break Ok(()),
                 Ok(Round::Progress) => drop(self.lifecycle.report(fetching)),
                 Ok(Round::Removed) => break Err(DataDirError::Removed { path }.into()),

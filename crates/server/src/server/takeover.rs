@@ -37,15 +37,15 @@ async fn choose(
     let advice = "Lograft cannot join a running etcd cluster: stop etcd on every member, and start Lograft there. \
                   Until then, etcd can still use this data directory. If a member has lost its data, remove it in \
                   etcd first";
-    let mut budget = config.limits.budget;
+    let mut budget = config.budget;
     loop {
         let mut settings = config.clone();
-        settings.limits.budget = budget;
+        settings.budget = budget;
         let target = own_dir.clone();
         let reading = stage.lifecycle.progress("reading etcd's database");
         let writing = stage.lifecycle.progress("writing the snapshot");
         let converted = on_own_thread(move || convert(&settings, &target, reading, writing)).await;
-        let whose = if budget == config.limits.budget { "" } else { "within the smallest member's memory: " };
+        let whose = if budget == config.budget { "" } else { "within the smallest member's memory: " };
         let (meta, contents) = converted.map_err(|why| refusal(config, format!("{whose}{why}")))?;
 
         let mut copy = Directory::open_for_restore(&copy_dir)?;

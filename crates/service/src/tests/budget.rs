@@ -1,19 +1,19 @@
 //! Admission within a small memory budget.
 
-use lograft_node::budget::{Budget, MIN_MEMORY_LIMIT_BYTES};
+use lograft_node::budget::{Budget, LimitSource, MIN_MEMORY_LIMIT_BYTES};
 
 use super::*;
 
+const BUDGET: Budget = Budget { limit_bytes: MIN_MEMORY_LIMIT_BYTES, source: LimitSource::Machine };
+
 async fn smallest_node(limits: Limits) -> Fixture {
-    let budget = Budget { limit_bytes: MIN_MEMORY_LIMIT_BYTES, ..Budget::default() };
-    let fixture =
-        Fixture::with_limits(&Limits { request_timeout_ms: LONG_MS, ..limits }.within(budget)).await;
+    let fixture = Fixture::within(BUDGET, &Limits { request_timeout_ms: LONG_MS, ..limits }).await;
     measure(&fixture, 24);
     fixture
 }
 
 fn measure(fixture: &Fixture, used_mib: u64) {
-    fixture.admission.free_memory().measured(fixture.service.limits().budget, used_mib << 20, 0);
+    fixture.admission.free_memory().measured(BUDGET, used_mib << 20, 0);
 }
 
 #[tokio::test]

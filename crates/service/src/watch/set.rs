@@ -193,7 +193,8 @@ impl Service {
             large: None,
             spare: ResponsePermit::default(),
             is_progress_wanted: false,
-            next_periodic_progress: Instant::now() + Duration::from_millis(self.limits().progress_notify_ms),
+            next_periodic_progress: Instant::now()
+                + Duration::from_millis(self.settings().etcd_api.progress_notify_ms),
         };
         let updates =
             stream::try_unfold(Box::new(set), |mut set| async { Ok(Some((set.next().await?, set))) });
@@ -395,7 +396,7 @@ impl<T: Clone + Send> WatchSet<T> {
     /// work done, as a number of bytes.
     async fn read(&mut self, subscription: u64) -> Result<usize, Error> {
         let Some(member) = self.members.get_mut(&subscription) else { return Ok(0) };
-        let (id, batch_bytes) = (member.id, self.service.limits().watch_response_bytes);
+        let (id, batch_bytes) = (member.id, self.service.settings().tuning.watch_response_bytes);
         let read = member.watch.subscription.read(batch_bytes)?;
         let (batch, work_bytes) = match read {
             HistoryRead::Nothing | HistoryRead::Early(_) => return Ok(POLL_COST_BYTES),
@@ -519,7 +520,7 @@ impl<T: Clone + Send> WatchSet<T> {
 
     fn queue_periodic_progress(&mut self) {
         self.next_periodic_progress =
-            Instant::now() + Duration::from_millis(self.service.limits().progress_notify_ms);
+            Instant::now() + Duration::from_millis(self.service.settings().etcd_api.progress_notify_ms);
         let present = self.collect_woken();
         for (subscription, member) in &mut self.members {
             let is_quiet = !std::mem::take(&mut member.had_events) && member.watch.options.progress;

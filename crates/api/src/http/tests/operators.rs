@@ -204,8 +204,10 @@ async fn the_status_shows_ids_as_text_and_numbers_as_numbers() {
 #[tokio::test]
 async fn only_strict_readiness_fails_during_an_alarm() {
     for (has_strict_readiness, status) in [(false, 200), (true, 503)] {
-        let limits = lograft_node::Limits { has_strict_readiness, ..Default::default() };
-        let edge = Edge::connect(&Client::configured(limits, |_| {}));
+        let client = Client::configured(lograft_node::Limits::default(), |config| {
+            config.settings.probes.has_strict_readiness = has_strict_readiness;
+        });
+        let edge = Edge::connect(&client);
         assert_eq!(edge.get("/readyz").await.status(), 200);
         edge.script.report_write_blockers(vec![lograft_node::WriteBlocker::Corrupt]);
         assert_eq!(edge.get("/readyz").await.status(), status);

@@ -34,7 +34,7 @@ fn an_unknown_command_stops_the_node() {
 fn evicted_entries_are_read_back_from_the_log() {
     let stored: Vec<_> = (1..=3).map(|index| entry(1, index, payload("k", &index.to_string()))).collect();
     let recovered = recovered(1, &stored);
-    let mut bench = Bench::recovered(&[N1, N2, N3], recovered, Limits::default());
+    let mut bench = Bench::recovered(&[N1, N2, N3], recovered, default_config());
     bench.peer(N2, append(N2, 2, (1, 3), Vec::new(), 3));
     let load = bench.load.expect("the entries are asked for");
     assert_eq!((load.first, load.last), (LogIndex::new(1), LogIndex::new(3)));
@@ -45,8 +45,8 @@ fn evicted_entries_are_read_back_from_the_log() {
 
 #[test]
 fn a_turn_applies_a_bounded_amount_and_requests_another_turn() {
-    let limits = Limits { max_turn_bytes: 300, ..Limits::default() };
-    let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), limits);
+    let config = tuned(Tuning { max_turn_bytes: 300, ..Tuning::default() });
+    let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), config);
     let entries: Vec<_> = (1..=9).map(|index| entry(1, index, payload("k", &index.to_string()))).collect();
     bench.peer(N2, append(N2, 1, (0, 0), entries, 9));
     let mut turns = 1;
@@ -66,7 +66,7 @@ fn a_turn_applies_a_bounded_amount_and_requests_another_turn() {
 fn only_durable_entries_are_read_back_from_the_log() {
     let stored: Vec<_> = (1..=3).map(|index| entry(1, index, payload("k", &index.to_string()))).collect();
     let recovered = recovered(1, &stored);
-    let mut bench = Bench::recovered(&[N1, N2, N3], recovered, Limits::default());
+    let mut bench = Bench::recovered(&[N1, N2, N3], recovered, default_config());
     // Entry 3 is replaced and committed by the other nodes, but the log on disk still holds the old entry.
     let others = entry(2, 3, payload("k", "another"));
     bench.peer(N2, append(N2, 2, (1, 2), vec![others], 3));
@@ -113,7 +113,7 @@ fn a_turn_lists_a_bounded_number_of_keys_and_requests_another_turn() {
 #[test]
 fn committed_entries_that_cannot_be_read_back_stop_the_node() {
     let recovered = recovered(1, &[entry(1, 1, payload("k", "v"))]);
-    let mut bench = Bench::recovered(&[N1, N2, N3], recovered, Limits::default());
+    let mut bench = Bench::recovered(&[N1, N2, N3], recovered, default_config());
     bench.peer(N2, append(N2, 2, (1, 1), Vec::new(), 1));
     bench.turn([Event::Loaded { entries: Err("a bad sector".to_owned()) }]);
     assert!(matches!(bench.halt, Some(HaltReason::UnreadableLog { .. })));
@@ -128,7 +128,7 @@ fn reading_back_other_entries_than_the_committed_ones_stops_the_node() {
         ("a later entry", vec![stored[1].clone()]),
     ];
     for (what, entries) in instead {
-        let mut bench = Bench::recovered(&[N1, N2, N3], recovered(1, &stored), Limits::default());
+        let mut bench = Bench::recovered(&[N1, N2, N3], recovered(1, &stored), default_config());
         bench.peer(N2, append(N2, 2, (1, 2), Vec::new(), 2));
         bench.turn([Event::Loaded { entries: Ok(entries) }]);
         let first = LogIndex::new(1);

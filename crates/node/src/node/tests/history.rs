@@ -75,8 +75,9 @@ fn the_keys_of_an_expired_lease_are_deleted_at_the_time_of_the_expiry() {
 fn snapshots_get_rarer_as_the_history_grows_but_the_log_stays_bounded() {
     // Returns the number of Sets between snapshots. Each Set takes about 1 KB of the log.
     let intervals = |limit_bytes| {
-        let mut bench =
-            alone_within(Limits { snapshot_count: 1, min_snapshot_bytes: 10_000, ..Limits::default() });
+        let mut config = every(1);
+        config.tuning.min_snapshot_bytes = 10_000;
+        let mut bench = alone_within(config);
         write(&mut bench, ClientRequest::Write(Command::LimitHistory { limit_bytes }));
         let interval = |_| {
             let is_due = |_: &u32| {

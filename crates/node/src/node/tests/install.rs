@@ -266,7 +266,7 @@ fn of_two_installs_in_quick_succession_the_later_one_counts() {
 
 #[test]
 fn entries_that_were_read_back_for_the_old_map_are_ignored() {
-    let mut bench = Bench::recovered(&[N1, N2, N3], recovered(1, &[nth(1), nth(2)]), Limits::default());
+    let mut bench = Bench::recovered(&[N1, N2, N3], recovered(1, &[nth(1), nth(2)]), default_config());
     bench.peer(N2, append(N2, 2, (1, 2), Vec::new(), 2));
     assert!(bench.load.take().is_some());
     receive(&mut bench, 9);
@@ -332,11 +332,7 @@ fn an_impossible_snapshot_is_refused() {
 
 #[test]
 fn an_installed_snapshot_answers_clients_that_wait_for_one() {
-    let mut bench = Bench::recovered(
-        &[N1, N2, N3],
-        recovered(0, &[]),
-        Limits { snapshot_count: 1, min_snapshot_bytes: 1, ..Limits::default() },
-    );
+    let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), every(1));
     // The snapshot is not written until its last entry is durable.
     bench.peer(N2, append(N2, 1, (0, 0), vec![nth(1)], 1));
     let early = bench.ask(ClientRequest::Snapshot);
@@ -383,8 +379,7 @@ fn a_snapshot_that_is_older_than_an_installed_one_is_not_kept() {
 
 #[test]
 fn a_snapshot_that_failed_before_an_install_does_not_count_what_the_install_covers() {
-    let limits = Limits { snapshot_count: 3, min_snapshot_bytes: 1, ..Limits::default() };
-    let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), limits);
+    let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), every(3));
     bench.peer(N2, append(N2, 1, (0, 0), (1..=3).map(nth).collect(), 3));
     bench.persist();
     assert!(bench.snapshot.is_some());

@@ -234,7 +234,7 @@ fn restart_with(bench: &mut Bench, store: Store) {
             files: vec![info(last)],
         },
         log,
-        Limits::default(),
+        default_config(),
     );
     while bench.node.applied() == last.index {
         pass(bench, 1);

@@ -13,7 +13,7 @@ fn entry_id(term: u64, index: u64) -> EntryId {
 fn restarted() -> Bench {
     let entries: Vec<_> = (1..=3).map(nth).collect();
     let log = RecoveredLog { committed: LogIndex::new(3), replay: entries.clone(), ..recovered(1, &entries) };
-    Bench::recovered(&[N1, N2, N3], log, Limits::default())
+    Bench::recovered(&[N1, N2, N3], log, default_config())
 }
 
 fn committed_through(last: EntryId) -> HandshakeInfo {

@@ -36,7 +36,7 @@ fn oversized_follower() -> Bench {
     let last = id(ENTRIES);
     state.files = vec![info(last)];
     let log = RecoveredLog { log_start: last, committed: last.index, ..recovered(1, &[]) };
-    Bench::started(state, log, Limits::default())
+    Bench::started(state, log, default_config())
 }
 
 #[test]

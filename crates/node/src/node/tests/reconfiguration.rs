@@ -605,7 +605,7 @@ fn startup_recovers_the_configurations_in_the_log() {
     bench.persist();
     let entries: Vec<Entry> = bench.writes.iter().flat_map(|write| write.entries.clone()).collect();
     let recovered = RecoveredLog { replay: entries.clone(), ..recovered(2, &entries) };
-    let again = Bench::recovered(&[N1, N2, N3], recovered, Limits::default());
+    let again = Bench::recovered(&[N1, N2, N3], recovered, default_config());
     assert_eq!(again.node.memberships.latest(), bench.node.memberships.latest());
     assert_eq!(again.node.raft().configuration(), bench.node.raft().configuration());
     assert!(again.node.raft().configuration().is_joint(), "appended, not committed");

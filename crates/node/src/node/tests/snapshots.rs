@@ -10,11 +10,6 @@ use crate::snapshots::turn_among_replicas;
 mod space;
 mod transfers;
 
-/// Limits that allow a snapshot every `snapshot_count` entries, however small the entries are.
-fn every(snapshot_count: u64) -> Limits {
-    Limits { snapshot_count, min_snapshot_bytes: 1, ..Limits::default() }
-}
-
 /// The log bytes used by a Set of a one-byte key to `value`.
 fn record(value: &str) -> u64 {
     record_size_bytes(payload("k", value).len())
@@ -104,8 +99,9 @@ fn a_snapshot_is_due_after_both_the_entry_and_byte_thresholds() {
     write(&mut bench, "v");
     assert_eq!(ordered(&bench), Some(4));
 
-    let min_snapshot_bytes = at_first() + 5 * record("v");
-    let mut bench = alone_within(Limits { min_snapshot_bytes, ..every(4) });
+    let mut config = every(4);
+    config.tuning.min_snapshot_bytes = at_first() + 5 * record("v");
+    let mut bench = alone_within(config);
     (0..4).for_each(|_| write(&mut bench, "v"));
     assert_eq!(ordered(&bench), None, "enough entries, but not enough bytes");
     write(&mut bench, "v");
@@ -136,8 +132,9 @@ fn a_snapshot_is_due_when_the_log_has_grown_by_a_quarter_of_the_state() {
 
 #[test]
 fn a_snapshot_is_due_by_the_growth_of_the_log_alone() {
-    let max_log_growth_bytes = at_first() + 3 * record("v");
-    let mut bench = alone_within(Limits { max_log_growth_bytes, ..every(1_000_000) });
+    let mut config = every(1_000_000);
+    config.tuning.max_log_growth_bytes = at_first() + 3 * record("v");
+    let mut bench = alone_within(config);
     (0..2).for_each(|_| write(&mut bench, "v"));
     assert_eq!(ordered(&bench), None);
     write(&mut bench, "v");
@@ -146,8 +143,9 @@ fn a_snapshot_is_due_by_the_growth_of_the_log_alone() {
 
 #[test]
 fn low_space_brings_a_snapshot_forward_even_if_nothing_more_is_written() {
-    let min_snapshot_bytes = 4 * (at_first() + 2 * record("v"));
-    let mut bench = alone_within(Limits { min_snapshot_bytes, ..every(1_000_000) });
+    let mut config = every(1_000_000);
+    config.tuning.min_snapshot_bytes = 4 * (at_first() + 2 * record("v"));
+    let mut bench = alone_within(config);
     write(&mut bench, "v");
     bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: 3 << 20 }]);
     assert_eq!(ordered(&bench), None, "a snapshot would free too little of the log");
@@ -287,7 +285,7 @@ fn a_snapshot_is_done_halfway_to_the_next_one() {
 #[test]
 fn a_snapshot_is_written_faster_than_the_log_grows() {
     let rate = |sets: usize| {
-        let mut bench = alone_within(Limits { snapshot_count: 1_000, ..every(1) });
+        let mut bench = alone_within(every(1_000));
         bench.report_credit(64 << 20, false);
         (0..sets).for_each(|_| write(&mut bench, &"x".repeat(4 << 20)));
         bench.ask(ClientRequest::Snapshot);
@@ -490,7 +488,7 @@ fn an_abandoned_transfer_releases_no_entries_that_another_one_needs() {
         membership: Membership::first(&members),
         files,
     };
-    let mut bench = Bench::started(state, recovered, Limits::default());
+    let mut bench = Bench::started(state, recovered, default_config());
     bench.node.snapshots.start_transfer(N3, info(id(5)), view!(bench.node));
     bench.node.snapshots.start_transfer(N2, info(id(15)), view!(bench.node));
     bench.ticks(100);

@@ -60,7 +60,7 @@ fn a_node_stops_when_a_peers_watermark_is_ahead_of_its_disk() {
         (watermark(12, 3, 4), false),
     ] {
         let entries: Vec<_> = (1..=3).map(nth).collect();
-        let mut bench = Bench::recovered(&[N1, N2, N3], recovered(2, &entries), Limits::default());
+        let mut bench = Bench::recovered(&[N1, N2, N3], recovered(2, &entries), default_config());
         let handshake_info = HandshakeInfo { name: "n2".to_owned(), ..HandshakeInfo::default() };
         bench.turn([Event::Handshake { from: N2, handshake_info, watermark }]);
         let halt_message = bench.halt.as_ref().map(ToString::to_string);

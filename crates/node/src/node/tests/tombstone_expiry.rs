@@ -29,7 +29,7 @@ fn pass(bench: &mut Bench, ticks: u32) {
 
 #[test]
 fn tombstones_expire_after_the_retention_period() {
-    let mut bench = alone_within(Limits { tombstone_retention_ms: 6_400, ..Limits::default() });
+    let mut bench = alone_within(tuned(Tuning { tombstone_retention_ms: 6_400, ..Tuning::default() }));
     for key in ["a", "b"] {
         write(&mut bench, set(key, "value"));
     }
@@ -50,7 +50,7 @@ fn tombstones_expire_after_the_retention_period() {
 
 #[test]
 fn tombstones_do_not_expire_while_the_history_needs_them() {
-    let mut bench = alone_within(Limits { tombstone_retention_ms: 6_400, ..Limits::default() });
+    let mut bench = alone_within(tuned(Tuning { tombstone_retention_ms: 6_400, ..Tuning::default() }));
     write(&mut bench, set("a", "value"));
     write(&mut bench, delete("a"));
     let last = bench.node.raft().last();

@@ -67,8 +67,9 @@ pub(crate) fn survey(config: &ServerConfig, progress: &mut dyn FnMut(u64, u64)) 
     }
 
     let snap_dir = config.data_dir.join(ETCD_SNAP_DIR);
-    let mut survey = member::survey(&snap_dir, &takeover::wal_dir(config), &config.limits, progress)
-        .map_err(takeover::explain)?;
+    let mut survey =
+        member::survey(&snap_dir, &takeover::wal_dir(config), &config.limits, config.budget, progress)
+            .map_err(takeover::explain)?;
     if config.force_new_cluster {
         let own = survey.identity.node.get();
         survey.members.retain(|member| member.id == own);
@@ -146,7 +147,7 @@ fn check_members(config: &ServerConfig, survey: &Survey) -> Vec<Finding> {
 fn check_resources(config: &ServerConfig, survey: &Survey) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(free_bytes) = file_system::free_bytes(&config.data_dir) {
-        let history_bytes = kept_history_bytes(config.limits.budget, survey.memory);
+        let history_bytes = kept_history_bytes(config.budget, survey.memory);
         let value_bytes = survey.data.bytes + history_bytes;
         findings.push(check_disk(free_bytes, value_bytes + survey.data.keys * LINE_OVERHEAD_BYTES));
     }
@@ -154,15 +155,15 @@ fn check_resources(config: &ServerConfig, survey: &Survey) -> Vec<Finding> {
         findings.push(Finding::new(Grade::Warning, "disk", warning));
     }
 
-    findings.extend(check_space(&config.limits, survey.data, survey.memory));
+    findings.extend(check_space(&config.limits, config.budget, survey.data, survey.memory));
     findings
 }
 
 /// Checks that a node with this state would fit into its memory, and accept writes.
-pub(super) fn check_space(limits: &Limits, pairs: Usage, state: StateMemory) -> Vec<Finding> {
+pub(super) fn check_space(limits: &Limits, budget: Budget, pairs: Usage, state: StateMemory) -> Vec<Finding> {
     let mut findings = Vec::new();
-    if limits.budget.limit_bytes > 0 {
-        findings.push(check_memory(limits.budget, state));
+    if budget.limit_bytes > 0 {
+        findings.push(check_memory(budget, state));
     }
     if limits.quota_bytes > 0 && pairs.quota_bytes() >= limits.quota_bytes {
         let text = format!(

@@ -4,6 +4,7 @@ use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use lograft_node::buffer_sizes::BufferSizes;
 use lograft_node::limits::Limits;
 use lograft_node::{Event, Forward, ForwardRequest, PeerMessage};
 use lograft_storage::{Log, LogOptions};
@@ -55,7 +56,7 @@ impl Bench {
         let (log, _) =
             Log::open(HostOs, data.path(), IDENTITY, LogOptions::default(), EntryId::ORIGIN).unwrap();
         let (actor, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
-        let outbox = Arc::new(Outbox::new(&Limits::default()));
+        let outbox = Arc::new(Outbox::new(&Limits::default(), &BufferSizes::default()));
         let (looked_for, urls) = watch::channel(vec![peer.url.clone()]);
         let link = Link {
             peer: Member { id: PEER, name: "n2".to_owned(), peer_urls: Vec::new() },
@@ -361,7 +362,7 @@ async fn a_peer_without_an_address_gets_no_link_and_its_link_ends_when_it_is_not
         urls: watch::channel(Vec::new()).1,
         dialer: Dialer::default(),
         actor: bench.actor.clone(),
-        outbox: Arc::new(Outbox::new(&Limits::default())),
+        outbox: Arc::new(Outbox::new(&Limits::default(), &BufferSizes::default())),
         reader: bench.log.reader(),
         handshake_info: testing::local_handshake_info(),
         silence: TIMEOUT,

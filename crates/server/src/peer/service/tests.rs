@@ -26,9 +26,10 @@ const PEER: NodeId = NodeId::new(2);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Starts the service. Returns a client, and the receiver of the events meant for the actor.
-async fn open(limits: Limits) -> (RaftClient<Channel>, mpsc::Receiver<PeerEvent>) {
-    let (handle, _script) = scripted_node::node(limits);
-    let (client, lane, _stop, _server) = open_for(handle).await;
+async fn open(max_stream_requests: usize) -> (RaftClient<Channel>, mpsc::Receiver<PeerEvent>) {
+    let (handle, _script) = scripted_node::node(Limits::default());
+    let (actor, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
+    let (client, _stop, _server) = serve_for(actor, handle, max_stream_requests).await;
     (client, lane)
 }
 
@@ -37,19 +38,21 @@ async fn open_for(
     handle: NodeHandle,
 ) -> (RaftClient<Channel>, mpsc::Receiver<PeerEvent>, watch::Sender<bool>, JoinHandle<()>) {
     let (actor, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
-    let (client, stop, server) = serve_for(actor, handle).await;
+    let (client, stop, server) = serve_for(actor, handle, MAX_STREAM_REQUESTS).await;
     (client, lane, stop, server)
 }
 
 async fn serve_for(
     actor: PeerHandle,
     handle: NodeHandle,
+    max_stream_requests: usize,
 ) -> (RaftClient<Channel>, watch::Sender<bool>, JoinHandle<()>) {
     let handshake_info = testing::local_handshake_info();
     let (stop, stopping) = watch::channel(false);
     let data = tempfile::tempdir().unwrap();
     let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
-    let service = Gate::new(RaftService::new(actor, handle.clone(), handshake_info, files, stopping));
+    let service = RaftService::new(actor, handle.clone(), handshake_info, files, stopping);
+    let service = Gate::new(RaftService { max_stream_requests, ..service });
     let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let port = Port::new(Audience::Peers, peer_router(handle, service, None), 8, Grace(TIMEOUT));
@@ -109,7 +112,7 @@ async fn expect_append(lane: &mut mpsc::Receiver<PeerEvent>) -> u64 {
 
 #[tokio::test]
 async fn a_notice_gets_a_response_only_if_it_does_not_match() {
-    let (mut client, mut lane) = open(Limits { max_stream_requests: 1, ..Limits::default() }).await;
+    let (mut client, mut lane) = open(1).await;
     let notice = |id| v1::AppendEntriesRequest { is_notice: true, ..append(id) };
     let requests = tokio_stream::iter([notice(1), notice(2), append(3)]);
     let answers = tokio::spawn(async move { client.append_entries(requests).await.unwrap().into_inner() });
@@ -135,7 +138,7 @@ async fn a_response_reports_whether_the_node_has_clients() {
         let (actor, mut lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
         actor.has_clients().store(has_clients, std::sync::atomic::Ordering::Relaxed);
         let (handle, _script) = scripted_node::node(Limits::default());
-        let (mut client, _stop, _server) = serve_for(actor, handle).await;
+        let (mut client, _stop, _server) = serve_for(actor, handle, MAX_STREAM_REQUESTS).await;
         let answers =
             tokio::spawn(async move { client.append_entries(tokio_stream::iter([append(1)])).await });
         let (_, to_peer) = expect_opened(&mut lane).await;
@@ -147,7 +150,7 @@ async fn a_response_reports_whether_the_node_has_clients() {
 
 #[tokio::test]
 async fn pending_requests_get_responses_after_the_sender_half_closes() {
-    let (mut client, mut lane) = open(Limits::default()).await;
+    let (mut client, mut lane) = open(MAX_STREAM_REQUESTS).await;
     let both = tokio_stream::iter([append(1), append(2)]);
     let answers = tokio::spawn(async move { client.append_entries(both).await.unwrap().into_inner() });
     let (reply_to, to_peer) = expect_opened(&mut lane).await;
@@ -166,7 +169,7 @@ async fn pending_requests_get_responses_after_the_sender_half_closes() {
 
 #[tokio::test]
 async fn a_handshake_identifies_both_sides_and_responses_carry_the_incarnation() {
-    let (mut client, mut lane) = open(Limits::default()).await;
+    let (mut client, mut lane) = open(MAX_STREAM_REQUESTS).await;
     let info = HandshakeInfo {
         name: "n2".to_owned(),
         client_urls: vec!["http://n2:2379".to_owned()],
@@ -209,7 +212,7 @@ async fn a_handshake_identifies_both_sides_and_responses_carry_the_incarnation()
 
 #[tokio::test]
 async fn a_peer_disconnect_is_reported_even_while_no_slot_is_free() {
-    let (mut client, mut lane) = open(Limits { max_stream_requests: 1, ..Limits::default() }).await;
+    let (mut client, mut lane) = open(1).await;
     let (requests, queue) = mpsc::channel(4);
     requests.send(append(1)).await.unwrap();
     let opening = tokio::spawn(async move {
@@ -227,7 +230,7 @@ async fn a_peer_disconnect_is_reported_even_while_no_slot_is_free() {
 
 #[tokio::test]
 async fn a_message_that_cannot_be_read_is_refused_and_counted() {
-    let (mut client, mut lane) = open(Limits::default()).await;
+    let (mut client, mut lane) = open(MAX_STREAM_REQUESTS).await;
     let entry = v1::Entry { index: 1, term: 1, kind: 99, ..Default::default() };
     let bad = v1::AppendEntriesRequest { entries: vec![entry], ..append(1) };
     let answers = tokio::spawn(async move {
@@ -308,7 +311,7 @@ async fn the_stream_of_a_crashed_node_ends_without_the_shutdown_status() {
 
 #[tokio::test]
 async fn a_peer_of_another_protocol_is_refused_with_advice_to_back_up_and_restore() {
-    let (mut client, mut lane) = open(Limits::default()).await;
+    let (mut client, mut lane) = open(MAX_STREAM_REQUESTS).await;
     let envelope = Envelope { cluster: IDENTITY.cluster, from: PEER, to: IDENTITY.node, incarnation: 12 };
     // Pre-release builds send no protocol version, and feature level 13.
     let handshake_info = HandshakeInfo { feature_level: 13, ..HandshakeInfo::default() };
@@ -336,7 +339,7 @@ async fn only_a_leader_with_a_quorum_dismisses_a_peer_with_another_history() {
         actor.leads().send_replace(leads);
         let (answering, _script) = scripted_node::node(Limits::default());
         let handle = if has_quorum { answering } else { scripted_node::handle(Limits::default()).0 };
-        let (mut client, _stop, _server) = serve_for(actor, handle).await;
+        let (mut client, _stop, _server) = serve_for(actor, handle, MAX_STREAM_REQUESTS).await;
 
         let envelope = Envelope { cluster: IDENTITY.cluster, from: PEER, to: IDENTITY.node, incarnation: 12 };
         let hello = wire::handshake_to_wire(envelope, HandshakeInfo::default(), DiskWatermark::default());

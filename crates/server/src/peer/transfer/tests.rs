@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use lograft_node::buffer_sizes::BufferSizes;
 use lograft_node::limits::Limits;
 use lograft_node::{Event, PeerMessage};
 use lograft_raft::AppendEntries;
@@ -421,7 +422,7 @@ async fn closing_the_link_fails_the_transfer_and_stops_the_snapshot_sender() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heartbeats_do_not_wait_behind_a_transfer() {
     let mut bench = Bench::new().await;
-    let outbox = Arc::new(Outbox::new(&Limits::default()));
+    let outbox = Arc::new(Outbox::new(&Limits::default(), &BufferSizes::default()));
     let (log, _) =
         Log::open(HostOs, bench.data.path(), IDENTITY, LogOptions::default(), EntryId::ORIGIN).unwrap();
     let link = Link {

@@ -168,7 +168,7 @@ fn a_new_leader_completes_a_finalization_of_which_only_the_configuration_survive
     let replay: Vec<_> = written.take_while(|entry| entry.kind != EntryKind::Normal).collect();
     let mut log = recovered(1, &replay);
     log.replay = replay;
-    let mut bench = Bench::recovered(&[N1, N2, N3], log, Limits::default());
+    let mut bench = Bench::recovered(&[N1, N2, N3], log, default_config());
     bench.elect();
     assert_eq!(level_after(&mut bench, 500), level::CURRENT);
     assert_eq!(commands(&bench), [Command::Upgrade { feature_level: level::CURRENT }]);
@@ -197,7 +197,7 @@ fn the_leader_publishes_each_change_of_the_client_urls_once() {
 #[test]
 fn a_new_cluster_has_the_permission_rules_of_its_first_leader() {
     let mut bench = three_nodes();
-    bench.node.config.limits.initial_permission_rules = PermissionRules::Etcd;
+    bench.node.config.leader.initial_permission_rules = PermissionRules::Etcd;
     bench.turn([handshake(N2, level::CURRENT), handshake(N3, level::CURRENT)]);
     bench.elect();
     replicate_to_all(&mut bench);
@@ -208,7 +208,7 @@ fn a_new_cluster_has_the_permission_rules_of_its_first_leader() {
 #[test]
 fn enabling_auth_waits_for_the_choice_of_the_permission_rules() {
     let mut bench = mixed();
-    bench.node.config.limits.initial_permission_rules = PermissionRules::Etcd;
+    bench.node.config.leader.initial_permission_rules = PermissionRules::Etcd;
     let user = AccessChange::SetUser { name: ROOT.to_owned(), roles: [ROOT.to_owned()].into() };
     for write in [user, AccessChange::Enable] {
         bench.ask(ClientRequest::Write(Command::Access(write)));
