@@ -36,7 +36,7 @@ pub const LASTING_FLOOR_BYTES: usize = 4 * MIB;
 /// What remains of a floor without spare memory, so that an operator can still connect and delete keys.
 const MIN_FLOOR_BYTES: usize = MIB;
 
-/// The requests of a tenant with no more than this in a pool pass, whatever others hold.
+/// A tenant may hold this much of a pool although others have taken its floor.
 const LITTLE_BYTES: usize = 64 * KIB;
 
 /// Tenants are counted by their hash, which needs no lock. Those that collide share one allowance.
@@ -187,18 +187,33 @@ pub(crate) struct Backing {
 
 impl Backing {
     /// Whether `tenant` may take `bytes`, after which it holds `own` of the `total` that is taken of the pool.
-    pub(crate) fn admits(&self, tenant: Tenant, bytes: usize, own: usize, total: usize) -> bool {
+    /// `holders` is the number of tenants that have permits.
+    pub(crate) fn admits(
+        &self,
+        tenant: Tenant,
+        bytes: usize,
+        own: usize,
+        total: usize,
+        holders: usize,
+    ) -> bool {
         self.memory.was_asked.store(true, Relaxed);
-        let is_admitted = self.is_within_floor(bytes, own, total) || self.is_free(tenant, bytes, own);
+        let is_admitted =
+            self.is_within_floor(bytes, own, total, holders) || self.is_free(tenant, bytes, own);
         if !is_admitted {
             self.memory.has_refused.store(true, Relaxed);
         }
         is_admitted
     }
 
-    fn is_within_floor(&self, bytes: usize, own: usize, total: usize) -> bool {
-        let is_modest = own <= LITTLE_BYTES || (total == bytes && bytes <= self.floor_bytes);
-        if self.tenure == Tenure::Brief && is_modest && own <= self.memory.spare_bytes.load(Relaxed) {
+    fn is_within_floor(&self, bytes: usize, own: usize, total: usize, holders: usize) -> bool {
+        let is_modest = match self.tenure {
+            Tenure::Brief => own <= LITTLE_BYTES || (total == bytes && bytes <= self.floor_bytes),
+            // These permits add up, so all modest tenants together get one more floor at most.
+            Tenure::Lasting => {
+                own <= LITTLE_BYTES && holders * LITTLE_BYTES < self.memory.floor_bytes(self.floor_bytes)
+            }
+        };
+        if is_modest && own <= self.memory.spare_bytes.load(Relaxed) {
             return true;
         }
         is_fair(Pool::size(self.memory.floor_bytes(self.floor_bytes)), total, own)

@@ -282,7 +282,7 @@ impl Occupancy {
         let Some(backing) = &self.backing else { return Ok(()) };
         // `more` suits the size of the pool, of which only a small part may be free.
         let more = more.min(own / 8);
-        if backing.admits(tenant, amount + more, own + more, total + more) {
+        if backing.admits(tenant, amount + more, own + more, total + more, self.by_tenant.len()) {
             Ok(())
         } else {
             Err(Shortfall::Memory)

@@ -71,6 +71,20 @@ fn without_free_memory_a_pool_has_its_floor() {
     assert!(pool.take(Tenant::user("ann"), 8 * KIB).is_some());
 }
 
+#[test]
+fn some_newcomers_pass_after_the_state_has_taken_what_a_greedy_tenant_left() {
+    let memory = using(20);
+    let pool = new_pool(&memory, Tenure::Lasting);
+    let _held = fill(&pool, "greedy");
+    measure(&memory, 180);
+    assert!(pool.take(Tenant::user("greedy"), KIB).is_none());
+
+    let newcomers: Vec<_> =
+        (0..200).filter_map(|user| pool.take(Tenant::user(&user.to_string()), LITTLE_BYTES)).collect();
+    assert_eq!(newcomers.len(), 63);
+    assert!(pool.take(newcomers[0].tenant(), KIB).is_none());
+}
+
 #[tokio::test]
 async fn a_measurement_wakes_the_waiters_that_fit() {
     let memory = using(180);
