@@ -126,8 +126,8 @@ impl FreeMemory {
     }
 
     /// Records that the process uses `used_bytes`, of which about `state_bytes` are its state. Serves the
-    /// waiters that fit now.
-    pub fn measured(&self, budget: Budget, used_bytes: u64, state_bytes: u64) {
+    /// waiters that fit now, or sheds connections. `passed_ms` counts as time under the measured pressure.
+    pub fn measured(&self, budget: Budget, used_bytes: u64, state_bytes: u64, passed_ms: u64) {
         self.limit_bytes.store(budget.limit_bytes as usize, Relaxed);
         self.measured_bytes.store(budget.free_bytes(used_bytes) as usize, Relaxed);
         // The estimate of the state can be too high.
@@ -135,6 +135,7 @@ impl FreeMemory {
         self.spare_bytes.store(budget.spare_bytes(used_bytes) as usize, Relaxed);
         // A client needs a few round trips to use what it was granted.
         self.forget_recent(self.recent_bytes.load(Relaxed).div_ceil(2));
+        self.shed(budget.pressure(used_bytes), passed_ms);
 
         self.was_asked.store(false, Relaxed);
         if self.has_refused.swap(false, Relaxed) {

@@ -92,7 +92,7 @@ impl FreeMemory {
 
     /// Records `passed_ms` under `pressure`. If a round is due, closes the newest connections of the tenants
     /// that hold most.
-    pub(crate) fn shed(&self, pressure: Pressure, passed_ms: u64) {
+    pub(super) fn shed(&self, pressure: Pressure, passed_ms: u64) {
         let mut shedder = self.shedder();
         let is_due = shedder.advance(pressure, passed_ms);
         // What is within the floors of connections and streams would be admitted again at once.

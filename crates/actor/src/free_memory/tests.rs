@@ -9,7 +9,7 @@ use crate::tenants::{PoolPermit, Shortfall};
 
 /// Records a measurement of a node with 200 MiB, of which 180 can be free.
 fn measure(memory: &FreeMemory, used_mib: u64) {
-    memory.measured(Budget { limit_bytes: 200 << 20, ..Budget::default() }, used_mib << 20, 0);
+    memory.measured(Budget { limit_bytes: 200 << 20, ..Budget::default() }, used_mib << 20, 0, 0);
 }
 
 fn using(used_mib: u64) -> Arc<FreeMemory> {
@@ -72,17 +72,17 @@ fn without_free_memory_a_pool_has_its_floor() {
 }
 
 #[test]
-fn some_newcomers_pass_after_the_state_has_taken_what_a_greedy_tenant_left() {
+fn some_new_tenants_pass_after_the_state_has_taken_what_a_greedy_tenant_left() {
     let memory = using(20);
     let pool = new_pool(&memory, Tenure::Lasting);
     let _held = fill(&pool, "greedy");
     measure(&memory, 180);
     assert!(pool.take(Tenant::user("greedy"), KIB).is_none());
 
-    let newcomers: Vec<_> =
+    let new_tenants: Vec<_> =
         (0..200).filter_map(|user| pool.take(Tenant::user(&user.to_string()), LITTLE_BYTES)).collect();
-    assert_eq!(newcomers.len(), 63);
-    assert!(pool.take(newcomers[0].tenant(), KIB).is_none());
+    assert_eq!(new_tenants.len(), 63);
+    assert!(pool.take(new_tenants[0].tenant(), KIB).is_none());
 }
 
 #[tokio::test]

@@ -429,7 +429,7 @@ fn admit(port: &Port, stream: Stream, from: IpAddr, stopping: watch::Receiver<()
             })
         }
         SlotResult::TurnedAway(error) => {
-            let mut port = port.current();
+            let mut port = current;
             if let Routes::Api(front_end) = &port.routes {
                 error.record_refusal(front_end.metrics(), Refused::Connection);
             }

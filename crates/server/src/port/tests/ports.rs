@@ -1,10 +1,16 @@
 //! Tests of which protocols, origins and connections each port accepts.
 
+use lograft_node::budget::Budget;
+
 use super::*;
+use crate::port::connection::Timeouts;
 
 /// Sends `request` unchanged over a new connection and returns the whole response.
 async fn http1(port: &Port, request: &[u8]) -> String {
-    let mut stream = TcpStream::connect(port.address).await.unwrap();
+    http1_over(TcpStream::connect(port.address).await.unwrap(), request).await
+}
+
+async fn http1_over(mut stream: TcpStream, request: &[u8]) -> String {
     stream.write_all(request).await.unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await.unwrap();
@@ -228,4 +234,41 @@ async fn the_status_reports_the_refusals_of_both_protocols() {
     http1(&port, b"GET /v1/kv/k HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
     let status = http1(&port, b"GET /v1/status HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
     assert!(status.contains("requests were refused because of max-pending-requests (2 so far"), "{status}");
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs a second loopback address")]
+async fn a_node_without_memory_refuses_and_then_sheds_the_connections_of_the_greediest_address() {
+    const GET: &[u8] = b"GET /v1/kv/k HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
+    let timeouts = Timeouts { first_bytes: Duration::from_secs(3600), ..Timeouts::default() };
+    let port = Port::open_with(Limits::default(), 1000, timeouts).await;
+    let budget = Budget { limit_bytes: 200 << 20, ..Budget::default() };
+    let measure = |used_mib: u64| port.handle.feed().free_memory().measured(budget, used_mib << 20, 0, 100);
+    let assert_served = |answer: String| assert!(answer.starts_with("HTTP/1.1 404 "), "{answer}");
+
+    measure(20);
+    let mut greedy = Vec::new();
+    for _ in 0..100 {
+        greedy.push(TcpStream::connect(port.address).await.unwrap());
+    }
+    // Connections are accepted in order, so an answer shows that the earlier ones are counted.
+    assert_served(http1(&port, GET).await);
+
+    measure(185);
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
+    let modest = socket.connect(port.address).await.unwrap();
+    let refusal = http1(&port, GET).await;
+    assert!(refusal.starts_with("HTTP/1.1 503 ") && refusal.contains("free memory"), "{refusal}");
+
+    measure(200);
+    let mut newest = greedy.pop().unwrap();
+    assert_eq!(newest.read(&mut [0]).await.unwrap(), 0);
+    assert_served(http1_over(greedy.remove(0), GET).await);
+    assert_served(http1_over(modest, GET).await);
+    let alive = http1(&port, b"GET /livez HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
+    assert!(alive.starts_with("HTTP/1.1 200 "), "{alive}");
+
+    measure(20);
+    assert_served(http1(&port, GET).await);
 }
