@@ -412,8 +412,7 @@ impl From<FeedError> for Error {
         match error {
             FeedError::Full => Self::new(
                 Reason::TooManyWatches,
-                "too many watches: cancel a watch, use another node, or raise --max-watches (a memory limit \
-                 below 4 GiB caps it)",
+                "too many watches: cancel a watch, use another node, or raise --max-watches",
             )
             .with_limit("max-watches"),
             FeedError::Closed => Self::new(
