@@ -365,6 +365,8 @@ impl Actor {
                 Some(message) = self.clients.recv() => turn.first_client = Some(message),
             }
         }
+        // After the turn, the reads that it has answered would share the store.
+        let is_repacking = self.repacker.step(&mut self.node, &self.feed);
         self.drain(&mut turn, clock);
         let Turn { events, weights, lost_links, sent_at, .. } = turn;
         let began = Instant::now();
@@ -389,10 +391,9 @@ impl Actor {
         if effects.halt.is_some() {
             return effects.halt;
         }
-        self.unfinished = effects.unfinished;
+        self.unfinished = effects.unfinished || is_repacking;
         self.removed = self.removed.or(effects.removed);
         self.execute_effects(effects, now);
-        self.unfinished |= self.repacker.step(&mut self.node, &self.feed, now);
         self.turn += 1;
         for request in self.status_requests.drain(..) {
             // Ignore the error: the caller may have been cancelled.
@@ -455,7 +456,8 @@ impl Actor {
                 self.repacker.measured(budget, used_bytes, self.node.store().memory().total_bytes());
                 let old_states = self.feed.old_states();
                 old_states.update(budget.pressure(used_bytes), self.node.loaded_store().is_none());
-                self.node.set_state_pinned(old_states.is_pinned());
+                let is_freeing = old_states.is_pinned() || self.repacker.is_worth_awaiting(Instant::now());
+                self.node.set_freeing_memory(is_freeing);
             }
             turn.events.extend(measured);
             self.space_due_in = self.space_due_in.saturating_sub(ticks);

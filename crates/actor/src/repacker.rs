@@ -3,6 +3,9 @@
 //! The overhead of a process is its measured memory less the estimated size of its state. Repacking starts when the
 //! overhead has grown by half of the memory that is still spare. So it is rare while there is space, becomes more
 //! frequent towards the limit, and is not repeated for an overhead that it could not remove.
+//!
+//! A step cannot move what a reader shares. Under critical pressure, applying waits for the pass. That also holds back
+//! new linearizable reads and lets watches catch up, so that overlapping readers cannot block the pass.
 
 use std::time::Duration;
 
@@ -22,6 +25,9 @@ const STEP_BYTES: usize = 1 << 20;
 
 /// The time between two steps, unless memory is short or an operator waits.
 const STEP_INTERVAL: Duration = Duration::from_millis(TICK_MS);
+
+/// How long applying waits for a pass that a clone blocks. Reads and watches release their clones sooner.
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A smaller change of the overhead is noise.
 const NOISE_BYTES: u64 = 2 << 20;
@@ -44,11 +50,26 @@ struct Pass {
     /// The overhead at the start.
     overhead_bytes: u64,
     next_step_at: Instant,
+    /// Since when a clone has blocked every step under critical pressure.
+    blocked_at: Option<Instant>,
+}
+
+impl Pass {
+    fn paused(&mut self, pause: RepackPause, pressure: Pressure, now: Instant) {
+        let is_blocked = pause == RepackPause::Shared && pressure >= Pressure::Critical;
+        self.blocked_at = if is_blocked { self.blocked_at.or(Some(now)) } else { None };
+        self.next_step_at = now + STEP_INTERVAL;
+    }
 }
 
 impl Repacker {
     pub(crate) const fn is_running(&self) -> bool {
         self.pass.is_some()
+    }
+
+    /// Whether a node under critical pressure should apply nothing, because a pass will soon free memory.
+    pub(crate) fn is_worth_awaiting(&self, now: Instant) -> bool {
+        self.pass.as_ref().is_some_and(|pass| pass.blocked_at.is_none_or(|at| now < at + BLOCKED_TIMEOUT))
     }
 
     /// Starts repacking if a measurement calls for it.
@@ -73,21 +94,25 @@ impl Repacker {
             cursor: RepackCursor::default(),
             overhead_bytes,
             next_step_at: Instant::now(),
+            blocked_at: None,
         });
     }
 
     /// Runs a step, if one is due. Returns whether the next one should follow without waiting for a tick.
-    pub(crate) fn step(&mut self, node: &mut Node, feed: &ChangeFeed, now: Instant) -> bool {
+    pub(crate) fn step(&mut self, node: &mut Node, feed: &ChangeFeed) -> bool {
         let Some(pass) = &mut self.pass else { return false };
+        let now = Instant::now();
         let is_urgent =
             node.memory_pressure() > Pressure::None || self.waiters.iter().any(|waiter| !waiter.is_closed());
         if now < pass.next_step_at && !is_urgent {
             return false;
         }
-        pass.next_step_at = now + STEP_INTERVAL;
+
         match feed.without_store(node, |node| node.repack(&mut pass.cursor, STEP_BYTES)) {
-            Err(RepackPause::StepDone) => is_urgent,
-            Err(RepackPause::Shared) => false,
+            Err(pause) => {
+                pass.paused(pause, node.memory_pressure(), now);
+                is_urgent && pause == RepackPause::StepDone
+            }
             Ok(()) => {
                 process::release_all_free_memory();
                 let used_bytes = process::anonymous_bytes();
@@ -132,6 +157,26 @@ mod tests {
         assert!(!runs_after(&mut repacker, 15, 0));
         assert!(!runs_after(&mut repacker, 60, 10));
         assert!(runs_after(&mut repacker, 200, 150));
+    }
+
+    #[test]
+    fn applying_waits_for_a_pass_unless_a_clone_blocks_it_for_long() {
+        let mut repacker = Repacker::default();
+        let mut now = Instant::now();
+        assert!(!repacker.is_worth_awaiting(now));
+
+        repacker.start(0);
+        for (pause, pressure, expected) in [
+            (RepackPause::Shared, Pressure::High, true),
+            (RepackPause::Shared, Pressure::Critical, true),
+            (RepackPause::Shared, Pressure::Critical, true),
+            (RepackPause::Shared, Pressure::Critical, false),
+            (RepackPause::StepDone, Pressure::Critical, true),
+        ] {
+            now += BLOCKED_TIMEOUT / 2;
+            repacker.pass.as_mut().unwrap().paused(pause, pressure, now);
+            assert_eq!(repacker.is_worth_awaiting(now), expected, "{pause:?} at {pressure:?}");
+        }
     }
 
     #[test]

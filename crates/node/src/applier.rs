@@ -114,7 +114,6 @@ pub(crate) struct Applier {
     long_entry: Option<Entry>,
     /// The snapshot from the leader that is being loaded into memory. The store is empty until the load completes.
     replacing: Option<SnapshotId>,
-    is_repacking: bool,
 }
 
 /// Entries that are being read back from the log.
@@ -138,7 +137,6 @@ impl Applier {
             loading: None,
             long_entry: None,
             replacing: None,
-            is_repacking: false,
         }
     }
 
@@ -162,14 +160,7 @@ impl Applier {
 
     /// See [`Store::repack`].
     pub(crate) fn repack(&mut self, cursor: &mut RepackCursor, max_bytes: usize) -> Result<(), RepackPause> {
-        let result = self.store.repack(cursor, max_bytes);
-        self.is_repacking = result == Err(RepackPause::StepDone);
-        result
-    }
-
-    /// Whether a pass of repacking is making progress.
-    pub(crate) const fn is_repacking(&self) -> bool {
-        self.is_repacking
+        self.store.repack(cursor, max_bytes)
     }
 
     /// The last entry known to be committed.

@@ -60,7 +60,7 @@ pub enum Pressure {
     None,
     /// From 85%: background work that keeps an old state alive must hurry or give up.
     High,
-    /// From 90%: the state must not grow, nor change while a snapshot keeps an old one alive.
+    /// From 90%: applying waits for a snapshot, a backup or repacking to free memory.
     Critical,
     /// From 95%: the kernel is about to end the process.
     Exhausted,

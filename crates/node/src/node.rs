@@ -107,8 +107,8 @@ pub struct Node {
     sealed_through: Option<LogIndex>,
     /// See [`Self::set_wall_clock`].
     wall_clock_ms: u64,
-    /// See [`Self::set_state_pinned`].
-    is_state_pinned: bool,
+    /// See [`Self::set_freeing_memory`].
+    is_freeing_memory: bool,
 }
 
 impl Node {
@@ -164,7 +164,7 @@ impl Node {
             history_trimmer: HistoryTrimmer::default(),
             operator_log: OperatorLog::new(&raft),
             wall_clock_ms: 0,
-            is_state_pinned: false,
+            is_freeing_memory: false,
             config,
             raft,
         }
@@ -176,10 +176,9 @@ impl Node {
         self.wall_clock_ms = time_ms;
     }
 
-    /// Sets whether a backup holds a clone of the store that it will soon release. Under critical memory pressure,
-    /// applying waits for that.
-    pub const fn set_state_pinned(&mut self, is_pinned: bool) {
-        self.is_state_pinned = is_pinned;
+    /// Sets whether a backup or repacking will soon free memory. Under critical pressure, applying waits for that.
+    pub const fn set_freeing_memory(&mut self, is_freeing: bool) {
+        self.is_freeing_memory = is_freeing;
     }
 
     /// Runs one pass of the event loop: handles `events`, and returns the effects that the caller must carry out.

@@ -23,7 +23,7 @@ impl Node {
     /// Runs one step of [`Store::repack`](lograft_kv::Store::repack).
     ///
     /// # Errors
-    /// Returns the reason if the pass is not complete. The caller must complete it, because applying may wait for that.
+    /// Returns the reason if the pass is not complete.
     pub fn repack(&mut self, cursor: &mut RepackCursor, max_bytes: usize) -> Result<(), RepackPause> {
         self.applier.repack(cursor, max_bytes)
     }
@@ -85,6 +85,6 @@ impl Node {
     /// Whether applying must wait for the memory that the end of a snapshot, a backup or repacking frees.
     pub(super) fn awaits_memory(&self) -> bool {
         self.memory.pressure() >= Pressure::Critical
-            && (self.snapshots.holds_store() || self.is_state_pinned || self.applier.is_repacking())
+            && (self.snapshots.holds_store() || self.is_freeing_memory)
     }
 }

@@ -40,9 +40,9 @@ fn oversized_follower() -> Bench {
 }
 
 #[test]
-fn applying_waits_for_a_backup_only_under_critical_pressure() {
+fn applying_waits_for_a_backup_or_repacking_only_under_critical_pressure() {
     let mut bench = alone();
-    bench.node.set_state_pinned(true);
+    bench.node.set_freeing_memory(true);
     measure(&mut bench, HIGH_MIB);
     let before = write(&mut bench);
     assert!(bench.applied(before).is_some());
@@ -51,7 +51,7 @@ fn applying_waits_for_a_backup_only_under_critical_pressure() {
     let during = write(&mut bench);
     assert_eq!(bench.applied(during), None);
 
-    bench.node.set_state_pinned(false);
+    bench.node.set_freeing_memory(false);
     measure(&mut bench, CRITICAL_MIB);
     assert!(bench.applied(during).is_some());
 }
@@ -146,31 +146,11 @@ fn the_capacity_follows_the_smallest_voter() {
 
 #[test]
 fn pressure_does_not_lower_the_capacity() {
-    let mut bench = alone();
+    let mut bench = three_nodes();
     for used_mib in [HIGH_MIB, CRITICAL_MIB, EXHAUSTED_MIB] {
         measure(&mut bench, used_mib);
         let node = &bench.node;
         let capacity = node.memory.capacity(view!(node), node.store().capacity());
         assert_eq!(capacity.memory_bytes, BUDGET.capacity_bytes());
     }
-}
-
-#[test]
-fn applying_waits_for_repacking_only_while_memory_is_critical_and_it_makes_progress() {
-    let mut bench = alone();
-    write(&mut bench);
-    let mut cursor = lograft_kv::RepackCursor::default();
-    bench.node.repack(&mut cursor, 1).unwrap_err();
-    measure(&mut bench, HIGH_MIB);
-    let before = write(&mut bench);
-    assert!(bench.applied(before).is_some());
-
-    measure(&mut bench, CRITICAL_MIB);
-    let during = write(&mut bench);
-    assert_eq!(bench.applied(during), None);
-
-    let _reader = bench.node.store().clone();
-    assert_eq!(bench.node.repack(&mut cursor, 1), Err(lograft_kv::RepackPause::Shared));
-    measure(&mut bench, CRITICAL_MIB);
-    assert!(bench.applied(during).is_some());
 }
