@@ -104,7 +104,8 @@ impl Repacker {
         let now = Instant::now();
         let is_urgent =
             node.memory_pressure() > Pressure::None || self.waiters.iter().any(|waiter| !waiter.is_closed());
-        if now < pass.next_step_at && !is_urgent {
+        // While a backup shares the values, the pass would skip them.
+        if (now < pass.next_step_at && !is_urgent) || feed.old_states().is_pinned() {
             return false;
         }
 

@@ -3,8 +3,8 @@
 //! An allocator keeps blocks of one size on a page. After an eviction, the few values that survive keep their pages in
 //! use, and values of other sizes cannot fill the gaps. The copies fill those gaps, so that other pages become empty.
 //!
-//! Repacking changes nothing that can be read, and is not replicated. It never copies what a clone of the store shares,
-//! because that would take memory instead of freeing it.
+//! Repacking changes nothing that can be read, and is not replicated. It never copies what is shared, because that
+//! would take memory instead of freeing it: it waits for a shared node, and skips a shared value.
 //!
 //! Source: the active defragmentation of Redis.
 
@@ -136,6 +136,16 @@ mod tests {
             assert_eq!(store.repack(&mut cursor, usize::MAX), Err(RepackPause::Shared));
             assert_eq!(addresses(&store), addresses(&clone));
         }
+    }
+
+    #[test]
+    fn values_that_others_hold_are_not_copied() {
+        let mut store = filled();
+        let stored = store.get(key(0).as_bytes()).unwrap().clone();
+        let bytes = store.get(key(1).as_bytes()).unwrap().to_versioned().value;
+        store.repack(&mut RepackCursor::default(), usize::MAX).unwrap();
+        assert_eq!(store.get(key(0).as_bytes()).unwrap().value().as_ptr(), stored.value().as_ptr());
+        assert_eq!(store.get(key(1).as_bytes()).unwrap().value().as_ptr(), bytes.as_ptr());
     }
 
     #[test]

@@ -93,10 +93,16 @@ impl StoredValue {
         Self::from_parts(metadata, self.large().cloned(), &self.0.slice)
     }
 
-    /// Returns a copy that shares no allocation. It keeps the hash, so that a scrub still finds a corrupt value.
-    pub(crate) fn reallocated(&self) -> Self {
+    /// Moves the value to new allocations, unless another owner would keep the old ones. Returns whether it did.
+    ///
+    /// The hash is kept, so that a scrub still finds a corrupt value.
+    pub(crate) fn repack(&mut self) -> bool {
+        if ThinArc::strong_count(&self.0) > 1 || self.large().is_some_and(|large| !large.value.is_unique()) {
+            return false;
+        }
         let large = self.large().map(|large| Large { value: Bytes::copy_from_slice(&large.value), ..*large });
-        Self::from_parts(self.metadata(), large, &self.0.slice)
+        *self = Self::from_parts(self.metadata(), large, &self.0.slice);
+        true
     }
 
     #[inline]

@@ -16,9 +16,10 @@ impl History {
             let records = self.unshared_records(revision).ok_or(RepackPause::Shared)?;
             for record in records.iter_mut().skip(cursor.records) {
                 step.take(record.key.len() + record.value().map_or(0, |stored| stored.value().len()))?;
-                record.key = Key::from(&*record.key);
-                if let Before::Retained { stored, .. } = &mut record.before {
-                    *stored = stored.reallocated();
+                if let Before::Retained { stored, .. } = &mut record.before
+                    && stored.repack()
+                {
+                    record.key = Key::from(&*record.key);
                 }
                 cursor.records += 1;
             }

@@ -20,8 +20,9 @@ fn repack(node: &mut Arc<Node<StoredValue>>, next: &mut Vec<u8>, step: &mut Step
             let first = find(pairs, &SearchKey::new(next)).unwrap_or_else(|at| at);
             for (key, value) in &mut pairs[first..] {
                 step.take(key.len() + value.value().len())?;
-                *key = Key::from(&**key);
-                *value = value.reallocated();
+                if value.repack() {
+                    *key = Key::from(&**key);
+                }
                 next.clear();
                 next.extend_from_slice(key);
                 next.push(0);

@@ -25,6 +25,10 @@ impl Node {
     /// # Errors
     /// Returns the reason if the pass is not complete.
     pub fn repack(&mut self, cursor: &mut RepackCursor, max_bytes: usize) -> Result<(), RepackPause> {
+        if self.snapshots.holds_store() {
+            // The pass would skip most values.
+            return Err(RepackPause::Shared);
+        }
         self.applier.repack(cursor, max_bytes)
     }
 
