@@ -4,6 +4,8 @@ use lograft_harness::etcd::{assert_fails, delete};
 use lograft_harness::process::{Cluster, Node, run};
 use lograft_harness::until;
 use lograft_proto::v1;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 use tonic::Code;
 
 const SMALL: &[(&str, &str)] = &[("memory-limit", "96MiB")];
@@ -183,4 +185,27 @@ async fn defragment_frees_the_pages_that_a_few_values_keep() {
     assert_eq!(node.http("POST", "/v3/maintenance/defragment", "{}").await.0, 200);
     until("the pages are free", async || used_bytes().await + (30 << 20) < sparse_bytes).await;
     assert_eq!(node.get("kept/8").await.unwrap(), Some(value));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs many file descriptors")]
+async fn connections_that_fill_their_buffers_together_are_closed() {
+    lograft_os::process::raise_descriptor_limit().unwrap();
+    let cluster = with_one_small(1).await;
+    let node = &cluster.nodes[0];
+    let address = node.endpoint().replace("http://", "");
+    let mut clients = Vec::new();
+    for _ in 0..1200 {
+        let mut client = TcpStream::connect(&address).await.unwrap();
+        // Here and below, the node may have closed the connection already.
+        let _ = client.write_all(b"GET /version HTTP/1.1\r\nx: ").await;
+        clients.push(client);
+    }
+    let header = vec![b'a'; 100_000];
+    for client in &mut clients {
+        let _ = client.write_all(&header).await;
+    }
+    node.eventually_logs("closing client connections").await;
+    drop(clients);
+    node.eventually_sets("k", "v").await;
 }

@@ -19,7 +19,7 @@ mod shedding;
 mod tests;
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use lograft_node::RequestError;
@@ -58,8 +58,6 @@ pub struct FreeMemory {
     limit_bytes: AtomicUsize,
     /// What was free at the last measurement.
     measured_bytes: AtomicUsize,
-    /// What would be free if the process held nothing but its state.
-    beside_state_bytes: AtomicUsize,
     /// What was left before exhaustion at the last measurement.
     spare_bytes: AtomicUsize,
     brief_bytes: AtomicUsize,
@@ -73,6 +71,8 @@ pub struct FreeMemory {
     has_refused: AtomicBool,
     pools: Mutex<Vec<Weak<Pool>>>,
     shedder: Mutex<Shedder>,
+    /// What connections may still transfer before [`Self::admits_transfer`] measures the process.
+    unchecked_bytes: AtomicIsize,
 }
 
 impl Default for FreeMemory {
@@ -80,7 +80,6 @@ impl Default for FreeMemory {
         Self {
             limit_bytes: AtomicUsize::new(0),
             measured_bytes: AtomicUsize::new(usize::MAX),
-            beside_state_bytes: AtomicUsize::new(usize::MAX),
             spare_bytes: AtomicUsize::new(usize::MAX),
             brief_bytes: AtomicUsize::new(0),
             lasting_bytes: AtomicUsize::new(0),
@@ -90,6 +89,7 @@ impl Default for FreeMemory {
             has_refused: AtomicBool::new(false),
             pools: Mutex::default(),
             shedder: Mutex::default(),
+            unchecked_bytes: AtomicIsize::new(shedding::MAX_UNCHECKED_BYTES as isize),
         }
     }
 }
@@ -113,10 +113,7 @@ impl FreeMemory {
     /// The memory that is free now.
     pub fn bytes(&self) -> usize {
         let measured = self.measured_bytes.load(Relaxed).saturating_sub(self.recent_bytes.load(Relaxed));
-        // No measurement includes a connection that has been silent so far.
-        let estimated =
-            self.beside_state_bytes.load(Relaxed).saturating_sub(self.lasting_bytes.load(Relaxed));
-        measured.min(estimated).saturating_sub(2 * self.brief_bytes.load(Relaxed))
+        measured.saturating_sub(2 * self.brief_bytes.load(Relaxed))
     }
 
     /// The error for work that is refused for lack of memory.
@@ -125,13 +122,11 @@ impl FreeMemory {
         RequestError::Overloaded { what: Self::LIMIT_NAME, limit: self.limit_bytes.load(Relaxed) }
     }
 
-    /// Records that the process uses `used_bytes`, of which about `state_bytes` are its state. Serves the
-    /// waiters that fit now, or sheds connections. `passed_ms` counts as time under the measured pressure.
-    pub fn measured(&self, budget: Budget, used_bytes: u64, state_bytes: u64, passed_ms: u64) {
+    /// Records that the process uses `used_bytes`. Serves the waiters that fit now, or sheds connections.
+    /// `passed_ms` counts as time under the measured pressure.
+    pub fn measured(&self, budget: Budget, used_bytes: u64, passed_ms: u64) {
         self.limit_bytes.store(budget.limit_bytes as usize, Relaxed);
         self.measured_bytes.store(budget.free_bytes(used_bytes) as usize, Relaxed);
-        // The estimate of the state can be too high.
-        self.beside_state_bytes.store(budget.free_bytes(state_bytes.min(used_bytes)) as usize, Relaxed);
         self.spare_bytes.store(budget.spare_bytes(used_bytes) as usize, Relaxed);
         // A client needs a few round trips to use what it was granted.
         self.forget_recent(self.recent_bytes.load(Relaxed).div_ceil(2));

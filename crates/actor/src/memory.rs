@@ -98,8 +98,7 @@ impl MemoryGauge {
         let used_bytes = used_bytes(self.budget);
         // A failed measurement yields 0.
         if used_bytes > 0 {
-            let state_bytes = node.loaded_store().map_or(0, |store| store.memory().total_bytes());
-            self.free.measured(self.budget, used_bytes, state_bytes, u64::from(ticks) * TICK_MS);
+            self.free.measured(self.budget, used_bytes, u64::from(ticks) * TICK_MS);
         }
         Some(Event::Memory { budget: self.budget, used_bytes })
     }

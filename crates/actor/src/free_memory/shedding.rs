@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, MutexGuard, PoisonError};
 
-use lograft_node::budget::Pressure;
+use lograft_node::budget::{Budget, Pressure};
 use tokio::sync::oneshot;
 use tracing::warn;
 
@@ -28,6 +28,12 @@ const EXHAUSTED_ROUND_MS: u64 = 30;
 /// A round closes at most one in this many connections.
 const ROUND_DIVISOR: usize = 32;
 
+/// The most that connections transfer between two measurements.
+pub(super) const MAX_UNCHECKED_BYTES: u64 = 1 << 20;
+
+/// What they transfer between two measurements without spare memory. It is less than closing one of them frees.
+const MIN_UNCHECKED_BYTES: u64 = 4 << 10;
+
 #[derive(Debug, Default)]
 pub(super) struct Shedder {
     /// The open connections, oldest first. Dropping a sender closes its connection.
@@ -41,6 +47,12 @@ pub(super) struct Shedder {
 }
 
 impl Shedder {
+    fn log_closed(&self, closed: usize) {
+        self.log.record(|others| {
+            warn!(closed, others, "short of memory: closing client connections; give the node more memory");
+        });
+    }
+
     /// Advances the time. Returns whether a round is due.
     fn advance(&mut self, pressure: Pressure, passed_ms: u64) -> bool {
         self.critical_ms += passed_ms;
@@ -95,9 +107,7 @@ impl FreeMemory {
     pub(super) fn shed(&self, pressure: Pressure, passed_ms: u64) {
         let mut shedder = self.shedder();
         let is_due = shedder.advance(pressure, passed_ms);
-        // What is within the floors of connections and streams would be admitted again at once.
-        let floor_bytes = 2 * Pool::size(self.floor_bytes(LASTING_FLOOR_BYTES));
-        if !is_due || self.lasting_bytes.load(Relaxed) <= floor_bytes {
+        if !is_due || !self.exceeds_floors() {
             return;
         }
         shedder.round_ms = 0;
@@ -113,9 +123,42 @@ impl FreeMemory {
             shedder.open.remove(id);
         }
         let closed = before - shedder.open.len();
-        shedder.log.record(|others| {
-            warn!(closed, others, "short of memory: closing client connections; give the node more memory");
-        });
+        shedder.log_closed(closed);
+    }
+
+    /// Counts `bytes` that a client connection receives or sends. Returns false if it must be closed instead.
+    ///
+    /// No permit covers the buffers of a connection, and thousands can fill theirs between two ticks. So the transfers
+    /// themselves cause measurements, more often the less memory is spare.
+    #[inline]
+    pub fn admits_transfer(&self, bytes: usize) -> bool {
+        let bytes = bytes as isize;
+        self.unchecked_bytes.fetch_sub(bytes, Relaxed) >= bytes
+            || self.check_transfers(crate::memory::used_bytes)
+    }
+
+    #[cold]
+    pub(super) fn check_transfers(&self, measure: fn(Budget) -> u64) -> bool {
+        let budget = Budget { limit_bytes: self.limit_bytes.load(Relaxed) as u64, ..Budget::default() };
+        let used_bytes = if budget.limit_bytes > 0 { measure(budget) } else { 0 };
+        // A failed measurement yields 0.
+        if used_bytes > 0 {
+            self.spare_bytes.store(budget.spare_bytes(used_bytes) as usize, Relaxed);
+        }
+        let spare_bytes = self.spare_bytes.load(Relaxed) as u64;
+        let unchecked_bytes = (spare_bytes / 4).clamp(MIN_UNCHECKED_BYTES, MAX_UNCHECKED_BYTES);
+        self.unchecked_bytes.store(unchecked_bytes as isize, Relaxed);
+
+        if spare_bytes > 0 || !self.exceeds_floors() {
+            return true;
+        }
+        self.shedder().log_closed(1);
+        false
+    }
+
+    /// What is within the floors of connections and streams is not shed, because it would be admitted again at once.
+    fn exceeds_floors(&self) -> bool {
+        self.lasting_bytes.load(Relaxed) > 2 * Pool::size(self.floor_bytes(LASTING_FLOOR_BYTES))
     }
 
     fn shedder(&self) -> MutexGuard<'_, Shedder> {

@@ -9,7 +9,7 @@ use crate::tenants::{PoolPermit, Shortfall};
 
 /// Records a measurement of a node with 200 MiB, of which 180 can be free.
 fn measure(memory: &FreeMemory, used_mib: u64) {
-    memory.measured(Budget { limit_bytes: 200 << 20, ..Budget::default() }, used_mib << 20, 0, 0);
+    memory.measured(Budget { limit_bytes: 200 << 20, ..Budget::default() }, used_mib << 20, 0);
 }
 
 fn using(used_mib: u64) -> Arc<FreeMemory> {
@@ -46,17 +46,26 @@ fn many_tenants_stop_short_of_pressure() {
 }
 
 #[test]
-fn a_lasting_permit_counts_once_whether_or_not_its_memory_is_in_use() {
+fn measurements_replace_the_estimate_of_a_lasting_permit() {
     let memory = using(0);
     let held = new_pool(&memory, Tenure::Lasting).take(Tenant::user("ann"), 50 * MIB);
-    for used_mib in [0, 50] {
-        for _ in 0..32 {
-            measure(&memory, used_mib);
-        }
-        assert_eq!(memory.bytes(), 130 * MIB);
+    assert_eq!(memory.bytes(), 130 * MIB);
+    for _ in 0..32 {
+        measure(&memory, 20);
     }
+    assert_eq!(memory.bytes(), 160 * MIB);
     drop(held);
-    assert_eq!(memory.bytes(), 130 * MIB, "only a measurement shows that the memory is back");
+    assert_eq!(memory.bytes(), 160 * MIB, "only a measurement shows that the memory is back");
+}
+
+#[test]
+fn a_transfer_is_refused_only_if_memory_is_exhausted_and_many_clients_hold_it() {
+    let memory = using(20);
+    let held = fill(&new_pool(&memory, Tenure::Lasting), "greedy");
+    assert!(memory.check_transfers(|_| 189 << 20));
+    assert!(!memory.check_transfers(|_| 191 << 20));
+    drop(held);
+    assert!(memory.check_transfers(|_| 191 << 20));
 }
 
 #[test]

@@ -235,8 +235,9 @@ async fn serve_stream(
     let port = port.current();
 
     let timeouts = port.timeouts;
-    let usage =
-        Arc::new(ConnectionUsage::new(remote.from, Arc::clone(&port.throttled), Arc::clone(&port.usage)));
+    // The few connections beyond the limit carry probes, which the load of the others must not end.
+    let port_usage = if port.refusal.is_some() { Arc::default() } else { Arc::clone(&port.usage) };
+    let usage = Arc::new(ConnectionUsage::new(remote.from, Arc::clone(&port.throttled), port_usage));
     let http = http_for_port(&port, &usage);
     let retirement = retirement(&port);
     let preface = Preface::new(&port, Arc::clone(&usage));

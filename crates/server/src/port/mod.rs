@@ -186,6 +186,8 @@ impl Port {
                 PortUsage {
                     max_read_bytes: sizes.read_bytes as u64,
                     throttle_ceiling_bytes: sizes.throttle_ceiling_bytes,
+                    free_memory: (audience == Audience::Clients)
+                        .then(|| Arc::clone(front_end.admission().free_memory())),
                     ..PortUsage::new(sizes.throttled_connections)
                 }
             }

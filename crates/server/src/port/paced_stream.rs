@@ -223,6 +223,7 @@ impl<S: AsyncRead + Unpin> Inner<S> {
         let result = Pin::new(&mut (&mut self.stream).take(max_bytes)).poll_read(context, buffer);
         let read = buffer.filled().len() - before;
         self.read_bytes = if result.is_pending() { 0 } else { self.read_bytes + read };
+        self.usage.port.transfer(read)?;
         result
     }
 }
@@ -294,6 +295,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PacedStream<S> {
         }
         // No reservation covers this copy, so the rest of a large write stays with its owner.
         let bytes = &bytes[..bytes.len().min(MAX_UNSENT_BYTES)];
+        inner.usage.port.transfer(bytes.len())?;
         inner.unsent.extend_from_slice(bytes);
         Poll::Ready(Ok(bytes.len()))
     }

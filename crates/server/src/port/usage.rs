@@ -1,10 +1,12 @@
 //! Per-connection activity counters, which drive timeouts and throttling.
 
+use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use futures_util::task::AtomicWaker;
+use lograft_actor::free_memory::FreeMemory;
 use lograft_actor::rate_limited_log::RateLimitedLog;
 use lograft_os::process::anonymous_bytes;
 use lograft_service::Reservation;
@@ -25,6 +27,8 @@ pub(super) struct PortUsage {
     pub(super) throttle_ceiling_bytes: u64,
     /// The size limit of one read. The HTTP library grows a connection's buffer whenever a read fills it.
     pub(super) max_read_bytes: u64,
+    /// The memory that the buffers of connections draw on; `None` on a port that sheds none.
+    pub(super) free_memory: Option<Arc<FreeMemory>>,
 }
 
 impl PortUsage {
@@ -35,7 +39,16 @@ impl PortUsage {
             throttle_slots: Arc::new(Semaphore::new(max_throttled)),
             throttle_ceiling_bytes: 0,
             max_read_bytes: u64::MAX,
+            free_memory: None,
         }
+    }
+
+    /// Counts bytes that enter a connection's buffers. Fails, which closes the connection, if memory is exhausted.
+    pub(super) fn transfer(&self, bytes: usize) -> io::Result<()> {
+        if bytes > 0 && self.free_memory.as_ref().is_some_and(|memory| !memory.admits_transfer(bytes)) {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
+        Ok(())
     }
 }
 
@@ -144,8 +157,9 @@ impl ConnectionUsage {
             return false;
         }
         self.idle_frames.fetch_sub(forgiven, Ordering::Relaxed);
-        self.throttled
-            .record(|others| warn!(others, from = ?self.from, "throttling connection: HTTP/2 frame flood"));
+        self.throttled.record(|others| {
+            warn!(others, from = self.from.map(display), "throttling connection: HTTP/2 frame flood")
+        });
         true
     }
 }

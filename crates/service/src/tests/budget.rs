@@ -13,7 +13,7 @@ async fn smallest_node(limits: Limits) -> Fixture {
 }
 
 fn measure(fixture: &Fixture, used_mib: u64) {
-    fixture.admission.free_memory().measured(BUDGET, used_mib << 20, 0, 0);
+    fixture.admission.free_memory().measured(BUDGET, used_mib << 20, 0);
 }
 
 #[tokio::test]
