@@ -413,7 +413,7 @@ async fn confirm_snapshots(client: &RawClient, args: &ClientArgs) -> Result<(), 
     if results.iter().any(Result::is_err) {
         print_stderr(
             "the limit is set for the whole cluster, and each running member saves the shorter history by itself. \
-             Before you lower the memory limit of a member above, confirm that with \
+             Before you lower the memory limit of a member that has not confirmed it, run \
              `lograft snapshot --endpoints HOST:PORT` once it has caught up",
         );
     }
