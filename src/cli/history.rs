@@ -15,10 +15,13 @@ use super::import::{Exclusions, copy};
 use super::keys::{SMALL_PAGE, Target, bytes, not_empty};
 use super::output::{self, quoted_bytes};
 use super::render::history::{self as render, ChangeLines, Detail};
-use super::subcommands::{INTERRUPTED_WRITE, client_endpoint, connect_to, raw_client, run};
-use lograft_client::{Error, RawClient, Reason, v1};
+use super::subcommands::{INTERRUPTED_WRITE, client_endpoint, raw_client, run};
+use lograft_client::{Error, Options, RawClient, Reason, v1};
 use lograft_config::{parse_duration, parse_size};
 use lograft_os::clock::unix_time_ms;
+
+/// How long `history keep` waits for a member's snapshot by default, as `lograft snapshot` does.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub const HISTORY_NOTES: &str = "\
 Examples:
@@ -400,7 +403,8 @@ async fn confirm_snapshots(client: &RawClient, args: &ClientArgs) -> Result<(), 
     let members = client.status().await?.members;
     let results = if let [only] = &members[..] {
         // Its advertised URL need not be reachable from here.
-        vec![confirm_snapshot(client, only).await]
+        let endpoints = args.endpoints.urls().iter().map(|url| url.endpoint()).collect();
+        vec![confirm_snapshot(endpoints, only, args).await]
     } else {
         join_all(members.iter().map(|member| confirm_at_client_url(member, args))).await
     };
@@ -423,13 +427,20 @@ async fn confirm_snapshots(client: &RawClient, args: &ClientArgs) -> Result<(), 
 async fn confirm_at_client_url(member: &v1::Member, args: &ClientArgs) -> Result<(), Failure> {
     let endpoint =
         client_endpoint(member).ok_or_else(|| Failure::new(Code::Error, "its client URL is unknown"))?;
-    let client = connect_to(vec![endpoint], args)?;
-    confirm_snapshot(&client, member).await
+    confirm_snapshot(vec![endpoint], member, args).await
 }
 
-async fn confirm_snapshot(client: &RawClient, member: &v1::Member) -> Result<(), Failure> {
+async fn confirm_snapshot(
+    endpoints: Vec<String>,
+    member: &v1::Member,
+    args: &ClientArgs,
+) -> Result<(), Failure> {
+    let options = args.options(endpoints)?;
     // A linearizable read waits until the member has applied the limit.
-    client.member_list(false).await?;
+    RawClient::new(&options)?.member_list(false).await?;
+
+    let command_timeout = args.command_timeout.unwrap_or(SNAPSHOT_TIMEOUT);
+    let client = RawClient::new(&Options { command_timeout, ..options })?;
     let header = client.snapshot().await?.header.unwrap_or_default();
     if header.node_id != member.id {
         return Err(Failure::new(Code::Error, "from here, its client URL leads to another node"));

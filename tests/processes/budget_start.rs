@@ -159,7 +159,7 @@ async fn a_member_with_peers_evicts_nothing_and_names_the_command_that_lets_it_f
     node.start();
     node.eventually_sets("marker", "last").await;
     let (code, _, errors) = run(&["history", "keep", size, "--endpoints", &node.endpoint()]);
-    assert_eq!(code, 0, "{errors}");
+    assert!(code == 0 && !errors.contains("has not confirmed"), "{errors}");
 
     for node in &mut cluster.nodes {
         node.kill();
