@@ -5,10 +5,10 @@ the first write that is refused for lack of space. Fails if a node misses a live
 """
 
 import asyncio
-import collections
 import contextlib
 import itertools
 import os
+import random
 import resource
 import sys
 import time
@@ -28,6 +28,7 @@ PUTS_PER_TRANSACTION = 96
 SURVIVOR_INTERVAL = 12
 TIMEOUT_S = 60
 PROBE_TIMEOUT_S = 10
+RECONNECT_S = (2, 10)
 # Fields of a WatchResponse.
 CREATED = 3
 CANCELED = 4
@@ -49,41 +50,37 @@ def connect(endpoint):
 
 
 class Client:
-    """A connection with idle watches. It does not reconnect."""
+    """A connection with idle watches. It reconnects, so that a node cannot escape the load by closing it."""
 
     def __init__(self, endpoint, number):
-        self.state = "refused"
         self.watches = 0
+        self.interruptions = 0
         self.answered = asyncio.Event()
-        self.task = asyncio.create_task(self.watch(endpoint, number))
+        self.task = asyncio.create_task(self.run(endpoint, number))
 
-    async def watch(self, endpoint, number):
-        async def requests():
-            for watch in range(WATCHES_PER_CONNECTION):
-                yield field(1, field(1, f"idle/{number}/{watch}".encode()))
-            await asyncio.Event().wait()
-
-        async with connect(endpoint) as channel:
+    async def run(self, endpoint, number):
+        keys = [f"idle/{number}/{watch}".encode() for watch in range(WATCHES_PER_CONNECTION)]
+        while True:
             with contextlib.suppress(grpc.RpcError):
-                async for response in channel.stream_stream("/etcdserverpb.Watch/Watch")(requests()):
-                    present = {one.field_number for one in UnknownFieldSet(Empty.FromString(response))}
-                    self.watches += (CREATED in present) - (CANCELED in present)
-                    self.state = "held"
-                    self.answered.set()
-        if self.state == "held":
-            self.state = "closed"
-        self.watches = 0
-        self.answered.set()
+                await self.watch(endpoint, [field(1, field(1, key)) for key in keys])
+            self.watches = 0
+            self.interruptions += 1
+            self.answered.set()
+            await asyncio.sleep(random.uniform(*RECONNECT_S))
+
+    async def watch(self, endpoint, requests):
+        async with connect(endpoint) as channel:
+            async for response in channel.stream_stream("/etcdserverpb.Watch/Watch")(iter(requests)):
+                present = {one.field_number for one in UnknownFieldSet(Empty.FromString(response))}
+                self.watches += (CREATED in present) - (CANCELED in present)
+                self.answered.set()
 
 
 def report(when, clients):
-    states = collections.Counter(client.state for client in clients)
+    connections = sum(client.watches > 0 for client in clients)
     watches = sum(client.watches for client in clients)
-    print(
-        f"          {when}: {states['held']} connections with {watches} watches; "
-        f"{states['refused']} clients refused, {states['closed']} closed",
-        flush=True,
-    )
+    interruptions = sum(client.interruptions for client in clients)
+    print(f"          {when}: {connections} connections with {watches} watches; {interruptions} interruptions", flush=True)
 
 
 class Writer:
@@ -126,7 +123,7 @@ async def load(data_limit_bytes, endpoints):
     for number in range(CONNECTIONS):
         clients.append(Client(endpoints[0], number))
         await asyncio.wait_for(clients[-1].answered.wait(), TIMEOUT_S)
-    if any(client.state != "held" for client in clients):
+    if any(client.interruptions for client in clients):
         report("before the first write", clients)
         raise RuntimeError("an empty node did not accept all clients")
 
