@@ -1,8 +1,6 @@
 //! What a database shows about etcd's clients, and about the rules that applied to them.
 
-use std::collections::BTreeMap;
-
-use lograft_kv::{Key, VersionedValue};
+use lograft_kv::ImportedPairs;
 
 use super::state::State;
 
@@ -31,11 +29,11 @@ impl ClientFacts {
 }
 
 /// The namespace is a setting, so only the names below it identify Patroni.
-fn find_patroni(pairs: &BTreeMap<Key, VersionedValue>) -> Option<Vec<u8>> {
-    for prefix in pairs.keys().filter_map(|key| key.strip_suffix(b"/initialize")) {
+fn find_patroni(pairs: &ImportedPairs) -> Option<Vec<u8>> {
+    for prefix in pairs.iter().filter_map(|(key, _)| key.strip_suffix(b"/initialize")) {
         for name in PATRONI_KEYS {
             let start = [prefix, name.as_bytes()].concat();
-            let next = pairs.range(Key::from(start.as_slice())..).next();
+            let next = pairs.iter_from(&start).next();
             if next.is_some_and(|(key, _)| key.starts_with(&start)) {
                 return Some(prefix.to_vec());
             }
@@ -46,13 +44,18 @@ fn find_patroni(pairs: &BTreeMap<Key, VersionedValue>) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use lograft_kv::VersionedValue;
+
     use super::*;
 
     #[test]
     fn patroni_is_found_in_any_namespace() {
         let find = |keys: [&str; 2]| {
-            let pairs = keys.map(|key| (Key::from(key.as_bytes()), VersionedValue::default()));
-            find_patroni(&BTreeMap::from(pairs))
+            let mut pairs = ImportedPairs::default();
+            for key in keys {
+                pairs.replace(key.as_bytes(), Some(VersionedValue::default()));
+            }
+            find_patroni(&pairs)
         };
         assert_eq!(find(["/service/a/initialize", "/service/a/config"]).unwrap(), b"/service/a");
         assert_eq!(find(["/db/15/a/initialize", "/db/15/a/members/db1"]).unwrap(), b"/db/15/a");

@@ -147,6 +147,8 @@ fn convert(mut state: State, applied: LogIndex, limits: &Limits) -> Result<(Stor
     if state.data.access.enabled && state.data.access.operators().next().is_none() {
         return Err(corrupt("authentication is enabled, but no user has the role root"));
     }
+    // The store builds its own index of attached keys, and the budget counts only one.
+    state.attached.clear();
     let mut warnings = Vec::from_iter(limits::detach_missing_leases(&mut state.data));
     warnings.extend(limits::check(&state.data, limits)?);
     state.data.access.rules = PermissionRules::Etcd;

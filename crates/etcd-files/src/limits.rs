@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use lograft_kv::{Import, MAX_LEASE_KEYS};
+use lograft_kv::{Import, Key, MAX_LEASE_KEYS, VersionedValue};
 use lograft_node::Limits;
 use lograft_node::limits::{LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES};
 use lograft_service::quote;
@@ -17,11 +17,18 @@ const MAX_EXAMPLES: usize = 5;
 /// Detaches keys from leases that do not exist, and returns a warning if there were any. In etcd, too, such keys never
 /// expire.
 pub(super) fn detach_missing_leases(state: &mut Import) -> Option<String> {
-    let detached = state.pairs.iter_mut().filter_map(|(key, versioned)| {
-        let is_missing = versioned.lease != LeaseId::NONE && !state.leases.contains_key(&versioned.lease);
-        is_missing.then(|| format!("{} (lease {})", quote(&**key), std::mem::take(&mut versioned.lease)))
-    });
-    let found = describe("keys whose lease is missing", detached)?;
+    let mut orphans = Vec::new();
+    for (key, stored) in state.pairs.iter() {
+        if stored.lease() != LeaseId::NONE && !state.leases.contains_key(&stored.lease()) {
+            orphans.push((Key::from(key), stored.clone()));
+        }
+    }
+    let names = orphans.iter().map(|(key, stored)| format!("{} (lease {})", quote(&**key), stored.lease()));
+    let found = describe("keys whose lease is missing", names)?;
+
+    for (key, stored) in orphans {
+        state.pairs.replace(&key, Some(VersionedValue { lease: LeaseId::NONE, ..stored.into() }));
+    }
     Some(format!("{found}; they are imported without a lease, and do not expire"))
 }
 
@@ -53,14 +60,14 @@ pub(super) fn check(state: &Import, limits: &Limits) -> Result<Vec<String>, Etcd
 }
 
 fn long_keys(state: &Import, max_bytes: usize) -> Option<String> {
-    let found = state.pairs.keys().filter(|key| key.len() > max_bytes);
-    let found = found.map(|key| format!("{} ({} bytes)", quote(&**key), key.len()));
+    let found = state.pairs.iter().filter(|(key, _)| key.len() > max_bytes);
+    let found = found.map(|(key, _)| format!("{} ({} bytes)", quote(key), key.len()));
     describe(&format!("keys longer than {max_bytes} bytes"), found)
 }
 
 fn long_values(state: &Import, max_bytes: usize) -> Option<String> {
-    let found = state.pairs.iter().filter(|(_, versioned)| versioned.value.len() > max_bytes);
-    let found = found.map(|(key, versioned)| format!("{} ({} bytes)", quote(&**key), versioned.value.len()));
+    let found = state.pairs.iter().filter(|(_, stored)| stored.value().len() > max_bytes);
+    let found = found.map(|(key, stored)| format!("{} ({} bytes)", quote(key), stored.value().len()));
     describe(&format!("keys with values longer than {max_bytes} bytes"), found)
 }
 
@@ -75,8 +82,8 @@ fn full_leases(state: &Import, limits: &Limits) -> Option<String> {
         return None;
     }
     let mut attached: BTreeMap<LeaseId, usize> = BTreeMap::new();
-    for versioned in state.pairs.values().filter(|versioned| versioned.lease != LeaseId::NONE) {
-        *attached.entry(versioned.lease).or_default() += 1;
+    for (_, stored) in state.pairs.iter().filter(|(_, stored)| stored.lease() != LeaseId::NONE) {
+        *attached.entry(stored.lease()).or_default() += 1;
     }
     let found = attached.into_iter().filter(|(_, keys)| *keys > MAX_LEASE_KEYS);
     let found = found.map(|(id, keys)| format!("{id} ({keys} keys)"));

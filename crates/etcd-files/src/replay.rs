@@ -5,7 +5,7 @@
 //! replay fails instead of guessing.
 
 use bytes::Bytes;
-use lograft_kv::{AccessChange, Key, KeyRange, Privilege, ROOT, VersionedValue};
+use lograft_kv::{AccessChange, Key, KeyRange, Privilege, ROOT, StoredValue, VersionedValue};
 use lograft_proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use lograft_proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lograft_proto::etcd::etcdserverpb::request_op::Request as Op;
@@ -176,7 +176,7 @@ impl State {
                 Op::RequestDeleteRange(delete) => {
                     self.delete(
                         next,
-                        self.range(&delete.key, &delete.range_end).map(|(key, _)| key.clone()).collect(),
+                        self.range(&delete.key, &delete.range_end).map(|(key, _)| Key::from(key)).collect(),
                     );
                 }
                 Op::RequestRange(_) | Op::RequestTxn(_) => {}
@@ -191,7 +191,7 @@ impl State {
         let succeeds = txn.compare.iter().all(|compare| {
             let mut found = self.range(&compare.key, &compare.range_end).peekable();
             match found.peek() {
-                Some(_) => found.all(|(_, stored)| holds(compare, stored)),
+                Some(_) => found.all(|(_, stored)| holds(compare, &stored.to_versioned())),
                 None => {
                     compare.target() != CompareTarget::Value && holds(compare, &VersionedValue::default())
                 }
@@ -205,13 +205,13 @@ impl State {
         let needs_key = put.ignore_value || put.ignore_lease;
         !put.key.is_empty()
             && self.may_attach(put.lease)
-            && (!needs_key || self.data.pairs.contains_key(&put.key[..].into()))
+            && (!needs_key || self.data.pairs.get(&put.key).is_some())
     }
 
     fn put(&mut self, revision: Revision, put: &pb::PutRequest) {
         let key = Key::from(&put.key[..]);
         let new = VersionedValue { create_revision: revision, ..VersionedValue::default() };
-        let before = self.data.pairs.get(&key).cloned().unwrap_or(new);
+        let before = self.data.pairs.get(&key).map_or(new, StoredValue::to_versioned);
         let after = VersionedValue {
             value: if put.ignore_value { before.value } else { put.value.clone() },
             create_revision: before.create_revision,
@@ -226,9 +226,9 @@ impl State {
         keys.into_iter().for_each(|key| self.change(revision, key, None));
     }
 
-    fn range(&self, key: &Bytes, end: &Bytes) -> impl Iterator<Item = (&Key, &VersionedValue)> {
+    fn range(&self, key: &Bytes, end: &Bytes) -> impl Iterator<Item = (&[u8], &StoredValue)> {
         let range = key_range(key.clone(), end.clone());
-        self.data.pairs.range(Key::from(&key[..])..).take_while(move |(key, _)| range.contains(key))
+        self.data.pairs.iter_from(key).take_while(move |(key, _)| range.contains(key))
     }
 
     fn may_attach(&self, lease: i64) -> bool {

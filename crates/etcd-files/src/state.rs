@@ -4,7 +4,7 @@ mod memory;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lograft_kv::{Import, ImportedChange, Key, Lease, MAX_TOUCHED_KEYS, User, VersionedValue};
+use lograft_kv::{Import, ImportedChange, Key, Lease, MAX_TOUCHED_KEYS, StoredValue, User, VersionedValue};
 use lograft_node::budget::Budget;
 use lograft_node::limits::{LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES};
 use lograft_os::ReadFile;
@@ -135,16 +135,20 @@ impl State {
     /// Restores the value of a version, if that is the current one.
     fn fill_in(&mut self, version: &[u8]) -> Result<(), EtcdError> {
         let pair: KeyValue = decode("a key", version)?;
-        if let Some(current) = self.data.pairs.get_mut(&Key::from(&pair.key[..]))
+        if let Some(current) = self.data.pairs.get(&pair.key)
             && current.mod_revision.get() == pair.mod_revision.cast_unsigned()
-            && current.value.len() == pair.value.len()
+            && current.value().len() == pair.value.len()
+            && self.memory.is_omitted(current.value())
         {
-            current.value = pair.value;
+            let omitted = current.to_versioned();
+            let filled = VersionedValue { value: pair.value, ..omitted };
+            self.memory.replace(&pair.key, Some(&omitted), Some(&filled));
+            self.data.pairs.replace(&pair.key, Some(filled));
         }
         Ok(())
     }
 
-    /// Reads a database that etcd may be writing, without history, and with zeros for values. The result may mix
+    /// Reads a database that etcd may be writing, without history, and with zeros for large values. The result may mix
     /// several transactions.
     ///
     /// etcd soon reuses the pages that it has replaced, so a scan of a large database would fail however often it
@@ -293,7 +297,7 @@ impl State {
                 "revision {revision}: key {key} is empty or has impossible metadata"
             )));
         }
-        if self.memory.is_full_of_keys() && !self.data.pairs.contains_key(&key) {
+        if self.memory.is_full_of_keys() && self.data.pairs.get(&key).is_none() {
             self.memory.omit_key(&key, &versioned);
             return Ok(());
         }
@@ -310,7 +314,7 @@ impl State {
             self.data.revision = revision;
             self.changed.clear();
         }
-        let mut before = self.data.pairs.remove(&key);
+        let mut before = self.data.pairs.get(&key).map(StoredValue::to_versioned);
         self.memory.replace(&key, before.as_ref(), after.as_ref());
         if revision > self.data.compacted {
             self.memory.note_change(&key, before.as_ref());
@@ -330,10 +334,12 @@ impl State {
         if let Some(before) = &before {
             self.attached.remove(&(before.lease, key.clone()));
         }
-        if let Some(after) = after {
-            self.attached.extend((after.lease != LeaseId::NONE).then(|| (after.lease, key.clone())));
-            self.data.pairs.insert(key.clone(), after);
+        if let Some(after) = &after
+            && after.lease != LeaseId::NONE
+        {
+            self.attached.insert((after.lease, key.clone()));
         }
+        self.data.pairs.replace(&key, after);
         if !(revision > self.floor
             && follows
             && fits

@@ -65,7 +65,7 @@ pub use selection::{KeyRange, Revisions, Selection, Sort};
 pub use store::Store;
 pub use store::apply::{ApplyError, DecodedEntry};
 pub use store::browse::{LockCandidate, TreeEntry};
-pub use store::import::{Import, ImportedChange};
+pub use store::import::{Import, ImportedChange, ImportedPairs};
 pub use store::lines::{BlockCheck, StoreBlock, StoreCheck, StoreLines};
 pub use store::past::{ChangePosition, KeyDiff, PastChange, RangeCount};
 pub use store::rebuild::{Rebuild, RebuildError};

@@ -60,6 +60,11 @@ struct Large {
 }
 
 impl StoredValue {
+    /// Whether a value of this length is copied when it is stored. A longer one shares its buffer.
+    pub const fn is_inline(value_bytes: usize) -> bool {
+        value_bytes <= INLINE_BYTES
+    }
+
     /// Like `from`, for a caller that knows the length of the pair's snapshot line. Avoids scanning a large value.
     pub(crate) fn with_line(key: &[u8], versioned: VersionedValue, line_bytes: u64) -> Self {
         // The parser rejects a line that is not in the canonical encoding only afterwards, and it may be shorter.
@@ -69,7 +74,7 @@ impl StoredValue {
     }
 
     fn new(versioned: VersionedValue, field_bytes: impl FnOnce(&VersionedValue) -> u64) -> Self {
-        if versioned.value.len() <= INLINE_BYTES {
+        if Self::is_inline(versioned.value.len()) {
             return Self::from_parts(Metadata::new(&versioned), None, &versioned.value);
         }
         let (metadata, field_bytes) = (Metadata::new(&versioned), field_bytes(&versioned));

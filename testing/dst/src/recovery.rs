@@ -163,7 +163,7 @@ fn write_wrong_value(dir: &Path) {
         if key == WITNESS.as_bytes() {
             versioned.value = "wrong".into();
         }
-        import.pairs.insert(key.into(), versioned);
+        import.pairs.replace(key, Some(versioned));
     }
     let store = Store::import(last.index, import);
 

@@ -74,7 +74,7 @@ fn a_forbidden_write_is_skipped_unless_older_versions_permit_it() {
     state.data.access.enabled = true;
     let forbidden = txn(Op::RequestPut(put()));
     write(&mut state, Write::Txn(forbidden.clone())).unwrap();
-    assert!(state.data.pairs.is_empty());
+    assert_eq!(state.data.pairs.iter().count(), 0);
     assert_refused(write(&mut state, Write::Txn(txn(Op::RequestTxn(forbidden)))), "only some versions");
 }
 

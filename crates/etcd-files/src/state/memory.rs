@@ -1,16 +1,14 @@
 //! Keeps the reading of a database within the memory budget.
 //!
 //! The versions are read oldest first, so the data passes through every size that it has had since the last compaction.
-//! The history gives way first. Then values are omitted, and those that are still current at the end are read again. If
-//! not even the keys fit, the rest is only counted, for the error.
+//! The history gives way first. Then large values are omitted, and those that are still current at the end are read again.
+//! If that is not enough, the rest is only counted, for the error.
 
 use bytes::Bytes;
-use lograft_kv::{ImportedChange, StateMemory, Usage, VersionedValue};
+use lograft_kv::{ImportedChange, StateMemory, StoredValue, Usage, VersionedValue};
 use lograft_node::budget::{Budget, OutOfMemory};
 use lograft_types::LeaseId;
 
-/// The memory of a key while it is read, besides its name and value. The nodes of a `BTreeMap` may be half empty.
-const ENTRY_BYTES: u64 = 184;
 /// What a store counts for a lease, roughly.
 const LEASE_BYTES: u64 = 320;
 /// What a store counts for attaching a key to a lease, besides the name.
@@ -26,7 +24,8 @@ pub(crate) struct Memory {
     pub(crate) pairs: Usage,
     /// What the history would take if it had all changes.
     pub(crate) all_changes_bytes: u64,
-    key_bytes: u64,
+    /// The part of `pairs` that takes no memory, because the values are omitted.
+    omitted_bytes: u64,
     lease_bytes: u64,
     history_bytes: u64,
     /// The largest size that the data has had.
@@ -62,9 +61,9 @@ impl Memory {
         self.data_bytes() + self.history_bytes > self.capacity_bytes()
     }
 
-    /// The keys may also use the budget's headroom, because a store holds them more densely.
+    /// Whether no further key can be held. Once values fill the capacity, keys may use an eighth more.
     pub(super) fn is_full_of_keys(&self) -> bool {
-        (self.pairs.keys * ENTRY_BYTES + self.key_bytes) / 3 * 2 > self.capacity_bytes()
+        (self.data_bytes() - self.omitted_bytes) / 9 * 8 > self.capacity_bytes()
     }
 
     pub(super) const fn add_lease(&mut self) {
@@ -84,13 +83,13 @@ impl Memory {
         if let Some(before) = before {
             self.pairs.keys -= 1;
             self.pairs.bytes -= key_bytes + before.value.len() as u64;
-            self.key_bytes -= key_bytes;
+            self.omitted_bytes -= self.omitted_length(before);
             self.lease_bytes -= lease_bytes(before.lease);
         }
         if let Some(after) = after {
             self.pairs.keys += 1;
             self.pairs.bytes += key_bytes + after.value.len() as u64;
-            self.key_bytes += key_bytes;
+            self.omitted_bytes += self.omitted_length(after);
             self.lease_bytes += lease_bytes(after.lease);
             self.peak_bytes = self.peak_bytes.max(self.data_bytes());
         }
@@ -115,10 +114,10 @@ impl Memory {
         self.replace(key, None, Some(versioned));
     }
 
-    /// Returns the value, or shared zeros in its place if there is no space for it.
+    /// Returns the value, or shared zeros in its place if it is large and there is no space for it.
     pub(super) fn keep_or_omit(&mut self, value: Bytes) -> Bytes {
         let has_memory = !self.omits_all_values && self.data_bytes() <= self.capacity_bytes();
-        if has_memory || value.is_empty() {
+        if has_memory || StoredValue::is_inline(value.len()) {
             return value;
         }
         if self.zeros.last().is_none_or(|zeros| zeros.len() < value.len()) {
@@ -129,6 +128,10 @@ impl Memory {
 
     pub(super) fn is_omitted(&self, value: &[u8]) -> bool {
         self.zeros.iter().any(|zeros| std::ptr::eq(zeros.as_ptr(), value.as_ptr()))
+    }
+
+    fn omitted_length(&self, versioned: &VersionedValue) -> u64 {
+        if self.is_omitted(&versioned.value) { versioned.value.len() as u64 } else { 0 }
     }
 
     pub(super) fn has_omitted_values(&self) -> bool {

@@ -50,3 +50,23 @@ fn data_that_does_not_fit_is_refused_with_a_limit_that_suffices() {
     let Err(EtcdError::Memory(error)) = take_over(&file, small()) else { panic!("it should not fit") };
     take_over(&file, Budget { limit_bytes: error.needed_bytes, ..small() }).unwrap();
 }
+
+/// Creates keys of five bytes with empty values.
+fn tiny_keys(count: i64) -> InMemory {
+    let records: Vec<_> =
+        (0..count).map(|number| version(2 + number, &format!("{number:05x}"), |_| {})).collect();
+    let (first, second) = records.split_at(records.len() / 2);
+    let second_page = 4 + leaf(first).len().div_ceil(PAGE) as u64;
+    InMemory(file(&[], &[branch(&[4, second_page]), leaf(first), leaf(second)]))
+}
+
+#[test]
+fn tiny_keys_are_imported_if_the_store_can_hold_them() {
+    let store = take_over(&tiny_keys(80_000), small()).unwrap();
+    assert_eq!(store.len(), 80_000);
+    assert!(store.memory().data_bytes > small().capacity_bytes() / 100 * 95);
+
+    let too_many = tiny_keys(120_000);
+    let Err(EtcdError::Memory(error)) = take_over(&too_many, small()) else { panic!("it should not fit") };
+    take_over(&too_many, Budget { limit_bytes: error.needed_bytes, ..small() }).unwrap();
+}

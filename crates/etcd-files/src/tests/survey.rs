@@ -30,8 +30,8 @@ fn the_sizes_are_those_of_the_imported_store() {
         .unwrap()
         .data
         .pairs;
-    let bytes: usize = pairs.iter().map(|(key, stored)| key.len() + stored.value.len()).sum();
-    assert_eq!(pairs.len(), store.len());
+    let bytes: usize = pairs.iter().map(|(key, stored)| key.len() + stored.value().len()).sum();
+    assert_eq!(pairs.iter().count(), store.len());
     assert_eq!(bytes as u64, store.usage(&lograft_kv::KeyRange::default()).bytes);
 }
 

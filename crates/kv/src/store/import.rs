@@ -1,6 +1,7 @@
 //! Builds a store from keys and leases that no log has produced, such as those in a snapshot of etcd.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
 
 use lograft_types::{LeaseId, LogIndex, Revision};
 
@@ -22,7 +23,7 @@ pub struct Import {
     /// The current revision.
     pub revision: Revision,
     /// The current keys.
-    pub pairs: BTreeMap<Key, VersionedValue>,
+    pub pairs: ImportedPairs,
     /// The leases, including all to which `pairs` are attached.
     pub leases: BTreeMap<LeaseId, Lease>,
     /// The users and roles.
@@ -36,6 +37,39 @@ pub struct Import {
     pub compacted: Revision,
     /// The revision of the last restore, or 0. It precedes `history`, and a watch assumes that it has no events.
     pub restored: Revision,
+}
+
+/// The keys of an [`Import`]. They become the store's map, so an import takes no more memory than its result.
+#[derive(Debug, Default)]
+pub struct ImportedPairs(OrderedMap<StoredValue>);
+
+impl ImportedPairs {
+    /// Returns the value of a key.
+    pub fn get(&self, key: &[u8]) -> Option<&StoredValue> {
+        self.0.get(key)
+    }
+
+    /// Sets a key, or deletes it if `value` is `None`. Returns its previous value.
+    pub fn replace(&mut self, key: &[u8], value: Option<VersionedValue>) -> Option<VersionedValue> {
+        let previous = match value {
+            Some(value) => self.0.insert(key, value.into()),
+            None => self.0.remove(key),
+        };
+        previous.map(VersionedValue::from)
+    }
+
+    /// Returns all pairs, in the order of their keys.
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &StoredValue)> {
+        self.0.range_from(Bound::Unbounded)
+    }
+
+    /// Returns the pairs whose keys are at least `start`, in order.
+    pub fn iter_from<'a>(
+        &'a self,
+        start: &[u8],
+    ) -> impl Iterator<Item = (&'a [u8], &'a StoredValue)> + use<'a> {
+        self.0.range_from(Bound::Included(start))
+    }
 }
 
 /// One change in [`Import::history`].
@@ -59,17 +93,12 @@ impl Store {
         // Undo the history, and then redo it in the store.
         let base = history.front().map_or(revision, |first| Revision::new(first.revision.get() - 1));
         let undo = |ImportedChange { revision, key, before }| {
-            let after = match before {
-                Some(before) => pairs.insert(key.clone(), before),
-                None => pairs.remove(&key),
-            };
+            let after = pairs.replace(&key, before);
             (revision, key, after)
         };
         let mut redo: Vec<_> = history.into_iter().rev().map(undo).collect();
-        let used = pairs
-            .values()
-            .chain(redo.iter().filter_map(|(_, _, after)| after.as_ref()))
-            .map(|versioned| versioned.lease);
+        let later_leases = redo.iter().filter_map(|(_, _, after)| Some(after.as_ref()?.lease));
+        let used = pairs.iter().map(|(_, stored)| stored.lease()).chain(later_leases);
         let ended: BTreeSet<_> = used.filter(|id| *id != LeaseId::NONE && !leases.contains_key(id)).collect();
 
         assert!(restored <= base, "the history should begin after the restore");
@@ -84,15 +113,13 @@ impl Store {
         for (id, lease) in leases.into_iter().chain(ended.iter().map(|id| (*id, Lease::default()))) {
             store.leases.put(id, lease);
         }
-        let map = OrderedMap::from_sorted(pairs.into_iter().map(|(key, versioned)| {
-            store.leases.move_key(&key, LeaseId::NONE, versioned.lease);
-            let stored = StoredValue::from(versioned);
-            store.hash_sum = store.hash_sum.wrapping_add(pair_hash(&key, &stored));
-            store.size_bytes += stored.line_bytes(&key);
+        for (key, stored) in pairs.iter() {
+            store.leases.move_key(key, LeaseId::NONE, stored.lease());
+            store.hash_sum = store.hash_sum.wrapping_add(pair_hash(key, stored));
+            store.size_bytes += stored.line_bytes(key);
             store.pair_bytes += (key.len() + stored.value().len()) as u64;
-            (key, stored)
-        }));
-        store.map = map.expect("a BTreeMap yields its keys in order");
+        }
+        store.map = pairs.0;
         while let Some(&(next, ..)) = redo.last() {
             let before = store.data_size();
             while let Some((_, key, after)) = redo.pop_if(|(revision, ..)| *revision == next) {
