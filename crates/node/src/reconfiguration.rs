@@ -13,8 +13,8 @@ use lograft_kv::Command;
 use lograft_raft::ChangeRefusal;
 use lograft_types::level::Feature;
 use lograft_types::{
-    ConfiguredMember, LogIndex, MAX_MEMBERS, MemberChange, Membership, NodeId, Revision, Term, is_downgrade,
-    is_tls_url, mark,
+    ConfiguredMember, DEFAULT_PRIORITY, LogIndex, MAX_MEMBERS, MemberChange, Membership, NodeId, Revision,
+    Term, is_downgrade, is_tls_url, mark,
 };
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
@@ -237,6 +237,8 @@ impl Reconfiguration {
                     added_index: next.index,
                     feature_level: 0,
                     no_auto_promote: *no_auto_promote,
+                    priority: DEFAULT_PRIORITY,
+                    rejoin_times_ms: Vec::new(),
                 };
                 self.add(view, next, member)
             }

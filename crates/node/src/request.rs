@@ -400,4 +400,10 @@ pub struct MemberStatus {
     /// The client URLs of a second process that claims to be this member, and was rejected because it runs on a copy of
     /// the member's data directory. Empty if there is no such process.
     pub copy_urls: Vec<String>,
+    /// The member's leader priority.
+    pub priority: u32,
+    /// When the member last rejoined by itself, oldest first, in milliseconds since the Unix epoch.
+    pub rejoin_times_ms: Vec<u64>,
+    /// On the leader: why a node with an empty directory has not replaced this member yet, and what the operator can do.
+    pub rejoin_waits_for: Option<String>,
 }

@@ -17,6 +17,9 @@ pub struct LeaderSettings {
     ///
     /// The default is much longer than a network hiccup, and too short for an operator to notice.
     pub promote_after_ms: u64,
+    /// Whether members that have lost their data directory are replaced without an operator. A node for which this is
+    /// off neither replaces others nor rejoins by itself.
+    pub auto_rejoin: bool,
 }
 
 impl Default for LeaderSettings {
@@ -26,6 +29,7 @@ impl Default for LeaderSettings {
             auto_compaction: None,
             initial_permission_rules: PermissionRules::Lograft,
             promote_after_ms: 2_000,
+            auto_rejoin: true,
         }
     }
 }

@@ -46,6 +46,9 @@ pub(crate) fn member_status(
         losses: view.peers.losses(id),
         waits_for,
         copy_urls: view.peers.copy_urls_for(id, view.now_ms),
+        priority: member.priority,
+        rejoin_times_ms: member.rejoin_times_ms.clone(),
+        rejoin_waits_for: None,
     }
 }
 

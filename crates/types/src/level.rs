@@ -75,6 +75,10 @@ pub enum Feature {
     LargerCapacity,
     /// Overwrites that add a few bytes pass at the data limit.
     GrowthReserve,
+    /// The leader replaces a member that has started with an empty directory.
+    AutoRejoin,
+    /// Members have leader priorities.
+    LeaderPriorities,
 }
 
 impl Feature {
@@ -91,7 +95,9 @@ impl Feature {
             | Self::SettledPermissionRules
             | Self::PeerTunnels
             | Self::LargerCapacity
-            | Self::GrowthReserve => 3,
+            | Self::GrowthReserve
+            | Self::AutoRejoin
+            | Self::LeaderPriorities => 3,
         }
     }
 

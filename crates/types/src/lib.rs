@@ -33,8 +33,8 @@ use serde::{Deserialize, Serialize};
 
 pub use cluster_identity::{Ancestor, BranchPoint, ClusterIdentity, Instance, Relation};
 pub use membership::{
-    ConfiguredMember, InitialMember, MAX_MEMBERS, MAX_MEMBERSHIP_BYTES, MAX_NAME_BYTES, MAX_URL_BYTES,
-    MemberChange, Membership, MembershipError, UNNAMED_PREFIX,
+    ConfiguredMember, DEFAULT_PRIORITY, InitialMember, MAX_MEMBERS, MAX_MEMBERSHIP_BYTES, MAX_NAME_BYTES,
+    MAX_PRIORITY, MAX_URL_BYTES, MemberChange, Membership, MembershipError, UNNAMED_PREFIX,
 };
 pub use names::{MAX_PEER_URLS, check_name, check_peer_urls, parse_advertised_url};
 pub use reason::Reason;

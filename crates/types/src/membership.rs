@@ -26,6 +26,10 @@ pub const MAX_MEMBERSHIP_BYTES: usize = 32 << 10;
 pub const MAX_NAME_BYTES: usize = 64;
 /// The longest URL of a member, in bytes.
 pub const MAX_URL_BYTES: usize = 512;
+/// The leader priority of a member for which none was set.
+pub const DEFAULT_PRIORITY: u32 = 1;
+/// The highest leader priority.
+pub const MAX_PRIORITY: u32 = 1000;
 
 /// The start of the placeholder name of a member that was added by its peer URL alone.
 pub const UNNAMED_PREFIX: &str = "unnamed-";
@@ -74,6 +78,13 @@ pub struct ConfiguredMember {
     /// Whether the member stays a learner until promoted explicitly, instead of being promoted once it has caught up.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_auto_promote: bool,
+    /// A leader hands over to a healthy voter with a higher priority. 0 to [`MAX_PRIORITY`].
+    #[serde(default = "default_priority", skip_serializing_if = "is_default_priority")]
+    pub priority: u32,
+    /// When the member last rejoined by itself with an empty directory, oldest first, in milliseconds since the Unix
+    /// epoch by the leader's clock. Empty for an identity that a bootstrap or an operator has created.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rejoin_times_ms: Vec<u64>,
 }
 
 /// The attributes that an initial member announces to the others during bootstrap.
@@ -154,6 +165,15 @@ const fn is_unset(number: &u64) -> bool {
     *number == 0
 }
 
+const fn default_priority() -> u32 {
+    DEFAULT_PRIORITY
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes the field by reference")]
+const fn is_default_priority(priority: &u32) -> bool {
+    *priority == DEFAULT_PRIORITY
+}
+
 impl Membership {
     /// Creates the bootstrap membership, in which all `members` are voters.
     pub fn first(members: &[Member]) -> Self {
@@ -168,6 +188,8 @@ impl Membership {
                 added_index: LogIndex::ZERO,
                 feature_level: 0,
                 no_auto_promote: false,
+                priority: DEFAULT_PRIORITY,
+                rejoin_times_ms: Vec::new(),
             })
             .collect();
         members.sort_by_key(|member| member.id);

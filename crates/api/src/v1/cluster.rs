@@ -163,6 +163,8 @@ fn member_list(reply: Reply<Members>) -> v1::MemberListResponse {
                 configured.feature_level.into()
             },
             no_auto_promote: configured.no_auto_promote,
+            priority: Some(configured.priority),
+            rejoin_times_ms: configured.rejoin_times_ms,
             ..known
         }
     };
@@ -320,5 +322,8 @@ fn member(member: MemberStatus) -> v1::Member {
         data_loss_count: member.losses,
         waits_for: member.waits_for.unwrap_or_default(),
         copy_urls: member.copy_urls,
+        priority: Some(member.priority),
+        rejoin_times_ms: member.rejoin_times_ms,
+        rejoin_waits_for: member.rejoin_waits_for.unwrap_or_default(),
     }
 }
