@@ -55,7 +55,7 @@ const OMITTED_IF_DEFAULT: Fields = &[
     ("PortStatus", &["certificate_expires", "ca_expires", "ca_hash"]),
     ("MemberListResponse", &["leader_id"]),
     ("MemberChangeResponse", &["leader_id"]),
-    ("Member", &["waits_for", "copy_urls"]),
+    ("Member", &["waits_for", "copy_urls", "rejoin_times_ms", "rejoin_waits_for"]),
     ("Token", &["expires_in_s", "created_s", "expires_s"]),
 ];
 
@@ -72,7 +72,7 @@ const REQUIRED: Fields = &[
     ("AddMember", &["name", "peer_urls"]),
     ("PromoteMember", &["member"]),
     ("RemoveMember", &["member"]),
-    ("UpdateMember", &["member", "peer_urls"]),
+    ("UpdateMember", &["member"]),
     ("Role", &["name"]),
     ("User", &["name"]),
     ("Token", &["sha256"]),

@@ -211,7 +211,7 @@ pub enum Format {
 
 #[derive(Debug, Args)]
 pub struct MoveLeaderArgs {
-    /// Name or ID of the new leader [default: the most up-to-date member]
+    /// Name or ID of the new leader [default: the up-to-date voter of highest priority]
     #[arg(value_name = "MEMBER", default_value = "", hide_default_value = true)]
     pub to: String,
     #[command(flatten)]

@@ -311,12 +311,12 @@ snapshot even if the command times out or is interrupted.";
 
 const MOVE_LEADER_NOTES: &str = "\
 Examples:
-  lograft move-leader            to the member that is most up to date
+  lograft move-leader            to the up-to-date voter of highest priority
   lograft move-leader n2         to member n2
 Writes are held during the transfer; none is lost. The transfer is rejected if the target is down, far behind
 or unable to write. The target has one election timeout to catch up, and another to take over. If it misses
 either deadline, the current leader continues and the exit code is 1. A leader that shuts down gracefully
-transfers leadership automatically.";
+transfers leadership automatically. If another voter has a higher priority, the move lasts about a minute.";
 
 const COMPLETION_EXAMPLES: &str = "\
 Examples:

@@ -23,6 +23,7 @@ Examples:
   lograft member remove n4
   lograft member replace n3                      n3 lost its disk: replace it with an empty node
   lograft member update n3 http://10.0.0.9:2380  n3 has moved, with its data directory
+  lograft member update n3 --priority 0          n3 leads only while no other voter can
 `lograft help membership` explains how to grow, shrink and repair a cluster.";
 
 const ADD_NOTES: &str = "\
@@ -45,7 +46,9 @@ The change is rejected if the other running members are not a majority.";
 const UPDATE_NOTES: &str = "\
 The URLs replace the member's current peer URLs. Move the data directory to the new host, and start the member
 there with the same --name.
-A node with an empty data directory cannot take over the member: use `member replace`.";
+A node with an empty data directory cannot take over the member: use `member replace`.
+A leader hands over to a voter of higher priority once that voter has been healthy and up to date for 10
+seconds. Any voter can still win an election.";
 
 const PROMOTE_NOTES: &str = "\
 Promotes a learner that was added with --no-auto-promote. Fails if the learner has not caught up.";
@@ -65,7 +68,7 @@ pub enum MemberCommand {
     /// Remove a member
     #[command(after_help = format!("{REMOVE_NOTES}\n\n{EXIT_CODES}"), visible_alias = "rm")]
     Remove(OneMemberArgs),
-    /// Update a member's peer URLs
+    /// Update a member's peer URLs or its leader priority
     #[command(after_help = format!("{UPDATE_NOTES}\n\n{EXIT_CODES}"))]
     Update(UpdateArgs),
     /// Replace a member whose data directory is lost; prints the command that starts the replacement
@@ -122,8 +125,12 @@ pub struct UpdateArgs {
     /// Member name or ID
     member: String,
     /// New peer URLs: http://HOST:PORT
-    #[arg(required = true, value_name = "URL")]
+    #[arg(required_unless_present = "priority", value_name = "URL")]
     urls: Vec<String>,
+    /// New leader priority, from 0 to 1000; members start with 1
+    // A node of 0.3 would apply the URLs and ignore the priority.
+    #[arg(long, value_name = "N", conflicts_with = "urls")]
+    priority: Option<u32>,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -163,7 +170,11 @@ pub fn member(subcommand: &MemberCommand) -> Result<(), Failure> {
             change(&args.client, Change::Remove(remove))
         }
         MemberCommand::Update(args) => {
-            let update = v1::UpdateMember { member: args.member.clone(), peer_urls: args.urls.clone() };
+            let update = v1::UpdateMember {
+                member: args.member.clone(),
+                peer_urls: args.urls.clone(),
+                priority: args.priority,
+            };
             change(&args.client, Change::Update(update))
         }
     }

@@ -9,6 +9,7 @@ use lograft_client::v1;
 use lograft_client::{Error, HttpUrl};
 use lograft_diagnosis::{self as diagnosis, Finding, Grade, Health, Inquiry};
 use lograft_proto::json::{self, id_text};
+use lograft_types::DEFAULT_PRIORITY;
 
 use super::args::Format;
 use super::output::visible;
@@ -126,6 +127,18 @@ pub fn moved(format: Format, answer: v1::TransferLeadershipResponse) -> String {
     }
 }
 
+/// A note for `move-leader`, if a voter has a higher priority than the new leader.
+pub fn temporary_move(members: &[v1::Member], leader_id: u64) -> Option<String> {
+    let leader = members.iter().find(|member| member.id == leader_id)?;
+    let voters = members.iter().filter(|member| !member.learner && !member.leaving);
+    let best = voters.filter(|voter| voter.priority > leader.priority).max_by_key(|voter| voter.priority)?;
+    Some(format!(
+        "the move is temporary, because {} has a higher priority: to make it last, run `lograft member update \
+         {} --priority {}`",
+        best.name, leader.name, best.priority?
+    ))
+}
+
 /// Renders a MemberList response.
 pub fn members(format: Format, list: v1::MemberListResponse) -> String {
     match format {
@@ -167,6 +180,7 @@ fn member_table(list: &v1::MemberListResponse) -> String {
         "NAME",
         "ROLE",
         "LEADER",
+        "PRIORITY",
         "PEER URLS",
         "CLIENT URLS",
         "PINNED",
@@ -185,6 +199,7 @@ fn member_table(list: &v1::MemberListResponse) -> String {
             member.name.clone(),
             member_role(member).to_owned(),
             if member.id == list.leader_id { "*" } else { "" }.to_owned(),
+            member.priority.unwrap_or(DEFAULT_PRIORITY).to_string(),
             member.peer_urls.join(","),
             member.client_urls.join(","),
             if member.pinned { "yes" } else { "no" }.to_owned(),
@@ -201,13 +216,17 @@ fn member_line(list: &v1::MemberListResponse, member: &v1::Member) -> String {
     let clients =
         if member.client_urls.is_empty() { "unknown".to_owned() } else { member.client_urls.join(",") };
     let lag = lag(list, member).map_or(String::new(), |lag| format!(", lag {lag}"));
+    let priority = match member.priority {
+        None | Some(DEFAULT_PRIORITY) => String::new(),
+        Some(priority) => format!(", priority {priority}"),
+    };
     let waits = if member.waits_for.is_empty() {
         String::new()
     } else {
         format!(", no vote yet: {}", member.waits_for)
     };
     format!(
-        "{}, {}, {}{}, peers {}, clients {clients}, {}, level {}{lag}{waits}\n",
+        "{}, {}, {}{}, peers {}, clients {clients}, {}, level {}{priority}{lag}{waits}\n",
         id_text(member.id),
         member.name,
         member_role(member),

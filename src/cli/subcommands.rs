@@ -57,10 +57,16 @@ pub async fn sleep_or_pend(max_wait: Option<Duration>) {
 /// Transfers leadership to another member.
 pub fn move_leader(args: &MoveLeaderArgs) -> Result<(), Failure> {
     let client = raw_client(&args.client)?;
-    let moved = run(
-        async { Ok(client.transfer_leadership(args.to.clone()).await?) },
-        "interrupted: leadership may still move to the target member",
-    )?;
+    let transfer = async {
+        let moved = client.transfer_leadership(args.to.clone()).await?;
+        if let Ok(list) = client.member_list(true).await
+            && let Some(note) = render::temporary_move(&list.members, moved.leader_id)
+        {
+            print_stderr(&note);
+        }
+        Ok(moved)
+    };
+    let moved = run(transfer, "interrupted: leadership may still move to the target member")?;
     output::print(&render::moved(args.client.write_out, moved))
 }
 

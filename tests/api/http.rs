@@ -143,6 +143,7 @@ fn value_from_json(kind: &Kind, json: &Json) -> Value {
         }
         (Kind::Message(descriptor), _) => Value::Message(from_json(descriptor, json)),
         (Kind::Bool, Json::Bool(flag)) => Value::Bool(*flag),
+        (Kind::Uint32, Json::Number(number)) => Value::U32(number.to_string().parse().expect("32 bits")),
         (Kind::Uint64, Json::Number(number)) => Value::U64(number.as_u64().expect("unsigned")),
         (Kind::Uint64, Json::String(id)) => Value::U64(id.parse().expect("a decimal id")),
         (Kind::String, Json::String(text)) => Value::String(text.clone()),

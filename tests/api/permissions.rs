@@ -358,6 +358,7 @@ fn admin_cases() -> Vec<Case> {
         auth("remove_role:'r'").after(&[("Auth/Change", role)]),
         members(add),
         members("changes{update{member:'new' peer_urls:'http://127.0.0.1:2'}}"),
+        members("changes{update{member:'new' priority:2}}"),
         // The learner does not run, so it has not caught up.
         Case { permitted: Code::FailedPrecondition, ..members("changes{promote{member:'new'}}") },
         members(remove).after(&[("Cluster/MemberChange", add)]),

@@ -36,9 +36,11 @@ fn message(change: &Value) -> v1::MemberChange {
         }),
         "remove" => Change::Remove(v1::RemoveMember { member: text(&fields["member"]) }),
         "promote" => Change::Promote(v1::PromoteMember { member: text(&fields["member"]) }),
-        "update" => {
-            Change::Update(v1::UpdateMember { member: text(&fields["member"]), peer_urls: urls(fields) })
-        }
+        "update" => Change::Update(v1::UpdateMember {
+            member: text(&fields["member"]),
+            peer_urls: urls(fields),
+            priority: None,
+        }),
         other => panic!("{other}"),
     };
     v1::MemberChange { change: Some(change) }

@@ -17,6 +17,19 @@ def test_move_leader(page, cluster):
     page.wait_for_text(f"#member-list [data-key={target}]", "Leader")
 
 
+def test_member_cards_show_priorities(page, cluster):
+    name = cluster.follower()
+    page.open()
+    page.wait_for_text("#members", name)
+    assert "priority" not in page.text("#members")
+    cluster.run("member", "update", name, "--priority", "0")
+    try:
+        page.wait_for_text(f"#members [data-key={name}]", "Leader priority: 0")
+        page.wait_for_text(f"#members [data-key={cluster.leader()}]", "Leader priority: 1")
+    finally:
+        cluster.run("member", "update", name, "--priority", "1")
+
+
 def test_backup_is_valid(page, cluster):
     page.open("cluster")
     page.press("Download backup")

@@ -34,6 +34,7 @@ mod member_commands;
 mod members;
 mod memory;
 mod port_zero;
+mod priorities;
 mod quorum;
 mod rate_limits;
 mod recover;

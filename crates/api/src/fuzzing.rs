@@ -268,7 +268,7 @@ pub(crate) fn keeps_to(asked: &ClientRequest, limits: &Limits) {
 fn can_be_made(change: &MemberChange) {
     let (member, peer_urls) = match change {
         MemberChange::Add { name, peer_urls, .. } => (name, peer_urls.as_slice()),
-        MemberChange::Update { member, peer_urls } => (member, peer_urls.as_slice()),
+        MemberChange::Update { member, peer_urls, .. } => (member, peer_urls.as_slice()),
         MemberChange::Promote { member } | MemberChange::Remove { member } => (member, &[][..]),
         MemberChange::FinalizeUpgrade | MemberChange::Fork { .. } => return,
         MemberChange::Name { .. } | MemberChange::Pin { .. } => panic!("only peers pin"),

@@ -249,7 +249,7 @@ impl RawClient {
         self.read("/lograft.v1.Cluster/Verify", &v1::VerifyRequest { since_time_ms }).await
     }
 
-    /// Transfers leadership to the member with the name or id `to`, or to the most up-to-date member if `to` is empty.
+    /// Transfers leadership to the member with the name or id `to`, or to the best up-to-date voter if `to` is empty.
     /// The request is never sent to two endpoints concurrently.
     ///
     /// # Errors

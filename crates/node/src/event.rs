@@ -255,7 +255,7 @@ pub enum ForwardRequest {
         /// Whether this is a keep-alive, which resets the lease to its full TTL.
         keeps_alive: bool,
     },
-    /// Hands leadership over to the given node; `None` selects the most up-to-date voter.
+    /// Hands leadership over to the given node; `None` selects the best up-to-date voter.
     HandOver(Option<NodeId>),
     /// Changes the cluster membership.
     Change(Vec<MemberChange>),

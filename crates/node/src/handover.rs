@@ -1,5 +1,5 @@
 //! Hands leadership over to another node: on request, at shutdown, or when the disk rejects writes (thesis §3.10). The
-//! core chooses the successor and runs the protocol.
+//! core runs the protocol, and chooses the successor unless `priorities` has a better one.
 //!
 //! During a handover, new writes wait. They then go to the next leader, or into this node's log if the handover
 //! fails. Reads continue.

@@ -25,6 +25,7 @@
 //! | `lag_monitor` | whether this node keeps up with the committed entries |
 //! | `comparison` | the recent state hashes of this node and of the voters |
 //! | `handover` | whether this node is eligible to lead |
+//! | `priorities` | how long the preferred voters have been ready to lead, and how often they have failed |
 //! | `leases`, `history_trimmer` | when leases, history and tombstones expire (the state machine has no clock) |
 //! | `upgrade` | how long all members have run this release |
 //! | `operator_log` | the state last reported in log messages for the operator |
@@ -78,6 +79,7 @@ mod peer;
 mod peers;
 mod pending;
 mod permission_rules;
+mod priorities;
 mod quota;
 mod reconfiguration;
 mod repair;

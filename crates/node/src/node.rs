@@ -62,6 +62,7 @@ use crate::operator_log::OperatorLog;
 use crate::peer::Refusal;
 use crate::peers::{HandshakeInfo, Peers};
 use crate::pending::Pending;
+use crate::priorities::Priorities;
 use crate::reconfiguration::Reconfiguration;
 use crate::request::{ClientToken, Header, Status};
 use crate::snapshots::Snapshots;
@@ -97,6 +98,7 @@ pub struct Node {
     commit_monitor: CommitMonitor,
     lag_monitor: LagMonitor,
     eligibility: Eligibility,
+    priorities: Priorities,
     lease_clock: LeaseClock,
     history_trimmer: HistoryTrimmer,
     memory: MemoryMonitor,
@@ -160,6 +162,7 @@ impl Node {
             commit_monitor: CommitMonitor::default(),
             lag_monitor: LagMonitor::default(),
             eligibility: Eligibility::default(),
+            priorities: Priorities::default(),
             lease_clock: LeaseClock::default(),
             history_trimmer: HistoryTrimmer::default(),
             operator_log: OperatorLog::new(&raft),
@@ -208,6 +211,7 @@ impl Node {
         }
         if has_ticked {
             self.tick_leases(&mut effects);
+            self.follow_priorities(&mut effects);
         }
         self.update_eligibility(&mut effects);
         self.dispatch(&mut effects);

@@ -163,6 +163,11 @@ pub(crate) fn leader_suspected(view: ClusterView<'_>) {
     warn!(node = %view.config.name, leader, "the leader is disconnected, silent or unreachable; asking for pre-votes");
 }
 
+/// Logs the reason for a handover that no operator has requested.
+pub(crate) fn outranked(view: ClusterView<'_>, by: NodeId) {
+    info!(node = %view.config.name, member = view.name_of(by), "a voter of higher priority is ready to lead");
+}
+
 /// Warns that a member has lost entries that it had acknowledged.
 pub(crate) fn entries_lost(view: ClusterView<'_>, loss: raft::Loss) {
     warn!(

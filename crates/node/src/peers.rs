@@ -239,6 +239,11 @@ impl Peers {
         }
     }
 
+    /// Whether a message from peer `id` has arrived since `since_ms`, and no connection to it has broken afterwards.
+    pub(crate) fn has_sent_since(&self, id: NodeId, since_ms: u64) -> bool {
+        self.records.get(&id).is_some_and(|known| known.last_contact_ms >= Some(since_ms))
+    }
+
     /// On the leader: records the last entry that a peer has acknowledged. Only committed entries count, because they
     /// are never replaced.
     pub(crate) fn acknowledged(&mut self, envelope: &Envelope, raft: &Raft, commit: LogIndex) {

@@ -51,8 +51,8 @@ pub(crate) enum Plan {
     Done,
     /// The new leader has not heard from all members yet: retry soon.
     Wait,
-    /// Hand leadership over to the given node first, because the change removes the leader's vote.
-    HandOver(NodeId),
+    /// Hand leadership over to `to`, or a better one of the new `voters`, because the change removes the leader's vote.
+    HandOver { to: NodeId, voters: Vec<NodeId> },
     /// Append this joint configuration.
     Change(Membership),
 }
@@ -182,7 +182,7 @@ impl Reconfiguration {
             && let Ok(to) = view.raft.successor_among(configuration(&next).incoming())
         {
             mark!(HandoverBeforeRemoval);
-            return Ok(Plan::HandOver(to));
+            return Ok(Plan::HandOver { to, voters: next.voters });
         }
         Ok(Plan::Change(next))
     }
@@ -228,6 +228,7 @@ impl Reconfiguration {
     ) -> Result<bool, String> {
         match change {
             MemberChange::Add { name, peer_urls, no_auto_promote } => {
+                let replaced = view.latest().members.iter().find(|known| known.name == *name);
                 let member = ConfiguredMember {
                     id: NodeId::new(0),
                     name: name.clone(),
@@ -237,7 +238,7 @@ impl Reconfiguration {
                     added_index: next.index,
                     feature_level: 0,
                     no_auto_promote: *no_auto_promote,
-                    priority: DEFAULT_PRIORITY,
+                    priority: replaced.map_or(DEFAULT_PRIORITY, |replaced| replaced.priority),
                     rejoin_times_ms: Vec::new(),
                 };
                 self.add(view, next, member)
@@ -295,12 +296,8 @@ impl Reconfiguration {
                 (member.incarnation, member.feature_level) = (*incarnation, *feature_level);
                 Ok(true)
             }
-            MemberChange::Update { member, peer_urls } => {
-                let member = member_named(next, member)?;
-                reachable(view, next, &member.name, peer_urls)?;
-                let member = next.member_mut(member.id).expect("the member that was just found must exist");
-                let before = std::mem::replace(&mut member.peer_urls, peer_urls.clone());
-                Ok(before != *peer_urls)
+            MemberChange::Update { member, peer_urls, priority } => {
+                update(view, next, member, peer_urls, *priority)
             }
             MemberChange::Fork { old, new } => {
                 if next.lineage != *old {
@@ -455,6 +452,31 @@ pub(crate) fn late_pins(view: ClusterView<'_>) -> Vec<MemberChange> {
         });
     }
     pins
+}
+
+/// Applies a [`MemberChange::Update`] to `next`. Returns whether `next` was modified.
+fn update(
+    view: ClusterView<'_>,
+    next: &mut Membership,
+    member: &str,
+    peer_urls: &[String],
+    priority: Option<u32>,
+) -> Result<bool, String> {
+    let before = member_named(next, member)?;
+    if priority.is_some() && !Feature::LeaderPriorities.is_enabled_at(view.committed().feature_level) {
+        return Err("priorities need a finalized upgrade: see `lograft upgrade`".to_owned());
+    }
+    let sets_urls = priority.is_none() || !peer_urls.is_empty();
+    if sets_urls {
+        reachable(view, next, &before.name, peer_urls)?;
+    }
+
+    let member = next.member_mut(before.id).expect("the member that was just found must exist");
+    member.priority = priority.unwrap_or(before.priority);
+    if sets_urls {
+        member.peer_urls = peer_urls.to_vec();
+    }
+    Ok(*member != before)
 }
 
 /// The member with this name or id.

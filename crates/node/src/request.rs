@@ -55,7 +55,7 @@ pub enum ClientRequest {
     },
     /// Hand leadership over to another node.
     HandOver {
-        /// The node that should become the leader; if `None`, the most up-to-date node is chosen.
+        /// The node that should become the leader; if `None`, the best up-to-date voter is chosen.
         to: Option<NodeId>,
     },
     /// Applies these membership changes atomically.

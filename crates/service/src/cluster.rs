@@ -317,7 +317,7 @@ impl Service {
         self.members_reply(response.header, response.body).await
     }
 
-    /// Transfers leadership to the member with this name or id, or to the most up-to-date one if `to` is empty. Returns
+    /// Transfers leadership to the member with this name or id, or to the best up-to-date voter if `to` is empty. Returns
     /// the new leader's id and name.
     ///
     /// # Errors

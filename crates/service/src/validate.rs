@@ -5,7 +5,7 @@
 
 use lograft_kv::{CompareTarget, KeyRange, Op, Operand, RequestId, Selection, Txn};
 use lograft_node::limits::{LARGEST_VALUE_BYTES, Limits, MAX_LIST_BYTES, MAX_LIST_KEYS};
-use lograft_types::{LeaseId, MemberChange, Reason, check_name, check_peer_urls};
+use lograft_types::{LeaseId, MAX_PRIORITY, MemberChange, Reason, check_name, check_peer_urls};
 
 use crate::{Error, MAX_QUOTED_BYTES, quote};
 
@@ -149,7 +149,13 @@ pub(crate) fn member_changes(changes: &mut [MemberChange]) -> Result<(), Error> 
     };
     changes.iter_mut().try_for_each(|change| match change {
         MemberChange::Add { name: new, peer_urls, .. } => name(new).and_then(|()| normalize(new, peer_urls)),
-        MemberChange::Update { member: old, peer_urls } => {
+        MemberChange::Update { priority: Some(priority), .. } if *priority > MAX_PRIORITY => {
+            Err(Error::invalid(format!("invalid priority {priority}: it must be from 0 to {MAX_PRIORITY}")))
+        }
+        MemberChange::Update { member: old, peer_urls, priority: Some(_) } if peer_urls.is_empty() => {
+            member(old)
+        }
+        MemberChange::Update { member: old, peer_urls, .. } => {
             member(old).and_then(|()| normalize(old, peer_urls))
         }
         MemberChange::Promote { member: old } | MemberChange::Remove { member: old } => member(old),

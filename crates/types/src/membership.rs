@@ -137,12 +137,15 @@ pub enum MemberChange {
         /// The highest feature level that the member supports.
         feature_level: u32,
     },
-    /// Change the URLs at which a member's peers reach it.
+    /// Change the URLs at which a member's peers reach it, its leader priority, or both.
     Update {
         /// The member's name or id.
         member: String,
-        /// The member's new peer URLs.
+        /// The member's new peer URLs. With a priority, an empty list keeps the current ones.
         peer_urls: Vec<String>,
+        /// The member's new leader priority; `None` keeps the current one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        priority: Option<u32>,
     },
     /// Require the leader's feature level of every member, which ends the possibility of a rollback.
     FinalizeUpgrade,
@@ -360,6 +363,7 @@ impl ConfiguredMember {
         check(*added_index <= membership.index, || {
             format!("member {id} was added at log index {added_index}, after this configuration's own index")
         })?;
+        check(self.priority <= MAX_PRIORITY, || format!("the priority of member {id} is out of range"))?;
         let plain = |text: &str, max_len: usize| {
             (1..=max_len).contains(&text.len()) && !text.chars().any(|char| char.is_control())
         };
@@ -428,6 +432,13 @@ mod tests {
     }
 
     #[test]
+    fn an_update_without_a_priority_has_the_encoding_of_the_previous_release() {
+        let json = r#"{"update":{"member":"n1","peer_urls":["u"]}}"#;
+        let update: MemberChange = serde_json::from_str(json).unwrap();
+        assert_eq!(serde_json::to_string(&update).unwrap(), json);
+    }
+
+    #[test]
     fn a_joint_membership_round_trips_and_finds_its_members() {
         let membership = joint();
         membership.check().unwrap();
@@ -439,7 +450,8 @@ mod tests {
     #[test]
     fn each_violated_invariant_is_reported() {
         type Break = fn(&mut Membership);
-        let broken: [(Break, &str); 13] = [
+        let broken: [(Break, &str); 14] = [
+            (|it| it.members[0].priority = MAX_PRIORITY + 1, "the priority of member 1"),
             (|it| it.voters.clear(), "no voters"),
             (|it| it.voters.reverse(), "voters ids are unsorted or repeated"),
             (|it| it.outgoing.insert(0, id(2)), "outgoing ids are unsorted or repeated"),

@@ -212,10 +212,10 @@ fn members_are_shown_with_their_role_and_lag() {
         let row = table.lines().find(|row| row.contains(&format!("| {name} "))).unwrap_or_default();
         row.split('|').map(|cell| cell.trim().to_owned()).filter(|cell| !cell.is_empty()).collect()
     };
-    assert_eq!(cells("n1"), ["1", "n1", "voter", "*", "http://n1:2380", "yes", "3"], "{table}");
+    assert_eq!(cells("n1"), ["1", "n1", "voter", "*", "1", "http://n1:2380", "yes", "3"], "{table}");
     assert_eq!(
         cells("n3"),
-        ["3", "n3", "learner", "http://n3:2380", "http://n3:2379", "no", "3", "5", "4", "it catches up"],
+        ["3", "n3", "learner", "1", "http://n3:2380", "http://n3:2379", "no", "3", "5", "4", "it catches up"],
         "{table}"
     );
 }

@@ -97,7 +97,8 @@ pub(crate) async fn update(
         survey.membership.member(id).ok_or(NOT_FOUND)?;
         check_unused(survey, &peer_urls, Some(id))
     };
-    let update = MemberChange::Update { member: id.to_string(), peer_urls: peer_urls.clone() };
+    let update =
+        MemberChange::Update { member: id.to_string(), peer_urls: peer_urls.clone(), priority: None };
     let pb::MemberListResponse { header, members } = change(&call, update, &check).await?;
     Ok(pb::MemberUpdateResponse { header, members })
 }

@@ -130,8 +130,8 @@ fn member_change(change: v1::MemberChange) -> Result<MemberChange, Error> {
         }
         Some(Change::Promote(v1::PromoteMember { member })) => MemberChange::Promote { member },
         Some(Change::Remove(v1::RemoveMember { member })) => MemberChange::Remove { member },
-        Some(Change::Update(v1::UpdateMember { member, peer_urls })) => {
-            MemberChange::Update { member, peer_urls }
+        Some(Change::Update(v1::UpdateMember { member, peer_urls, priority })) => {
+            MemberChange::Update { member, peer_urls, priority }
         }
         None => {
             return Err(Error::invalid("unknown membership change: expected add, promote, remove or update"));

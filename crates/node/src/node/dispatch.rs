@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use lograft_kv::{AccessChange, Command, with_time};
 use lograft_raft::Input;
+use lograft_types::level::Feature;
 use lograft_types::{EntryId, EntryKind, MemberChange, Membership, mark};
 
 use super::Node;
@@ -65,11 +66,8 @@ impl Node {
                 return;
             }
             ClientRequest::ChangeMembers(changes) => {
-                // Only the leader decides, but one with an older release would not know that there is an upgrade.
-                if changes.contains(&MemberChange::FinalizeUpgrade)
-                    && let Err(why) = upgrade::check_versions(view!(self))
-                {
-                    effects.client_responses.push((token, Err(RequestError::NotChanged(why))));
+                if let Err(error) = self.check_levels(&changes) {
+                    effects.client_responses.push((token, Err(error)));
                     return;
                 }
                 self.pending.park(Operation::Change { changes, origin }, timeout_ms);
@@ -97,6 +95,19 @@ impl Node {
             }
         };
         self.on_read(token, read, consistency, timeout_ms, effects);
+    }
+
+    /// Refuses the membership changes that a leader with the previous release would not understand.
+    fn check_levels(&self, changes: &[MemberChange]) -> Result<(), RequestError> {
+        if changes.contains(&MemberChange::FinalizeUpgrade) {
+            upgrade::check_versions(view!(self)).map_err(RequestError::NotChanged)?;
+        }
+        let sets_priority =
+            changes.iter().any(|change| matches!(change, MemberChange::Update { priority: Some(_), .. }));
+        if sets_priority && !Feature::LeaderPriorities.is_enabled_at(self.committed_members().feature_level) {
+            return Err(RequestError::NotUnderstood { needed: Feature::LeaderPriorities.level() });
+        }
+        Ok(())
     }
 
     fn on_read(

@@ -573,7 +573,7 @@ fn change(choices: &mut Unstructured<'_>) -> MemberChange {
         0 => MemberChange::Add { name: member, peer_urls, no_auto_promote: false },
         1 => MemberChange::Promote { member },
         2 => MemberChange::Remove { member },
-        _ => MemberChange::Update { member, peer_urls },
+        _ => MemberChange::Update { member, peer_urls, priority: None },
     }
 }
 

@@ -192,9 +192,10 @@ impl Node {
                     unchanged.insert(waiter);
                 }
                 Ok(Plan::Wait) => {}
-                Ok(Plan::HandOver(to)) => {
+                Ok(Plan::HandOver { to, voters }) => {
                     // The request stays queued, and is forwarded to the next leader.
-                    self.step(Input::HandOver { to }, StepPayloads::Nothing, effects);
+                    let better = self.priorities.better_successor(view!(self), to, &voters);
+                    self.hand_over(better.unwrap_or(to), effects);
                 }
                 Ok(Plan::Change(membership)) => match self.credit.admit_configuration(&membership) {
                     Admission::Now => self.begin_change(waiter, membership, effects),
@@ -290,13 +291,12 @@ impl Node {
             };
             let successor = match *to {
                 Some(to) => self.raft.may_hand_over_to(to).map(|()| to),
-                None => self.raft.successor(),
+                None => self.raft.successor().map(|to| self.better_successor(to).unwrap_or(to)),
             };
             match successor {
                 Ok(to) => {
                     self.pending.hand_over(waiter, to);
-                    self.checkpoint_before_handover(effects);
-                    self.step(Input::HandOver { to }, StepPayloads::Nothing, effects);
+                    self.hand_over(to, effects);
                 }
                 // The target is already the leader, so a retried handover succeeds.
                 Err(HandoverRefusal::AlreadyLeader) => {
@@ -312,9 +312,31 @@ impl Node {
         }
     }
 
+    /// Called after ticks: hands over to a voter of higher priority, if that is due.
+    pub(super) fn follow_priorities(&mut self, effects: &mut Effects) {
+        if let Some(to) = self.priorities.tick(view!(self)) {
+            operator_log::outranked(view!(self), to);
+            self.hand_over(to, effects);
+        }
+    }
+
+    fn better_successor(&self, chosen: NodeId) -> Option<NodeId> {
+        self.priorities.better_successor(view!(self), chosen, &self.memberships.latest().voters)
+    }
+
+    fn hand_over(&mut self, to: NodeId, effects: &mut Effects) {
+        self.checkpoint_before_handover(effects);
+        self.step(Input::HandOver { to }, StepPayloads::Nothing, effects);
+    }
+
     /// Checkpoints the leases and starts a leadership handover before shutdown.
     pub(super) fn leave(&mut self, effects: &mut Effects) {
         self.checkpoint_before_handover(effects);
+        if let Ok(chosen) = self.raft.successor()
+            && let Some(to) = self.better_successor(chosen)
+        {
+            self.step(Input::HandOver { to }, StepPayloads::Nothing, effects);
+        }
         self.step(Input::Leave, StepPayloads::Nothing, effects);
     }
 

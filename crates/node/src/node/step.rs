@@ -212,8 +212,12 @@ impl Node {
                 self.step(Input::Request { from, reply_to, request }, StepPayloads::Nothing, effects);
             }
             PeerRequest::TimeoutNow { request, .. } => {
+                let term = self.raft.term();
                 let request = raft::Request::TimeoutNow(request);
                 self.step(Input::Request { from, reply_to, request }, StepPayloads::Nothing, effects);
+                if self.raft.term() > term && self.raft.role() == raft::RoleName::Candidate {
+                    self.priorities.taking_over(view!(self), from);
+                }
             }
             PeerRequest::Install(install) => self.on_install_request(from, reply_to, install, effects),
         }

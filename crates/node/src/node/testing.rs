@@ -239,8 +239,13 @@ impl Bench {
 
     /// A peer responds to the last request by acknowledging n1's entire log.
     pub(super) fn acknowledge_everything(&mut self, from: NodeId) {
+        self.acknowledge_through(from, self.node.raft().last().index);
+    }
+
+    /// A peer responds to the last request by acknowledging the entries up to `index`.
+    pub(super) fn acknowledge_through(&mut self, from: NodeId, index: LogIndex) {
         let request = self.last_request(from, |_| true);
-        self.respond_matched(from, &request, self.node.raft().last().index);
+        self.respond_matched(from, &request, index);
     }
 
     /// A peer answers the last heartbeat, and acknowledges nothing more than it did before.

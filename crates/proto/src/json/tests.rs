@@ -148,7 +148,17 @@ fn the_id_of_a_lease_is_text() {
 
 fn members() -> Vec<v1::Member> {
     let (waits_for, copy_urls) = ("w".into(), vec!["c".into()]);
-    vec![v1::Member { id: 2, incarnation: 8, waits_for, copy_urls, ..Default::default() }, Default::default()]
+    let member = v1::Member {
+        id: 2,
+        incarnation: 8,
+        waits_for,
+        copy_urls,
+        priority: Some(0),
+        rejoin_times_ms: vec![5],
+        rejoin_waits_for: "r".into(),
+        ..Default::default()
+    };
+    vec![member, Default::default()]
 }
 
 #[test]
@@ -160,7 +170,8 @@ fn an_unknown_leader_is_absent() {
     let full = r#"{HEADER,"members":[
         {"id":"2","name":"","peer_urls":[],"client_urls":[],"match_index":0,"progress":"","learner":false,
          "incarnation":"8","pinned":false,"added_index":0,"feature_level":0,"data_loss_count":0,"leaving":false,
-         "no_auto_promote":false,"waits_for":"w","copy_urls":["c"]},
+         "no_auto_promote":false,"waits_for":"w","copy_urls":["c"],"priority":0,"rejoin_times_ms":[5],
+         "rejoin_waits_for":"r"},
         {"id":"0","name":"","peer_urls":[],"client_urls":[],"match_index":0,"progress":"","learner":false,
          "incarnation":"0","pinned":false,"added_index":0,"feature_level":0,"data_loss_count":0,"leaving":false,
          "no_auto_promote":false}],"leader_id":"2","last_index":9}"#;

@@ -450,7 +450,12 @@ impl Raft for RaftService {
                 {
                     return Err(Status::failed_precondition("only `member update` turns off peer TLS"));
                 }
-                self.change(vec![MemberChange::Update { member: asks.name.clone(), peer_urls }]).await?
+                self.change(vec![MemberChange::Update {
+                    member: asks.name.clone(),
+                    peer_urls,
+                    priority: None,
+                }])
+                .await?
             }
             JoinVerdict::Awaited => {
                 let (name, incarnation) = (asks.name.clone(), asks.incarnation);

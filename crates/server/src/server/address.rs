@@ -217,7 +217,8 @@ impl OwnAddress {
         }
         info!(peer_url, "this member has moved: updating its peer URL in the cluster configuration");
         let peer_urls = vec![peer_url.clone()];
-        let change = MemberChange::Update { member: status.header.node.to_string(), peer_urls };
+        let change =
+            MemberChange::Update { member: status.header.node.to_string(), peer_urls, priority: None };
         handle.request(ClientRequest::ChangeMembers(vec![change]), RequestOptions::default()).await?;
         info!(peer_url, "peer URL updated in the cluster configuration");
         Ok(peer_url)

@@ -88,7 +88,10 @@ impl AuditEvent {
             MemberChange::Add { name, .. } => Some(format!("add {name}")),
             MemberChange::Promote { member } => Some(format!("promote {member}")),
             MemberChange::Remove { member } => Some(format!("remove {member}")),
-            MemberChange::Update { member, .. } => Some(format!("update {member}")),
+            MemberChange::Update { member, priority: Some(priority), .. } => {
+                Some(format!("update {member} with priority {priority}"))
+            }
+            MemberChange::Update { member, priority: None, .. } => Some(format!("update {member}")),
             MemberChange::Fork { .. } => None,
             MemberChange::FinalizeUpgrade => Some("finalize upgrade".to_owned()),
             // Not audited: this change records the id of a member's data directory, and only the leader issues it,

@@ -146,6 +146,9 @@ impl Lifecycle<'_> {
 
     fn update(&mut self, node: usize, url: String) -> Result<(), Violation> {
         let member = self.cluster.nodes[node].name.clone();
-        self.change(&self.all(), Change::Update(v1::UpdateMember { member, peer_urls: vec![url] }))
+        self.change(
+            &self.all(),
+            Change::Update(v1::UpdateMember { member, peer_urls: vec![url], priority: None }),
+        )
     }
 }

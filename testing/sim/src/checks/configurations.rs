@@ -183,8 +183,11 @@ fn contains(configuration: &Membership, changes: &[MemberChange], since: LogInde
         MemberChange::Name { member, name } => {
             configuration.find(name).is_some_and(|named| named.id == *member)
         }
-        MemberChange::Update { member, peer_urls } => {
-            configuration.find(member).is_some_and(|member| member.peer_urls == *peer_urls)
+        MemberChange::Update { member, peer_urls, priority } => {
+            configuration.find(member).is_some_and(|member| {
+                (peer_urls.is_empty() || member.peer_urls == *peer_urls)
+                    && priority.is_none_or(|priority| member.priority == priority)
+            })
         }
     })
 }

@@ -216,7 +216,7 @@ impl World<'_> {
                 if let Some(at) = self.machine_of(voter).filter(|_| moves) {
                     self.move_to(at, url.clone());
                 }
-                let changes = vec![MemberChange::Update { member, peer_urls: vec![url] }];
+                let changes = vec![MemberChange::Update { member, peer_urls: vec![url], priority: None }];
                 self.ask_to_change(changes, Vec::new());
             }
         }

@@ -64,7 +64,7 @@ async fn members_are_listed_by_a_get_and_changed_by_a_post() {
     let learner = json!({
         "id": "173", "name": "n3", "peer_urls": ["http://n3:2380"], "client_urls": [], "match_index": 0,
         "progress": "", "learner": true, "leaving": false, "incarnation": "0", "pinned": false, "added_index": 2,
-        "feature_level": 0, "no_auto_promote": false, "data_loss_count": 0,
+        "feature_level": 0, "no_auto_promote": false, "data_loss_count": 0, "priority": 1,
     });
     assert_eq!(list["members"][2], learner);
     assert_eq!(edge.script.seen().pop().unwrap().0, ClientRequest::Members);

@@ -119,6 +119,7 @@ function moveLeader() {
     body: [
       h("label.field", "New leader", choice),
       h("p.soft", "Writes wait during the transfer, usually for a few milliseconds."),
+      h("p.soft", "If another voter has a higher priority, it takes over after about a minute."),
     ],
     actions: [{ label: "Move leader", run }],
   });

@@ -155,7 +155,7 @@ function memoryBar(memory) {
   );
 }
 
-function memberCard({ name, status, error, role }, sample) {
+function memberCard({ name, status, error, member, role }, sample) {
   const head = h("div.card-head", h("h2", name), badge(role));
   if (!status) return h("section.card.member.unreachable", { "data-key": name }, head, h("p.error", sentence(error)));
   const flushUs = status.p99_us.flush;
@@ -179,7 +179,9 @@ function memberCard({ name, status, error, role }, sample) {
   const checked = status.backup?.checked_ms;
   const check = newest ? h("p.soft", {}, "Last good check of the backup: ", checked ? time(checked) : "none yet") : null;
   const memory = status.memory ? memoryBar(status.memory) : null;
-  return h("section.card.member", { "data-key": name }, head, numbers, memory, backup, check);
+  const hasPriorities = newestStatus().members.some(({ priority = 1 }) => priority !== 1);
+  const priority = hasPriorities && member ? h("p.soft", `Leader priority: ${member.priority}`) : null;
+  return h("section.card.member", { "data-key": name }, head, numbers, memory, priority, backup, check);
 }
 
 function eventList(events) {

@@ -11,6 +11,7 @@ const REVISION_GAP: u64 = 1 << 36;
 
 mod disks;
 mod levels;
+mod priorities;
 mod upgrade;
 
 /// Starts three nodes with n1 as the leader. All are up to date and have announced their feature level.
@@ -57,7 +58,7 @@ fn remove(member: &str) -> MemberChange {
 }
 
 fn update(member: &str, url: &str) -> MemberChange {
-    MemberChange::Update { member: member.to_owned(), peer_urls: vec![url.to_owned()] }
+    MemberChange::Update { member: member.to_owned(), peer_urls: vec![url.to_owned()], priority: None }
 }
 
 /// The configurations that n1 has appended.

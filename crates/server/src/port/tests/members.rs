@@ -14,7 +14,7 @@ fn remove(member: &str) -> v1::MemberChange {
 
 fn update(member: &str, urls: &[&str]) -> v1::MemberChange {
     let peer_urls = urls.iter().map(|url| (*url).to_owned()).collect();
-    let update = v1::UpdateMember { member: member.to_owned(), peer_urls };
+    let update = v1::UpdateMember { member: member.to_owned(), peer_urls, priority: None };
     v1::MemberChange { change: Some(Change::Update(update)) }
 }
 
