@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lograft_node::limits::Limits;
-use lograft_node::{DiskWatermark, PeerRequest, PeerResult};
+use lograft_node::{DiskWatermark, PeerRequest, PeerResult, RequestError};
 use lograft_raft::{AppendEntriesResponse, AppendResult, ReplyTo};
 use lograft_types::{Identity, LogIndex, NodeId, Term};
 use tokio::sync::{mpsc, watch};
