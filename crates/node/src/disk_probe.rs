@@ -54,6 +54,8 @@ pub(crate) enum ChangeCause {
     Promotion,
     /// The timer of `--auto-finalize-after` has run out.
     Finalization,
+    /// A member has started with an empty directory.
+    Rejoin,
 }
 
 /// The no-op entries (probes) that the leader has appended to test the voters' disks.
@@ -64,6 +66,7 @@ pub(crate) struct DiskProbes {
     for_requests: Option<(WaiterId, DiskProbe)>,
     for_promotion: Option<DiskProbe>,
     for_finalization: Option<DiskProbe>,
+    for_rejoin: Option<DiskProbe>,
     /// The log index of the last disk probe that timed out while the leader was trying to promote a learner.
     failed: LogIndex,
 }
@@ -83,6 +86,7 @@ impl DiskProbes {
                 evaluate_probe(probe.map(|(_, probe)| probe), view, next)
             }
             ChangeCause::Finalization => evaluate_probe(self.for_finalization, view, next),
+            ChangeCause::Rejoin => evaluate_probe(self.for_rejoin, view, next),
             ChangeCause::Promotion => {
                 let result = evaluate_probe(self.for_promotion, view, next);
                 if let Some(probe) = self.for_promotion.take_if(|_| matches!(result, ProbeResult::Failed(_)))
@@ -99,6 +103,7 @@ impl DiskProbes {
         match cause {
             ChangeCause::Request(request) => self.for_requests = Some((request, probe)),
             ChangeCause::Finalization => self.for_finalization = Some(probe),
+            ChangeCause::Rejoin => self.for_rejoin = Some(probe),
             ChangeCause::Promotion => self.for_promotion = Some(probe),
         }
     }
@@ -111,6 +116,11 @@ impl DiskProbes {
     /// Discards the probe for the automatic finalization, so that the next attempt tests the members again.
     pub(crate) const fn end_finalization(&mut self) {
         self.for_finalization = None;
+    }
+
+    /// Discards the probe for a rejoin, so that the next attempt tests the disks again.
+    pub(crate) const fn end_rejoin(&mut self) {
+        self.for_rejoin = None;
     }
 
     /// Whether `learner` has by now flushed its log up to the last disk probe that timed out. A learner that has not is

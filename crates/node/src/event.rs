@@ -230,6 +230,21 @@ pub enum Event {
         /// The peer's reason.
         dismissal: Box<crate::Dismissal>,
     },
+    /// A node with an empty directory has asked to join under the name of a member that has another directory.
+    RejoinRequested {
+        /// That member.
+        member: NodeId,
+    },
+    /// This node has dialed a member, and a node that waits to rejoin has answered. At an `https://` URL, the dialer must
+    /// have checked its certificate like the member's.
+    EmptyNodeReached {
+        /// The member that this node expected at `url`.
+        member: NodeId,
+        /// The dialed URL.
+        url: String,
+        /// The answer.
+        node: Box<crate::EmptyNode>,
+    },
     /// The node is shutting down, and should first hand over leadership if it is the leader.
     Leaving,
     /// The free space on the data directory's disk, measured every second.

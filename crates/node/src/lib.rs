@@ -20,6 +20,7 @@
 //! | `snapshots` | the snapshots, when the next one is due, and their transfers |
 //! | `pending`, `forwarding` | the pending requests, and whether the leader accepts forwarded requests |
 //! | `memberships`, `reconfiguration` | the configurations in the log, and the plans for the next one |
+//! | `rejoin` | the nodes with an empty directory that wait to replace a member |
 //! | `peers` | the peers' handshakes, and which peers to connect to |
 //! | `log_history` | how long this node has left an election to a peer with newer data |
 //! | `lag_monitor` | whether this node keeps up with the committed entries |
@@ -82,6 +83,7 @@ mod permission_rules;
 mod priorities;
 mod quota;
 mod reconfiguration;
+mod rejoin;
 mod repair;
 mod request;
 pub mod settings;
@@ -115,6 +117,7 @@ pub use peer::{
     Refusal,
 };
 pub use peers::{HandshakeInfo, MAX_HANDSHAKE_BYTES, Process};
+pub use rejoin::EmptyNode;
 pub use repair::{NoOffer, Offer, Repair, RepairError, RepairRounds, RepairStep, Round};
 pub use request::{
     ClientRequest, ClientResponse, ClientToken, Consistency, Header, LeaseTime, MemberStatus, RequestError,

@@ -64,7 +64,8 @@ use crate::peers::{HandshakeInfo, Peers};
 use crate::pending::Pending;
 use crate::priorities::Priorities;
 use crate::reconfiguration::Reconfiguration;
-use crate::request::{ClientToken, Header, Status};
+use crate::rejoin::Rejoins;
+use crate::request::{ClientToken, Header, MemberStatus, Status};
 use crate::snapshots::Snapshots;
 use crate::stale_directory::DiskWatermark;
 use crate::status::{is_pinned, member_status};
@@ -86,6 +87,7 @@ pub struct Node {
     forwarding: Forwarding,
     memberships: Memberships,
     reconfiguration: Reconfiguration,
+    rejoins: Rejoins,
     finalize_timer: FinalizeTimer,
     /// The last entry that [`Self::propose_cluster_state`] has appended.
     cluster_state_entry: EntryId,
@@ -152,6 +154,7 @@ impl Node {
             memory: MemoryMonitor::new(config.budget, memberships.latest().feature_level),
             memberships,
             reconfiguration: Reconfiguration::new(config.seed),
+            rejoins: Rejoins::default(),
             finalize_timer: FinalizeTimer::default(),
             cluster_state_entry: EntryId::ORIGIN,
             peers: Peers::new(config.identity.node),
@@ -281,6 +284,7 @@ impl Node {
             // The transport rejected a message; count it together with those that the node rejects.
             Event::Refused => self.peers.count_refused(),
             Event::Handshake { from, handshake_info, watermark } => {
+                self.rejoins.heard_from(from, self.pending.now_ms());
                 self.on_handshake(from, handshake_info, &watermark, effects);
             }
             Event::Client { token, request, timeout_ms } => {
@@ -302,7 +306,10 @@ impl Node {
             Event::LogCorrupt { reason } => self.on_log_corrupt(reason, effects),
             Event::MetaRewritten { reason } => self.on_meta_rewritten(reason, effects),
             Event::StateCorrupt => effects.halt = Some(HaltReason::CorruptState),
-            Event::Hashes { envelope, hashes } => self.on_hashes(&envelope, hashes, effects),
+            Event::Hashes { envelope, hashes } => {
+                self.rejoins.heard_from(envelope.from, self.pending.now_ms());
+                self.on_hashes(&envelope, hashes, effects);
+            }
             Event::Memory { budget, used_bytes } => self.on_memory(budget, used_bytes, effects),
             Event::PeerMemory { envelope, capacity_bytes } => self.on_peer_memory(&envelope, capacity_bytes),
             // An entry that a peer needs cannot be read from the log.
@@ -315,6 +322,10 @@ impl Node {
             // Another cluster reports that this node runs under the name and address of one of that cluster's members.
             Event::Displaced { why } => self.on_displaced(why, effects),
             Event::Dismissed { from, url, dismissal } => self.on_dismissed(from, &url, *dismissal),
+            Event::RejoinRequested { member } => self.rejoins.requested(view!(self), member),
+            Event::EmptyNodeReached { member, url, node } => {
+                self.rejoins.reached(view!(self), member, url, *node)
+            }
             // The node is shutting down, so it hands over leadership.
             Event::Leaving => self.leave(effects),
             // The free space on the disk was measured.
@@ -345,6 +356,7 @@ impl Node {
         self.time_out_requests(effects);
         self.release_answered_writes(effects);
         self.pin_late_members(effects);
+        self.replace_emptied_members(effects);
         self.promote_learners(effects);
         self.finalize_if_due(effects);
         self.update_cluster_state(effects);
@@ -495,7 +507,10 @@ impl Node {
         let mut members: Vec<_> = latest
             .members
             .iter()
-            .map(|member| member_status(view!(self), self.store(), &self.memory, member, latest))
+            .map(|member| MemberStatus {
+                rejoin_waits_for: self.rejoins.waits_for(view!(self), member.id, self.wall_clock_ms),
+                ..member_status(view!(self), self.store(), &self.memory, member, latest)
+            })
             .collect();
         // Sort by name. A member that is being removed precedes its replacement of the same name.
         members.sort_by(|one, other| (&one.name, one.added_index).cmp(&(&other.name, other.added_index)));

@@ -204,7 +204,7 @@ impl Reconfiguration {
                 self.caught_up_ticks.retain(|id, _| !missing.contains(id));
             }
             (ChangeCause::Promotion, ProbeResult::Due | ProbeResult::Open)
-            | (ChangeCause::Request(_) | ChangeCause::Finalization, _) => {}
+            | (ChangeCause::Request(_) | ChangeCause::Finalization | ChangeCause::Rejoin, _) => {}
         }
         result
     }
@@ -212,6 +212,11 @@ impl Reconfiguration {
     /// Records that a no-op entry was appended to test the voters' disks.
     pub(crate) const fn probed(&mut self, cause: ChangeCause, probe: DiskProbe) {
         self.probes.appended(cause, probe);
+    }
+
+    /// Ends an attempt to replace a member that has lost its directory, if there is one.
+    pub(crate) const fn end_rejoin(&mut self) {
+        self.probes.end_rejoin();
     }
 
     /// Ends an attempt to finalize the upgrade automatically, if there is one.

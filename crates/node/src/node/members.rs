@@ -16,6 +16,7 @@ use crate::halt::HaltReason;
 use crate::memberships::configuration;
 use crate::pending::{Kind, Operation, Stage, WaiterId};
 use crate::reconfiguration::Plan;
+use crate::rejoin::Replacement;
 use crate::request::RequestError;
 use crate::{client_urls, handover, identity, operator_log, permission_rules, reconfiguration};
 
@@ -65,6 +66,46 @@ impl Node {
         {
             self.configure(next, effects);
         }
+    }
+
+    /// Called every tick: replaces a member that has started with an empty directory. See [`crate::rejoin`].
+    pub(super) fn replace_emptied_members(&mut self, effects: &mut Effects) {
+        let due = self.rejoins.tick(view!(self), self.wall_clock_ms);
+        let planned = due
+            .iter()
+            .find_map(|replacement| Some((replacement.old.id, self.plan_replacement(replacement)?)));
+        if let Some((old, next)) = planned {
+            match self.probe_disks(ChangeCause::Rejoin, &next, effects) {
+                ProbeResult::Due | ProbeResult::Open => return,
+                ProbeResult::Passed => {
+                    self.rejoins.started(view!(self));
+                    self.configure(next, effects);
+                }
+                ProbeResult::Failed(missing) => {
+                    self.rejoins.failed(old, reconfiguration::not_flushed(view!(self), missing))
+                }
+            }
+        }
+        self.reconfiguration.end_rejoin();
+    }
+
+    /// Returns the joint configuration for `replacement`, if it can be appended now.
+    fn plan_replacement(&mut self, replacement: &Replacement) -> Option<Membership> {
+        let planned = match self.plan(&replacement.changes()) {
+            Ok(Plan::Change(next)) => replacement.record(next, self.wall_clock_ms),
+            Ok(Plan::Done | Plan::Wait | Plan::HandOver(_)) => return None,
+            Err(why) => Err(why),
+        };
+        let why = match planned {
+            Ok(next) => match self.credit.admit_configuration(&next) {
+                Admission::Now => return Some(next),
+                Admission::Soon | Admission::Later => return None,
+                Admission::Never => "the leader's disk is full: free space on it".to_owned(),
+            },
+            Err(why) => why,
+        };
+        self.rejoins.failed(replacement.old.id, why);
+        None
     }
 
     /// Called every tick: finalizes an upgrade once all members have run this release for long enough.

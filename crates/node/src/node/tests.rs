@@ -11,6 +11,7 @@ mod log_space;
 mod memory;
 mod peers;
 mod reconfiguration;
+mod rejoin;
 mod replication;
 mod snapshots;
 mod stale_directory;
