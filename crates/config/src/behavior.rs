@@ -19,6 +19,7 @@ pub(super) fn leader(layers: &Layers) -> Result<LeaderSettings, ConfigError> {
     Ok(LeaderSettings {
         keeps_lease_deadlines: layers.is_on("enable-lease-checkpoint")?,
         auto_compaction: auto_compaction(layers)?,
+        auto_rejoin: layers.is_on("auto-rejoin")?,
         ..LeaderSettings::default()
     })
 }

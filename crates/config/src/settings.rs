@@ -25,10 +25,11 @@ impl Setting {
     /// that cluster's members, addresses, files or services, or depends on a setting that does.
     pub fn is_tuning(&self) -> bool {
         const GROUPS: [&str; 4] = [ALL_TLS, TIMING, LIMITS, ETCD_API];
-        const OTHERS: [&str; 10] = [
+        const OTHERS: [&str; 11] = [
             "allowed-host",
             "client-threads",
             "auto-finalize-after",
+            "auto-rejoin",
             "auth-token-ttl",
             "bcrypt-cost",
             "allow-plaintext-auth",
@@ -147,6 +148,14 @@ pub const SETTINGS: &[Setting] = &[
         kind: Kind::Duration,
         default: Some("24h"),
         help: "Finalize an upgrade once all members have run the new release for this long (1s to 1year), or off. A finalized upgrade cannot be rolled back. The longest setting of any member applies",
+    },
+    Setting {
+        group: NODE,
+        name: "auto-rejoin",
+        value_name: "BOOL",
+        kind: Kind::Switch,
+        default: Some("true"),
+        help: "Let a member that starts with an empty data directory replace its old identity, without `lograft member replace`. If false, this node neither rejoins that way nor, as the leader, replaces others",
     },
     Setting {
         group: NODE,

@@ -101,6 +101,18 @@ pub(crate) fn late_member_meta(restored: Meta) -> Meta {
     }
 }
 
+/// Records the other members of the cluster that an empty node waits to rejoin. After a restart, the node is then
+/// [late](Meta::is_late): it asks these members, and never bootstraps.
+pub(crate) fn record_members(directory: &mut Directory, members: &[Member]) -> Result<(), DataDirError> {
+    let meta = directory.meta().expect("an initialized data directory should have metadata");
+    let members: Vec<_> = members.iter().filter(|member| member.name != meta.name).cloned().collect();
+    if !members.is_empty() && meta.members != members {
+        let meta = Meta { members, ..meta.clone() };
+        directory.update(meta)?;
+    }
+    Ok(())
+}
+
 /// Records how the bootstrap or the join has ended.
 pub(crate) fn record_result(
     config: &ServerConfig,
@@ -210,7 +222,9 @@ pub(crate) fn restored_with(
     // etcd ignores the list after its first start, so it is often outdated.
     let listed: BTreeMap<String, String> =
         config.others().into_iter().filter(|_| !meta.state.first().continues_etcd()).collect();
-    if let Some(name) = listed.keys().find(|name| meta.members.iter().all(|member| member.name != **name)) {
+    if !meta.is_late()
+        && let Some(name) = listed.keys().find(|name| meta.members.iter().all(|member| member.name != **name))
+    {
         return Err(ConfigError::OtherDirectory(format!(
             "--initial-cluster lists {name}, but the backup was restored for a cluster without that member: \
              restore the backup into an empty directory with this --initial-cluster, or start the node with the \

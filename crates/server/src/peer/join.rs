@@ -6,7 +6,8 @@
 //! flags:
 //!
 //! - If the cluster exists and expects a node of this name, the node joins.
-//! - If the cluster exists and does not expect this directory, the node refuses to start.
+//! - If the member of this name has another directory, the node waits to replace it: see the module `rejoin`.
+//! - If the cluster exists and the node can neither join nor rejoin, it refuses to start.
 //! - The node bootstraps the cluster only if all other initial members agree. Under `lograft etcd`, a majority
 //!   suffices if the others are absent: see the module `majority`.
 //!
@@ -22,6 +23,7 @@
 
 mod answer;
 mod calls;
+mod rejoin;
 mod request;
 
 use std::collections::BTreeMap;
@@ -45,13 +47,15 @@ use tracing::{info, warn};
 use crate::peer::Dialer;
 use crate::peer::majority::{Absence, Attendance};
 use crate::peer::wire::{PROTOCOL, identity};
+use rejoin::{best_wait, current_wait};
 use request::ask;
 
 pub use answer::JoiningNodeService;
 pub(crate) use answer::evaluate_join;
-pub(super) use answer::join_response;
+pub(super) use answer::{join_response, may_rejoin};
 pub use calls::Calls;
 pub(crate) use lograft_node::JoinVerdict;
+pub use rejoin::{RejoinState, RejoinWait};
 pub use request::AddressChange;
 pub(super) use request::join_request;
 pub(crate) use request::members;
@@ -116,6 +120,8 @@ pub struct JoiningNode {
     pub waits_for_all: bool,
     /// The members that are calling this node.
     pub calls: Calls,
+    /// Publishes why the node waits to rejoin; `None` if it accepts a refusal instead.
+    pub rejoin: Option<RejoinState>,
     /// Opens connections to the other members.
     pub dialer: Dialer,
 }
@@ -159,6 +165,8 @@ enum JoinAnswer {
     Joined(JoinedMember),
     /// The join was refused. Holds the reason, and the id of the existing member that has this node's name (0 if none).
     Refused(String, NodeId),
+    /// The leader may replace the member that has this node's name.
+    Wait(RejoinWait),
     /// See [`JoinResult::Late`].
     Late,
     /// The member gave an inconclusive response, so the request is retried. Holds the reason.
@@ -217,6 +225,9 @@ impl JoiningNode {
             if let Some(outcome) = decisive_result(&answers) {
                 return outcome.map_err(|refused| JoinRefusal { may_be_known, ..refused });
             }
+            if let Some(wait) = best_wait(&answers) {
+                return self.await_replacement(wait.clone(), callers).await;
+            }
             let Tally { initial_members, mut missing, attendance } = self.tally(answers);
             absence.record(attendance);
             let blocking = self.calls.blocking(|name| initial_members.contains_key(name));
@@ -231,6 +242,9 @@ impl JoiningNode {
                 last_caller = Some((caller.name.clone(), caller.cluster));
                 if let Some(outcome) = self.ask_caller(caller).await {
                     return outcome;
+                }
+                if let Some(wait) = current_wait(self.rejoin.as_ref()) {
+                    return self.await_replacement(wait, callers).await;
                 }
                 questions += 1;
                 // A lone node cannot tell whether the caller belongs to its cluster, so it waits only for a while.
@@ -301,7 +315,7 @@ impl JoiningNode {
                     attendance.absent += 1;
                     missing.push(format!("{member} ({why})"));
                 }
-                JoinAnswer::Joined(_) | JoinAnswer::Refused(..) | JoinAnswer::Late => {
+                JoinAnswer::Joined(_) | JoinAnswer::Refused(..) | JoinAnswer::Late | JoinAnswer::Wait(_) => {
                     unreachable!("a decisive answer should have ended the join")
                 }
             }
@@ -316,7 +330,7 @@ impl JoiningNode {
     }
 
     /// Sends a join request to a peer that expects a member at this address. Returns `None` if this node is not that
-    /// member, or the answer is inconclusive.
+    /// member, or the answer is inconclusive. An answer to wait also gives `None`, and is published in [`Self::rejoin`].
     pub async fn ask_caller(&self, caller: Caller) -> Option<Result<JoinResult, JoinRefusal>> {
         let Caller { name: member, cluster, peer_urls, wants } = caller;
         if !self.dialer.may_be(&self.name, &self.url, cluster) {
@@ -339,9 +353,13 @@ impl JoiningNode {
                 Some(JoinAnswer::Refused(reason, id)) if id == wants => {
                     return Some(Err(JoinRefusal { member: member.clone(), reason, may_be_known: false }));
                 }
+                Some(JoinAnswer::Wait(wait)) if wait.replaces == wants => {
+                    self.publish(wait);
+                    return None;
+                }
                 // The peer's cluster expects a member with another name at this address. Fail instead of bootstrapping,
                 // or that member's clients would connect to a new, empty cluster.
-                Some(JoinAnswer::Refused(..))
+                Some(JoinAnswer::Refused(..) | JoinAnswer::Wait(_))
                     if self.others.is_empty() && self.bootstrap_cluster.is_some() =>
                 {
                     let reason = format!(
@@ -357,6 +375,7 @@ impl JoiningNode {
                 Some(
                     JoinAnswer::Joined(_)
                     | JoinAnswer::Refused(..)
+                    | JoinAnswer::Wait(_)
                     | JoinAnswer::MayBootstrap { .. }
                     | JoinAnswer::Late
                     | JoinAnswer::Nothing(_)
@@ -418,6 +437,7 @@ impl JoiningNode {
             is_restored: self.is_restored(),
             protocol: PROTOCOL,
             url: self.url.clone(),
+            wants_rejoin: self.rejoin.is_some(),
         }
     }
 
@@ -473,6 +493,9 @@ impl JoiningNode {
             // may come from an earlier restore of the same backup, which gives it the same cluster id. The operator may
             // want both clusters to keep running.
             Answer::Refused if self.is_restored() => JoinAnswer::Nothing(response.reason),
+            Answer::Refused if response.may_rejoin && self.rejoin.is_some() => {
+                JoinAnswer::Wait(RejoinWait::from_response(response))
+            }
             Answer::Refused => JoinAnswer::Refused(response.reason, NodeId::new(response.node_id)),
             Answer::Joined => match Membership::decode(&response.membership) {
                 Ok(membership) => {
@@ -503,7 +526,7 @@ impl JoiningNode {
 }
 
 /// Returns the final result of one round of join requests, if any. An admission overrides a refusal, because a lagging
-/// member may not know yet that the node was added.
+/// member may not know yet that the node was added. So does an answer to wait.
 fn decisive_result(answers: &[(String, JoinAnswer)]) -> Option<Result<JoinResult, JoinRefusal>> {
     let joined = answers.iter().find_map(|(_, answer)| match answer {
         JoinAnswer::Joined(joined) => Some(joined),
@@ -512,6 +535,9 @@ fn decisive_result(answers: &[(String, JoinAnswer)]) -> Option<Result<JoinResult
     if let Some(joined) = joined {
         info!(cluster = %joined.identity.cluster, node = %joined.identity.node, "joined a cluster");
         return Some(Ok(JoinResult::Joined(joined.clone())));
+    }
+    if best_wait(answers).is_some() {
+        return None;
     }
     answers.iter().find_map(|(member, answer)| match answer {
         JoinAnswer::Refused(reason, _) => {

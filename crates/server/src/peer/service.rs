@@ -244,6 +244,7 @@ impl RaftService {
                 restored_crc32c: None,
                 waits_for_all: true,
                 calls: Default::default(),
+                rejoin: None,
                 dialer: dialer.clone(),
             };
             if let Some(Err(why)) = joining_node.ask_caller(caller).await {

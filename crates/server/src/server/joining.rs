@@ -10,9 +10,9 @@ use tracing::warn;
 
 use super::StartError;
 use super::lifecycle::{Lifecycle, Phase};
-use crate::data_dir::admission::{record_result, restored_with};
+use crate::data_dir::admission::{record_members, record_result, restored_with};
 use crate::peer::Dialer;
-use crate::peer::join::{Calls, JoiningNode, JoiningNodeService, MAX_CALLERS};
+use crate::peer::join::{Calls, JoiningNode, JoiningNodeService, MAX_CALLERS, RejoinState};
 use crate::peer::repair::agreement::Agreement;
 use crate::peer::routes::bootstrap_peer_router;
 
@@ -40,6 +40,8 @@ pub(super) async fn become_member(
         true => Some(config.bootstrap_identity(0)?.identity.cluster),
         false => None,
     };
+    let rejoin = RejoinState::default();
+    let mut waits = rejoin.subscribe();
     let joining_node = JoiningNode {
         name: new.name.clone(),
         url: config.peer_url.clone(),
@@ -54,6 +56,7 @@ pub(super) async fn become_member(
         restored_crc32c,
         waits_for_all: is_used || !config.policies.bootstraps_by_majority,
         calls: watch_calls(config, &new, bootstrap_cluster),
+        rejoin: (config.leader.auto_rejoin && !is_restored).then_some(rejoin),
         dialer: Dialer::new(lifecycle.tls.peers.clone(), None),
     };
     if is_restored && joining_node.others.is_empty() && !config.others().is_empty() {
@@ -73,6 +76,7 @@ pub(super) async fn become_member(
         others: joining_node.others.clone(),
         callers,
         calls: joining_node.calls.clone(),
+        rejoin: joining_node.rejoin.clone(),
         ignored: Default::default(),
     };
     let routes = bootstrap_peer_router(service, agreement.as_ref().map(Agreement::server));
@@ -83,11 +87,27 @@ pub(super) async fn become_member(
     let mut asking = pin!(joining_node.ask(&mut called, &awaited));
     let outcome = loop {
         tokio::select! {
+            biased;
             outcome = &mut asking => break outcome?,
             Ok(()) = missing.changed() => lifecycle.report(&waiting_for(&missing.borrow())),
+            Ok(()) = waits.changed() => {
+                let Some(wait) = waits.borrow().clone() else { continue };
+                record_members(directory, &wait.members)?;
+                report_rejoining(lifecycle, wait.reason())
+            }
         };
     };
     Ok(record_result(config, directory, outcome)?)
+}
+
+/// Shows why the node waits to rejoin, and logs each new reason. Returns the node's status.
+fn report_rejoining(lifecycle: &Lifecycle, reason: &str) -> String {
+    let previous = lifecycle.status().borrow().clone();
+    let status = lifecycle.report_as("rejoining", reason);
+    if status != previous {
+        warn!("{status}");
+    }
+    status
 }
 
 /// Returns the record of the calls that keep this node from bootstrapping `cluster`.

@@ -177,7 +177,12 @@ impl Lifecycle {
 
     /// Sets the progress of the current phase. Returns the node's new status.
     pub(super) fn report(&self, progress: &str) -> String {
-        let status = format!("{}: {progress}", self.phase.activity());
+        self.report_as(self.phase.activity(), progress)
+    }
+
+    /// Like [`Self::report`], but with a more specific word for what the node does in this phase.
+    pub(super) fn report_as(&self, activity: &str, progress: &str) -> String {
+        let status = format!("{activity}: {progress}");
         self.status.send_replace(status.clone());
         status
     }

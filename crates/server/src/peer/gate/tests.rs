@@ -393,6 +393,7 @@ async fn a_bootstrapping_node_responds_only_to_its_initial_members() {
         callers,
         ignored: Arc::default(),
         calls: Default::default(),
+        rejoin: None,
     };
     let port = PeerPort::open(bootstrap_peer_router(service, None)).await;
     let hello_from = |cluster_id, name: &str| {
@@ -484,6 +485,7 @@ async fn a_callers_response_counts_only_for_the_cluster_that_both_certificates_f
             restored_crc32c: None,
             waits_for_all: true,
             calls: Default::default(),
+            rejoin: None,
             dialer: Dialer::new(Some(tls(port.dir.path(), identity)), None),
         };
         let peer_urls = vec![format!("https://{}", port.address)];

@@ -6,18 +6,23 @@ use std::sync::Arc;
 
 use lograft_actor::rate_limited_log::RecentLines;
 use lograft_actor::sanitize::sanitize;
+use lograft_node::EmptyNode;
 use lograft_proto::v1;
 use lograft_proto::v1::join_response::Answer;
 use lograft_proto::v1::raft_server::Raft;
-use lograft_types::{ClusterId, MAX_NAME_BYTES, Membership, level};
+use lograft_types::level::Feature;
+use lograft_types::{ClusterId, ConfiguredMember, MAX_NAME_BYTES, Membership, level};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
+use super::rejoin::{RejoinState, current_wait};
 use super::{Caller, Calls, JoinVerdict};
 use crate::peer::service::refused;
 use crate::peer::wire::{PROTOCOL, check_protocol, identity};
 use crate::tls::Certificate;
+
+const REJOINING: &str = "this node has an empty data directory, and waits to rejoin its cluster";
 
 /// Returns a join response with the protocol version set, and defaults in all other fields.
 pub(in crate::peer) fn join_response() -> v1::JoinResponse {
@@ -43,6 +48,8 @@ pub struct JoiningNodeService {
     pub callers: mpsc::Sender<Caller>,
     /// Records the members that are calling this node.
     pub calls: Calls,
+    /// Shows whether the node waits to rejoin; `None` if it never does.
+    pub rejoin: Option<RejoinState>,
     /// Rate-limits the warning about untrusted peers that dial this address.
     pub(crate) ignored: Arc<RecentLines>,
 }
@@ -89,6 +96,19 @@ impl JoiningNodeService {
         })
     }
 
+    /// Fails a handshake from `cluster`. If the node waits to rejoin that cluster, the status identifies it.
+    fn decline_handshake(&self, cluster: ClusterId) -> Status {
+        if current_wait(self.rejoin.as_ref()).is_none_or(|wait| wait.cluster != cluster) {
+            return Self::not_yet();
+        }
+        let node = EmptyNode {
+            name: self.name.clone(),
+            incarnation: self.incarnation,
+            feature_level: self.feature_level,
+        };
+        identity::with_empty_node(Status::unavailable(REJOINING), &node)
+    }
+
     fn not_yet() -> Status {
         Status::unavailable("this node has not bootstrapped or joined a cluster yet")
     }
@@ -101,6 +121,9 @@ impl Raft for JoiningNodeService {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         Self::authenticate(&request, &request.get_ref().name, from_ref(&request.get_ref().url), None)?;
         check_protocol(request.get_ref().protocol).map_err(|refusal| refused(&refusal))?;
+        if current_wait(self.rejoin.as_ref()).is_some() {
+            return Err(Status::unavailable(REJOINING));
+        }
         Ok(Response::new(v1::JoinResponse {
             answer: Answer::New.into(),
             cluster_id: self.bootstrap_cluster.map_or(0, ClusterId::get),
@@ -119,7 +142,8 @@ impl Raft for JoiningNodeService {
     ) -> Result<Response<v1::HandshakeResponse>, Status> {
         let hello = request.get_ref();
         Self::authenticate(&request, &hello.name, &hello.peer_urls, Some(ClusterId::new(hello.cluster_id)))?;
-        let Some(caller) = Caller::from_handshake(hello) else { return Err(Self::not_yet()) };
+        let declined = self.decline_handshake(ClusterId::new(hello.cluster_id));
+        let Some(caller) = Caller::from_handshake(hello) else { return Err(declined) };
         let certificate = request.extensions().get();
         let is_trusted = self.trusts(&caller, certificate);
         // After a takeover or a restore, the id of a listed member's cluster does not follow from the flags.
@@ -130,7 +154,7 @@ impl Raft for JoiningNodeService {
         // Do not ask a peer that dialed a fallback URL instead of a member's configured URL. Such a dial is no evidence
         // that this address belongs to a member of the peer's cluster.
         if hello.is_search {
-            return Err(Self::not_yet());
+            return Err(declined);
         }
         if is_trusted {
             // Ignore the error. If the queue is full, the peer dials again later. If the queue is closed, this node has
@@ -144,7 +168,7 @@ impl Raft for JoiningNodeService {
                  list the peer with its current URL in --initial-cluster"
             );
         }
-        Err(Self::not_yet())
+        Err(declined)
     }
 
     async fn status(
@@ -208,6 +232,19 @@ impl Raft for JoiningNodeService {
     ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
         Err(Self::not_yet())
     }
+}
+
+/// Whether the sender of a join request should wait to replace `member`, which has its name, instead of being refused.
+pub(in crate::peer) fn may_rejoin(
+    committed: &Membership,
+    member: &ConfiguredMember,
+    asks: &v1::JoinRequest,
+) -> bool {
+    let has_other_directory = ![0, asks.incarnation].contains(&member.incarnation);
+    asks.wants_rejoin
+        && !asks.is_restored
+        && has_other_directory
+        && Feature::AutoRejoin.is_enabled_at(committed.feature_level)
 }
 
 /// Decides whether to admit, refuse or allow the bootstrap of the node that sent a join request, given `membership`.

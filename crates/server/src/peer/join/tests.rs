@@ -39,6 +39,7 @@ fn asks(name: &str, incarnation: u64, bootstrap_cluster: u64) -> v1::JoinRequest
         peer_urls: Vec::new(),
         is_restored: false,
         protocol: PROTOCOL,
+        wants_rejoin: false,
     }
 }
 
@@ -101,6 +102,7 @@ fn joining_node(bootstrap_cluster: Option<ClusterId>) -> JoiningNode {
         restored_crc32c: None,
         waits_for_all: true,
         calls: Default::default(),
+        rejoin: None,
         dialer: Dialer::default(),
     }
 }
@@ -237,6 +239,7 @@ async fn an_initial_member_at_the_address_of_another_is_not_mistaken_for_it() {
         callers,
         ignored: Arc::default(),
         calls: Default::default(),
+        rejoin: None,
     };
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -275,6 +278,7 @@ async fn inconclusive_callers_delay_the_bootstrap_but_cannot_block_it() {
         restored_crc32c: None,
         waits_for_all: true,
         calls: Default::default(),
+        rejoin: None,
         dialer: Dialer::new(None, None),
     };
     let (calls, mut callers) = mpsc::channel(MAX_CALLERS);
@@ -318,6 +322,7 @@ async fn a_new_node_neither_joins_nor_bootstraps_with_a_peer_of_another_protocol
         callers: mpsc::channel(1).0,
         ignored: Arc::default(),
         calls: Default::default(),
+        rejoin: None,
     };
     let request = v1::JoinRequest { protocol: 0, ..asks("n2", 99, CLUSTER.get()) };
     let status = service.join(Request::new(request)).await.unwrap_err();
@@ -352,4 +357,68 @@ fn a_node_bootstraps_with_the_previous_release_but_no_older_one() {
         let answer = joining_node(Some(CLUSTER)).interpret_response(response);
         assert_eq!(matches!(answer, JoinAnswer::MayBootstrap { .. }), agrees);
     }
+}
+
+#[test]
+fn only_an_empty_node_that_wants_to_rejoin_a_finalized_cluster_is_told_to_wait() {
+    let current = membership();
+    let n2 = &current.members[1];
+    let wants = |incarnation| v1::JoinRequest { wants_rejoin: true, ..asks("n2", incarnation, 0) };
+    assert!(may_rejoin(&current, n2, &wants(99)));
+    assert!(!may_rejoin(&current, n2, &wants(12)), "it is the member");
+    assert!(!may_rejoin(&current, &current.members[2], &wants(99)), "it is awaited");
+    assert!(!may_rejoin(&current, n2, &asks("n2", 99, 0)));
+    assert!(!may_rejoin(&current, n2, &v1::JoinRequest { is_restored: true, ..wants(99) }));
+    assert!(!may_rejoin(&Membership { feature_level: level::PREVIOUS, ..membership() }, n2, &wants(99)));
+}
+
+fn wait(has_quorum: bool, reason: &str) -> RejoinWait {
+    let reason = reason.to_owned();
+    RejoinWait::from_response(v1::JoinResponse {
+        cluster_id: CLUSTER.get(),
+        has_quorum,
+        reason,
+        ..join_response()
+    })
+}
+
+#[test]
+fn a_waiting_node_ignores_a_lagging_member_and_prefers_the_leaders_reason() {
+    let answers = [
+        JoinAnswer::Wait(wait(true, "why")),
+        JoinAnswer::Wait(wait(true, "")),
+        JoinAnswer::Wait(wait(false, "")),
+        JoinAnswer::Refused("add it first".to_owned(), NodeId::new(0)),
+    ];
+    let answers = answers.map(|answer| (String::new(), answer));
+    assert_eq!(decisive_result(&answers), None);
+    assert_eq!(best_wait(&answers).unwrap().reason(), "why");
+    assert!(best_wait(&answers[2..]).unwrap().reason().contains("no quorum"));
+}
+
+#[tokio::test]
+async fn a_waiting_node_identifies_itself_only_to_its_cluster_and_agrees_to_no_bootstrap() {
+    let state = RejoinState::default();
+    let service = JoiningNodeService {
+        name: "n2".to_owned(),
+        bootstrap_cluster: Some(CLUSTER),
+        incarnation: 99,
+        feature_level: level::CURRENT,
+        restored_crc32c: None,
+        others: Vec::new(),
+        callers: mpsc::channel(1).0,
+        ignored: Arc::default(),
+        calls: Default::default(),
+        rejoin: Some(state.clone()),
+    };
+    let shown_to = async |cluster_id: u64| {
+        let hello = Request::new(v1::HandshakeRequest { cluster_id, ..Default::default() });
+        identity::empty_node_in(&service.handshake(hello).await.unwrap_err()).map(|node| node.incarnation)
+    };
+    assert_eq!(shown_to(CLUSTER.get()).await, None);
+
+    state.send_replace(Some(wait(true, "")));
+    assert_eq!(shown_to(CLUSTER.get()).await, Some(99));
+    assert_eq!(shown_to(77).await, None);
+    assert!(service.join(Request::new(asks("n3", 98, CLUSTER.get()))).await.is_err());
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
-use lograft_node::{Envelope, Refusal};
+use lograft_node::{Envelope, Event, Refusal};
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
 use tonic::transport::Channel;
@@ -54,6 +54,7 @@ impl Link {
                 Err(broken) => broken,
             };
             if let LinkError::Status(status) = &broken {
+                self.learn_of_empty_node(url, status).await;
                 learn_of_removal(&self.actor, status).await;
                 learn_of_dismissal(&self.actor, self.peer.id, url, status).await;
             }
@@ -68,6 +69,16 @@ impl Link {
         }
         // The peer has no known URL.
         std::future::pending().await
+    }
+
+    /// Notifies the actor if the error status from `url` is that of a node which waits to replace the peer.
+    async fn learn_of_empty_node(&self, url: &str, status: &Status) {
+        if let Some(node) = wire::identity::empty_node_in(status) {
+            let event =
+                Event::EmptyNodeReached { member: self.peer.id, url: url.to_owned(), node: Box::new(node) };
+            // Ignore the error: the actor has already stopped.
+            let _ = self.actor.report(event).await;
+        }
     }
 
     /// Dials `url` after `pause`. Returns `url` and `pause` with the result, so that the caller can schedule a retry.

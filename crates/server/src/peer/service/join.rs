@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lograft_actor::{ActorGone, RequestOptions};
-use lograft_node::{ClientRequest, Refusal, RequestError, ResponseBody};
+use lograft_node::{ClientRequest, Event, Refusal, RequestError, ResponseBody};
 use lograft_proto::v1;
 use lograft_proto::v1::join_response::Answer;
 use lograft_types::{LogIndex, MemberChange, Membership, NodeId, is_downgrade};
@@ -13,7 +13,7 @@ use tracing::info;
 
 use super::{RaftService, gone, refused};
 use crate::peer::auth::UNNAMED;
-use crate::peer::join::{JoinVerdict, evaluate_join, join_response};
+use crate::peer::join::{JoinVerdict, evaluate_join, join_response, may_rejoin};
 use crate::peer::wire;
 
 /// How long a member tries to confirm that its membership is current before it refuses a joining node.
@@ -48,6 +48,11 @@ impl RaftService {
             && let Err(refusal) = auth.check_name(&member.name, &member.peer_urls)
         {
             return Err(self.refuse(UNNAMED, &refusal).await);
+        }
+        if let Some(member) = joining
+            && may_rejoin(&committed, member, &asks)
+        {
+            return self.answer_rejoin(member.id, &newest, is_confirmed).await.map(Response::new);
         }
         if !self.recent_logs.should_log(format!("{} {verdict:?} {:?}", asks.name, asks.peer_urls)) {
             // Already logged: a joining node repeats its request until it gets a final answer.
@@ -141,6 +146,28 @@ impl RaftService {
             cluster_identity: wire::identity::json(&self.cluster()),
             ..join_response()
         }))
+    }
+
+    /// Tells an empty node to wait until the leader has replaced `member` with it.
+    async fn answer_rejoin(
+        &self,
+        member: NodeId,
+        newest: &Membership,
+        has_quorum: bool,
+    ) -> Result<v1::JoinResponse, Status> {
+        self.actor.report(Event::RejoinRequested { member }).await.map_err(gone)?;
+        let status = self.handle.status().await.map_err(|_| gone(ActorGone))?;
+        let known = status.members.iter().find(|known| known.id == member);
+        Ok(v1::JoinResponse {
+            answer: Answer::Refused.into(),
+            may_rejoin: true,
+            has_quorum,
+            reason: known.and_then(|known| known.rejoin_waits_for.clone()).unwrap_or_default(),
+            cluster_id: self.actor.identity().cluster.get(),
+            node_id: member.get(),
+            membership: encoded(newest)?,
+            ..join_response()
+        })
     }
 
     /// Reads the committed or the newest configuration, as selected by `which`.

@@ -1,7 +1,7 @@
 //! The identity of a cluster in peer messages.
 
 use bytes::Bytes;
-use lograft_node::Dismissal;
+use lograft_node::{Dismissal, EmptyNode};
 use lograft_proto::v1;
 use lograft_types::{ClusterId, ClusterIdentity, Instance, LogIndex, NodeId};
 use serde::Serialize;
@@ -10,6 +10,8 @@ use tonic::metadata::MetadataValue;
 
 /// The gRPC metadata key with which a refusal asks the caller to stop. The value is a [`Dismissal`] as JSON.
 const DISMISSAL: &str = "lograft-dismissal-bin";
+/// The gRPC metadata key with which a node that waits to rejoin fails a handshake. The value is an [`EmptyNode`] as JSON.
+const EMPTY_NODE: &str = "lograft-empty-node-bin";
 
 /// Encodes a field that holds JSON.
 pub(in crate::peer) fn json(value: &impl Serialize) -> Bytes {
@@ -45,4 +47,13 @@ pub(in crate::peer) fn with_dismissal(mut status: Status, dismissal: &Dismissal)
 
 pub(in crate::peer) fn dismissal_in(status: &Status) -> Option<Dismissal> {
     serde_json::from_slice(&status.metadata().get_bin(DISMISSAL)?.to_bytes().ok()?).ok()
+}
+
+pub(in crate::peer) fn with_empty_node(mut status: Status, node: &EmptyNode) -> Status {
+    status.metadata_mut().insert_bin(EMPTY_NODE, MetadataValue::from_bytes(&json(node)));
+    status
+}
+
+pub(in crate::peer) fn empty_node_in(status: &Status) -> Option<EmptyNode> {
+    serde_json::from_slice(&status.metadata().get_bin(EMPTY_NODE)?.to_bytes().ok()?).ok()
 }
