@@ -9,6 +9,7 @@
 //! 0000000000000001.log   the segments of the log
 //! stopped.txt            why the node must not start again, until an operator removes this file
 //! restore.started        marks a restore that has not written meta.json yet
+//! replaced-<id>/         the files of an earlier identity of this member, which the cluster has replaced
 //! ```
 //!
 //! A restore writes its marker first, then a snapshot, and `meta.json` last. No node can start in between, whatever a
@@ -21,6 +22,7 @@
 
 pub(crate) mod format;
 mod meta;
+mod replaced;
 pub(crate) mod state;
 
 use std::io;
@@ -211,7 +213,7 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Opens a data directory for a node. Creates it if it is missing.
+    /// Opens a data directory for a node. Creates it if it is missing, and completes an interrupted [`Self::set_aside`].
     ///
     /// # Errors
     /// See [`DirectoryError`]. A refused directory is left as it was.
@@ -221,6 +223,7 @@ impl Directory {
         // Before the lock file is created, so that a directory of another format is not changed.
         read_meta(path)?;
         let directory = Self::open_for_writing(path)?;
+        directory.finish_setting_aside()?;
         // Peers are about to learn of this directory, so a restore must no longer be able to overwrite it.
         let mark = path.join(RESTORE_FILE);
         if HostOs.exists(&mark) {
@@ -299,6 +302,7 @@ impl Directory {
             _ => DirectoryError::Io { action: "lock", path: path.join(LOCK_FILE), source },
         })?;
         let directory = Self::locked(path, lock)?;
+        directory.check_not_setting_aside()?;
         directory.meta.is_some().then_some(directory).ok_or_else(no_meta)
     }
 
@@ -406,14 +410,8 @@ impl Directory {
     /// # Errors
     /// Fails if the directory cannot be listed.
     pub fn data_files(dir: &Path) -> io::Result<Vec<String>> {
-        let (mut names, is_meta) =
-            (HostOs.list(dir)?, |name: &str| [META_FILE, META_COPY_FILE].contains(&name));
-        names.retain(|name| {
-            is_meta(name)
-                || [SUMMARY_FILE, INCIDENTS_FILE, STOP_FILE].contains(&name.as_str())
-                || segment_id(name).is_some()
-                || snapshot_index(name).is_some()
-        });
+        let mut names = HostOs.list(dir)?;
+        names.retain(|name| is_data_file(name));
         names.sort_by_key(|name| is_meta(name));
         Ok(names)
     }
@@ -498,14 +496,27 @@ impl Directory {
     fn write_meta(&mut self, meta: Meta) -> Result<(), DirectoryError> {
         for name in meta.state.has_log().then_some(META_COPY_FILE).into_iter().chain([META_FILE]) {
             let path = self.path.join(name);
-            let write = serde_json::to_vec_pretty(&meta)
-                .map_err(io::Error::from)
-                .and_then(|json| HostOs.write_file_atomically(&path, &with_checksum(json)));
+            let write = encode_meta(&meta).and_then(|bytes| HostOs.write_file_atomically(&path, &bytes));
             write.map_err(|source| DirectoryError::Io { action: "write", path, source })?;
         }
         self.meta = Some(meta);
         Ok(())
     }
+}
+
+fn encode_meta(meta: &Meta) -> io::Result<Vec<u8>> {
+    Ok(with_checksum(serde_json::to_vec_pretty(meta)?))
+}
+
+fn is_meta(name: &str) -> bool {
+    [META_FILE, META_COPY_FILE].contains(&name)
+}
+
+fn is_data_file(name: &str) -> bool {
+    is_meta(name)
+        || [SUMMARY_FILE, INCIDENTS_FILE, STOP_FILE].contains(&name)
+        || segment_id(name).is_some()
+        || snapshot_index(name).is_some()
 }
 
 /// Without a meta file, the directory may hold only what an interrupted first start leaves.

@@ -55,6 +55,9 @@ pub struct Meta {
     /// The `--initial-cluster-token` with which the node became a member; `None` if it joined without one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_token: Option<String>,
+    /// The member's earlier id, if its files were [set aside](super::Directory::set_aside) in this directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_node_id: Option<NodeId>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's `skip_serializing_if` passes a reference")]
@@ -82,12 +85,14 @@ impl Meta {
             peer_url: None,
             reached_at: None,
             cluster_token: None,
+            former_node_id: None,
         }
     }
 
-    /// Whether the node was restored, but its cluster has started without it. It then joins like an empty node.
+    /// Whether the node has given up its data, because its cluster has started or continued without it. It then joins
+    /// like an empty node, but never bootstraps.
     pub fn is_late(&self) -> bool {
-        self.state.is_joining() && !self.members.is_empty()
+        self.state.is_joining() && (!self.members.is_empty() || self.former_node_id.is_some())
     }
 
     /// The identity of the node's cluster, without what only the log records.
