@@ -16,6 +16,7 @@ use lograft_node::HaltReason;
 use lograft_server::data_dir::DataDirError;
 use lograft_server::etcd_log::REMOVED;
 use lograft_server::server::{StartError, serve};
+use lograft_storage::Directory;
 use lograft_storage::etcd_layout::Database;
 
 use super::exit::{Code, Failure, print_stderr};
@@ -59,9 +60,13 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
         config.log_format == LogFormat::Json && Database::find(&config.data_dir) != Database::Etcd;
     // The runtime must outlive the abort below: dropping it would wait for a disk that may have failed.
     let runtime = new_runtime()?;
+    let data_dir = config.data_dir.clone();
     let result = runtime.block_on(serve(config, stop));
-    // Only a directory that has never been a member's is refused in this way, so it has nothing to lose.
-    if logs_fatal && matches!(result, Err(StartError::NotAwaited(_))) {
+    // Only an empty node is refused in this way, so it has nothing to lose, unless it has set files aside.
+    if logs_fatal
+        && matches!(result, Err(StartError::NotAwaited(_)))
+        && !Directory::has_replaced_files(&data_dir)
+    {
         logging::fatal_json("this node cannot be a member of its cluster with this data directory");
     }
     let end = match result {
@@ -73,7 +78,7 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
         Err(error) => return Err(start_failure(error)),
     };
     match end {
-        ActorEnd::ShutDown | ActorEnd::Corrupt(_) => Ok(()),
+        ActorEnd::ShutDown | ActorEnd::Corrupt(_) | ActorEnd::Replaced => Ok(()),
         // The on-disk state is unknown after a log failure, so abort without running cleanup that could write to it.
         ActorEnd::Halted(reason @ HaltReason::LogFailed(_)) => {
             error!("{reason}");

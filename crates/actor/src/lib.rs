@@ -129,6 +129,9 @@ pub enum ActorEnd {
     /// The configuration entry at this index removed the node from its cluster. Every open request was answered, and
     /// the log is flushed.
     Removed(LogIndex),
+    /// The cluster has replaced this member while its data directory was missing, so the node should join again as an
+    /// empty one. Every open request was answered, and the log is flushed.
+    Replaced,
     /// The node hit a fatal error. The process should exit immediately, without writing anything.
     Halted(HaltReason),
     /// The node has found corruption that its next start repairs, and has added it to its [incidents](Actor::incidents).
@@ -170,8 +173,8 @@ pub struct Actor {
     own_events: Vec<Event>,
     /// Whether the node has work left, so that the event loop must run again even without new input.
     unfinished: bool,
-    /// The index of the configuration entry that removed this node, if any.
-    removed: Option<LogIndex>,
+    /// How the actor ends, once the node was removed from its cluster.
+    removed: Option<ActorEnd>,
     metrics: Arc<Metrics>,
     timeline: Timeline,
     repacker: Repacker,
@@ -324,7 +327,7 @@ impl Actor {
         // The process may live on, so a snapshot write must give up before the data directory is unlocked.
         drop(job_results);
         jobs.finish().await;
-        removed.map_or(ActorEnd::ShutDown, ActorEnd::Removed)
+        removed.unwrap_or(ActorEnd::ShutDown)
     }
 
     /// Transfers leadership to another node, if there is one, before this node stops. During the transfer, this node
@@ -392,7 +395,10 @@ impl Actor {
             return effects.halt;
         }
         self.unfinished = effects.unfinished || is_repacking;
-        self.removed = self.removed.or(effects.removed);
+        if let Some(index) = effects.removed {
+            let end = if effects.rejoins { ActorEnd::Replaced } else { ActorEnd::Removed(index) };
+            self.removed.get_or_insert(end);
+        }
         self.execute_effects(effects, now);
         self.turn += 1;
         for request in self.status_requests.drain(..) {

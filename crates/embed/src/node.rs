@@ -71,7 +71,7 @@ impl Node {
     pub async fn stopped(&self) -> Result<(), Error> {
         match self.thread.ended().await? {
             // Corruption ends a node only during a shutdown. The next start repairs it.
-            ActorEnd::ShutDown | ActorEnd::Corrupt(_) => Ok(()),
+            ActorEnd::ShutDown | ActorEnd::Corrupt(_) | ActorEnd::Replaced => Ok(()),
             ActorEnd::Removed(_) => Err(Error::Removed),
             ActorEnd::Halted(reason) => Err(Error::Halted(reason.to_string())),
         }

@@ -214,6 +214,8 @@ pub enum Event {
     Removed {
         /// The index of the committed configuration that excludes this node.
         index: LogIndex,
+        /// Whether this node's name now belongs to a member that has rejoined by itself.
+        is_replaced: bool,
     },
     /// A node of another cluster reports that this node has the name and address of a member of that cluster, but not
     /// that member's data directory.
@@ -384,6 +386,8 @@ pub struct Effects {
     /// The index of the committed configuration that removed this node. The node must shut down once its in-flight
     /// writes are answered.
     pub removed: Option<LogIndex>,
+    /// Whether the removed node should set its files aside and join again, because no operator has removed it.
+    pub rejoins: bool,
     /// A fatal error: the node must stop without any further writes.
     pub halt: Option<HaltReason>,
 }

@@ -126,7 +126,13 @@ pub(crate) fn removal_of(
     let index = removed_at(view, node, added_index.or(handshake.map(|announced| announced.added_index)))?;
     // A removed node deletes its data, so a removal in another history does not count.
     let conflict = handshake.and_then(|announced| log_history::check(view, announced).err());
-    Some(conflict.unwrap_or(Refusal::Removed { node, index }))
+    let is_replaced = handshake.is_some_and(|announced| has_rejoined(view, &announced.name));
+    Some(conflict.unwrap_or(Refusal::Removed { node, index, is_replaced }))
+}
+
+/// Whether the member that now has this name has rejoined by itself, rather than being added by an operator.
+pub(crate) fn has_rejoined(view: ClusterView<'_>, name: &str) -> bool {
+    view.committed().members.iter().any(|member| member.name == name && !member.rejoin_times_ms.is_empty())
 }
 
 /// If `node` was removed, returns the index of the committed non-joint configuration that excludes it. `added_index` is

@@ -315,9 +315,9 @@ impl Node {
             // An entry that a peer needs cannot be read from the log.
             Event::EntryCorrupt { index, reason } => self.on_entry_corrupt(index, reason, effects),
             // This node is no longer a member.
-            Event::Removed { index } => {
+            Event::Removed { index, is_replaced } => {
                 mark!(RemovalReported);
-                effects.removed = Some(index);
+                self.on_removed(index, is_replaced, effects);
             }
             // Another cluster reports that this node runs under the name and address of one of that cluster's members.
             Event::Displaced { why } => self.on_displaced(why, effects),

@@ -203,6 +203,8 @@ pub enum Refusal {
         node: NodeId,
         /// The index of the configuration that excludes the sender.
         index: LogIndex,
+        /// Whether the sender's name now belongs to a member that has rejoined by itself.
+        is_replaced: bool,
     },
     /// The sender claims to be a member for which the configuration records a different data directory ID.
     #[error(

@@ -215,7 +215,7 @@ async fn serve(
         tokio::spawn(limit_history(server.handle().clone(), limit_bytes));
     }
     match server.run(stop).await {
-        ActorEnd::ShutDown => End::Stopped,
+        ActorEnd::ShutDown | ActorEnd::Replaced => End::Stopped,
         ActorEnd::Removed(index) => End::GoneForGood(format!("removed by entry {index}")),
         ActorEnd::Halted(reason @ (HaltReason::Outdated { .. } | HaltReason::Displaced(_))) => {
             End::GoneForGood(reason.to_string())

@@ -93,7 +93,7 @@ impl Node {
     fn plan_replacement(&mut self, replacement: &Replacement) -> Option<Membership> {
         let planned = match self.plan(&replacement.changes()) {
             Ok(Plan::Change(next)) => replacement.record(next, self.wall_clock_ms),
-            Ok(Plan::Done | Plan::Wait | Plan::HandOver(_)) => return None,
+            Ok(Plan::Done | Plan::Wait | Plan::HandOver { .. }) => return None,
             Err(why) => Err(why),
         };
         let why = match planned {
@@ -412,10 +412,20 @@ impl Node {
         if !self.raft.is_leader() {
             let known =
                 identity::removed_at(view!(self), self.config.identity.node, Some(self.config.added_index));
-            effects.removed = effects.removed.or(known);
+            if let Some(index) = known {
+                self.on_removed(index, identity::has_rejoined(view!(self), &self.config.name), effects);
+            }
         }
         if effects.removed.is_some() {
             self.reject_pending(effects);
+        }
+    }
+
+    /// Reports this node's removal. The newest configuration decides whether it rejoins.
+    pub(super) fn on_removed(&self, index: LogIndex, is_replaced: bool, effects: &mut Effects) {
+        if effects.removed < Some(index) {
+            effects.removed = Some(index);
+            effects.rejoins = is_replaced && self.config.leader.auto_rejoin;
         }
     }
 

@@ -42,6 +42,7 @@ pub(super) struct Bench {
     pub(super) compact: Option<LogIndex>,
     pub(super) peers: Option<Vec<Member>>,
     pub(super) removed: Option<LogIndex>,
+    pub(super) rejoins: bool,
     pub(super) halt: Option<HaltReason>,
     /// The peers whose responses report a full disk.
     pub(super) full_peers: Vec<NodeId>,
@@ -86,6 +87,7 @@ impl Bench {
             compact: None,
             peers: None,
             removed: None,
+            rejoins: false,
             halt: None,
         }
     }
@@ -116,6 +118,7 @@ impl Bench {
         self.compact = effects.compact.or(self.compact);
         self.peers = effects.peers.or(self.peers.take());
         self.removed = effects.removed.or(self.removed);
+        self.rejoins |= effects.rejoins;
         self.halt = effects.halt.or(self.halt.take());
     }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use lograft_config::{ConfigError, NewIdentity, ServerConfig};
 use lograft_node::{InitialMemberInfo, JoinResult, JoinedMember};
 use lograft_storage::{Directory, DirectoryState, FirstState, HostOs, Meta, Retirement, snapshot};
-use lograft_types::{ClusterId, Identity, InitialMember, Member, NodeId};
+use lograft_types::{ClusterId, Identity, InitialMember, Member, NodeId, is_downgrade};
 use tracing::warn;
 
 use super::{DataDirError, open_directory};
@@ -211,6 +211,7 @@ fn member_meta(
 }
 
 /// Returns the names and peer URLs of a restored cluster's other members. URLs in the settings override restored ones.
+/// For a node that has set its files aside, returns its [former peers](former_peers).
 ///
 /// # Errors
 /// Fails if the settings list a node that is not a member of the restored cluster. The two nodes would otherwise
@@ -219,6 +220,9 @@ pub(crate) fn restored_with(
     config: &ServerConfig,
     meta: &Meta,
 ) -> Result<Vec<(String, String)>, ConfigError> {
+    if meta.former_node_id.is_some() {
+        return Ok(former_peers(config, meta));
+    }
     // etcd ignores the list after its first start, so it is often outdated.
     let listed: BTreeMap<String, String> =
         config.others().into_iter().filter(|_| !meta.state.first().continues_etcd()).collect();
@@ -234,6 +238,18 @@ pub(crate) fn restored_with(
     let others = meta.members.iter().filter(|member| member.name != meta.name);
     let url = |member: &Member| listed.get(&member.name).or(member.peer_urls.first()).cloned();
     Ok(others.filter_map(|member| Some((member.name.clone(), url(member)?))).collect())
+}
+
+/// Returns the peers that a replaced member knew, and those in its settings. Either list may be outdated.
+fn former_peers(config: &ServerConfig, meta: &Meta) -> Vec<(String, String)> {
+    let mut peers = config.others();
+    for member in &meta.members {
+        peers.retain(|(name, url)| *name != member.name || !is_downgrade(&member.peer_urls, url));
+        peers.extend(member.peer_urls.iter().map(|url| (member.name.clone(), url.clone())));
+    }
+    peers.sort();
+    peers.dedup();
+    peers
 }
 
 #[cfg(test)]
@@ -271,6 +287,19 @@ mod tests {
             let own = config.bootstrap_identity(0).unwrap().identity;
             assert_eq!(recorded_token(&config, own).as_deref(), Some(config.cluster_token()));
         }
+    }
+
+    #[test]
+    fn a_replaced_member_asks_its_former_peers_and_the_listed_ones_but_never_gives_up_tls() {
+        let asked = |name: &str, url: &str| -> Vec<String> {
+            let peer = Member { id: NodeId::new(2), name: name.to_owned(), peer_urls: vec![url.to_owned()] };
+            let meta = Meta { members: vec![peer], former_node_id: Some(NodeId::new(1)), ..new_meta("n1") };
+            restored_with(&config(None), &meta).unwrap().into_iter().map(|(_, url)| url).collect()
+        };
+        let listed = "http://127.0.0.1:2382";
+        assert_eq!(asked("n2", listed), [listed]);
+        assert_eq!(asked("n3", "http://n3:2380"), [listed, "http://n3:2380"]);
+        assert_eq!(asked("n2", "https://n2:2380"), ["https://n2:2380"]);
     }
 
     #[test]

@@ -37,7 +37,11 @@ const MAX_NAMED_RANGES: usize = 8;
 /// Returns the metadata of a new data directory that belongs to no cluster yet. Its incarnation (the id that
 /// distinguishes it from the member's other directories) is random, and never 0.
 fn new_meta(name: &str) -> Meta {
-    Meta::new(name, rand::random_range(1..=u64::MAX))
+    Meta::new(name, new_incarnation())
+}
+
+pub(crate) fn new_incarnation() -> u64 {
+    rand::random_range(1..=u64::MAX)
 }
 
 /// Names entries by their indexes, as in "entries 7, 12 to 15".

@@ -531,7 +531,7 @@ pub(super) fn url(urls: &[String], attempt: usize) -> String {
 async fn learn_of_removal(actor: &PeerHandle, status: &Status) {
     if let Some(index) = wire::removed_at(status) {
         // Ignore the error: the actor has already stopped.
-        let _ = actor.report(Event::Removed { index }).await;
+        let _ = actor.report(Event::Removed { index, is_replaced: wire::is_replaced(status) }).await;
     }
 }
 

@@ -4,6 +4,7 @@ mod appends;
 pub(super) mod forwards;
 mod join;
 mod liveness;
+mod removal;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -171,19 +172,6 @@ impl RaftService {
         }
     }
 
-    /// Refuses a caller that failed authentication. If the caller is a removed member, the returned status notifies it
-    /// of its removal.
-    pub(super) async fn refuse_unauthenticated(
-        &self,
-        from: NodeId,
-        added_index: Option<LogIndex>,
-        handshake: Option<HandshakeInfo>,
-        refusal: Refusal,
-    ) -> Status {
-        let removal = self.actor.check_removed(from, added_index, handshake).await.ok().flatten();
-        self.refuse(from, &removal.unwrap_or(refusal)).await
-    }
-
     pub(super) async fn refuse(&self, peer: NodeId, refusal: &Refusal) -> Status {
         if self.recent_logs.should_log(format!("{peer} {refusal}")) {
             warn!(%peer, %refusal, "refused a peer message");
@@ -273,7 +261,7 @@ impl Raft for RaftService {
         if let Err(refusal) = wire::check_protocol(hello.protocol).and(same_cluster) {
             return Err(self.refuse(peer, &refusal).await);
         }
-        self.admit(wire::envelope!(hello)).await?;
+        self.admit_handshake(&hello).await?;
         let watermark = wire::watermark_from_wire(hello.watermark);
         let expects_other = ![0, self.handshake_info.fixed().incarnation].contains(&watermark.incarnation);
         if let Err(refusal) = auth.check(peer).await {

@@ -448,11 +448,16 @@ pub(super) fn install_response_from_wire(
 /// The gRPC metadata key that notifies a node of its removal. The value is the index of the configuration that removed
 /// it.
 const REMOVED: &str = "lograft-removed";
+/// Accompanies [`REMOVED`] if the node's name now belongs to a member that has rejoined by itself.
+const REPLACED: &str = "lograft-replaced";
 
 /// Adds the removal index to `status` if the peer is refused because it was removed.
 pub(super) fn with_removal(mut status: Status, refusal: &Refusal) -> Status {
-    if let Refusal::Removed { index, .. } = refusal {
+    if let Refusal::Removed { index, is_replaced, .. } = refusal {
         status.metadata_mut().insert(REMOVED, MetadataValue::from(index.get()));
+        if *is_replaced {
+            status.metadata_mut().insert(REPLACED, MetadataValue::from_static("true"));
+        }
     }
     status
 }
@@ -461,6 +466,11 @@ pub(super) fn with_removal(mut status: Status, refusal: &Refusal) -> Status {
 pub(super) fn removed_at(status: &Status) -> Option<LogIndex> {
     let index = status.metadata().get(REMOVED)?.to_str().ok()?.parse().ok()?;
     Some(LogIndex::new(index)).filter(|index| index.get() < MAX_COUNTER)
+}
+
+/// Whether the removal in a peer's error status was an automatic replacement.
+pub(super) fn is_replaced(status: &Status) -> bool {
+    status.metadata().contains_key(REPLACED)
 }
 
 fn entry_id(term: u64, index: u64) -> EntryId {

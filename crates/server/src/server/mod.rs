@@ -44,6 +44,8 @@ use tokio::task::{JoinHandle, JoinSet};
 use tracing::{info, warn};
 
 use crate::data_dir::admission::{record_dismissal, retire};
+use crate::data_dir::new_incarnation;
+use crate::data_dir::open::in_background;
 use crate::peer::RaftService;
 use lifecycle::{Lifecycle, Phase};
 use meta_writer::MetaWriter;
@@ -55,7 +57,7 @@ pub use error::StartError;
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs a node through its whole life cycle, until `stop` completes or the node halts or is removed. A node that finds
-/// itself corrupt starts again, and repairs itself.
+/// itself corrupt starts again, and repairs itself. One that was replaced sets its files aside, and joins again.
 ///
 /// # Errors
 /// Fails like [`Server::start`].
@@ -74,7 +76,8 @@ impl KeptLock {
     }
 }
 
-/// Like [`serve`], and calls `on_serving` whenever the node begins to serve: after its start, and after each repair.
+/// Like [`serve`], and calls `on_serving` whenever the node begins to serve: after its start, and after each repair
+/// or rejoin.
 ///
 /// # Errors
 /// Fails like [`Server::start`].
@@ -105,7 +108,17 @@ pub fn serve_observed(
             match server.run_actor(&mut stop).await {
                 ActorEnd::Corrupt(reason) if !stop.is_terminated() => {
                     warn!(%reason, "restarting the node to repair it");
-                    starting = server.reopen().then(Server::assemble).boxed();
+                    starting = server
+                        .reopen("restarting after corruption")
+                        .map(|(process, _)| process)
+                        .then(Server::assemble)
+                        .boxed();
+                }
+                ActorEnd::Replaced if !stop.is_terminated() => {
+                    warn!(
+                        "the cluster has replaced this member while its data directory was missing: rejoining"
+                    );
+                    starting = server.rejoin().boxed();
                 }
                 end => return Ok(server.close(end).await),
             }
@@ -134,7 +147,7 @@ pub struct Server {
     directory: Directory,
 }
 
-/// What a node keeps when it starts again after [`ActorEnd::Corrupt`].
+/// What a node keeps when it starts again after [`ActorEnd::Corrupt`] or [`ActorEnd::Replaced`].
 #[derive(Debug)]
 struct Process {
     config: ServerConfig,
@@ -235,7 +248,7 @@ impl Server {
                 retire(config, &mut self.directory, Retirement::Displaced)
             }
             ActorEnd::Halted(HaltReason::Dismissed(why)) => record_dismissal(self.directory.path(), why),
-            ActorEnd::Halted(_) | ActorEnd::ShutDown | ActorEnd::Corrupt(_) => {}
+            ActorEnd::Halted(_) | ActorEnd::ShutDown | ActorEnd::Corrupt(_) | ActorEnd::Replaced => {}
         }
         if !matches!(end, ActorEnd::Halted(_)) {
             self.meta_writer.record_level(&mut self.directory);
@@ -255,14 +268,27 @@ impl Server {
     }
 
     /// Returns to [`Phase::Opening`] after the actor has ended. Waits until nothing changes the data directory any more.
-    async fn reopen(mut self) -> Process {
+    async fn reopen(mut self, progress: &'static str) -> (Process, Directory) {
         let closed = self.process.lifecycle.ports().pause();
-        self.process.lifecycle.enter(Phase::Opening, "restarting after corruption");
+        self.process.lifecycle.enter(Phase::Opening, progress);
         self.background.shutdown().await;
         closed.await;
         self.raft.finish_snapshot().await;
         self.end_traces().await;
-        self.process
+        (self.process, self.directory)
+    }
+
+    /// Sets the node's files aside after the actor has ended, and starts it again as an empty node.
+    async fn rejoin(self) -> Result<Self, StartError> {
+        let (mut process, directory) = self.reopen("setting aside the files of a replaced member").await;
+        let incarnation = new_incarnation();
+        let (directory, moved) =
+            in_background(directory, move |directory| directory.set_aside(incarnation)).await;
+        moved?;
+
+        drop(directory);
+        process.incidents = None;
+        Self::assemble(process).await
     }
 
     /// Flushes traces on a blocking thread. Blocking the current thread would stall the flush, because this thread

@@ -238,7 +238,7 @@ impl World<'_> {
             Refusal::OtherDirectory { .. } | Refusal::OtherIncarnation { .. } | Refusal::Removed { .. }
                 if exchange.sender == Sender::Impostor => {}
             Refusal::SecondLeader { .. } if exchange.sender == Sender::SecondLeader => {}
-            Refusal::Removed { node, index } if *node == exchange.requester => {
+            Refusal::Removed { node, index, .. } if *node == exchange.requester => {
                 if let Some(number) = exchange.transfer {
                     self.fail_transfer(number);
                 }
@@ -255,7 +255,7 @@ impl World<'_> {
     fn notify_removal(&mut self, at: usize, index: LogIndex) -> Result<(), Violation> {
         self.refusals_are_due = true;
         self.checks.removed(self.id(at), self.machines[at].added_index, index)?;
-        self.notice(at, Event::Removed { index });
+        self.notice(at, Event::Removed { index, is_replaced: false });
         Ok(())
     }
 

@@ -98,7 +98,7 @@ fn an_unknown_leader_is_followed_but_a_removed_one_is_not() {
     bench.turn([joins_later(N3, 0)]);
     assert_eq!(bench.peer(N3, vote_request(N3)), None, "the removal is not committed");
     bench.peer(N2, append(N2, 1, (1, 2), Vec::new(), 2));
-    let removed = Refusal::Removed { node: N3, index: LogIndex::new(2) };
+    let removed = Refusal::Removed { node: N3, index: LogIndex::new(2), is_replaced: false };
     assert_eq!(bench.peer(N3, vote_request(N3)), Some(removed));
     assert_eq!(bench.peer(N4, vote_request(N4)), None, "n4 has sent no handshake");
     bench.turn([joins_later(N4, 3)]);
@@ -127,13 +127,56 @@ fn a_node_stops_once_it_learns_of_its_removal() {
     assert_eq!(bench.removed, Some(LogIndex::new(2)));
 
     let mut bench = three_nodes();
-    bench.turn([Event::Removed { index: LogIndex::new(7) }]);
+    bench.turn([Event::Removed { index: LogIndex::new(7), is_replaced: false }]);
     assert_eq!(bench.removed, Some(LogIndex::new(7)), "a peer reported the removal");
 
     let mut bench = three_nodes();
     bench.node.config.added_index = LogIndex::new(3);
     bench.peer(N3, append(N3, 1, (0, 0), vec![nth(1), holding(2, &without_n1)], 2));
     assert_eq!(bench.removed, None, "the entry that added this node has not arrived yet");
+}
+
+/// The configuration of entry 2, in which a learner with a new id has the name of the member `old`.
+fn replacing(old: NodeId, has_rejoined: bool) -> Membership {
+    let mut membership = pinned();
+    let member = membership.member_mut(old).unwrap();
+    member.id = N4;
+    member.added_index = LogIndex::new(2);
+    if has_rejoined {
+        member.rejoin_times_ms.push(1);
+    }
+    membership.members.sort_by_key(|member| member.id);
+    membership.voters.retain(|voter| *voter != old);
+    membership.learners.push(N4);
+    membership
+}
+
+#[test]
+fn a_peer_is_reported_as_replaced_only_if_its_name_has_rejoined() {
+    for (name, has_rejoined, is_replaced) in [("n2", true, true), ("n2", false, false), ("n9", true, false)] {
+        let bench = with(&replacing(N2, has_rejoined), 2);
+        let old = HandshakeInfo { name: name.to_owned(), incarnation: 21, ..HandshakeInfo::default() };
+        let refusal = bench.node.check_handshake(N2, &old, &DiskWatermark::default()).unwrap_err();
+        assert_eq!(refusal, Refusal::Removed { node: N2, index: LogIndex::new(2), is_replaced });
+    }
+}
+
+#[test]
+fn a_removed_node_rejoins_only_if_it_was_replaced_and_the_setting_is_on() {
+    for (is_replaced, auto_rejoin) in [(true, true), (true, false), (false, true)] {
+        let mut by_peer = three_nodes();
+        by_peer.node.config.leader.auto_rejoin = auto_rejoin;
+        by_peer.turn([Event::Removed { index: LogIndex::new(2), is_replaced }]);
+
+        let mut by_log = with(&replacing(N1, is_replaced), 1);
+        by_log.node.config.leader.auto_rejoin = auto_rejoin;
+        by_log.peer(N3, append(N3, 1, (1, 2), Vec::new(), 2));
+
+        for bench in [&by_peer, &by_log] {
+            assert_eq!(bench.removed, Some(LogIndex::new(2)));
+            assert_eq!(bench.rejoins, is_replaced && auto_rejoin);
+        }
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use futures_util::FutureExt;
 use lograft_node::limits::Limits;
 use lograft_node::{Event, Refusal};
 use lograft_storage::{HostOs, Log, LogOptions, Meta};
-use lograft_types::{ClusterId, EntryId, LogIndex, Member, NodeId};
+use lograft_types::{ClusterId, ClusterIdentity, EntryId, Instance, LogIndex, Member, NodeId};
 use prost::Message;
 use rcgen::SanType;
 use tokio::sync::{mpsc, watch};
@@ -369,7 +369,7 @@ async fn a_removed_member_learns_of_its_removal() {
     let mut node = Node::start().await;
     let index = LogIndex::new(9);
     node.actor.set_members(Vec::new());
-    node.removal = Some(Refusal::Removed { node: N2, index });
+    node.removal = Some(Refusal::Removed { node: N2, index, is_replaced: true });
     for (method, request) in
         requests().into_iter().filter(|(method, _)| ["Handshake", "RequestVote"].contains(method))
     {
@@ -377,6 +377,7 @@ async fn a_removed_member_learns_of_its_removal() {
             panic!("{method}")
         };
         assert_eq!(wire::removed_at(&status), Some(index), "{method}");
+        assert!(wire::is_replaced(&status), "{method}");
     }
 }
 
@@ -491,5 +492,28 @@ async fn a_callers_response_counts_only_for_the_cluster_that_both_certificates_f
         let peer_urls = vec![format!("https://{}", port.address)];
         let caller = Caller { name: "n1".to_owned(), cluster: ClusterId::new(claimed), peer_urls, wants: N2 };
         assert_eq!(joining_node.ask_caller(caller).await.is_some(), counts, "{identity}, cluster {claimed}");
+    }
+}
+
+#[tokio::test]
+async fn a_handshake_for_a_former_id_reports_only_a_replacement_within_the_lineage() {
+    let mut node = Node::start().await;
+    node.actor.committed_members().send_modify(|members| members.lineage = 5);
+    for (lineage, is_replaced, is_reported) in
+        [(5, true, true), (5, false, false), (0, true, false), (6, true, false)]
+    {
+        node.removal = Some(Refusal::Removed { node: N2, index: LogIndex::new(9), is_replaced });
+        let cluster = ClusterIdentity::from(Instance { lineage, ..Instance::new(IDENTITY.cluster) });
+        let hello = v1::HandshakeRequest {
+            cluster_id: IDENTITY.cluster.get(),
+            from: N2.get(),
+            to: 99,
+            protocol: PROTOCOL,
+            cluster_identity: wire::identity::json(&cluster),
+            ..Default::default()
+        };
+        let outcome = node.call("n2", "Handshake", framed(&hello.encode_to_vec())).await;
+        let Outcome::Refused(status) = outcome else { panic!("the handshake was accepted") };
+        assert_eq!(wire::removed_at(&status).is_some(), is_reported, "{lineage}, {is_replaced}");
     }
 }
