@@ -6,7 +6,7 @@ groups:
         for: 1m
         annotations:
           summary: "{{ $labels.instance }} is down"
-          description: "Start the node. If its disk is lost, run: lograft member replace NAME"
+          description: "Start the node, even if its disk is lost. If it is running, run: lograft doctor"
       - alert: LograftNoLeader
         expr: max by (job) (lograft_has_leader) == 0
         for: 30s
@@ -66,6 +66,10 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.member }} has lost acknowledged data"
           description: "Replace the disk, then run: lograft member replace {{ $labels.member }}"
+      - alert: LograftMemberReplaced
+        expr: max by (job) (increase(lograft_member_replacements_total[1h])) > 0
+        annotations:
+          summary: "A member lost its data directory and was replaced: run lograft doctor"
       - alert: LograftCorruption
         expr: increase(lograft_corruptions_total{kind!="disagreement"}[1d]) > 0
         annotations:

@@ -19,7 +19,7 @@ tests:
           - exp_labels: {job: lograft, instance: n1}
             exp_annotations:
               summary: "n1 is down"
-              description: "Start the node. If its disk is lost, run: lograft member replace NAME"
+              description: "Start the node, even if its disk is lost. If it is running, run: lograft doctor"
       - {eval_time: 5m, alertname: LograftNoLeader}
       - eval_time: 8m
         alertname: LograftDiskFull
@@ -151,4 +151,16 @@ tests:
         alertname: LograftShortOfMemory
         exp_alerts:
           - exp_labels: {instance: n1}
-            exp_annotations: {summary: "n1 is near its memory limit: raise the limit, or restart the node"}
+            exp_annotations: {summary: "n1 is near its memory limit: raise the limit, or move clients"}
+  - interval: 1m
+    input_series:
+      - {series: 'lograft_member_replacements_total{job="lograft", instance="n1"}', values: "0x10 1x90"}
+      - {series: 'lograft_member_replacements_total{job="lograft", instance="n2"}', values: "0x10 1x90"}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: LograftMemberReplaced}
+      - eval_time: 15m
+        alertname: LograftMemberReplaced
+        exp_alerts:
+          - exp_labels: {job: lograft}
+            exp_annotations: {summary: "A member lost its data directory and was replaced: run lograft doctor"}
+      - {eval_time: 80m, alertname: LograftMemberReplaced}

@@ -168,6 +168,7 @@ pub struct Metrics {
     refusals: Refusals,
     lag: IntGaugeVec,
     data_loss: IntCounterVec,
+    replacements: IntCounter,
     corruptions: IntCounterVec,
     repairs: IntCounterVec,
     cpu_seconds: Counter,
@@ -296,6 +297,10 @@ impl Metrics {
             refusals: Refusals::new(registered(&registry, IntCounterVec::new(refusals, &["kind", "limit"]))),
             lag: registered(&registry, IntGaugeVec::new(lag, &["member"])),
             data_loss: registered(&registry, IntCounterVec::new(data_loss, &["member"])),
+            replacements: counter(
+                "lograft_member_replacements_total",
+                "Automatic replacements of other members that lost their data directory.",
+            ),
             corruptions: by_kind(
                 "lograft_corruptions_total",
                 "Incidents of corruption that the node has detected. Kept across restarts.",
@@ -456,6 +461,11 @@ impl Metrics {
         } else {
             self.requests.with_label_values(&[name, code]).inc();
         }
+    }
+
+    /// Counts the automatic replacement of a member.
+    pub fn record_replacement(&self) {
+        self.replacements.inc();
     }
 
     /// Returns the histogram of heartbeat round-trip times to `peer`.

@@ -12,7 +12,7 @@ use futures_util::future::Either;
 use lograft_actor::rate_limited_log::RateLimitedLog;
 use lograft_kv::{Access, Effect};
 use lograft_node::{ClientResponse, RequestError, ResponseBody, WriteBlocker};
-use lograft_types::{Reason, Revision};
+use lograft_types::{ConfiguredMember, Reason, Revision};
 
 pub(crate) use event::AuditEvent;
 pub use log::AuditLog;
@@ -104,6 +104,14 @@ impl Audit {
         announce(log, context, &event)?;
         log.record(context.reservation.remote().address, &event, None);
         Ok(())
+    }
+
+    /// Records that the cluster has replaced a member by `new`. That is already committed, so a required audit log
+    /// cannot reject it.
+    pub(crate) fn replacement(&self, new: &ConfiguredMember) {
+        if let Some(log) = &self.log {
+            log.record(None, &AuditEvent::replacement(new), None);
+        }
     }
 
     /// Counts and audits a denied request, and returns `error`. `event` describes the action that was attempted.

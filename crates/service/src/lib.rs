@@ -43,6 +43,7 @@ mod pipeline;
 mod principal;
 mod range;
 mod rate_limit;
+mod replacements;
 mod scrub;
 mod session;
 mod snapshots;

@@ -82,6 +82,11 @@ struct Records {
 }
 
 impl Monitor {
+    pub(crate) fn record(&self, ClusterEvent { is_problem, text }: ClusterEvent) {
+        let event = Event { time_ms: unix_time_ms(), is_problem, text };
+        push(&mut self.records().events, event, MAX_EVENTS);
+    }
+
     fn records(&self) -> MutexGuard<'_, Records> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -168,9 +173,8 @@ impl Service {
     async fn record_events(&self) {
         let mut changes = Changes::default();
         while let Ok(status) = self.status_with_blockers().await {
-            for ClusterEvent { is_problem, text } in changes.after(status) {
-                let event = Event { time_ms: unix_time_ms(), is_problem, text };
-                push(&mut self.0.monitor.records().events, event, MAX_EVENTS);
+            for event in changes.after(status) {
+                self.0.monitor.record(event);
             }
             sleep(CHECK_INTERVAL).await;
         }
@@ -273,11 +277,16 @@ fn incident_changes(before: Option<&Status>, now: &Status) -> Vec<ClusterEvent> 
     events
 }
 
+/// Omits the removal and the addition of a member that rejoins: see [`Service::report_replacements`].
 fn member_changes(before: &Status, now: &Status) -> Vec<ClusterEvent> {
-    let removed = before.members.iter().filter(|member| find(now, member).is_none());
+    let has_rejoined = |name: &str| {
+        now.members.iter().any(|member| member.name == name && !member.rejoin_times_ms.is_empty())
+    };
+    let removed =
+        before.members.iter().filter(|member| find(now, member).is_none() && !has_rejoined(&member.name));
     let removed = removed.map(|member| format!("{} was removed", member.name));
     let changed = now.members.iter().filter_map(|member| match find(before, member) {
-        None => Some(format!("{} was added", member.name)),
+        None => member.rejoin_times_ms.is_empty().then(|| format!("{} was added", member.name)),
         Some(was) => (was.learner && !member.learner).then(|| format!("{} became a voter", member.name)),
     });
     removed.chain(changed).map(ClusterEvent::notice).collect()

@@ -4,6 +4,7 @@ mod auth;
 mod budget;
 mod overload;
 mod rate_limits;
+mod replacements;
 
 use std::path::Path;
 

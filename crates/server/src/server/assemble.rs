@@ -80,6 +80,8 @@ impl Server {
 
         background.spawn(links.run().boxed());
         let meta_writer = parts.start_maintenance(&process.config, &service, &mut background);
+        let committed = parts.peer_handle.committed_members().subscribe();
+        background.spawn(service.clone().report_replacements(committed, meta.added_index).boxed());
         let mut saving = JoinSet::new();
         saving.spawn(repair::save_changes(actor.incidents(), directory.path().to_owned()).boxed());
         process.incidents = Some(actor.incidents());

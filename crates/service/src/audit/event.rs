@@ -1,7 +1,7 @@
 //! The contents of one audit log line. A line never contains a value or a token.
 
 use lograft_kv::{AccessChange, Command, Effect, KeyPermission, KeyRange, Op, Privilege, Txn};
-use lograft_types::MemberChange;
+use lograft_types::{ConfiguredMember, MemberChange};
 use serde::Serialize;
 
 use crate::principal::Denial;
@@ -103,6 +103,12 @@ impl AuditEvent {
             target: Some(descriptions.collect::<Vec<_>>().join(", ")),
             ..Self::default()
         }
+    }
+
+    /// The event for an automatic replacement. The id of the `new` member matches the lines of different nodes.
+    pub(crate) fn replacement(new: &ConfiguredMember) -> Self {
+        let target = format!("replace {} (rejoined as {})", new.name, new.id);
+        Self { change: "members", target: Some(target), ..Self::default() }
     }
 
     /// The event for disabling authentication by starting a node with `--disable-auth`.
