@@ -259,6 +259,7 @@ impl State {
             feature_level: level::CURRENT,
             auto_finalize_in_ms: None,
             is_finalizing: false,
+            is_joining: false,
             configuration_index: LogIndex::new(2),
             members: Vec::new(),
         }

@@ -68,7 +68,7 @@ use crate::rejoin::Rejoins;
 use crate::request::{ClientToken, Header, MemberStatus, Status};
 use crate::snapshots::Snapshots;
 use crate::stale_directory::DiskWatermark;
-use crate::status::{is_pinned, member_status};
+use crate::status::{awaits_vote, is_pinned, member_status};
 use crate::upgrade::FinalizeTimer;
 use crate::{failure, identity};
 
@@ -544,6 +544,8 @@ impl Node {
             feature_level: committed.feature_level,
             auto_finalize_in_ms: self.finalize_timer.left_ms(),
             is_finalizing: committed.index > LogIndex::ZERO && latest.feature_level > committed.feature_level,
+            is_joining: committed.index < self.config.added_index
+                || awaits_vote(committed, self.config.identity.node),
             configuration_index: committed.index,
             members,
         }

@@ -357,6 +357,8 @@ pub struct Status {
     pub auto_finalize_in_ms: Option<u64>,
     /// Whether the log has a finalization that is not known to be committed.
     pub is_finalizing: bool,
+    /// Whether this node has not caught up to its own addition, or has rejoined by itself and does not vote yet.
+    pub is_joining: bool,
     /// The index of the latest configuration known to be committed; 0 for the initial members.
     pub configuration_index: LogIndex,
     /// The members of the latest configuration, sorted by name.

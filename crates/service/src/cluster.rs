@@ -171,6 +171,7 @@ impl Service {
     ///
     /// # Errors
     /// Fails if the node is shutting down, no leader confirms a read in time, or the cluster is still bootstrapping.
+    /// A member that has rejoined fails until it votes again, so that a rolling restart waits for it.
     pub async fn ready(&self, context: &RequestContext) -> Result<(), Error> {
         if self.handle().is_leaving() {
             return Err(RequestError::ShuttingDown.into());
@@ -184,6 +185,10 @@ impl Service {
             Err(error) => return Err(error.into()),
         }
         let status = self.handle().status().await?;
+        if status.is_joining {
+            let message = "rejoining: this member does not vote yet; `lograft member list` shows why";
+            return Err(Error::new(Reason::Bootstrapping, message));
+        }
         // Report "bootstrapping" if all initial members have been heard from (their feature level is known) but the
         // first configuration entry is not committed yet. While an initial member has not started, that entry cannot be
         // committed. The node reports ready in that case, because a majority can serve requests.

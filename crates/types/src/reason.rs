@@ -138,7 +138,7 @@ reasons! {
     NodeLagging = "NODE_LAGGING",
     /// The write was submitted, but its result did not arrive.
     OutcomeUnknown = "OUTCOME_UNKNOWN",
-    /// The node is still waiting for the other initial members.
+    /// The node is still waiting for the other initial members, or is rejoining its cluster.
     Bootstrapping = "BOOTSTRAPPING",
     /// The node has found corruption in its own data, and serves nothing until it is repaired.
     Repairing = "REPAIRING",

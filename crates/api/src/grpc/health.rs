@@ -1,7 +1,8 @@
 //! `grpc.health.v1`: whether a node is serving.
 //!
-//! A client service is SERVING while the node knows a leader and is neither stopping nor lagging: only then can it
-//! serve writes and linearizable reads. The peer service is SERVING while the node's actor responds: peers need it most
+//! A client service is SERVING while the node knows a leader and is not joining, stopping or lagging.
+//!
+//! The peer service is SERVING while the node's actor responds: peers need it most
 //! when there is no leader. The empty service name stands for the port's main service (Kv or Raft), so a load
 //! balancer's default check reports on the service that it routes to.
 //!
@@ -45,6 +46,7 @@ pub(super) struct HealthService {
 enum State {
     Led,
     Leaderless,
+    Joining,
     Stopped,
 }
 
@@ -92,6 +94,7 @@ impl HealthService {
 
 async fn state(handle: NodeHandle) -> State {
     match handle.status().await {
+        Ok(status) if status.is_joining => State::Joining,
         Ok(status) if status.leader.is_some() => State::Led,
         Ok(_) => State::Leaderless,
         Err(_) => State::Stopped,
@@ -105,8 +108,8 @@ impl ServiceHealth {
                 ServingStatus::NotServing
             }
             State::Led => ServingStatus::Serving,
-            State::Leaderless if !self.needs_leader => ServingStatus::Serving,
-            State::Leaderless | State::Stopped => ServingStatus::NotServing,
+            State::Leaderless | State::Joining if !self.needs_leader => ServingStatus::Serving,
+            State::Leaderless | State::Joining | State::Stopped => ServingStatus::NotServing,
         }
     }
 }
