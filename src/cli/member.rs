@@ -227,6 +227,7 @@ async fn add_leader_progress(list: &mut v1::MemberListResponse, args: &ClientArg
             member.progress.clone_from(&known.progress);
             member.data_loss_count = known.data_loss_count;
             member.waits_for.clone_from(&known.waits_for);
+            member.rejoin_waits_for.clone_from(&known.rejoin_waits_for);
         }
     }
 }

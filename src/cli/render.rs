@@ -206,10 +206,14 @@ fn member_table(list: &v1::MemberListResponse) -> String {
             member.feature_level.to_string(),
             matched,
             lag,
-            member.waits_for.clone(),
+            rejoin_wait(member).unwrap_or_else(|| member.waits_for.clone()),
         ]
     });
     table(&head, rows)
+}
+
+fn rejoin_wait(member: &v1::Member) -> Option<String> {
+    (!member.rejoin_waits_for.is_empty()).then(|| format!("rejoining: {}", member.rejoin_waits_for))
 }
 
 fn member_line(list: &v1::MemberListResponse, member: &v1::Member) -> String {
@@ -220,7 +224,9 @@ fn member_line(list: &v1::MemberListResponse, member: &v1::Member) -> String {
         None | Some(DEFAULT_PRIORITY) => String::new(),
         Some(priority) => format!(", priority {priority}"),
     };
-    let waits = if member.waits_for.is_empty() {
+    let waits = if let Some(wait) = rejoin_wait(member) {
+        format!(", {wait}")
+    } else if member.waits_for.is_empty() {
         String::new()
     } else {
         format!(", no vote yet: {}", member.waits_for)

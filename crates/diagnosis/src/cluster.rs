@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{
     CERTIFICATE_EXPIRED, DISK_SLOW, Finding, Grade, Inquiry, NO_LEADER, NO_MAJORITY, SLOW_FLUSH, see,
 };
-use crate::{Error, Upgrade, v1};
+use crate::{Error, Upgrade, rejoin, v1};
 use lograft_net::tls::EXPIRED;
 use lograft_types::HttpUrl;
 
@@ -140,6 +140,7 @@ impl<'a> Cluster<'a> {
                 status.members.iter().any(|known| known.id == member.id && known.data_loss_count > 0)
             };
             findings.extend(self.check_duplicate_process(member));
+            findings.extend(rejoin::findings(self, member));
             if self.statuses().any(reports_data_loss) {
                 let name = &member.name;
                 let text = format!(
@@ -237,8 +238,9 @@ impl<'a> Cluster<'a> {
     }
 
     fn check_unreachable(&self, member: &v1::Member, is_lost: bool) -> Option<Finding> {
-        // The findings about memory name the cause.
-        if super::memory::unmet_need(self, member).is_some() {
+        // The findings about memory or the rejoin name the cause.
+        if super::memory::unmet_need(self, member).is_some() || rejoin::leaders_reason(self, member).is_some()
+        {
             return None;
         }
         let (probe_failure, name) = (self.probe_failure(member)?, &member.name);
@@ -261,7 +263,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// The leader's member list entry for `member`, and the member's replication lag in log entries.
-    fn known_to_leader(&self, member: &v1::Member) -> Option<(&'a v1::Member, u64)> {
+    pub(super) fn known_to_leader(&self, member: &v1::Member) -> Option<(&'a v1::Member, u64)> {
         let leader = self.statuses().find(|status| status.role == "leader")?;
         let known = leader.members.iter().find(|known| known.id == member.id)?;
         Some((known, leader.last_index.saturating_sub(known.match_index)))
@@ -593,17 +595,25 @@ impl ProbeFailure<'_> {
         }
     }
 
-    /// Whether the node may be down, as opposed to having responded with an error.
+    /// Whether the member may be down, as opposed to having responded with an error. A node that waits to rejoin is
+    /// not that member, and has no vote.
     fn is_down(self) -> bool {
-        matches!(self, Self::ViaPeer(..) | Self::Direct(Error::BadConnection(_)))
+        match self {
+            Self::ViaPeer(..) | Self::Direct(Error::BadConnection(_)) => true,
+            Self::Direct(error) => rejoin::own_reason(error).is_some(),
+        }
     }
 
     /// Describes the failure and its remedy. If `is_replaceable`, `member replace` is suggested as a last resort.
     pub(super) fn describe(self, who: &str, is_replaceable: bool) -> String {
+        if let Self::Direct(error) = self
+            && let Some(reason) = rejoin::own_reason(error)
+        {
+            return rejoin::describe_wait(who, reason);
+        }
+
         let why = self.why();
-        let last = format!(
-            "; only if its data directory is lost or its log says so, run `lograft member replace {who}`"
-        );
+        let last = format!("; only if its log says so, run `lograft member replace {who}`");
         let last = if is_replaceable { &last } else { "" };
         match self {
             _ if why.contains(EXPIRED) => format!(

@@ -14,6 +14,7 @@
 mod cluster;
 mod incidents;
 mod memory;
+mod rejoin;
 mod upgrade;
 mod uploads;
 mod write_blockers;
@@ -41,6 +42,7 @@ pub const TWO_CLUSTERS: &str = "There are two clusters";
 pub const LOG_CORRUPT: &str = "A log is corrupt";
 pub const CORRUPTION: &str = "A node reports corruption";
 pub const STATES_DIFFER: &str = "The members disagree";
+pub const DIRECTORY_LOST: &str = "A data directory is lost";
 pub const DISK_FULL: &str = "A disk is full";
 pub const MEMORY_FULL: &str = "Memory is full";
 pub const AUDIT_LOG: &str = "The audit log cannot be written";
@@ -226,7 +228,8 @@ pub fn check_data_dir(
 ) -> Option<Finding> {
     if cluster_id == 0 {
         return Some(Finding::warning(format!(
-            "{dir} belongs to no cluster yet: its node will join once it is added with `lograft member add NAME URL`"
+            "{dir} belongs to no cluster yet: unless its node is rejoining, it will join once it is added with \
+             `lograft member add NAME URL`"
         )));
     }
     let clusters = clusters(asked);

@@ -558,3 +558,41 @@ fn corruption_is_an_error_until_it_is_repaired_and_then_a_warning_for_a_week() {
     assert_found(&after(6, "divergence", true), &["Warning", "n1 has repaired", "memory"]);
     assert!(!found(&after(8, "log", true)).contains("corruption"));
 }
+
+fn rejoining(at: &str, reason: &str) -> Answer {
+    (at.to_owned(), Err(Error::Failed(format!("rejoining: {reason}"))))
+}
+
+#[test]
+fn only_repeated_replacements_are_a_problem() {
+    const DAY_MS: u64 = 86_400_000;
+    let replaced_on = |days: [u64; 2]| {
+        let mut leader = v1::StatusResponse { clock_ms: 30 * DAY_MS, ..node(1) };
+        leader.members[2].rejoin_times_ms = days.map(|day| day * DAY_MS).to_vec();
+        [at_home(leader)]
+    };
+    let once = replaced_on([1, 29]);
+    assert_eq!(found(&once), "");
+    let notice = Finding::ok("n3 lost its data directory, and was replaced 24 h ago").for_member("n3");
+    assert!(diagnose(&Inquiry::named(&once)).contains(&notice));
+    assert_found(&replaced_on([28, 29]), &["Warning n3 lost", "volume is persistent"]);
+}
+
+#[test]
+fn a_waiting_node_is_reported_once_with_the_leaders_reason() {
+    let mut leader = node(1);
+    leader.members[2].rejoin_waits_for = "why".to_owned();
+    let answers = [at_home(leader.clone()), at_home(node(2)), rejoining("n3:2379", "why")];
+    assert_found(&answers, &["Error a node named n3", "rejoining: why"]);
+    assert_eq!(found(&answers).lines().count(), 1);
+
+    assert_found(&[at_home(leader), at_home(node(3))], &["Warning a node named n3", "rejoining: why"]);
+}
+
+#[test]
+fn a_waiting_node_does_not_count_toward_the_quorum() {
+    let answers = [at_home(without_leader(1)), refused("n2:2379"), rejoining("n3:2379", "no quorum")];
+    assert_found(&answers, &["Error quorum is lost"]);
+    assert_found(&answers, &["Error n3 has an empty data directory", "rejoining: no quorum"]);
+    assert!(!found(&answers).contains("member replace"), "the members cannot change");
+}

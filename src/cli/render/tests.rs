@@ -239,3 +239,12 @@ fn a_member_that_was_added_comes_with_the_command_that_starts_it() {
     );
     assert!(parse(members_changed(Format::Json, changed, None)).get("command").is_none());
 }
+
+#[test]
+fn members_are_shown_with_the_reason_why_a_rejoin_waits() {
+    for format in [Format::Simple, Format::Table] {
+        let mut list = member_list();
+        list.members[2].rejoin_waits_for = "no quorum".to_owned();
+        assert!(members(format, list).contains("rejoining: no quorum"));
+    }
+}
