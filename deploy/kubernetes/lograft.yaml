@@ -3,9 +3,9 @@
 #     kubectl apply -f deploy/kubernetes/lograft.yaml
 #     kubectl exec lograft-0 -- /lograft status --cluster -w table
 #
-# A pod that has lost its volume cannot rejoin until you replace its member. It then starts automatically:
+# A pod that has lost its volume rejoins by itself. If it does not become ready, this shows why:
 #
-#     kubectl exec lograft-0 -- /lograft member replace lograft-2
+#     kubectl exec lograft-0 -- /lograft doctor
 #
 # This file is rendered from the chart in deploy/helm with default values. Use the chart for TLS or other sizes.
 #

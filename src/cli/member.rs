@@ -21,7 +21,7 @@ Examples:
   lograft member list -w table
   lograft member add n4 http://10.0.0.4:2380     prints the command that starts n4
   lograft member remove n4
-  lograft member replace n3                      n3 lost its disk: replace it with an empty node
+  lograft member replace n3                      discard n3's data: replace it with an empty node
   lograft member update n3 http://10.0.0.9:2380  n3 has moved, with its data directory
   lograft member update n3 --priority 0          n3 leads only while no other voter can
 `lograft help membership` explains how to grow, shrink and repair a cluster.";
@@ -38,15 +38,16 @@ data directory cannot be reused. If the member is the leader, it transfers leade
 rejected for the last voter, or if the remaining running members would not be a majority.";
 
 const REPLACE_NOTES: &str = "\
-Use this when a member's data directory is lost, corrupt or to be discarded. One atomic membership change
-removes the old member and adds a new one with the same name. If the old member is still running, it exits
-with code 6. Start the replacement with the printed command, or with the old flags and a new data directory.
+A member that has lost its data directory normally rejoins by itself. Use this if it does not, if it gets a new
+URL, or to discard its data. One atomic membership change removes the old member and adds a new one with the
+same name. If the old member is still running, it exits with code 6. Start the replacement with the printed
+command, or with the old flags and a new data directory.
 The change is rejected if the other running members are not a majority.";
 
 const UPDATE_NOTES: &str = "\
 The URLs replace the member's current peer URLs. Move the data directory to the new host, and start the member
 there with the same --name.
-A node with an empty data directory cannot take over the member: use `member replace`.
+To move a member without its data directory, use `member replace`.
 A leader hands over to a voter of higher priority once that voter has been healthy and up to date for 10
 seconds. Any voter can still win an election.";
 
@@ -71,7 +72,7 @@ pub enum MemberCommand {
     /// Update a member's peer URLs or its leader priority
     #[command(after_help = format!("{UPDATE_NOTES}\n\n{EXIT_CODES}"))]
     Update(UpdateArgs),
-    /// Replace a member whose data directory is lost; prints the command that starts the replacement
+    /// Replace a member with an empty node; prints the command that starts the replacement
     #[command(after_help = format!("{REPLACE_NOTES}\n\n{EXIT_CODES}"))]
     Replace(ReplaceArgs),
 }

@@ -176,7 +176,7 @@ function replaceMember(name) {
     body: [
       h(
         "p",
-        `Replace ${name} only if its data directory is lost or corrupt. A member that is merely down catches up when it starts again.`,
+        `Replace ${name} only to discard its data, or if its log says so. A member that is down catches up when it starts again, normally even with an empty data directory.`,
       ),
       command(`lograft member replace ${shellWord(name)} ${endpointsFlag()}`),
       h("p.soft", "This prints the command that starts the new node, with an empty data directory."),
