@@ -444,6 +444,7 @@ fn the_linked_troubleshooting_sections_exist() {
         STATES_DIFFER,
         TWO_CLUSTERS,
         LOG_CORRUPT,
+        DIRECTORY_LOST,
         DISK_FULL,
         MEMORY_FULL,
         AUDIT_LOG,
