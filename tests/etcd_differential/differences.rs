@@ -46,8 +46,8 @@ differences! {
             certificates are unsupported. So are name constraints on URIs, and intermediate CAs with \
             critical policies or dates before 1970.",
             "The TLS library does not accept them.";
-        LOST_DIRECTORY: "A member that has lost its data directory rejoins as a learner, with a new id.",
-            "It has forgotten its votes and entries. etcd lets it rejoin after the next election, which can lose \
+        LOST_DIRECTORY: "A member that has lost its data directory rejoins with a new member id.",
+            "It has forgotten its votes and entries. etcd lets it vote again after the next election, which can lose \
             acknowledged writes.";
     }
 }

@@ -30,6 +30,8 @@ async fn an_empty_directory_is_refused_from_the_first_entry_on() {
     let mut cluster = bootstrap_three_nodes().await;
     wipe(&mut cluster.nodes[1]);
     cluster.nodes[0].kill();
+    // n3 may have received the first configuration before it was killed, and would then let n2 wait.
+    cluster.nodes[1].add_flags(&[("auto-rejoin", "false")]);
     cluster.nodes[1].start();
     cluster.nodes[2].start();
     // n3 has no log entries, but still knows which data directory n2 had at bootstrap.
@@ -55,11 +57,13 @@ async fn an_initial_member_without_its_disk_bootstraps_no_second_cluster() {
     wipe(first);
     // Restart n1 without --initial-cluster, like the first node of a cluster that grew from one.
     first.has_initial_cluster = false;
+    first.add_flags(&[("auto-rejoin", "false")]);
     first.start();
     assert_eq!(first.wait().code(), Some(1), "{}", first.log_tail());
     assert!(!first.logged("lograft member replace n1").is_empty(), "{}", first.log_tail());
 
-    // The wiped node is refused under another name, too.
+    // Under another name, the wiped node is refused even if it may rejoin.
+    first.flags.clear();
     let name = std::mem::replace(&mut first.name, "default".to_owned());
     first.start();
     assert_eq!(first.wait().code(), Some(1), "{}", first.log_tail());

@@ -160,7 +160,8 @@ async fn a_member_whose_directory_is_lost_is_replaced() {
     cluster.nodes[2].kill();
     std::fs::remove_dir_all(&cluster.nodes[2].data_dir).expect("the data directory exists");
 
-    // A node with an empty data directory cannot rejoin as the old member.
+    // A node that may not rejoin by itself names the command that replaces it.
+    cluster.nodes[2].add_flags(&[("auto-rejoin", "false")]);
     let arguments = cluster.nodes[2].arguments();
     let (code, _, errors) = run(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
     let reported = errors.lines().last().unwrap_or_default();

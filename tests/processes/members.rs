@@ -7,6 +7,8 @@ use lograft_harness::process::{Cluster, Node, copy_directory, run};
 use lograft_harness::{TIMEOUT, free_ports, pause};
 use tokio::time::Instant;
 
+use super::rejoin::assert_waits;
+
 /// Starts three nodes, and waits until the committed configuration pins each member's data directory.
 async fn three() -> Cluster {
     let cluster = Cluster::start(3).await;
@@ -33,7 +35,7 @@ fn wipe(node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_empty_directory_in_place_of_a_voters_does_not_start_and_nothing_is_lost() {
+async fn an_empty_directory_in_place_of_a_voters_does_not_vote_and_nothing_is_lost() {
     let mut cluster = three().await;
     cluster.nodes[0].kill();
     cluster.nodes[1].eventually_sets("kept", "yes").await;
@@ -42,15 +44,11 @@ async fn an_empty_directory_in_place_of_a_voters_does_not_start_and_nothing_is_l
     wipe(&cluster.nodes[1]);
     cluster.nodes[0].start();
     cluster.nodes[0].eventually_status().await;
-    let reported = refused(&cluster.nodes[1]);
-    assert!(
-        reported.contains("n1 refused this node: n2 is a member")
-            && reported.contains("lograft member replace n2"),
-        "{reported}"
-    );
+    cluster.nodes[1].start();
+    assert_waits(&cluster.nodes[1], "no quorum").await;
     cluster.nodes[2].start();
-    for node in [0, 2] {
-        cluster.nodes[node].eventually_gets("kept", |value| value == Some("yes")).await;
+    for node in &cluster.nodes {
+        node.eventually_gets("kept", |value| value == Some("yes")).await;
     }
 }
 
@@ -66,20 +64,19 @@ async fn two_empty_directories_of_three_do_not_bootstrap_the_cluster_again() {
         node.eventually_logs("waiting for the other members to report whether the cluster exists").await;
     }
     cluster.nodes[2].start();
-    for node in &mut cluster.nodes[..2] {
-        assert_eq!(node.wait().code(), Some(1), "{}", node.log_tail());
-        let reported = node.logged("is a member of cluster");
-        assert!(reported.iter().any(|line| line.contains("n3 refused this node")), "{reported:?}");
+    for node in &cluster.nodes[..2] {
+        assert_waits(node, "no quorum").await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_follower_under_a_live_leader_does_not_start() {
+async fn a_wiped_follower_under_a_live_leader_does_not_start_without_auto_rejoin() {
     let mut cluster = three().await;
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
     cluster.nodes[follower].kill();
     wipe(&cluster.nodes[follower]);
+    cluster.nodes[follower].add_flags(&[("auto-rejoin", "false")]);
     let reported = refused(&cluster.nodes[follower]);
     assert!(reported.contains("with another data directory"), "{reported}");
     cluster.nodes[leader].set("k", "w").await.expect("the other nodes still accept writes");

@@ -39,6 +39,7 @@ mod quorum;
 mod rate_limits;
 mod recover;
 mod refused;
+mod rejoin;
 mod repair;
 mod silent;
 mod start_scripts;

@@ -1,14 +1,16 @@
-//! What the start scripts of Bitnami's and Milvus's etcd images need from the server.
+//! What the start scripts of Bitnami's and Milvus's etcd images, and kubeadm, need from the server.
 
 use std::fs;
+use std::process::Command;
 
 use lograft_harness::etcd::Etcd;
-use lograft_harness::process::{Cluster, Node};
+use lograft_harness::process::{Cluster, Node, program};
 use lograft_harness::until;
 use lograft_proto::etcd::etcdserverpb as pb;
 use tonic::Code;
 
 use super::etcd::{members, start};
+use super::rejoin::{peer_url, rejoined, unmount, voter, wipe};
 
 const READY: &str = "ready to serve client requests";
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
@@ -31,6 +33,40 @@ async fn established_cluster() -> Cluster {
         until("the stubs exist", async || node.data_dir.join("member/snap/db").is_file()).await;
     }
     cluster
+}
+
+/// Runs a node until it logs a phrase, as Bitnami's script does before each start. It must appear to be a member.
+async fn assert_passes_probe(node: &mut Node) {
+    fs::remove_file(node.log_path()).unwrap();
+    node.start_as_etcd();
+    node.eventually_logs(CONNECTED).await;
+    assert!(node.terminate().success(), "{}", node.log_tail());
+    for phrase in [REMOVED, MISMATCH, FATAL] {
+        assert_eq!(node.logged(phrase), Vec::<String>::new());
+    }
+}
+
+async fn remove(etcd: &Etcd, id: u64) {
+    until("the member is removed", async || {
+        let removed = etcd.call::<()>("Cluster/MemberRemove", pb::MemberRemoveRequest { id }).await;
+        removed.err().is_none_or(|error| error.code() == Code::NotFound)
+    })
+    .await;
+}
+
+/// Removes n3 with its data, adds it again by its URL, and starts it. Returns its new id.
+async fn remove_and_add(cluster: &mut Cluster, is_learner: bool) -> u64 {
+    let etcd = cluster.etcd(0);
+    let old = voter(cluster, 2).await;
+    let node = &mut cluster.nodes[2];
+    wipe(node);
+    remove(&etcd, old.id).await;
+
+    let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(node)], is_learner };
+    let added: pb::MemberAddResponse = etcd.call("Cluster/MemberAdd", request).await.unwrap();
+    node.add_flags(&[("initial-cluster-state", "existing")]);
+    node.start_as_etcd();
+    added.member.unwrap().id
 }
 
 #[tokio::test]
@@ -58,11 +94,7 @@ async fn a_member_that_was_removed_while_stopped_reports_it_at_every_start() {
     let id = members(&etcd).await.into_iter().find(|member| member.name == "n3").unwrap().id;
     let node = &mut cluster.nodes[2];
     node.terminate();
-    until("the member is removed", async || {
-        let removed = etcd.call::<()>("Cluster/MemberRemove", pb::MemberRemoveRequest { id }).await;
-        removed.err().is_none_or(|error| error.code() == Code::NotFound)
-    })
-    .await;
+    remove(&etcd, id).await;
 
     for starts in 1..=2 {
         node.start_as_etcd();
@@ -72,13 +104,96 @@ async fn a_member_that_was_removed_while_stopped_reports_it_at_every_start() {
 }
 
 #[tokio::test]
-async fn a_lost_volume_is_fatal_and_no_longer_looks_empty() {
+async fn a_lost_volume_passes_the_probe_and_so_does_the_old_one_when_it_returns() {
+    let mut cluster = established_cluster().await;
+    cluster.heal("kept", "yes").await;
+    let first = voter(&cluster, 2).await;
+
+    // The script may stop the node at any point of its rejoin.
+    let node = &mut cluster.nodes[2];
+    let volume = unmount(node);
+    node.start_as_etcd();
+    node.eventually_logs("rejoining: ").await;
+    assert!(node.terminate().success(), "{}", node.log_tail());
+    assert_passes_probe(node).await;
+    node.start_as_etcd();
+    let second = rejoined(&cluster, 2, &first).await;
+    assert_eq!(second.rejoin_times_ms.len(), 1);
+
+    let node = &mut cluster.nodes[2];
+    node.kill();
+    node.data_dir = volume;
+    assert_passes_probe(node).await;
+    node.start_as_etcd();
+    rejoined(&cluster, 2, &second).await;
+
+    let node = &cluster.nodes[2];
+    node.eventually_gets("kept", |value| value == Some("yes")).await;
+    node.eventually_logs(READY).await;
+    until("the stubs exist", async || node.data_dir.join("member/snap/db").is_file()).await;
+}
+
+/// Older versions of Bitnami's script store the id that is listed 3 s after the first start. Before every later start,
+/// they update the member with that id, and exit if that fails.
+#[tokio::test]
+async fn the_member_id_that_a_script_has_stored_follows_a_rejoin() {
+    let mut cluster = established_cluster().await;
+    let old = voter(&cluster, 2).await;
+    let [_, other, node] = &mut cluster.nodes[..] else { unreachable!("the cluster has three nodes") };
+    // Without a quorum, the replacement cannot overtake the script.
+    other.kill();
+    wipe(node);
+    node.start_as_etcd();
+    node.eventually_logs("rejoining: ").await;
+    let stored = node.data_dir.join("member_id");
+    fs::write(&stored, format!("{:x}\n", old.id)).unwrap();
+    node.terminate();
+
+    other.start_as_etcd();
+    node.start_as_etcd();
+    let new = rejoined(&cluster, 2, &old).await;
+    assert_eq!(fs::read_to_string(stored).unwrap().trim(), format!("{:x}", new.id));
+}
+
+#[tokio::test]
+async fn a_member_that_a_script_removes_and_adds_keeps_the_id_that_the_script_received() {
+    let mut cluster = established_cluster().await;
+    let id = remove_and_add(&mut cluster, false).await;
+
+    let member = voter(&cluster, 2).await;
+    assert!(member.id == id && member.rejoin_times_ms.is_empty(), "{member:?}");
+}
+
+#[tokio::test]
+async fn a_learner_that_kubeadm_has_promoted_rejoins_as_a_voter() {
+    let mut cluster = established_cluster().await;
+    let etcd = cluster.etcd(0);
+    let id = remove_and_add(&mut cluster, true).await;
+    until("the learner is promoted", async || {
+        etcd.call::<()>("Cluster/MemberPromote", pb::MemberPromoteRequest { id }).await.is_ok()
+    })
+    .await;
+    let old = voter(&cluster, 2).await;
+
+    // After an upgrade, the manifest lists only the member itself, and has no cluster state.
+    let node = &mut cluster.nodes[2];
+    wipe(node);
+    node.flags.clear();
+    node.members = format!("n3={}", peer_url(node));
+    node.start_as_etcd();
+    rejoined(&cluster, 2, &old).await;
+}
+
+#[tokio::test]
+async fn without_auto_rejoin_a_lost_volume_is_fatal_and_no_longer_looks_empty() {
     let mut cluster = established_cluster().await;
     let node = &mut cluster.nodes[2];
     node.terminate();
     fs::remove_dir_all(&node.data_dir).unwrap();
     for starts in 1..=2 {
-        node.start_as_etcd();
+        let mut command = Command::new(program());
+        command.arg("etcd").args(node.etcd_arguments()).env("LOGRAFT_AUTO_REJOIN", "false");
+        node.start_as(command);
         assert!(!node.wait().success());
         assert_eq!(node.logged(FATAL).len(), starts, "{}", node.log_tail());
         assert!(node.data_dir.join("member").is_dir());
