@@ -216,12 +216,22 @@ votes() { "$lograft" member list --endpoints "$(all_endpoints)" | grep -q "^[0-9
 
 all_endpoints() { echo "${endpoint[n1]},${endpoint[n2]},${endpoint[n3]}"; }
 
-# replace NODE: deletes its container and its volume, and starts a new member in its place.
+# destroy NODE: deletes its container and its volume.
+destroy() {
+    docker rm --force "$(container "$1")" >/dev/null
+    docker volume rm "${COMPOSE_PROJECT_NAME}_$1" >/dev/null
+}
+
+# recreate NODE: starts a destroyed node as the compose file defines it.
+recreate() {
+    compose up --detach --no-deps "$1" >"$work/up.log" 2>&1 || { cat "$work/up.log" >&2; exit 1; }
+}
+
+# replace NODE: destroys it, and has an operator add a new member in its place.
 replace() {
     local node=$1 others
-    docker rm --force "$(container "$node")" >/dev/null
-    docker volume rm "${COMPOSE_PROJECT_NAME}_$node" >/dev/null
+    destroy "$node"
     mapfile -t others < <(without "$node")
     try member replace "$node" --command-timeout 15s --endpoints "${endpoint[${others[0]}]},${endpoint[${others[1]}]}" >/dev/null
-    compose up --detach --no-deps "$node" >"$work/up.log" 2>&1 || { cat "$work/up.log" >&2; exit 1; }
+    recreate "$node"
 }
