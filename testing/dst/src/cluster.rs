@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::swap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use lograft_kv::Command;
 use lograft_mem_os::MemOs;
 use lograft_node::settings::LogSettings;
 use lograft_node::{ClientRequest, HaltReason, RoleName, Status, Tuning};
-use lograft_server::server::{Server, StartError};
+use lograft_server::server::{KeptLock, Server, StartError, serve_observed};
 use lograft_storage::{Directory, LOCK_FILE};
 use lograft_types::{ClusterId, LogIndex, NodeId, Term, level};
 use tokio::sync::oneshot;
@@ -191,30 +190,33 @@ async fn serve(
     stopped: oneshot::Receiver<()>,
     seen: Arc<Mutex<Seen>>,
 ) -> End {
-    let mut stop = pin!(async {
+    let stop = Box::pin(async {
         // Dropping the sender also requests a shutdown.
         let _ = stopped.await;
     });
-    let feature_level = config.feature_level;
-    let server = tokio::select! {
-        biased;
-        () = &mut stop => return End::Stopped,
-        started = Server::start(config) => match started {
-            Ok(server) => server,
-            Err(error) => {
-                let is_final = matches!(
-                    error,
-                    StartError::DataDir(ref error) if error.is_permanent()
-                );
-                return if is_final { End::GoneForGood(error.to_string()) } else { End::Failed(error.to_string()) };
+    let on_serving = {
+        let name = name.clone();
+        let seen = Arc::clone(&seen);
+        let feature_level = config.feature_level;
+        move |server: &Server| {
+            tokio::spawn(look(name.clone(), server.handle().clone(), feature_level, Arc::clone(&seen)));
+            if let Some(limit_bytes) = history_limit_bytes {
+                tokio::spawn(limit_history(server.handle().clone(), limit_bytes));
             }
-        },
+        }
     };
-    tokio::spawn(look(name.clone(), server.handle().clone(), feature_level, Arc::clone(&seen)));
-    if let Some(limit_bytes) = history_limit_bytes {
-        tokio::spawn(limit_history(server.handle().clone(), limit_bytes));
-    }
-    match server.run(stop).await {
+    let end = match serve_observed(config, stop, KeptLock::default(), Box::new(on_serving)).await {
+        Ok(end) => end,
+        Err(error) => {
+            let is_final = matches!(&error, StartError::DataDir(error) if error.is_permanent());
+            return if is_final {
+                End::GoneForGood(error.to_string())
+            } else {
+                End::Failed(error.to_string())
+            };
+        }
+    };
+    match end {
         ActorEnd::ShutDown | ActorEnd::Replaced => End::Stopped,
         ActorEnd::Removed(index) => End::GoneForGood(format!("removed by entry {index}")),
         ActorEnd::Halted(reason @ (HaltReason::Outdated { .. } | HaltReason::Displaced(_))) => {
