@@ -4,6 +4,8 @@
 //! replaced once it reports that this is needed. The operator also makes mistakes that Lograft must tolerate. Disk loss
 //! never exceeds the cluster's fault tolerance, so no acknowledged write may be lost, and a restored cluster must
 //! contain the backup's data.
+//!
+//! Half of the seeds turn `--auto-rejoin` off. In the others, most nodes rejoin without asking for a replacement.
 
 mod etcd;
 pub(crate) mod ledger;
@@ -33,6 +35,8 @@ struct Lifecycle<'a> {
     ledger: Ledger,
     /// The node whose disk was lost, until its replacement is a voter.
     without_disk: Option<usize>,
+    /// The value of `--auto-rejoin` on all nodes.
+    auto_rejoin: bool,
 }
 
 /// Runs the workload for one seed. Returns the number of responses verified.
@@ -48,6 +52,10 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
             node.feature_level = lograft_types::level::PREVIOUS;
         }
     }
+    let auto_rejoin = chance.percent(50);
+    for node in &mut cluster.nodes {
+        node.flags.insert("auto-rejoin", auto_rejoin.to_string());
+    }
     if initial_members > 1 {
         cluster.list_members(&nodes);
     }
@@ -55,7 +63,8 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         cut_first_start(cluster, node, chance);
         cluster.start_after(node, Duration::from_millis(chance.below(1_500)));
     }
-    let mut lifecycle = Lifecycle { cluster, chance, ledger: Ledger::default(), without_disk: None };
+    let mut lifecycle =
+        Lifecycle { cluster, chance, ledger: Ledger::default(), without_disk: None, auto_rejoin };
     lifecycle.ledger.start_writers(lifecycle.cluster, WRITERS, lifecycle.chance);
     lifecycle.disturb(Duration::from_secs(4), 500)?;
     if initial_members == 1 {
@@ -253,6 +262,7 @@ impl Lifecycle<'_> {
         self.cluster.nodes.push(new);
         let listed = self.cluster.listed(&self.all());
         let flags = &mut self.cluster.nodes[node].flags;
+        flags.insert("auto-rejoin", self.auto_rejoin.to_string());
         flags.insert("initial-cluster", listed);
         flags.insert("initial-cluster-state", "existing".to_owned());
         cut_first_start(self.cluster, node, self.chance);
@@ -309,7 +319,7 @@ impl Lifecycle<'_> {
         self.cluster.run_for(away)?;
         self.cluster.start(0);
         self.cluster.run_for(Duration::from_secs(3))?;
-        self.replace_if_needed()
+        self.recover()
     }
 
     /// The wiped first node bootstraps a second cluster while its peers are down, and must exit when they return. No
