@@ -27,6 +27,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     PKCS_ED25519,
 };
+use tempfile::TempDir;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
 use tonic::transport::Endpoint;
@@ -43,7 +44,7 @@ const STEP: Duration = Duration::from_secs(4);
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-struct TestCa(CertifiedIssuer<'static, KeyPair>);
+pub(crate) struct TestCa(CertifiedIssuer<'static, KeyPair>);
 
 impl TestCa {
     fn new(name: &str) -> Self {
@@ -165,11 +166,8 @@ fn speaks_for_n2(cluster: &mut Cluster, name: &str) -> Result<bool, Violation> {
     })
 }
 
-/// Runs the workload for one seed. Returns the number of responses verified.
-///
-/// # Errors
-/// Fails if an invariant is violated.
-pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
+/// Makes all nodes and clients use TLS. Returns the directory of the certificates, and their CA.
+pub(crate) fn enable_tls(cluster: &mut Cluster) -> (TempDir, TestCa) {
     // Work in a temporary directory, so that the relative file names are identical in every run.
     let directory = tempfile::Builder::new()
         .prefix(&format!("lograft-dst-{}", std::process::id()))
@@ -177,17 +175,27 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         .expect("a directory can be made");
     std::env::set_current_dir(directory.path()).expect("the directory was just created");
     cluster.simulation.expect_ciphers();
-    let (old, new) = (TestCa::new("old"), TestCa::new("new"));
-    write(TRUSTED, &old.0.pem());
-    cluster.tls = Some(old.issue("admin", Vec::new(), YEAR));
-    let nodes: Vec<_> = (0..3).map(|_| cluster.add_node()).collect();
-    for &node in &nodes {
-        old.issue_node(cluster, node);
+    let ca = TestCa::new("old");
+    write(TRUSTED, &ca.0.pem());
+    cluster.tls = Some(ca.issue("admin", Vec::new(), YEAR));
+    for node in cluster.all() {
+        ca.issue_node(cluster, node);
         let node = &mut cluster.nodes[node];
         let files = [format!("{}.crt", node.name), format!("{}.key", node.name), TRUSTED.to_owned()];
         node.flags.extend(["cert-file", "key-file", "trusted-ca-file"].into_iter().zip(files.clone()));
         node.flags.extend(["peer-cert-file", "peer-key-file", "peer-trusted-ca-file"].into_iter().zip(files));
     }
+    (directory, ca)
+}
+
+/// Runs the workload for one seed. Returns the number of responses verified.
+///
+/// # Errors
+/// Fails if an invariant is violated.
+pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
+    let nodes: Vec<_> = (0..3).map(|_| cluster.add_node()).collect();
+    let (_directory, old) = enable_tls(cluster);
+    let new = TestCa::new("new");
     cluster.list_members(&nodes);
     cluster.calm()?;
     let ledger = Ledger::default();

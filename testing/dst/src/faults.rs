@@ -77,7 +77,7 @@ pub enum Fault {
     BitFlip,
     /// A leader's wall clock is wrong for some seconds.
     ClockJump,
-    /// A copy of a cluster's only machine runs with the same backup.
+    /// A second machine runs with a member's name and settings.
     Clone,
     /// An object vanishes from the backup.
     LostObject,

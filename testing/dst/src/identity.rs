@@ -85,11 +85,15 @@ fn addition(cluster: &Cluster, node: usize) -> Change {
     Change::Add(v1::AddMember { name, peer_urls: vec![cluster.peer_url(node)], no_auto_promote: false })
 }
 
-fn removal(cluster: &Cluster, node: usize) -> Change {
+pub(crate) fn removal(cluster: &Cluster, node: usize) -> Change {
     Change::Remove(v1::RemoveMember { member: cluster.nodes[node].name.clone() })
 }
 
-fn change_members(cluster: &mut Cluster, through: &[usize], changes: &[Change]) -> Result<(), Violation> {
+pub(crate) fn change_members(
+    cluster: &mut Cluster,
+    through: &[usize],
+    changes: &[Change],
+) -> Result<(), Violation> {
     let client = cluster.client(through);
     let request: Vec<_> =
         changes.iter().map(|change| v1::MemberChange { change: Some(change.clone()) }).collect();
@@ -158,7 +162,7 @@ fn check_stays_stopped(cluster: &mut Cluster, node: usize, why: &str) -> Result<
 }
 
 /// Checks that none of `nodes` has stopped for good.
-fn check_not_retired(cluster: &Cluster, nodes: &[usize]) -> Result<(), Violation> {
+pub(crate) fn check_not_retired(cluster: &Cluster, nodes: &[usize]) -> Result<(), Violation> {
     for node in nodes.iter().map(|node| &cluster.nodes[*node]) {
         if let Some(End::GoneForGood(why) | End::Dismissed(why)) = &node.last_end {
             return Err(Violation(format!("{} has stopped for good: {why}", node.name)));

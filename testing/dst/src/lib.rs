@@ -10,7 +10,7 @@
 //! - [`cluster`]: starting and stopping nodes, and cluster-wide invariants
 //! - [`faults`]: fault injection
 //! - the workloads: [`lifecycle`], [`keys`], [`locks`], [`auth`], [`certificates`], [`liveness`], [`backup`],
-//!   [`majority`], [`takeover`], [`recovery`], [`identity`]
+//!   [`majority`], [`takeover`], [`recovery`], [`identity`], [`rejoin`]
 //! - [`play`]: running one seed, and minimizing a failure
 //! - [`cost`]: a load without faults, whose instructions are counted
 //!
@@ -35,6 +35,7 @@ pub mod majority;
 pub mod network;
 pub mod play;
 pub mod recovery;
+pub mod rejoin;
 pub mod simulation;
 pub mod takeover;
 mod threads;

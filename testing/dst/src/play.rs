@@ -19,7 +19,7 @@ use crate::network::Profile;
 use crate::trace::{Lines, Trace};
 use crate::{
     Violation, auth, backup, certificates, identity, keys, lifecycle, liveness, locks, majority, recovery,
-    takeover,
+    rejoin, takeover,
 };
 
 /// Real time after which a seed counts as hung. A seed normally takes seconds.
@@ -54,11 +54,13 @@ pub enum Workload {
     Majority,
     /// Old members return, copies run, majorities are wiped, and disks come from different moments
     Identity,
+    /// Disks are wiped, unmounted and cloned, and members return without an operator
+    Rejoin,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Lifecycle,
         Self::Keys,
         Self::Locks,
@@ -72,6 +74,7 @@ impl Workload {
         Self::Repair,
         Self::Majority,
         Self::Identity,
+        Self::Rejoin,
     ];
 
     /// The workload's name on the command line.
@@ -90,6 +93,7 @@ impl Workload {
             Self::Repair => "repair",
             Self::Majority => "majority",
             Self::Identity => "identity",
+            Self::Rejoin => "rejoin",
         }
     }
 
@@ -109,6 +113,7 @@ impl Workload {
             Self::Repair => recovery::repair(cluster, chance),
             Self::Majority => majority::run(cluster, chance),
             Self::Identity => identity::run(cluster, chance),
+            Self::Rejoin => rejoin::run(cluster, chance),
         }
     }
 }

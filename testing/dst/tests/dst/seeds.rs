@@ -66,6 +66,11 @@ fn clusters_and_histories_never_mix() {
 }
 
 #[test]
+fn members_that_lose_their_disks_return_without_an_operator() {
+    pass("rejoin");
+}
+
+#[test]
 fn a_repair_survives_power_cuts() {
     pass("repair");
 }
