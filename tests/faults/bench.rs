@@ -19,7 +19,7 @@ const MAX_PANIC_LINES: usize = 40;
 
 /// A cluster, its links, and its directory.
 pub(crate) struct Bench {
-    _snapshots: Snapshots,
+    pub(crate) snapshots: Snapshots,
     /// Watch clients that stay active through all faults.
     pub(crate) watchers: Watchers,
     // Field order matters: the processes are killed before their directory is removed.
@@ -92,7 +92,7 @@ impl Bench {
         let snapshots = Snapshots::start(&cluster);
         let watchers = Watchers::start(&cluster, &["", LASTING, "r"]);
         let (clock, history) = (Clock::start(), Vec::new());
-        Self { _snapshots: snapshots, watchers, cluster, links, clock, history, kept }
+        Self { snapshots, watchers, cluster, links, clock, history, kept }
     }
 
     /// Counts the snapshots that the nodes have logged as written or installed.

@@ -1,11 +1,13 @@
 //! Tests of the link proxy: each gate controls one direction between two nodes, whichever node opened the connection.
 
 use std::io;
+use std::time::Duration;
 
 use lograft::proto::v1::HandshakeRequest;
 use prost::Message as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::time::Instant;
 
 use crate::faults::links::{Gate, Links};
 
@@ -95,6 +97,21 @@ async fn a_cut_gate_resets_connections_and_refuses_new_ones() {
     again.write_all(&handshake("n1", 4711)).await.expect("the bytes are sent");
     let error = again.read(&mut [0]).await.expect_err("a reset");
     assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
+}
+
+#[tokio::test]
+async fn a_delay_applies_in_both_directions_and_loses_nothing_at_eof() {
+    let (links, mut dialler, mut reached) = connected().await;
+    let one_way = Duration::from_millis(20);
+    links.delay(&[0], one_way);
+
+    let begun = Instant::now();
+    arrives(&mut dialler, &mut reached, b"there").await;
+    reached.write_all(b"and back").await.expect("the bytes are sent");
+    reached.shutdown().await.expect("the write side is closed");
+    expect_bytes(&mut dialler, b"and back").await;
+    assert!(begun.elapsed() >= 2 * one_way);
+    assert_eq!(dialler.read(&mut [0]).await.expect("a clean EOF"), 0);
 }
 
 #[tokio::test]

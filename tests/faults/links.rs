@@ -1,4 +1,4 @@
-//! The links between nodes, each of which can be held or cut in one direction.
+//! The links between nodes, each of which can be delayed, and held or cut in one direction.
 //!
 //! Every node advertises the port of a proxy, so every peer connection passes through this process. The first message
 //! on a connection identifies the dialer, because each peer request names its sender. The gate from A to B then
@@ -8,12 +8,14 @@
 //! when the gate opens if the connection still exists. A cut gate resets connections and refuses new ones in both
 //! directions, because TCP needs both.
 //!
-//! Caveat: unlike a packet filter, a held gate still passes the HTTP/2 preface and the server's settings.
+//! Caveat: unlike a packet filter, a held gate still passes the HTTP/2 preface and the server's settings. A delay
+//! applies only after a connection's first message, and the timer adds about a millisecond to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use lograft::proto::v1::{HandshakeRequest, JoinRequest};
 use lograft_harness::free_ports;
@@ -23,6 +25,7 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// The most bytes that one direction of a connection reads at a time.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -53,6 +56,8 @@ struct Gates {
     nodes: usize,
     /// The gate from node A to node B is at index `A * nodes + B`.
     gates: Vec<Switch>,
+    /// The one-way delays, in the order of `gates`.
+    delays: Vec<Mutex<Duration>>,
     /// Node indexes by node ID, learned from handshakes. A node with a new data directory is keyed by its incarnation.
     indexes: Mutex<BTreeMap<u64, usize>>,
     /// The total bytes forwarded through all gates.
@@ -71,8 +76,14 @@ impl Links {
     pub(crate) async fn start(peer_ports: &[u16]) -> Self {
         let nodes = peer_ports.len();
         let gates = (0..nodes * nodes).map(|_| watch::Sender::new(Gate::Pass)).collect();
-        let gates =
-            Arc::new(Gates { nodes, gates, indexes: Mutex::default(), passed_bytes: AtomicU64::new(0) });
+        let delays = (0..nodes * nodes).map(|_| Mutex::default()).collect();
+        let gates = Arc::new(Gates {
+            nodes,
+            gates,
+            delays,
+            indexes: Mutex::default(),
+            passed_bytes: AtomicU64::new(0),
+        });
         let ports = free_ports(nodes);
         let mut proxies = JoinSet::new();
         for (to, (port, peer_port)) in ports.iter().zip(peer_ports).enumerate() {
@@ -89,13 +100,23 @@ impl Links {
 
     /// Sets all gates between the nodes in `inside` and the others, in both directions.
     pub(crate) fn part(&self, inside: &[usize], gate: Gate) {
-        for from in 0..self.gates.nodes {
-            for to in 0..self.gates.nodes {
-                if inside.contains(&from) != inside.contains(&to) {
-                    self.set(from, to, gate);
-                }
-            }
+        for (from, to) in self.crossing(inside) {
+            self.set(from, to, gate);
         }
+    }
+
+    /// Sets the delay between the nodes in `inside` and the others, in each direction.
+    pub(crate) fn delay(&self, inside: &[usize], one_way: Duration) {
+        for (from, to) in self.crossing(inside) {
+            *self.gates.delay(from, to).lock().expect("no proxy panicked") = one_way;
+        }
+    }
+
+    /// The ordered pairs of nodes of which exactly one is in `inside`.
+    fn crossing(&self, inside: &[usize]) -> Vec<(usize, usize)> {
+        let nodes = self.gates.nodes;
+        let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
+        pairs.filter(|(from, to)| inside.contains(from) != inside.contains(to)).collect()
     }
 
     /// The bytes that nodes have sent each other.
@@ -114,6 +135,10 @@ impl Links {
 impl Gates {
     fn between(&self, from: usize, to: usize) -> &Switch {
         &self.gates[from * self.nodes + to]
+    }
+
+    fn delay(&self, from: usize, to: usize) -> &Mutex<Duration> {
+        &self.delays[from * self.nodes + to]
     }
 
     /// The index of the node that sent these bytes; `None` if they do not identify it yet.
@@ -155,6 +180,8 @@ async fn proxy(gates: Arc<Gates>, mut dialled: TcpStream, to: usize, peer_port: 
     let carried = async {
         let (from_dialler, to_dialler) = dialled.split();
         let (from_reached, mut to_reached) = reached.split();
+        let from_dialler = DelayedReader::new(from_dialler, gates.delay(from, to));
+        let from_reached = DelayedReader::new(from_reached, gates.delay(to, from));
         open(there).await;
         to_reached.write_all(&bytes).await?;
         tokio::try_join!(
@@ -199,24 +226,63 @@ async fn identify(
     }
 }
 
+/// Returns the result of each read after a delay. It keeps reading meanwhile, so that the delays do not add up.
+struct DelayedReader<'a> {
+    source: ReadHalf<'a>,
+    delay: &'a Mutex<Duration>,
+    buffer: Vec<u8>,
+    /// Each result with the time at which it is due, oldest first.
+    in_flight: VecDeque<(Instant, io::Result<Vec<u8>>)>,
+    has_ended: bool,
+}
+
+impl<'a> DelayedReader<'a> {
+    fn new(source: ReadHalf<'a>, delay: &'a Mutex<Duration>) -> Self {
+        Self { source, delay, buffer: vec![0; BUFFER_BYTES], in_flight: VecDeque::new(), has_ended: false }
+    }
+
+    /// Returns the next bytes, which are empty at EOF.
+    async fn read(&mut self) -> io::Result<Vec<u8>> {
+        if self.in_flight.is_empty() {
+            self.receive().await;
+        }
+        let (due, read) = self.in_flight.pop_front().expect("a result was received");
+        while Instant::now() < due {
+            if self.has_ended {
+                sleep_until(due).await;
+            } else {
+                // A read that times out has consumed nothing.
+                let _ = timeout_at(due, self.receive()).await;
+            }
+        }
+        read
+    }
+
+    async fn receive(&mut self) {
+        let read = self.source.read(&mut self.buffer).await;
+        self.has_ended = matches!(read, Ok(0) | Err(_));
+        let due = Instant::now() + *self.delay.lock().expect("no proxy panicked");
+        self.in_flight.push_back((due, read.map(|count| self.buffer[..count].to_vec())));
+    }
+}
+
 /// Forwards bytes in one direction while the gate is open. EOF and errors also wait for the gate.
 async fn pump(
-    mut source: ReadHalf<'_>,
+    mut source: DelayedReader<'_>,
     mut sink: WriteHalf<'_>,
     gate: &Switch,
     back: &Switch,
     passed_bytes: &AtomicU64,
 ) -> io::Result<()> {
-    let mut buffer = vec![0; BUFFER_BYTES];
     loop {
-        let read = source.read(&mut buffer).await;
+        let read = source.read().await;
         open(gate).await;
-        let bytes = match read? {
-            0 => return sink.shutdown().await,
-            count => &buffer[..count],
-        };
+        let bytes = read?;
+        if bytes.is_empty() {
+            return sink.shutdown().await;
+        }
         passed_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        if let Err(error) = sink.write_all(bytes).await {
+        if let Err(error) = sink.write_all(&bytes).await {
             open(back).await;
             return Err(error);
         }

@@ -26,6 +26,7 @@ mod links;
 mod liveness;
 mod power;
 mod rounds;
+mod sites;
 mod snapshots;
 mod sweep;
 mod traffic;

@@ -15,7 +15,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The deadline for a snapshot request, since the node or its disk may be frozen.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A background task that requests a snapshot from each node in turn, until it is dropped.
+/// A background task that requests a snapshot from each node in turn, until it is stopped or dropped.
 #[derive(Debug)]
 pub(crate) struct Snapshots(JoinHandle<()>);
 
@@ -30,11 +30,15 @@ impl Snapshots {
             }
         }))
     }
+
+    pub(crate) fn stop(&self) {
+        self.0.abort();
+    }
 }
 
 impl Drop for Snapshots {
     fn drop(&mut self) {
-        self.0.abort();
+        self.stop();
     }
 }
 
