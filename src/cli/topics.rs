@@ -30,6 +30,7 @@ static PAGES: &[(&str, &str)] = &[
     page!("guide", "memory"),
     page!("guide", "migrating-from-etcd"),
     page!("guide", "monitoring"),
+    page!("guide", "multiple-sites"),
     page!("guide", "promoting-configuration"),
     page!("guide", "proxy"),
     page!("guide", "raft-by-hand"),
