@@ -253,7 +253,7 @@ async fn a_volume_that_is_mounted_while_the_node_waits_is_not_overwritten() {
     fs::rename(&node.data_dir, node.data_dir.with_extension("covered")).unwrap();
     fs::rename(volume, &node.data_dir).unwrap();
     other.start();
-    assert!(!node.wait().success(), "{}", node.log_tail());
+    assert_eq!(node.wait().code(), Some(1), "{}", node.log_tail());
     assert!(fs::read(node.data_dir.join("meta.json")).unwrap() == meta, "{}", node.log_tail());
 
     node.start();

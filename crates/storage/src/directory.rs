@@ -192,6 +192,14 @@ pub enum DirectoryError {
         /// The node that owns the directory.
         found: Identity,
     },
+    /// The path no longer leads to the directory that was opened.
+    #[error(
+        "data directory {path} was removed or swapped while in use, for example by a mount: restart the node"
+    )]
+    Swapped {
+        /// The data directory's path.
+        path: PathBuf,
+    },
     /// An I/O operation failed.
     #[error("cannot {action} {path}: {source}")]
     Io {
@@ -444,7 +452,7 @@ impl Directory {
     /// Atomically replaces `meta.json`, for example when the node has become a member or learned of its removal.
     ///
     /// # Errors
-    /// Fails on any I/O error.
+    /// Fails like [`Self::check_identity`], or on any I/O error.
     ///
     /// # Panics
     /// Panics if the directory is not initialized, or if `meta` has a different incarnation.
@@ -485,7 +493,7 @@ impl Directory {
     /// Removes the directory if its node never joined a cluster, so that the previous directory can be put back. It
     /// holds no votes or entries. Errors are ignored: a mount point, for example, stays.
     pub fn abandon(self) {
-        if self.meta.as_ref().is_some_and(|meta| meta.state.is_joining()) {
+        if self.meta.as_ref().is_some_and(|meta| meta.state.is_joining()) && self.check_identity().is_ok() {
             for name in [META_FILE, LOCK_FILE] {
                 let _ = HostOs.remove(&self.path.join(name));
             }
@@ -493,7 +501,25 @@ impl Directory {
         }
     }
 
+    /// Checks that the path still leads to this directory, by the incarnation in `meta.json`. Files are changed by
+    /// path, so a volume that is mounted late would otherwise be overwritten.
+    ///
+    /// # Errors
+    /// Fails with [`DirectoryError::Swapped`] if it does not.
+    pub fn check_identity(&self) -> Result<(), DirectoryError> {
+        let own = self.meta.as_ref();
+        let is_swapped = match read_meta(&self.path) {
+            Ok(Some(found)) => own.is_none_or(|own| own.incarnation != found.incarnation),
+            // A failed read proves nothing.
+            Err(DirectoryError::Io { .. }) => false,
+            // A member rewrites metadata that is missing or corrupt. Its log detects a swap at the next flush.
+            Ok(None) | Err(_) => own.is_some_and(|own| own.state.is_joining()),
+        };
+        if is_swapped { Err(DirectoryError::Swapped { path: self.path.clone() }) } else { Ok(()) }
+    }
+
     fn write_meta(&mut self, meta: Meta) -> Result<(), DirectoryError> {
+        self.check_identity()?;
         for name in meta.state.has_log().then_some(META_COPY_FILE).into_iter().chain([META_FILE]) {
             let path = self.path.join(name);
             let write = encode_meta(&meta).and_then(|bytes| HostOs.write_file_atomically(&path, &bytes));

@@ -1,6 +1,7 @@
 //! The phase in which a node with a new or restored directory [bootstraps or joins](crate::peer::join) its cluster.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use lograft_config::{HttpUrl, ServerConfig, node_id};
 use lograft_storage::{Directory, Meta};
@@ -16,11 +17,14 @@ use crate::peer::join::{Calls, JoiningNode, JoiningNodeService, MAX_CALLERS, Rej
 use crate::peer::repair::agreement::Agreement;
 use crate::peer::routes::bootstrap_peer_router;
 
+/// How often a waiting node checks whether a volume was mounted over its data directory.
+const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
 /// Asks the other members whether this new node should bootstrap or join, and answers the same question from them.
 /// Meanwhile, clients get an error that names the members still awaited.
 ///
 /// # Errors
-/// Fails if the cluster exists and does not expect this data directory.
+/// Fails if the cluster exists and does not expect this data directory, or if the directory is swapped meanwhile.
 pub(super) async fn become_member(
     config: &ServerConfig,
     directory: &mut Directory,
@@ -85,29 +89,34 @@ pub(super) async fn become_member(
 
     let (awaited, mut missing) = watch::channel(names);
     let mut asking = pin!(joining_node.ask(&mut called, &awaited));
+    let mut checks = tokio::time::interval(DIRECTORY_CHECK_INTERVAL);
     let outcome = loop {
         tokio::select! {
             biased;
-            outcome = &mut asking => break outcome?,
-            Ok(()) = missing.changed() => lifecycle.report(&waiting_for(&missing.borrow())),
+            outcome = &mut asking => break outcome,
+            _ = checks.tick() => directory.check_identity()?,
+            Ok(()) = missing.changed() => {
+                lifecycle.report(&waiting_for(&missing.borrow()));
+            }
             Ok(()) = waits.changed() => {
                 let Some(wait) = waits.borrow().clone() else { continue };
                 record_members(directory, &wait.members)?;
-                report_rejoining(lifecycle, wait.reason())
+                report_rejoining(lifecycle, wait.reason());
             }
-        };
+        }
     };
-    Ok(record_result(config, directory, outcome)?)
+    // An admission deletes snapshots, and after a refusal a start script may delete the whole directory.
+    directory.check_identity()?;
+    Ok(record_result(config, directory, outcome?)?)
 }
 
-/// Shows why the node waits to rejoin, and logs each new reason. Returns the node's status.
-fn report_rejoining(lifecycle: &Lifecycle, reason: &str) -> String {
+/// Shows why the node waits to rejoin, and logs each new reason.
+fn report_rejoining(lifecycle: &Lifecycle, reason: &str) {
     let previous = lifecycle.status().borrow().clone();
     let status = lifecycle.report_as("rejoining", reason);
     if status != previous {
         warn!("{status}");
     }
-    status
 }
 
 /// Returns the record of the calls that keep this node from bootstrapping `cluster`.

@@ -33,6 +33,7 @@ impl Directory {
     /// # Panics
     /// Panics if the directory is not initialized.
     pub fn set_aside(&mut self, incarnation: u64) -> Result<(), DirectoryError> {
+        self.check_identity()?;
         let old = self.meta.as_ref().expect("the directory should be initialized");
         let new = successor(old, incarnation);
         begin(&HostOs, &self.path, old, &new).map_err(|source| self.move_error(source))?;

@@ -105,6 +105,26 @@ fn a_directory_is_removed_only_if_its_node_never_joined() {
 }
 
 #[test]
+fn a_volume_that_is_mounted_over_an_open_directory_is_left_alone() {
+    let temporary = tempfile::tempdir().unwrap();
+    let volume = temporary.path().join("volume");
+    Directory::open(&volume).unwrap().initialize(Meta { incarnation: 1, ..meta() }).unwrap();
+    let original = fs::read(volume.join(META_FILE)).unwrap();
+    let path = temporary.path().join("data");
+    let mut directory = Directory::open(&path).unwrap();
+    directory.initialize(Meta::new("n1", 2)).unwrap();
+    directory.check_identity().unwrap();
+
+    fs::rename(&path, temporary.path().join("covered")).unwrap();
+    assert!(matches!(directory.check_identity(), Err(DirectoryError::Swapped { .. })));
+    fs::rename(&volume, &path).unwrap();
+    assert!(matches!(directory.update(Meta::new("n1", 2)), Err(DirectoryError::Swapped { .. })));
+    assert!(matches!(directory.set_aside(3), Err(DirectoryError::Swapped { .. })));
+    directory.abandon();
+    assert_eq!(fs::read(path.join(META_FILE)).unwrap(), original);
+}
+
+#[test]
 fn foreign_content_is_left_alone() {
     let temporary = tempfile::tempdir().unwrap();
     fs::write(temporary.path().join("thesis.tex"), "years of work").unwrap();
