@@ -6,7 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lograft_config::{ConfigError, NewIdentity, ServerConfig};
 use lograft_node::{InitialMemberInfo, JoinResult, JoinedMember};
-use lograft_storage::{Directory, DirectoryState, FirstState, HostOs, Meta, Retirement, snapshot};
+use lograft_storage::{
+    Directory, DirectoryState, FirstState, HostOs, MEMBER_DIR, Meta, Os, Retirement, snapshot,
+};
 use lograft_types::{ClusterId, Identity, InitialMember, Member, NodeId, is_downgrade};
 use tracing::warn;
 
@@ -125,6 +127,22 @@ pub(crate) fn record_result(
     }
     let meta = member_meta(config, new, result, directory.path())?;
     Ok(directory.update(meta)?)
+}
+
+/// Corrects the file `member_id`, if a start script keeps one in etcd's data directory. Older versions of Bitnami's
+/// script may store the id before a rejoin changes it, and then fail at every later start.
+pub(crate) fn update_stored_member_id(directory: &Directory) {
+    const FILE: &str = "member_id";
+    let dir = directory.path();
+    let path = if dir.ends_with(MEMBER_DIR) { dir.with_file_name(FILE) } else { dir.join(FILE) };
+    let meta = directory.meta().expect("an initialized data directory should have metadata");
+    let line = format!("{:x}\n", meta.node_id.get());
+
+    if HostOs.read_file(&path, line.len()).is_ok_and(|stored| stored != line.as_bytes())
+        && let Err(error) = HostOs.write_file_atomically(&path, line.as_bytes())
+    {
+        warn!(%error, path = %path.display(), "cannot update the member id that the start script has stored");
+    }
 }
 
 /// Removes the empty directory of a node that the cluster has refused, so that the right one can be put back.

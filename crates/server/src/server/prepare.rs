@@ -7,7 +7,7 @@ use lograft_storage::Directory;
 use super::joining::become_member;
 use super::lifecycle::{Lifecycle, Phase};
 use super::{KeptLock, StartError, first_state, takeover};
-use crate::data_dir::admission::abandon;
+use crate::data_dir::admission::{abandon, update_stored_member_id};
 use crate::data_dir::open::{check_backup, in_background};
 use crate::data_dir::open_directory;
 use crate::data_dir::recover::force_new_cluster;
@@ -53,6 +53,7 @@ pub(super) async fn members_directory(
     }
     if config.policies.replaces_etcd_files {
         block_etcd(&directory);
+        update_stored_member_id(&directory);
     }
     Ok(directory)
 }
