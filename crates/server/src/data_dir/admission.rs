@@ -229,7 +229,6 @@ fn member_meta(
 }
 
 /// Returns the names and peer URLs of a restored cluster's other members. URLs in the settings override restored ones.
-/// For a node that has set its files aside, returns its [former peers](former_peers).
 ///
 /// # Errors
 /// Fails if the settings list a node that is not a member of the restored cluster. The two nodes would otherwise
@@ -238,15 +237,8 @@ pub(crate) fn restored_with(
     config: &ServerConfig,
     meta: &Meta,
 ) -> Result<Vec<(String, String)>, ConfigError> {
-    if meta.former_node_id.is_some() {
-        return Ok(former_peers(config, meta));
-    }
-    // etcd ignores the list after its first start, so it is often outdated.
-    let listed: BTreeMap<String, String> =
-        config.others().into_iter().filter(|_| !meta.state.first().continues_etcd()).collect();
-    if !meta.is_late()
-        && let Some(name) = listed.keys().find(|name| meta.members.iter().all(|member| member.name != **name))
-    {
+    let listed: BTreeMap<String, String> = listed_peers(config, meta).into_iter().collect();
+    if let Some(name) = listed.keys().find(|name| meta.members.iter().all(|member| member.name != **name)) {
         return Err(ConfigError::OtherDirectory(format!(
             "--initial-cluster lists {name}, but the backup was restored for a cluster without that member: \
              restore the backup into an empty directory with this --initial-cluster, or start the node with the \
@@ -258,10 +250,15 @@ pub(crate) fn restored_with(
     Ok(others.filter_map(|member| Some((member.name.clone(), url(member)?))).collect())
 }
 
-/// Returns the peers that a replaced member knew, and those in its settings. Either list may be outdated.
-fn former_peers(config: &ServerConfig, meta: &Meta) -> Vec<(String, String)> {
-    let mut peers = config.others();
-    for member in &meta.members {
+/// Returns the other members in the settings. etcd ignores that list after its first start, so it is often outdated.
+fn listed_peers(config: &ServerConfig, meta: &Meta) -> Vec<(String, String)> {
+    if meta.state.first().continues_etcd() { Vec::new() } else { config.others() }
+}
+
+/// Returns the peers that a [late](Meta::is_late) node knew, and those in its settings. Either list may be outdated.
+pub(crate) fn former_peers(config: &ServerConfig, meta: &Meta) -> Vec<(String, String)> {
+    let mut peers = listed_peers(config, meta);
+    for member in meta.members.iter().filter(|member| member.name != meta.name) {
         peers.retain(|(name, url)| *name != member.name || !is_downgrade(&member.peer_urls, url));
         peers.extend(member.peer_urls.iter().map(|url| (member.name.clone(), url.clone())));
     }
@@ -308,13 +305,14 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_member_asks_its_former_peers_and_the_listed_ones_but_never_gives_up_tls() {
+    fn a_late_member_asks_its_former_peers_and_the_listed_ones_but_never_gives_up_tls() {
         let asked = |name: &str, url: &str| -> Vec<String> {
             let peer = Member { id: NodeId::new(2), name: name.to_owned(), peer_urls: vec![url.to_owned()] };
-            let meta = Meta { members: vec![peer], former_node_id: Some(NodeId::new(1)), ..new_meta("n1") };
-            restored_with(&config(None), &meta).unwrap().into_iter().map(|(_, url)| url).collect()
+            let meta = Meta { members: vec![peer], ..new_meta("n1") };
+            former_peers(&config(None), &meta).into_iter().map(|(_, url)| url).collect()
         };
         let listed = "http://127.0.0.1:2382";
+        assert_eq!(asked("n1", "http://n1:2380"), [listed]);
         assert_eq!(asked("n2", listed), [listed]);
         assert_eq!(asked("n3", "http://n3:2380"), [listed, "http://n3:2380"]);
         assert_eq!(asked("n2", "https://n2:2380"), ["https://n2:2380"]);

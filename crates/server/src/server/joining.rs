@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use lograft_config::{HttpUrl, ServerConfig, node_id};
+use lograft_config::{ConfigError, HttpUrl, ServerConfig, node_id};
 use lograft_storage::{Directory, Meta};
 use lograft_types::{ClusterId, Instance};
 use tokio::sync::{mpsc, watch};
@@ -11,7 +11,7 @@ use tracing::warn;
 
 use super::StartError;
 use super::lifecycle::{Lifecycle, Phase};
-use crate::data_dir::admission::{record_members, record_result, restored_with};
+use crate::data_dir::admission::{former_peers, record_members, record_result, restored_with};
 use crate::peer::Dialer;
 use crate::peer::join::{Calls, JoiningNode, JoiningNodeService, MAX_CALLERS, RejoinState};
 use crate::peer::repair::agreement::Agreement;
@@ -32,7 +32,6 @@ pub(super) async fn become_member(
 ) -> Result<(), StartError> {
     let new = directory.meta().expect("an initialized data directory should have metadata").clone();
     let is_restored = new.state.is_restored();
-    let is_late = new.is_late();
     // The other members may still need the state that this node has chosen.
     let agreement =
         is_restored.then(|| Agreement::open(directory.path(), &new, None, Vec::new())).transpose()?;
@@ -40,7 +39,7 @@ pub(super) async fn become_member(
     let restored_crc32c = new.state.first().snapshot().map(|id| id.crc32c);
     let bootstrap_cluster = match config.may_bootstrap() {
         _ if is_restored => Some(new.cluster_id),
-        _ if is_late => None,
+        _ if new.is_late() => None,
         true => Some(config.bootstrap_identity(0)?.identity.cluster),
         false => None,
     };
@@ -52,7 +51,7 @@ pub(super) async fn become_member(
         incarnation: new.incarnation,
         feature_level: config.feature_level,
         bootstrap_cluster,
-        others: if is_restored || is_late { restored_with(config, &new)? } else { config.others() },
+        others: peers_to_ask(config, &new)?,
         // A node with a fixed address waits to be dialed by an existing cluster before it bootstraps. A restored node
         // skips that wait, because members of the cluster that it replaces may still dial its address.
         has_lasting_address: !is_restored && config.listen_peer_urls.iter().any(|url| url.port() != 0),
@@ -108,6 +107,13 @@ pub(super) async fn become_member(
     // An admission deletes snapshots, and after a refusal a start script may delete the whole directory.
     directory.check_identity()?;
     Ok(record_result(config, directory, outcome?)?)
+}
+
+fn peers_to_ask(config: &ServerConfig, meta: &Meta) -> Result<Vec<(String, String)>, ConfigError> {
+    if meta.state.is_restored() {
+        return restored_with(config, meta);
+    }
+    Ok(if meta.is_late() { former_peers(config, meta) } else { config.others() })
 }
 
 /// Shows why the node waits to rejoin, and logs each new reason.
