@@ -81,7 +81,7 @@ enum Decision<'a> {
 enum Obstacle {
     Disabled,
     NoQuorum,
-    StillRunning,
+    NotSilent,
     Unverified,
     NotReached,
     OtherRelease,
@@ -98,7 +98,7 @@ fn decide(facts: Facts<'_>) -> Decision<'_> {
         return Decision::Wait(Obstacle::NoQuorum);
     }
     if facts.silent_ms < facts.required_silence_ms {
-        return Decision::Wait(Obstacle::StillRunning);
+        return Decision::Wait(Obstacle::NotSilent);
     }
     if !facts.has_peer_tls && old.peer_urls.iter().all(|url| is_tls_url(url)) {
         return Decision::Wait(Obstacle::Unverified);
@@ -135,11 +135,14 @@ fn explain(obstacle: Obstacle, facts: Facts<'_>) -> String {
         Obstacle::NoQuorum => {
             format!("the healthy voters are no quorum without {name}: start the others, or check their disks")
         }
-        Obstacle::StillRunning => format!(
-            "the leader must observe {} s of silence from the previous {name}: if that process is still running, check \
-             the new node's --name",
+        // Every rejoin begins with this obstacle, and the connection to a dead process may linger for a moment.
+        Obstacle::NotSilent if facts.waited_ms < facts.silent_ms + facts.required_silence_ms => format!(
+            "the leader waits {} s to confirm that the previous {name} has stopped",
             facts.required_silence_ms / 1000
         ),
+        Obstacle::NotSilent => {
+            format!("member {name} is still running: stop the empty node, or correct its --name")
+        }
         Obstacle::Unverified => format!(
             "the leader has no peer certificate, and cannot reach {urls} to verify the new node: give it one, or run \
              `lograft member replace {name}`"
@@ -195,7 +198,6 @@ impl Replacement {
         let new = new.expect("a replacement must add a member");
         new.rejoin_times_ms = kept.to_vec();
         new.rejoin_times_ms.push(wall_clock_ms);
-        new.priority = self.old.priority;
         next.check().map_err(|error| error.to_string())?;
         Ok(next)
     }

@@ -57,6 +57,8 @@ fn each_unmet_condition_prevents_the_replacement_and_is_explained() {
         (Facts { healthy_voters: 1, ..facts }, "no quorum"),
         (Facts { voters: 4, ..facts }, "no quorum"),
         (Facts { silent_ms: SILENCE_MS - 1, ..facts }, "is still running"),
+        (Facts { silent_ms: 0, waited_ms: SILENCE_MS, ..facts }, "is still running"),
+        (Facts { silent_ms: 1, waited_ms: SILENCE_MS, ..facts }, "to confirm"),
         (Facts { has_peer_tls: false, ..facts }, "no peer certificate"),
         (Facts { evidence: None, ..facts }, "cannot reach"),
         (Facts { now_ms: EVIDENCE_MS, ..facts }, "cannot reach"),

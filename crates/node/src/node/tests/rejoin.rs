@@ -80,6 +80,7 @@ fn an_empty_node_becomes_a_learner_with_a_new_id_and_then_votes() {
     let empty = [reached(&bench, "n3", 99)];
     run(&mut bench, 4, &["n2"], &empty);
     assert_eq!(member(&bench, "n3").id, N3);
+    assert!(waits_for(&bench, "n3").contains("to confirm"));
 
     run(&mut bench, 2, &["n2"], &empty);
     let new = member(&bench, "n3");
