@@ -1,9 +1,11 @@
 //! The life cycle of a node: its phases, the transitions between them, and what its ports answer in each.
 //!
 //! ```text
+//!                              (bootstrap, join or rejoin)
 //! TakingOver <-> Opening -> Agreeing -> Joining -> Loading <-> Repairing
 //!                   ^                               |   |
 //!                   +---------- Serving <-----------+   +----> OutOfService
+//!                   (corrupt or replaced)
 //! ```
 //!
 //! A start skips the phases that its data directory has completed. Only a serving node votes, acknowledges entries or
