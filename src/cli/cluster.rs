@@ -214,15 +214,6 @@ fn describe(plan: &Plan, event: &Event) -> String {
                 log_file.display()
             )
         }
-        Event::Missing { node } => {
-            let plan::NodePlan { name, data_dir, .. } = &plan.nodes[*node];
-            format!(
-                "{name} is not started: its data directory {} is missing or empty, and starting without it can lose \
-                 acknowledged writes\n{name} waits for the original directory; the other nodes keep serving if they \
-                 are a majority",
-                data_dir.display()
-            )
-        }
         Event::Observed(line) => line.clone(),
         Event::Ready => ready_text(plan),
     }

@@ -1,4 +1,4 @@
-//! `lograft cluster` never replaces a member's lost directory with an empty one, and never shares its own directory
+//! `lograft cluster` lets a member rejoin that has lost its directory, and never shares its own directory
 //! with another `lograft cluster`.
 
 use std::fs;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use lograft_harness::process::{program, run};
-use lograft_harness::{TIMEOUT, free_row, pause};
+use lograft_harness::{TIMEOUT, free_row, pause, until};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
@@ -101,34 +101,21 @@ pub(super) fn six_ports() -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_never_starts_with_an_empty_directory_in_place_of_its_own() {
+async fn a_member_whose_directory_is_deleted_rejoins() {
     let data = tempfile::tempdir().expect("a directory");
     let mut cluster = Supervisor::start(&data.path().join("data"), six_ports());
     cluster.wait_for_log("the cluster is ready", 0).await;
     cluster.wait_for_log(&format!("The web console is at http://127.0.0.1:{}/ui/", cluster.base), 0).await;
     assert_eq!(cluster.set(1, "a").0, 0);
 
-    let moved = data.path().join("moved");
-    fs::rename(cluster.data_dir(2), &moved).expect("a data directory");
-    let seen = cluster.output().lines().count();
     Supervisor::kill(&cluster.wait_for_log("n2 started: pid", 0).await);
-    let line = cluster.wait_for_log("n2 is not started", seen).await;
-    assert!(line.contains("n2.lograft is missing") && line.contains("lose acknowledged writes"), "{line}");
-    assert!(!cluster.data_dir(2).exists(), "the missing data directory was recreated");
-    let (code, _, errors) = cluster.set(3, "b");
-    assert_eq!(code, 0, "the others serve: {errors}");
-
-    fs::rename(&moved, cluster.data_dir(2)).expect("the original path is free");
-    cluster.wait_for_log("n2 restarted: pid", seen).await;
+    fs::rename(cluster.data_dir(2), data.path().join("moved")).expect("a data directory");
+    cluster.wait_for_log("n2 restarted: pid", 0).await;
+    until("n2 serves again", async || cluster.set(2, "b").0 == 0).await;
     cluster.stop().await;
 
-    // A member with a missing directory is also skipped when the whole cluster starts.
-    fs::rename(cluster.data_dir(2), &moved).expect("a data directory");
     let mut cluster = Supervisor::start(&cluster.dir.clone(), cluster.base);
-    cluster.wait_for_log("n2 is not started", 0).await;
-    cluster.wait_for_log("leads", 0).await;
-    assert_eq!(cluster.set(1, "c").0, 0);
-    assert!(!cluster.data_dir(2).exists(), "the missing data directory was recreated");
+    cluster.wait_for_log("the cluster is ready", 0).await;
     cluster.stop().await;
 }
 

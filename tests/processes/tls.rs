@@ -206,11 +206,12 @@ async fn a_member_that_was_away_trusts_a_leader_that_joined_meanwhile() {
         let endpoint = format!("https://127.0.0.1:{}", cluster.base + 2 * node);
         run(&[args, &client, &["--endpoints", &endpoint]].concat())
     };
-    // Move n3's data directory away, so that the supervisor does not restart it.
+    Supervisor::kill(&cluster.wait_for_log("n3 started: pid", 0).await);
+    cluster.wait_for_log("n3 was killed", 0).await;
+    // With a file in place of its data directory, n3 cannot restart.
     let away = data.path().join("away");
     fs::rename(cluster.data_dir(3), &away).expect("a data directory");
-    Supervisor::kill(&cluster.wait_for_log("n3 started: pid", 0).await);
-    cluster.wait_for_log("n3 is not started", 0).await;
+    fs::write(cluster.data_dir(3), "").expect("the path is free");
 
     let mut joining = Cluster::new(1);
     let fourth = &mut joining.nodes[0];
@@ -245,6 +246,7 @@ async fn a_member_that_was_away_trusts_a_leader_that_joined_meanwhile() {
     until_done(&["move-leader", "n4"]).await;
 
     until_done(&["set", "k", "v"]).await;
+    fs::remove_file(cluster.data_dir(3)).expect("the file exists");
     fs::rename(&away, cluster.data_dir(3)).expect("the original path is free");
     loop {
         let (_, output, errors) = call(2, &["get", "k", "--serializable"]);

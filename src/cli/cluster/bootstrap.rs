@@ -1,16 +1,16 @@
-//! Records which members have a data directory, so that no member is ever restarted with an empty one.
+//! Records which members have a data directory, so that a lost one is never recreated with its old id.
 //!
 //! A member that starts empty has forgotten its votes and the entries that it acknowledged: a majority that includes it
 //! can lose acknowledged writes. So the directories of a new cluster are made before any node runs, and then recorded
 //! in `cluster.json`. From then on, nodes are started with `--initial-cluster-state existing`, so a node with an empty
-//! directory never bootstraps a cluster.
+//! directory never bootstraps a cluster. It rejoins with a new id.
 //!
 //! | `cluster.json` | Data directories | Action |
 //! |---|---|---|
 //! | missing | none was used by a running node | create the missing directories, then write the file |
 //! | missing | all exist | write the file again |
 //! | missing | one was used or restored, another is missing | refuse to start |
-//! | exists | at least one exists | start those nodes, and wait for the other directories |
+//! | exists | at least one exists | start all nodes |
 //! | exists | none exists | refuse to start |
 //!
 //! # Caveats

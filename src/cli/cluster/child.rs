@@ -41,8 +41,6 @@ pub(super) enum Event {
     },
     /// A node was removed from the cluster, or its data directory is a stale copy. The node is not restarted.
     PermanentlyRemoved { node: usize },
-    /// The data directory of a node that should run is missing.
-    Missing { node: usize },
     /// A state change found by polling the nodes, as a line to print.
     Observed(String),
     /// Every node serves linearizable reads.
@@ -65,7 +63,7 @@ pub(super) struct NodeSupervisor {
     pub(super) plan: Arc<Plan>,
     pub(super) node: usize,
     pub(super) executable: PathBuf,
-    /// The initial restart delay, and the polling interval for a missing data directory. `None` disables restarts.
+    /// The initial restart delay. `None` disables restarts.
     pub(super) restart_after: Option<Duration>,
     pub(super) events: mpsc::Sender<Event>,
     pub(super) stop: watch::Receiver<Stop>,
@@ -77,9 +75,6 @@ impl NodeSupervisor {
         let mut again = false;
         let mut pause = self.restart_after;
         loop {
-            if !self.has_directory().await {
-                return;
-            }
             let started = Instant::now();
             let died = match self.spawn() {
                 Ok((mut child, log_start)) => {
@@ -93,9 +88,11 @@ impl NodeSupervisor {
                         _ = self.stop.wait_for(|stop| *stop > Stop::No) => None,
                     };
                     let Some(ended) = ended else { return self.end(child).await };
+                    // A node also exits with this code if its directory is deleted, but can then rejoin.
                     if ended
                         .as_ref()
                         .is_ok_and(|status| status.code() == Some(Code::PermanentlyRemoved as i32))
+                        && Directory::is_initialized(&self.plan.nodes[self.node].data_dir)
                     {
                         return self.report(Event::PermanentlyRemoved { node: self.node }).await;
                     }
@@ -120,23 +117,6 @@ impl NodeSupervisor {
             again = true;
             pause = Some((down * 2).min(MAX_RESTART_DELAY));
         }
-    }
-
-    /// Waits until the node's data directory exists; returns false if the supervisor should exit instead. A node
-    /// started without its original directory would have lost its votes and acknowledged entries.
-    async fn has_directory(&mut self) -> bool {
-        let mut reported = false;
-        while !Directory::is_initialized(&self.plan.nodes[self.node].data_dir) {
-            if !reported {
-                self.report(Event::Missing { node: self.node }).await;
-                reported = true;
-            }
-            let Some(pause) = self.restart_after else { return false };
-            if !self.sleep(pause).await {
-                return false;
-            }
-        }
-        true
     }
 
     /// Sleeps for `pause`; returns false if shutdown is requested first.

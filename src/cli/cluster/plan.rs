@@ -14,7 +14,7 @@ use lograft_client::TlsFiles;
 use lograft_config::{CONFIG_FILE_SETTING, Layers, SETTINGS, ServerConfig, env_name};
 use lograft_node::budget::{Budget, MIN_MEMORY_LIMIT_BYTES};
 use lograft_storage::Directory;
-use lograft_types::Member;
+use lograft_types::{LogIndex, Member};
 
 /// A cluster on this machine.
 #[derive(Clone, Debug)]
@@ -222,6 +222,10 @@ impl Plan {
             // If a directory cannot be read or is in use, its node reports that when it starts.
             let Ok(directory) = Directory::open_for_inspection(&node.data_dir) else { continue };
             let Some(meta) = directory.meta() else { continue };
+            // A member that rejoins does not record the initial members.
+            if meta.state.is_joining() || meta.added_index > LogIndex::ZERO {
+                continue;
+            }
             let members = &meta.members;
             let all = self.nodes.iter().all(|node| members.iter().any(|member| same(member, node)));
             if all && members.len() == self.nodes.len() {

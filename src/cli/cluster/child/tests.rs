@@ -142,19 +142,16 @@ async fn a_crash_looping_node_is_restarted_with_backoff() {
 }
 
 #[tokio::test]
-async fn a_node_whose_directory_is_gone_waits_for_it_and_never_starts_empty() {
-    let mut kept = keep("exec cat", Some(Duration::from_millis(1)));
-    let (pid, _) = kept.started().await;
-    let (data_dir, moved) = (kept.data_dir(), kept._dir.path().join("moved"));
-    std::fs::rename(&data_dir, &moved).unwrap();
-    std::fs::create_dir(&data_dir).unwrap();
-    kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::KILL).unwrap();
+async fn a_node_that_stops_permanently_is_restarted_only_if_its_directory_was_deleted() {
+    let mut kept = keep("exit 6", Some(Duration::from_millis(1)));
+    kept.started().await;
+    assert_eq!(kept.happened.recv().await, Some(Event::PermanentlyRemoved { node: 0 }));
+
+    let mut kept = keep("exit 6", Some(Duration::from_millis(1)));
+    std::fs::remove_dir_all(kept.data_dir()).unwrap();
+    kept.started().await;
     kept.died().await;
-    assert_eq!(kept.happened.recv().await, Some(Event::Missing { node: 0 }));
-    std::fs::remove_dir(&data_dir).unwrap();
-    std::fs::rename(&moved, &data_dir).unwrap();
-    let (_, again) = kept.started().await;
-    assert!(again);
+    kept.started().await;
     kept.stop.send_replace(Stop::Graceful);
     kept.supervisor.await.unwrap();
 }
