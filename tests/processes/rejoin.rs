@@ -284,6 +284,30 @@ async fn a_clone_at_another_address_replaces_no_member() {
 }
 
 #[tokio::test]
+async fn a_node_rejoins_only_with_a_cluster_token_that_the_members_have() {
+    let mut cluster = three().await;
+    let old = voter(&cluster, 2).await;
+    let token = [("initial-cluster-token", "second")];
+
+    let node = &mut cluster.nodes[2];
+    wipe(node);
+    node.add_flags(&token);
+    node.start();
+    assert_eq!(node.wait().code(), Some(1), "{}", node.log_tail());
+    node.eventually_logs("has another --initial-cluster-token").await;
+    assert_eq!(voter(&cluster, 2).await.id, old.id);
+
+    for node in &mut cluster.nodes[..2] {
+        node.kill();
+        node.add_flags(&token);
+        node.start();
+    }
+    assert_has_data(&cluster.nodes[0]).await;
+    cluster.nodes[2].start();
+    rejoined(&cluster, 2, &old).await;
+}
+
+#[tokio::test]
 async fn a_member_that_an_operator_removed_stays_out() {
     let mut cluster = three().await;
     change_members(&cluster.nodes[0], &["remove", "n3"]).await;

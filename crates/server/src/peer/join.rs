@@ -107,6 +107,8 @@ pub struct JoiningNode {
     pub feature_level: u32,
     /// The id of the cluster that the node would bootstrap; `None` if it may only join.
     pub bootstrap_cluster: Option<ClusterId>,
+    /// The token of that cluster, if one was given.
+    pub cluster_token: Option<String>,
     /// The other members by name, each with a peer URL.
     pub others: Vec<(String, String)>,
     /// Whether the peer address stays the same across restarts, so that an existing cluster may already be dialing it.
@@ -438,6 +440,7 @@ impl JoiningNode {
             protocol: PROTOCOL,
             url: self.url.clone(),
             wants_rejoin: self.rejoin.is_some(),
+            cluster_token: self.cluster_token.clone(),
         }
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use lograft_node::{ClientRequest, Dismissal, Envelope, Event, HandshakeInfo, Refusal, check_cluster};
 use lograft_raft as raft;
-use lograft_types::{ClusterId, ClusterIdentity, LogIndex, NodeId};
+use lograft_types::{ClusterId, ClusterIdentity, NodeId};
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
@@ -64,6 +64,8 @@ pub struct RaftService {
     dialer: Arc<Mutex<Option<Dialer>>>,
     /// The end of the period in which this node checks whether it has taken the address of another cluster's member.
     probation_ends: Instant,
+    /// The tokens that may denote this cluster; empty if this node has joined without one.
+    cluster_tokens: Arc<[String]>,
     election_timeout: Duration,
     max_stream_requests: usize,
     receiver: Receiver,
@@ -100,6 +102,7 @@ impl RaftService {
             status_source: None,
             dialer: Arc::default(),
             probation_ends: Instant::now(),
+            cluster_tokens: Arc::default(),
             election_timeout: Duration::from_secs(1),
             max_stream_requests: MAX_STREAM_REQUESTS,
             receiver,
@@ -226,6 +229,7 @@ impl RaftService {
                 incarnation: service.handshake_info.fixed().incarnation,
                 feature_level: 0,
                 bootstrap_cluster: None,
+                cluster_token: None,
                 others: Vec::new(),
                 has_lasting_address: true,
                 is_local: false,

@@ -212,6 +212,7 @@ impl Parts {
             self.files.clone(),
             stopping,
         );
+        let raft = raft.with_cluster_tokens(meta.cluster_token.as_deref(), process.config.cluster_token());
         with_registry(raft, &process.config, meta, &self.dialer, &process.lifecycle.tls)
     }
 

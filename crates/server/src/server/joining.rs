@@ -51,6 +51,7 @@ pub(super) async fn become_member(
         incarnation: new.incarnation,
         feature_level: config.feature_level,
         bootstrap_cluster,
+        cluster_token: bootstrap_cluster.and(config.given_cluster_token()).map(str::to_owned),
         others: peers_to_ask(config, &new)?,
         // A node with a fixed address waits to be dialed by an existing cluster before it bootstraps. A restored node
         // skips that wait, because members of the cluster that it replaces may still dial its address.

@@ -480,6 +480,7 @@ async fn a_callers_response_counts_only_for_the_cluster_that_both_certificates_f
             incarnation: 1,
             feature_level: 1,
             bootstrap_cluster: None,
+            cluster_token: None,
             others: Vec::new(),
             has_lasting_address: true,
             is_local: true,

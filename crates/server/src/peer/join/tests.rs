@@ -40,6 +40,7 @@ fn asks(name: &str, incarnation: u64, bootstrap_cluster: u64) -> v1::JoinRequest
         is_restored: false,
         protocol: PROTOCOL,
         wants_rejoin: false,
+        cluster_token: None,
     }
 }
 
@@ -96,6 +97,7 @@ fn joining_node(bootstrap_cluster: Option<ClusterId>) -> JoiningNode {
         incarnation: 99,
         feature_level: level::CURRENT,
         bootstrap_cluster,
+        cluster_token: None,
         others: Vec::new(),
         has_lasting_address: false,
         is_local: false,
@@ -272,6 +274,7 @@ async fn inconclusive_callers_delay_the_bootstrap_but_cannot_block_it() {
         incarnation: 1,
         feature_level: level::CURRENT,
         bootstrap_cluster: Some(CLUSTER),
+        cluster_token: None,
         others: Vec::new(),
         has_lasting_address: true,
         is_local: true,

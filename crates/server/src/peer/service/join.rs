@@ -20,6 +20,19 @@ use crate::peer::wire;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl RaftService {
+    /// Keeps an empty node from rejoining if it was given another cluster token. Both the `stored` token and the
+    /// `configured` one are accepted, because a restore often uses a token that the members' settings never get.
+    pub(crate) fn with_cluster_tokens(self, stored: Option<&str>, configured: &str) -> Self {
+        let Some(stored) = stored else { return self };
+        Self { cluster_tokens: [stored.to_owned(), configured.to_owned()].into(), ..self }
+    }
+
+    fn is_for_other_cluster(&self, asks: &v1::JoinRequest) -> bool {
+        let Some(token) = &asks.cluster_token else { return false };
+        let has_same_id = asks.cluster_id == self.actor.identity().cluster.get();
+        !has_same_id && !self.cluster_tokens.is_empty() && !self.cluster_tokens.contains(token)
+    }
+
     pub(super) async fn answer_join(
         &self,
         request: Request<v1::JoinRequest>,
@@ -50,9 +63,16 @@ impl RaftService {
             return Err(self.refuse(UNNAMED, &refusal).await);
         }
         if let Some(member) = joining
-            && may_rejoin(&committed, member, &asks)
+            && may_rejoin(&newest, member, &asks)
         {
-            return self.answer_rejoin(member.id, &newest, is_confirmed).await.map(Response::new);
+            if !self.is_for_other_cluster(&asks) {
+                return self.answer_rejoin(member.id, &newest, is_confirmed).await.map(Response::new);
+            }
+            verdict = JoinVerdict::Refused(format!(
+                "{} is a member of cluster {cluster}, which has another --initial-cluster-token: use that token to \
+                 rejoin, or stop all members of that cluster to bootstrap a new one",
+                member.name
+            ));
         }
         if !self.recent_logs.should_log(format!("{} {verdict:?} {:?}", asks.name, asks.peer_urls)) {
             // Already logged: a joining node repeats its request until it gets a final answer.
