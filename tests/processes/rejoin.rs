@@ -308,6 +308,23 @@ async fn a_node_rejoins_only_with_a_cluster_token_that_the_members_have() {
 }
 
 #[tokio::test]
+async fn a_node_that_has_waited_with_wrong_flags_starts_once_they_are_corrected() {
+    let cluster = three().await;
+    let mut elsewhere = Cluster::new(1);
+    let node = &mut elsewhere.nodes[0];
+    let name = std::mem::replace(&mut node.name, "n3".to_owned());
+    let members = std::mem::replace(&mut node.members, cluster.nodes[2].members.clone());
+    node.start();
+    node.eventually_logs("rejoining: ").await;
+
+    node.kill();
+    node.name = name;
+    node.members = members;
+    node.start();
+    node.eventually_gets("kept", |value| value.is_none()).await;
+}
+
+#[tokio::test]
 async fn a_member_that_an_operator_removed_stays_out() {
     let mut cluster = three().await;
     change_members(&cluster.nodes[0], &["remove", "n3"]).await;

@@ -36,6 +36,11 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, DataDirError> 
     }
     let mut directory = Directory::open(&config.data_dir)?;
     match directory.meta() {
+        // The node has only waited so far, perhaps because its name was mistyped.
+        Some(meta) if meta.state.is_joining() && !meta.is_late() && meta.name != config.name => {
+            let renamed = Meta { name: config.name.clone(), ..meta.clone() };
+            directory.update(renamed)?;
+        }
         Some(meta) => {
             let has_moved = meta.peer_url.as_ref() != Some(&config.peer_url);
             match check_member_state(&directory, meta) {

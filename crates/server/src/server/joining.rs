@@ -100,7 +100,9 @@ pub(super) async fn become_member(
             }
             Ok(()) = waits.changed() => {
                 let Some(wait) = waits.borrow().clone() else { continue };
-                record_members(directory, &wait.members)?;
+                if wait.is_dialed {
+                    record_members(directory, &wait.members)?;
+                }
                 report_rejoining(lifecycle, wait.reason());
             }
         }

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
-use super::rejoin::{RejoinState, current_wait};
+use super::rejoin::{RejoinState, current_wait, record_dial};
 use super::{Caller, Calls, JoinVerdict};
 use crate::peer::service::refused;
 use crate::peer::wire::{PROTOCOL, check_protocol, identity};
@@ -142,6 +142,9 @@ impl Raft for JoiningNodeService {
     ) -> Result<Response<v1::HandshakeResponse>, Status> {
         let hello = request.get_ref();
         Self::authenticate(&request, &hello.name, &hello.peer_urls, Some(ClusterId::new(hello.cluster_id)))?;
+        if let Some(state) = &self.rejoin {
+            record_dial(state, hello);
+        }
         let declined = self.decline_handshake(ClusterId::new(hello.cluster_id));
         let Some(caller) = Caller::from_handshake(hello) else { return Err(declined) };
         let certificate = request.extensions().get();

@@ -30,6 +30,9 @@ pub struct RejoinWait {
     /// The member with this node's name.
     pub(super) replaces: NodeId,
     pub(crate) members: Vec<Member>,
+    /// Whether the cluster has dialed this node as that member since this answer. A clone or a node with a mistyped
+    /// name is never dialed that way, so its directory stays free for another use.
+    pub(crate) is_dialed: bool,
     has_quorum: bool,
     /// Empty unless the leader has answered.
     leaders_reason: String,
@@ -45,6 +48,7 @@ impl RejoinWait {
                 .into_iter()
                 .map(|member| Member { id: member.id, name: member.name, peer_urls: member.peer_urls })
                 .collect(),
+            is_dialed: false,
             has_quorum: response.has_quorum,
             leaders_reason: response.reason,
         }
@@ -75,6 +79,17 @@ pub(super) fn best_wait(answers: &[(String, JoinAnswer)]) -> Option<&RejoinWait>
 /// Returns the answer to wait that was published last.
 pub(super) fn current_wait(state: Option<&RejoinState>) -> Option<RejoinWait> {
     state?.borrow().clone()
+}
+
+/// Sets [`RejoinWait::is_dialed`] if the handshake is for the member that the node waits to replace.
+pub(super) fn record_dial(state: &RejoinState, hello: &v1::HandshakeRequest) {
+    state.send_if_modified(|wait| {
+        let Some(wait) = wait else { return false };
+        let is_dialed =
+            !hello.is_search && hello.cluster_id == wait.cluster.get() && hello.to == wait.replaces.get();
+        wait.is_dialed |= is_dialed;
+        is_dialed
+    });
 }
 
 impl JoiningNode {

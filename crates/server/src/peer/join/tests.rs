@@ -425,3 +425,17 @@ async fn a_waiting_node_identifies_itself_only_to_its_cluster_and_agrees_to_no_b
     assert_eq!(shown_to(77).await, None);
     assert!(service.join(Request::new(asks("n3", 98, CLUSTER.get()))).await.is_err());
 }
+
+#[test]
+fn only_a_dial_of_its_members_configured_url_binds_a_waiting_node_to_the_cluster() {
+    let is_dialed_by = |hello: v1::HandshakeRequest| {
+        let state = RejoinState::new(Some(wait(true, "")));
+        rejoin::record_dial(&state, &hello);
+        current_wait(Some(&state)).unwrap().is_dialed
+    };
+    let hello = || v1::HandshakeRequest { cluster_id: CLUSTER.get(), ..Default::default() };
+    assert!(is_dialed_by(hello()));
+    assert!(!is_dialed_by(v1::HandshakeRequest { cluster_id: 77, ..hello() }));
+    assert!(!is_dialed_by(v1::HandshakeRequest { to: 3, ..hello() }));
+    assert!(!is_dialed_by(v1::HandshakeRequest { is_search: true, ..hello() }));
+}
