@@ -33,7 +33,7 @@ const HOLD_GRACE_TIMEOUTS: u64 = 3;
 #[derive(Debug, Default)]
 pub(crate) struct Priorities {
     /// The priorities that differ from the default, kept to detect a change.
-    configured: BTreeMap<NodeId, u32>,
+    configured: Vec<(NodeId, u32)>,
     /// The last node that was seen to lead, or to be offered the leadership by this node.
     holder: Option<NodeId>,
     failures: BTreeMap<NodeId, Failures>,
@@ -86,6 +86,7 @@ impl Priorities {
             return None;
         }
         let to = self.due_voter(view)?;
+        view.raft.may_hand_over_to(to).ok()?;
 
         // The voter may decline before the next tick.
         self.record_holder(to, view.now_ms);
@@ -111,15 +112,15 @@ impl Priorities {
     ) -> Option<NodeId> {
         let better = voters.iter().copied().filter(|&id| priority(view, id) > priority(view, chosen));
         let able = better.filter(|&id| self.is_ready(view, id) && !self.is_backing_off(id, view.now_ms));
-        able.max_by_key(|&id| priority(view, id))
+        able.filter(|&id| view.raft.may_hand_over_to(id).is_ok()).max_by_key(|&id| priority(view, id))
     }
 
     /// Ends the hold and all backoffs when a priority changes.
     fn follow_configuration(&mut self, view: ClusterView<'_>) {
         let members = view.latest().members.iter().filter(|member| member.priority != DEFAULT_PRIORITY);
-        let configured: BTreeMap<_, _> = members.map(|member| (member.id, member.priority)).collect();
-        if configured != self.configured {
-            self.configured = configured;
+        let configured = members.map(|member| (member.id, member.priority));
+        if configured.clone().ne(self.configured.iter().copied()) {
+            self.configured = configured.collect();
             self.failures.clear();
             self.hold = None;
         }
@@ -144,14 +145,16 @@ impl Priorities {
         self.ready_since_ms = ready.map(|id| (id, since_ms(id))).collect();
     }
 
-    /// Whether this node leads, and voter `id` is healthy and current. The Raft core rules out a voter that is stopping
-    /// or loading a snapshot, or whose disk is full or stalled.
+    /// Whether this node leads, and voter `id` is healthy and current. A voter is not eligible while it is stopping or
+    /// loading a snapshot, or while its disk is full or stalled.
+    ///
+    /// This avoids `may_hand_over_to`, which scans the log, and refuses every voter during a burst of writes.
     fn is_ready(&self, view: ClusterView<'_>, id: NodeId) -> bool {
         let heartbeat_ms = u64::from(view.config.raft.heartbeat_ticks) * view.config.tick_ms;
         let max_silence_ms = heartbeat_ms + view.config.election_timeout_ms() / 2;
         let is_responsive = view.peers.has_sent_since(id, view.now_ms.saturating_sub(max_silence_ms));
         let is_current = view.raft.progress(id).is_some_and(|(matched, _)| matched >= self.commits.older);
-        is_responsive && is_current && view.raft.may_hand_over_to(id).is_ok()
+        is_responsive && is_current && view.raft.takes_proposals() && view.raft.is_peer_eligible(id)
     }
 
     /// A hold ends early once the previous leader restarts or fails, because its purpose is to let that node stop.

@@ -148,6 +148,11 @@ impl Raft {
         !self.is_stuck() && !self.eligibility.is_blocked()
     }
 
+    /// On a leader: whether `peer` has last reported that it can lead.
+    pub fn is_peer_eligible(&self, peer: NodeId) -> bool {
+        self.as_leader().and_then(|leader| leader.progress(peer)).is_some_and(Progress::can_lead)
+    }
+
     /// Whether a log flush on this node has been pending for at least an election timeout.
     pub fn is_stuck(&self) -> bool {
         self.eligibility.flushing_ticks >= self.config.election_timeout_ticks

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use lograft_raft::{TimeoutNow, TimeoutNowResponse};
+use lograft_raft::{DEFAULT_MAX_INFLIGHT_BYTES, TimeoutNow, TimeoutNowResponse};
 use lograft_types::LeaseId;
 
 use super::*;
@@ -45,6 +45,16 @@ fn next_handover(bench: &mut Bench, peers: &[NodeId], limit_s: u64) -> Option<(N
 fn decline(bench: &mut Bench, from: NodeId) {
     let term = bench.node.raft().term();
     bench.respond(from, Response::TimeoutNow(TimeoutNowResponse { term }));
+}
+
+/// Commits more than one in-flight window of writes, which n3 does not acknowledge yet.
+fn write_burst(bench: &mut Bench) {
+    let value = "v".repeat(DEFAULT_MAX_INFLIGHT_BYTES / 8);
+    for _ in 0..8 {
+        bench.ask(set("k", &value));
+        flush_probe(bench, &[N2]);
+    }
+    assert!(!bench.node.raft().has_caught_up(N3));
 }
 
 /// Makes n1 follow `leader` in the next term.
@@ -140,6 +150,33 @@ fn under_load_a_distant_voter_is_current_but_a_slow_one_is_not() {
         }
         assert_eq!(bench.node.raft().handing_over_to(), expected);
     }
+}
+
+#[test]
+fn a_burst_of_writes_delays_the_handover_but_does_not_restart_the_wait() {
+    let mut bench = preferring_n3();
+    assert_eq!(next_handover(&mut bench, BOTH, 10), None);
+    write_burst(&mut bench);
+    bench.ticks(5);
+    assert!(!bench.node.is_handing_over());
+    assert_eq!(next_handover(&mut bench, BOTH, 1), Some((N3, 0)));
+}
+
+#[test]
+fn a_burst_of_writes_does_not_end_a_move() {
+    let mut bench = preferring_n3();
+    take_over_from(&mut bench, N3);
+    assert_eq!(next_handover(&mut bench, BOTH, 5), None);
+    write_burst(&mut bench);
+    assert_eq!(next_handover(&mut bench, BOTH, 12), None);
+}
+
+#[test]
+fn a_move_during_a_burst_of_writes_chooses_a_voter_that_has_caught_up() {
+    let mut bench = preferring_n3();
+    write_burst(&mut bench);
+    bench.ask(ClientRequest::HandOver { to: None });
+    assert_eq!(bench.node.raft().handing_over_to(), Some(N2));
 }
 
 #[test]
