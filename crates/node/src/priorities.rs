@@ -43,7 +43,7 @@ pub(crate) struct Priorities {
     hold: Option<Hold>,
 }
 
-/// How often a voter has recently lost the leadership, or failed to take it.
+/// How often a voter has recently lost the leadership to a lower priority, or failed to take it.
 #[derive(Debug, Default)]
 struct Failures {
     count: u32,
@@ -76,7 +76,7 @@ impl Priorities {
         self.commits.tick(view);
         self.failures.retain(|_, failures| view.now_ms < failures.last_ms + FAILURE_EXPIRY_MS);
         if let Some(holder) = view.raft.handing_over_to().or(view.raft.leader()) {
-            self.record_holder(holder, view.now_ms);
+            self.record_holder(view, holder);
         }
         self.track_readiness(view);
         self.hold = self.hold.filter(|hold| self.is_in_force(view, *hold));
@@ -89,7 +89,7 @@ impl Priorities {
         view.raft.may_hand_over_to(to).ok()?;
 
         // The voter may decline before the next tick.
-        self.record_holder(to, view.now_ms);
+        self.record_holder(view, to);
         self.ready_since_ms.clear();
         Some(to)
     }
@@ -126,13 +126,14 @@ impl Priorities {
         }
     }
 
-    fn record_holder(&mut self, holder: NodeId, now_ms: u64) {
+    /// Counts a failure only if the leadership falls to a lower priority: a voter that yields to a better one is healthy.
+    fn record_holder(&mut self, view: ClusterView<'_>, holder: NodeId) {
         if let Some(previous) = self.holder
-            && previous != holder
+            && priority(view, previous) > priority(view, holder)
         {
             let failures = self.failures.entry(previous).or_default();
             failures.count = failures.count.saturating_add(1);
-            failures.last_ms = now_ms;
+            failures.last_ms = view.now_ms;
         }
         self.holder = Some(holder);
     }

@@ -49,8 +49,9 @@ fn decline(bench: &mut Bench, from: NodeId) {
 
 /// Commits more than one in-flight window of writes, which n3 does not acknowledge yet.
 fn write_burst(bench: &mut Bench) {
-    let value = "v".repeat(DEFAULT_MAX_INFLIGHT_BYTES / 8);
-    for _ in 0..8 {
+    bench.report_credit(4 * DEFAULT_MAX_INFLIGHT_BYTES as u64, false);
+    let value = "v".repeat(DEFAULT_MAX_INFLIGHT_BYTES / 16);
+    for _ in 0..20 {
         bench.ask(set("k", &value));
         flush_probe(bench, &[N2]);
     }
@@ -191,7 +192,7 @@ fn the_wait_doubles_for_a_voter_that_does_not_take_over_until_its_failures_expir
 }
 
 #[test]
-fn the_wait_doubles_for_a_voter_that_keeps_losing_the_leadership_to_any_node() {
+fn the_wait_doubles_for_a_voter_that_keeps_losing_the_leadership_to_a_lower_priority() {
     let mut bench = preferring_n3();
     for leader in [N3, N2, N3, N2, N3] {
         follow(&mut bench, leader);
@@ -201,6 +202,19 @@ fn the_wait_doubles_for_a_voter_that_keeps_losing_the_leadership_to_any_node() {
     follow(&mut bench, N3);
     bench.elect();
     assert_eq!(next_handover(&mut bench, BOTH, 81), Some((N3, 80)));
+}
+
+#[test]
+fn yielding_to_an_equal_or_higher_priority_is_not_a_failure() {
+    for priority in [3, 5] {
+        let mut bench = preferring_n3();
+        complete(&mut bench, vec![prioritize("n2", priority)]);
+        for leader in [N2, N3, N2, N3] {
+            follow(&mut bench, leader);
+        }
+        bench.elect();
+        assert_eq!(next_handover(&mut bench, &[N2], 12), Some((N2, 10)));
+    }
 }
 
 #[test]
