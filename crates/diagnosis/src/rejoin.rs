@@ -19,7 +19,9 @@ pub(super) fn own_reason(error: &Error) -> Option<&str> {
 }
 
 pub(super) fn describe_wait(who: &str, reason: &str) -> String {
-    format!("{who} has an empty data directory, and is rejoining: {reason}{}", see(DIRECTORY_LOST))
+    let reference = see(DIRECTORY_LOST);
+    let reason = reason.strip_suffix(reference.as_str()).unwrap_or(reason);
+    format!("{who} has an empty data directory, and is rejoining: {reason}{reference}")
 }
 
 pub(super) fn findings(cluster: &Cluster<'_>, member: &v1::Member) -> Vec<Finding> {

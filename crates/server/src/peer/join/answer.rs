@@ -238,8 +238,10 @@ impl Raft for JoiningNodeService {
 }
 
 /// Whether the sender of a join request should wait to replace `member`, which has its name, instead of being refused.
+///
+/// `newest` need not be committed: a restarted member without a quorum may not know that it is, and the leader decides.
 pub(in crate::peer) fn may_rejoin(
-    committed: &Membership,
+    newest: &Membership,
     member: &ConfiguredMember,
     asks: &v1::JoinRequest,
 ) -> bool {
@@ -247,7 +249,7 @@ pub(in crate::peer) fn may_rejoin(
     asks.wants_rejoin
         && !asks.is_restored
         && has_other_directory
-        && Feature::AutoRejoin.is_enabled_at(committed.feature_level)
+        && Feature::AutoRejoin.is_enabled_at(newest.feature_level)
 }
 
 /// Decides whether to admit, refuse or allow the bootstrap of the node that sent a join request, given `membership`.
@@ -270,8 +272,9 @@ pub(crate) fn evaluate_join(
         // restore discards all writes since the backup.
         JoinVerdict::Refused(_) if asks.is_restored => JoinVerdict::Refused(format!(
             "that member belongs to cluster {cluster}, but {name} was restored from a backup. If only {name} has lost its data, give it \
-             an empty directory and run `lograft member replace {name}`. Only if the backup is to replace the whole cluster, stop \
-             each member of cluster {cluster}, and restore the backup there, too"
+             an empty directory, and run `lograft member replace {name}` unless it rejoins by itself. Only if the \
+             backup is to replace the whole cluster, stop each member of cluster {cluster}, and restore the backup \
+             there, too"
         )),
         JoinVerdict::Awaited if asks.is_restored => JoinVerdict::Refused(format!(
             "that member belongs to cluster {cluster}, which expects {name} to join with an empty directory, not a restored backup: \
