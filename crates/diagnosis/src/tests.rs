@@ -597,3 +597,10 @@ fn a_waiting_node_does_not_count_toward_the_quorum() {
     assert_found(&answers, &["Error n3 has an empty data directory", "rejoining: no quorum"]);
     assert!(!found(&answers).contains("member replace"), "the members cannot change");
 }
+
+#[test]
+fn a_waiting_node_refers_to_the_guide_once() {
+    let section = crate::see("A data directory is lost");
+    let answers = [at_home(without_leader(1)), rejoining("n3:2379", &format!("no quorum{section}"))];
+    assert_eq!(found(&answers).matches(&section).count(), 1);
+}
