@@ -90,7 +90,7 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 const NOT_RESTORED: &str =
     "that member was not restored from this backup: stop it and restore the same backup on it";
 const HAS_DATA: &str = "that member has data and is calling this node, so no empty cluster is bootstrapped: make it \
-                        reachable, or stop it";
+                        reachable and restore its quorum, or stop it if its data is obsolete";
 const OTHER_STATE: &str = "that member was restored with other data: restore the same backup on all members";
 
 /// A node that starts with a new data directory, and the members that it contacts to join or bootstrap a cluster.
