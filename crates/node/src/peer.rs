@@ -195,9 +195,7 @@ pub enum Refusal {
     )]
     ImpossibleSender(NodeId),
     /// The sender is no longer a member.
-    #[error(
-        "refused: node {node} was removed from the cluster at index {index}: it can be shut down permanently"
-    )]
+    #[error("refused: node {node} was removed from the cluster at index {index}")]
     Removed {
         /// The sender.
         node: NodeId,

@@ -309,9 +309,10 @@ impl JoiningNode {
                     initial_members.insert(member, own);
                     written.extend(known);
                 }
-                JoinAnswer::MayBootstrap { .. } => {
-                    missing.push(format!("{member} (has not joined a cluster either)"))
-                }
+                JoinAnswer::MayBootstrap { .. } => missing.push(format!(
+                    "{member} (has not joined a cluster either; if no member has data, see \
+                         `lograft help troubleshooting`, \"All data directories are lost\")"
+                )),
                 JoinAnswer::Nothing(why) => missing.push(format!("{member} ({why})")),
                 JoinAnswer::Silent(why) => {
                     attendance.absent += 1;
