@@ -171,7 +171,8 @@ impl<'a> Cluster<'a> {
     /// Checks that the cluster has a leader and a quorum.
     fn check_leader(&self, voters: &Voters<'_>, leader: Option<(u64, u64)>) -> Finding {
         let (count, majority, running) = (voters.count, voters.majority(), voters.running.len());
-        let silent: Vec<_> = voters.silent.iter().map(|member| member.name.as_str()).collect();
+        let silent: Vec<_> =
+            voters.silent.iter().map(|member| rejoin::what_to_bring_back(self, member)).collect();
         let silent = silent.join(" or ");
         if voters.is_lost() {
             // If the missing voters were queried only through a peer, they may be running and that peer partitioned.

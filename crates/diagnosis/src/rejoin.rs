@@ -1,6 +1,6 @@
 //! Findings for members that have lost their data directory, and rejoin by themselves.
 
-use super::{Cluster, DIRECTORY_LOST, Error, Finding, see, short_duration};
+use super::{Cluster, DIRECTORY_LOST, Error, Finding, ProbeFailure, see, short_duration};
 use crate::v1;
 
 /// A replacement is reported for this many days.
@@ -16,6 +16,16 @@ pub(super) fn leaders_reason<'a>(cluster: &Cluster<'a>, member: &v1::Member) -> 
 pub(super) fn own_reason(error: &Error) -> Option<&str> {
     let Error::Failed(message) = error else { return None };
     message.split_once("rejoining: ").map(|(_, reason)| reason)
+}
+
+/// Names what a quorum lacks of `member`. An empty node in its place already runs, but cannot vote.
+pub(super) fn what_to_bring_back(cluster: &Cluster<'_>, member: &v1::Member) -> String {
+    if let Some(ProbeFailure::Direct(error)) = cluster.probe_failure(member)
+        && own_reason(error).is_some()
+    {
+        return format!("{} with its original data directory", member.name);
+    }
+    member.name.clone()
 }
 
 pub(super) fn describe_wait(who: &str, reason: &str) -> String {

@@ -593,7 +593,7 @@ fn a_waiting_node_is_reported_once_with_the_leaders_reason() {
 #[test]
 fn a_waiting_node_does_not_count_toward_the_quorum() {
     let answers = [at_home(without_leader(1)), refused("n2:2379"), rejoining("n3:2379", "no quorum")];
-    assert_found(&answers, &["Error quorum is lost"]);
+    assert_found(&answers, &["Error quorum is lost", "bring back n2 or n3 with its original data directory"]);
     assert_found(&answers, &["Error n3 has an empty data directory", "rejoining: no quorum"]);
     assert!(!found(&answers).contains("member replace"), "the members cannot change");
 }
