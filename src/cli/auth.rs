@@ -108,6 +108,28 @@ pub struct KeyArgs {
 }
 
 impl KeyArgs {
+    /// Refuses a prefix with a `*`. The role would be replaced by one that lacks the intended permission.
+    fn check_wildcards(&self) -> Result<(), Failure> {
+        for (flag, prefixes) in [("--read", &self.read), ("--write", &self.write)] {
+            for prefix in prefixes {
+                let Some((start, end)) = prefix.split_once('*') else { continue };
+                // The start of `a/*/b` would permit more keys than the user meant.
+                let remedy = if end.is_empty() {
+                    format!("use {flag} {}", output::quoted(start))
+                } else {
+                    format!("repeat {flag} for each prefix")
+                };
+                let why = format!(
+                    "nothing was changed: the * in {} is not a wildcard: {remedy} (or {flag}-range for keys that \
+                     contain a *)",
+                    output::quoted(prefix)
+                );
+                return Err(Failure::new(Code::InvalidInput, why));
+            }
+        }
+        Ok(())
+    }
+
     fn prefixes(&self) -> Vec<v1::KeyPermission> {
         merge(&self.read, &self.write, |prefix, read, write| v1::KeyPermission {
             prefix,
@@ -259,10 +281,9 @@ pub fn auth(subcommand: &AuthCommand) -> Result<(), Failure> {
 pub fn role(subcommand: &RoleCommand) -> Result<(), Failure> {
     match subcommand {
         &RoleCommand::Set { ref name, ref keys, operator, observer, backup, lease, quota, ref client } => {
-            let (keys, ranges) = (keys.prefixes(), keys.ranges());
-            for permission in &keys {
-                super::hint::wildcard(permission.raw_prefix());
-            }
+            keys.check_wildcards()?;
+            let ranges = keys.ranges();
+            let keys = keys.prefixes();
             let QuotaArgs { max_keys, max_bytes, max_leases, max_watches } = quota;
             let quota = v1::Resources {
                 keys: max_keys.unwrap_or(0),

@@ -14,9 +14,14 @@ pub(super) fn wildcard(name: &[u8]) -> bool {
     true
 }
 
+/// Whether a prefix lacks a final separator, such as a slash or an underscore.
+pub(super) fn ends_within_name(prefix: &[u8]) -> bool {
+    prefix.last().is_some_and(u8::is_ascii_alphanumeric)
+}
+
 /// Warns of a prefix that ends within a name.
 pub(super) fn missing_slash(prefix: &[u8]) {
-    if prefix.last().is_some_and(u8::is_ascii_alphanumeric) {
+    if ends_within_name(prefix) {
         let [prefix, other, folder] =
             ["", "2/x", "/"].map(|end| quoted_bytes(&[prefix, end.as_bytes()].concat()));
         print_stderr(&format!(

@@ -8,6 +8,7 @@ pub(super) mod env;
 mod exclude;
 mod file;
 mod json;
+mod mistakes;
 pub(super) mod nested;
 mod parents;
 mod plan;
@@ -117,7 +118,6 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
         }
         None => Contents::read(args, &keys, prefix)?,
     };
-    super::hint::missing_slash(&contents.prefix);
     check_selection(&contents, args.prune)?;
     contents.remove_excluded()?;
     let job = Job {
@@ -220,15 +220,10 @@ impl Job<'_> {
             let why = "a move with --delete must fit one transaction: use `cp --delete`, then `del --prefix`";
             return Err(Failure::new(Code::InvalidInput, why));
         }
-        let excluded = contents.excluded.iter().chain(&plan.kept_excluded);
-        let rests = excluded.clone().filter_map(|key| key.strip_prefix(&contents.prefix[..]));
-        let has_unused = contents.exclusions.warn_unused(&[&contents.source_prefix, &contents.prefix], rests);
-        let removes = plan.changes.iter().any(|change| change.action == Action::Remove);
-        if has_unused && removes && !self.yes && !self.dry_run {
-            let why = "nothing was changed: a misspelled --exclude protects no key from deletion: correct it, or add --yes";
-            return Err(Failure::new(Code::InvalidInput, why));
-        }
-        let skipped = contents.leased.len() + plan.kept_leased + excluded.count();
+        mistakes::check_prefix(contents, &plan)?;
+        mistakes::check_exclusions(contents, &plan, self.yes || self.dry_run)?;
+        let excluded = contents.excluded.len() + plan.kept_excluded.len();
+        let skipped = contents.leased.len() + plan.kept_leased + excluded;
         if let Some(guard) = &self.source_guard
             && contents.records.len() + skipped <= MAX_GUARDED_KEYS
         {

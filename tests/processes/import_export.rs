@@ -1,5 +1,6 @@
 //! `lograft export` and `lograft import`: formats, refusals, pruning, conflicts and permissions.
 
+mod mistakes;
 mod workflow;
 
 use std::collections::BTreeMap;

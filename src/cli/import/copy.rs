@@ -134,6 +134,9 @@ pub fn diff(
 ) -> Result<(), Failure> {
     let (client, is_prefix) = (client(args)?, is_prefix || names.iter().any(|name| name.ends_with(b"/")));
     check_slashes(names[0], names[1], is_prefix)?;
+    if is_prefix {
+        hint::missing_slash(names[1]);
+    }
     let compare = async {
         let header = client.raw().history_status().await?.header;
         let (revision, mut pairs) =
@@ -183,12 +186,7 @@ fn check_slashes(one: &[u8], other: &[u8], is_prefix: bool) -> Result<(), Failur
         [true, _] | [_, true] if !is_prefix => {
             "a name ends with a slash: give two whole keys, or two prefixes and --prefix"
         }
-        _ => {
-            if is_prefix {
-                hint::missing_slash(other);
-            }
-            return Ok(());
-        }
+        _ => return Ok(()),
     };
     Err(Failure::new(Code::InvalidInput, why))
 }

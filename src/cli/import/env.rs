@@ -8,6 +8,9 @@
 use serde_json::Value;
 
 use super::file::{Contents, Invalid};
+use super::quote_key;
+use crate::cli::hint::ends_within_name;
+use crate::cli::history::prefix_flag;
 use crate::cli::output::quoted;
 
 /// Starts the comment that records the prefix as a JSON string.
@@ -92,8 +95,19 @@ pub(super) fn parse(text: &str, prefix: Option<&[u8]>, contents: &mut Contents) 
             return Err(Invalid::new("the names of an env file need a prefix: pass --prefix ('' for none)"));
         }
     };
+    // The names of an export whose own prefix had no separator are meant to follow a prefix directly.
+    let is_split =
+        recorded.is_some_and(|recorded| ends_within_name(recorded.trim_end_matches('"').as_bytes()));
+    let lacks_separator = prefix.is_some() && ends_within_name(&contents.prefix) && !is_split;
     for (line, (name, value)) in variables {
-        contents.add(line, [&contents.prefix, name.as_bytes()].concat(), value.into_bytes())?;
+        let key = [&contents.prefix, name.as_bytes()].concat();
+        if lacks_separator && !name.starts_with('_') {
+            let flag = prefix_flag(&[&contents.prefix[..], b"/"].concat());
+            let why =
+                format!("the prefix has no final slash, so the key would be {}: use {flag}", quote_key(&key));
+            return Err(Invalid::at(line, why));
+        }
+        contents.add(line, key, value.into_bytes())?;
     }
     Ok(())
 }

@@ -5,9 +5,6 @@ use std::os::unix::ffi::OsStrExt;
 
 use clap::Args;
 
-use super::quote_key;
-use crate::cli::exit::print_stderr;
-use crate::cli::hint;
 use crate::cli::keys::not_empty;
 
 #[derive(Clone, Debug, Default, Args)]
@@ -23,24 +20,10 @@ impl Exclusions {
         self.exclude.iter().any(|name| selects(name.as_bytes(), prefixes, rest))
     }
 
-    /// Warns of each name that covers none of `rests`, and returns whether there is one.
-    pub(super) fn warn_unused<'a>(
-        &self,
-        prefixes: &[&[u8]],
-        rests: impl Iterator<Item = &'a [u8]> + Clone,
-    ) -> bool {
-        let mut has_unused = false;
-        for name in &self.exclude {
-            let name = name.as_bytes();
-            if rests.clone().any(|rest| selects(name, prefixes, rest)) {
-                continue;
-            }
-            has_unused = true;
-            if !hint::wildcard(name) {
-                print_stderr(&format!("warning: --exclude {} matches no key", quote_key(name)));
-            }
-        }
-        has_unused
+    /// The names that cover none of `rests`.
+    pub(super) fn unused(&self, prefixes: &[&[u8]], rests: &[&[u8]]) -> Vec<&[u8]> {
+        let names = self.exclude.iter().map(|name| name.as_bytes());
+        names.filter(|name| !rests.iter().any(|rest| selects(name, prefixes, rest))).collect()
     }
 }
 

@@ -210,6 +210,7 @@ impl Contents {
             Invalid::at(line, "the file is neither UTF-8 text nor a Lograft backup")
         })?;
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        let is_detected = format.is_none();
         let format = format.or_else(|| json::detect(text, &self.prefix, self.prunes));
         let format =
             format.unwrap_or_else(|| if yaml::detect(text) { ImportFormat::Yaml } else { ImportFormat::Env });
@@ -224,7 +225,7 @@ impl Contents {
             ImportFormat::Yaml => nested::flatten(yaml::parse(text, self.document)?, self),
             ImportFormat::NestedJson => nested::flatten(json::parse_nested(text)?, self),
             ImportFormat::Jsonl => json::parse_lines(text, self),
-            ImportFormat::Json => json::parse_object(text, self),
+            ImportFormat::Json => json::parse_object(text, is_detected, self),
             ImportFormat::Env => env::parse(text, prefix, self),
             ImportFormat::Consul => json::parse_consul(text, self),
             ImportFormat::Etcd => json::parse_etcd(text, self),

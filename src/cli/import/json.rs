@@ -13,7 +13,6 @@ use serde_json::value::RawValue;
 
 use super::file::{Contents, ImportFormat, Invalid};
 use super::nested::{MAX_DEPTH, Member, Node};
-use crate::cli::exit::print_stderr;
 
 /// Recognizes the format of a file; `None` if it is not JSON.
 pub(super) fn detect(text: &str, prefix: &[u8], prunes: bool) -> Option<ImportFormat> {
@@ -83,13 +82,15 @@ fn parse_line(text: &str) -> Result<(Vec<u8>, Vec<u8>), String> {
     Ok((key, value))
 }
 
-/// Parses one object that maps keys to values.
-pub(super) fn parse_object(text: &str, contents: &mut Contents) -> Result<(), Invalid> {
+/// Parses one object that maps keys to values. If the format `is_detected`, refuses a file that looks nested.
+pub(super) fn parse_object(text: &str, is_detected: bool, contents: &mut Contents) -> Result<(), Invalid> {
     let Members(members) = parse_file(text)?;
-    if members.iter().any(|(name, value)| !name.contains('/') && value.get().starts_with('{')) {
-        print_stderr(
-            "hint: each top-level name is read as a whole key; to make folders of objects, pass --format nested-json",
-        );
+    if is_detected && members.iter().any(|(name, value)| !name.contains('/') && value.get().starts_with('{'))
+    {
+        return Err(Invalid::new(
+            "it has nested objects: add --format nested-json to make folders of them, or --format json to store \
+             each as one value",
+        ));
     }
     let mut lines = Lines::new(text);
     for (key, value) in members {

@@ -113,12 +113,11 @@ async fn common_mistakes_get_a_hint_and_denials_and_the_history_name_the_user() 
         ("diff a b", "end with a slash"),
         ("history k --user bob", "while auth is enabled"),
         ("ls 'app/*'", "use the prefix app/"),
-        ("role set r --read 'shop/*'", "use the prefix shop/"),
-        ("import - --prefix shop/prod --dry-run", "did you mean shop/prod/"),
+        ("diff a b --prefix", "did you mean b/"),
         ("snapshot save f", "lograft backup FILE"),
         ("user add bob", "lograft user set"),
     ] {
-        let errors = finish(store.spawn(line, "A=1")).2;
+        let errors = finish(store.spawn(line, "")).2;
         assert!(errors.contains(hint), "{line}: {errors}");
     }
     store.client.set_json("p/a", &[1, 2]).unwrap().await.unwrap();
