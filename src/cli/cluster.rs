@@ -29,7 +29,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use super::DEBUG_BUILD_NOTE;
-use super::exit::{Code, Failure, cannot_start};
+use super::exit::{Code, Failure, cannot_start, print_stderr};
 use super::output::{self, quoted};
 use super::signals::Signals;
 use crate::cli::args::check_symlinks;
@@ -154,7 +154,15 @@ async fn supervise(
                         break Err(failure);
                     }
                 }
-                report(&describe(&plan, &event));
+                match event {
+                    Event::TimedOut(why) => break Err(Failure::new(Code::Error, why)),
+                    Event::Waiting(line) => print_stderr(&line),
+                    Event::Started { .. }
+                    | Event::Died { .. }
+                    | Event::PermanentlyRemoved { .. }
+                    | Event::Observed(_)
+                    | Event::Ready => report(&describe(&plan, &event)),
+                }
             }
         }
     };
@@ -214,7 +222,7 @@ fn describe(plan: &Plan, event: &Event) -> String {
                 log_file.display()
             )
         }
-        Event::Observed(line) => line.clone(),
+        Event::Observed(line) | Event::Waiting(line) | Event::TimedOut(line) => line.clone(),
         Event::Ready => ready_text(plan),
     }
 }

@@ -133,3 +133,22 @@ async fn a_second_cluster_on_the_same_directory_is_refused() {
     assert_eq!(cluster.set(1, "a").0, 0);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_waits_to_rejoin_is_reported_and_not_flooded() {
+    let data = tempfile::tempdir().expect("a directory");
+    let mut cluster = Supervisor::start(&data.path().join("data"), six_ports());
+    cluster.wait_for_log("the cluster is ready", 0).await;
+    cluster.stop().await;
+    for node in [2, 3] {
+        fs::remove_dir_all(cluster.data_dir(node)).expect("a data directory");
+    }
+
+    let mut cluster = Supervisor::start(&cluster.dir.clone(), cluster.base);
+    cluster.wait_for_log("rejoining: ", 0).await;
+    // By the next report, the node has rejected more polls than it allows on one connection.
+    cluster.wait_for_log("rejoining: ", cluster.output().lines().count()).await;
+    cluster.stop().await;
+    let log = fs::read_to_string(cluster.dir.join("n3.log")).expect("a log");
+    assert!(!log.contains("frame flood"), "{log}");
+}

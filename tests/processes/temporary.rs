@@ -66,7 +66,7 @@ async fn a_temporary_cluster_inherits_limits_but_no_resources() {
     let production = tempfile::tempdir().unwrap();
     let path = production.path().display();
     let file = dir.path().join("lograft.toml");
-    fs::write(&file, format!("audit-log = '{path}/audit'\nmax-key-bytes = 7\n")).unwrap();
+    fs::write(&file, format!("audit-log = '{path}/audit'\nmax-key-bytes = 1\n")).unwrap();
     let mut cluster = Command::new(program());
     cluster
         .args(["cluster", "--temporary", "--nodes", "1", "--"])
@@ -82,4 +82,32 @@ async fn a_temporary_cluster_inherits_limits_but_no_resources() {
     assert!(output.status.success(), "{printed}");
     assert!(printed.contains("settings: listen-metrics-urls, audit-log, backup-url"), "{printed}");
     assert_eq!(fs::read_dir(production.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn a_cluster_that_does_not_serve_reports_the_reason_and_its_timeout() {
+    let dir = tempfile::tempdir().unwrap();
+    for command in [Some("true"), None] {
+        let mut cluster = Command::new(program())
+            .args(["cluster", "--temporary", "--nodes", "1", "--"])
+            .args(command)
+            .env("TMPDIR", dir.path())
+            .env("LOGRAFT_MAX_REQUEST_BYTES", "1")
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        let mut lines = BufReader::new(cluster.stderr.take().unwrap()).lines();
+        let mut line = String::new();
+        while !line.contains("--max-request-bytes") {
+            line = timeout(TIMEOUT, lines.next_line()).await.unwrap().unwrap().unwrap();
+        }
+        assert!(line.contains("waiting for every node") && line.contains("of 120 s): n1: "), "{line}");
+
+        let pid = Pid::from_raw(cluster.id().unwrap().try_into().unwrap()).unwrap();
+        kill_process(pid, Signal::TERM).unwrap();
+        timeout(TIMEOUT, cluster.wait()).await.unwrap().unwrap();
+    }
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }

@@ -43,6 +43,10 @@ pub(super) enum Event {
     PermanentlyRemoved { node: usize },
     /// A state change found by polling the nodes, as a line to print.
     Observed(String),
+    /// The cluster is slow to become ready. The line has the nodes' reasons.
+    Waiting(String),
+    /// The cluster was not ready within its start timeout. The line has the nodes' reasons.
+    TimedOut(String),
     /// Every node serves linearizable reads.
     Ready,
 }

@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Parser;
 use lograft_server::ca::{self, ADMIN, CertificateAuthority, Pair};
@@ -16,6 +17,10 @@ use lograft_node::budget::{Budget, MIN_MEMORY_LIMIT_BYTES};
 use lograft_storage::Directory;
 use lograft_types::{LogIndex, Member};
 
+/// How long a temporary cluster may take to become ready. It usually takes seconds, but a loaded machine must not fail a
+/// test.
+const TEMPORARY_START_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// A cluster on this machine.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
@@ -25,6 +30,8 @@ pub(super) struct Plan {
     serve_flags: Vec<String>,
     /// The variables that the nodes do not inherit. A temporary cluster is configured by flags alone.
     pub(super) withheld_variables: Vec<String>,
+    /// How long to wait until every node serves; `None` for no limit.
+    pub(super) start_timeout: Option<Duration>,
 }
 
 /// The name, ports and paths of one node of a local cluster.
@@ -78,7 +85,8 @@ impl Plan {
         let (dir, serve_flags) = (args.data_dir.clone(), args.serve_flags.clone());
         let settings = SETTINGS.iter().map(|setting| setting.name).chain([CONFIG_FILE_SETTING]);
         let withheld_variables = if args.temporary { settings.map(env_name).collect() } else { Vec::new() };
-        Ok(Self { nodes, dir, tls: args.tls, serve_flags, withheld_variables })
+        let start_timeout = args.temporary.then_some(TEMPORARY_START_TIMEOUT);
+        Ok(Self { nodes, dir, tls: args.tls, serve_flags, withheld_variables, start_timeout })
     }
 
     /// Gives each node an equal part of `total` as its `--memory-limit`, unless the user has set that.

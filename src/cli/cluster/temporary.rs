@@ -144,10 +144,13 @@ async fn run_command(
         if let Some((_, failure)) = failed_to_start(plan, &event) {
             return Err(failure);
         }
-        if event == Event::Ready {
-            break;
+        match event {
+            Event::Ready => break,
+            Event::TimedOut(why) => return Err(Failure::new(Code::Error, why)),
+            Event::Waiting(line) => print_stderr(&line),
+            Event::Died { .. } => report_death(plan, &event),
+            Event::Started { .. } | Event::PermanentlyRemoved { .. } | Event::Observed(_) => {}
         }
-        report_death(plan, &event);
     }
 
     let mut child = match command.spawn() {
