@@ -31,6 +31,7 @@ static PAGES: &[(&str, &str)] = &[
     page!("guide", "migrating-from-etcd"),
     page!("guide", "monitoring"),
     page!("guide", "multiple-sites"),
+    page!("guide", "other-languages"),
     page!("guide", "promoting-configuration"),
     page!("guide", "proxy"),
     page!("guide", "raft-by-hand"),
