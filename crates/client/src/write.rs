@@ -102,10 +102,23 @@ impl Client {
         key: impl AsRef<[u8]>,
         mut change: impl FnMut(Option<&Entry>) -> Result<V, E>,
     ) -> Result<u64, E> {
-        let (key, mut backoff) = (owned(key), CONFLICT_BACKOFF.0);
+        self.try_update_async(key, |old| std::future::ready(change(old.as_ref()).map(owned))).await
+    }
+
+    /// Like [`Self::try_update`], for a `change` that is asynchronous.
+    ///
+    /// # Errors
+    /// Returns the error of `change`, or an [`Error`].
+    pub async fn try_update_async<V: AsRef<[u8]>, E: From<Error>, F: Future<Output = Result<V, E>>>(
+        &self,
+        key: impl AsRef<[u8]>,
+        mut change: impl FnMut(Option<Entry>) -> F,
+    ) -> Result<u64, E> {
+        let key = owned(key);
+        let mut backoff = CONFLICT_BACKOFF.0;
         loop {
             let old = self.get(&key).await?;
-            let set = self.set(&key, change(old.as_ref())?);
+            let set = self.set(&key, change(old.clone()).await?);
             let set = match old {
                 Some(old) if old.lease().is_some() => set.if_revision(old.revision()).keep_lease(),
                 Some(old) => set.if_revision(old.revision()),

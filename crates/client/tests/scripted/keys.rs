@@ -139,6 +139,21 @@ async fn concurrent_updates_lose_nothing() {
 }
 
 #[tokio::test]
+async fn an_asynchronous_update_is_repeated_after_a_conflict() {
+    let (_port, client) = node().await;
+    let rival = &client;
+    let append = |old: Option<Entry>| async move {
+        let Some(old) = old else {
+            rival.set("log", "rival").await?;
+            return Ok::<_, Error>("stale".to_owned());
+        };
+        Ok(format!("{}, own", old.text()?))
+    };
+    client.try_update_async("log", append).await.unwrap();
+    assert_eq!(text(&client, "log").await.unwrap(), "rival, own");
+}
+
+#[tokio::test]
 async fn a_list_has_all_pages_from_one_revision() {
     let (_port, client) = node().await;
     let keys: Vec<_> = (0..2500).map(|number| format!("p/{number:04}")).collect();
