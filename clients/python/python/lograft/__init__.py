@@ -1,0 +1,65 @@
+"""The client for Lograft, a replicated key-value store for configuration and coordination.
+
+Start with `Client`, or with `AsyncClient` under asyncio:
+
+    client = lograft.Client()
+    with client.lock("jobs/report") as lock:
+        client.set("report", "done", fenced_by=lock)
+"""
+
+from ._async_client import AsyncClient
+from ._client import Client
+from ._data import Change, Entries, Entry, PastChange, Snapshot
+from ._errors import (
+    CompactedError,
+    ConditionFailedError,
+    Error,
+    InvalidArgumentError,
+    LeaseExpiredError,
+    LockHeldError,
+    LockLostError,
+    PermissionDeniedError,
+    RejectedError,
+    UnavailableError,
+    UnknownOutcomeError,
+)
+from ._feeds import AsyncMirror, AsyncWatch, Mirror, Watch
+from ._holds import AsyncLease, AsyncLock, Lease, Lock
+from ._native import __version__
+from ._txn import AsyncTxn, Condition, Key, Txn, TxnResult, key
+
+__all__ = [
+    "AsyncClient",
+    "AsyncLease",
+    "AsyncLock",
+    "AsyncMirror",
+    "AsyncTxn",
+    "AsyncWatch",
+    "Change",
+    "Client",
+    "CompactedError",
+    "Condition",
+    "ConditionFailedError",
+    "Entries",
+    "Entry",
+    "Error",
+    "InvalidArgumentError",
+    "Key",
+    "Lease",
+    "LeaseExpiredError",
+    "Lock",
+    "LockHeldError",
+    "LockLostError",
+    "Mirror",
+    "PastChange",
+    "PermissionDeniedError",
+    "RejectedError",
+    "Snapshot",
+    "Txn",
+    "TxnResult",
+    "UnavailableError",
+    "UnknownOutcomeError",
+    "Watch",
+    "__version__",
+    "key",
+]

@@ -1,0 +1,237 @@
+"""The client for asyncio."""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
+
+from ._base import BaseClient
+from ._calls import Opening, finish
+from ._data import (
+    Change,
+    Data,
+    Entries,
+    Entry,
+    PastChange,
+    Snapshot,
+    encode_json,
+    to_entries,
+    to_entry,
+    to_past_change,
+)
+from ._errors import LockHeldError
+from ._feeds import AsyncMirror, AsyncWatch, OpeningFeed
+from ._holds import AsyncLease, AsyncLock, Lease, Lock, fence, lease_id
+from ._txn import AsyncTxn
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+
+class AsyncClient(BaseClient):
+    """A client for asyncio, which works on any number of event loops. `Client` describes the options.
+
+    Cancelling a call aborts it, but a cancelled write may still be applied.
+    """
+
+    async def get(
+        self, key: Data, *, revision: int | None = None, serializable: bool = False
+    ) -> Entry | None:
+        """Read a key, or return `None` if it does not exist."""
+        return to_entry(await finish(self._native.get(key, revision, serializable)))
+
+    async def list(
+        self,
+        prefix: Data = "",
+        *,
+        revision: int | None = None,
+        serializable: bool = False,
+        limit: int | None = None,
+        keys_only: bool = False,
+        reverse: bool = False,
+        start_after: Data | None = None,
+    ) -> Entries:
+        """List the keys with a prefix in bytewise order, all from one revision."""
+        call = self._native.list(prefix, revision, serializable, limit, keys_only, reverse, start_after)
+        return to_entries(*await finish(call))
+
+    async def count(self, prefix: Data = "") -> int:
+        """Count the keys with a prefix."""
+        return await finish(self._native.count(prefix))
+
+    async def history(
+        self,
+        key: Data,
+        *,
+        prefix: bool = False,
+        user: str | None = None,
+        after_revision: int | None = None,
+        limit: int | None = None,
+    ) -> builtins.list[PastChange]:
+        """List the past changes of a key, newest first."""
+        rows = await finish(self._native.history(key, prefix, user, after_revision, limit))
+        return [to_past_change(row) for row in rows]
+
+    async def set(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        if_revision: int | None = None,
+        if_absent: bool = False,
+        if_value: Data | None = None,
+        lease: Lease | AsyncLease | int | None = None,
+        ttl: float | None = None,
+        keep_lease: bool = False,
+        fenced_by: Lock | AsyncLock | None = None,
+    ) -> int:
+        """Store a value, and return the revision of the write."""
+        call = self._native.set(
+            key, value, if_revision, if_absent, if_value, lease_id(lease), ttl, keep_lease, fence(fenced_by)
+        )
+        return await finish(call)
+
+    async def set_json(
+        self,
+        key: Data,
+        value: object,
+        *,
+        if_revision: int | None = None,
+        if_absent: bool = False,
+        if_value: Data | None = None,
+        lease: Lease | AsyncLease | int | None = None,
+        ttl: float | None = None,
+        keep_lease: bool = False,
+        fenced_by: Lock | AsyncLock | None = None,
+    ) -> int:
+        """Like `set`, with the JSON of `value`, which `Entry.json` reads back."""
+        return await self.set(
+            key,
+            encode_json(value),
+            if_revision=if_revision,
+            if_absent=if_absent,
+            if_value=if_value,
+            lease=lease,
+            ttl=ttl,
+            keep_lease=keep_lease,
+            fenced_by=fenced_by,
+        )
+
+    async def delete(
+        self,
+        key: Data,
+        *,
+        if_revision: int | None = None,
+        if_value: Data | None = None,
+        fenced_by: Lock | AsyncLock | None = None,
+    ) -> bool:
+        """Delete a key, and return whether it existed. The options are those of `set`."""
+        return await finish(self._native.delete(key, if_revision, if_value, fence(fenced_by)))
+
+    async def delete_prefix(self, prefix: Data) -> int:
+        """Delete all keys with a non-empty prefix in one revision, and return their number."""
+        return await finish(self._native.delete_prefix(prefix))
+
+    async def update(self, key: Data, fn: Callable[[Entry | None], Data | Awaitable[Data]]) -> int:
+        """Store the value that `fn` computes from the current entry, and return the revision."""
+        step = await finish(self._native.update(key))
+        while not isinstance(step, int):
+            row, update = step
+            value = fn(to_entry(row))
+            if isinstance(value, Awaitable):
+                value = await value
+            step = await finish(update.propose(value))
+        return step
+
+    def txn(self) -> AsyncTxn:
+        """Start a transaction. If a condition fails, it executes only its `or_` operations."""
+        return AsyncTxn(self._native)
+
+    def watch(
+        self,
+        key: Data,
+        *,
+        initial: bool = False,
+        from_revision: int | None = None,
+        resume: str | int | None = None,
+        exact: bool = False,
+    ) -> OpeningFeed[AsyncWatch, Change]:
+        """Watch the changes of a key from now on."""
+
+        async def start() -> AsyncWatch:
+            call = self._native.watch(key, False, initial, from_revision, resume, exact)
+            return AsyncWatch(key, *await finish(call))
+
+        return OpeningFeed(start())
+
+    def watch_prefix(
+        self,
+        prefix: Data,
+        *,
+        initial: bool = False,
+        from_revision: int | None = None,
+        resume: str | int | None = None,
+        exact: bool = False,
+    ) -> OpeningFeed[AsyncWatch, Change]:
+        """Like `watch`, for all keys with a prefix. To keep a copy of the keys, use `mirror`."""
+
+        async def start() -> AsyncWatch:
+            call = self._native.watch(prefix, True, initial, from_revision, resume, exact)
+            return AsyncWatch(prefix, *await finish(call))
+
+        return OpeningFeed(start())
+
+    def mirror(self, prefix: Data) -> OpeningFeed[AsyncMirror, Snapshot]:
+        """Load all keys with a prefix, and keep them up to date in the background."""
+
+        async def start() -> AsyncMirror:
+            return AsyncMirror(prefix, await finish(self._native.mirror(prefix)))
+
+        return OpeningFeed(start())
+
+    def lease(self, ttl: float) -> Opening[AsyncLease]:
+        """Grant a lease and keep it alive. Its keys outlive a crash by `ttl` seconds."""
+
+        async def start() -> AsyncLease:
+            return AsyncLease(self._native, await finish(self._native.lease(ttl)))
+
+        return Opening(start())
+
+    def lock(self, name: str, *, ttl: float = 10, timeout: float | None = None) -> Opening[AsyncLock]:
+        """Acquire a lock, which is not reentrant. Waiters get it in the order of their arrival."""
+        return self.campaign(name, b"", ttl=ttl, timeout=timeout)
+
+    async def try_lock(self, name: str, *, ttl: float = 10) -> AsyncLock | None:
+        """Acquire a lock if it is free, or return `None`."""
+        try:
+            return await self.lock(name, ttl=ttl, timeout=0)
+        except LockHeldError:
+            return None
+
+    def campaign(
+        self, name: str, value: Data, *, ttl: float = 10, timeout: float | None = None
+    ) -> Opening[AsyncLock]:
+        """Wait to be elected. This is `lock` with a value that other clients read with `leader`."""
+
+        async def start() -> AsyncLock:
+            call = self._native.campaign(name, value, ttl, timeout)
+            return AsyncLock(self._native, name, await finish(call))
+
+        return Opening(start())
+
+    async def leader(self, name: str) -> Entry | None:
+        """Return the key and value of an election's leader, or of a lock's holder."""
+        return to_entry(await finish(self._native.leader(name)))
+
+    async def close(self) -> None:
+        """Release this client's locks and leases, end its watches and mirrors, and disconnect."""
+        for hold, release in self._start_closing():
+            with hold._releasing():
+                await finish(release)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()

@@ -1,0 +1,80 @@
+"""The configuration and lifetime that both clients share."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from typing import Any, TypeAlias
+
+from . import _monitor, _native
+from ._holds import Hold
+
+Path: TypeAlias = str | os.PathLike[str]
+
+
+def _resolve(path: Path | None, variable: str) -> str | None:
+    """Make a path absolute, because each new connection reads the file again."""
+    if path is None:
+        path = os.environ.get(variable) or None
+    return None if path is None else os.path.abspath(path)
+
+
+class BaseClient:
+    def __init__(
+        self,
+        endpoints: str | Sequence[str] | None = None,
+        *,
+        token: str | None = None,
+        token_file: Path | None = None,
+        insecure_token: bool = False,
+        ca_file: Path | None = None,
+        cert_file: Path | None = None,
+        key_file: Path | None = None,
+        timeout: float | None = None,
+        connect_timeout: float | None = None,
+    ) -> None:
+        """Create a client, which connects when it is first used.
+
+        Args:
+            endpoints: `HOST:PORT` or `https://HOST:PORT` of each node, as a list or separated by commas.
+                The default is `LOGRAFT_ENDPOINTS`, or else `127.0.0.1:2379`.
+            token: The bearer token, which is sent only over TLS or loopback. The default is `LOGRAFT_TOKEN`.
+            token_file: A file with the token. The default is `LOGRAFT_TOKEN_FILE`.
+            insecure_token: Allow sending the token unencrypted to remote nodes.
+            ca_file: The CA certificates (PEM). The default is `LOGRAFT_CACERT`, or else the system's.
+            cert_file: The client certificate (PEM). The default is `LOGRAFT_CERT`.
+            key_file: The key of the client certificate (PEM). The default is `LOGRAFT_KEY`.
+            timeout: The seconds that a request may take, including failover and retries. The default is 5.
+            connect_timeout: The seconds that connecting to one node may take. The default is 2.
+        """
+        if endpoints is None:
+            endpoints = os.environ.get("LOGRAFT_ENDPOINTS") or "127.0.0.1:2379"
+        self.__setstate__(
+            {
+                "endpoints": endpoints if isinstance(endpoints, str) else ",".join(endpoints),
+                "token": token,
+                "token_file": token_file,
+                "insecure_token": insecure_token,
+                "ca_file": _resolve(ca_file, "LOGRAFT_CACERT"),
+                "cert_file": _resolve(cert_file, "LOGRAFT_CERT"),
+                "key_file": _resolve(key_file, "LOGRAFT_KEY"),
+                "timeout": timeout,
+                "connect_timeout": connect_timeout,
+            }
+        )
+
+    def _start_closing(self) -> list[tuple[Hold, _native.Call[None]]]:
+        self._native.close()
+        return [
+            (hold, hold._release_for_close()) for hold in _monitor.holds() if hold._client is self._native
+        ]
+
+    def __getstate__(self) -> dict[str, Any]:
+        return self._settings
+
+    def __setstate__(self, settings: dict[str, Any]) -> None:
+        self._settings: dict[str, Any] = settings
+        self._native: _native.Client = _native.Client(**settings)
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self._settings['endpoints']!r})"

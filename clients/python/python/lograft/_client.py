@@ -1,0 +1,261 @@
+"""The blocking client."""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from ._base import BaseClient
+from ._data import (
+    Data,
+    Entries,
+    Entry,
+    PastChange,
+    encode_json,
+    to_entries,
+    to_entry,
+    to_past_change,
+)
+from ._errors import LockHeldError
+from ._feeds import Mirror, Watch
+from ._holds import AsyncLease, AsyncLock, Lease, Lock, fence, lease_id
+from ._txn import Txn
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+
+class Client(BaseClient):
+    """A client of a Lograft cluster, which fails over and retries by itself.
+
+    A program needs only one: threads can share it, and it reconnects in the child after a fork. Keys and
+    values are `bytes`, or `str`, which is stored as UTF-8.
+    """
+
+    def get(self, key: Data, *, revision: int | None = None, serializable: bool = False) -> Entry | None:
+        """Read a key, or return `None` if it does not exist.
+
+        The result reflects every write that was acknowledged before the call.
+
+        Args:
+            revision: Read the key as of this revision. Raises `CompactedError` if it is too old.
+            serializable: Read one node's local state, which works without a quorum but may be stale.
+        """
+        return to_entry(self._native.get(key, revision, serializable).wait())
+
+    def list(
+        self,
+        prefix: Data = "",
+        *,
+        revision: int | None = None,
+        serializable: bool = False,
+        limit: int | None = None,
+        keys_only: bool = False,
+        reverse: bool = False,
+        start_after: Data | None = None,
+    ) -> Entries:
+        """List the keys with a prefix in bytewise order, all from one revision.
+
+        Args:
+            revision: List the keys as of this revision. Raises `CompactedError` if it is too old.
+            serializable: Read one node's local state, which works without a quorum but may be stale.
+            limit: Return at most this many entries.
+            keys_only: Leave the values empty.
+            reverse: List in descending order.
+            start_after: List only the keys that follow this one in the list's order.
+        """
+        call = self._native.list(prefix, revision, serializable, limit, keys_only, reverse, start_after)
+        return to_entries(*call.wait())
+
+    def count(self, prefix: Data = "") -> int:
+        """Count the keys with a prefix."""
+        return self._native.count(prefix).wait()
+
+    def history(
+        self,
+        key: Data,
+        *,
+        prefix: bool = False,
+        user: str | None = None,
+        after_revision: int | None = None,
+        limit: int | None = None,
+    ) -> builtins.list[PastChange]:
+        """List the past changes of a key, newest first.
+
+        Args:
+            prefix: Treat the key as a prefix.
+            user: List only this user's changes.
+            after_revision: List only later changes. Raises `CompactedError` if some are missing.
+            limit: Return at most this many changes.
+        """
+        rows = self._native.history(key, prefix, user, after_revision, limit).wait()
+        return [to_past_change(row) for row in rows]
+
+    def set(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        if_revision: int | None = None,
+        if_absent: bool = False,
+        if_value: Data | None = None,
+        lease: Lease | AsyncLease | int | None = None,
+        ttl: float | None = None,
+        keep_lease: bool = False,
+        fenced_by: Lock | AsyncLock | None = None,
+    ) -> int:
+        """Store a value, and return the revision of the write.
+
+        The write is applied at most once. It raises `ConditionFailedError` if a condition does not hold.
+
+        Args:
+            if_revision: Write only if the key was last written at this revision.
+            if_absent: Write only if the key does not exist.
+            if_value: Write only if the key has this value.
+            lease: Delete the key when this lease ends.
+            ttl: Delete the key after this many seconds.
+            keep_lease: Leave an existing key attached to its lease. By default, a write detaches it.
+            fenced_by: Write only while this lock is held, and raise `LockLostError` otherwise.
+        """
+        call = self._native.set(
+            key, value, if_revision, if_absent, if_value, lease_id(lease), ttl, keep_lease, fence(fenced_by)
+        )
+        return call.wait()
+
+    def set_json(
+        self,
+        key: Data,
+        value: object,
+        *,
+        if_revision: int | None = None,
+        if_absent: bool = False,
+        if_value: Data | None = None,
+        lease: Lease | AsyncLease | int | None = None,
+        ttl: float | None = None,
+        keep_lease: bool = False,
+        fenced_by: Lock | AsyncLock | None = None,
+    ) -> int:
+        """Like `set`, with the JSON of `value`, which `Entry.json` reads back."""
+        return self.set(
+            key,
+            encode_json(value),
+            if_revision=if_revision,
+            if_absent=if_absent,
+            if_value=if_value,
+            lease=lease,
+            ttl=ttl,
+            keep_lease=keep_lease,
+            fenced_by=fenced_by,
+        )
+
+    def delete(
+        self,
+        key: Data,
+        *,
+        if_revision: int | None = None,
+        if_value: Data | None = None,
+        fenced_by: Lock | AsyncLock | None = None,
+    ) -> bool:
+        """Delete a key, and return whether it existed. The options are those of `set`."""
+        return self._native.delete(key, if_revision, if_value, fence(fenced_by)).wait()
+
+    def delete_prefix(self, prefix: Data) -> int:
+        """Delete all keys with a non-empty prefix in one revision, and return their number."""
+        return self._native.delete_prefix(prefix).wait()
+
+    def update(self, key: Data, fn: Callable[[Entry | None], Data]) -> int:
+        """Store the value that `fn` computes from the current entry, and return the revision.
+
+        If another client changes the key in between, `fn` is called again. If `fn` raises, nothing is
+        written. The key keeps its lease.
+        """
+        step = self._native.update(key).wait()
+        while not isinstance(step, int):
+            row, update = step
+            value = fn(to_entry(row))
+            step = update.propose(value).wait()
+        return step
+
+    def txn(self) -> Txn:
+        """Start a transaction. If a condition fails, it executes only its `or_` operations."""
+        return Txn(self._native)
+
+    def watch(
+        self,
+        key: Data,
+        *,
+        initial: bool = False,
+        from_revision: int | None = None,
+        resume: str | int | None = None,
+        exact: bool = False,
+    ) -> Watch:
+        """Watch the changes of a key from now on.
+
+        Args:
+            initial: Start with a reset and the current state.
+            from_revision: Start with the changes of this revision.
+            resume: Continue after a revision, or after the `position` of an earlier watch.
+            exact: Raise `CompactedError` if the history lacks a change, instead of skipping to the
+                latest values.
+        """
+        call = self._native.watch(key, False, initial, from_revision, resume, exact)
+        return Watch(key, *call.wait())
+
+    def watch_prefix(
+        self,
+        prefix: Data,
+        *,
+        initial: bool = False,
+        from_revision: int | None = None,
+        resume: str | int | None = None,
+        exact: bool = False,
+    ) -> Watch:
+        """Like `watch`, for all keys with a prefix. To keep a copy of the keys, use `mirror`."""
+        call = self._native.watch(prefix, True, initial, from_revision, resume, exact)
+        return Watch(prefix, *call.wait())
+
+    def mirror(self, prefix: Data) -> Mirror:
+        """Load all keys with a prefix, and keep them up to date in the background."""
+        return Mirror(prefix, self._native.mirror(prefix).wait())
+
+    def lease(self, ttl: float) -> Lease:
+        """Grant a lease and keep it alive. Its keys outlive a crash by `ttl` seconds."""
+        return Lease(self._native, self._native.lease(ttl).wait())
+
+    def lock(self, name: str, *, ttl: float = 10, timeout: float | None = None) -> Lock:
+        """Acquire a lock, which is not reentrant. Waiters get it in the order of their arrival.
+
+        Args:
+            ttl: The seconds that other clients must wait if this process crashes.
+            timeout: Raise `LockHeldError` after this many seconds. The default is to wait forever.
+        """
+        return self.campaign(name, b"", ttl=ttl, timeout=timeout)
+
+    def try_lock(self, name: str, *, ttl: float = 10) -> Lock | None:
+        """Acquire a lock if it is free, or return `None`."""
+        try:
+            return self.lock(name, ttl=ttl, timeout=0)
+        except LockHeldError:
+            return None
+
+    def campaign(self, name: str, value: Data, *, ttl: float = 10, timeout: float | None = None) -> Lock:
+        """Wait to be elected. This is `lock` with a value that other clients read with `leader`."""
+        call = self._native.campaign(name, value, ttl, timeout)
+        return Lock(self._native, name, call.wait())
+
+    def leader(self, name: str) -> Entry | None:
+        """Return the key and value of an election's leader, or of a lock's holder."""
+        return to_entry(self._native.leader(name).wait())
+
+    def close(self) -> None:
+        """Release this client's locks and leases, end its watches and mirrors, and disconnect."""
+        for hold, release in self._start_closing():
+            with hold._releasing():
+                release.wait()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()

@@ -1,0 +1,149 @@
+"""The values that reads return."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from datetime import datetime, timezone
+from typing import Any, Literal, TypeAlias
+
+from . import _native
+
+Data: TypeAlias = str | bytes
+
+
+def decode_key(key: bytes) -> str:
+    return key.decode(errors="surrogateescape")
+
+
+def encode_json(value: object) -> str:
+    return json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
+
+
+@dataclass(frozen=True, slots=True)
+class _Keyed:
+    key_bytes: bytes
+
+    @property
+    def key(self) -> str:
+        """The key as text. Bytes that are not UTF-8 become surrogates, which every method converts back."""
+        return decode_key(self.key_bytes)
+
+
+@dataclass(frozen=True, slots=True)
+class Entry(_Keyed):
+    """A key with its value and metadata."""
+
+    value: bytes
+    revision: int
+    """The revision of the key's last write. Pass it as `if_revision`."""
+    create_revision: int
+    """The revision at which the key was created."""
+    version: int
+    """The number of writes since the key was created, including the first."""
+    lease: int | None
+    """The id of the lease that the key is attached to."""
+
+    @property
+    def text(self) -> str:
+        """The value as text. Raises `UnicodeDecodeError` if it is not UTF-8."""
+        return self.value.decode()
+
+    def json(self) -> Any:
+        """Parse the value as JSON."""
+        return json.loads(self.value)
+
+    def __repr__(self) -> str:
+        shown = self.value[:80]
+        rest = "" if shown == self.value else "..."
+        return f"Entry(key={self.key!r}, value={shown!r}{rest}, revision={self.revision})"
+
+
+class Entries(list[Entry]):
+    """A list of entries that were all read at one revision."""
+
+    revision: int
+    """Pass this to a watch as `resume` to receive the later changes."""
+
+
+@dataclass(frozen=True, slots=True)
+class Change(_Keyed):
+    """An event of a watch.
+
+    After a "reset", discard your copy: a "set" follows for every key that exists. It occurs at the start of
+    an `initial` watch, after a restore, and after a very long disconnection. It has the key "" and
+    revision 0.
+    """
+
+    kind: Literal["set", "delete", "reset"]
+    revision: int
+    entry: Entry | None
+    """The new entry if `kind` is "set"."""
+
+    def __repr__(self) -> str:
+        return f"Change(kind={self.kind!r}, key={self.key!r}, revision={self.revision})"
+
+
+@dataclass(frozen=True, slots=True)
+class PastChange(_Keyed):
+    """A change in the history of a key."""
+
+    revision: int
+    time: datetime
+    """The leader's time, in UTC."""
+    user: str | None
+    """Who made the change; `None` if auth was disabled, or a lease expired."""
+    before: Entry | None
+    """`None` if the key did not exist, or if `before_compacted`."""
+    after: Entry | None
+    """`None` if the key was deleted, or if `after_compacted`."""
+    before_compacted: bool
+    """Whether the key existed before the change, but the history no longer has that value."""
+    after_compacted: bool
+    """Whether the key existed after the change, but the history no longer has that value."""
+
+
+class Snapshot(Mapping[str, Entry]):
+    """The keys of a mirror at one revision, in key order. It never changes."""
+
+    def __init__(self, native: _native.Snapshot) -> None:
+        self._native = native
+
+    @property
+    def revision(self) -> int:
+        """The revision at which the keys had this state."""
+        return self._native.revision()
+
+    def __getitem__(self, key: Data) -> Entry:
+        row = self._native.get(key) if isinstance(key, Data) else None
+        if row is None:
+            raise KeyError(key)
+        return Entry(*row)
+
+    def __iter__(self) -> Iterator[str]:
+        return map(decode_key, self._native.keys())
+
+    def __len__(self) -> int:
+        return self._native.count()
+
+    def __repr__(self) -> str:
+        return f"<Snapshot revision={self.revision} keys={len(self)}>"
+
+
+def to_entry(row: _native._Entry | None) -> Entry | None:
+    return None if row is None else Entry(*row)
+
+
+def to_entries(rows: list[_native._Entry], revision: int) -> Entries:
+    entries = Entries(Entry(*row) for row in rows)
+    entries.revision = revision
+    return entries
+
+
+def to_past_change(row: _native._PastChange) -> PastChange:
+    key, revision, time_ms, user, (before, before_compacted), (after, after_compacted) = row
+    time = datetime.fromtimestamp(time_ms / 1000, timezone.utc)
+    return PastChange(
+        key, revision, time, user, to_entry(before), to_entry(after), before_compacted, after_compacted
+    )

@@ -1,0 +1,144 @@
+"""Watches and mirrors. "Feed" is the name for either.
+
+Waiting for an item and taking it are separate steps, so that an interrupted wait loses nothing.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from . import _native
+from ._calls import Opening, finish
+from ._data import Change, Data, Snapshot, to_entry
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+T = TypeVar("T")
+
+
+class _Feed(ABC, Generic[T]):
+    def __init__(self, key: Data, native: _native.Feed) -> None:
+        self._key = key
+        self._native = native
+
+    @abstractmethod
+    def _accept(self, item: Any) -> T: ...
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._key!r}>"
+
+
+class _SyncFeed(_Feed[T]):
+    def next(self, timeout: float | None = None) -> T:
+        """Return the next item. Raises `TimeoutError` after `timeout` seconds, `StopIteration` if closed."""
+        while (item := self._native.pop()) is None:
+            if not self._native.fill(timeout).wait():
+                raise StopIteration
+        return self._accept(item)
+
+    def close(self) -> None:
+        """Stop receiving changes. This ends the iteration, also in other threads."""
+        self._native.close()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T:
+        return self.next()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+
+class _AsyncFeed(_Feed[T]):
+    async def next(self, timeout: float | None = None) -> T:
+        """Return the next item. Cancelling the call loses none.
+
+        Raises `TimeoutError` after `timeout` seconds, and `StopAsyncIteration` if closed.
+        """
+        while (item := self._native.pop()) is None:
+            if not await finish(self._native.fill(timeout)):
+                raise StopAsyncIteration
+        return self._accept(item)
+
+    async def close(self) -> None:
+        """Stop receiving changes. This ends the iteration, also in other tasks."""
+        self._native.close()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        return await self.next()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()
+
+
+class _BaseWatch(_Feed[Change]):
+    def __init__(self, key: Data, native: _native.Feed, position: str | None) -> None:
+        super().__init__(key, native)
+        self._position = position
+
+    @property
+    def position(self) -> str | None:
+        """Pass this to a new watch as `resume`, in any process. It never includes an unread change."""
+        return self._position
+
+    def _accept(self, item: _native._Change) -> Change:
+        key, kind, revision, row, self._position = item
+        return Change(key, kind, revision, to_entry(row))
+
+
+class _BaseMirror(_Feed[Snapshot]):
+    @property
+    def current(self) -> Snapshot:
+        """The latest keys, without a request. Raises if the mirror is closed or has stopped for good."""
+        return Snapshot(self._native.current())
+
+    def _accept(self, item: _native.Snapshot) -> Snapshot:
+        return Snapshot(item)
+
+
+class Watch(_BaseWatch, _SyncFeed[Change]):
+    """An iterator over changes, in order. It moves to another node without losing or repeating one.
+
+    If no node is reachable, it raises `UnavailableError`, and reading on resumes it. Other errors end it.
+    """
+
+
+class AsyncWatch(_BaseWatch, _AsyncFeed[Change]):
+    """A `Watch` for asyncio."""
+
+
+class Mirror(_BaseMirror, _SyncFeed[Snapshot]):
+    """A local copy of the keys with a prefix, which never shows part of a transaction.
+
+    It yields the current state, and then the latest state after each change, so a slow reader skips states.
+    While no node is reachable, it keeps its last state and tries again.
+    """
+
+
+class AsyncMirror(_BaseMirror, _AsyncFeed[Snapshot]):
+    """A `Mirror` for asyncio."""
+
+
+Feed = TypeVar("Feed", bound=_AsyncFeed[Any])
+
+
+class OpeningFeed(Opening[Feed], Generic[Feed, T]):
+    """A coroutine that opens a watch or mirror. Await it, or use it in `async with` or `async for`."""
+
+    async def __aiter__(self) -> AsyncIterator[T]:
+        async with self as feed:
+            async for item in feed:
+                yield item

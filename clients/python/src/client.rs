@@ -1,0 +1,406 @@
+//! The requests of a client. `python/lograft/_client.py` documents their arguments.
+
+use std::future::pending;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use lograft_client::{ClientBuilder, Error};
+use pyo3::prelude::*;
+use pyo3::types::PyString;
+use tokio::sync::watch;
+
+use crate::call::Call;
+use crate::convert::{Data, Number, Row, Seconds, at_most_one, limit_or_max, past_change};
+use crate::error::{Failure, invalid};
+use crate::feed::Feed;
+use crate::hold::{Held, Hold};
+use crate::runtime::{Local, Runtime, lock};
+use crate::txn::{Condition, Operation, add_operation};
+use crate::update::Update;
+
+const CLOSED: &str = "the client is closed";
+
+/// The part of a client that each process has for itself.
+struct Session {
+    runtime: &'static Runtime,
+    client: lograft_client::Client,
+    is_closed: watch::Sender<bool>,
+}
+
+impl Session {
+    fn closed(&self) -> impl Future<Output = ()> + use<> {
+        let mut is_closed = self.is_closed.subscribe();
+        async move {
+            // A watch outlives a client that is garbage collected without being closed.
+            if is_closed.wait_for(|is_closed| *is_closed).await.is_err() {
+                pending::<()>().await;
+            }
+        }
+    }
+
+    async fn unless_closed<T>(
+        &self,
+        request: impl IntoFuture<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        tokio::select! {
+            biased;
+            () = self.closed() => Err(Error::Invalid(CLOSED.into())),
+            result = request => result,
+        }
+    }
+}
+
+enum State {
+    /// The background thread starts with the first request, so that a program can fork without threads until then.
+    Unused,
+    Open(Local<Arc<Session>>),
+    Closed,
+}
+
+#[pyclass(frozen, module = "lograft._native")]
+pub struct Client {
+    builder: ClientBuilder,
+    /// Locked only under the GIL.
+    state: Mutex<State>,
+}
+
+impl Client {
+    fn build(&self) -> PyResult<lograft_client::Client> {
+        self.builder.clone().build().map_err(|error| invalid(error.to_string()))
+    }
+
+    fn session(&self, py: Python<'_>) -> PyResult<Arc<Session>> {
+        let mut state = lock(&self.state);
+        match &*state {
+            State::Closed => return Err(invalid(CLOSED)),
+            State::Open(session) if let Ok(session) = session.get() => return Ok(Arc::clone(session)),
+            State::Open(_) | State::Unused => {}
+        }
+        let runtime = Runtime::current(py)?;
+        let session =
+            Arc::new(Session { runtime, client: self.build()?, is_closed: watch::Sender::new(false) });
+        *state = State::Open(Local::new(runtime, Arc::clone(&session)));
+        Ok(session)
+    }
+}
+
+#[pymethods]
+impl Client {
+    #[new]
+    fn new(
+        endpoints: &str,
+        token: Option<&str>,
+        token_file: Option<PathBuf>,
+        insecure_token: bool,
+        ca_file: Option<PathBuf>,
+        cert_file: Option<PathBuf>,
+        key_file: Option<PathBuf>,
+        timeout: Option<Seconds>,
+        connect_timeout: Option<Seconds>,
+    ) -> PyResult<Self> {
+        at_most_one("token and token_file", &[token.is_some(), token_file.is_some()])?;
+        let mut builder = ClientBuilder::default().env().endpoints(endpoints);
+        if let Some(token) = token {
+            builder = builder.token(token);
+        }
+        if let Some(path) = token_file {
+            builder = builder.token(lograft_client::token::read(&path).map_err(invalid)?);
+        }
+        if insecure_token {
+            builder = builder.insecure_token();
+        }
+        if let Some(path) = ca_file {
+            builder = builder.ca_certificate(path);
+        }
+        match (cert_file, key_file) {
+            (Some(certificate), Some(key)) => builder = builder.identity(certificate, key),
+            (None, None) => {}
+            _ => return Err(invalid("a client certificate needs both cert_file and key_file")),
+        }
+        if let Some(Seconds(timeout)) = timeout {
+            builder = builder.timeout(timeout);
+        }
+        if let Some(Seconds(timeout)) = connect_timeout {
+            builder = builder.connect_timeout(timeout);
+        }
+
+        let client = Self { builder, state: Mutex::new(State::Unused) };
+        // Report an invalid configuration now rather than on the first request.
+        client.build()?;
+        Ok(client)
+    }
+
+    fn get(&self, py: Python<'_>, key: Data, revision: Option<Number>, serializable: bool) -> PyResult<Call> {
+        let session = self.session(py)?;
+        let mut get = session.client.get(key);
+        if let Some(Number(revision)) = revision {
+            get = get.at_revision(revision);
+        }
+        if serializable {
+            get = get.serializable();
+        }
+        Ok(Call::start(session.runtime, async { Ok(get.await?.map(Row)) }))
+    }
+
+    fn list(
+        &self,
+        py: Python<'_>,
+        prefix: Data,
+        revision: Option<Number>,
+        serializable: bool,
+        limit: Option<Number>,
+        keys_only: bool,
+        reverse: bool,
+        start_after: Option<Data>,
+    ) -> PyResult<Call> {
+        let session = self.session(py)?;
+        let mut list = session.client.list(prefix);
+        if let Some(Number(revision)) = revision {
+            list = list.at_revision(revision);
+        }
+        if serializable {
+            list = list.serializable();
+        }
+        if keys_only {
+            list = list.keys_only();
+        }
+        if reverse {
+            list = list.reverse();
+        }
+        if let Some(key) = start_after {
+            list = list.start_after(key);
+        }
+        let limit = limit_or_max(limit);
+        Ok(Call::start(session.runtime, async move {
+            let mut rows = Vec::new();
+            // Reading comes first, so that a list with limit 0 has a revision too.
+            while let Some(entry) = list.next().await.transpose()?
+                && rows.len() < limit
+            {
+                rows.push(Row(entry));
+            }
+            Ok((rows, list.revision()))
+        }))
+    }
+
+    fn count(&self, py: Python<'_>, prefix: Data) -> PyResult<Call> {
+        let session = self.session(py)?;
+        Ok(Call::start(session.runtime, async move { Ok(session.client.count(prefix).await?) }))
+    }
+
+    fn history(
+        &self,
+        py: Python<'_>,
+        key: Data,
+        prefix: bool,
+        user: Option<String>,
+        after_revision: Option<Number>,
+        limit: Option<Number>,
+    ) -> PyResult<Call> {
+        let session = self.session(py)?;
+        let mut history = session.client.history(key).limit(limit_or_max(limit));
+        if prefix {
+            history = history.prefix();
+        }
+        if let Some(user) = user {
+            history = history.user(user);
+        }
+        if let Some(Number(revision)) = after_revision {
+            history = history.after_revision(revision);
+        }
+        Ok(Call::start(session.runtime, async {
+            Ok(history.await?.into_iter().map(past_change).collect::<Vec<_>>())
+        }))
+    }
+
+    fn set(
+        &self,
+        py: Python<'_>,
+        key: Data,
+        value: Data,
+        if_revision: Option<Number>,
+        if_absent: bool,
+        if_value: Option<Data>,
+        lease: Option<Number>,
+        ttl: Option<Seconds>,
+        keep_lease: bool,
+        fenced_by: Option<&Hold>,
+    ) -> PyResult<Call> {
+        at_most_one("if_revision and if_absent", &[if_revision.is_some(), if_absent])?;
+        at_most_one("lease, ttl and keep_lease", &[lease.is_some(), ttl.is_some(), keep_lease])?;
+        let session = self.session(py)?;
+        let mut set = session.client.set(key, value);
+        if let Some(Number(revision)) = if_revision {
+            set = set.if_revision(revision);
+        }
+        if if_absent {
+            set = set.if_absent();
+        }
+        if let Some(value) = if_value {
+            set = set.if_value(value);
+        }
+        if let Some(Number(lease)) = lease {
+            set = set.lease(lease);
+        }
+        if let Some(Seconds(ttl)) = ttl {
+            set = set.ttl(ttl);
+        }
+        if keep_lease {
+            set = set.keep_lease();
+        }
+        if let Some(hold) = fenced_by {
+            set = hold.fence(|lock| set.fenced_by(lock))?;
+        }
+        let is_fenced = fenced_by.is_some();
+        Ok(Call::start(
+            session.runtime,
+            async move { set.await.map_err(|error| Failure::new(error, is_fenced)) },
+        ))
+    }
+
+    fn delete(
+        &self,
+        py: Python<'_>,
+        key: Data,
+        if_revision: Option<Number>,
+        if_value: Option<Data>,
+        fenced_by: Option<&Hold>,
+    ) -> PyResult<Call> {
+        let session = self.session(py)?;
+        let mut delete = session.client.delete(key);
+        if let Some(Number(revision)) = if_revision {
+            delete = delete.if_revision(revision);
+        }
+        if let Some(value) = if_value {
+            delete = delete.if_value(value);
+        }
+        if let Some(hold) = fenced_by {
+            delete = hold.fence(|lock| delete.fenced_by(lock))?;
+        }
+        let is_fenced = fenced_by.is_some();
+        Ok(Call::start(session.runtime, async move {
+            delete.await.map_err(|error| Failure::new(error, is_fenced))
+        }))
+    }
+
+    fn delete_prefix(&self, py: Python<'_>, prefix: Data) -> PyResult<Call> {
+        let session = self.session(py)?;
+        Ok(Call::start(session.runtime, async move { Ok(session.client.delete_prefix(prefix).await?) }))
+    }
+
+    fn update(&self, py: Python<'_>, key: Data) -> PyResult<Call> {
+        let session = self.session(py)?;
+        Ok(Update::start(session.runtime, session.client.clone(), key))
+    }
+
+    fn txn(
+        &self,
+        py: Python<'_>,
+        conditions: Vec<PyRef<'_, Condition>>,
+        operations: Vec<Operation>,
+        fenced_by: Option<&Hold>,
+    ) -> PyResult<Call> {
+        let session = self.session(py)?;
+        let mut txn = operations.into_iter().try_fold(session.client.txn(), add_operation)?;
+        for condition in conditions {
+            txn = txn.when(condition.0.clone());
+        }
+        if let Some(hold) = fenced_by {
+            txn = hold.fence(|lock| txn.fenced_by(lock))?;
+        }
+        let is_fenced = fenced_by.is_some();
+        Ok(Call::start(session.runtime, async move {
+            let result = txn.await.map_err(|error| Failure::new(error, is_fenced))?;
+            let rows: Vec<_> = result.entries().iter().cloned().map(Row).collect();
+            Ok((result.succeeded(), result.revision(), rows))
+        }))
+    }
+
+    fn watch(
+        &self,
+        py: Python<'_>,
+        key: Data,
+        prefix: bool,
+        initial: bool,
+        from_revision: Option<Number>,
+        resume: Option<&Bound<'_, PyAny>>,
+        exact: bool,
+    ) -> PyResult<Call> {
+        at_most_one("from_revision and resume", &[from_revision.is_some(), resume.is_some()])?;
+        let session = self.session(py)?;
+        let mut watch = if prefix { session.client.watch_prefix(key) } else { session.client.watch(key) };
+        if initial {
+            watch = watch.initial();
+        }
+        if let Some(Number(revision)) = from_revision {
+            watch = watch.resume(revision.saturating_sub(1));
+        }
+        if let Some(resume) = resume {
+            watch = match resume.cast::<PyString>() {
+                Ok(position) => watch.resume(position.to_str()?),
+                Err(_) => watch.resume(resume.extract::<Number>()?.0),
+            };
+        }
+        if exact {
+            watch = watch.exact();
+        }
+        Ok(Call::start(session.runtime, async move {
+            let watch = watch.start().await?;
+            let position = watch.position().map(ToString::to_string);
+            Ok((Feed::watch(session.runtime, watch, session.closed()), position))
+        }))
+    }
+
+    fn mirror(&self, py: Python<'_>, prefix: Data) -> PyResult<Call> {
+        let session = self.session(py)?;
+        Ok(Call::start(session.runtime, async move {
+            let mirror = session.client.mirror(prefix).await?;
+            Ok(Feed::mirror(session.runtime, mirror, session.closed()))
+        }))
+    }
+
+    fn lease(&self, py: Python<'_>, ttl: Seconds) -> PyResult<Call> {
+        let session = self.session(py)?;
+        Ok(Call::start(session.runtime, async move {
+            let lease = session.unless_closed(session.client.lease(ttl.0)).await?;
+            Ok(Hold::new(session.runtime, Held::Lease(lease)))
+        }))
+    }
+
+    fn campaign(
+        &self,
+        py: Python<'_>,
+        name: String,
+        value: Data,
+        ttl: Seconds,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Call> {
+        let session = self.session(py)?;
+        let mut request = session.client.campaign(name, value).ttl(ttl.0);
+        if let Some(Seconds(timeout)) = timeout {
+            request = request.timeout(timeout);
+        }
+        Ok(Call::start(session.runtime, async move {
+            let lock = session.unless_closed(request).await.map_err(|error| Failure::new(error, true))?;
+            let key = lock.key().to_owned();
+            let revision = lock.revision();
+            Ok((Hold::new(session.runtime, Held::Lock(lock)), key, revision))
+        }))
+    }
+
+    fn leader(&self, py: Python<'_>, name: String) -> PyResult<Call> {
+        let session = self.session(py)?;
+        Ok(Call::start(session.runtime, async move { Ok(session.client.leader(&name).await?.map(Row)) }))
+    }
+
+    /// Ends the feeds and the waits for locks. Other requests in flight continue, so that their outcome is known.
+    fn close(&self) {
+        let mut state = lock(&self.state);
+        if let State::Open(session) = &*state
+            && let Ok(session) = session.get()
+        {
+            session.is_closed.send_replace(true);
+        }
+        *state = State::Closed;
+    }
+}

@@ -1,0 +1,203 @@
+//! A watch or mirror. `fill` waits for an item and `pop` takes it, so that a cancelled call loses none.
+
+use std::collections::VecDeque;
+use std::future::pending;
+use std::mem;
+
+use futures_util::FutureExt;
+use lograft_client::{Change, Error, Mirror, Watch};
+use pyo3::prelude::*;
+use tokio::sync::watch;
+
+use crate::call::{Call, Task};
+use crate::convert::{Data, Row, Seconds, within};
+use crate::error::{Failure, invalid, raise};
+use crate::runtime::{Local, Runtime};
+
+/// How many changes a watch reads ahead, so that a busy reader need not wait for the background thread.
+const READ_AHEAD: usize = 128;
+
+#[derive(IntoPyObject)]
+enum Item {
+    /// The fields of `lograft.Change`, and the position after it.
+    Change(Vec<u8>, &'static str, u64, Option<Row>, Option<String>),
+    Snapshot(Snapshot),
+}
+
+impl Item {
+    fn change(change: Change, position: Option<String>) -> Self {
+        match change {
+            Change::Set(entry) => {
+                Self::Change(entry.key().into(), "set", entry.revision(), Some(Row(entry)), position)
+            }
+            Change::Delete { key, revision } => Self::Change(key.into(), "delete", revision, None, position),
+            Change::Reset => Self::Change(Vec::new(), "reset", 0, None, position),
+        }
+    }
+}
+
+enum State {
+    Watch(VecDeque<Result<Item, Error>>),
+    Mirror { mirror: Mirror, is_unread: bool },
+    Closed,
+}
+
+impl State {
+    fn pop(&mut self) -> Option<Result<Item, Error>> {
+        match self {
+            Self::Watch(items) => items.pop_front(),
+            Self::Mirror { mirror, is_unread } => {
+                let mut changed = mirror.changed().now_or_never();
+                if mem::take(is_unread) && changed.is_none() {
+                    changed = Some(Ok(mirror.snapshot()));
+                }
+                Some(changed?.map(Snapshot).map(Item::Snapshot))
+            }
+            Self::Closed => None,
+        }
+    }
+
+    fn has_changes(&self) -> bool {
+        matches!(self, Self::Watch(items) if !items.is_empty())
+    }
+
+    const fn is_closed(&self) -> bool {
+        matches!(self, Self::Closed)
+    }
+
+    fn mirror(&self) -> Option<Mirror> {
+        if let Self::Mirror { mirror, .. } = self { Some(mirror.clone()) } else { None }
+    }
+}
+
+/// Buffers the changes of a watch until it ends. Pauses after an error, or when the buffer is full, until it is empty.
+async fn read_ahead(mut watch: Watch, state: watch::Sender<State>) {
+    while let Some(change) = watch.next().await {
+        let item = change.map(|change| Item::change(change, watch.position().map(ToString::to_string)));
+        let mut should_pause = item.is_err();
+        state.send_modify(|state| {
+            if let State::Watch(items) = state {
+                items.push_back(item);
+                should_pause |= items.len() >= READ_AHEAD;
+            }
+        });
+        if should_pause {
+            drop(state.subscribe().wait_for(|state| !state.has_changes()).await);
+        }
+    }
+}
+
+#[pyclass(frozen, module = "lograft._native")]
+pub struct Feed {
+    state: Local<watch::Sender<State>>,
+    _task: Local<Task>,
+}
+
+impl Feed {
+    pub fn watch(
+        runtime: &'static Runtime,
+        watch: Watch,
+        client_closed: impl Future + Send + 'static,
+    ) -> Self {
+        let state = watch::Sender::new(State::Watch(VecDeque::new()));
+        Self::new(runtime, state.clone(), read_ahead(watch, state), client_closed)
+    }
+
+    pub fn mirror(
+        runtime: &'static Runtime,
+        mirror: Mirror,
+        client_closed: impl Future + Send + 'static,
+    ) -> Self {
+        Self::new(
+            runtime,
+            watch::Sender::new(State::Mirror { mirror, is_unread: true }),
+            pending(),
+            client_closed,
+        )
+    }
+
+    fn new(
+        runtime: &'static Runtime,
+        state: watch::Sender<State>,
+        reading: impl Future<Output = ()> + Send + 'static,
+        client_closed: impl Future + Send + 'static,
+    ) -> Self {
+        let sender = state.clone();
+        let mut receiver = state.subscribe();
+        let task = Task::spawn(runtime, async move {
+            tokio::select! {
+                () = reading => {}
+                _ = client_closed => {}
+                _ = receiver.wait_for(State::is_closed) => {}
+            }
+            sender.send_replace(State::Closed);
+        });
+        Self { state: Local::new(runtime, state), _task: Local::new(runtime, task) }
+    }
+}
+
+#[pymethods]
+impl Feed {
+    /// Takes the next item, if there is one.
+    fn pop(&self, py: Python<'_>) -> PyResult<Option<Item>> {
+        let mut item = None;
+        self.state.get()?.send_if_modified(|state| {
+            item = state.pop();
+            item.is_some() && !state.has_changes()
+        });
+        item.transpose().map_err(|error| raise(py, &error))
+    }
+
+    /// Waits for an item. The result is false if the feed is closed.
+    fn fill(&self, timeout: Option<Seconds>) -> PyResult<Call> {
+        let mut state = self.state.get()?.subscribe();
+        let filled = async move {
+            // Waiting on a clone leaves the change unread for `pop`.
+            let mirror = state.borrow().mirror();
+            tokio::select! {
+                Some(_) = async { Some(mirror?.changed().await) } => true,
+                state = state.wait_for(|state| state.has_changes() || state.is_closed()) => {
+                    state.is_ok_and(|state| !state.is_closed())
+                }
+            }
+        };
+        Ok(Call::start(self.state.runtime, async { within(timeout, filled).await.ok_or(Failure::TimedOut) }))
+    }
+
+    fn current(&self, py: Python<'_>) -> PyResult<Snapshot> {
+        let mirror = self.state.get()?.borrow().mirror().ok_or_else(|| invalid("the mirror is closed"))?;
+        match mirror.error() {
+            Some(error) => Err(raise(py, &error)),
+            None => Ok(Snapshot(mirror.snapshot())),
+        }
+    }
+
+    fn close(&self) {
+        if let Ok(state) = self.state.get() {
+            state.send_replace(State::Closed);
+        }
+    }
+}
+
+/// Immutable, so a forked child can still read it.
+#[pyclass(frozen, module = "lograft._native")]
+pub struct Snapshot(lograft_client::Snapshot);
+
+#[pymethods]
+impl Snapshot {
+    fn revision(&self) -> u64 {
+        self.0.revision()
+    }
+
+    fn get(&self, key: Data) -> Option<Row> {
+        self.0.get(key).cloned().map(Row)
+    }
+
+    fn keys(&self) -> Vec<&[u8]> {
+        self.0.iter().map(lograft_client::Entry::key).collect()
+    }
+
+    fn count(&self) -> usize {
+        self.0.len()
+    }
+}
