@@ -93,7 +93,7 @@ pub fn at_most_one(names: &str, are_given: &[bool]) -> PyResult<()> {
     Ok(())
 }
 
-/// The result of a call that returns `None`. PyO3 would convert `()` to an empty tuple.
+/// The result of a call that returns `None`. `()` would become an empty tuple.
 pub const NONE: Option<()> = None;
 
 /// The fields of `lograft.Entry`.

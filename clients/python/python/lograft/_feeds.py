@@ -5,6 +5,7 @@ Waiting for an item and taking it are separate steps, so that an interrupted wai
 
 from __future__ import annotations
 
+import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
@@ -12,11 +13,24 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from . import _native
 from ._calls import Opening, finish
 from ._data import Change, Data, Snapshot, to_entry
+from ._errors import InvalidArgumentError
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
 T = TypeVar("T")
+
+
+def _deadline(timeout: float | None) -> float | None:
+    if timeout is None:
+        return None
+    if timeout >= 0:
+        return time.monotonic() + timeout
+    raise InvalidArgumentError(f"expected 0 or more seconds, not {timeout}")
+
+
+def _remaining(deadline: float | None) -> float | None:
+    return None if deadline is None else max(0, deadline - time.monotonic())
 
 
 class _Feed(ABC, Generic[T]):
@@ -34,8 +48,9 @@ class _Feed(ABC, Generic[T]):
 class _SyncFeed(_Feed[T]):
     def next(self, timeout: float | None = None) -> T:
         """Return the next item. Raises `TimeoutError` after `timeout` seconds, `StopIteration` if closed."""
+        deadline = _deadline(timeout)
         while (item := self._native.pop()) is None:
-            if not self._native.fill(timeout).wait():
+            if not self._native.fill(_remaining(deadline)).wait():
                 raise StopIteration
         return self._accept(item)
 
@@ -62,8 +77,9 @@ class _AsyncFeed(_Feed[T]):
 
         Raises `TimeoutError` after `timeout` seconds, and `StopAsyncIteration` if closed.
         """
+        deadline = _deadline(timeout)
         while (item := self._native.pop()) is None:
-            if not await finish(self._native.fill(timeout)):
+            if not await finish(self._native.fill(_remaining(deadline))):
                 raise StopAsyncIteration
         return self._accept(item)
 
