@@ -9,7 +9,8 @@ use std::process::Command;
 const MAX_DOC_COLUMNS: usize = 110;
 
 /// Directories to skip: generated files, and the binary fuzz corpora.
-const SKIPPED: [&str; 5] = [".git", "artifacts", "corpus", "lograft-data", "target"];
+const SKIPPED: [&str; 8] =
+    [".git", ".mypy_cache", ".pytest_cache", ".venv", "artifacts", "corpus", "lograft-data", "target"];
 
 /// Returns the path and contents of every text file in the source tree.
 fn texts() -> Vec<(String, String)> {

@@ -55,3 +55,4 @@ jobs:
       - uses: actions/checkout@v4
       - run: scripts/install-tools cargo-deny
       - run: cargo deny --locked check advisories
+      - run: cargo deny --locked --manifest-path clients/python/Cargo.toml check advisories
