@@ -2,7 +2,7 @@
 //!
 //!     LOGRAFT_ENDPOINTS=127.0.0.1:2379,127.0.0.1:22379 cargo run --example coordination
 //!
-//! `coordination.py` does the same over gRPC, and `coordination.sh` over HTTP.
+//! `coordination.sh` does the same over HTTP.
 
 use lograft_client::{Change, Client, Error};
 

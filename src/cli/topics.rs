@@ -34,6 +34,7 @@ static PAGES: &[(&str, &str)] = &[
     page!("guide", "other-languages"),
     page!("guide", "promoting-configuration"),
     page!("guide", "proxy"),
+    page!("guide", "python"),
     page!("guide", "raft-by-hand"),
     page!("guide", "tls"),
     page!("guide", "troubleshooting"),
