@@ -27,6 +27,7 @@ jobs:
         if: github.ref_type == 'tag'
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: scripts/release build
+      - run: scripts/release wheel
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}
@@ -44,6 +45,7 @@ jobs:
           persist-credentials: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: scripts/release macos
+      - run: scripts/release wheel
       - uses: actions/upload-artifact@v4
         with:
           name: macos
