@@ -28,6 +28,12 @@ use lograft_net::tls::{self, TlsFiles};
 use lograft_net::wording::{format_rounded, root_cause};
 use lograft_net::{self as net, Duplex, Resolver, Stream};
 
+/// The HTTP/2 flow-control window of a stream, which bounds the bytes that arrive for an unread watch.
+const STREAM_WINDOW_BYTES: u32 = 2 << 20;
+/// The largest window that HTTP/2 allows, so that an unread watch stops only its own stream. It takes about a thousand
+/// full streams to exhaust it.
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+
 /// An address to connect to, and the connection in use.
 #[derive(Debug)]
 pub(super) struct Endpoint {
@@ -77,8 +83,8 @@ impl Endpoint {
         let transport = transport::Endpoint::from_shared(format!("http://{}", url.authority()))
             .map_err(|error| named(error.to_string()))?
             .origin(url.to_string().parse().map_err(|error: InvalidUri| named(error.to_string()))?)
-            .initial_stream_window_size(2 << 20)
-            .initial_connection_window_size(8 << 20);
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let (address, authority) = (address.to_owned(), url.authority());
         let is_private = url.is_tls() || url.is_loopback();
         Ok(Self {

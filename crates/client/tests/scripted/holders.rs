@@ -82,7 +82,7 @@ async fn unread_watches_block_neither_a_lock_nor_another_watch() {
         watch.next().await.unwrap();
         watch
     };
-    let mut read = watch("jobs/").await.with_silence(Duration::from_millis(200));
+    let mut read = watch("jobs/").await;
     let _unread = futures_util::future::join_all((0..8).map(|_| watch("large/"))).await;
     for number in 0..40 {
         let (key, value) = (format!("large/{number}"), "x".repeat(200 << 10));
