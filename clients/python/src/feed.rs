@@ -14,8 +14,8 @@ use crate::convert::{Data, Row, Seconds, within};
 use crate::error::{Failure, invalid, raise};
 use crate::runtime::{Local, Runtime};
 
-/// How many changes a watch reads ahead, so that a busy reader need not wait for the background thread.
-const READ_AHEAD: usize = 128;
+/// How many bytes a watch reads ahead, so that a busy reader need not wait for the background thread.
+const READ_AHEAD_BYTES: usize = 256 << 10;
 
 #[derive(IntoPyObject)]
 enum Item {
@@ -33,6 +33,15 @@ impl Item {
             Change::Delete { key, revision } => Self::Change(key.into(), "delete", revision, None, position),
             Change::Reset => Self::Change(Vec::new(), "reset", 0, None, position),
         }
+    }
+
+    /// Estimates the memory that the item takes in a buffer.
+    fn bytes(&self) -> usize {
+        let data = match self {
+            Self::Change(key, _, _, row, _) => key.len() + row.as_ref().map_or(0, |row| row.0.value().len()),
+            Self::Snapshot(_) => 0,
+        };
+        size_of::<Self>() + data
     }
 }
 
@@ -70,19 +79,22 @@ impl State {
     }
 }
 
-/// Buffers the changes of a watch until it ends. Pauses after an error, or when the buffer is full, until it is empty.
+/// Buffers the changes of a watch until it ends. Pauses after an error, and after every [`READ_AHEAD_BYTES`], until the
+/// buffer is empty.
 async fn read_ahead(mut watch: Watch, state: watch::Sender<State>) {
+    let mut bytes = 0;
     while let Some(change) = watch.next().await {
         let item = change.map(|change| Item::change(change, watch.position().map(ToString::to_string)));
-        let mut should_pause = item.is_err();
+        bytes += item.as_ref().map_or(0, Item::bytes);
+        let should_pause = item.is_err() || bytes >= READ_AHEAD_BYTES;
         state.send_modify(|state| {
             if let State::Watch(items) = state {
                 items.push_back(item);
-                should_pause |= items.len() >= READ_AHEAD;
             }
         });
         if should_pause {
             drop(state.subscribe().wait_for(|state| !state.has_changes()).await);
+            bytes = 0;
         }
     }
 }

@@ -81,10 +81,9 @@ def test_unread_watches_block_nothing_and_lose_nothing(client):
     unread = [client.watch("k") for _ in range(6)]
     with client.lock("job") as lock, client.watch("k") as read:
         revisions = []
-        # The small values fill each watch's buffer. The large ones then exceed the HTTP/2 window of each
-        # stream, and together that of a connection.
-        for size in [0] * 150 + [256 * 1024] * 12:
-            revisions.append(client.set("k", bytes(size)))
+        # The values exceed each watch's buffer and the HTTP/2 window of its stream.
+        for _ in range(16):
+            revisions.append(client.set("k", bytes(256 * 1024)))
             assert read.next(timeout=TIMEOUT / 3).revision == revisions[-1]
         client.set("copy", client.get("k").value, fenced_by=lock)
     for watch in unread:
