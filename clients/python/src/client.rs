@@ -171,6 +171,10 @@ impl Client {
             list = list.start_after(key);
         }
         let limit = limit_or_max(limit);
+        // The loop reads one entry beyond the limit.
+        if let Ok(keys) = limit.saturating_add(1).try_into() {
+            list = list.page_size(keys);
+        }
         Ok(Call::start(session.runtime, async move {
             let mut rows = Vec::new();
             // Reading comes first, so that a list with limit 0 has a revision too.

@@ -10,6 +10,9 @@ use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt};
 use crate::entry::owned;
 use crate::{Client, Entry, Error, RawClient, v1};
 
+/// A node refuses a request for a larger page.
+const MAX_PAGE_KEYS: u32 = 1000;
+
 impl Client {
     /// Reads a key; `None` if it does not exist. The result reflects every write acknowledged before the call.
     ///
@@ -111,6 +114,13 @@ impl List {
     /// Leaves the values empty.
     pub const fn keys_only(mut self) -> Self {
         self.request.keys_only = true;
+        self
+    }
+
+    /// Fetches at most this many keys at a time, which saves work if you read only the first few. The default, which
+    /// 0 selects too, is the maximum of 1,000.
+    pub const fn page_size(mut self, keys: u32) -> Self {
+        self.request.limit = if keys < MAX_PAGE_KEYS { keys } else { 0 };
         self
     }
 

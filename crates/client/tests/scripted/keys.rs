@@ -232,3 +232,17 @@ async fn each_write_error_has_an_outcome() {
     assert_eq!(with_ttl.outcome(), Outcome::NotApplied);
     assert!(!with_ttl.to_string().contains("may or may not"), "{with_ttl}");
 }
+
+#[tokio::test]
+async fn a_list_fetches_no_more_than_its_page_size() {
+    let (_port, client) = node().await;
+    client.txn().set("a", "1").set("b", "1").await.unwrap();
+    for keys in [0, 1, 999, u32::MAX] {
+        assert_eq!(client.list("").page_size(keys).await.unwrap().len(), 2);
+    }
+    let mut list = client.list("").page_size(1);
+    list.next().await.unwrap().unwrap();
+    let last = client.set("b", "2").await.unwrap();
+    client.raw().compact(last).await.unwrap();
+    assert!(matches!(list.next().await, Some(Err(Error::Compacted(_)))));
+}
