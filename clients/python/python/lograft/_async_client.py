@@ -22,7 +22,7 @@ from ._data import (
 )
 from ._errors import LockHeldError
 from ._feeds import AsyncMirror, AsyncWatch, OpeningFeed
-from ._holds import AsyncLease, AsyncLock, Lease, Lock, fence, lease_id
+from ._holds import AsyncLease, AsyncLock, Default, Lease, Lock, fence, lease_id
 from ._txn import AsyncTxn
 
 if TYPE_CHECKING:
@@ -84,7 +84,7 @@ class AsyncClient(BaseClient):
         lease: Lease | AsyncLease | int | None = None,
         ttl: float | None = None,
         keep_lease: bool = False,
-        fenced_by: Lock | AsyncLock | None = None,
+        fenced_by: Lock | AsyncLock | Default = Default.UNFENCED,
     ) -> int:
         """Store a value, and return the revision of the write."""
         call = self._native.set(
@@ -103,7 +103,7 @@ class AsyncClient(BaseClient):
         lease: Lease | AsyncLease | int | None = None,
         ttl: float | None = None,
         keep_lease: bool = False,
-        fenced_by: Lock | AsyncLock | None = None,
+        fenced_by: Lock | AsyncLock | Default = Default.UNFENCED,
     ) -> int:
         """Like `set`, with the JSON of `value`, which `Entry.json` reads back."""
         return await self.set(
@@ -124,7 +124,7 @@ class AsyncClient(BaseClient):
         *,
         if_revision: int | None = None,
         if_value: Data | None = None,
-        fenced_by: Lock | AsyncLock | None = None,
+        fenced_by: Lock | AsyncLock | Default = Default.UNFENCED,
     ) -> bool:
         """Delete a key, and return whether it existed. The options are those of `set`."""
         return await finish(self._native.delete(key, if_revision, if_value, fence(fenced_by)))

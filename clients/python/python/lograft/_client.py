@@ -19,7 +19,7 @@ from ._data import (
 )
 from ._errors import LockHeldError
 from ._feeds import Mirror, Watch
-from ._holds import AsyncLease, AsyncLock, Lease, Lock, fence, lease_id
+from ._holds import AsyncLease, AsyncLock, Default, Lease, Lock, fence, lease_id
 from ._txn import Txn
 
 if TYPE_CHECKING:
@@ -103,7 +103,7 @@ class Client(BaseClient):
         lease: Lease | AsyncLease | int | None = None,
         ttl: float | None = None,
         keep_lease: bool = False,
-        fenced_by: Lock | AsyncLock | None = None,
+        fenced_by: Lock | AsyncLock | Default = Default.UNFENCED,
     ) -> int:
         """Store a value, and return the revision of the write.
 
@@ -117,6 +117,7 @@ class Client(BaseClient):
             ttl: Delete the key after this many seconds.
             keep_lease: Leave an existing key attached to its lease. By default, a write detaches it.
             fenced_by: Write only while this lock is held, and raise `LockLostError` otherwise.
+                `None`, as from a failed `try_lock`, raises `TypeError`.
         """
         call = self._native.set(
             key, value, if_revision, if_absent, if_value, lease_id(lease), ttl, keep_lease, fence(fenced_by)
@@ -134,7 +135,7 @@ class Client(BaseClient):
         lease: Lease | AsyncLease | int | None = None,
         ttl: float | None = None,
         keep_lease: bool = False,
-        fenced_by: Lock | AsyncLock | None = None,
+        fenced_by: Lock | AsyncLock | Default = Default.UNFENCED,
     ) -> int:
         """Like `set`, with the JSON of `value`, which `Entry.json` reads back."""
         return self.set(
@@ -155,7 +156,7 @@ class Client(BaseClient):
         *,
         if_revision: int | None = None,
         if_value: Data | None = None,
-        fenced_by: Lock | AsyncLock | None = None,
+        fenced_by: Lock | AsyncLock | Default = Default.UNFENCED,
     ) -> bool:
         """Delete a key, and return whether it existed. The options are those of `set`."""
         return self._native.delete(key, if_revision, if_value, fence(fenced_by)).wait()
@@ -216,7 +217,10 @@ class Client(BaseClient):
         return Watch(prefix, *call.wait())
 
     def mirror(self, prefix: Data) -> Mirror:
-        """Load all keys with a prefix, and keep them up to date in the background."""
+        """Load all keys with a prefix, and keep them up to date in the background.
+
+        If its node hangs, the mirror is stale for up to 30 seconds before it moves to another node.
+        """
         return Mirror(prefix, self._native.mirror(prefix).wait())
 
     def lease(self, ttl: float) -> Lease:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 import logging
 import sys
 import threading
@@ -245,8 +246,14 @@ def lease_id(lease: BaseLease | int | None) -> int | None:
     return lease.id if isinstance(lease, BaseLease) else lease
 
 
-def fence(lock: BaseLock | None) -> _native.Hold | None:
-    if lock is None:
+class Default(enum.Enum):
+    """The default of `fenced_by`. It is not `None`, because a failed `try_lock` returns that."""
+
+    UNFENCED = enum.auto()
+
+
+def fence(lock: BaseLock | Default) -> _native.Hold | None:
+    if lock is Default.UNFENCED:
         return None
     if not isinstance(lock, BaseLock):
         raise TypeError(f"fenced_by must be a lock, not {type(lock).__name__}")

@@ -134,8 +134,6 @@ class _BaseTxn:
 
     def fenced_by(self, lock: Lock | AsyncLock) -> Self:
         """Execute neither branch, and raise `LockLostError`, unless the lock is held."""
-        if lock is None:
-            raise TypeError("fenced_by must be a lock, not None")
         self._fence = fence(lock)
         return self
 
