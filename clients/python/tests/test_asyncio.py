@@ -92,6 +92,17 @@ async def test_a_lock_that_a_cancelled_waiter_has_won_is_released(client, other)
     eventually(lambda: other.count() == 0)
 
 
+async def test_closing_releases_a_lock_that_its_waiter_has_not_received_yet(client, other):
+    waiter = asyncio.create_task(client.lock("job", ttl=LONG_TTL))
+    await asyncio.sleep(0)
+    eventually(lambda: other.leader("job"))
+    assert other.try_lock("job") is None
+    await client.close()
+    with pytest.raises(lograft.InvalidArgumentError, match="closed"):
+        await waiter
+    eventually(lambda: other.count() == 0)
+
+
 @pytest.mark.parametrize("method", ["watch", "mirror"])
 async def test_a_cancelled_read_loses_nothing(client, other, method):
     async with getattr(client, method)("k") as feed:

@@ -166,6 +166,15 @@ def test_a_write_without_a_response_has_an_unknown_outcome(connect, endpoint):
         client.delete("absent")
 
 
+def test_a_pickled_client_finds_its_token_file_from_another_directory(monkeypatch, tmp_path):
+    (tmp_path / "token").write_text("secret")
+    monkeypatch.chdir(tmp_path)
+    pickled = pickle.dumps(lograft.Client(token_file="token"))
+    monkeypatch.chdir(tmp_path.parent)
+    assert b"secret" not in pickled
+    pickle.loads(pickled).close()
+
+
 def test_an_error_survives_pickling(other):
     revision = other.set("k", "v")
     with pytest.raises(lograft.Error) as caught:

@@ -194,7 +194,7 @@ class AsyncClient(BaseClient):
         """Grant a lease and keep it alive. Its keys outlive a crash by `ttl` seconds."""
 
         async def start() -> AsyncLease:
-            return AsyncLease(self._native, await finish(self._native.lease(ttl)))
+            return AsyncLease(self, await finish(self._native.lease(ttl)))
 
         return Opening(start())
 
@@ -216,7 +216,7 @@ class AsyncClient(BaseClient):
 
         async def start() -> AsyncLock:
             call = self._native.campaign(name, value, ttl, timeout)
-            return AsyncLock(self._native, name, await finish(call))
+            return AsyncLock(self, name, await finish(call))
 
         return Opening(start())
 

@@ -20,6 +20,8 @@ def _resolve(path: Path | None, variable: str) -> str | None:
 
 
 class BaseClient:
+    _is_closed = False
+
     def __init__(
         self,
         endpoints: str | Sequence[str] | None = None,
@@ -53,7 +55,7 @@ class BaseClient:
             {
                 "endpoints": endpoints if isinstance(endpoints, str) else ",".join(endpoints),
                 "token": token,
-                "token_file": token_file,
+                "token_file": None if token_file is None else os.path.abspath(token_file),
                 "insecure_token": insecure_token,
                 "ca_file": _resolve(ca_file, "LOGRAFT_CACERT"),
                 "cert_file": _resolve(cert_file, "LOGRAFT_CERT"),
@@ -64,10 +66,9 @@ class BaseClient:
         )
 
     def _start_closing(self) -> list[tuple[Hold, _native.Call[None]]]:
+        self._is_closed = True
         self._native.close()
-        return [
-            (hold, hold._release_for_close()) for hold in _monitor.holds() if hold._client is self._native
-        ]
+        return [(hold, hold._release_for_close()) for hold in _monitor.holds() if hold._client is self]
 
     def __getstate__(self) -> dict[str, Any]:
         return self._settings

@@ -225,7 +225,7 @@ class Client(BaseClient):
 
     def lease(self, ttl: float) -> Lease:
         """Grant a lease and keep it alive. Its keys outlive a crash by `ttl` seconds."""
-        return Lease(self._native, self._native.lease(ttl).wait())
+        return Lease(self, self._native.lease(ttl).wait())
 
     def lock(self, name: str, *, ttl: float = 10, timeout: float | None = None) -> Lock:
         """Acquire a lock, which is not reentrant. Waiters get it in the order of their arrival.
@@ -246,7 +246,7 @@ class Client(BaseClient):
     def campaign(self, name: str, value: Data, *, ttl: float = 10, timeout: float | None = None) -> Lock:
         """Wait to be elected. This is `lock` with a value that other clients read with `leader`."""
         call = self._native.campaign(name, value, ttl, timeout)
-        return Lock(self._native, name, call.wait())
+        return Lock(self, name, call.wait())
 
     def leader(self, name: str) -> Entry | None:
         """Return the key and value of an election's leader, or of a lock's holder."""

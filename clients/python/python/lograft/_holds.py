@@ -15,10 +15,12 @@ from typing import TYPE_CHECKING
 from . import _monitor, _native
 from ._calls import dispatcher_for, finish
 from ._data import Data
-from ._errors import Error, LeaseExpiredError, LockLostError
+from ._errors import Error, InvalidArgumentError, LeaseExpiredError, LockLostError
 
 if TYPE_CHECKING:
     from typing_extensions import Self
+
+    from ._base import BaseClient
 
 _logger = logging.getLogger("lograft")
 
@@ -26,12 +28,16 @@ _logger = logging.getLogger("lograft")
 class Hold:
     _loss_error = LeaseExpiredError
 
-    def __init__(self, client: _native.Client, native: _native.Hold, description: str) -> None:
+    def __init__(self, client: BaseClient, native: _native.Hold, description: str) -> None:
         self._client = client
         self._native = native
         self._description = description
         self._logged = threading.Lock()
         _monitor.add(self)
+        # `close` sets this before it lists the holds, so at least one of the two releases this hold.
+        if client._is_closed:
+            self._release_for_close()
+            raise InvalidArgumentError("the client is closed")
 
     @property
     def held(self) -> bool:
@@ -151,7 +157,7 @@ class _AsyncHold(Hold):
 
 
 class BaseLease(Hold):
-    def __init__(self, client: _native.Client, native: _native.Hold) -> None:
+    def __init__(self, client: BaseClient, native: _native.Hold) -> None:
         super().__init__(client, native, f"lease {native.lease}")
 
     @property
@@ -166,7 +172,7 @@ class BaseLease(Hold):
 class BaseLock(Hold):
     _loss_error = LockLostError
 
-    def __init__(self, client: _native.Client, name: str, acquired: _native._Lock) -> None:
+    def __init__(self, client: BaseClient, name: str, acquired: _native._Lock) -> None:
         native, self._key, self._revision = acquired
         self._name = name
         super().__init__(client, native, f"lock {name!r}")
