@@ -162,3 +162,40 @@ def test_a_lock_that_is_released_at_exit_is_no_longer_held(script):
         print(lock.held, lease.held)
     """
     assert script(OPEN, source).finish() == "False False"
+
+
+# Calls `clean_up` after the exit handlers, when Python can neither import modules nor start threads.
+DESTRUCTOR = """
+    class Service:
+        def __del__(self):
+            assert sys.is_finalizing()
+            clean_up()
+
+    service = Service()
+"""
+
+
+def test_a_destructor_uses_a_lock_at_exit(script, other):
+    source = """
+        def clean_up():
+            with client.lock("job", ttl=LONG_TTL) as lock:
+                client.set("report", "done", fenced_by=lock)
+    """
+    script(source, DESTRUCTOR).finish()
+    assert [entry.key for entry in other.list()] == ["report"]
+
+
+def test_a_signal_handler_uses_a_lock_while_the_first_one_is_acquired(script):
+    source = """
+        start = threading.Thread.start
+
+        def start_after_signal(thread):
+            threading.Thread.start = start
+            signal.raise_signal(signal.SIGUSR1)
+            start(thread)
+
+        threading.Thread.start = start_after_signal
+        signal.signal(signal.SIGUSR1, lambda *_: print(client.lock("inner").name))
+        print(client.lock("outer").name)
+    """
+    assert script(source).finish().split() == ["inner", "outer"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import os
 import selectors
+import sys
 import threading
 from typing import TYPE_CHECKING
 
@@ -16,12 +17,16 @@ if TYPE_CHECKING:
 
 # These references also keep the garbage collector from releasing a lock that the program relies on.
 _holds: set[Hold] = set()
-_starting = threading.Lock()
+# A signal handler may acquire a lock while the thread starts. It then starts a second one, which is harmless.
+_starting = threading.RLock()
 _dispatcher: Dispatcher | None = None
 
 
 def add(hold: Hold) -> None:
     """Monitor a lock or lease until it is lost or released."""
+    if sys.is_finalizing():
+        # The caller is a destructor, and no thread can start anymore.
+        return
 
     def ended() -> None:
         _holds.discard(hold)
@@ -57,7 +62,7 @@ def _run(dispatcher: Dispatcher) -> None:
 def _reset() -> None:
     global _dispatcher, _starting
     _holds.clear()
-    _starting = threading.Lock()
+    _starting = threading.RLock()
     _dispatcher = None
 
 
