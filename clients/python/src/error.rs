@@ -4,17 +4,31 @@ use lograft_client::Error;
 use pyo3::exceptions::{PyRuntimeError, PyTimeoutError};
 use pyo3::import_exception;
 use pyo3::prelude::*;
+use pyo3::types::PyType;
 
-import_exception!(lograft._errors, CompactedError);
-import_exception!(lograft._errors, ConditionFailedError);
-import_exception!(lograft._errors, InvalidArgumentError);
-import_exception!(lograft._errors, LeaseExpiredError);
-import_exception!(lograft._errors, LockHeldError);
-import_exception!(lograft._errors, LockLostError);
-import_exception!(lograft._errors, PermissionDeniedError);
-import_exception!(lograft._errors, RejectedError);
-import_exception!(lograft._errors, UnavailableError);
-import_exception!(lograft._errors, UnknownOutcomeError);
+macro_rules! exceptions {
+    ($($class:ident),* $(,)?) => {
+        $(import_exception!(lograft._errors, $class);)*
+
+        /// Imports the classes now, because the import at their first use panics if the interpreter is exiting.
+        pub fn import_classes(py: Python<'_>) {
+            $(drop(py.get_type::<$class>());)*
+        }
+    };
+}
+
+exceptions!(
+    CompactedError,
+    ConditionFailedError,
+    InvalidArgumentError,
+    LeaseExpiredError,
+    LockHeldError,
+    LockLostError,
+    PermissionDeniedError,
+    RejectedError,
+    UnavailableError,
+    UnknownOutcomeError,
+);
 
 pub fn invalid(message: impl Into<String>) -> PyErr {
     InvalidArgumentError::new_err(message.into())
@@ -55,21 +69,25 @@ impl Failure {
 
 pub fn raise(py: Python<'_>, error: &Error) -> PyErr {
     let class = match error {
-        Error::BadConnection(_) | Error::Failed(_) => UnavailableError::new_err,
-        Error::UnknownOutcome(_) => UnknownOutcomeError::new_err,
-        Error::Invalid(_) | Error::Decode(_) => InvalidArgumentError::new_err,
-        Error::Denied(_) => PermissionDeniedError::new_err,
-        Error::ConditionFailed { .. } => ConditionFailedError::new_err,
-        Error::LeaseExpired(_) => LeaseExpiredError::new_err,
-        Error::Compacted(_) => CompactedError::new_err,
-        Error::Rejected(_) => RejectedError::new_err,
-        Error::LockHeld(_) => LockHeldError::new_err,
+        Error::BadConnection(_) | Error::Failed(_) => py.get_type::<UnavailableError>(),
+        Error::UnknownOutcome(_) => py.get_type::<UnknownOutcomeError>(),
+        Error::Invalid(_) | Error::Decode(_) => py.get_type::<InvalidArgumentError>(),
+        Error::Denied(_) => py.get_type::<PermissionDeniedError>(),
+        Error::ConditionFailed { .. } => py.get_type::<ConditionFailedError>(),
+        Error::LeaseExpired(_) => py.get_type::<LeaseExpiredError>(),
+        Error::Compacted(_) => py.get_type::<CompactedError>(),
+        Error::Rejected(_) => py.get_type::<RejectedError>(),
+        Error::LockHeld(_) => py.get_type::<LockHeldError>(),
     };
-    let exception = class(error.to_string());
-    add_details(exception.value(py), error).err().unwrap_or(exception)
+    match instantiate(&class, error) {
+        Ok(exception) => PyErr::from_value(exception),
+        Err(failure) => failure,
+    }
 }
 
-fn add_details(exception: &Bound<'_, PyAny>, error: &Error) -> PyResult<()> {
+/// Calls the class directly, because `PyErr::value` panics if the interpreter is exiting.
+fn instantiate<'py>(class: &Bound<'py, PyType>, error: &Error) -> PyResult<Bound<'py, PyAny>> {
+    let exception = class.call1((error.to_string(),))?;
     if let Some(reason) = error.reason() {
         exception.setattr("reason", reason.as_str())?;
     }
@@ -79,5 +97,5 @@ fn add_details(exception: &Bound<'_, PyAny>, error: &Error) -> PyResult<()> {
     if let Error::ConditionFailed { found, .. } = error {
         exception.setattr("found", found)?;
     }
-    Ok(())
+    Ok(exception)
 }

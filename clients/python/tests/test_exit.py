@@ -185,6 +185,18 @@ def test_a_destructor_uses_a_lock_at_exit(script, other):
     assert [entry.key for entry in other.list()] == ["report"]
 
 
+def test_a_destructor_gets_ordinary_exceptions_at_exit(script):
+    source = """
+        def clean_up():
+            for revision in (1, -1):
+                try:
+                    client.delete("absent", if_revision=revision)
+                except lograft.Error as error:
+                    print(error.reason)
+    """
+    assert script(source, DESTRUCTOR).finish().split() == ["CONDITION_FAILED", "INVALID_REQUEST"]
+
+
 def test_a_signal_handler_uses_a_lock_while_the_first_one_is_acquired(script):
     source = """
         start = threading.Thread.start
