@@ -44,7 +44,7 @@ def test_keys_and_values_can_be_binary(client):
 
 
 def test_json_is_read_back(client):
-    value = {"ports": [80, 443], "name": "é", "parent": None}
+    value = {"ports": [80, 443], "name": "é", "parent": None, "file": "\udcff"}
     client.set_json("k", value)
     assert client.get("k").json() == value
 

@@ -17,8 +17,10 @@ def decode_key(key: bytes) -> str:
     return key.decode(errors="surrogateescape")
 
 
-def encode_json(value: object) -> str:
-    return json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
+def encode_json(value: object) -> bytes:
+    text = json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
+    # UTF-8 cannot encode a surrogate, as in `Entry.key`. Its Python escape is also its JSON escape.
+    return text.encode(errors="backslashreplace")
 
 
 @dataclass(frozen=True, slots=True)
