@@ -171,7 +171,8 @@ DESTRUCTOR = """
             assert sys.is_finalizing()
             clean_up()
 
-    service = Service()
+    # The fork handler of the prelude would keep a global alive.
+    sys.modules["service"] = Service()
 """
 
 
