@@ -30,7 +30,8 @@ class Client(BaseClient):
     """A client of a Lograft cluster, which fails over and retries by itself.
 
     A program needs only one: threads can share it, and it reconnects in the child after a fork. Keys and
-    values are `bytes`, or `str`, which is stored as UTF-8.
+    values are `bytes`, or `str`, which is stored as UTF-8. `help(lograft.Client.__init__)` describes the
+    arguments.
     """
 
     def get(self, key: Data, *, revision: int | None = None, serializable: bool = False) -> Entry | None:

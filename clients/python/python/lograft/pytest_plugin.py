@@ -12,7 +12,10 @@ _CREDENTIALS = ("LOGRAFT_TOKEN", "LOGRAFT_TOKEN_FILE", "LOGRAFT_CACERT", "LOGRAF
 
 @pytest.fixture
 def lograft_cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[TemporaryCluster]:
-    """An empty cluster of one node. During the test, `lograft.Client()` and the command line use it."""
+    """An empty cluster of one node. During the test, `lograft.Client()` and the command line use it.
+
+    A client that was created before the test, such as on import, keeps its own endpoints.
+    """
     # Inherited credentials belong to another cluster.
     for name in _CREDENTIALS:
         monkeypatch.delenv(name, raising=False)
