@@ -146,3 +146,12 @@ def test_a_loss_does_not_hide_the_exception_of_the_block(client, other):
         other.delete(lock.key)
         lock.wait_lost()
         raise ZeroDivisionError
+
+
+def test_losses_are_logged_after_a_log_handler_has_raised(other, caplog, capsys, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(caplog.handler, "emit", lambda record: 1 / 0)
+        other.delete(other.lock("first").key)
+        eventually(lambda: "ZeroDivisionError" in capsys.readouterr().err)
+    other.delete(other.lock("second").key)
+    eventually(lambda: "second" in caplog.text)

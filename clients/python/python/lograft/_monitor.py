@@ -30,7 +30,11 @@ def add(hold: Hold) -> None:
 
     def ended() -> None:
         _holds.discard(hold)
-        hold._log_if_lost()
+        try:
+            hold._log_if_lost()
+        except BaseException:
+            # A log handler has raised. The other holds still need this thread.
+            sys.excepthook(*sys.exc_info())
 
     dispatcher = _start()
     _holds.add(hold)
