@@ -177,3 +177,20 @@ def test_multiprocessing_passes_clients_entries_and_errors(script, method):
                 print(error.reason)
     """
     assert script(source).finish() == "CONDITION_FAILED"
+
+
+def test_a_child_leaves_the_async_block_of_its_parent(script):
+    source = """
+        import asyncio
+
+        async def main():
+            async with lograft.AsyncClient() as client, client.lock("job") as lock:
+                if pid := os.fork():
+                    join(pid)
+                    await client.set("k", "", fenced_by=lock)
+            if pid == 0:
+                os._exit(0)
+
+        asyncio.run(main())
+    """
+    script(FORK, source).finish()

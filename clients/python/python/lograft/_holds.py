@@ -150,8 +150,12 @@ class _AsyncHold(Hold):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         cancelled_by_loss = self._block is not None and self._block.leave()
+        was_held = self.held
         with self._releasing():
-            await finish(self._native.release())
+            release = self._native.release()
+            # Only a holder has something to wait for. A forked child does not even have an event loop.
+            if was_held:
+                await finish(release)
         if error is None or (cancelled_by_loss and isinstance(error, asyncio.CancelledError)):
             self._raise_if_lost()
 
