@@ -176,3 +176,10 @@ async def test_a_loss_does_not_swallow_another_cancellation(client, other):
 
     with pytest.raises(asyncio.CancelledError):
         await asyncio.create_task(hold())
+
+
+async def test_a_plain_with_says_to_use_async_with(client):
+    openings = [client.lock("job"), client.lease(LONG_TTL), client.watch("k"), client.mirror("k")]
+    for resource in [client, *openings, *await asyncio.gather(*openings)]:
+        with pytest.raises(TypeError, match="use `async with`"), resource:
+            pass

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from ._base import BaseClient
-from ._calls import Opening, finish
+from ._calls import AsyncOnly, Opening, finish
 from ._data import (
     Change,
     Data,
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
 
-class AsyncClient(BaseClient):
+class AsyncClient(AsyncOnly, BaseClient):
     """A client for asyncio, which works on any number of event loops. `Client` describes the options.
 
     Cancelling a call aborts it, but a cancelled write may still be applied.

@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakKeyDictionary
 
 from . import _native
@@ -78,7 +78,19 @@ async def finish(call: _native.Call[T]) -> T:
     return call.wait()
 
 
-class Opening(Coroutine[Any, Any, Resource]):
+class AsyncOnly:
+    """Explains the mistake of a plain `with`. Type checkers do not see the methods, so they report it too."""
+
+    if not TYPE_CHECKING:
+
+        def __enter__(self):
+            raise TypeError("this object is for asyncio: use `async with` instead of `with`")
+
+        def __exit__(self, *exception):
+            pass
+
+
+class Opening(AsyncOnly, Coroutine[Any, Any, Resource]):
     """A coroutine that opens a resource. Await it, or use it in `async with`."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, Resource]) -> None:

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from . import _native
-from ._calls import Opening, finish
+from ._calls import AsyncOnly, Opening, finish
 from ._data import Change, Data, Snapshot, to_entry
 from ._errors import InvalidArgumentError
 
@@ -71,7 +71,7 @@ class _SyncFeed(_Feed[T]):
         self.close()
 
 
-class _AsyncFeed(_Feed[T]):
+class _AsyncFeed(AsyncOnly, _Feed[T]):
     async def next(self, timeout: float | None = None) -> T:
         """Return the next item. Cancelling the call loses none.
 

@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING
 
 from . import _monitor, _native
-from ._calls import dispatcher_for, finish
+from ._calls import AsyncOnly, dispatcher_for, finish
 from ._data import Data
 from ._errors import Error, InvalidArgumentError, LeaseExpiredError, LockLostError
 
@@ -125,7 +125,7 @@ class _Block:
         return self._cancelled
 
 
-class _AsyncHold(Hold):
+class _AsyncHold(AsyncOnly, Hold):
     _block: _Block | None = None
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
