@@ -195,3 +195,9 @@ def test_closing_ends_only_what_this_client_has_opened(client, other):
     assert list(watch) == []
     with pytest.raises(lograft.Error, match="closed"):
         client.get("k")
+
+
+def test_an_error_does_not_quote_the_password_in_an_endpoint():
+    with pytest.raises(lograft.InvalidArgumentError, match="user name or password") as raised:
+        lograft.Client("https://ann:secret@db1:2379")
+    assert "secret" not in str(raised.value)

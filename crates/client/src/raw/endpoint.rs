@@ -69,6 +69,10 @@ impl Endpoint {
         resolver: &Resolver,
     ) -> Result<Self, Error> {
         let invalid = |why: String| Error::Invalid(format!("endpoint {why}").into());
+        if address.contains('@') {
+            // The other errors quote the address.
+            return Err(invalid("must not contain a user name or password: use a token instead".to_owned()));
+        }
         let url = HttpUrl::parse_endpoint(address).map_err(invalid)?;
         let named = |why: String| invalid(format!("{address:?}: {why}"));
         let tls = if url.is_tls() {
