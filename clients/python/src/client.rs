@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::call::Call;
 use crate::convert::{Data, Number, Row, Seconds, at_most_one, limit_or_max, past_change};
-use crate::error::{Failure, invalid};
+use crate::error::invalid;
 use crate::feed::Feed;
 use crate::hold::{Held, Hold};
 use crate::runtime::{Local, Runtime, lock};
@@ -255,11 +255,7 @@ impl Client {
         if let Some(hold) = fenced_by {
             set = hold.fence(|lock| set.fenced_by(lock))?;
         }
-        let is_fenced = fenced_by.is_some();
-        Ok(Call::start(
-            session.runtime,
-            async move { set.await.map_err(|error| Failure::new(error, is_fenced)) },
-        ))
+        Ok(Call::start(session.runtime, async move { Ok(set.await?) }))
     }
 
     fn delete(
@@ -281,10 +277,7 @@ impl Client {
         if let Some(hold) = fenced_by {
             delete = hold.fence(|lock| delete.fenced_by(lock))?;
         }
-        let is_fenced = fenced_by.is_some();
-        Ok(Call::start(session.runtime, async move {
-            delete.await.map_err(|error| Failure::new(error, is_fenced))
-        }))
+        Ok(Call::start(session.runtime, async move { Ok(delete.await?) }))
     }
 
     fn delete_prefix(&self, py: Python<'_>, prefix: Data) -> PyResult<Call> {
@@ -312,9 +305,8 @@ impl Client {
         if let Some(hold) = fenced_by {
             txn = hold.fence(|lock| txn.fenced_by(lock))?;
         }
-        let is_fenced = fenced_by.is_some();
         Ok(Call::start(session.runtime, async move {
-            let result = txn.await.map_err(|error| Failure::new(error, is_fenced))?;
+            let result = txn.await?;
             let rows: Vec<_> = result.entries().iter().cloned().map(Row).collect();
             Ok((result.succeeded(), result.revision(), rows))
         }))
@@ -385,7 +377,7 @@ impl Client {
             request = request.timeout(timeout);
         }
         Ok(Call::start(session.runtime, async move {
-            let lock = session.unless_closed(request).await.map_err(|error| Failure::new(error, true))?;
+            let lock = session.unless_closed(request).await?;
             let key = lock.key().to_owned();
             let revision = lock.revision();
             Ok((Hold::new(session.runtime, Held::Lock(lock)), key, revision))

@@ -49,14 +49,6 @@ impl From<Error> for Failure {
 }
 
 impl Failure {
-    /// The client reports a lost lock as an expired lease, so only the request distinguishes the two.
-    pub fn new(error: Error, needs_lock: bool) -> Self {
-        if needs_lock && let Error::LeaseExpired(cause) = error {
-            return Self::LockLost(cause.message);
-        }
-        Self::Client(error)
-    }
-
     pub fn raise(self, py: Python<'_>) -> PyErr {
         match self {
             Self::Client(error) => raise(py, &error),
@@ -74,6 +66,7 @@ pub fn raise(py: Python<'_>, error: &Error) -> PyErr {
         Error::Invalid(_) | Error::Decode(_) => py.get_type::<InvalidArgumentError>(),
         Error::Denied(_) => py.get_type::<PermissionDeniedError>(),
         Error::ConditionFailed { .. } => py.get_type::<ConditionFailedError>(),
+        Error::LeaseExpired(cause) if cause.is_lock_lost => py.get_type::<LockLostError>(),
         Error::LeaseExpired(_) => py.get_type::<LeaseExpiredError>(),
         Error::Compacted(_) => py.get_type::<CompactedError>(),
         Error::Rejected(_) => py.get_type::<RejectedError>(),

@@ -164,7 +164,7 @@ impl Hold {
             let Some(Held::Lock(lock)) = &*shared.held.read().await else {
                 return Err(Failure::LockLost(NOT_HELD.to_owned()));
             };
-            lock.proclaim(value).await.map_err(|error| Failure::new(error, true))?;
+            lock.proclaim(value).await?;
             Ok(NONE)
         }))
     }

@@ -155,3 +155,20 @@ def test_losses_are_logged_after_a_log_handler_has_raised(other, caplog, capsys,
         eventually(lambda: "ZeroDivisionError" in capsys.readouterr().err)
     other.delete(other.lock("second").key)
     eventually(lambda: "second" in caplog.text)
+
+
+def test_a_fenced_write_tells_an_expired_lease_from_a_lost_lock(client):
+    lease = client.lease(LONG_TTL)
+    lease.revoke()
+    lock = client.lock("job", ttl=LONG_TTL)
+    for write in [
+        lambda: client.set("k", "", lease=lease, fenced_by=lock),
+        lambda: client.txn().set("k", "", lease=lease).fenced_by(lock).commit(),
+    ]:
+        with pytest.raises(lograft.LeaseExpiredError) as raised:
+            write()
+        assert raised.type is lograft.LeaseExpiredError
+
+    cli("lease", "revoke", lock.lease)
+    with pytest.raises(lograft.LockLostError):
+        client.set("k", "", lease=lock.lease, fenced_by=lock)

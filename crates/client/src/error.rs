@@ -108,7 +108,7 @@ impl Error {
 
     /// The error for a lock that its holder or waiter no longer has.
     pub(crate) fn lock_lost(message: String) -> Self {
-        Self::LeaseExpired(Cause { reason: Some(Reason::LeaseExpired), ..message.into() })
+        Self::LeaseExpired(Cause { reason: Some(Reason::LeaseExpired), is_lock_lost: true, ..message.into() })
     }
 
     /// Converts the error of a lease grant into that of the write that needed the lease, which was never sent.
@@ -129,11 +129,13 @@ pub struct Cause {
     pub message: String,
     /// With [`Reason::Compacted`]: the revision from which on the request can be served, if the server reported it.
     pub oldest_revision: Option<u64>,
+    /// With [`Reason::LeaseExpired`]: whether a lock has ended, rather than the lease that a write names.
+    pub is_lock_lost: bool,
 }
 
 impl From<String> for Cause {
     fn from(message: String) -> Self {
-        Self { reason: None, message, oldest_revision: None }
+        Self { reason: None, message, oldest_revision: None, is_lock_lost: false }
     }
 }
 

@@ -13,7 +13,12 @@ use crate::{Cause, Error, FOUND_MOD_REVISION, OUTCOME, Reason};
 impl From<&Status> for Cause {
     fn from(status: &Status) -> Self {
         let message = wording::status_message(status);
-        Self { reason: reason(status), message, oldest_revision: oldest_revision(status) }
+        Self {
+            reason: reason(status),
+            message,
+            oldest_revision: oldest_revision(status),
+            is_lock_lost: false,
+        }
     }
 }
 
