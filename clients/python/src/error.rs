@@ -78,7 +78,6 @@ pub fn raise(py: Python<'_>, error: &Error) -> PyErr {
     }
 }
 
-/// Calls the class directly, because `PyErr::value` panics if the interpreter is exiting.
 fn instantiate<'py>(class: &Bound<'py, PyType>, error: &Error) -> PyResult<Bound<'py, PyAny>> {
     let exception = class.call1((error.to_string(),))?;
     if let Some(reason) = error.reason() {

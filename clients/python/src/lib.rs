@@ -19,6 +19,8 @@ use pyo3::prelude::*;
 // Fork safety relies on the GIL: a mutex that is locked only under the GIL is never locked in a new child.
 #[pymodule(name = "_native", gil_used = true)]
 fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    // Otherwise PyO3 checks for an interpreter at the first invalid argument, and panics if Python is exiting by then.
+    Python::initialize();
     error::import_classes(module.py());
     module.add_class::<call::Call>()?;
     module.add_class::<call::Notifier>()?;
