@@ -76,26 +76,31 @@ pub fn status(args: &StatusArgs) -> Result<(), Failure> {
     let diagnosed = for_diagnosis(&answers);
     let asked = Inquiry::named(&diagnosed);
     let findings = diagnose(&asked);
+
     if args.client.write_out != Format::Json {
         output::print(&render::verdict(&asked, &findings))?;
     }
     output::print(&render::status(args.client.write_out, &answers))?;
     // The JSON output already contains the warnings.
     let min_grade = if args.client.write_out == Format::Json { Grade::Error } else { Grade::Warning };
-    findings
-        .iter()
-        .filter(|finding| finding.grade >= min_grade)
-        .for_each(|finding| print_stderr(&finding.text));
+    for finding in &findings {
+        if finding.grade >= min_grade {
+            print_stderr(&finding.text);
+        }
+    }
+
     verdict(&answers).map_err(|code| Failure::new(code, ""))?;
-    let header = |answer: &v1::StatusResponse| answer.header.as_ref().map_or(0, |header| header.cluster_id);
+    let cluster_id =
+        |answer: &v1::StatusResponse| answer.header.as_ref().map_or(0, |header| header.cluster_id);
     // The findings printed above already report a cluster ID mismatch.
-    check_same_cluster(&answers, header).map_err(|failure| Failure::new(failure.code, ""))
+    check_same_cluster(&answers, cluster_id).map_err(|failure| Failure::new(failure.code, ""))
 }
 
 /// Shows whether every endpoint serves linearizable reads and accepts writes.
 pub fn health(args: &StatusArgs) -> Result<(), Failure> {
     let answers = query_each(args, async |client| client.healths().await)?;
     output::print(&render::health(args.client.write_out, &answers))?;
+
     let failed = answers.iter().filter(|(_, answer)| answer.is_err()).count();
     verdict(&answers).map_err(|code| {
         Failure::new(code, format!("{failed} of {} endpoints are unhealthy", answers.len()))
@@ -116,12 +121,18 @@ pub fn for_diagnosis<A: Clone>(answers: &Answers<A>) -> Vec<(String, Result<A, l
 /// Checks that all responding endpoints belong to one cluster. `cluster` returns a response's cluster ID, or 0 if
 /// absent.
 pub fn check_same_cluster<A>(answers: &Answers<A>, cluster: impl Fn(&A) -> u64) -> Result<(), Failure> {
-    let known = answers.iter().filter_map(|(at, answer)| Some((at, cluster(answer.as_ref().ok()?))));
-    let known: Vec<_> = known.filter(|(_, cluster)| *cluster != 0).collect();
-    let Some((first, its)) = known.first() else { return Ok(()) };
-    let Some((other, another)) = known.iter().find(|(_, cluster)| cluster != its) else { return Ok(()) };
+    let mut known = Vec::new();
+    for (endpoint, answer) in answers {
+        let id = answer.as_ref().map_or(0, &cluster);
+        if id != 0 {
+            known.push((endpoint, id));
+        }
+    }
+
+    let Some((first, first_id)) = known.first() else { return Ok(()) };
+    let Some((other, other_id)) = known.iter().find(|(_, id)| id != first_id) else { return Ok(()) };
     let why = format!(
-        "{first} belongs to cluster {its}, but {other} to cluster {another}: use endpoints of one cluster"
+        "{first} belongs to cluster {first_id}, but {other} to cluster {other_id}: use endpoints of one cluster"
     );
     Err(Failure::new(Code::Error, why))
 }
@@ -132,22 +143,22 @@ pub fn query_each<A>(
     ask: impl AsyncFn(&RawClient) -> Answers<A>,
 ) -> Result<Answers<A>, Failure> {
     let given = raw_client(&args.client)?;
-    run(
-        async {
-            if !args.cluster {
-                return Ok(ask(&given).await);
-            }
-            let members = given.status().await?.members;
-            let endpoints: Vec<String> = members.iter().filter_map(client_endpoint).collect();
-            let mut answers = ask(&connect_to(endpoints, &args.client)?).await;
-            for member in members.iter().filter(|member| client_endpoint(member).is_none()) {
-                let why = format!("{}: the queried node has no client URL for this member", member.name);
-                answers.push((member.name.clone(), Err(Error::BadConnection(why))));
-            }
-            Ok(answers)
-        },
-        "interrupted",
-    )
+    let query = async {
+        if !args.cluster {
+            return Ok(ask(&given).await);
+        }
+
+        let members = given.status().await?.members;
+        let endpoints: Vec<String> = members.iter().filter_map(client_endpoint).collect();
+        let mut answers = ask(&connect_to(endpoints, &args.client)?).await;
+
+        for member in members.iter().filter(|member| client_endpoint(member).is_none()) {
+            let why = format!("{}: the queried node has no client URL for this member", member.name);
+            answers.push((member.name.clone(), Err(Error::BadConnection(why))));
+        }
+        Ok(answers)
+    };
+    run(query, "interrupted")
 }
 
 /// Returns the member's first client URL as an endpoint, if known.
@@ -161,12 +172,12 @@ pub fn client_endpoint(member: &v1::Member) -> Option<String> {
 /// Returns the exit code as an error if any endpoint failed.
 fn verdict<A>(answers: &[(String, Result<A, Error>)]) -> Result<(), Code> {
     let failed: Vec<&Error> = answers.iter().filter_map(|(_, answer)| answer.as_ref().err()).collect();
-    let unreachable = |error: &&Error| matches!(error, Error::BadConnection(_));
-    match failed.len() {
-        0 => Ok(()),
-        all if all == answers.len() && failed.iter().all(unreachable) => Err(Code::BadConnection),
-        _ => Err(Code::Interrupted),
+    if failed.is_empty() {
+        return Ok(());
     }
+
+    let unreachable = failed.iter().filter(|error| matches!(error, Error::BadConnection(_))).count();
+    if unreachable == answers.len() { Err(Code::BadConnection) } else { Err(Code::Interrupted) }
 }
 
 pub const INTERRUPTED_WRITE: &str =
@@ -201,7 +212,10 @@ fn block_on_interruptible(
     work: Pin<&mut dyn Future<Output = ()>>,
     interrupted: &'static str,
 ) -> Result<(), Failure> {
-    run_to_completion(async { CtrlC::listen()?.interruptible(work.map(Ok), interrupted).await })
+    run_to_completion(async {
+        let mut ctrl_c = CtrlC::listen()?;
+        ctrl_c.interruptible(work.map(Ok), interrupted).await
+    })
 }
 
 /// Listens for Ctrl-C. A subcommand keeps one listener for all its steps, because a signal is lost if it arrives while
@@ -255,12 +269,17 @@ pub fn input(file: Option<&Path>) -> Result<Vec<u8>, Failure> {
     let name = file.map_or_else(|| "stdin".to_owned(), |file| file.display().to_string());
     let invalid = |why: String| Failure::new(Code::InvalidInput, why);
     let unreadable = |error: std::io::Error| invalid(format!("cannot read {name}: {error}"));
+
     let reader: Box<dyn Read> = match file {
-        Some(file) => Box::new(check_symlinks(file).and_then(|()| File::open(file)).map_err(unreadable)?),
+        Some(file) => {
+            check_symlinks(file).map_err(unreadable)?;
+            Box::new(File::open(file).map_err(unreadable)?)
+        }
         None => Box::new(std::io::stdin().lock()),
     };
     let mut bytes = Vec::new();
     reader.take(MAX_INPUT_BYTES + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+
     if bytes.len() as u64 > MAX_INPUT_BYTES {
         return Err(invalid(format!(
             "{name} exceeds {MAX_INPUT_BYTES} bytes, the largest value any server accepts"

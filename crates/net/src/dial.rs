@@ -51,79 +51,121 @@ impl Target {
         tcp_timeout: Duration,
         handshake: impl Fn(Stream) -> BoxFuture<'a, io::Result<T>>,
     ) -> io::Result<T> {
-        let Self { resolver, authority, mut addresses, mut lookup } = self;
-        // Do not give up on cached addresses while a DNS lookup is in flight: the lookup may return new ones.
-        let mut is_stale = lookup.is_some();
-        let mut untried = VecDeque::from(addresses.clone());
-        let (mut connecting, mut handshakes) = (FuturesUnordered::new(), FuturesUnordered::new());
-        let (mut connected, mut failed) = (BTreeSet::new(), BTreeSet::new());
-        let (mut tcp_error, mut handshake_error) = (None, None);
-        let mut next_attempt = Instant::now();
-        let (deadline, mut has_expired) = (next_attempt + tcp_timeout, false);
+        let mut schedule = Schedule::new(self);
+        let deadline = schedule.next_attempt + tcp_timeout;
+        let mut has_expired = false;
+        let mut connecting = FuturesUnordered::new();
+        let mut handshakes = FuturesUnordered::new();
+        let mut connected = BTreeSet::new();
+        let mut tcp_error = None;
+        let mut handshake_error = None;
+
         loop {
-            let have_all_failed = !is_stale && addresses.iter().all(|address| failed.contains(address));
-            if handshakes.is_empty() && (has_expired || have_all_failed) {
-                let timed_out = || {
-                    io::Error::new(
-                        ErrorKind::TimedOut,
-                        format!("no connection within {}", format_rounded(tcp_timeout)),
-                    )
-                };
-                return Err(handshake_error.or(tcp_error).unwrap_or_else(timed_out));
+            if handshakes.is_empty() && (has_expired || schedule.have_all_failed()) {
+                return Err(handshake_error.or(tcp_error).unwrap_or_else(|| timed_out(tcp_timeout)));
             }
+
             // Compare the time directly, because even a timer that is already due takes up to a millisecond to fire.
-            if !has_expired && next_attempt <= Instant::now() {
-                if untried.is_empty() {
-                    lookup = Some(resolver.refresh(&authority).lookup);
-                    untried.extend(&addresses);
-                }
-                if let Some(address) = untried.pop_front().filter(|address| !connected.contains(address)) {
+            if !has_expired && schedule.next_attempt <= Instant::now() {
+                let next = schedule.advance();
+                if let Some(address) = next
+                    && !connected.contains(&address)
+                {
                     connecting.push(connect(address).map(move |result| (address, result)));
                 }
-                next_attempt =
-                    Instant::now() + if untried.is_empty() { REDIAL_INTERVAL } else { ATTEMPT_DELAY };
             }
-            let failed_address = tokio::select! {
+
+            tokio::select! {
                 biased;
                 Some((address, result)) = handshakes.next() => match result {
                     Ok(done) => return Ok(done),
                     Err(error) => {
                         connected.remove(&address);
                         handshake_error = Some(error);
-                        address
+                        schedule.record_failure(address);
                     }
                 },
                 Some((address, result)) = connecting.next(), if !has_expired => match result {
                     Ok(stream) => {
-                        if connected.insert(address) {
+                        let is_first = connected.insert(address);
+                        if is_first {
                             handshakes.push(handshake(stream).map(move |result| (address, result)));
                         }
-                        continue;
                     }
                     Err(error) => {
                         tcp_error = Some(error);
-                        address
+                        schedule.record_failure(address);
                     }
                 },
-                Some(result) = OptionFuture::from(lookup.clone()) => {
-                    (lookup, is_stale) = (None, false);
-                    if let Ok(fresh) = result {
-                        if fresh.iter().any(|address| !addresses.contains(address)) {
-                            (untried, next_attempt) = (fresh.clone().into(), Instant::now());
-                        }
-                        addresses = fresh;
-                    }
-                    continue;
+                Some(result) = OptionFuture::from(schedule.target.lookup.clone()) => {
+                    schedule.finish_lookup(result.ok());
                 }
-                () = sleep_until(next_attempt.min(deadline)), if !has_expired => {
+                () = sleep_until(schedule.next_attempt.min(deadline)), if !has_expired => {
                     has_expired = deadline <= Instant::now();
-                    continue;
                 }
-            };
-            failed.insert(failed_address);
-            if !untried.is_empty() {
-                next_attempt = Instant::now();
             }
         }
+    }
+}
+
+fn timed_out(tcp_timeout: Duration) -> io::Error {
+    io::Error::new(ErrorKind::TimedOut, format!("no connection within {}", format_rounded(tcp_timeout)))
+}
+
+/// Decides which address of a target to try next, and when.
+struct Schedule {
+    target: Target,
+    /// Whether the addresses are cached ones, which the DNS lookup in flight may replace.
+    is_stale: bool,
+    /// The addresses that are left in this round.
+    untried: VecDeque<SocketAddr>,
+    failed: BTreeSet<SocketAddr>,
+    next_attempt: Instant,
+}
+
+impl Schedule {
+    fn new(target: Target) -> Self {
+        let is_stale = target.lookup.is_some();
+        let untried = VecDeque::from(target.addresses.clone());
+        Self { target, is_stale, untried, failed: BTreeSet::new(), next_attempt: Instant::now() }
+    }
+
+    /// Whether to give up. Stale addresses are no reason to, because the lookup may return new ones.
+    fn have_all_failed(&self) -> bool {
+        !self.is_stale && self.target.addresses.iter().all(|address| self.failed.contains(address))
+    }
+
+    /// Returns the address to try now, and schedules the attempt after it. A new round resolves the name again.
+    fn advance(&mut self) -> Option<SocketAddr> {
+        if self.untried.is_empty() {
+            self.target.lookup = Some(self.target.resolver.refresh(&self.target.authority).lookup);
+            self.untried.extend(&self.target.addresses);
+        }
+
+        let address = self.untried.pop_front();
+        let delay = if self.untried.is_empty() { REDIAL_INTERVAL } else { ATTEMPT_DELAY };
+        self.next_attempt = Instant::now() + delay;
+        address
+    }
+
+    /// Records a failed attempt. The next address of this round is due at once.
+    fn record_failure(&mut self, address: SocketAddr) {
+        self.failed.insert(address);
+        if !self.untried.is_empty() {
+            self.next_attempt = Instant::now();
+        }
+    }
+
+    /// Takes the addresses of a DNS lookup, or `None` if it failed. A new address starts a round at once.
+    fn finish_lookup(&mut self, fresh: Option<Vec<SocketAddr>>) {
+        self.target.lookup = None;
+        self.is_stale = false;
+
+        let Some(fresh) = fresh else { return };
+        if fresh.iter().any(|address| !self.target.addresses.contains(address)) {
+            self.untried = fresh.clone().into();
+            self.next_attempt = Instant::now();
+        }
+        self.target.addresses = fresh;
     }
 }

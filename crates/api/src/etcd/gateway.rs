@@ -89,22 +89,25 @@ async fn run(
     body: Body,
 ) -> Result<Response<Body>, Error> {
     let method = method?;
-    let (descriptor, max_bytes) = (json::descriptor(method), method.limit.bytes(call.limits()));
-    let (input, max_fields) = (descriptor.input(), max_fields(call.limits()));
+    let descriptor = json::descriptor(method);
+    let input = descriptor.input();
+    let max_bytes = method.limit.bytes(call.limits());
+    let max_fields = max_fields(call.limits());
     // A method without nesting has no long lists, and the messages of a stream are decoded on this thread.
     let max_json_fields = if method.nesting.is_some() { max_json_fields(call.limits()) } else { MAX_FIELDS };
     let context = call.context.clone();
-    // The encoded message has the same size limit as over gRPC.
+
     let parse = move |text: &[u8]| {
         let _memory = admit_json(&context, text, max_json_fields)?;
-        match json::parse(input.clone(), text)? {
-            message if message.len() <= max_bytes => method.check(message, max_fields),
-            message => Err(Error::rejected(
-                Reason::RequestTooLarge,
-                format!("request is {} bytes, the limit is {max_bytes}", message.len()),
-            )),
+        let message = json::parse(input.clone(), text)?;
+        // The encoded message has the same size limit as over gRPC.
+        if message.len() > max_bytes {
+            let why = format!("request is {} bytes, the limit is {max_bytes}", message.len());
+            return Err(Error::rejected(Reason::RequestTooLarge, why));
         }
+        method.check(message, max_fields)
     };
+
     let running = match method.handler {
         Handler::Single(handler) => {
             let text = body::read(&mut call, BodyLimit::Bytes(JSON_FACTOR * max_bytes), &parts, body).await?;
@@ -119,8 +122,12 @@ async fn run(
             unreachable!("only etcd's methods have a path in the gateway")
         }
     };
-    let response = async { json_response(call, descriptor.output(), running.await?).await };
-    Ok(response.await.unwrap_or_else(|status| status_response(&status)))
+
+    let response = match running.await {
+        Ok(output) => json_response(call, descriptor.output(), output).await,
+        Err(status) => Err(status),
+    };
+    Ok(response.unwrap_or_else(|status| status_response(&status)))
 }
 
 async fn json_response(
@@ -155,23 +162,37 @@ async fn stream_response(
         Some(first) => stream::iter([Ok(first)]).chain(messages).boxed(),
         None => stream::empty().boxed(),
     };
-    let lines = stream::unfold(Some((call, descriptor, messages, false)), |state| async {
-        let (call, descriptor, mut messages, is_within_line) = state?;
-        Some(match messages.next().await? {
-            Ok(piece) => {
-                let text = json::write_piece(&call, descriptor.clone(), piece).await;
-                let is_within_line = !text.ends_with(b"\n");
-                (Ok(text), Some((call, descriptor, messages, is_within_line)))
-            }
-            // The line cannot be completed, so abort the response.
-            Err(status) if is_within_line => (Err(status), None),
-            Err(status) => (Ok(error_line(&status)), None),
-        })
-    });
+
+    let writer = LineWriter { call, descriptor, messages, is_within_line: false };
+    let lines = stream::unfold(Some(writer), |writer| async move { writer?.write_next().await });
     let mut response = respond::stream(JSON, Body::from_stream(lines));
     // Some clients parse each HTTP chunk as one document. Only a large revision takes several.
     response.extensions_mut().insert(WholeFrames);
     Ok(response)
+}
+
+/// Writes the messages of a stream as lines of JSON.
+struct LineWriter {
+    call: Call,
+    descriptor: MessageDescriptor,
+    messages: BoxStream<'static, Result<Piece, Status>>,
+    is_within_line: bool,
+}
+
+impl LineWriter {
+    /// Returns the next chunk of the body, and the writer of the rest. Nothing follows an error.
+    async fn write_next(mut self) -> Option<(Result<Bytes, Status>, Option<Self>)> {
+        let piece = match self.messages.next().await? {
+            Ok(piece) => piece,
+            // The line cannot be completed, so abort the response.
+            Err(status) if self.is_within_line => return Some((Err(status), None)),
+            Err(status) => return Some((Ok(error_line(&status)), None)),
+        };
+
+        let text = json::write_piece(&self.call, self.descriptor.clone(), piece).await;
+        self.is_within_line = !text.ends_with(b"\n");
+        Some((Ok(text), Some(self)))
+    }
 }
 
 pub(crate) fn error_response(error: &Error) -> Response<Body> {
@@ -180,7 +201,8 @@ pub(crate) fn error_response(error: &Error) -> Response<Body> {
 
 /// Clients of etcd 3.5 read the text from `error`, and those of 3.6 from `message`.
 fn status_response(status: &Status) -> Response<Body> {
-    let (code, message) = (status.code(), status.message());
+    let code = status.code();
+    let message = status.message();
     let document = json!({ "error": message, "code": i32::from(code), "message": message });
     let mut response = respond::with_type(http_status(code), JSON, document.to_string().into());
     response.headers_mut().extend(status.metadata().clone().into_headers());
@@ -189,7 +211,8 @@ fn status_response(status: &Status) -> Response<Body> {
 
 /// Returns the line that ends a stream with an error. It has the fields of both etcd 3.5 and 3.6.
 fn error_line(status: &Status) -> Bytes {
-    let (code, http) = (i32::from(status.code()), http_status(status.code()));
+    let code = i32::from(status.code());
+    let http = http_status(status.code());
     let error = json!({
         "code": code,
         "grpc_code": code,

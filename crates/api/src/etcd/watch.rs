@@ -34,6 +34,7 @@ pub(crate) async fn watch(call: Call, requests: Messages<pb::WatchRequest>) -> R
     if let Err(error) = call.service().require_authentication(&call.context) {
         return refuse_all(&call, commands.boxed(), error).map(Output::stream);
     }
+
     let updates = call.service().watch_set(&call.context, commands.boxed(), measure);
     let updates = updates.map_err(interruption);
     Ok(Output::Stream(updates.try_filter_map(|(at, update)| ready(piece(at, update))).boxed()))
@@ -66,19 +67,33 @@ fn refuse_all(
     // The header is empty, because the revision and the ids are only for users.
     let refusal = refusal(Some(pb::ResponseHeader::default()), cancel_reason(&error));
     let deadline = Instant::now() + call.context.capped_timeout(None);
-    let refusals =
-        stream::try_unfold((commands, refusal, error), move |(mut commands, refusal, error)| async move {
-            loop {
-                match timeout_at(deadline, commands.try_next()).await.map_err(|_| error.clone())?? {
-                    Some(WatchCommand::Create { .. }) => {
-                        return Ok(Some((refusal.clone(), (commands, refusal, error))));
-                    }
-                    Some(WatchCommand::Cancel(_) | WatchCommand::Progress) => {}
-                    None => return Ok(None),
-                }
-            }
-        });
+
+    let refuser = Refuser { commands, refusal, error, deadline };
+    let refusals = stream::try_unfold(refuser, Refuser::refuse_next);
     Ok(refusals.map_err(Failure::for_stream).boxed())
+}
+
+/// The state of the stream that [`refuse_all`] returns.
+struct Refuser {
+    commands: Messages<WatchCommand<AcceptsFragments>>,
+    refusal: pb::WatchResponse,
+    /// The error that ends the stream at `deadline`.
+    error: Error,
+    deadline: Instant,
+}
+
+impl Refuser {
+    /// Waits for the next request to create a watch, and returns its refusal.
+    async fn refuse_next(mut self) -> Result<Option<(pb::WatchResponse, Self)>, Error> {
+        while let Ok(command) = timeout_at(self.deadline, self.commands.try_next()).await {
+            match command? {
+                Some(WatchCommand::Create { .. }) => return Ok(Some((self.refusal.clone(), self))),
+                Some(WatchCommand::Cancel(_) | WatchCommand::Progress) => {}
+                None => return Ok(None),
+            }
+        }
+        Err(self.error)
+    }
 }
 
 fn refusal(header: Option<pb::ResponseHeader>, cancel_reason: String) -> pb::WatchResponse {
@@ -98,6 +113,7 @@ fn command(request: RequestUnion) -> WatchCommand<AcceptsFragments> {
         RequestUnion::CancelRequest(cancel) => return WatchCommand::Cancel(cancel.watch_id),
         RequestUnion::ProgressRequest(_) => return WatchCommand::Progress,
     };
+
     let allows = |filter: FilterType| !create.filters.contains(&filter.into());
     let filter = EventFilter {
         sets: allows(FilterType::Noput),
@@ -106,67 +122,74 @@ fn command(request: RequestUnion) -> WatchCommand<AcceptsFragments> {
     };
     // An empty key stands for the smallest one.
     let key = if create.key.is_empty() { Bytes::from_static(&[0]) } else { create.key };
+    let start = match create.start_revision {
+        0 => None,
+        revision => Some(Revision::new(revision.max(0).cast_unsigned())),
+    };
+
     WatchCommand::Create {
-        id: Some(create.watch_id).filter(|id| *id != 0),
+        id: if create.watch_id == 0 { None } else { Some(create.watch_id) },
         range: key_range(key, create.range_end),
-        start: (create.start_revision != 0)
-            .then(|| Revision::new(create.start_revision.max(0).cast_unsigned())),
+        start,
         filter,
         progress: create.progress_notify,
         tag: AcceptsFragments(create.fragment),
     }
 }
 
+/// Encodes an update; `None` if the client gets nothing for it.
 fn piece(at: Header, update: WatchUpdate<AcceptsFragments>) -> Result<Option<Piece>, Status> {
-    let of = |watch_id| pb::WatchResponse { header: header(at), watch_id, ..Default::default() };
+    let response_for = |watch_id| pb::WatchResponse { header: header(at), watch_id, ..Default::default() };
     let events = |changes: Vec<Change>| changes.iter().map(event).collect();
-    Ok(Some(Piece::message(&match update {
+
+    let response = match update {
         WatchUpdate::Events(responses) => return Ok(Some(Piece::Messages(encode(at, &responses)))),
         WatchUpdate::LargeRevision(_, AcceptsFragments(true), _) => return Ok(None),
         WatchUpdate::Fragment(id, AcceptsFragments(true), Fragment { changes, is_last, .. }) => {
-            pb::WatchResponse { events: events(changes), fragment: !is_last, ..of(id) }
+            pb::WatchResponse { events: events(changes), fragment: !is_last, ..response_for(id) }
         }
         WatchUpdate::LargeRevision(id, AcceptsFragments(false), bytes) => {
-            return Piece::head(&of(id), bytes).map(Some);
+            return Piece::head(&response_for(id), bytes).map(Some);
         }
         WatchUpdate::Fragment(_, AcceptsFragments(false), Fragment { changes, is_first, is_last }) => {
-            let events =
-                pb::WatchResponse { events: events(changes), ..Default::default() }.encode_to_vec().into();
+            let response = pb::WatchResponse { events: events(changes), ..Default::default() };
+            let events = response.encode_to_vec().into();
             return Ok(Some(Piece::Events { events, is_first, is_last }));
         }
-        WatchUpdate::Created(id) => pb::WatchResponse { created: true, ..of(id) },
+        WatchUpdate::Created(id) => pb::WatchResponse { created: true, ..response_for(id) },
         WatchUpdate::Refused(WatchRefusal::Error(error)) | WatchUpdate::Failed(_, error)
             if needs_login(&error) =>
         {
             return Err(interruption(error));
         }
-        WatchUpdate::Refused(cause) => {
-            let cancel_reason = match cause {
-                WatchRefusal::InvalidStart => Failure::COMPACTED.status().message().to_owned(),
-                WatchRefusal::EmptyRange => "mvcc: watcher range is empty".to_owned(),
-                WatchRefusal::DuplicateId => {
-                    "mvcc: duplicate watch ID provided on the WatchStream".to_owned()
-                }
-                WatchRefusal::Error(error) => cancel_reason(&error),
-            };
-            refusal(header(at), cancel_reason)
-        }
-        WatchUpdate::Progress(id) => of(id.unwrap_or(NO_WATCH)),
-        WatchUpdate::Canceled(id) => pb::WatchResponse { canceled: true, ..of(id) },
+        WatchUpdate::Refused(cause) => refusal(header(at), refusal_reason(cause)),
+        WatchUpdate::Progress(id) => response_for(id.unwrap_or(NO_WATCH)),
+        WatchUpdate::Canceled(id) => pb::WatchResponse { canceled: true, ..response_for(id) },
         // The header has no revision, because some clients resume after the revision of every response.
         WatchUpdate::Compacted(id, oldest) => pb::WatchResponse {
             header: header(Header { revision: Revision::new(0), ..at }),
             canceled: true,
             compact_revision: oldest.get().cast_signed(),
-            ..of(id)
+            ..response_for(id)
         },
         WatchUpdate::Failed(id, error) => pb::WatchResponse {
             header: header(Header { revision: Revision::new(0), ..at }),
             canceled: true,
             cancel_reason: cancel_reason(&error),
-            ..of(id)
+            ..response_for(id)
         },
-    })))
+    };
+    Ok(Some(Piece::message(&response)))
+}
+
+/// Returns etcd's text for a watch that was not created.
+fn refusal_reason(cause: WatchRefusal) -> String {
+    match cause {
+        WatchRefusal::InvalidStart => Failure::COMPACTED.status().message().to_owned(),
+        WatchRefusal::EmptyRange => "mvcc: watcher range is empty".to_owned(),
+        WatchRefusal::DuplicateId => "mvcc: duplicate watch ID provided on the WatchStream".to_owned(),
+        WatchRefusal::Error(error) => cancel_reason(&error),
+    }
 }
 
 /// Formats an error as Go prints a gRPC status, which is what clients compare the reason with.
