@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::slow_requests;
 use super::timeline::Batch;
-use crate::Origin;
+use crate::RequestDetails;
 use crate::change_feed::ChangeFeed;
 use crate::free_memory::{FreeMemory, Tenure};
 use crate::metrics::{Metrics, Stage};
@@ -60,7 +60,7 @@ pub struct RequestOptions {
     /// The trace to which the stages of the request are added.
     pub trace: Option<Trace>,
     /// What the slow-request log says about the request.
-    pub origin: Option<Arc<Origin>>,
+    pub origin: Option<Arc<RequestDetails>>,
 }
 
 impl RequestOptions {
@@ -94,7 +94,7 @@ pub struct PendingRequest {
     pub(crate) permit: Permit,
     pub(crate) sent_at: Instant,
     pub(crate) trace: Option<Trace>,
-    pub(crate) origin: Option<Arc<Origin>>,
+    pub(crate) origin: Option<Arc<RequestDetails>>,
 }
 
 /// Sends the response to a client request.
@@ -309,7 +309,7 @@ impl NodeHandle {
         timeout_ms: u64,
         sent_at: Instant,
         trace: Option<Trace>,
-        origin: Option<Arc<Origin>>,
+        origin: Option<Arc<RequestDetails>>,
     ) -> Result<oneshot::Receiver<Answer>, RequestError> {
         let permit = match self.permit(tenant, request.size_bytes()) {
             Err(error) if matches!(request, ClientRequest::Barrier) && tenant == Tenant::default() => {
@@ -339,7 +339,7 @@ impl NodeHandle {
         sent_at: Instant,
         is_write: bool,
         trace: Option<Trace>,
-        origin: Option<Arc<Origin>>,
+        origin: Option<Arc<RequestDetails>>,
     ) -> Result<ClientResponse, RequestError> {
         let Answer { result, sent_at: answered_at, batch } = answer;
         let now = Instant::now();

@@ -89,7 +89,7 @@ pub use handle::{ClientMessage, ForwardResult, NodeHandle, PendingForward, Reque
 pub use outbox::{OutboundMessage, Outbox};
 pub use peer_queues::PeerQueueHandle;
 pub use peers::{ActorGone, PeerEvent, PeerHandle};
-pub use slow_requests::Origin;
+pub use slow_requests::RequestDetails;
 
 use crate::change_feed::{ChangeFeed, LeaderState};
 use crate::metrics::{Metrics, Stage};

@@ -18,7 +18,7 @@ use lograft_storage::incidents::IncidentKind;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 
-use crate::Origin;
+use crate::RequestDetails;
 use crate::latency::Latencies;
 pub use crate::latency::Summary;
 use crate::rate_limited_log::RateLimitedLog;
@@ -62,9 +62,9 @@ pub struct SlowRequest {
     pub member: Option<String>,
     /// The key or range, [abridged](KeyRange::abridged).
     pub keys: Option<KeyRange>,
-    /// See [`Origin::user`].
+    /// See [`RequestDetails::user`].
     pub user: Option<Arc<str>>,
-    /// See [`Origin::client`].
+    /// See [`RequestDetails::client`].
     pub client: Option<std::net::IpAddr>,
 }
 
@@ -362,13 +362,13 @@ impl Metrics {
     pub(crate) fn log_slow(
         &self,
         method: &'static str,
-        origin: Option<Arc<Origin>>,
+        origin: Option<Arc<RequestDetails>>,
         total: Duration,
         (stage, took, member): (&'static str, Duration, Option<String>),
         others: u64,
     ) {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let Origin { keys, user, client } = origin.as_deref().cloned().unwrap_or_default();
+        let RequestDetails { keys, user, client } = origin.as_deref().cloned().unwrap_or_default();
         let keys = keys.map(|keys| keys.range().abridged());
         // With auth, the log's readers may lack the permission for the key.
         let logged = keys.as_ref().filter(|_| user.is_none());

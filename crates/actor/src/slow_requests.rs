@@ -33,7 +33,7 @@ enum Method {
 
 /// Who has sent a request, and for which keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Origin {
+pub struct RequestDetails {
     /// The key or range; for a transaction, its first one.
     pub keys: Option<CompareTarget>,
     /// The user, if auth is enabled.
@@ -46,7 +46,7 @@ pub struct Origin {
 #[derive(Debug)]
 pub(super) struct Timing {
     method: Method,
-    origin: Option<Arc<Origin>>,
+    origin: Option<Arc<RequestDetails>>,
     sent_at: Instant,
     taken_at: Instant,
     /// For a forwarded write: when the leader's response arrived. The write then waits until this node has applied it.
@@ -95,15 +95,19 @@ pub(super) fn method_name(request: &ClientRequest) -> &'static str {
 
 impl Timing {
     /// Starts timing a client's request that entered the mailbox at `sent_at`.
-    pub(super) fn client(request: &ClientRequest, origin: Option<Arc<Origin>>, sent_at: Instant) -> Self {
+    pub(super) fn client(
+        request: &ClientRequest,
+        origin: Option<Arc<RequestDetails>>,
+        sent_at: Instant,
+    ) -> Self {
         Self { method: Method::new(request), origin, sent_at, taken_at: Instant::now(), leader_done_at: None }
     }
 
-    fn origin(&self) -> Option<Arc<Origin>> {
+    fn origin(&self) -> Option<Arc<RequestDetails>> {
         let Method::ForwardedWrite(payload) = &self.method else { return self.origin.clone() };
         let command = Command::decode(payload).ok()?;
         let user = command.split_user().0.map(|user| user.user().into());
-        Some(Arc::new(Origin { keys: command.first_keys(), user, client: None }))
+        Some(Arc::new(RequestDetails { keys: command.first_keys(), user, client: None }))
     }
 
     /// Starts timing a follower's request that entered the mailbox at `sent_at`.

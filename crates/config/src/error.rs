@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::layers::Origin;
+use super::layers::SettingSource;
 
 /// A configuration error, displayed as one line with the problem and its remedy.
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +31,7 @@ pub enum ConfigError {
         /// The setting's name, without leading dashes.
         setting: &'static str,
         /// Where the value came from.
-        origin: Origin,
+        origin: SettingSource,
         /// The problem and its remedy.
         message: String,
     },

@@ -25,7 +25,7 @@ use lograft_storage::{Directory, ETCD_SNAP_DIR, MEMBER_DIR};
 
 use crate::layers::SettingValue;
 use crate::server::file;
-use crate::{ConfigError, HttpUrl, Layers, Origin, PeerPortExtras, Policies, ServerConfig};
+use crate::{ConfigError, HttpUrl, Layers, PeerPortExtras, Policies, ServerConfig, SettingSource};
 use input::Input;
 pub use log_outputs::LogOutput;
 pub use members::member_name;
@@ -89,7 +89,7 @@ pub fn translate(arguments: &[String], env: &BTreeMap<String, String>) -> Result
     let mut layers = Layers::load(&[], &|name| env.get(name).map(Into::into))?;
     layers.given.extend(mapped.given);
     for (name, text) in DEFAULTS {
-        let default = SettingValue { text: (*text).to_owned(), origin: Origin::Default };
+        let default = SettingValue { text: (*text).to_owned(), origin: SettingSource::Default };
         layers.given.entry(name).or_insert(default);
     }
 

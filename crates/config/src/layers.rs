@@ -15,7 +15,7 @@ use super::{parse_duration, parse_size};
 
 /// Where a value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum SettingSource {
     /// The command line.
     Flag,
     /// The environment variable with this name.
@@ -33,7 +33,7 @@ pub enum Origin {
     Default,
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for SettingSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Flag => f.write_str("flag"),
@@ -49,7 +49,7 @@ impl fmt::Display for Origin {
 #[derive(Clone, Debug)]
 pub(super) struct SettingValue {
     pub(super) text: String,
-    pub(super) origin: Origin,
+    pub(super) origin: SettingSource,
 }
 
 /// All settings, merged.
@@ -100,7 +100,7 @@ impl Layers {
                 given.insert(setting.name, found);
             }
             if let Some((_, text)) = flags.iter().find(|(name, _)| name == setting.name) {
-                given.insert(setting.name, SettingValue { text: text.clone(), origin: Origin::Flag });
+                given.insert(setting.name, SettingValue { text: text.clone(), origin: SettingSource::Flag });
             }
         }
         Ok(Self { given })
@@ -109,7 +109,7 @@ impl Layers {
     /// The settings that were set explicitly, with their values.
     pub fn explicit(&self) -> impl Iterator<Item = (&'static Setting, &str)> {
         SETTINGS.iter().filter_map(move |setting| {
-            let value = self.given(setting.name).filter(|value| value.origin != Origin::Default)?;
+            let value = self.given(setting.name).filter(|value| value.origin != SettingSource::Default)?;
             Some((setting, value.text.as_str()))
         })
     }
@@ -170,7 +170,7 @@ impl Layers {
 
     /// Builds an error for an invalid setting, including the source of its value.
     pub(super) fn invalid(&self, name: &'static str, message: impl Into<String>) -> ConfigError {
-        let origin = self.given(name).map_or(Origin::Default, |given| given.origin.clone());
+        let origin = self.given(name).map_or(SettingSource::Default, |given| given.origin.clone());
         ConfigError::Invalid { setting: name, origin, message: message.into() }
     }
 }
@@ -186,7 +186,7 @@ fn from_env(
     let variable = env_name(setting);
     // Treat an empty variable as unset, because Compose files and shells expand missing values to empty strings.
     let Some(value) = env(&variable).filter(|value| !value.is_empty()) else { return Ok(None) };
-    let origin = Origin::Env(variable);
+    let origin = SettingSource::Env(variable);
     match value.into_string() {
         Ok(text) => Ok(Some(SettingValue { text, origin })),
         Err(_) => Err(ConfigError::Invalid { setting, origin, message: "the value is not UTF-8".to_owned() }),
@@ -222,7 +222,7 @@ fn from_file(path: &Path, text: &str) -> Result<BTreeMap<&'static str, SettingVa
         })?;
         given.insert(
             setting.name,
-            SettingValue { text, origin: Origin::File { path: path.to_owned(), line } },
+            SettingValue { text, origin: SettingSource::File { path: path.to_owned(), line } },
         );
     }
     Ok(given)

@@ -47,7 +47,7 @@ mod tls_policy;
 pub use duration::parse_duration;
 pub use error::ConfigError;
 pub use identity::{NewIdentity, StoredIdentity, node_id};
-pub use layers::{Layers, Origin};
+pub use layers::{Layers, SettingSource};
 pub use limits::max_memory_bytes;
 pub use listeners::{Listen, ListenAddress, PortOptions, Purpose};
 pub use lograft_types::HttpUrl;

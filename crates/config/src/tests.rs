@@ -158,10 +158,10 @@ fn every_setting_can_be_set_by_flag_environment_or_file() {
         let text = setting.default.unwrap_or("http://10.0.0.1:1").to_owned();
         let variable = env_name(setting.name);
         let file = format!("{} = {text:?}", setting.name);
-        let sources: [(Layers, Origin); 3] = [
-            (merge(&[(setting.name, &text)], &[], None).unwrap(), Origin::Flag),
-            (merge(&[], &[(&variable, &text)], None).unwrap(), Origin::Env(variable.clone())),
-            (merge(&[], &[], Some(&file)).unwrap(), Origin::File { path: FILE.into(), line: 1 }),
+        let sources: [(Layers, SettingSource); 3] = [
+            (merge(&[(setting.name, &text)], &[], None).unwrap(), SettingSource::Flag),
+            (merge(&[], &[(&variable, &text)], None).unwrap(), SettingSource::Env(variable.clone())),
+            (merge(&[], &[], Some(&file)).unwrap(), SettingSource::File { path: FILE.into(), line: 1 }),
         ];
         for (layers, origin) in sources {
             let given = layers.given(setting.name).expect(setting.name);

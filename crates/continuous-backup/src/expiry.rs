@@ -34,7 +34,7 @@ const LONGEST_PAUSE: Duration = Duration::from_hours(6);
 
 /// A member's clock and its `--backup-retention`.
 #[derive(Clone, Copy, Debug)]
-pub struct Retention {
+pub struct BackupRetention {
     /// In milliseconds since the Unix epoch.
     pub clock_ms: u64,
     /// In milliseconds.
@@ -44,14 +44,14 @@ pub struct Retention {
 /// Asks the other members of the cluster.
 pub trait Members: Debug + Send + Sync {
     /// Returns an item for each other voter: `None` unless it answers, and has a backup.
-    fn retentions(&self) -> BoxFuture<'_, Vec<Option<Retention>>>;
+    fn retentions(&self) -> BoxFuture<'_, Vec<Option<BackupRetention>>>;
 
     /// Whether any other voter reports a key for the backup.
     fn any_has_key(&self) -> BoxFuture<'_, bool>;
 }
 
 /// Returns the slowest clock and the longest retention, if a majority has answered.
-fn agree(own: Retention, others: &[Option<Retention>]) -> Option<Retention> {
+fn agree(own: BackupRetention, others: &[Option<BackupRetention>]) -> Option<BackupRetention> {
     let mut agreed = own;
     let mut answers = 1;
     for other in others.iter().flatten() {
@@ -84,7 +84,8 @@ impl Expiry {
         let first_backoff = Backoff::new(period / 20, LONGEST_PAUSE);
         let mut backoff = first_backoff.clone();
         loop {
-            let own = Retention { clock_ms: unix_time_ms(), retention_ms: retention.as_millis() as u64 };
+            let own =
+                BackupRetention { clock_ms: unix_time_ms(), retention_ms: retention.as_millis() as u64 };
             let Some(agreed) = agree(own, &members.retentions().await) else {
                 info!("nothing expires from the backup until a majority reports its --backup-retention");
                 sleep(period).await;
@@ -105,7 +106,7 @@ impl Expiry {
 
     pub(crate) async fn expire(
         &mut self,
-        Retention { clock_ms, retention_ms }: Retention,
+        BackupRetention { clock_ms, retention_ms }: BackupRetention,
     ) -> Result<Deletion, Error> {
         let mut old = self.series.list(MANIFESTS, LogIndex::ZERO).await?;
         // A forged snapshot must not let the real ones expire.
@@ -233,7 +234,7 @@ mod tests {
 
     #[test]
     fn a_majority_must_answer_and_the_most_cautious_member_decides() {
-        let member = |clock_ms, retention_ms| Retention { clock_ms, retention_ms };
+        let member = |clock_ms, retention_ms| BackupRetention { clock_ms, retention_ms };
         let agreed = |others: &[_]| agree(member(900, 1), others).map(|all| (all.clock_ms, all.retention_ms));
         assert_eq!(agreed(&[]), Some((900, 1)));
         assert_eq!(agreed(&[None]), None);

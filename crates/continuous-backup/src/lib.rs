@@ -38,7 +38,7 @@ mod tests;
 mod upload;
 
 pub use catalog::{Catalog, Gap, Span};
-pub use expiry::{Members, Retention};
+pub use expiry::{BackupRetention, Members};
 pub use object::{Point, Series, format_time};
 pub use replay::{OnMismatch, State};
 pub use report::Reporter;

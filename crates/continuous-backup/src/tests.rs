@@ -224,7 +224,7 @@ async fn expiry_keeps_the_window_the_last_intact_snapshot_and_foreign_objects() 
             File::open(dir.path().join(own.path(&manifest))).unwrap().set_modified(date).unwrap();
         }
         Expiry::new(own.clone(), reporter())
-            .expire(Retention { clock_ms: since_s * 1000, retention_ms: 0 })
+            .expire(BackupRetention { clock_ms: since_s * 1000, retention_ms: 0 })
             .await
     };
     for index in [10, 20, 30] {
@@ -237,7 +237,7 @@ async fn expiry_keeps_the_window_the_last_intact_snapshot_and_foreign_objects() 
         own.corrupt(path).await;
     }
     own.corrupt(own.snapshot(30, None).await).await;
-    let fast_clocks = Retention { clock_ms: u64::MAX, retention_ms: 3_600_000 };
+    let fast_clocks = BackupRetention { clock_ms: u64::MAX, retention_ms: 3_600_000 };
     Expiry::new(own.clone(), reporter()).expire(fast_clocks).await.unwrap();
     assert!(dir.path().join(&old).exists(), "the target's dates contradict the clocks");
     expire(29).await.unwrap();

@@ -3,7 +3,7 @@
 use lograft_types::{LogIndex, mark};
 
 use crate::event::Effects;
-use crate::pending::{Kind, Operation, Origin, Stage, Waiter};
+use crate::pending::{Kind, Operation, RequestSource, Stage, Waiter};
 use crate::request::RequestError;
 
 /// Fails a pending request with `error`. If the request already holds a successful response from the leader, the client
@@ -14,8 +14,8 @@ pub(crate) fn refuse(waiter: &Waiter, error: RequestError, effects: &mut Effects
         return;
     }
     match waiter.operation.origin() {
-        Origin::Client(token) => effects.client_responses.push((token, Err(error))),
-        Origin::Peer(token) => effects.forward_responses.push((token, Err(error))),
+        RequestSource::Client(token) => effects.client_responses.push((token, Err(error))),
+        RequestSource::Peer(token) => effects.forward_responses.push((token, Err(error))),
     }
 }
 

@@ -12,7 +12,7 @@ use lograft_types::{LogIndex, NodeId, mark};
 
 use crate::event::{Forward, ForwardFailure, ForwardId, ForwardRequest, ForwardResponse};
 use crate::failure::unknown_outcome;
-use crate::pending::{ForwardedFor, Kind, Operation, Origin, Pending, WaiterId};
+use crate::pending::{ForwardedFor, Kind, Operation, Pending, RequestSource, WaiterId};
 use crate::request::RequestError;
 
 /// Tracks whether the leader accepts forwarded requests.
@@ -55,8 +55,9 @@ impl Forwarding {
         if !std::mem::take(&mut self.peers_wait) {
             return Vec::new();
         }
-        let from_peers =
-            pending.all_parked().filter(|(_, waiter)| matches!(waiter.operation.origin(), Origin::Peer(_)));
+        let from_peers = pending
+            .all_parked()
+            .filter(|(_, waiter)| matches!(waiter.operation.origin(), RequestSource::Peer(_)));
         from_peers.map(|(id, _)| id).collect()
     }
 
@@ -128,8 +129,8 @@ fn forward_one(to: NodeId, id: WaiterId, pending: &mut Pending) -> Option<Forwar
     let (request, purpose, client) = match &waiter.operation {
         Operation::Write { payload, origin } => {
             let client = match origin {
-                Origin::Client(token) => Some(*token),
-                Origin::Peer(_) => None,
+                RequestSource::Client(token) => Some(*token),
+                RequestSource::Peer(_) => None,
             };
             (ForwardRequest::Write(payload.clone()), ForwardedFor::Write(id), client)
         }

@@ -33,7 +33,7 @@ pub(crate) struct Waiter {
 #[derive(Clone, Debug)]
 pub(crate) enum Operation {
     /// A write, with its encoded command.
-    Write { payload: Bytes, origin: Origin },
+    Write { payload: Bytes, origin: RequestSource },
     /// A forwarded write that the leader has applied. The leader's response is held until this node has applied the
     /// write too, so that the client can read its own write from this node. The response is sent earlier if the request
     /// times out or the local disk fails.
@@ -43,11 +43,11 @@ pub(crate) enum Operation {
     /// A peer's request for a read index.
     ReadIndex { token: ForwardToken },
     /// A query of a lease's remaining time. With `keeps_alive`, also resets the lease to its full TTL.
-    Lease { lease: LeaseId, keeps_alive: bool, origin: Origin },
+    Lease { lease: LeaseId, keeps_alive: bool, origin: RequestSource },
     /// A leadership handover to `to`, or to the best successor if `None`.
-    HandOver { to: Option<NodeId>, origin: Origin },
+    HandOver { to: Option<NodeId>, origin: RequestSource },
     /// A membership change.
-    Change { changes: Vec<MemberChange>, origin: Origin },
+    Change { changes: Vec<MemberChange>, origin: RequestSource },
 }
 
 /// The kinds of requests. Each kind has its own queue of requests that await dispatch.
@@ -72,14 +72,14 @@ impl Operation {
     }
 
     /// The client or peer that sent the request.
-    pub(crate) const fn origin(&self) -> Origin {
+    pub(crate) const fn origin(&self) -> RequestSource {
         match self {
             Self::Write { origin, .. }
             | Self::Lease { origin, .. }
             | Self::HandOver { origin, .. }
             | Self::Change { origin, .. } => *origin,
-            Self::Read { token, .. } | Self::Answered { token, .. } => Origin::Client(*token),
-            Self::ReadIndex { token } => Origin::Peer(*token),
+            Self::Read { token, .. } | Self::Answered { token, .. } => RequestSource::Client(*token),
+            Self::ReadIndex { token } => RequestSource::Peer(*token),
         }
     }
 }
@@ -98,7 +98,7 @@ pub(crate) enum Read {
 
 /// The sender of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum RequestSource {
     /// A client of this node.
     Client(ClientToken),
     /// A peer that considers this node the leader.
@@ -337,7 +337,8 @@ impl Pending {
     /// The client whose write was forwarded under this id.
     pub(crate) fn forwarding_client(&self, id: ForwardId) -> Option<ClientToken> {
         let ForwardedFor::Write(waiter) = self.forwarded.get(&id)? else { return None };
-        let Operation::Write { origin: Origin::Client(token), .. } = self.get(*waiter)?.operation else {
+        let Operation::Write { origin: RequestSource::Client(token), .. } = self.get(*waiter)?.operation
+        else {
             return None;
         };
         Some(token)
@@ -375,7 +376,7 @@ impl Pending {
     /// the write from its previous wait list.
     pub(crate) fn answered(&mut self, id: WaiterId, response: ClientResponse, index: LogIndex) {
         let Some(waiter) = self.get_mut(id) else { return };
-        if let Origin::Client(token) = waiter.operation.origin() {
+        if let RequestSource::Client(token) = waiter.operation.origin() {
             waiter.operation = Operation::Answered { response: Box::new(response), token };
             self.apply_first(BTreeSet::from([id]), index);
         }

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use lograft_actor::single_flight::SingleFlight;
-use lograft_actor::{NodeHandle, Origin, RequestOptions};
+use lograft_actor::{NodeHandle, RequestDetails, RequestOptions};
 use lograft_kv::{Access, CompareTarget, Store};
 use lograft_node::{ClientRequest, ClientResponse, Consistency, Header, RequestError, ResponseBody};
 use tokio::time::{Instant, sleep};
@@ -76,7 +76,7 @@ impl NodeClient {
         request: ClientRequest,
         keys: Option<CompareTarget>,
     ) -> impl Future<Output = Result<ClientResponse, RequestError>> {
-        let origin = Some(Arc::new(Origin {
+        let origin = Some(Arc::new(RequestDetails {
             keys,
             user: context.admitted_user.clone(),
             client: context.reservation.remote().address,

@@ -16,7 +16,7 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 
 /// The state that bounds and dates the history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Retention {
+pub(super) struct HistoryBounds {
     /// The revision of the last explicit compaction; 0 if there was none.
     pub(super) compacted: Revision,
     /// Whether the limit of the history was ever set.
@@ -34,7 +34,7 @@ pub(super) struct Model {
     /// The author of each revision, and its changed keys in the order of their operations.
     changesets: BTreeMap<Revision, (Author, Vec<Bytes>)>,
     /// The retention state after each command, by log index.
-    retention: BTreeMap<LogIndex, Retention>,
+    retention: BTreeMap<LogIndex, HistoryBounds>,
     /// Every command and its effect, by the revision in its outcome.
     effects: BTreeMap<Revision, Vec<(Command, Effect)>>,
     /// The leases, each with the entry that granted it.
@@ -112,12 +112,12 @@ impl Model {
     }
 
     /// Returns the current retention state.
-    pub(super) fn retention(&self) -> Retention {
+    pub(super) fn retention(&self) -> HistoryBounds {
         self.retention.values().next_back().copied().unwrap_or_default()
     }
 
     /// Returns the retention state after the entry at `index`.
-    pub(super) fn retention_at(&self, index: LogIndex) -> Retention {
+    pub(super) fn retention_at(&self, index: LogIndex) -> HistoryBounds {
         self.retention.range(..=index).next_back().map(|(_, retention)| *retention).unwrap_or_default()
     }
 
@@ -219,7 +219,7 @@ impl Model {
     pub(super) fn apply(&mut self, index: LogIndex, command: &Command, time_ms: Option<u64>) {
         let before = self.retention();
         self.retention
-            .insert(index, Retention { time_ms: before.time_ms.max(time_ms.unwrap_or(0)), ..before });
+            .insert(index, HistoryBounds { time_ms: before.time_ms.max(time_ms.unwrap_or(0)), ..before });
         if let Some(refusal) = self.forbids(command) {
             let effects = self.effects.entry(self.revision).or_default();
             effects.push((command.clone(), Effect::Refused(refusal)));

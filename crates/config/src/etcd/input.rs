@@ -7,7 +7,7 @@ use yaml_rust2::{Yaml, YamlLoader};
 
 use super::table::Flag;
 use crate::layers::SettingValue;
-use crate::{CONFIG_FILE_SETTING, ConfigError, Origin, SETTINGS, env_name};
+use crate::{CONFIG_FILE_SETTING, ConfigError, SETTINGS, SettingSource, env_name};
 
 /// Flags that etcd still accepts and ignores, with any value or none.
 const OBSOLETE: &str = "cluster-active-size cluster-remove-delay cluster-sync-interval config force \
@@ -63,7 +63,7 @@ impl Input {
             let value = value.or_else(|| if flag.is_boolean { Some("true") } else { arguments.next() });
             let value =
                 value.ok_or_else(|| ConfigError::Contradiction(format!("{spelled} needs a value")))?;
-            self.set(flag, value.to_owned(), Origin::Flag);
+            self.set(flag, value.to_owned(), SettingSource::Flag);
         }
         Ok(())
     }
@@ -77,7 +77,7 @@ impl Input {
                 Some(flag) if self.given.contains_key(flag.name) => {
                     self.warnings.push(format!("--{} overrides {variable}", flag.name))
                 }
-                Some(flag) => self.set(flag, value.clone(), Origin::Env(variable.clone())),
+                Some(flag) => self.set(flag, value.clone(), SettingSource::Env(variable.clone())),
                 None => match advise_variable(variable.trim_start_matches("ETCD_")) {
                     Some(advice) => self.warnings.push(format!("ignoring {variable}: {advice}")),
                     None => unknown.push(variable.as_str()),
@@ -135,7 +135,7 @@ impl Input {
             };
             match (Flag::find(&name), text) {
                 (_, Some(text)) if text.is_empty() => {}
-                (Some(flag), Some(text)) => self.set(flag, text, Origin::Yaml(path.to_owned())),
+                (Some(flag), Some(text)) => self.set(flag, text, SettingSource::Yaml(path.to_owned())),
                 (Some(_), None) => {
                     return Err(malformed(&format!("{key} takes a value or a list of values")));
                 }
@@ -150,7 +150,7 @@ impl Input {
         Ok(())
     }
 
-    fn set(&mut self, flag: Flag, text: String, origin: Origin) {
+    fn set(&mut self, flag: Flag, text: String, origin: SettingSource) {
         self.given.insert(flag.name, (flag, SettingValue { text, origin }));
     }
 }

@@ -3,7 +3,7 @@
 use super::Translator;
 use super::url::{Address, Url, advertised, machine_address, sorted_texts, tcp_urls};
 use crate::network::{Network, VerbatimUrls, check_bindable, no_shared_address};
-use crate::{ConfigError, Listen, ListenAddress, Origin, PortOptions, Purpose};
+use crate::{ConfigError, Listen, ListenAddress, PortOptions, Purpose, SettingSource};
 
 impl Translator<'_> {
     /// Reads the addresses and TLS settings of the member `name`.
@@ -63,7 +63,7 @@ impl Translator<'_> {
         const ADVERTISE: &str = "advertise-client-urls";
         let mut given = Url::list(self.layers, ADVERTISE)?;
         let origin = self.layers.given("listen-client-urls").map(|value| &value.origin);
-        if given.is_empty() && !matches!(origin, Some(Origin::Yaml(_))) {
+        if given.is_empty() && !matches!(origin, Some(SettingSource::Yaml(_))) {
             // Outside its file, etcd has no default for a listen URL that was changed.
             given = listen.to_vec();
         }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::catalog::check_encryption;
-use crate::expiry::Retention;
+use crate::expiry::BackupRetention;
 use crate::keys::{KeyIds, MAX_KEYS};
 use crate::object::Object;
 
@@ -69,7 +69,7 @@ async fn forged_plaintext_neither_moves_the_end_nor_lets_anything_expire() {
     let forged = plain.chunk(5, 9).await;
     plain.snapshot(9, None).await;
 
-    let retention = Retention { clock_ms: u64::MAX, retention_ms: 0 };
+    let retention = BackupRetention { clock_ms: u64::MAX, retention_ms: 0 };
     Expiry::new(keyed.clone(), reporter()).expire(retention).await.unwrap();
     let catalog = Catalog::latest(keyed).await.unwrap();
     assert_eq!(catalog.start(), point(1));
@@ -163,7 +163,7 @@ async fn a_forged_snapshot_neither_replaces_an_encrypted_one_nor_allows_plaintex
     let keyed = with_new_key(&plain);
     keyed.snapshot(1, None).await;
     plain.snapshot(1, None).await;
-    let retention = Retention { clock_ms: u64::MAX, retention_ms: 0 };
+    let retention = BackupRetention { clock_ms: u64::MAX, retention_ms: 0 };
     Expiry::new(keyed.clone(), reporter()).expire(retention).await.unwrap();
     assert_eq!(keyed.restored(Goal::Latest).await, Ok(1));
 

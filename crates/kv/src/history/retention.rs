@@ -54,7 +54,7 @@ impl DataSize {
 /// clock that was once far ahead does not keep revisions recent until it catches up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Retention {
+pub(crate) struct RevisionAges {
     /// How far the last time in the log is behind the latest one.
     behind_ms: u64,
     /// The time that has passed while `behind_ms` was not 0.
@@ -77,7 +77,7 @@ struct Period {
     data_bytes: u64,
 }
 
-impl Retention {
+impl RevisionAges {
     pub(crate) fn is_default(&self) -> bool {
         *self == Self::default()
     }

@@ -18,7 +18,7 @@ use twox_hash::XxHash3_128;
 
 use super::{append_metadata, append_number, append_pair, digits, metadata_bytes};
 use crate::history::changeset::{Author, Before, Changeset, Record};
-use crate::history::retention::Retention;
+use crate::history::retention::RevisionAges;
 use crate::json::Field;
 use crate::state_hash::with_number;
 
@@ -40,8 +40,8 @@ pub(crate) struct HistoryLine {
     /// The time of the last revision that has left the log.
     pub(crate) floor_time_ms: u64,
     /// Which revisions are recent. Omitted if all its fields are 0 or empty.
-    #[serde(default, skip_serializing_if = "Retention::is_default")]
-    pub(crate) retention: Retention,
+    #[serde(default, skip_serializing_if = "RevisionAges::is_default")]
+    pub(crate) retention: RevisionAges,
 }
 
 impl HistoryLine {

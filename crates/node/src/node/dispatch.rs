@@ -19,7 +19,7 @@ use crate::credit::Admission;
 use crate::disk_reserve::{Candidate, DiskReserve};
 use crate::event::{Effects, ForwardFailure, ForwardRequest, ForwardToken};
 use crate::memberships::names;
-use crate::pending::{Kind, Operation, Origin, Read};
+use crate::pending::{Kind, Operation, Read, RequestSource};
 use crate::permission_rules;
 use crate::quota::{exceeds_quota, is_quota_reached};
 use crate::request::{ClientRequest, ClientToken, Consistency, RequestError, ResponseBody};
@@ -40,7 +40,7 @@ impl Node {
         timeout_ms: u64,
         effects: &mut Effects,
     ) {
-        let origin = Origin::Client(token);
+        let origin = RequestSource::Client(token);
         let (read, consistency) = match request {
             ClientRequest::Write(command) => {
                 // A member with the previous release would halt at such an entry.
@@ -157,7 +157,7 @@ impl Node {
             effects.forward_responses.push((token, Err(self.not_leader())));
             return;
         }
-        let origin = Origin::Peer(token);
+        let origin = RequestSource::Peer(token);
         let operation = match request {
             ForwardRequest::Write(payload) => Operation::Write { payload, origin },
             ForwardRequest::ReadIndex => Operation::ReadIndex { token },

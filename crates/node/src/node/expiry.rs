@@ -10,7 +10,7 @@ use super::Node;
 use crate::event::{Effects, ForwardResponse};
 use crate::history_trimmer::Trigger;
 use crate::leases::LeaseAnswer;
-use crate::pending::{Operation, Origin, WaiterId};
+use crate::pending::{Operation, RequestSource, WaiterId};
 
 impl Node {
     /// Advances the lease clock, revokes the expired leases, and proposes a checkpoint if one is due.
@@ -61,8 +61,8 @@ impl Node {
         };
         if !self.runs_lease_timers() {
             match origin {
-                Origin::Client(_) => self.pending.delay(waiter),
-                Origin::Peer(_) => self.fail(waiter, self.not_leader(), effects),
+                RequestSource::Client(_) => self.pending.delay(waiter),
+                RequestSource::Peer(_) => self.fail(waiter, self.not_leader(), effects),
             }
             return;
         }

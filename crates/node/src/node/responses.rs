@@ -11,7 +11,7 @@ use super::Node;
 use crate::event::{Effects, ForwardFailure, ForwardId, ForwardResponse};
 use crate::failure::{may_have_an_effect, refuse, timed_out, unknown_outcome};
 use crate::forwarding::Reply;
-use crate::pending::{Kind, Operation, Origin, Read, WaiterId};
+use crate::pending::{Kind, Operation, Read, RequestSource, WaiterId};
 use crate::request::{ClientResponse, Header, RequestError, ResponseBody};
 
 impl Node {
@@ -39,13 +39,13 @@ impl Node {
     }
 
     /// Responds to a write that was applied as entry `id`.
-    fn respond_applied(&self, origin: Origin, id: EntryId, outcome: Outcome, effects: &mut Effects) {
+    fn respond_applied(&self, origin: RequestSource, id: EntryId, outcome: Outcome, effects: &mut Effects) {
         match origin {
-            Origin::Client(token) => {
+            RequestSource::Client(token) => {
                 let response = self.response(outcome.revision, ResponseBody::Applied(outcome));
                 effects.client_responses.push((token, Ok(response)));
             }
-            Origin::Peer(token) => {
+            RequestSource::Peer(token) => {
                 effects.forward_responses.push((token, Ok(ForwardResponse::Applied { id, outcome })));
             }
         }
@@ -87,8 +87,8 @@ impl Node {
     ) {
         let Some(waiter) = self.pending.finish(waiter) else { return };
         match waiter.operation.origin() {
-            Origin::Peer(token) => effects.forward_responses.push((token, result)),
-            Origin::Client(token) => {
+            RequestSource::Peer(token) => effects.forward_responses.push((token, result)),
+            RequestSource::Client(token) => {
                 let result = result.and_then(|response| {
                     let body = match response {
                         ForwardResponse::HandedOver { leader, term } => {
@@ -130,7 +130,7 @@ impl Node {
             ReadOutcome::Lost { id } => {
                 for waiter in self.pending.take_confirming(id) {
                     let origin = self.pending.get(waiter).map(|waiter| waiter.operation.origin());
-                    if matches!(origin, Some(Origin::Peer(_))) {
+                    if matches!(origin, Some(RequestSource::Peer(_))) {
                         let error = self.not_leader();
                         self.fail(waiter, error, effects);
                     } else {

@@ -9,7 +9,7 @@ use lograft_actor::NodeHandle;
 use lograft_config::ServerConfig;
 use lograft_continuous_backup::bucket::{self, Bucket};
 use lograft_continuous_backup::keys::Keys;
-use lograft_continuous_backup::{Members, Reporter, Retention, Uploader};
+use lograft_continuous_backup::{BackupRetention, Members, Reporter, Uploader};
 use lograft_proto::v1;
 use lograft_storage::{HostOs, LogReader};
 use lograft_types::uploads::{BackupStatus, BackupUrl};
@@ -108,7 +108,7 @@ impl Voters {
 }
 
 impl Members for Voters {
-    fn retentions(&self) -> BoxFuture<'_, Vec<Option<Retention>>> {
+    fn retentions(&self) -> BoxFuture<'_, Vec<Option<BackupRetention>>> {
         Box::pin(async { self.statuses().await.into_iter().map(|status| retention(status?)).collect() })
     }
 
@@ -120,7 +120,7 @@ impl Members for Voters {
     }
 }
 
-fn retention(status: v1::StatusResponse) -> Option<Retention> {
+fn retention(status: v1::StatusResponse) -> Option<BackupRetention> {
     let retention_ms = status.backup?.retention_ms;
-    (retention_ms > 0).then_some(Retention { clock_ms: status.clock_ms, retention_ms })
+    (retention_ms > 0).then_some(BackupRetention { clock_ms: status.clock_ms, retention_ms })
 }

@@ -46,7 +46,7 @@ pub(super) struct Found {
 
 /// The crash that left a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Origin {
+enum CrashKind {
     /// Power was cut: no data is left unflushed.
     PowerCut,
     /// The process was killed, but the page cache survived.
@@ -71,19 +71,19 @@ impl Explorer {
         self.counts.crash_points += 1;
         for cut in power_cuts(os, self.images_at_a_point, &mut self.chance) {
             self.counts.images += 1;
-            self.check(os.cut_power(&cut), ledger, Origin::PowerCut)
+            self.check(os.cut_power(&cut), ledger, CrashKind::PowerCut)
                 .map_err(|violation| at(&format!("power is cut: {}", os.describe(&cut)), violation))?;
         }
         if self.chance.percent(20) {
             self.counts.kills += 1;
-            self.check(os.kill(), ledger, Origin::Kill)
+            self.check(os.kill(), ledger, CrashKind::Kill)
                 .map_err(|violation| at("the process is killed", violation))?;
         }
         Ok(())
     }
 
     /// Recovers a disk, and the disks that crashes during that recovery leave.
-    fn check(&mut self, image: MemOs, ledger: &Ledger, origin: Origin) -> Result<(), Violation> {
+    fn check(&mut self, image: MemOs, ledger: &Ledger, origin: CrashKind) -> Result<(), Violation> {
         let is_cut_short = self.chance.percent(self.second_crash_percent);
         let before = image.kill();
         if is_cut_short {
@@ -93,7 +93,7 @@ impl Explorer {
         let changes = image.take_recorded();
         // Bugs in tail truncation, or with data that was only in the page cache, show up later, so these cases get
         // follow-up checks more often.
-        let is_delicate = recovered.repaired.is_some() || origin == Origin::Kill;
+        let is_delicate = recovered.repaired.is_some() || origin == CrashKind::Kill;
         match self.chance.below(if is_delicate { 2 } else { 4 }) {
             0 => self.check_recovery_is_stable(&image, &found, ledger)?,
             1 => self.check_accepts_writes(log, &recovered, &image, &found, ledger)?,
@@ -104,7 +104,7 @@ impl Explorer {
                 .map_err(|violation| at("with the newest snapshot corrupted", violation))?;
         }
         // After a kill, some unflushed data is lost only in the second crash.
-        let expected = (origin == Origin::PowerCut).then_some(&found);
+        let expected = (origin == CrashKind::PowerCut).then_some(&found);
         for change in &changes {
             // Skip half of the changes: most are alike, since recovery syncs each file and drops its cache.
             if self.chance.percent(50) {
