@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
+use lograft_node::Encoder;
 use lograft_node::budget::{Budget, Pressure};
 use lograft_storage::snapshot::SnapshotError;
 use tokio::time::timeout;
@@ -26,9 +27,6 @@ use temporary_file::{STEP_BYTES, TemporaryFile};
 
 /// How often a backup in memory measures the memory while it waits.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Produces the chunks of a backup from a clone of the store.
-pub type Encoder = Box<dyn Iterator<Item = Result<Vec<u8>, SnapshotError>> + Send>;
 
 /// Why a backup was given up.
 #[derive(Debug, thiserror::Error)]

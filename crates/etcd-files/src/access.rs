@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bcrypt::HashParts;
 use bytes::Bytes;
 use lograft_kv::{Access, KeyPermission, KeyRange, ROOT, Role};
 use lograft_proto::etcd::authpb::permission::Type;
 use lograft_proto::etcd::authpb::{self, Permission};
-use lograft_service::parse_password_hash;
 
 use crate::keys::key_range;
 
@@ -26,6 +26,16 @@ pub fn parse_permission(Permission { perm_type, key, range_end }: Permission) ->
     // No key is empty, so a range from the smallest key must also cover the requests for an empty prefix.
     let start = if key == ZERO && !range_end.is_empty() { Bytes::new() } else { key };
     KeyPermission { range: key_range(start, range_end), read: allows(Type::Read), write: allows(Type::Write) }
+}
+
+/// Returns `bytes` as text if they are a bcrypt hash up to `max_cost`.
+pub(crate) fn parse_password_hash(bytes: &[u8], max_cost: u32) -> Option<String> {
+    str::from_utf8(bytes)
+        .ok()
+        .filter(|text| {
+            text.is_ascii() && text.parse::<HashParts>().is_ok_and(|hash| hash.get_cost() <= max_cost)
+        })
+        .map(str::to_owned)
 }
 
 /// Decodes the field `hashedPassword` of a request; `None` if it has no bcrypt hash up to `max_cost`.

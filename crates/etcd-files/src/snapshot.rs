@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use lograft_kv::{ChangePosition, Key, KeyRange, Store, StoredValue};
+use lograft_node::Encoded;
 use lograft_proto::etcd::mvccpb::KeyValue;
-use lograft_service::Encoded;
 use lograft_types::{LeaseId, Revision};
 use prost::Message;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};

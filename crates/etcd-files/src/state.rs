@@ -11,12 +11,11 @@ use lograft_os::ReadFile;
 use lograft_proto::etcd::authpb;
 use lograft_proto::etcd::etcdserverpb::AlarmMember;
 use lograft_proto::etcd::mvccpb::KeyValue;
-use lograft_service::{parse_password_hash, quote};
-use lograft_types::{LeaseId, MAX_COUNTER, Revision};
+use lograft_types::{LeaseId, MAX_COUNTER, Revision, quote};
 use prost::Message;
 use serde::Deserialize;
 
-use super::access::parse_permission;
+use super::access::{parse_password_hash, parse_permission};
 use super::bolt::reader::{Bucket, Database};
 use super::snapshot::LeaseRecord;
 use super::{EtcdError, IMPORT_ENTRY, corrupt, retry};

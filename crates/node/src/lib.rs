@@ -59,6 +59,7 @@ mod credit;
 mod disk_probe;
 mod disk_reserve;
 mod dismissal;
+mod encoded;
 mod event;
 mod failure;
 mod failure_detector;
@@ -99,6 +100,7 @@ pub use applier::{AppliedEntry, Load, LongEntry};
 pub use comparison::MAX_HASHES;
 pub use config::{NodeConfig, StartState};
 pub use dismissal::{Dismissal, explain_conflict, explain_successor};
+pub use encoded::{Encoded, Encoder};
 pub use event::{
     Effects, Event, Forward, ForwardFailure, ForwardId, ForwardRequest, ForwardResponse, ForwardToken,
 };

@@ -1,17 +1,12 @@
 //! The error of a request: a stable [`Reason`], the outcome of a write, and a human-readable message.
 
-use std::fmt::Write as _;
-
 use lograft_actor::metrics::Metrics;
 use lograft_actor::refusals::Refused;
 use lograft_kv::{
     MAX_ACCESS_BYTES, MAX_LEASE_KEYS, MAX_RATE_LIMITS, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Refusal,
 };
 use lograft_node::RequestError;
-use lograft_types::{ClusterId, LeaseId, Reason, Revision};
-
-/// The maximum number of bytes of client input that an error message quotes.
-pub const MAX_QUOTED_BYTES: usize = 200;
+use lograft_types::{ClusterId, LeaseId, Reason, Revision, quote};
 
 /// Longer error messages are truncated, so that every error fits into the memory reserved for its request.
 const MAX_MESSAGE_BYTES: usize = 1024;
@@ -194,32 +189,6 @@ impl Error {
     }
 }
 
-/// Formats client input for an error message: quoted, escaped, and truncated to 200 bytes.
-pub fn quote(input: impl AsRef<[u8]>) -> String {
-    quote_at_most(input.as_ref(), MAX_QUOTED_BYTES)
-}
-
-/// Like [`quote`], but with half the length limit, for a message that shows two inputs.
-pub(crate) fn quote_half(input: &[u8]) -> String {
-    quote_at_most(input, MAX_QUOTED_BYTES / 2)
-}
-
-fn quote_at_most(input: &[u8], max_bytes: usize) -> String {
-    let mut quoted = String::from('"');
-    let mut is_cut = input.len() > max_bytes;
-    for char in String::from_utf8_lossy(&input[..input.len().min(max_bytes)]).chars() {
-        let length = quoted.len();
-        let _ =
-            if char == '\'' { quoted.write_char(char) } else { write!(quoted, "{}", char.escape_debug()) };
-        if quoted.len() > 1 + max_bytes {
-            quoted.truncate(length);
-            is_cut = true;
-            break;
-        }
-    }
-    quoted + if is_cut { "…\"" } else { "\"" }
-}
-
 impl From<RequestError> for Error {
     fn from(error: RequestError) -> Self {
         use WriteOutcome::{NotApplied, Unknown};
@@ -364,16 +333,6 @@ impl From<&Refusal> for Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn quoted_input_is_escaped_and_short() {
-        assert_eq!(quote("it's \"a\"\n"), r#""it's \"a\"\n""#);
-        assert_eq!(quote("x".repeat(200)), format!("\"{}\"", "x".repeat(200)));
-        for long in [vec![b'x'; 201], vec![0x7f; 100], vec![0xff; 1 << 20], "é".repeat(150).into_bytes()] {
-            let quoted = quote(long);
-            assert!(quoted.ends_with("…\"") && quoted.len() <= MAX_QUOTED_BYTES + 5, "{quoted}");
-        }
-    }
 
     #[test]
     fn a_long_message_is_truncated() {

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use bcrypt::{HashParts, Version};
+use bcrypt::Version;
 use lograft_actor::tasks::blocking;
 use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
 use lograft_kv::{Access, AccessChange, Command, Effect, Outcome, User};
@@ -84,16 +84,6 @@ impl Logins {
 
 fn key(token: &str) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes())
-}
-
-/// Returns `bytes` as text if they are a bcrypt hash up to `max_cost`.
-pub fn parse_password_hash(bytes: &[u8], max_cost: u32) -> Option<String> {
-    str::from_utf8(bytes)
-        .ok()
-        .filter(|text| {
-            text.is_ascii() && text.parse::<HashParts>().is_ok_and(|hash| hash.get_cost() <= max_cost)
-        })
-        .map(str::to_owned)
 }
 
 fn hash(password: &str, cost: u32) -> String {

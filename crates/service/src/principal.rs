@@ -10,9 +10,8 @@ use std::sync::Arc;
 use lograft_actor::tenants::Tenant;
 use lograft_kv::{Access, KeyRange, Privilege, Token, User, UserRef};
 use lograft_os::clock::{date, system_time};
-use lograft_types::{Reason, token};
+use lograft_types::{Reason, quote, quote_half, token};
 
-use crate::error::{quote, quote_half};
 use crate::session::Session;
 use crate::{Detail, Error};
 

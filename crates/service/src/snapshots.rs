@@ -19,18 +19,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_actor::snapshot_files::Pace;
-use lograft_actor::spool::{Encoder, Spool, SpoolError};
+use lograft_actor::spool::{Spool, SpoolError};
 use lograft_actor::tasks::{blocking, spawn};
 use lograft_kv::Store;
 use lograft_node::{
-    ClientRequest, ClientResponse, Event, Header, RequestError, ResponseBody, SnapshotInfo, rehash,
-    snapshot_lines,
+    ClientRequest, ClientResponse, Encoded, Event, Header, RequestError, ResponseBody, SnapshotInfo, rehash,
 };
 use lograft_os::clock::system_time;
 use lograft_storage::HostOs;
-use lograft_storage::snapshot::{
-    BackupStamp, SnapshotBytes, SnapshotError, SnapshotHeader, SnapshotId, SnapshotStream,
-};
+use lograft_storage::snapshot::{BackupStamp, SnapshotBytes, SnapshotError, SnapshotId};
 use lograft_types::{LogIndex, Reason, Revision};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -66,45 +63,6 @@ pub struct BackupOptions {
     pub stamped: bool,
     /// Encodes the backup in another format than that of Lograft's snapshots.
     pub encoder: Option<fn(&Store) -> Encoded>,
-}
-
-/// A store that is encoded while it is read.
-pub struct Encoded {
-    /// The total size of the chunks.
-    pub size_bytes: u64,
-    /// The parts of the file. None is empty.
-    pub chunks: Encoder,
-}
-
-impl fmt::Debug for Encoded {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Encoded").field("size_bytes", &self.size_bytes).finish_non_exhaustive()
-    }
-}
-
-impl Encoded {
-    /// Encodes a store as a snapshot. This encodes it once in advance, to get the size.
-    ///
-    /// # Errors
-    /// Fails if the header cannot be encoded.
-    pub fn snapshot(header: &SnapshotHeader, store: &Store) -> Result<Self, SnapshotError> {
-        let chunks = || {
-            let (mut stream, mut is_done) =
-                (SnapshotStream::new(header.clone(), snapshot_lines(store.lines())), false);
-            std::iter::from_fn(move || {
-                let mut bytes = Vec::new();
-                while bytes.len() < CHUNK_BYTES && !is_done {
-                    match stream.next(&mut bytes) {
-                        Ok(end) => is_done = end.is_some(),
-                        Err(error) => return Some(Err(error)),
-                    }
-                }
-                (!bytes.is_empty()).then_some(Ok(bytes))
-            })
-        };
-        let size_bytes = chunks().map(|chunk| chunk.map(|bytes| bytes.len() as u64)).sum::<Result<_, _>>()?;
-        Ok(Self { size_bytes, chunks: Box::new(chunks()) })
-    }
 }
 
 /// A backup that is being streamed.

@@ -21,7 +21,7 @@ use lograft_kv::{
 };
 use lograft_node::budget::Budget;
 use lograft_node::limits::MIN_HISTORY_BYTES;
-use lograft_node::{ClientRequest, Consistency, MemberStatus, RequestError};
+use lograft_node::{ClientRequest, Consistency, Encoded, MemberStatus, RequestError};
 use lograft_types::{LeaseId, Revision};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};

@@ -21,6 +21,7 @@ pub mod lock_key;
 pub mod marks;
 mod membership;
 mod names;
+mod quoting;
 mod reason;
 pub mod token;
 pub mod uploads;
@@ -37,6 +38,7 @@ pub use membership::{
     MAX_PRIORITY, MAX_URL_BYTES, MemberChange, Membership, MembershipError, UNNAMED_PREFIX,
 };
 pub use names::{MAX_PEER_URLS, check_name, check_peer_urls, parse_advertised_url};
+pub use quoting::{MAX_QUOTED_BYTES, quote, quote_half};
 pub use reason::Reason;
 pub use url::{HttpUrl, is_downgrade, is_tls_url};
 

@@ -16,9 +16,8 @@ use lograft_actor::memory::load_limit;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_kv::{Rebuild, Store};
 use lograft_node::budget::Budget;
-use lograft_node::{Repair, RepairError};
+use lograft_node::{Encoded, Repair, RepairError};
 use lograft_os::Os as _;
-use lograft_service::Encoded;
 use lograft_storage::incidents::{IncidentKind, Incidents};
 use lograft_storage::{
     Ambiguity, Directory, DirectoryError, DirectoryState, FirstState, HostOs, LOCK_FILE, LogError, Meta,
