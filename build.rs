@@ -206,7 +206,8 @@ fn writer(message: &MessageDescriptor) -> String {
 
 /// Generates the statement that serializes a field.
 fn write_field(field: &FieldDescriptor) -> String {
-    let (message, name) = (field.parent_message(), field.name());
+    let message = field.parent_message();
+    let name = field.name();
     if is_in(WRITTEN_BY_HAND, field) {
         return format!("write_{}_{name}(self, object)?;", snake_case(message.name()));
     }
@@ -307,7 +308,8 @@ fn read_field(field: &FieldDescriptor) -> String {
         _ => "value".to_owned(),
     };
     let store = if let Some(oneof) = oneof(field) {
-        let (variant, oneof) = (variant(&oneof, field), oneof.name());
+        let variant = variant(&oneof, field);
+        let oneof = oneof.name();
         format!("choose::<_, O::Error>({oneof:?}, &mut self.r#{oneof}, {variant}({value}))?;")
     } else if field.supports_presence() {
         format!("self.r#{name} = Some({value});")

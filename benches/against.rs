@@ -230,7 +230,8 @@ async fn turn<N: Node>(cluster: &Cluster, kind: Kind, clients: usize, arguments:
         .iter()
         .position(|endpoint| *endpoint == leader)
         .expect("the leader is among the endpoints");
-    let (keys, duration) = (arguments.keys, Duration::from_secs(arguments.seconds));
+    let keys = arguments.keys;
+    let duration = Duration::from_secs(arguments.seconds);
     let (reads_percent, serializable) = match kind.workload {
         Workload::Keys { reads_percent, serializable } => (reads_percent, serializable),
         Workload::Pipelined => (0, false),
@@ -349,7 +350,8 @@ async fn compare<N: Node>(arguments: &Arguments, other: &Path, kinds: &[Kind]) {
             arguments.clients.iter().map(|clients| kind.max_clients.min(*clients)).collect();
         counts.dedup();
         for clients in counts {
-            let (mut turns, before) = ([Vec::new(), Vec::new()], clusters.each_ref().map(Usage::sample));
+            let mut turns = [Vec::new(), Vec::new()];
+            let before = clusters.each_ref().map(Usage::sample);
             for _ in 0..arguments.rounds {
                 turns[0].push(if matches!(kind.workload, Workload::Pipelined) {
                     turn::<RawClient>(&clusters[0], kind, clients, arguments).await

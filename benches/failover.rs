@@ -58,7 +58,8 @@ async fn round(arguments: &Arguments, signal: Signal) -> [Duration; 2] {
     let cluster = Cluster::start(3, &arguments.program, &arguments.flag);
     ready::<RawClient>(&cluster.endpoints).await;
     let leader = leader::<RawClient>(&cluster.endpoints).await;
-    let (signalled, mut clients) = (Arc::new(OnceLock::new()), JoinSet::new());
+    let signalled = Arc::new(OnceLock::new());
+    let mut clients = JoinSet::new();
     for follower in cluster.endpoints.iter().filter(|endpoint| **endpoint != leader) {
         let options = Options { endpoints: vec![follower.clone()], ..Options::default() };
         let client = RawClient::new(&options).expect("an endpoint");

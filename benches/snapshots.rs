@@ -82,7 +82,8 @@ impl Cluster {
 
     /// The size of a data directory in bytes, and how much of that is an unfinished snapshot.
     fn disk(&self, node: usize) -> (u64, u64) {
-        let (mut all, mut unfinished) = (0, 0);
+        let mut all = 0;
+        let mut unfinished = 0;
         for file in fs::read_dir(self.dir(node)).into_iter().flatten().flatten() {
             let bytes = file.metadata().map_or(0, |metadata| metadata.len());
             all += bytes;
@@ -175,7 +176,8 @@ fn per_second(load: &Value) -> f64 {
 fn latency(cluster: &Cluster, arguments: &Arguments) {
     let keys = arguments.keys.to_string();
     let leader = cluster.client(cluster.leader());
-    let (mut without, mut with) = ((Vec::new(), Vec::new()), (Vec::new(), Vec::new()));
+    let mut without = (Vec::new(), Vec::new());
+    let mut with = (Vec::new(), Vec::new());
     let mut seed = 0_u64;
     for _ in 0..arguments.rounds {
         for writing in [false, true] {
@@ -200,7 +202,8 @@ fn latency(cluster: &Cluster, arguments: &Arguments) {
             figures.1.push(per_second(&load));
         }
     }
-    let (p99_without, p99_with) = (median(&mut without.0), median(&mut with.0));
+    let p99_without = median(&mut without.0);
+    let p99_with = median(&mut with.0);
     println!(
         "latency: p99 {p99_without:.2} ms without, {p99_with:.2} ms while all nodes write a snapshot: ratio {:.2}; \
          Sets/s {:.0} and {:.0} ({} and {} windows)",
@@ -217,13 +220,15 @@ fn disk(cluster: &Cluster, arguments: &Arguments) {
     let endpoints = cluster.endpoints();
     let keys = arguments.keys.to_string();
     let mut left = 10 * arguments.keys;
-    let (mut peak, mut samples) = (0, 0);
+    let mut peak = 0;
+    let mut samples = 0;
     let mut seed = 1000;
     while left > 0 {
         let batch_size = left.min(arguments.keys);
         left -= batch_size;
         seed += 1;
-        let (seed, count) = (u64::to_string(&seed), batch_size.to_string());
+        let seed = u64::to_string(&seed);
+        let count = batch_size.to_string();
         let load = thread::scope(|scope| {
             let load = scope.spawn(|| {
                 cluster.load(
@@ -342,7 +347,9 @@ fn memory(cluster: &Cluster, arguments: &Arguments) {
 fn away(cluster: &mut Cluster, arguments: &Arguments) {
     let keys = arguments.keys.to_string();
     let mut took = Vec::new();
-    let (mut slowest_status, mut terms_rose, mut by_file) = (0.0_f64, 0_u64, 0);
+    let mut slowest_status = 0.0_f64;
+    let mut terms_rose = 0_u64;
+    let mut by_file = 0;
     for round in 0..arguments.rounds {
         cluster.settle();
         let leader = cluster.leader();

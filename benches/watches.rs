@@ -70,9 +70,10 @@ fn mib(bytes: u64) -> f64 {
 }
 
 /// Writes these keys, many at a time, and returns the last revision.
-async fn write(client: &RawClient, keys: impl Iterator<Item = u64>, letter: &str) -> u64 {
+async fn write(client: &RawClient, mut keys: impl Iterator<Item = u64>, letter: &str) -> u64 {
     let value = letter.repeat(256);
-    let (mut keys, mut in_flight, mut last) = (keys, FuturesUnordered::new(), 0);
+    let mut in_flight = FuturesUnordered::new();
+    let mut last = 0;
     loop {
         while in_flight.len() < WRITERS
             && let Some(key) = keys.next()
@@ -88,12 +89,15 @@ async fn memory() {
     const CONNECTIONS: u64 = 20;
     const EACH: u64 = 500;
     let cluster = Cluster::new(1).with_default_threads().started().await;
-    let (received, before) = (Arc::new(AtomicU64::new(0)), cluster.nodes[0].anonymous_bytes());
-    let (mut watches, writer) = (JoinSet::new(), client(&cluster.nodes[0].endpoint()));
+    let received = Arc::new(AtomicU64::new(0));
+    let before = cluster.nodes[0].anonymous_bytes();
+    let mut watches = JoinSet::new();
+    let writer = client(&cluster.nodes[0].endpoint());
     for connection in 0..CONNECTIONS {
         let client = client(&cluster.nodes[0].endpoint());
         for number in 0..EACH {
-            let (client, received) = (Arc::clone(&client), Arc::clone(&received));
+            let client = Arc::clone(&client);
+            let received = Arc::clone(&received);
             let key = format!("bench/{:014}", connection * EACH + number);
             watches.spawn(async move {
                 let mut watch = client.watch(v1::WatchRequest { key, ..Default::default() });
@@ -184,7 +188,9 @@ async fn delivery(seconds: u64, value_bytes: usize) {
         let endpoint = endpoint.expect("a URL").initial_stream_window_size(1 << 20);
         let channel = endpoint.initial_connection_window_size(8 << 20).connect().await.expect("a connection");
         for number in 0..EACH {
-            let (channel, received, noted) = (channel.clone(), Arc::clone(&received), Arc::clone(&noted));
+            let channel = channel.clone();
+            let received = Arc::clone(&received);
+            let noted = Arc::clone(&noted);
             watches.spawn(async move {
                 let mut watch = listen(channel, "bench/").await;
                 let mut complete = None;
@@ -256,8 +262,12 @@ async fn diff(keys: u64) {
     }
     let request =
         v1::WatchRequest { from_revision: known + 1, prefix: "bench/".to_owned(), ..Default::default() };
-    let (begun, mut watch) = (Instant::now(), client.watch(request));
-    let (mut event_bytes, mut event_count, mut complete, mut is_diff) = (0, 0, 0, false);
+    let begun = Instant::now();
+    let mut watch = client.watch(request);
+    let mut event_bytes = 0;
+    let mut event_count = 0;
+    let mut complete = 0;
+    let mut is_diff = false;
     while complete < last {
         let response = watch.next().await.expect("the node serves the watch");
         event_bytes += response.encoded_len();
@@ -267,7 +277,9 @@ async fn diff(keys: u64) {
     }
     let took = begun.elapsed();
     assert!(is_diff, "expected a diff, since the individual changes were compacted");
-    let (begun, mut listed_bytes, mut start_after) = (Instant::now(), 0, String::new());
+    let begun = Instant::now();
+    let mut listed_bytes = 0;
+    let mut start_after = String::new();
     loop {
         let list = v1::ListRequest { prefix: "bench/".to_owned(), start_after, ..Default::default() };
         let page = client.list(list).await.expect("a page");
@@ -311,7 +323,8 @@ async fn quiet(seconds: u64) {
             watch.next().await.expect("the node serves the watch");
             client_watches.push(watch);
         }
-        let (writer, begun) = (client(&cluster.nodes[0].endpoint()), Instant::now());
+        let writer = client(&cluster.nodes[0].endpoint());
+        let begun = Instant::now();
         let mut sets = 0_u64;
         let keys = std::iter::repeat_with(|| {
             sets += 1;

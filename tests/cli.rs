@@ -300,7 +300,8 @@ fn the_log_of_serve_is_colored_when_asked_for() {
 
 #[test]
 fn unreachable_endpoints_are_each_listed_in_the_connection_error() {
-    let (one, two) = (dead_endpoint(), dead_endpoint());
+    let one = dead_endpoint();
+    let two = dead_endpoint();
     let endpoints = format!("{one},{two}");
     for subcommand in [&["get", "k"][..], &["set", "k", "v"], &["del", "k"], &["list"], &["bench"]] {
         let line = fails(lograft(&[subcommand, &["--endpoints", &endpoints]].concat()), BAD_CONNECTION);
@@ -344,7 +345,8 @@ impl Solo {
     async fn start() -> Self {
         let mut cluster = Cluster::new(1);
         let node = &mut cluster.nodes[0];
-        (node.name, node.has_initial_cluster) = ("solo".to_owned(), false);
+        node.name = "solo".to_owned();
+        node.has_initial_cluster = false;
         let mut command = lograft(&[]);
         command.args(node.arguments()).arg("--log-format=json");
         node.start_as(command);
@@ -399,7 +401,8 @@ async fn every_subcommand_alias_works_against_a_running_node() {
 
 #[tokio::test]
 async fn every_client_flag_has_an_environment_variable() {
-    let (node, dir) = (Solo::start().await, tempfile::tempdir().unwrap());
+    let node = Solo::start().await;
+    let dir = tempfile::tempdir().unwrap();
     let [token, empty] = ["token", "empty"].map(|name| dir.path().join(name).display().to_string());
     let with = |variables: &[(&str, &str)], arguments: &[&str]| {
         let mut command = node.command(arguments);
@@ -585,7 +588,8 @@ async fn closed_output_never_changes_the_exit_code() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(&backup, bytes).unwrap();
-    let (up, down) = (&*node.endpoint, &*dead_endpoint());
+    let up = &*node.endpoint;
+    let down = &*dead_endpoint();
     for (arguments, code) in [
         (&["config"][..], OK),
         (&["--help"], OK),

@@ -119,8 +119,10 @@ pub(crate) async fn fill(endpoint: &str, objects: u64, size_bytes: RangeInclusiv
         let size_bytes = size_bytes.clone();
         writers.spawn(async move {
             for object in (first..objects).step_by(WRITERS) {
-                let (key, value) = (object_key(object), random_value(size_bytes.clone()));
-                let (put, started) = (pb::PutRequest { key, value, ..Default::default() }, Instant::now());
+                let key = object_key(object);
+                let value = random_value(size_bytes.clone());
+                let put = pb::PutRequest { key, value, ..Default::default() };
+                let started = Instant::now();
                 while let Err(error) = etcd.put(put.clone()).await {
                     assert!(started.elapsed() < TIMEOUT, "the fill failed: {error}");
                     sleep(Duration::from_millis(100)).await;
@@ -157,14 +159,16 @@ pub(crate) async fn txns(endpoint: &str, clients: usize, duration: Duration) -> 
     let listed = connections[0].range(pb::RangeRequest { keys_only: true, ..all_objects() }).await;
     let objects = listed.expect("the objects are listed").kvs;
     assert!(objects.len() >= clients, "every client needs an object: raise --keys");
-    let (mut tasks, started) = (JoinSet::new(), Instant::now());
+    let mut tasks = JoinSet::new();
+    let started = Instant::now();
     for (client, etcd) in connections.into_iter().enumerate() {
         let mut own: Vec<_> = objects.iter().skip(client).step_by(clients).cloned().collect();
         tasks.spawn(async move {
             let mut tally = Tally::new();
             for index in (0..own.len()).cycle().take_while(|_| started.elapsed() < duration) {
                 let object = &mut own[index];
-                let (txn, sent) = (update(&object.key, object.mod_revision), Instant::now());
+                let txn = update(&object.key, object.mod_revision);
+                let sent = Instant::now();
                 let path = PathAndQuery::from_static("/etcdserverpb.KV/Txn");
                 match etcd.0.call_path::<pb::TxnResponse>(path, txn).await {
                     Ok(response) if response.succeeded => {
@@ -242,11 +246,13 @@ pub(crate) async fn large_lists(endpoint: &str, objects: u64, clients: usize, du
 /// Lists a range repeatedly. If it has no revision, each list continues at that of its first page.
 async fn list_pages(endpoint: &str, range: pb::RangeRequest, clients: usize, duration: Duration) -> Tally {
     let connections = connect(endpoint, clients).await;
-    let (mut tasks, started) = (JoinSet::new(), Instant::now());
+    let mut tasks = JoinSet::new();
+    let started = Instant::now();
     for etcd in connections {
         let first_page = pb::RangeRequest { limit: PAGE_KEYS, ..range.clone() };
         tasks.spawn(async move {
-            let (mut tally, mut request) = (Tally::new(), first_page.clone());
+            let mut tally = Tally::new();
+            let mut request = first_page.clone();
             while started.elapsed() < duration {
                 let sent = Instant::now();
                 let Ok(page) = etcd.range(request.clone()).await else {
@@ -313,13 +319,15 @@ async fn receive(
 }
 
 pub(crate) async fn watches(endpoint: &str, duration: Duration) -> Tally {
-    let (mut streams, watchers) = (Vec::new(), WATCHERS / CONNECTIONS);
+    let mut streams = Vec::new();
+    let watchers = WATCHERS / CONNECTIONS;
     for etcd in connect(endpoint, CONNECTIONS).await {
         streams.push(open_watchers(etcd, watchers).await);
     }
     // Its own connection, so that the responses to its puts do not queue behind events.
     let writer = Etcd::dial(endpoint).await.expect("the node listens");
-    let (mut tasks, started) = (JoinSet::new(), Instant::now());
+    let mut tasks = JoinSet::new();
+    let started = Instant::now();
     for responses in streams {
         tasks.spawn(receive(responses, watchers, started, started + duration + TIMEOUT));
     }

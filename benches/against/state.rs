@@ -18,7 +18,8 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 pub(crate) async fn measure(program: &Path, size_bytes: u64) {
     let mut cluster = Cluster::start(3, program, &[]);
     ready::<Etcd>(&cluster.endpoints).await;
-    let (objects, started) = (size_bytes.div_ceil(VALUE_BYTES as u64).max(1), Instant::now());
+    let objects = size_bytes.div_ceil(VALUE_BYTES as u64).max(1);
+    let started = Instant::now();
     fill(&leader::<Etcd>(&cluster.endpoints).await, objects, VALUE_BYTES..=VALUE_BYTES).await;
     let fill_s = started.elapsed().as_secs_f64();
 
@@ -28,8 +29,8 @@ pub(crate) async fn measure(program: &Path, size_bytes: u64) {
     let before_mib = rss_anon_mib(&cluster.processes.nodes[follower]);
     let started = cluster.restart(follower);
     await_read(&cluster.endpoints[follower], objects - 1).await;
-    let (start_s, after_mib) =
-        (started.elapsed().as_secs_f64(), rss_anon_mib(&cluster.processes.nodes[follower]));
+    let start_s = started.elapsed().as_secs_f64();
+    let after_mib = rss_anon_mib(&cluster.processes.nodes[follower]);
 
     println!(
         "| state, MiB | keys | fill, s | anonymous memory, MiB | after the restart, MiB | start to first read, s |"
@@ -43,7 +44,8 @@ pub(crate) async fn measure(program: &Path, size_bytes: u64) {
 
 /// Waits until a node serves a linearizable read, for which it must have applied the whole state.
 async fn await_read(endpoint: &str, object: u64) {
-    let (get, started) = (pb::RangeRequest { key: object_key(object), ..Default::default() }, Instant::now());
+    let get = pb::RangeRequest { key: object_key(object), ..Default::default() };
+    let started = Instant::now();
     loop {
         if let Ok(etcd) = Etcd::dial(endpoint).await
             && let Ok(response) = etcd.range(get.clone()).await

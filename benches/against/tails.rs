@@ -36,7 +36,8 @@ pub(crate) async fn compare(arguments: &Arguments, other: &Path) {
                 value_bytes,
                 source,
             };
-            let (this, other) = (load.measure(&arguments.this).await, load.measure(other).await);
+            let this = load.measure(&arguments.this).await;
+            let other = load.measure(other).await;
             let cells: Vec<_> =
                 this.iter().zip(other).map(|(this, other)| format!("{this:.0} / {other:.0}")).collect();
             println!("| {value_bytes} | {kind} | {} | {} |", load.clients, cells.join(" | "));
@@ -61,7 +62,9 @@ impl Load {
         ready::<Etcd>(&cluster.endpoints).await;
         let leader = leader::<Etcd>(&cluster.endpoints).await;
         let at = cluster.endpoints.iter().position(|endpoint| *endpoint == leader).expect("the leader");
-        let (before, mut clients, started) = (Usage::sample(&cluster), JoinSet::new(), Instant::now());
+        let before = Usage::sample(&cluster);
+        let mut clients = JoinSet::new();
+        let started = Instant::now();
         for etcd in connect(&leader, self.clients).await {
             clients.spawn(self.clone().write(etcd, started));
         }
@@ -79,7 +82,8 @@ impl Load {
         while started.elapsed() < self.duration {
             let start = rand::random_range(0..=self.value_bytes);
             let value = self.source.slice(start..start + self.value_bytes);
-            let (key, sent) = (object_key(rand::random_range(0..self.keys)), Instant::now());
+            let key = object_key(rand::random_range(0..self.keys));
+            let sent = Instant::now();
             match etcd.put(pb::PutRequest { key, value, ..Default::default() }).await {
                 Ok(_) => tally.record(1, sent.elapsed()),
                 Err(_) => tally.failed += 1,

@@ -41,7 +41,8 @@ impl Cluster {
         if node.is_started() {
             node.kill();
         }
-        let (mut command, started) = (Command::new(&self.program), Instant::now());
+        let mut command = Command::new(&self.program);
+        let started = Instant::now();
         command.args(if self.program.ends_with("etcd") { node.etcd_arguments() } else { node.arguments() });
         node.start_as(command);
         started

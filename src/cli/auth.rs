@@ -146,8 +146,8 @@ impl KeyArgs {
                 .chain(bounds.as_chunks().0.to_vec())
                 .collect()
         };
-        let (reads, writes) =
-            (listed(&self.read_key, &self.read_range), listed(&self.write_key, &self.write_range));
+        let reads = listed(&self.read_key, &self.read_range);
+        let writes = listed(&self.write_key, &self.write_range);
         merge(&reads, &writes, |[from, to], read, write| v1::RangePermission {
             from,
             to,
@@ -325,7 +325,8 @@ pub fn token(subcommand: &TokenCommand) -> Result<(), Failure> {
         TokenCommand::New { user, file, expires_in, client } => {
             let secret = token::new();
             let sha256 = token::digest(&secret).expect("a newly generated token should be well-formed");
-            let (user, expires_in_s) = (user.clone(), expires_in.map_or(0, |lifetime| lifetime.as_secs()));
+            let user = user.clone();
+            let expires_in_s = expires_in.map_or(0, |lifetime| lifetime.as_secs());
             let token = v1::Token { user, sha256, expires_in_s, ..Default::default() };
             let Some(path) = file else {
                 request(client, Change::AddToken(token))?;

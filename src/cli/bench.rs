@@ -106,7 +106,8 @@ async fn with_progress_bar<T: Target, R>(
 ) -> Result<R, Failure> {
     const STEPS: u64 = 1000;
     let bar = output::progress_bar(name, STEPS, "{prefix:5} [{bar:40}] {percent:>3} %  {msg}");
-    let (begun, done_before) = (Instant::now(), load.done());
+    let begun = Instant::now();
+    let done_before = load.done();
     let mut ticks = interval(PROGRESS_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut part = pin!(part);
@@ -122,7 +123,8 @@ async fn with_progress_bar<T: Target, R>(
                 bar.set_prefix("stopping");
             }
             _ = ticks.tick() => {
-                let (done, seconds) = (load.done() - done_before, begun.elapsed().as_secs_f64());
+                let done = load.done() - done_before;
+                let seconds = begun.elapsed().as_secs_f64();
                 let fraction = match length {
                     Length::Operations(all) => done as f64 / all as f64,
                     Length::Time(all) => seconds / all.as_secs_f64(),
@@ -147,7 +149,8 @@ fn verdict(report: &Report) -> Result<(), Failure> {
     }
     if let Some(check) = report.check.as_ref().filter(|check| !check.is_correct()) {
         check.findings.iter().for_each(|finding| print_stderr(finding));
-        let (wrong, unread) = (check.wrong, check.unread);
+        let wrong = check.wrong;
+        let unread = check.unread;
         let message =
             format!("the read-back check failed: {wrong} keys have wrong values, {unread} cannot be read");
         return Err(Failure::new(Code::Error, message));

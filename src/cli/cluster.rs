@@ -233,7 +233,9 @@ fn ready_text(plan: &Plan) -> String {
         let file = |path: &Path| {
             quoted(&std::path::absolute(path).unwrap_or_else(|_| path.into()).display().to_string())
         };
-        let (cacert, cert, key) = (file(&cacert), file(&cert), file(&key));
+        let cacert = file(&cacert);
+        let cert = file(&cert);
+        let key = file(&key);
         return format!(
             "the cluster is ready: every node serves linearizable reads, to clients with a certificate. Try, in another \
              terminal:\n    \

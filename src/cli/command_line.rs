@@ -134,10 +134,13 @@ pub fn parse(
 
 /// Checks that the subcommand accepts the client flags given before or after it.
 fn check_client_flags(command: &mut Command, matches: &ArgMatches) -> Result<(), clap::Error> {
-    let (mut definition, mut flags, mut subcommand) = (&*command, matches, Vec::new());
+    let mut definition = &*command;
+    let mut flags = matches;
+    let mut subcommand = Vec::new();
     while let Some((name, inner)) = flags.subcommand() {
         definition = definition.find_subcommand(name).expect("the matched subcommand should be defined");
-        (flags, subcommand) = (inner, [subcommand, vec![name]].concat());
+        flags = inner;
+        subcommand = [subcommand, vec![name]].concat();
     }
     let subcommand = subcommand.join(" ");
     let takes = |flag: &Arg| {

@@ -129,7 +129,8 @@ fn asked(given: usize, answers: &Statuses) -> Vec<Inquiry<'_>> {
 /// Reports since when all values can be read; `None` before the first change.
 fn check_history(status: &v1::StatusResponse) -> Option<Finding> {
     let history = status.history.as_ref().filter(|history| history.oldest_time_ms > 0)?;
-    let (since, revision) = (date(history.oldest_time_ms / 1000), history.oldest_revision);
+    let since = date(history.oldest_time_ms / 1000);
+    let revision = history.oldest_revision;
     let age = Duration::from_secs(status.clock_ms.saturating_sub(history.oldest_time_ms) / 1000);
     let is_full = revision > 1 && history.size_bytes > history.limit_bytes / 10 * 9;
     let cap = status.memory.as_ref().map_or("", |memory| memory.history_capped_by.as_str());
@@ -173,8 +174,9 @@ fn check_directory(dir: &Path, asked: &[Inquiry<'_>]) -> Vec<Finding> {
                 )),
             };
             let known = found.meta.filter(|_| found.refusal.is_none()).and_then(|meta| {
-                let (cluster, node, added) =
-                    (meta.cluster_id.get(), meta.node_id.get(), meta.added_index.get());
+                let cluster = meta.cluster_id.get();
+                let node = meta.node_id.get();
+                let added = meta.added_index.get();
                 diagnosis::check_data_dir(asked, &shown.to_string(), cluster, node, meta.incarnation, added)
             });
             let refusal = found.refusal.map(|error| Finding::error(error.to_string()));
@@ -263,12 +265,14 @@ fn check_flushes(times: &Histogram<u64>) -> Finding {
 fn draw(times: &Histogram<u64>) -> String {
     let max_us = times.max().max(100);
     let mut rows = vec![];
-    let (mut from, mut to) = (0, 100);
+    let mut from = 0;
+    let mut to = 100;
     while from < max_us {
         let count = times.count_between(from, to - 1);
         let bar = "#".repeat(usize::try_from(count * 50 / times.len().max(1)).unwrap_or(0));
         rows.push(format!("{:>10}  {bar} {count}\n", format!("< {:?}", Duration::from_micros(to))));
-        (from, to) = (to, to * 2);
+        from = to;
+        to *= 2;
     }
     // Skip leading empty buckets.
     let first = rows.iter().position(|row| !row.ends_with("  0\n")).unwrap_or(0);

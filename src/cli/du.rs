@@ -40,7 +40,8 @@ pub struct DuArgs {
 
 pub(super) fn du(args: &DuArgs) -> Result<(), Failure> {
     let (Target::Key(prefix) | Target::Prefix(prefix)) = Target::parse(&args.argument, &args.prefix)?;
-    let (client, format) = (raw_client(&args.client)?, args.client.write_out);
+    let client = raw_client(&args.client)?;
+    let format = args.client.write_out;
     let request = v1::UsageRequest {
         prefix_bytes: bytes(prefix),
         depth: args.depth,

@@ -42,7 +42,8 @@ pub struct EditArgs {
 
 /// Edits the value of a key.
 pub fn edit(args: &EditArgs) -> Result<(), Failure> {
-    let (editor, client) = (editor()?, client(&args.client)?);
+    let editor = editor()?;
+    let client = client(&args.client)?;
     run_to_completion(async {
         let key = args.key.as_bytes();
         let old = CtrlC::listen()?.interruptible(async { Ok(client.get(key).await?) }, "interrupted").await?;

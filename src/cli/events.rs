@@ -29,7 +29,8 @@ impl EventReporter {
 
     /// Returns a line for each change since the previous call. `statuses` are in the order of the names.
     pub fn observe(&mut self, statuses: &[Option<&v1::StatusResponse>]) -> Vec<String> {
-        let (mut lines, mut nodes) = (Vec::new(), Vec::new());
+        let mut lines = Vec::new();
+        let mut nodes = Vec::new();
         for ((name, is_up), status) in self.names.iter().zip(&mut self.is_up).zip(statuses) {
             if std::mem::replace(is_up, status.is_some()) != *is_up {
                 lines.push(format!("{name} is {}", if *is_up { "up" } else { "down: not responding" }));
@@ -66,7 +67,8 @@ mod tests {
             write_blockers: vec![v1::WriteBlocker { reason: reason.into(), message: format!("{reason:?}") }],
             ..Default::default()
         };
-        let (n1, n2) = (status("follower", Reason::NoLeader), status("leader", Reason::DiskFull));
+        let n1 = status("follower", Reason::NoLeader);
+        let n2 = status("leader", Reason::DiskFull);
         let mut reporter = EventReporter::new(vec!["n1".to_owned(), "n2".to_owned()]);
         assert_eq!(reporter.observe(&[Some(&n1), None]), ["n1 is up"]);
         assert_eq!(

@@ -157,7 +157,8 @@ fn equivalent(error: &clap::Error) -> Option<String> {
 
 /// Condenses a clap error to one line, keeping the message and tips but not the usage and the pointer to the help.
 pub fn one_line(rendered: &str) -> String {
-    let (mut text, mut separator) = (String::new(), "");
+    let mut text = String::new();
+    let mut separator = "";
     // A line that ends with a colon introduces a list, with one item per line up to the end of the paragraph.
     let mut is_list = false;
     for line in rendered.lines().map(str::trim) {
@@ -165,7 +166,8 @@ pub fn one_line(rendered: &str) -> String {
             break;
         }
         if line.is_empty() {
-            (is_list, separator) = (false, if text.is_empty() { "" } else { "; " });
+            is_list = false;
+            separator = if text.is_empty() { "" } else { "; " };
             continue;
         }
         let line = line.strip_prefix("error: ").or_else(|| line.strip_prefix("tip: ")).unwrap_or(line);

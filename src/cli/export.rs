@@ -88,7 +88,9 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
         ExportFormat::Json => "{".to_owned(),
         ExportFormat::Env => env::header(prefix).map_err(|why| refusal(prefix, why))?,
     };
-    let (mut keys, mut leased, mut document) = (0, 0, Document::default());
+    let mut keys = 0;
+    let mut leased = 0;
+    let mut document = Document::default();
     let mut entries = client.list(prefix).at_revision(args.revision.unwrap_or(0));
     while let Some(entry) = entries.next().await {
         let entry = entry.map_err(Failure::from).map_err(|failure| match keys {

@@ -9,7 +9,8 @@ use super::output::quoted_bytes;
 /// Explains that `*` is an ordinary character, if `name` has one. Returns whether it has.
 pub(super) fn wildcard(name: &[u8]) -> bool {
     let Some(star) = name.iter().position(|byte| *byte == b'*') else { return false };
-    let (name, prefix) = (quoted_bytes(name), quoted_bytes(&name[..star]));
+    let prefix = quoted_bytes(&name[..star]);
+    let name = quoted_bytes(name);
     print_stderr(&format!("the * in {name} is not a wildcard: use the prefix {prefix}"));
     true
 }
@@ -46,6 +47,7 @@ pub(super) async fn keys_below(client: &RawClient, key: &[u8]) {
             return;
         }
     }
-    let (key, flag) = (quoted_bytes(key), prefix_flag(&prefix));
+    let key = quoted_bytes(key);
+    let flag = prefix_flag(&prefix);
     print_stderr(&format!("{key} selects a single key: for the keys below it, use {flag}"));
 }

@@ -280,7 +280,8 @@ pub fn history(args: &HistoryArgs) -> Result<(), Failure> {
 
 /// Lists past changes, page by page.
 fn changes(args: &HistoryArgs) -> Result<(), Failure> {
-    let (client, format) = (raw_client(&args.client)?, args.client.write_out);
+    let client = raw_client(&args.client)?;
+    let format = args.client.write_out;
     let detail = match (args.values, args.diff) {
         (_, true) => Detail::Diff,
         (true, false) => Detail::Value,
@@ -301,20 +302,25 @@ fn changes(args: &HistoryArgs) -> Result<(), Failure> {
     };
     if let Some(revision) = args.revision {
         // Revision 1 is the empty store, and a `from_revision` of 0 would mean no lower bound.
-        (request.from_revision, request.to_revision) = ((revision - 1).max(1), revision);
+        request.from_revision = (revision - 1).max(1);
+        request.to_revision = revision;
     }
     let mut too_short = None;
     let with_keys = args.selection.key_bytes().is_empty();
     let all = async {
-        let (mut whole, mut lines) = (v1::ChangesResponse::default(), ChangeLines::new(with_keys, detail));
-        let (mut left, mut is_empty) = (args.limit, true);
+        let mut whole = v1::ChangesResponse::default();
+        let mut lines = ChangeLines::new(with_keys, detail);
+        let mut left = args.limit;
+        let mut is_empty = true;
         loop {
             request.limit = left.min(SMALL_PAGE) as u32;
             let mut page = match client.changes_page(&mut request).await {
                 Ok(page) => page,
                 // List the changes that remain, and apply the start time here.
                 Err(error) if starts_before_history(&client, &request, &error).await => {
-                    (request.since_ms, request.since_time_ms, too_short) = (0, 0, Some(error));
+                    request.since_ms = 0;
+                    request.since_time_ms = 0;
+                    too_short = Some(error);
                     continue;
                 }
                 Err(error) => return Err(error.into()),
@@ -459,7 +465,8 @@ pub fn diff(args: &DiffArgs) -> Result<(), Failure> {
             &args.client,
         );
     }
-    let (client, format) = (raw_client(&args.client)?, args.client.write_out);
+    let client = raw_client(&args.client)?;
+    let format = args.client.write_out;
     let (since_ms, since_time_ms) = args.period.since_fields();
     let prefix = args.selection.prefix_bytes();
     let mut request = v1::DiffRequest {
@@ -472,7 +479,8 @@ pub fn diff(args: &DiffArgs) -> Result<(), Failure> {
         ..Default::default()
     };
     let all = async {
-        let (mut whole, mut is_empty) = (v1::DiffResponse::default(), true);
+        let mut whole = v1::DiffResponse::default();
+        let mut is_empty = true;
         loop {
             let mut page = client.diff_page(&mut request).await.map_err(suggest_oldest_revision)?;
             is_empty &= page.diffs.is_empty();

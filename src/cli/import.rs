@@ -211,8 +211,9 @@ impl Job<'_> {
     /// Makes the plan. Asks for confirmation if it removes most keys, as a wrong source would. On a terminal, a copy or
     /// move asks before it replaces any key.
     async fn confirmed_plan(&self) -> Result<Plan, Failure> {
-        let (contents, format, is_import) =
-            (&self.contents, self.args.write_out, self.operation == Operation::Import);
+        let contents = &self.contents;
+        let format = self.args.write_out;
+        let is_import = self.operation == Operation::Import;
         let mut plan = Plan::new(&self.client, contents, self.prune).await?;
         plan.is_indivisible = self.operation == Operation::Move && self.prune;
         if plan.is_indivisible && apply::batches(&plan.changes).len() > 1 {
@@ -258,7 +259,8 @@ impl Job<'_> {
         let removed = count(&plan.changes, Action::Remove) - contents.sources.len();
         let existing = removed + count(&plan.changes, Action::Change) + plan.unchanged;
         if removed > existing / 2 {
-            let (existing, prefix) = (count_keys(existing), quote_key(&contents.prefix));
+            let existing = count_keys(existing);
+            let prefix = quote_key(&contents.prefix);
             print_stderr(&format!(
                 "{flag} would delete {removed} of {existing} in {prefix}; --dry-run lists them"
             ));
@@ -275,7 +277,8 @@ impl Job<'_> {
             scopes.iter().map(|scope| revert_command(b"", scope, self.args, &applied.revisions)).collect();
         let undo =
             undo.filter(|_| !applied.is_uncertain && !plan.irreversible).map(|commands| commands.join("\n"));
-        let (format, name) = (self.args.write_out, self.name());
+        let format = self.args.write_out;
+        let name = self.name();
         output::print_stored(format, render::outcome(format, plan, &applied, undo.as_deref()).as_bytes())?;
         if let Some(failure) = applied.failure {
             let counts = if applied.is_uncertain { "the counts may be too low; " } else { "" };

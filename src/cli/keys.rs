@@ -291,7 +291,8 @@ fn get(args: &GetArgs) -> Result<(), Failure> {
     let is_found = match target {
         Target::Key(key) => {
             let read = async {
-                let (is_found, key) = (get_key(&client, args, key).await?, key.as_bytes());
+                let is_found = get_key(&client, args, key).await?;
+                let key = key.as_bytes();
                 // Only a final slash is worth a hint, because scripts test for missing keys.
                 if !is_found && !hint::wildcard(key) && key.ends_with(b"/") {
                     hint::keys_below(client.raw(), key).await;
@@ -311,7 +312,8 @@ fn get(args: &GetArgs) -> Result<(), Failure> {
 
 /// Prints a key, and returns whether it exists.
 async fn get_key(client: &Client, args: &GetArgs, key: &OsStr) -> Result<bool, Failure> {
-    let (format, revision) = (args.client.write_out, args.revision.unwrap_or(0));
+    let format = args.client.write_out;
+    let revision = args.revision.unwrap_or(0);
     // JSON and tables show the whole response.
     if format != Format::Simple && args.value_file.is_none() {
         let serializable = args.serializable;
@@ -472,7 +474,8 @@ pub(super) async fn print_list_with(
 ) -> Result<usize, Failure> {
     request.keys_only = columns == Columns::Keys;
     let mut whole = v1::ListResponse::default();
-    let (mut left, mut count) = (limit, 0);
+    let mut left = limit;
+    let mut count = 0;
     let incomplete = loop {
         // 0 asks for as many keys as the server returns at once. The number left may exceed the server's limit.
         request.limit = if (1..=SMALL_PAGE).contains(&left) { left as u32 } else { 0 };

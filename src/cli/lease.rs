@@ -192,7 +192,8 @@ async fn all_leases(client: &Client) -> Result<v1::LeaseListResponse, Error> {
         let start_after = whole.leases.last().map_or(0, |last| last.id);
         let next = client.raw().leases(v1::LeaseListRequest { start_after, limit: 0 }).await?;
         whole.leases.extend(next.leases);
-        (whole.header, whole.more) = (next.header, next.more);
+        whole.header = next.header;
+        whole.more = next.more;
     }
     Ok(whole)
 }

@@ -43,7 +43,8 @@ pub fn locks(args: &LocksArgs) -> Result<(), Failure> {
             let Some(last) = page.locks.into_iter().next_back().filter(|_| page.more) else {
                 return Ok(queues);
             };
-            (request.start_after, request.start_after_bytes) = (last.name, last.name_bytes);
+            request.start_after = last.name;
+            request.start_after_bytes = last.name_bytes;
         }
     };
     output::print(&render::locks(args.client.write_out, &run(queues, "interrupted")?))

@@ -170,7 +170,8 @@ fn print_records(
 
 /// An entry with its command. The command's JSON is copied from the log, with raw values as base64.
 fn entry_line(kind: EntryKind, record: &InspectedRecord) -> String {
-    let (index, term) = (record.index, record.term);
+    let index = record.index;
+    let term = record.term;
     match kind {
         EntryKind::NoOp => format!(r#"{{"index":{index},"term":{term},"command":null,"kind":"no-op"}}"#),
         EntryKind::Normal => match object_text(&lograft_kv::entry_as_json(&record.payload)) {

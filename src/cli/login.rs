@@ -22,7 +22,8 @@ pub(super) fn token(user: &str, options: Options) -> Result<Option<String>, Fail
             invalid(format!("cannot ask for the password ({error}): set LOGRAFT_PASSWORD"))
         })?,
     };
-    let (login, (sender, receiver)) = (v1::LoginRequest { user: user.to_owned(), password }, mpsc::channel());
+    let login = v1::LoginRequest { user: user.to_owned(), password };
+    let (sender, receiver) = mpsc::channel();
     let thread = std::thread::spawn(move || run_to_completion(stay_logged_in(options, login, sender)));
     let token = receiver.recv().ok();
     if token.is_none() {

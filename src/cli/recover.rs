@@ -53,7 +53,9 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
         bar.set_position(done);
     });
     bar.finish_and_clear();
-    let (name, cluster, originals) = (&recovery.meta.name, recovery.meta.cluster_id, shown(&originals?));
+    let name = &recovery.meta.name;
+    let cluster = recovery.meta.cluster_id;
+    let originals = shown(&originals?);
     output::print(&format!(
         "{name} is now the only member of the new cluster {cluster}. The original files are in {originals}.\n\
          Start it with `lograft serve --name {name} --data-dir {target}` and its other usual flags, or with its usual `etcd` command.\n\

@@ -107,7 +107,8 @@ pub fn watch(format: Format, response: v1::WatchResponse) -> Vec<u8> {
         }
         Format::Table => {
             let rows = response.events.iter().map(|event| {
-                let (kind, kv) = (event.r#type().as_str_name(), kv(event));
+                let kind = event.r#type().as_str_name();
+                let kv = kv(event);
                 [kind.to_owned(), cell(kv.raw_key()), value_cell(kv.raw_value()), kv.mod_revision.to_string()]
             });
             table(&["EVENT", "KEY", "VALUE", "REVISION"], rows).into()
@@ -308,7 +309,8 @@ pub fn verdict(asked: &[Inquiry<'_>], findings: &[Finding]) -> String {
         return "unknown: no endpoint returned its status\n".to_owned();
     }
     let count = |grade| findings.iter().filter(|finding| finding.grade == grade).count();
-    let (errors, warnings) = (count(Grade::Error), count(Grade::Warning));
+    let errors = count(Grade::Error);
+    let warnings = count(Grade::Warning);
     let state = Health::new(asked, findings).as_str();
     let members = statuses.iter().map(|status| status.members.len()).max().unwrap_or(0);
     let plural = |count: usize, noun: &str| {

@@ -107,7 +107,8 @@ fn run(runtime: &Runtime, mut signals: Signals, had_terminal: bool, stop: onesho
 impl Signals {
     /// Listens for SIGTERM and Ctrl-C.
     pub(super) fn without_hangup() -> io::Result<Self> {
-        let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let terminate = signal(SignalKind::terminate())?;
+        let interrupt = signal(SignalKind::interrupt())?;
         Ok(Self { terminate, interrupt, hangup: None })
     }
 

@@ -103,7 +103,8 @@ pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
     let etcd_format = args.format == BackupFormat::Etcd;
     let keys = args.keys.load()?;
     // Create the output file first, so that the node does not write a snapshot in vain if this fails.
-    let (mut target, bar) = (Target::open(&args.file, &keys)?, bar("backup"));
+    let mut target = Target::open(&args.file, &keys)?;
+    let bar = bar("backup");
     let mut add = |offset: u64, data: &[u8], size_bytes| {
         bar.set_length(size_bytes);
         bar.set_position(offset + data.len() as u64);
@@ -113,7 +114,8 @@ pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
         let client = raw_client(&args.client)?;
         let download = async {
             let request = v1::BackupRequest { serializable: args.serializable, stamped: true, etcd_format };
-            let (mut chunks, mut revision) = (client.backup_with(request).await?, 0);
+            let mut chunks = client.backup_with(request).await?;
+            let mut revision = 0;
             while let Some(chunk) = chunks.next().await? {
                 add(chunk.offset, &chunk.data, chunk.size_bytes)?;
                 revision = chunk.header.unwrap_or_default().revision;
@@ -127,7 +129,8 @@ pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
         if etcd_format && state.store.access().enabled && !has_password {
             print_stderr("warning: no operator has a password, so only a certificate can administer etcd");
         }
-        let (encoded, mut offset) = (state.backup(etcd_format).map_err(BackupError::Invalid)?, 0);
+        let encoded = state.backup(etcd_format).map_err(BackupError::Invalid)?;
+        let mut offset = 0;
         for chunk in encoded.chunks {
             let chunk = chunk.map_err(BackupError::Invalid)?;
             add(offset, &chunk, encoded.size_bytes)?;

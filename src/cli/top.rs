@@ -175,7 +175,8 @@ impl View {
         self.reporter = Some(reporter);
         self.answers = answers;
         let Some(status) = self.leader().or_else(|| self.statuses().next()) else { return };
-        let (revision, majority_us) = (revision(status), p99_us(status, "majority"));
+        let revision = revision(status);
+        let majority_us = p99_us(status, "majority");
         let before = self.revision.replace(revision).unwrap_or(revision);
         let per_second =
             revision.saturating_sub(before) as f64 / since.as_secs_f64().max(REFRESH_INTERVAL.as_secs_f64());
@@ -348,7 +349,8 @@ mod tests {
     fn status(name: &str, role: &str, revision: u64) -> Answer {
         let header = Some(v1::Header { term: 3, revision, ..Default::default() });
         let member = v1::Member { id: 1, name: "n1".to_owned(), ..Default::default() };
-        let (name, role) = (name.to_owned(), role.to_owned());
+        let name = name.to_owned();
+        let role = role.to_owned();
         let answer = v1::StatusResponse {
             header,
             name: name.clone(),

@@ -74,7 +74,8 @@ pub fn undo(args: &UndoArgs) -> Result<(), Failure> {
         let why = "specify a key or --prefix: only --revision can revert changes of any key";
         return Err(Failure::new(Code::BadArguments, why));
     }
-    let (client, format) = (raw_client(&args.client)?, args.client.write_out);
+    let client = raw_client(&args.client)?;
+    let format = args.client.write_out;
     let print = |text: String| output::print_stored(format, text.as_bytes());
     let mut progress = None;
     let work = async {
@@ -129,7 +130,8 @@ fn check_skipped(args: &UndoArgs, report: &v1::UndoResponse) -> Result<(), Failu
     if changed.is_empty() {
         return Ok(());
     }
-    let (keys, revision) = (render::count_keys(changed.len()), report.to_revision);
+    let keys = render::count_keys(changed.len());
+    let revision = report.to_revision;
     let mut message = format!("skipped {keys} that changed after revision {revision}");
     if !report.keys.iter().any(is_write) {
         let flags = format!("--from {}", report.from_revision);
@@ -179,8 +181,8 @@ impl Progress {
     async fn execute(&mut self, client: &RawClient, args: &UndoArgs) -> Result<(), Failure> {
         let mut request = request(args);
         if args.revision.is_none() {
-            (request.from_revision, request.to_revision) =
-                (self.report.from_revision, self.report.to_revision);
+            request.from_revision = self.report.from_revision;
+            request.to_revision = self.report.to_revision;
         }
         let mut undo = client.undo(request);
         let Some(first) = undo.next().await? else { return Ok(()) };

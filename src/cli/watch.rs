@@ -106,7 +106,8 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
 }
 
 async fn follow(args: &WatchArgs, mut watch: RawWatch) -> Result<(), Failure> {
-    let (mut has_begun, mut is_diff) = (false, false);
+    let mut has_begun = false;
+    let mut is_diff = false;
     let mut batch = FirstBatch::default();
     // The keys of --initial are no burst to wait out.
     let mut burst =

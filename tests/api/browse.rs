@@ -83,7 +83,8 @@ async fn a_search_stops_after_a_bounded_number_of_keys_and_can_be_continued() {
 async fn a_user_sees_the_locks_of_their_keys_but_not_the_leases_of_others() {
     let mut cluster = Cluster::start(1, |_| {}).await;
     cluster.enable_auth().await;
-    let (root, token) = (&cluster.nodes[0], cluster.add_user("ann", "keys{prefix:'jobs/' write:true}").await);
+    let root = &cluster.nodes[0];
+    let token = cluster.add_user("ann", "keys{prefix:'jobs/' write:true}").await;
     let ann = root.with_token(Some(&token));
     for (node, lease, keys) in [(root, 2, &["jobs/a/2", "secret/2"][..]), (&ann, 1, &["jobs/a/1"])] {
         node.expect::<()>(&call("Lease/Grant", &format!("id:{lease} ttl_ms:3600000 name:'l{lease}'"))).await;

@@ -105,7 +105,8 @@ impl Call {
 
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (route, header) = (self.route.unwrap_or_default(), self.header.as_deref().unwrap_or_default());
+        let route = self.route.unwrap_or_default();
+        let header = self.header.as_deref().unwrap_or_default();
         write!(f, "{} {{{:.500}}} {route} {header}", self.name, self.message.to_text_format())
     }
 }

@@ -44,7 +44,8 @@ fn assert_covers(methods: Vec<MethodDescriptor>, calls: impl IntoIterator<Item =
         let name = name.trim_start_matches("lograft.v1.").trim_start_matches("etcdserverpb.");
         name == entry || entry.ends_with('.') && name.starts_with(entry)
     };
-    let (mut all, mut covered) = (BTreeSet::new(), BTreeSet::new());
+    let mut all = BTreeSet::new();
+    let mut covered = BTreeSet::new();
     for method in methods {
         all.insert(method.full_name().to_owned());
         if !irrelevant.iter().any(|entry| matches(entry, method.full_name())) {

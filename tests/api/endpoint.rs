@@ -192,7 +192,8 @@ impl Endpoint {
         let encode = if call.is_etcd() { gateway::request } else { http::request };
         let request = encode(call, self.token.as_deref());
         let mut response = Connection::over(stream).await.send(request).await.expect("a response");
-        let (status, mut headers) = (response.status, response.headers.clone());
+        let status = response.status;
+        let mut headers = response.headers.clone();
         headers.remove("date");
         let content_type = headers.get("content-type").cloned().unwrap_or_default();
         if content_type == "text/event-stream" {

@@ -6,7 +6,8 @@ use crate::api::call::Call;
 
 /// Returns the path of a method after `/v3/`; `None` if the gateway does not serve it.
 pub(crate) fn path(call: &Call) -> Option<String> {
-    let (service, method) = (call.method.parent_service().name().to_lowercase(), call.method.name());
+    let service = call.method.parent_service().name().to_lowercase();
+    let method = call.method.name();
     Some(match method {
         "RangeStream" => return None,
         "Watch" => service,
@@ -27,7 +28,8 @@ pub(crate) fn path(call: &Call) -> Option<String> {
 
 /// Encodes a request in HTTP/1.0. The `etcd` suite covers the gateway in HTTP/1.1.
 pub(crate) fn request(call: &Call, token: Option<&str>) -> Request {
-    let (path, body) = (path(call).expect("a path"), serde_json::to_string(&call.message).expect("JSON"));
+    let path = path(call).expect("a path");
+    let body = serde_json::to_string(&call.message).expect("JSON");
     let token = token.map(|token| format!("authorization: {token}"));
     Request::new("POST", &format!("/v3/{path}"))
         .http10()

@@ -68,8 +68,8 @@ impl Client {
     async fn set_many(&self, numbers: Range<usize>, value_bytes: usize) {
         for chunk in numbers.collect::<Vec<_>>().chunks(100) {
             let operation = |number| {
-                let (key, value) =
-                    (format!("many/{number:04}"), format!("{number:04}").repeat(value_bytes / 4));
+                let key = format!("many/{number:04}");
+                let value = format!("{number:04}").repeat(value_bytes / 4);
                 v1::Op { op: Some(v1::op::Op::Set(v1::SetRequest { key, value, ..Default::default() })) }
             };
             let mut txn = call("Kv/Txn", "");
@@ -204,7 +204,8 @@ async fn changes_are_listed_newest_first_in_pages() {
         assert_eq!(token, "");
 
         let page: v1::ChangesResponse = client.ok("History/Changes", "key:'app/c'").await;
-        let (late, after) = (&page.changes[0], page.changes[0].after.as_ref().expect("a Set"));
+        let late = &page.changes[0];
+        let after = page.changes[0].after.as_ref().expect("a Set");
         assert_eq!((&*after.value, after.size_bytes, after.version, after.create_revision), ("", 4, 2, 3));
         assert!(late.time_ms >= page.changes[1].time_ms && page.changes[1].time_ms > 0);
         assert_eq!(page.compacted_through, 0);
@@ -263,7 +264,8 @@ async fn binary_keys_and_values_are_listed_and_restored() {
         client.write("Kv/Set", r"key_bytes:'\xff' value_bytes:'\xfe'").await;
         client.write("Kv/Delete", r"key_bytes:'\xff'").await;
         let page: v1::ChangesResponse = client.ok("History/Changes", r"key_bytes:'\xff' values:true").await;
-        let (change, before) = (&page.changes[0], page.changes[0].before.as_ref().expect("a value"));
+        let change = &page.changes[0];
+        let before = page.changes[0].before.as_ref().expect("a value");
         assert_eq!((&*change.key_bytes, &*before.value_bytes), (&[0xff][..], &[0xfe][..]));
         assert_eq!(*client.undo("revision:3").await[1].keys[0].key_bytes, [0xff]);
     }

@@ -62,21 +62,25 @@ pub(crate) fn has_json_body(call: &Call) -> bool {
 
 /// Encodes a request.
 pub(crate) fn request(call: &Call, token: Option<&str>) -> Request {
-    let (mut target, mut query, mut body) = (route(call).to_owned(), Vec::new(), Vec::new());
+    let mut target = route(call).to_owned();
+    let mut query = Vec::new();
+    let mut body = Vec::new();
     let mut headers = vec!["Host: 127.0.0.1".to_owned()];
     headers.extend(call.route.is_none().then(|| "Accept: application/json".to_owned()));
     headers.extend(token.map(|token| format!("Authorization: Bearer {token}")));
     headers.extend(call.header.clone());
     let mut document = serde_json::Map::new();
     for (field, value) in call.message.fields() {
-        let (name, json) = (stem(&field), to_json(&field, value));
+        let name = stem(&field);
+        let json = to_json(&field, value);
         let raw = match (value, &json) {
             (Value::Bytes(bytes), _) => bytes.to_vec(),
             (Value::EnumNumber(_), Json::String(name)) => name.to_lowercase().into_bytes(),
             (Value::String(text), _) => text.clone().into_bytes(),
             _ => json.to_string().into_bytes(),
         };
-        let (text, escaped) = (String::from_utf8_lossy(&raw), percent_encode(&raw, NON_ALPHANUMERIC));
+        let text = String::from_utf8_lossy(&raw);
+        let escaped = percent_encode(&raw, NON_ALPHANUMERIC);
         let placeholder = format!("{{{name}}}");
         match name {
             "request_id" => headers.push(format!("Idempotency-Key: {text}")),

@@ -57,7 +57,8 @@ impl Model {
             return Err((Code::NotFound, None));
         }
         if matches!(call.name, "Kv/Set" | "Kv/Delete") {
-            let (text, bytes) = (request.get_field_by_name("key"), request.get_field_by_name("key_bytes"));
+            let text = request.get_field_by_name("key");
+            let bytes = request.get_field_by_name("key_bytes");
             let (text, bytes) = text.zip(bytes).expect("a key");
             let key = joined(text.as_str().expect("text"), bytes.as_bytes().expect("bytes"));
             let found = self.keys.get(&key).map_or(0, |kv| kv.mod_revision);
@@ -80,7 +81,8 @@ impl Model {
             name => panic!("the model does not implement {name}"),
         };
         self.revision += u64::from(next.keys != self.keys);
-        (self.keys, self.changed) = (next.keys, next.changed);
+        self.keys = next.keys;
+        self.changed = next.changed;
         Ok(DynamicMessage::decode(call.method.output(), &*response).expect("the method's response"))
     }
 
@@ -117,7 +119,8 @@ impl Model {
         let new = v1::KeyValue { create_revision: revision, ..Default::default() };
         let mut kv = prev.clone().unwrap_or(new);
         (kv.key, kv.key_bytes) = split(&key);
-        (kv.mod_revision, kv.version) = (revision, kv.version + 1);
+        kv.mod_revision = revision;
+        kv.version += 1;
         if !set.keep_value {
             (kv.value, kv.value_bytes) = split(&joined(&set.value, &set.value_bytes));
         }
@@ -141,8 +144,8 @@ impl Model {
 
     fn delete_range(&mut self, delete: &v1::DeleteRangeRequest) -> v1::DeleteRangeResponse {
         let prefix = joined(&delete.prefix, &delete.prefix_bytes);
-        let (start, end) =
-            (joined(&delete.start, &delete.start_bytes), joined(&delete.end, &delete.end_bytes));
+        let start = joined(&delete.start, &delete.start_bytes);
+        let end = joined(&delete.end, &delete.end_bytes);
         let keys: Vec<_> =
             self.keys.keys().filter(|key| in_range(key, &prefix, &start, &end)).cloned().collect();
         let limit = if delete.limit == 0 { usize::MAX } else { delete.limit as usize };

@@ -68,7 +68,8 @@ pub(crate) struct Case {
 }
 
 fn case(method: &'static str, request: &str, needs: &[Permissions]) -> Case {
-    let (call, needs) = (call(method, request), needs.to_vec());
+    let call = call(method, request);
+    let needs = needs.to_vec();
     Case { call, needs, setup: Vec::new(), permitted: Code::Ok, is_top_level: true }
 }
 
@@ -316,7 +317,8 @@ fn admin_cases() -> Vec<Case> {
     let role = "set_role{name:'r' operator:true observer:true backup:true lease:true
         keys{prefix:'p' read:true write:true} ranges{from:'a' to:'c' read:true write:true}
         quota{keys:1 bytes:1 leases:1 watches:1}}";
-    let (user, sha256) = ("set_user{name:'u' roles:'r'}", "0".repeat(64));
+    let user = "set_user{name:'u' roles:'r'}";
+    let sha256 = "0".repeat(64);
     let token = format!("add_token{{user:'u' sha256:'{sha256}' expires_in_s:3600}}");
     let add = "changes{add{name:'new' peer_urls:'http://127.0.0.1:1' no_auto_promote:true}}";
     let remove = "changes{remove{member:'new'}}";
@@ -423,7 +425,8 @@ impl Fixture {
 
     /// Sends every case as each caller who must be denied, and returns the replies.
     async fn denials(&self) -> Vec<(String, Failure)> {
-        let (before, mut replies) = (self.state().await, Vec::new());
+        let before = self.state().await;
+        let mut replies = Vec::new();
         for (index, case) in self.cases.iter().enumerate() {
             for (protocol, call) in case.encodings(index) {
                 for caller in case.denied_callers() {
@@ -483,7 +486,9 @@ async fn check_denied(size: usize) {
 
 async fn check_permitted(size: usize) {
     let fixture = Fixture::start(size, Case::permitted_callers).await;
-    let (root, seed, mut attempt) = (&fixture.cluster.nodes[0], call("Kv/Txn", SEED), 0);
+    let root = &fixture.cluster.nodes[0];
+    let seed = call("Kv/Txn", SEED);
+    let mut attempt = 0;
     root.expect::<()>(&seed).await;
     for (index, case) in fixture.cases.iter().enumerate() {
         for (protocol, call) in case.encodings(index) {

@@ -43,8 +43,10 @@ pub(crate) fn cases() -> Vec<(Call, Pace)> {
     let mut cases = Vec::new();
     for (index, request) in product(&[&ranges, &options]).iter().enumerate() {
         // Two orthogonal Latin squares, so every start also occurs with every pace.
-        let (range, option) = (index / 4, index % 4);
-        let (start, pace) = (starts[range ^ option], paces[[0, 2, 3, 1][range] ^ option]);
+        let range = index / 4;
+        let option = index % 4;
+        let start = starts[range ^ option];
+        let pace = paces[[0, 2, 3, 1][range] ^ option];
         cases.push((call("Kv/Watch", &format!("{request} {start}")), pace));
     }
     cases
@@ -104,8 +106,10 @@ fn expected_events(call: &Call, history: &[Model]) -> Vec<v1::Event> {
         events = history[START as usize - 1].initial_events();
     }
     events.extend(history[from as usize - 2..].windows(2).flat_map(|pair| pair[1].events_since(&pair[0])));
-    let (only, prefix) = (joined(&watch.key, &watch.key_bytes), joined(&watch.prefix, &watch.prefix_bytes));
-    let (start, end) = (joined(&watch.start, &watch.start_bytes), joined(&watch.end, &watch.end_bytes));
+    let only = joined(&watch.key, &watch.key_bytes);
+    let prefix = joined(&watch.prefix, &watch.prefix_bytes);
+    let start = joined(&watch.start, &watch.start_bytes);
+    let end = joined(&watch.end, &watch.end_bytes);
     events.retain_mut(|event| {
         event.prev_kv.take_if(|_| !watch.prev_kv);
         let key = joined(&kv(event).key, &kv(event).key_bytes);
@@ -130,7 +134,8 @@ impl Reader {
     /// Begins a watch, and reads its first response.
     async fn open(endpoint: Endpoint, protocol: Protocol, call: Call, history: &[Model]) -> Self {
         let responses = endpoint.open(protocol, &call).await.expect("the watch begins");
-        let (expected, position) = (expected_events(&call, history), String::new());
+        let expected = expected_events(&call, history);
+        let position = String::new();
         let mut reader = Self { endpoint, protocol, call, responses, expected, received: 0, position };
         reader.read().await;
         reader
@@ -179,7 +184,8 @@ impl Reader {
 async fn every_watch_receives_exactly_the_events_of_the_model() {
     // The budget holds only a few large responses, so watches wait for each other.
     let cluster = Cluster::start(1, |config| config.limits.max_pending_bytes = 4 << 20).await;
-    let (node, script) = (&cluster.nodes[0], script());
+    let node = &cluster.nodes[0];
+    let script = script();
     let history = Arc::new(history(&script));
     cluster.run("Lease/Grant", &format!("id:{LEASE} ttl_ms:3600000")).await;
     let (before, during) = script.split_at(START as usize - 1);
@@ -187,7 +193,8 @@ async fn every_watch_receives_exactly_the_events_of_the_model() {
         node.expect::<()>(write).await;
     }
 
-    let (writes, mut readers) = (watch::Sender::new(0), JoinSet::new());
+    let writes = watch::Sender::new(0);
+    let mut readers = JoinSet::new();
     let connections = [(); 4].map(|()| Endpoint::new(node.port));
     for (call, pace) in cases() {
         for (protocol, call) in call.encodings() {
@@ -201,7 +208,8 @@ async fn every_watch_receives_exactly_the_events_of_the_model() {
         // A short-lived watch, which hangs up with responses unread.
         let protocol = [Protocol::Grpc, Protocol::Http][index % 2];
         let call = call("Kv/Watch", &format!("prefix:'w/' from_revision:{}", START as usize + index));
-        let (endpoint, history) = (connections[index / 2 % 4].clone(), Arc::clone(&history));
+        let endpoint = connections[index / 2 % 4].clone();
+        let history = Arc::clone(&history);
         readers.spawn(async move { drop(Reader::open(endpoint, protocol, call, &history).await) });
     }
     drop(writes);
@@ -211,7 +219,8 @@ async fn every_watch_receives_exactly_the_events_of_the_model() {
 #[tokio::test]
 async fn a_watch_whose_events_were_compacted_receives_a_diff_or_fails() {
     let cluster = Cluster::start(1, |_| {}).await;
-    let (node, mut script) = (&cluster.nodes[0], script());
+    let node = &cluster.nodes[0];
+    let mut script = script();
     cluster.run("Lease/Grant", &format!("id:{LEASE} ttl_ms:3600000")).await;
     // End with a large value, and without a key that existed at the start.
     script.truncate(script.len() - 4);
@@ -227,7 +236,8 @@ async fn a_watch_whose_events_were_compacted_receives_a_diff_or_fails() {
         assert_eq!(crate::api::endpoint::code(&strict), Code::OutOfRange, "{protocol:?}");
 
         let mut responses = node.open(protocol, &call("Kv/Watch", &request)).await.expect("the watch begins");
-        let (mut copy, mut revision): (BTreeMap<_, _>, _) = (history[START as usize - 1].keys.clone(), 0);
+        let mut copy: BTreeMap<_, _> = history[START as usize - 1].keys.clone();
+        let mut revision = 0;
         while revision < last.revision {
             let response = responses.next().await.expect("a response");
             let response: v1::WatchResponse = response.transcode_to().expect("a WatchResponse");

@@ -88,8 +88,8 @@ pub(crate) fn cases() -> Vec<Case> {
     ]));
     for operation in operations {
         let branch = |name| format!("BRANCH{{{operation}}} {reads}").replace("BRANCH", name);
-        let (then, otherwise) =
-            (branch("success"), format!("compare{{key:'w/a' version:0}} {}", branch("failure")));
+        let then = branch("success");
+        let otherwise = format!("compare{{key:'w/a' version:0}} {}", branch("failure"));
         add("Kv/Txn", "", &[&[&then, &otherwise, &format!("success{{txn{{{otherwise}}}}}")], &FENCES]);
     }
     cases
@@ -181,7 +181,8 @@ impl Fixture {
     async fn run_with_ids(&mut self, step: usize) -> Vec<(Call, (String, u64))> {
         let mut applied = Vec::new();
         for (index, case) in self.cases().iter().step_by(step).enumerate() {
-            let (revision, node) = (self.reset().await, coin(index));
+            let revision = self.reset().await;
+            let node = coin(index);
             let call = case.call(revision, Some(&format!("id-{index}")));
             let call = if node == 0 { call } else { call.with_bytes() };
             let first = self.write(node, &call).await;

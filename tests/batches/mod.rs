@@ -135,7 +135,8 @@ async fn an_import_that_fails_at_any_batch_prunes_no_further_and_reports_what_it
     for (batch, fault) in each_error(4) {
         let before = store.reset(PRUNED).await;
         let output = store.run(IMPORT, "Kv/Txn", &[(batch, fault)]).await;
-        let (complete, is_unknown) = (fault.is_transient(), fault == Fault::OutcomeUnknown);
+        let complete = fault.is_transient();
+        let is_unknown = fault == Fault::OutcomeUnknown;
         let (added, removed) = if complete { WITH[3] } else { WITHOUT[batch] };
         let mut report = json!({
             "added": added, "changed": 0, "unchanged": 0, "removed": removed, "skipped": [], "complete": complete,
@@ -262,7 +263,8 @@ async fn a_deletion_that_is_interrupted_at_any_batch_reports_the_earlier_ones() 
         proxy.held().await;
         let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("the command runs");
         kill_process(pid, Signal::INT).expect("a signal");
-        let (output, done) = (finish(child).await, batch * LIMIT);
+        let output = finish(child).await;
+        let done = batch * LIMIT;
         assert_eq!((output.code, store.keys().await), (5, keys(done..KEYS)));
         output.reports_if(true, "interrupted: outcome unknown");
         output.reports_if(done > 0, &format!("; {done} keys were deleted before that"));
@@ -302,7 +304,8 @@ async fn an_undo_that_fails_at_any_batch_resumes_or_prints_the_command_that_does
         let line = format!("undo --prefix k/ {period} --yes -w json");
         let output = store.run(&line, "History/Undo", &[(batch, fault)]).await;
 
-        let (complete, applied) = (fault.is_transient(), batch + usize::from(fault.is_applied()));
+        let complete = fault.is_transient();
+        let applied = batch + usize::from(fault.is_applied());
         let reported = if complete { [keys(0..batch), keys(applied..3)].concat() } else { keys(0..batch) };
         let report = output.json();
         let listed: Vec<_> = report["keys"].as_array().into_iter().flatten().map(|key| &key["key"]).collect();

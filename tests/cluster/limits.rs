@@ -35,7 +35,8 @@ async fn the_limits_of_a_node_bind_its_clients_and_not_its_peers() {
     cluster.nodes[2].add_flags(&[("max-value-bytes", "3MiB"), ("max-request-bytes", "4MiB")]);
     cluster.nodes[2].start().await;
     let large = "x".repeat(2 * MIB);
-    let (lower, higher) = (&cluster.nodes[0], &cluster.nodes[2]);
+    let lower = &cluster.nodes[0];
+    let higher = &cluster.nodes[2];
     lower.set("large", &large).await.expect_err("the value exceeds this node's limit");
     higher.set("before", "1").await.expect("the third node accepts writes");
     let term = higher.status().await.expect("a status").header.expect("a header").term;

@@ -73,7 +73,8 @@ async fn an_invalid_membership_change_is_refused_in_one_line_with_a_remedy() {
     }
     let n1 = node.status().await.expect("a status").members[0].peer_urls[0].clone();
     change(node, &[add("n2", "http://127.0.0.1:1")]).await.expect("a learner");
-    let (failed, invalid) = (Code::FailedPrecondition, Code::InvalidArgument);
+    let failed = Code::FailedPrecondition;
+    let invalid = Code::InvalidArgument;
     for (changes, code, expected) in [
         (vec![], invalid, "no membership change given: add, promote, remove or update a member"),
         (vec![remove("n9")], failed, "n9 is not a member: the members are "),

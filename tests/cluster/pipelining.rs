@@ -22,9 +22,11 @@ async fn assert_each_write_is_applied_once(lose: fn(&Node)) {
         Client::builder().endpoints(&endpoints.join(",")).timeout(TIMEOUT).build().expect("a client");
     let is_lost = Arc::new(AtomicBool::new(false));
     let writers = (0..WRITERS).map(|writer| {
-        let (client, is_lost) = (client.clone(), Arc::clone(&is_lost));
+        let client = client.clone();
+        let is_lost = Arc::clone(&is_lost);
         tokio::spawn(async move {
-            let (mut written, mut later) = (0, 0);
+            let mut written = 0;
+            let mut later = 0;
             while later < LATER_WRITES {
                 later += usize::from(is_lost.load(Ordering::Relaxed));
                 client.set(format!("{writer}/{written}"), "v").await.expect("the write succeeds");
@@ -33,7 +35,8 @@ async fn assert_each_write_is_applied_once(lose: fn(&Node)) {
             written
         })
     });
-    let (writers, begun): (Vec<_>, _) = (writers.collect(), Instant::now());
+    let writers: Vec<_> = writers.collect();
+    let begun = Instant::now();
     // After a slow response, the client has failed over to a follower.
     for node in cluster.nodes.iter().cycle() {
         if node.metric("lograft_pipelined_operations_total").await >= 4.0 * WRITERS as f64 {

@@ -50,7 +50,8 @@ async fn the_reference_lists_every_metric() {
         assert_eq!(status, 200, "{change}: {body}");
     }
     // Try each node in turn, because leadership may have moved.
-    let (begun, mut nodes) = (Instant::now(), cluster.nodes.iter().cycle());
+    let begun = Instant::now();
+    let mut nodes = cluster.nodes.iter().cycle();
     let metrics = loop {
         let node = nodes.next().expect("the cycle never ends");
         let (_, metrics) = Request::new("GET", "/metrics").headers(&headers).fetch(node.client_port).await;

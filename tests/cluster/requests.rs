@@ -92,7 +92,9 @@ async fn pages_through_different_nodes_make_one_list() {
         cluster.nodes[index % 3].set(key, "v").await.expect("set");
     }
     cluster.nodes[0].set("pagf", "after the prefix").await.expect("set");
-    let (mut listed, mut start_after, mut pages) = (Vec::new(), String::new(), 0);
+    let mut listed = Vec::new();
+    let mut start_after = String::new();
+    let mut pages = 0;
     loop {
         let mut kv = cluster.nodes[pages % 3].kv();
         let request =

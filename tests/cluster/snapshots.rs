@@ -99,11 +99,13 @@ async fn a_node_that_was_away_comes_back_under_load_with_the_same_state() {
     let (done, stopped) = watch::channel(false);
     let writers: Vec<_> = (0..4)
         .map(|writer| {
-            let (mut kv, stopped) = (cluster.nodes[leader].kv(), stopped.clone());
+            let mut kv = cluster.nodes[leader].kv();
+            let stopped = stopped.clone();
             tokio::spawn(async move {
                 let mut round = 0;
                 while !*stopped.borrow() {
-                    let (key, value) = (format!("w{writer}-{}", round % 10), "w".repeat(500));
+                    let key = format!("w{writer}-{}", round % 10);
+                    let value = "w".repeat(500);
                     let set = v1::SetRequest { key, value, ..Default::default() };
                     kv.set(set).await.expect("a write");
                     round += 1;

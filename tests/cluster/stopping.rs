@@ -29,7 +29,8 @@ async fn forwarded_requests_are_answered_when_the_leader_stops() {
         .map(|writer| {
             let mut kv = cluster.nodes[followers[writer % 2]].kv();
             tokio::spawn(async move {
-                let (mut acknowledged, mut unknown) = (Vec::new(), Vec::new());
+                let mut acknowledged = Vec::new();
+                let mut unknown = Vec::new();
                 for index in 0..150 {
                     let key = format!("{writer}/{index}");
                     let request = v1::SetRequest { key: key.clone(), ..Default::default() };
@@ -70,7 +71,8 @@ async fn forwarded_requests_are_answered_when_the_leader_stops() {
 async fn a_stopping_node_answers_pending_requests() {
     let cluster = Cluster::with(1, 3, &[]).await;
     let node = &cluster.nodes[0];
-    let (mut writer, mut reader) = (node.kv(), node.kv());
+    let mut writer = node.kv();
+    let mut reader = node.kv();
     let written = tokio::spawn(async move {
         writer.set(v1::SetRequest { key: "k".to_owned(), ..Default::default() }).await
     });

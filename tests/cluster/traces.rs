@@ -43,7 +43,9 @@ async fn one_trace_shows_a_write_on_its_way_through_two_nodes() {
     );
     let cluster = Cluster::with(3, 3, &[("otlp-endpoint", &collector_url)]).await;
     let follower = &cluster.nodes[(cluster.leader().await + 1) % 3];
-    let (asked, silent, client) = ([0xa5; 16], [0x5a; 16], [0x11; 8]);
+    let asked = [0xa5; 16];
+    let silent = [0x5a; 16];
+    let client = [0x11; 8];
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     for (trace, flag) in [(asked, "01"), (silent, "00")] {
         let mut request = Request::new(v1::SetRequest { key: "k".to_owned(), ..Default::default() });

@@ -10,7 +10,8 @@ fn op(op: v1::op::Op) -> v1::Op {
 }
 
 fn set(key: &str, value: u64) -> v1::Op {
-    let (key, value) = (key.to_owned(), value.to_string());
+    let key = key.to_owned();
+    let value = value.to_string();
     op(v1::op::Op::Set(v1::SetRequest { key, value, ..Default::default() }))
 }
 

@@ -36,7 +36,8 @@ async fn without_auth_a_stale_token_is_ignored() {
 #[tokio::test]
 async fn the_auth_status_has_an_empty_header_for_an_unauthenticated_caller() {
     let cluster = Cluster::start(1, &[]).await;
-    let (etcd, ann) = (&cluster.etcd(0), cluster.add_user("ann", "ann/").await);
+    let etcd = &cluster.etcd(0);
+    let ann = cluster.add_user("ann", "ann/").await;
     let header = async |token: &str| {
         let status: pb::AuthStatusResponse =
             etcd.with("token", token).call("Auth/AuthStatus", ()).await.unwrap();
@@ -55,7 +56,8 @@ async fn a_token_of_the_user_works_as_the_password_and_failures_are_audited() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("audit.log");
     let cluster = Cluster::start(1, &[("audit-log", log.to_str().unwrap())]).await;
-    let (etcd, ann) = (&cluster.etcd(0), cluster.add_user("ann", "ann/").await);
+    let etcd = &cluster.etcd(0);
+    let ann = cluster.add_user("ann", "ann/").await;
     cluster.enable_auth().await;
     assert!(is_enabled(etcd).await);
     // Clients send their old token when they authenticate again.
@@ -80,7 +82,8 @@ async fn a_token_of_the_user_works_as_the_password_and_failures_are_audited() {
 #[tokio::test]
 async fn tokens_are_accepted_in_every_form_and_refused_with_the_errors_of_etcd() {
     let cluster = Cluster::start(1, &[]).await;
-    let (etcd, ann) = (&cluster.etcd(0), cluster.add_user("ann", "ann/").await);
+    let etcd = &cluster.etcd(0);
+    let ann = cluster.add_user("ann", "ann/").await;
     cluster.enable_auth().await;
     for (name, value) in
         [("token", &ann), ("authorization", &ann), ("authorization", &format!("Bearer {ann}"))]
@@ -137,9 +140,11 @@ async fn only_a_user_who_may_read_every_value_sees_a_hash_of_values() {
 #[tokio::test]
 async fn any_user_may_discover_the_cluster_but_not_operate_it_or_lock_foreign_keys() {
     let cluster = Cluster::start(1, &[]).await;
-    let (anonymous, ann) = (&cluster.etcd(0), cluster.add_user("ann", "ann/").await);
+    let anonymous = &cluster.etcd(0);
+    let ann = cluster.add_user("ann", "ann/").await;
     cluster.enable_auth().await;
-    let (ann, root) = (anonymous.with("token", &ann), anonymous.with("token", &cluster.root_token));
+    let ann = anonymous.with("token", &ann);
+    let root = anonymous.with("token", &cluster.root_token);
     for method in ["Cluster/MemberList", "Maintenance/Status", "Maintenance/Alarm", "Lease/LeaseLeases"] {
         ann.call::<()>(method, ()).await.unwrap();
         assert_eq!(

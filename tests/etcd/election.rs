@@ -17,7 +17,8 @@ type Pending = JoinHandle<Result<v3lockpb::LockResponse, Status>>;
 
 /// Requests the lock `l`, and waits until its queue has `queued` candidates.
 async fn enqueue(etcd: &Etcd, lease: i64, queued: usize) -> Pending {
-    let (client, request) = (etcd.clone(), v3lockpb::LockRequest { name: bytes("l"), lease });
+    let client = etcd.clone();
+    let request = v3lockpb::LockRequest { name: bytes("l"), lease };
     let pending = tokio::spawn(async move { client.call("v3lockpb.Lock/Lock", request).await });
     until("the candidate is queued", async || etcd.list("l/").await.len() == queued).await;
     pending
@@ -61,7 +62,8 @@ async fn with_leases(size: usize, flags: &[(&str, &str)]) -> Cluster {
 #[tokio::test]
 async fn a_lock_with_the_key_of_etcd_and_a_lock_of_lograft_exclude_each_other() {
     let cluster = with_leases(1, &[]).await;
-    let (etcd, lograft) = (&cluster.etcd(0), cluster.lograft());
+    let etcd = &cluster.etcd(0);
+    let lograft = cluster.lograft();
     for (lease, key) in [(0xab, "l/ab"), (-0xab, "l/-ab")] {
         let theirs = enqueue(etcd, lease, 1).await.await.unwrap().unwrap();
         assert_eq!(theirs.key, key);
@@ -85,8 +87,9 @@ async fn waiters_acquire_in_order_and_leave_when_they_hang_up_or_lose_their_leas
     let cluster = with_leases(3, &[]).await;
     let [a, b, c] = &[0, 1, 2].map(|node| cluster.etcd(node));
     let holder = enqueue(a, 1, 1).await.await.unwrap().unwrap();
-    let (impatient, revoked, last) =
-        (enqueue(b, 2, 2).await, enqueue(c, 3, 3).await, enqueue(b, 0xab, 4).await);
+    let impatient = enqueue(b, 2, 2).await;
+    let revoked = enqueue(c, 3, 3).await;
+    let last = enqueue(b, 0xab, 4).await;
     impatient.abort();
     until("the key of the canceled call is removed", async || a.list("l/").await.len() == 3).await;
     a.revoke(3).await.unwrap();
@@ -105,7 +108,8 @@ async fn a_repeated_request_keeps_its_position_and_outlives_the_first() {
     let cluster = with_leases(1, &[]).await;
     let etcd = &cluster.etcd(0);
     let holder = enqueue(etcd, 1, 1).await.await.unwrap().unwrap();
-    let (first, _later) = (enqueue(etcd, 2, 2).await, enqueue(etcd, 3, 3).await);
+    let first = enqueue(etcd, 2, 2).await;
+    let _later = enqueue(etcd, 3, 3).await;
     let repeated = enqueue(etcd, 2, 3).await;
     until("the request is repeated", async || etcd.list("l/2").await[0].version == 2).await;
     first.abort();
@@ -134,7 +138,8 @@ async fn a_waiter_outlives_an_abandoned_request_that_wrote_its_key_later() {
     let cluster = with_leases(1, &[]).await;
     let etcd = &cluster.etcd(0);
     let holder = enqueue(etcd, 1, 1).await.await.unwrap().unwrap();
-    let (live, abandoned) = (enqueue(etcd, 2, 2).await, enqueue(etcd, 2, 2).await);
+    let live = enqueue(etcd, 2, 2).await;
+    let abandoned = enqueue(etcd, 2, 2).await;
     until("both have written the key", async || etcd.list("l/2").await[0].version == 2).await;
     abandoned.abort();
     until("the request is withdrawn", async || etcd.list("l/2").await.iter().all(|kv| kv.version == 1)).await;
@@ -148,7 +153,8 @@ async fn a_waiter_that_gives_up_all_its_requests_leaves_the_queue() {
     let cluster = with_leases(1, &[]).await;
     let etcd = &cluster.etcd(0);
     let holder = enqueue(etcd, 1, 1).await.await.unwrap().unwrap();
-    let (first, repeated) = (enqueue(etcd, 2, 2).await, enqueue(etcd, 2, 2).await);
+    let first = enqueue(etcd, 2, 2).await;
+    let repeated = enqueue(etcd, 2, 2).await;
     until("the request is repeated", async || etcd.list("l/2").await[0].version == 2).await;
     let later = enqueue(etcd, 3, 3).await;
     first.abort();
@@ -173,7 +179,8 @@ async fn a_node_that_stops_removes_the_keys_of_its_waiters_but_not_of_a_holder()
     // The leader, and a follower.
     for node in [0, 1] {
         let cluster = with_leases(3, &[]).await;
-        let (stopping, other) = (&cluster.etcd(node), &cluster.etcd(2));
+        let stopping = &cluster.etcd(node);
+        let other = &cluster.etcd(2);
         enqueue(stopping, 1, 1).await.await.unwrap().unwrap();
         let waiter = enqueue(stopping, 2, 2).await;
         cluster.stop(node).await;
@@ -223,7 +230,8 @@ async fn a_waiter_keeps_its_position_when_the_leader_stops() {
     let cluster = with_leases(3, &[]).await;
     let etcd = &cluster.etcd(1);
     let holder = enqueue(etcd, 1, 1).await.await.unwrap().unwrap();
-    let (waiter, _later) = (enqueue(etcd, 2, 2).await, enqueue(etcd, 3, 3).await);
+    let waiter = enqueue(etcd, 2, 2).await;
+    let _later = enqueue(etcd, 3, 3).await;
     cluster.stop(0).await;
     until("writes resume", async || etcd.put("k", "", 0).await.is_ok()).await;
     unlock(etcd, holder).await;
@@ -248,14 +256,15 @@ async fn a_wait_and_an_idle_stream_outlast_the_request_timeout() {
 #[tokio::test]
 async fn an_observer_sees_each_leader_and_each_proclaimed_value() {
     let cluster = with_leases(1, &[]).await;
-    let (etcd, name) = (&cluster.etcd(0), pb::LeaderRequest { name: bytes("e") });
+    let etcd = &cluster.etcd(0);
+    let name = pb::LeaderRequest { name: bytes("e") };
     let leader = || etcd.call::<pb::LeaderResponse>("v3electionpb.Election/Leader", name.clone());
     assert_fails(leader().await, Code::Unknown, "election: no leader");
     let mut observer = etcd.server_stream("v3electionpb.Election/Observe", name.clone()).await.unwrap();
     let mut observed = async || next::<pb::LeaderResponse>(&mut observer).await.unwrap().kv.unwrap().value;
     let campaign = |lease, value| {
-        let (etcd, request) =
-            (etcd.clone(), pb::CampaignRequest { name: bytes("e"), lease, value: bytes(value) });
+        let etcd = etcd.clone();
+        let request = pb::CampaignRequest { name: bytes("e"), lease, value: bytes(value) };
         tokio::spawn(async move {
             etcd.call::<pb::CampaignResponse>("v3electionpb.Election/Campaign", request).await.unwrap().leader
         })

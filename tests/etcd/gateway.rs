@@ -236,7 +236,8 @@ async fn size_limits_apply_to_the_message_and_not_to_its_json() {
 #[tokio::test]
 async fn large_ranges_are_complete_wherever_they_are_in_a_response() {
     let cluster = Cluster::start(1, &[]).await;
-    let (node, mut pairs) = (&cluster.nodes[0], Vec::new());
+    let node = &cluster.nodes[0];
+    let mut pairs = Vec::new();
     for key in ["a", "b", "c", "d", "e"] {
         let value = key.repeat(100_000);
         let revision = cluster.etcd(0).put(key, &value, 0).await.unwrap().to_string();
@@ -302,11 +303,13 @@ async fn a_keep_alive_ends_with_its_body_or_with_an_error() {
 #[tokio::test]
 async fn other_origins_can_neither_read_nor_write() {
     let cluster = Cluster::start(1, &[]).await;
-    let (node, key) = (&cluster.nodes[0], r#"{"key":"YQ=="}"#);
+    let node = &cluster.nodes[0];
+    let key = r#"{"key":"YQ=="}"#;
     let put = send(node, "/v3/kv/put", &["origin: http://example.com"], key).await;
     assert_eq!(put.status, 403);
     let mut range = send(node, "/v3/kv/range", &["origin: http://localhost"], key).await;
-    let (status, document) = (range.status, range.json().await.unwrap());
+    let status = range.status;
+    let document = range.json().await.unwrap();
     assert_eq!((status, document.get("kvs")), (200, None));
     for head in [put, range].map(|response| format!("{:?}", response.headers)) {
         assert!(
@@ -319,10 +322,12 @@ async fn other_origins_can_neither_read_nor_write() {
 #[tokio::test]
 async fn a_bare_token_authenticates_and_permissions_apply() {
     let cluster = Cluster::start(1, &[]).await;
-    let (node, ann) = (&cluster.nodes[0], cluster.add_user("ann", "a").await);
+    let node = &cluster.nodes[0];
+    let ann = cluster.add_user("ann", "a").await;
     cluster.enable_auth().await;
     let put = async |token: &str, key| {
-        let (header, body) = (format!("authorization: {token}"), json!({ "key": base64(key) }).to_string());
+        let header = format!("authorization: {token}");
+        let body = json!({ "key": base64(key) }).to_string();
         document(send(node, "/v3/kv/put", &[&header], &body).await).await
     };
     assert_eq!(put(&ann, "a").await.0, 200);
@@ -333,7 +338,8 @@ async fn a_bare_token_authenticates_and_permissions_apply() {
 #[tokio::test]
 async fn a_large_revision_is_one_line_of_a_watch() {
     let cluster = Cluster::start(1, &[]).await;
-    let (etcd, value) = (cluster.etcd(0), "v".repeat(1 << 19));
+    let etcd = cluster.etcd(0);
+    let value = "v".repeat(1 << 19);
     for key in 0..9 {
         etcd.put(&format!("k/{key}"), &value, 0).await.unwrap();
     }

@@ -174,7 +174,8 @@ async fn a_range_larger_than_any_page_is_complete_in_every_form() {
             (request.limit > 0, KEYS as i64 - i64::from(request.revision == 0))
         );
 
-        let (range, whole) = (Request::RequestRange(request), pb::RangeResponse { header: None, ..whole });
+        let range = Request::RequestRange(request);
+        let whole = pb::RangeResponse { header: None, ..whole };
         let txn = always([range.clone(), Request::RequestTxn(always([range]))]);
         assert!(ranges(etcd.txn(txn).await.unwrap()) == [whole.clone(), whole]);
     }
@@ -236,7 +237,8 @@ async fn a_range_stream_has_its_header_and_count_with_the_last_keys() {
 #[tokio::test]
 async fn an_unread_range_of_100_mb_reserves_little_memory() {
     let cluster = Cluster::start(1, &[]).await;
-    let (etcd, value) = (&cluster.etcd(0), "v".repeat(1_000_000));
+    let etcd = &cluster.etcd(0);
+    let value = "v".repeat(1_000_000);
     for key in 0..100 {
         etcd.put(&format!("k/{key}"), &value, 0).await.unwrap();
     }

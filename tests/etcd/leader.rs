@@ -31,7 +31,8 @@ async fn every_call_with_hasleader_fails_without_a_leader() {
 #[tokio::test]
 async fn a_call_without_hasleader_times_out_unless_it_is_serializable() {
     let cluster = leaderless(&[("request-timeout", "2s")]).await;
-    let (etcd, timed_out) = (&cluster.etcd(0), "etcdserver: request timed out");
+    let etcd = &cluster.etcd(0);
+    let timed_out = "etcdserver: request timed out";
     let (write, read) = tokio::join!(etcd.put("k", "v", 0), etcd.range(prefix("k")));
     assert_fails(write, Code::Unavailable, timed_out);
     assert_fails(read, Code::Unavailable, timed_out);

@@ -92,7 +92,8 @@ fn revision(response: &pb::WatchResponse) -> i64 {
 #[tokio::test]
 async fn progress_waits_for_a_watch_that_is_replaying_history() {
     let cluster = Cluster::start(1, &[]).await;
-    let (etcd, value) = (&cluster.etcd(0), "v".repeat(MIB / 16));
+    let etcd = &cluster.etcd(0);
+    let value = "v".repeat(MIB / 16);
     let mut expected = Vec::new();
     for _ in 0..40 {
         expected.push((EventType::Put, "k".to_owned(), etcd.put("k", &value, 0).await.unwrap()));
@@ -123,7 +124,8 @@ async fn progress_under_concurrent_writes_neither_overtakes_nor_trails_events() 
     };
     let read = async {
         // Every revision has one event, so the events up to the progress are known.
-        let (mut received, mut progress) = (Vec::new(), start);
+        let mut received = Vec::new();
+        let mut progress = start;
         while progress < start + WRITERS * WRITES {
             let requested_at = acknowledged.get();
             watches.request_progress();
@@ -161,7 +163,8 @@ async fn a_watch_at_the_compacted_revision_receives_the_deletion_at_it() {
 async fn no_event_is_lost_between_a_list_and_its_watch() {
     const WRITES: usize = 60;
     let cluster = Cluster::start(2, &[]).await;
-    let (leader, follower) = (&cluster.etcd(0), &cluster.etcd(1));
+    let leader = &cluster.etcd(0);
+    let follower = &cluster.etcd(1);
     let is_written = Cell::new(false);
     let write = async {
         for key in 0..WRITES {
@@ -214,7 +217,8 @@ async fn the_compaction_key_of_kubernetes_is_an_ordinary_key() {
 async fn each_of_many_watches_on_one_stream_receives_its_own_events_until_it_is_canceled() {
     const WATCHES: i64 = 1000;
     let cluster = Cluster::start(1, &[]).await;
-    let (etcd, key) = (&cluster.etcd(0), |id: i64| format!("{:02}/", id % 100));
+    let etcd = &cluster.etcd(0);
+    let key = |id: i64| format!("{:02}/", id % 100);
     let mut watches = Watches::open(etcd).await;
     (0..WATCHES).for_each(|id| watches.send(RequestUnion::CreateRequest(watch(&key(id), 0))));
     for watch_id in (0..WATCHES).step_by(3) {
@@ -237,7 +241,8 @@ async fn each_of_many_watches_on_one_stream_receives_its_own_events_until_it_is_
 #[tokio::test]
 async fn a_large_revision_is_one_response_or_fragments_on_request() {
     let cluster = Cluster::start(1, &[]).await;
-    let (etcd, value) = (&cluster.etcd(0), "v".repeat(MIB / 2));
+    let etcd = &cluster.etcd(0);
+    let value = "v".repeat(MIB / 2);
     for key in 0..9 {
         etcd.put(&format!("k/{key}"), &value, 0).await.unwrap();
     }

@@ -123,7 +123,8 @@ impl Generator {
     }
 
     pub(crate) fn put(&mut self) -> pb::PutRequest {
-        let (ignore_value, ignore_lease) = (self.one_in(12), self.one_in(12));
+        let ignore_value = self.one_in(12);
+        let ignore_lease = self.one_in(12);
         let has_value = !ignore_value || self.one_in(8);
         pb::PutRequest {
             key: self.key(),
@@ -222,7 +223,8 @@ impl Generator {
     fn compare(&mut self) -> pb::Compare {
         let (key, range_end) = self.keys(4);
         let extra = usize::from(!UNDEFINED_ENUM.is_allowed());
-        let (result, target) = (self.below(4 + extra), self.below(5 + extra));
+        let result = self.below(4 + extra);
+        let target = self.below(5 + extra);
         // An operand may be missing, or belong to another target.
         let target_union = match if self.one_in(15) { self.below(6) } else { target } {
             0 => Some(TargetUnion::Version(self.skewed(&[0, 1, 2, 3, -1, i64::MAX]))),

@@ -84,7 +84,8 @@ async fn the_recording_has_the_responses_of_etcd() {
 /// Runs the first sequences of a seed on both servers. Returns the number of responses that were compared.
 async fn compare(seed: u64, sequences: u64) -> Result<usize, String> {
     let (mut etcd, mut lograft) = tokio::join!(Server::etcd(), Server::lograft());
-    let (mut etcd, mut lograft) = (Run::new(&mut etcd.client, seed), Run::new(&mut lograft.client, seed));
+    let mut etcd = Run::new(&mut etcd.client, seed);
+    let mut lograft = Run::new(&mut lograft.client, seed);
     let mut responses = 0;
     for count in 1..=sequences {
         let (expected, found) = tokio::join!(etcd.sequence(), lograft.sequence());
@@ -102,12 +103,14 @@ async fn compare(seed: u64, sequences: u64) -> Result<usize, String> {
 #[ignore = "needs etcd: scripts/etcd-differential"]
 async fn lograft_returns_the_responses_of_a_live_etcd() {
     let number = |name, default| env::var(name).map_or(default, |text| text.parse().expect("a number"));
-    let (first_seed, sequences): (u64, u64) = (number("ETCD_SEED", 0), number("ETCD_SEQUENCES", 1000));
+    let first_seed: u64 = number("ETCD_SEED", 0);
+    let sequences: u64 = number("ETCD_SEQUENCES", 1000);
     let batches = (0..sequences.div_ceil(BATCH_SEQUENCES)).map(|batch| {
         tokio::spawn(compare(first_seed + batch, BATCH_SEQUENCES.min(sequences - batch * BATCH_SEQUENCES)))
     });
     let mut results = pin!(stream::iter(batches).buffer_unordered(CONCURRENT_BATCHES));
-    let (mut responses, mut failures) = (0, 0);
+    let mut responses = 0;
+    let mut failures = 0;
     while let Some(result) = results.next().await {
         match result.expect("the batch does not panic") {
             Ok(count) => responses += count,

@@ -52,7 +52,8 @@ impl Script {
     }
 
     async fn members(&mut self) {
-        let (unused, other) = ("http://127.0.0.1:1", "http://127.0.0.1:2");
+        let unused = "http://127.0.0.1:1";
+        let other = "http://127.0.0.1:2";
         self.call("cluster/member/list", json!({})).await;
         for urls in [
             json!([]),

@@ -154,7 +154,8 @@ impl<'c> Run<'c> {
 
     /// Grants a lease with a short TTL and an id of the server's choice.
     async fn short_lease(&mut self) {
-        let (ttl, mut id) = (self.generator.pick(&[0, 1, 2, 3, -1, i64::MIN]), 0);
+        let ttl = self.generator.pick(&[0, 1, 2, 3, -1, i64::MIN]);
+        let mut id = 0;
         let normalize = |response: &mut pb::LeaseGrantResponse| {
             id = response.id;
             if IDS.is_allowed() {
@@ -220,7 +221,8 @@ impl<'c> Run<'c> {
             self.put(pb::PutRequest { key: key.into(), value, ..Default::default() }).await;
         }
         for fragment in [true, false] {
-            let (key, range_end) = ("a".into(), "e".into());
+            let key = "a".into();
+            let range_end = "e".into();
             let watch =
                 pb::WatchCreateRequest { key, range_end, prev_kv: true, fragment, ..Default::default() };
             self.create_watch(watch).await?;

@@ -35,7 +35,8 @@ impl Server {
         let directory =
             tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
         let mut cluster = Cluster::new_in(directory, 1);
-        let (etcd, node) = (cluster.etcd(0), &mut cluster.nodes[0]);
+        let etcd = cluster.etcd(0);
+        let node = &mut cluster.nodes[0];
         // Both servers would take environment variables for settings.
         command.args(arguments(node)).env_clear();
         node.start_as(command);

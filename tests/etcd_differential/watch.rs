@@ -132,7 +132,8 @@ impl Run<'_> {
     /// etcd lets all watches catch up in one step. So they have when a newer one gets an event from the past.
     async fn await_catch_up(&mut self) -> Result<(), String> {
         self.put_marker().await;
-        let (key, start_revision) = (MARKER.into(), self.generator.revision);
+        let key = MARKER.into();
+        let start_revision = self.generator.revision;
         let create =
             pb::WatchCreateRequest { key, start_revision, watch_id: MARKER_WATCH, ..Default::default() };
         self.send(RequestUnion::CreateRequest(create)).await?;

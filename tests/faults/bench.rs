@@ -91,7 +91,8 @@ impl Bench {
         cluster.ready().await;
         let snapshots = Snapshots::start(&cluster);
         let watchers = Watchers::start(&cluster, &["", LASTING, "r"]);
-        let (clock, history) = (Clock::start(), Vec::new());
+        let clock = Clock::start();
+        let history = Vec::new();
         Self { snapshots, watchers, cluster, links, clock, history, kept }
     }
 

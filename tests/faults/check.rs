@@ -242,7 +242,8 @@ impl Register {
             (KeyRequest::Get { serializable: true }, _) => None,
             (_, Reply::Got { found, .. }) => certain(self.state(found), None),
             (KeyRequest::Set { value, .. }, Reply::Applied { replaced, .. }) => {
-                let (needs, leaves) = (self.state(replaced), self.number(value));
+                let needs = self.state(replaced);
+                let leaves = self.number(value);
                 certain(needs, Some(leaves))
             }
             (_, Reply::Applied { replaced, .. }) => certain(self.state(replaced), Some(None)),

@@ -131,7 +131,8 @@ fn an_unknown_delete_may_satisfy_the_condition_of_an_unknown_write() {
 
 #[test]
 fn an_unknown_write_has_happened_if_a_serializable_read_returns_it() {
-    let (begin, maybe) = (set((0, 10), "a", None, 2), unknown_set((20, 30), "b"));
+    let begin = set((0, 10), "a", None, 2);
+    let maybe = unknown_set((20, 30), "b");
     let reply = Reply::Got { found: found("b", 3), revision: 3 };
     let read = operation((40, 50), KeyRequest::Get { serializable: true }, reply);
     let delete = unknown((60, 70), KeyRequest::Delete { only_if: Some(3) });

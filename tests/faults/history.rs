@@ -74,7 +74,8 @@ impl Operation {
 impl fmt::Display for Operation {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = |at: i64| format!("{:.3}", at as f64 / 1e6);
-        let (asked, reply) = (ms(self.asked_at), ms(self.replied_at));
+        let asked = ms(self.asked_at);
+        let reply = ms(self.replied_at);
         let Self { client, node, by, key, .. } = self;
         write!(out, "{asked:>12} to {reply:>12} ms  client {client:>2} at n{} ({by}): {key}: ", node + 1)?;
         let condition = |only_if: &Option<u64>| match only_if {

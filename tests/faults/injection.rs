@@ -200,9 +200,11 @@ async fn restart_all(bench: &mut Bench, chance: &mut Chance) -> String {
 /// Moves leadership several times, to any node through any node; sometimes the successor is killed meanwhile.
 async fn move_leader(bench: &mut Bench, chance: &mut Chance) -> String {
     let nodes = bench.cluster.nodes.len();
-    let (tries, mut moved) = (chance.between(3, 6), 0);
+    let tries = chance.between(3, 6);
+    let mut moved = 0;
     for _ in 0..tries {
-        let (through, to) = (chance.index(nodes), chance.index(nodes));
+        let through = chance.index(nodes);
+        let to = chance.index(nodes);
         let channel = bench.cluster.nodes[through].channel().await.expect("all nodes run");
         let to_name = bench.cluster.nodes[to].name.clone();
         let moving = tokio::spawn(async move {
@@ -283,7 +285,8 @@ fn draw_gates(bench: &Bench, chance: &mut Chance) {
 
 /// Injects several random faults that overlap.
 async fn mix(bench: &mut Bench, chance: &mut Chance) -> String {
-    let (mut done, mut frozen) = (Vec::new(), BTreeSet::new());
+    let mut done = Vec::new();
+    let mut frozen = BTreeSet::new();
     for _ in 0..chance.between(4, 8) {
         let index = chance.index(bench.cluster.nodes.len());
         let node = &mut bench.cluster.nodes[index];

@@ -176,7 +176,8 @@ async fn proxy(gates: Arc<Gates>, mut dialled: TcpStream, to: usize, peer_port: 
     let Ok((from, bytes)) = identify(&gates, &mut dialled, &mut reached).await else {
         return reset(&dialled);
     };
-    let (there, back) = (gates.between(from, to), gates.between(to, from));
+    let there = gates.between(from, to);
+    let back = gates.between(to, from);
     let carried = async {
         let (from_dialler, to_dialler) = dialled.split();
         let (from_reached, mut to_reached) = reached.split();
@@ -207,7 +208,8 @@ async fn identify(
     reached: &mut TcpStream,
 ) -> io::Result<(usize, Vec<u8>)> {
     // A node sends nothing more until the server has responded to the preface.
-    let (mut preface, mut frames) = ([0; 24], Vec::new());
+    let mut preface = [0; 24];
+    let mut frames = Vec::new();
     dialled.read_exact(&mut preface).await?;
     reached.write_all(&preface).await?;
     loop {
@@ -295,7 +297,8 @@ async fn open(gate: &Switch) {
 
 async fn is_cut(there: &Switch, back: &Switch) {
     let cut = |gate: &Gate| *gate == Gate::Cut;
-    let (mut there, mut back) = (there.subscribe(), back.subscribe());
+    let mut there = there.subscribe();
+    let mut back = back.subscribe();
     tokio::select! {
         _ = there.wait_for(cut) => {}
         _ = back.wait_for(cut) => {}

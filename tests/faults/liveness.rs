@@ -20,7 +20,8 @@ async fn replace_leader(silence: Silence, election_timeout: Duration) -> (Durati
     let data_dirs = (1..=3).map(|node| directory.path().join(format!("n{node}"))).collect();
     let flag = format!("--election-timeout={}s", election_timeout.as_secs());
     let bench = Bench::start_in(directory, data_dirs, &[&flag]).await;
-    let (nodes, leader) = (&bench.cluster.nodes, bench.cluster.leader().await);
+    let nodes = &bench.cluster.nodes;
+    let leader = bench.cluster.leader().await;
     let followers = [1, 2].map(|next| (leader + next) % 3);
     for follower in followers {
         nodes[follower].eventually_sets("k", "u").await;

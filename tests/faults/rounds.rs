@@ -155,7 +155,8 @@ fn verify(settings: &Settings, bench: &Bench, what: &str, verdict: &Verdict) {
         eprintln!("{:?}: {}", violation.kind, violation.text);
     }
     let first = &verdict.violations[0];
-    let (lost, not_linearizable) = (verdict.count(Kind::Lost), verdict.count(Kind::NotLinearizable));
+    let lost = verdict.count(Kind::Lost);
+    let not_linearizable = verdict.count(Kind::NotLinearizable);
     panic!(
         "seed {seed}, {what}, {nodes} nodes: {lost} lost, {not_linearizable} not linearizable, {others} other \
          violations; the first on key {key}. To reproduce: LOGRAFT_FAULT_SEED={seed} \

@@ -11,7 +11,8 @@ const VALUE_BYTES: u64 = 1 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_previous_value_travels_back_from_the_leader_only_if_it_is_asked_for() {
-    let (directory, ports) = (tempfile::tempdir().expect("a directory"), free_ports(6));
+    let directory = tempfile::tempdir().expect("a directory");
+    let ports = free_ports(6);
     let links = Links::start(&ports[3..]).await;
     let location = |at: usize| NodeLayout {
         data_dir: directory.path().join(format!("n{}", at + 1)),

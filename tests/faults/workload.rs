@@ -175,7 +175,8 @@ impl Worker {
     async fn ask(&mut self, node: usize, kind: usize, key: String, ask: KeyRequest) -> Operation {
         let start_count = Arc::clone(&self.targets[node].start_count);
         let transport = &mut self.transports[node][kind];
-        let (generation, asked_at) = (start_count.load(Ordering::SeqCst), self.clock.now());
+        let generation = start_count.load(Ordering::SeqCst);
+        let asked_at = self.clock.now();
         let reply = transport.ask(&key, &ask).await;
         let replied_at = self.clock.now();
         let generation = (start_count.load(Ordering::SeqCst) == generation).then_some(generation);

@@ -47,7 +47,8 @@ struct Attack {
 
 impl Attack {
     fn new(name: &'static str, first: impl Into<Vec<u8>>, again: impl Into<Vec<u8>>) -> Self {
-        let (first, again) = (first.into(), again.into());
+        let first = first.into();
+        let again = again.into();
         Self { name, connections: 20, first, again, pause: Duration::ZERO, reads: true }
     }
 
@@ -96,7 +97,8 @@ impl Attack {
     fn begin(&self, port: u16, attackers: &Handle) -> JoinSet<()> {
         let mut connections = JoinSet::new();
         for _ in 0..self.connections {
-            let (first, again) = (self.first.clone(), self.again.clone());
+            let first = self.first.clone();
+            let again = self.again.clone();
             connections.spawn_on(Self::connection(port, first, again, self.pause, self.reads), attackers);
         }
         connections
@@ -408,7 +410,8 @@ fn a_node_with_tls_withstands_handshake_floods() {
         let connect = || {
             let endpoints = vec![format!("https://127.0.0.1:{}", cluster.base)];
             let tls = files(&certs, &certs, "admin");
-            let (dial_timeout, command_timeout) = (STARVED, STARVED);
+            let dial_timeout = STARVED;
+            let command_timeout = STARVED;
             // With request ids, the client would abandon its connection after one second and queue up for a new handshake.
             let options = Options {
                 endpoints,

@@ -29,7 +29,9 @@ impl Bench {
     fn admin(&self, arguments: &[&str]) -> String {
         let tls = self.tls();
         let file = |path: Option<std::path::PathBuf>| path.expect("the path is set").display().to_string();
-        let (cacert, cert, key) = (file(tls.cacert), file(tls.cert), file(tls.key));
+        let cacert = file(tls.cacert);
+        let cert = file(tls.cert);
+        let key = file(tls.key);
         let endpoint = self.endpoint(0);
         let connection = ["--endpoints", &endpoint, "--cacert", &cacert, "--cert", &cert, "--key", &key];
         let (code, output, errors) = run(&[arguments, &connection].concat());
@@ -190,8 +192,10 @@ async fn a_quota_holds_also_after_a_backup_and_a_restart() {
     assert_eq!(ran(&["role", "set", "all", "--read", "", "--write", "", "--operator"]).0, 0);
     assert_eq!(ran(&["role", "set", "app", "--read", "app/", "--write", "app/", "--max-keys", "1"]).0, 0);
     assert_eq!((ran(&["user", "set", "admin", "all"]).0, ran(&["user", "set", "web", "app"]).0), (0, 0));
-    let (admin, web) = (token("admin"), token("web"));
-    let (by_admin, by_web) = (["--token-file", &admin], ["--token-file", &web]);
+    let admin = token("admin");
+    let web = token("web");
+    let by_admin = ["--token-file", &admin];
+    let by_web = ["--token-file", &web];
     assert_eq!(ran(&[&["auth", "enable"][..], &by_admin].concat()).0, 0);
 
     let set = |key| ran(&[&["set", key, "v"][..], &by_web].concat());

@@ -137,7 +137,8 @@ async fn a_disk_from_an_earlier_bootstrap_of_the_cluster_stops_no_node() {
     // A joining member also tells this cluster's data directories from those of the earlier bootstrap.
     let mut joining = Cluster::new(1);
     let fourth = &mut joining.nodes[0];
-    (fourth.name, fourth.has_initial_cluster) = ("n4".to_owned(), false);
+    fourth.name = "n4".to_owned();
+    fourth.has_initial_cluster = false;
     let url = |node: &Node| format!("http://127.0.0.1:{}", node.peer_port);
     let endpoint = others[0].endpoint();
     let (code, _, error) = run(&["member", "add", "n4", &url(fourth), "--endpoints", &endpoint]);

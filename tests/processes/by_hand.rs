@@ -29,7 +29,8 @@ async fn appends_are_answered_although_their_stream_ended_at_once() {
     let node = &cluster.nodes[0];
     let status = node.eventually_status().await;
     let cluster_id = status.header.expect("a header").cluster_id;
-    let (to, leader) = (status.members[0].id, status.members[1].id);
+    let to = status.members[0].id;
+    let leader = status.members[1].id;
     let heartbeat = v1::AppendEntriesRequest {
         cluster_id,
         from: leader,

@@ -69,7 +69,8 @@ async fn a_mirror_follows_failovers_and_a_restore() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_fails_when_the_leader_behind_a_load_balancer_dies() {
     let mut cluster = Cluster::start(3).await;
-    let (leader, mut backends) = (cluster.leader().await, addresses(&cluster));
+    let leader = cluster.leader().await;
+    let mut backends = addresses(&cluster);
     backends.rotate_left(leader);
     let balancer = Balancer::start(&backends).await;
     let old = connect(&balancer.address);

@@ -11,7 +11,8 @@ fn a_cluster_grows_is_repaired_replaced_restarted_and_shrinks_under_load_and_los
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cluster-life");
     let output = Command::new(script).env("LOGRAFT", program()).output().expect("the script runs");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (reported, errors) = (text(&output.stdout), text(&output.stderr));
+    let reported = text(&output.stdout);
+    let errors = text(&output.stderr);
     assert!(output.status.success(), "{reported}\n{errors}");
     let summary =
         reported.lines().find(|line| line.starts_with("summary: ")).expect("the script prints a summary");

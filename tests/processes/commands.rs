@@ -334,7 +334,8 @@ async fn a_lock_is_kept_until_its_terminated_command_has_exited() {
     let command = "trap 'lograft locks; exit 0' TERM; kill -TERM $PPID; while :; do sleep 0.1; done";
     let mut holder =
         shell.spawn(&format!("exec lograft lock job -- sh -c \"{}\"", command.replace('$', r"\$")));
-    let (mut output, mut shown) = (holder.stdout.take().expect("a pipe"), String::new());
+    let mut output = holder.stdout.take().expect("a pipe");
+    let mut shown = String::new();
     timeout(TIMEOUT, output.read_to_string(&mut shown)).await.expect("it exits").expect("text");
     assert_contains(&shown, &["job: held by "]);
     assert_eq!(shell.ok("lograft locks").await, "");

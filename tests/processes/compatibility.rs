@@ -129,7 +129,8 @@ async fn a_node_starts_on_a_data_directory_of_its_format_and_refuses_older_ones(
 async fn the_backup_of_every_version_is_restored() {
     for version in versions() {
         let mut cluster = Cluster::new(1);
-        let (node, backup) = (&mut cluster.nodes[0], version.join("backup.db"));
+        let node = &mut cluster.nodes[0];
+        let backup = version.join("backup.db");
         assert_intact(&backup);
         let (code, _, errors) = restore(node, &backup);
         assert_eq!(code, 0, "{errors}");

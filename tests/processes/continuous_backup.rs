@@ -89,7 +89,8 @@ async fn survive(url: &str, outage: Duration, set_available: impl Fn(bool)) -> e
     let old_key = key_file.text();
     let mut cluster = start(3, url, &[key_file.flag()]).await;
     until("the first snapshot is uploaded", async || series(url).is_array()).await;
-    let (client, mut writes) = (cluster.lograft(), BTreeMap::new());
+    let client = cluster.lograft();
+    let mut writes = BTreeMap::new();
     let write = async {
         for number in 0.. {
             let mut set = set_request(&format!("Secret{}", number % 50), &format!("Secret{number}"));
@@ -176,7 +177,8 @@ async fn an_s3_bucket_outlives_its_cluster() {
 async fn members_that_restore_a_growing_backup_start_with_the_same_state() {
     let dir = tempfile::tempdir().unwrap();
     let url = &url_of(dir.path());
-    let (mut old, mut new) = (start(1, url, &[]).await, Cluster::new(3));
+    let mut old = start(1, url, &[]).await;
+    let mut new = Cluster::new(3);
     for node in &mut new.nodes {
         node.add_flags(&[("backup-url", url)]);
         backed_up(&old.nodes[0], "k", &node.name).await;
@@ -281,7 +283,8 @@ async fn a_cluster_on_older_disks_leaves_the_backup_alone() {
     let dir = tempfile::tempdir().unwrap();
     let url = &url_of(&dir.path().join("backup"));
     let mut cluster = start(1, url, &[("backup-retention", "2s")]).await;
-    let (node, copy) = (&mut cluster.nodes[0], dir.path().join("copy"));
+    let node = &mut cluster.nodes[0];
+    let copy = dir.path().join("copy");
     backed_up(node, "k", "old").await;
     let first = backup_status(node).await.series;
     node.terminate();
@@ -305,7 +308,8 @@ async fn older_disks_are_noticed_if_both_histories_end_with_the_same_election() 
     let dir = tempfile::tempdir().unwrap();
     let url = &url_of(&dir.path().join("backup"));
     let mut cluster = start(1, url, &[]).await;
-    let (node, copy) = (&mut cluster.nodes[0], dir.path().join("copy"));
+    let node = &mut cluster.nodes[0];
+    let copy = dir.path().join("copy");
     backed_up(node, "k", "old").await;
     let first = backup_status(node).await.series;
     node.terminate();
@@ -332,7 +336,8 @@ async fn a_binary_value_is_forwarded_replayed_printed_and_backed_up() {
     let url = &url_of(dir.path());
     let mut cluster = start(3, url, &[]).await;
     until("the first snapshot is uploaded", async || series(url).is_array()).await;
-    let (value, follower) = ("\0\n\0".repeat(30_000), (cluster.leader().await + 1) % 3);
+    let value = "\0\n\0".repeat(30_000);
+    let follower = (cluster.leader().await + 1) % 3;
     let node = &mut cluster.nodes[follower];
     node.eventually_sets("k", &value).await;
     node.eventually_gets("k", |found| found == Some(&value)).await;
@@ -359,8 +364,10 @@ async fn an_error_of_the_server_is_reported_without_the_credentials_that_it_quot
         )
     };
     tokio::spawn(axum::serve(listener, axum::Router::new().fallback(echo)).into_future());
-    let (mut cluster, file) = (Cluster::new(1), tempfile::NamedTempFile::new().unwrap());
-    let (node, mut command) = (&mut cluster.nodes[0], Command::new(lograft_harness::process::program()));
+    let mut cluster = Cluster::new(1);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let node = &mut cluster.nodes[0];
+    let mut command = Command::new(lograft_harness::process::program());
     command.arg("etcd").args(node.etcd_arguments()).env_clear().env("LOGRAFT_BACKUP_URL", "s3://bucket/prod");
     command.env("AWS_ENDPOINT_URL", endpoint).env("AWS_SHARED_CREDENTIALS_FILE", file.path());
     node.start_as(command);

@@ -169,7 +169,8 @@ async fn deleting_keys_recovers_from_full_disks_on_all_followers() {
 #[ignore = "needs root and mkfs.btrfs: cargo test --test integration -- --ignored btrfs"]
 async fn a_node_starts_on_btrfs_although_the_disk_is_full() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (image, at) = (dir.path().join("image"), dir.path().join("disk"));
+    let image = dir.path().join("image");
+    let at = dir.path().join("disk");
     fs::File::create(&image).and_then(|file| file.set_len(400 << 20)).expect("an image");
     fs::create_dir(&at).expect("a directory");
     assert!(Command::new("mkfs.btrfs").arg("-q").arg(&image).status().expect("the process runs").success());

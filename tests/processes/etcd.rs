@@ -58,7 +58,8 @@ fn only_a_program_that_is_called_etcd_takes_its_settings() {
 async fn the_quota_refuses_writes_until_keys_are_deleted() {
     let cluster = start(3, &[("quota-backend-bytes", "100000")]).await;
     let follower = (cluster.leader().await + 1) % 3;
-    let (etcd, full) = (cluster.etcd(follower), "etcdserver: mvcc: database space exceeded");
+    let etcd = cluster.etcd(follower);
+    let full = "etcdserver: mvcc: database space exceeded";
     let alarms = async || {
         etcd.list("none").await;
         etcd.call::<pb::AlarmResponse>("Maintenance/Alarm", pb::AlarmRequest::default()).await.unwrap().alarms
@@ -227,10 +228,8 @@ async fn only_force_new_cluster_drops_the_other_members() {
 #[tokio::test]
 async fn metrics_follow_calls_and_a_lost_member_and_are_in_the_reference() {
     let mut cluster = start(3, &[]).await;
-    let (etcd, lost) = (
-        cluster.etcd(0),
-        members(&cluster.etcd(0)).await.into_iter().find(|member| member.name == "n3").unwrap().id,
-    );
+    let etcd = cluster.etcd(0);
+    let lost = members(&cluster.etcd(0)).await.into_iter().find(|member| member.name == "n3").unwrap().id;
     etcd.compact(1000).await.unwrap_err();
     let failures = format!(r#"etcd_network_peer_sent_failures_total{{To="{lost:x}"}}"#);
     let before = cluster.nodes[0].metric(&failures).await;

@@ -25,7 +25,8 @@ async fn a_command_through_any_node_moves_the_leader() {
     let cluster = Cluster::start(3).await;
     let endpoints = cluster.endpoints();
     for (through, endpoint) in endpoints.iter().enumerate() {
-        let (leader, term) = (cluster.leader().await, term(&cluster).await);
+        let leader = cluster.leader().await;
+        let term = term(&cluster).await;
         let to = (leader + 1) % 3;
         let name = cluster.nodes[to].name.as_str();
         let (code, reported, errors) = run(&["--endpoints", endpoint, "move-leader", name]);
@@ -116,7 +117,8 @@ async fn write_until(client: usize, endpoints: Vec<String>, stop: Arc<AtomicBool
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        let (key, value) = (format!("load/{client}/{index}"), format!("{client}-{index}"));
+        let key = format!("load/{client}/{index}");
+        let value = format!("{client}-{index}");
         let set = v1::SetRequest { key: key.clone(), value: value.clone(), ..Default::default() };
         let begun = Instant::now();
         library.set(set).await.unwrap_or_else(|error| panic!("{key}: {error}"));
@@ -152,7 +154,8 @@ async fn a_stopping_leader_hands_over_and_clients_see_no_failure() {
     let mut cluster = Cluster::start(3).await;
     let mut pauses = Vec::new();
     for round in 0..rounds() {
-        let (leader, term_before) = (cluster.leader().await, term(&cluster).await);
+        let leader = cluster.leader().await;
+        let term_before = term(&cluster).await;
         let load = Load::start(&cluster);
         cluster.nodes[leader].eventually_sets("round", &round.to_string()).await;
         let node = &mut cluster.nodes[leader];
@@ -179,7 +182,8 @@ async fn a_leader_that_is_moved_under_load_fails_no_request() {
     for round in 0..rounds() {
         let load = Load::start(&cluster);
         cluster.nodes[round % 3].eventually_sets("round", &round.to_string()).await;
-        let (leader, term_before) = (cluster.leader().await, term(&cluster).await);
+        let leader = cluster.leader().await;
+        let term_before = term(&cluster).await;
         let (code, _, errors) = run(&["--endpoints", &endpoint, "move-leader"]);
         assert_eq!(code, 0, "{errors}");
         cluster.nodes[round % 3].eventually_sets("round", &round.to_string()).await;

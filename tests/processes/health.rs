@@ -106,7 +106,8 @@ async fn keys_certificates_and_tokens_may_come_from_pipes() {
     let node = &mut cluster.nodes[0];
     let certs = node.data_dir.with_extension("certs");
     assert_eq!(run(&["cert", "all", "n1", "--dir", certs.to_str().expect("text")]).0, 0);
-    let (data_dir, peer_port) = (node.data_dir.display().to_string(), node.peer_port);
+    let data_dir = node.data_dir.display().to_string();
+    let peer_port = node.peer_port;
     let url = format!("https://127.0.0.1:{}", node.client_port);
     let bash = |arguments: String| {
         let mut command = Command::new("bash");

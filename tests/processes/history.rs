@@ -251,7 +251,8 @@ async fn ten_thousand_deleted_keys_are_restored_under_load_and_after_a_restart()
     cluster.nodes.iter_mut().for_each(Node::kill);
     cluster.nodes.iter_mut().for_each(Node::start);
     cluster.ready().await;
-    let (node, load) = (&cluster.nodes[2], Load::start(client(&cluster.nodes)).await);
+    let node = &cluster.nodes[2];
+    let load = Load::start(client(&cluster.nodes)).await;
     assert_eq!(ok(node, &format!("history --prefix bulk/ --from {stored}")).lines().count(), 1 + 30_000);
     assert_eq!(
         ok(node, &format!("diff --prefix bulk/ --from {stored}")).matches("-> absent\n").count(),
@@ -271,7 +272,9 @@ async fn ten_thousand_deleted_keys_are_restored_under_load_and_after_a_restart()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_list_an_undo_and_a_watch_continue_on_another_node() {
     let mut cluster = Cluster::start(3).await;
-    let (values, lister, watcher) = (bulk(10_000, 1000), client(&cluster.nodes), client(&cluster.nodes));
+    let values = bulk(10_000, 1000);
+    let lister = client(&cluster.nodes);
+    let watcher = client(&cluster.nodes);
     store(&lister, &values).await;
     let mut list = v1::ListRequest { limit: 1000, serializable: true, ..list_bulk() };
     assert!(lister.list_page(&mut list).await.expect("a page").more);
@@ -457,7 +460,8 @@ async fn a_deletion_from_before_a_backup_is_undone_after_the_restore() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_names_the_user_and_requires_current_permissions() {
     let cluster = Cluster::start(3).await;
-    let (node, dir) = (&cluster.nodes[2], tempfile::tempdir().expect("a directory"));
+    let node = &cluster.nodes[2];
+    let dir = tempfile::tempdir().expect("a directory");
     let add_user = |name: &str, permissions: &str| {
         ok(node, &format!("role set {name} {permissions}"));
         ok(node, &format!("user set {name} {name}"));
@@ -466,7 +470,8 @@ async fn history_names_the_user_and_requires_current_permissions() {
         format!("--token-file {}", file.display())
     };
     let admin = add_user("admin", "--read '' --write '' --operator");
-    let (ann, bob) = (add_user("ann", "--read app/ --write app/"), add_user("bob", "--read app/"));
+    let ann = add_user("ann", "--read app/ --write app/");
+    let bob = add_user("bob", "--read app/");
     ok(node, &format!("{admin} auth enable"));
     let secret = revision_of(node, &format!("{admin} set secret hunter2"));
     let created = revision_of(node, &format!("{admin} set app/k {}", "v".repeat(2000)));

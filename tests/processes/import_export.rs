@@ -111,13 +111,16 @@ impl Store {
     /// request continues when the returned sender is dropped.
     async fn held(&self, line: &str, input: &str) -> (Child, oneshot::Sender<()>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let (proxy, port) = (listener.local_addr().expect("an address"), self.cluster.nodes[0].client_port);
-        let ((is_held, held), (release, released)) = (oneshot::channel(), oneshot::channel::<()>());
+        let proxy = listener.local_addr().expect("an address");
+        let port = self.cluster.nodes[0].client_port;
+        let (is_held, held) = oneshot::channel();
+        let (release, released) = oneshot::channel::<()>();
         tokio::spawn(async move {
             let (mut from_client, mut to_client) = listener.accept().await?.0.into_split();
             let (mut from_node, mut to_node) = TcpStream::connect(("127.0.0.1", port)).await?.into_split();
             tokio::spawn(async move { tokio::io::copy(&mut from_node, &mut to_client).await });
-            let (mut received, mut forwarded) = (Vec::new(), 0);
+            let mut received = Vec::new();
+            let mut forwarded = 0;
             while !received.windows(4).any(|window| window == b"HOLD") {
                 to_node.write_all(&received[forwarded..]).await?;
                 forwarded = received.len();
@@ -245,7 +248,8 @@ async fn any_bytes_round_trip_through_jsonl_and_the_other_formats_round_trip_or_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shell_reads_an_env_export_back_exactly() {
     let store = Store::start(&[]).await;
-    let (a, c) = ("~ a\"c $HOME `id` \\ #! \n\nü\n", r#"it's \\ \n \" !"#);
+    let a = "~ a\"c $HOME `id` \\ #! \n\nü\n";
+    let c = r#"it's \\ \n \" !"#;
     store.reset(&pairs(&[("app/A", a), ("app/B", ""), ("app/C", c)])).await;
     let script = store.ok("export --prefix app/ --format env", "") + r#"printf '%s|' "$A" "$B" "$C""#;
     let output = Command::new("sh").args(["-uc", &script]).output().expect("a shell");
@@ -455,7 +459,8 @@ async fn prune_is_planned_atomic_and_reversible_and_spares_leased_keys() {
         store.client.set(key, "1").ttl(Duration::from_secs(3600)).await.expect("a write");
     }
     let before = store.pairs("").await;
-    let (import, file) = ("import - --prefix app/ --prune", r#"{"app/leased":2,"app/new":2,"app/same":1}"#);
+    let import = "import - --prefix app/ --prune";
+    let file = r#"{"app/leased":2,"app/new":2,"app/same":1}"#;
 
     store.fails("import - --prune", file, BAD_ARGUMENTS, "--prefix");
     store.fails("import - --prune --prefix ''", file, BAD_ARGUMENTS, "not empty");
@@ -520,8 +525,8 @@ async fn an_interrupted_import_reports_exactly_what_it_wrote_and_can_be_run_agai
     drop(release);
     let (code, report, errors) = finish(import);
     assert_eq!(code, INTERRUPTED, "{errors}");
-    let (report, written) =
-        (serde_json::from_str::<Value>(&report).expect("JSON"), store.pairs("").await.len());
+    let report = serde_json::from_str::<Value>(&report).expect("JSON");
+    let written = store.pairs("").await.len();
     assert_eq!((&report["added"], &report["complete"]), (&json!(written), &json!(false)));
 
     let report = store.ok("import -", &file);
@@ -536,7 +541,8 @@ async fn an_interrupted_import_reports_exactly_what_it_wrote_and_can_be_run_agai
 async fn batches_fit_the_default_request_limit_and_a_lower_one() {
     let lowered = ["--max-value-bytes=32KiB", "--max-request-bytes=200KiB"];
     for flags in [&[][..], &lowered] {
-        let (store, file) = (Store::start(flags).await, numbered("app/", 100, &"v".repeat(30_000)));
+        let store = Store::start(flags).await;
+        let file = numbered("app/", 100, &"v".repeat(30_000));
         assert!(store.ok("import -", &file).starts_with("done: 100 added"));
         assert!(store.ok("export", "") == file, "the export differs");
     }
@@ -555,7 +561,8 @@ async fn a_user_needs_permissions_only_for_the_imported_keys() {
     }
     store.ok("auth enable --token-file admin", "");
 
-    let (app, web) = (numbered("app/", 200, "v"), numbered("web/", 200, "v"));
+    let app = numbered("app/", 200, "v");
+    let web = numbered("web/", 200, "v");
     store.undo(&store.ok("import - --token-file ann", &app));
     assert!(store.ok("import - --token-file ann", app.clone() + &web).starts_with("done: 400 added"));
     assert_eq!(store.ok("export --prefix app/ --token-file ann", ""), app);
@@ -577,7 +584,8 @@ async fn the_final_error_names_a_corrupt_snapshot() {
     let data_dir = &store.cluster.nodes[0].data_dir;
     let mut files = fs::read_dir(data_dir).expect("a directory").map(|entry| entry.expect("an entry").path());
     let is_snapshot = |path: &std::path::PathBuf| path.extension().is_some_and(|extension| extension == "db");
-    let (snapshot, etcd) = (files.find(is_snapshot).expect("a snapshot"), store.dir.path().join("etcd.db"));
+    let snapshot = files.find(is_snapshot).expect("a snapshot");
+    let etcd = store.dir.path().join("etcd.db");
     fs::copy(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/etcd-3.5.30/keys.db"), &etcd)
         .expect("a copy");
     for (file, command) in [(&snapshot, "verify"), (&etcd, "restore --data-dir new")] {

@@ -98,7 +98,9 @@ async fn an_expired_renewal_is_named_and_the_node_keeps_serving() {
     cluster.wait_for_log("the cluster is ready", 0).await;
     let certs = cluster.dir.join("certs");
     let file = |name: &str| certs.join(name).display().to_string();
-    let (cacert, cert, key) = (file("ca.crt"), file("admin.crt"), file("admin.key"));
+    let cacert = file("ca.crt");
+    let cert = file("admin.crt");
+    let key = file("admin.key");
     let endpoint = format!("https://127.0.0.1:{}", cluster.base);
     let get =
         || run(&["get", "k", "--endpoints", &endpoint, "--cacert", &cacert, "--cert", &cert, "--key", &key]);

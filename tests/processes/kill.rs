@@ -149,7 +149,8 @@ async fn write_on(
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        let (key, value) = (format!("load/{client}/{index}"), format!("{client}-{index}"));
+        let key = format!("load/{client}/{index}");
+        let value = format!("{client}-{index}");
         let request = v1::SetRequest { key: key.clone(), value: value.clone(), ..Default::default() };
         match kv.set(request).await {
             Ok(_) => drop(acknowledged.lock().expect("no client panicked").insert(key, value)),

@@ -92,7 +92,8 @@ fn value_of(name: &str) -> String {
 /// Pauses `count` holders in turn, each until its successor has written and its own writer has tried a late write.
 /// Returns the number of writes in the key's history.
 async fn stop_holders(endpoint: String, name: String, count: usize) -> usize {
-    let (mut ttl, mut stopped) = (Duration::from_millis(700), 0);
+    let mut ttl = Duration::from_millis(700);
+    let mut stopped = 0;
     let mut holder = Holder::start(&endpoint, &name, &mut ttl).await;
     while stopped < count {
         holder.signal(Signal::STOP);

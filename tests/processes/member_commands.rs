@@ -99,7 +99,8 @@ async fn a_node_alone_grows_to_three_and_shrinks_to_one() {
     let mut cluster = alone(dir.path(), 3).await;
     cluster.nodes[0].set("before", "kept").await.expect("a single node accepts writes");
     for index in 1..3 {
-        let (name, url) = (format!("n{}", index + 1), peer_url(&cluster.nodes[index]));
+        let name = format!("n{}", index + 1);
+        let url = peer_url(&cluster.nodes[index]);
         let printed = member(&cluster.nodes[0], &["add", &name, &url]);
         assert_eq!(
             member(&cluster.nodes[0], &["add", &name, &url]),

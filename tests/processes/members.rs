@@ -106,13 +106,16 @@ async fn a_new_cluster_waits_for_its_last_member_and_a_node_that_waits_can_be_st
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_learner_exits_although_it_never_votes() {
-    let (cluster, mut joining) = (Cluster::start(1).await, Cluster::new(1));
-    let (first, learner) = (&cluster.nodes[0], &mut joining.nodes[0]);
+    let cluster = Cluster::start(1).await;
+    let mut joining = Cluster::new(1);
+    let first = &cluster.nodes[0];
+    let learner = &mut joining.nodes[0];
     let endpoint = first.endpoint();
     let run = |args: &[&str]| run(&[args, &["--endpoints", &endpoint]].concat());
     let url = |node: &Node| format!("http://127.0.0.1:{}", node.peer_port);
     assert_eq!(run(&["member", "add", "n2", &url(learner), "--no-auto-promote"]).0, 0);
-    (learner.name, learner.has_initial_cluster) = ("n2".to_owned(), false);
+    learner.name = "n2".to_owned();
+    learner.has_initial_cluster = false;
     let known = format!("--initial-cluster=n1={},n2={}", url(first), url(learner));
     learner.flags = vec![known, "--initial-cluster-state=existing".to_owned()];
     learner.start();

@@ -50,7 +50,9 @@ async fn call(
 /// Waits until all requests have a response, and watches the node's memory meanwhile. Returns its peak, and the
 /// responses.
 async fn watch<T: 'static>(node: &Node, mut requests: JoinSet<T>) -> (u64, Vec<T>) {
-    let (begun, mut peak, mut done) = (Instant::now(), 0, Vec::new());
+    let begun = Instant::now();
+    let mut peak = 0;
+    let mut done = Vec::new();
     loop {
         peak = peak.max(node.anonymous_bytes());
         assert!(peak < MAX_BYTES, "{} MiB after {} of the responses", peak >> 20, done.len());
@@ -182,7 +184,8 @@ async fn an_idle_watch_keeps_no_memory_of_its_last_response() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
     node.set("k", &"x".repeat(MIB - 1024)).await.expect("set");
-    let (mut kv, mut watches) = (node.kv().await.expect("a connection"), Vec::new());
+    let mut kv = node.kv().await.expect("a connection");
+    let mut watches = Vec::new();
     for _ in 0..400 {
         let request = v1::WatchRequest { initial: true, ..Default::default() };
         let mut watch = kv.watch(request).await.expect("a watch").into_inner();
@@ -202,7 +205,8 @@ async fn keep_alives_that_wait_take_little_memory() {
     let node = &cluster.nodes[0];
     let one = v1::KeepAliveRequest { id: 7 }.encode_to_vec();
     let burst = Bytes::from([prefix(one.len()), one].concat().repeat(64));
-    let (channel, mut requests) = (node.channel().await.expect("a connection"), JoinSet::new());
+    let channel = node.channel().await.expect("a connection");
+    let mut requests = JoinSet::new();
     for _ in 0..1500 {
         let request = request(node, "Lease/KeepAlive", Body::new(axum::body::Body::from(burst.clone())));
         let channel = channel.clone();

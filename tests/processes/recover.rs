@@ -53,7 +53,8 @@ async fn a_survivor_becomes_a_new_cluster_that_old_members_join_only_without_the
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_most_advanced_directory_is_chosen_and_completed_from_the_others() {
-    let (mut cluster, mut foreign) = (filled(3).await, Cluster::start(1).await);
+    let mut cluster = filled(3).await;
+    let mut foreign = Cluster::start(1).await;
     cluster.nodes[0].terminate();
     cluster.nodes[1].eventually_sets("last", "kept").await;
     cluster.nodes[1..].iter_mut().chain(&mut foreign.nodes).for_each(Node::kill);

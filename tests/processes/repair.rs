@@ -58,10 +58,12 @@ fn forge_entry(node: &Node, value: &str) {
 
 /// Flips a bit in every copy of the value of `k1` on a node's heap.
 fn corrupt_memory(node: &Node) {
-    let (process, value) = (format!("/proc/{}", node.pid().as_raw_nonzero()), VALUES[1].as_bytes());
+    let process = format!("/proc/{}", node.pid().as_raw_nonzero());
+    let value = VALUES[1].as_bytes();
     node.freeze();
     let memory = File::options().read(true).write(true).open(format!("{process}/mem")).unwrap();
-    let (maps, mut page) = (fs::read_to_string(format!("{process}/maps")).unwrap(), [0; 4096 + 8]);
+    let maps = fs::read_to_string(format!("{process}/maps")).unwrap();
+    let mut page = [0; 4096 + 8];
     for line in maps.lines().filter(|line| line.contains("rw-p") && !line.contains('/')) {
         let mut bounds = line.split([' ', '-']).map(|hex| u64::from_str_radix(hex, 16).unwrap());
         for start in (bounds.next().unwrap()..bounds.next().unwrap()).step_by(4096) {
@@ -285,9 +287,10 @@ async fn without_a_majority_writes_are_refused_and_with_one_the_diverged_node_ta
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_bit_flips_and_zeroed_blocks_lose_nothing() {
     let setting = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
-    let (mut chance, mut cluster) =
-        (Chance::new(setting("LOGRAFT_FAULT_SEED", 1), 0), Cluster::start(3).await);
-    let (rounds, value) = (setting("LOGRAFT_CORRUPTIONS", 24) / 4, "v".repeat(3000));
+    let mut chance = Chance::new(setting("LOGRAFT_FAULT_SEED", 1), 0);
+    let mut cluster = Cluster::start(3).await;
+    let rounds = setting("LOGRAFT_CORRUPTIONS", 24) / 4;
+    let value = "v".repeat(3000);
     for round in 0..rounds {
         for number in 0..10 {
             cluster.nodes[number % 3].eventually_sets(&format!("k{round}/{number}"), &value).await;
@@ -328,7 +331,8 @@ async fn random_bit_flips_and_zeroed_blocks_lose_nothing() {
 fn corrupt_a_file(node: &Node, extension: &str, chance: &mut Chance) -> Option<()> {
     let mut paths = node.files(extension);
     chance.shuffle(&mut paths);
-    let (bytes, file) = (fs::read(paths.first()?).ok()?, File::options().write(true).open(&paths[0]).ok()?);
+    let bytes = fs::read(paths.first()?).ok()?;
+    let file = File::options().write(true).open(&paths[0]).ok()?;
     let used_bytes = 512 * (bytes.chunks(512).rposition(|sector| sector != [0; 512])? + 1);
     let at = chance.index(used_bytes.min(bytes.len()));
     let (start, new) = match chance.pick(&[1, 1, 512, 4096]) {

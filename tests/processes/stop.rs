@@ -59,7 +59,9 @@ async fn a_renamed_audit_log_continues_in_a_new_file_and_sighup_stops_no_node() 
 async fn a_terminal_hangup_stops_a_node_gracefully() {
     let mut cluster = Cluster::new(1);
     let node = &mut cluster.nodes[0];
-    let (program, arguments, log) = (program(), node.arguments().join(" "), node.log_path());
+    let program = program();
+    let arguments = node.arguments().join(" ");
+    let log = node.log_path();
     let mut terminal = Command::new("env");
     let command = format!("{program} {arguments} >>{} 2>&1", log.display());
     terminal.args([DEFAULT_SIGHUP, "script", "-qc", &command, "/dev/null"]);

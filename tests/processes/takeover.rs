@@ -68,8 +68,8 @@ async fn the_members_wait_for_each_other_and_continue_the_most_advanced_log() {
     }
     let create = pb::WatchCreateRequest { key: bytes("last"), start_revision: 6, ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let (mut watch, mut seen) =
-        (root(&cluster.nodes[2]).await.server_stream("Watch/Watch", request).await.unwrap(), Vec::new());
+    let mut watch = root(&cluster.nodes[2]).await.server_stream("Watch/Watch", request).await.unwrap();
+    let mut seen = Vec::new();
     while seen.len() < 2 {
         seen.extend(
             next::<pb::WatchResponse>(&mut watch)
@@ -271,8 +271,8 @@ async fn a_lone_survivor_is_taken_over_once_and_backed_up_for_etcd() {
     node.start_as_etcd();
     let etcd = root(node).await;
     etcd.put("new", &"v".repeat(100_000), 0).await.unwrap();
-    let (mut responses, mut blobs) =
-        (etcd.server_stream::<pb::SnapshotResponse>("Maintenance/Snapshot", ()).await.unwrap(), Vec::new());
+    let mut responses = etcd.server_stream::<pb::SnapshotResponse>("Maintenance/Snapshot", ()).await.unwrap();
+    let mut blobs = Vec::new();
     while let Some(response) = responses.message().await.unwrap() {
         blobs.push(response.blob);
     }
@@ -303,7 +303,8 @@ async fn a_crash_before_any_rename_is_safe() {
     for count in 1..=8 {
         let mut cluster = unpack();
         cluster.nodes[..2].iter_mut().for_each(Node::start_as_etcd);
-        let (node, mut strace) = (&mut cluster.nodes[2], Command::new("strace"));
+        let node = &mut cluster.nodes[2];
+        let mut strace = Command::new("strace");
         strace.args([
             "-qf",
             "-e",

@@ -55,8 +55,10 @@ async fn a_tls_cluster_rotates_its_ca_under_load_and_refuses_no_client() {
     let data = tempfile::tempdir().expect("a directory");
     let mut cluster = Supervisor::start_with(&data.path().join("data"), six_ports(), &["--tls"]);
     cluster.wait_for_log("the cluster is ready", 0).await;
-    let (base, certs) = (cluster.base, cluster.dir.join("certs"));
-    let (new, old) = (data.path().join("new"), data.path().join("old"));
+    let base = cluster.base;
+    let certs = cluster.dir.join("certs");
+    let new = data.path().join("new");
+    let old = data.path().join("old");
     let made = |arguments: &[&str]| {
         let dir = new.to_str().expect("text");
         let (code, _, errors) = run(&[&["cert"], arguments, &["--dir", dir]].concat());
@@ -64,10 +66,13 @@ async fn a_tls_cluster_rotates_its_ca_under_load_and_refuses_no_client() {
     };
 
     // Clients open a new connection for each write while all certificates are replaced.
-    let (stop, writes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let writes = Arc::new(AtomicU64::new(0));
     let own = Arc::new(RwLock::new(files(&certs, &certs, "admin")));
     let load = (0..3).map(|node| {
-        let (stop, writes, own) = (Arc::clone(&stop), Arc::clone(&writes), Arc::clone(&own));
+        let stop = Arc::clone(&stop);
+        let writes = Arc::clone(&writes);
+        let own = Arc::clone(&own);
         tokio::spawn(async move {
             while !stop.load(Ordering::Relaxed) {
                 let tls = own.read().await;
@@ -161,7 +166,8 @@ async fn a_cluster_survives_a_renewal_with_the_wrong_name_and_the_doctor_reports
 async fn the_doctor_reports_a_member_that_trusts_another_ca_until_it_is_withdrawn() {
     let mut cluster = Cluster::new(3);
     let data = tempfile::tempdir().expect("a directory");
-    let (certs, other) = (data.path().join("certs"), data.path().join("other"));
+    let certs = data.path().join("certs");
+    let other = data.path().join("other");
     for dir in [&certs, &other] {
         let made = run(&["cert", "all", "n1", "n2", "n3", "--dir", &dir.display().to_string()]);
         assert_eq!(made.0, 0, "{made:?}");

@@ -53,7 +53,8 @@ async fn traffic_and_slow_requests_of_all_members_name_only_keys_that_the_caller
     }
     cluster.ready().await;
     let dir = tempfile::tempdir().unwrap();
-    let (nodes, token) = (&cluster.nodes, dir.path().join("token").display().to_string());
+    let nodes = &cluster.nodes;
+    let token = dir.path().join("token").display().to_string();
     let ok = |node: usize, line: &str| {
         let outcome = run(&format!("{line} --command-timeout 60s --endpoints {}", nodes[node].endpoint())
             .split(' ')

@@ -389,7 +389,8 @@ impl ChangeFeed {
         }
         state.watches += 1;
         state.next_id += 1;
-        let (feed, id) = (Arc::clone(self), state.next_id);
+        let feed = Arc::clone(self);
+        let id = state.next_id;
         let queue = state.queues.get(&tenant).and_then(Weak::upgrade).unwrap_or_else(|| {
             let queue = Arc::default();
             state.queues.retain(|_, queue| queue.strong_count() > 0);
@@ -490,7 +491,8 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let (range, newest) = (self.watcher.range(), self.watcher.position().newest);
+        let range = self.watcher.range();
+        let newest = self.watcher.position().newest;
         let mut state = self.feed.state();
         state.watches -= 1;
         state.early.remove(&(newest, self.id));

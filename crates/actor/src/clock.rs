@@ -23,7 +23,8 @@ impl Clock {
 
     /// Waits until at most `ticks` uncounted ticks have elapsed. Cancel safe.
     pub(super) async fn wait(&mut self, ticks: u32) {
-        let (due, armed) = (self.counted + self.tick * ticks, self.timer.deadline());
+        let due = self.counted + self.tick * ticks;
+        let armed = self.timer.deadline();
         // Do not postpone a running timer. Moving it forward again would cost a system call for each request.
         if armed <= self.counted || due < armed {
             self.timer.as_mut().reset(due);

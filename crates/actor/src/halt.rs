@@ -14,7 +14,8 @@ impl Actor {
     /// Stops serving at once. A fatal error leaves the log untouched. After corruption, all threads leave the data
     /// directory, so that this process can open it again.
     pub(super) async fn halt(self, halt: HaltReason) -> ActorEnd {
-        let (mut incidents, reports) = (self.node.incidents().clone(), self.reports.clone());
+        let mut incidents = self.node.incidents().clone();
+        let reports = self.reports.clone();
         let kind = halt.record(&mut incidents, unix_time_ms());
         if kind.is_some() {
             self.incidents.send_replace(incidents);

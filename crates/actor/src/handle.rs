@@ -273,7 +273,8 @@ impl NodeHandle {
         options: RequestOptions,
     ) -> impl Future<Output = Result<ClientResponse, RequestError>> {
         let RequestOptions { tenant, timeout, trace, origin } = options;
-        let (timeout_ms, is_write) = (self.timeout_ms(timeout), matches!(request, ClientRequest::Write(_)));
+        let timeout_ms = self.timeout_ms(timeout);
+        let is_write = matches!(request, ClientRequest::Write(_));
         let is_read = matches!(
             request,
             ClientRequest::Get { .. } | ClientRequest::List { .. } | ClientRequest::View { .. }

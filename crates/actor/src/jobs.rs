@@ -54,7 +54,8 @@ impl Jobs {
             self.discard(store);
         }
         if let Some(order) = effects.snapshot {
-            let (done, metrics) = (self.done.clone(), Arc::clone(&self.metrics));
+            let done = self.done.clone();
+            let metrics = Arc::clone(&self.metrics);
             let shortage = self.memory_shortage.clone();
             let written = self.files.write(order, self.is_wanted(), move || *shortage.borrow());
             let running = self.running.subscribe();
@@ -133,7 +134,8 @@ impl Jobs {
 
     /// Measures the free disk space on another thread, because the call may hang on a failing disk.
     pub(crate) fn measure_space(&self) {
-        let (files, gauge) = (self.files.clone(), self.metrics.disk_free.clone());
+        let files = self.files.clone();
+        let gauge = self.metrics.disk_free.clone();
         self.spawn_job(move || {
             let free_bytes = files.free_bytes()?;
             gauge.with_label_values::<&str>(&[]).set(free_bytes.try_into().unwrap_or(i64::MAX));

@@ -535,7 +535,8 @@ impl Actor {
         }
         // Publish the changes to the change feed before responding to clients, so that a write is visible to watches by
         // the time it is acknowledged.
-        let (header, auth) = (self.node.current_header(), self.node.store().enabled_access());
+        let header = self.node.current_header();
+        let auth = self.node.store().enabled_access();
         if let Some(store) = self.feed.publish(header, auth, self.node.loaded_store()) {
             self.jobs.discard(store);
         }

@@ -277,7 +277,8 @@ impl Queue {
         // regular heartbeat. So a notification that replaces a queued regular heartbeat is sent as a regular heartbeat.
         heartbeat.is_notice &= self.heartbeat.as_ref().is_none_or(|replaced| replaced.is_notice);
         self.has_sent_notice |= heartbeat.is_notice;
-        (self.heartbeat, self.held_notice) = (Some(heartbeat), None);
+        self.heartbeat = Some(heartbeat);
+        self.held_notice = None;
     }
 
     fn pop_urgent(&mut self) -> Option<OutboundMessage> {

@@ -27,7 +27,8 @@ impl RateLimitedLog {
         events.total += 1;
         if events.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= MIN_INTERVAL) {
             log(events.total - events.logged - 1);
-            (events.logged, events.logged_at) = (events.total, Some(Instant::now()));
+            events.logged = events.total;
+            events.logged_at = Some(Instant::now());
         }
     }
 
@@ -78,7 +79,8 @@ mod tests {
 
     #[test]
     fn a_flood_is_counted_and_logged_once() {
-        let (events, mut logged) = (RateLimitedLog::default(), Vec::new());
+        let events = RateLimitedLog::default();
+        let mut logged = Vec::new();
         for _ in 0..100 {
             events.record(|others| logged.push(others));
         }
@@ -87,7 +89,8 @@ mod tests {
 
     #[test]
     fn a_line_is_repeated_only_after_an_interval() {
-        let (lines, begun) = (RecentLines::default(), Instant::now());
+        let lines = RecentLines::default();
+        let begun = Instant::now();
         let logged = |line: &str, now| lines.should_log_at(line.to_owned(), now);
         assert_eq!([logged("a", begun), logged("b", begun), logged("a", begun)], [true, true, false]);
         let later = begun + REPEAT_INTERVAL;

@@ -168,7 +168,9 @@ impl SnapshotFiles {
     pub(crate) fn dump(&self, store: &Store) -> io::Result<()> {
         let path =
             Evidence::State.path(&HostOs, &self.dir, store.size_bytes()).ok_or(io::ErrorKind::StorageFull)?;
-        let (mut file, mut lines, mut part) = (HostOs.create(&path)?, store.lines(), Vec::new());
+        let mut file = HostOs.create(&path)?;
+        let mut lines = store.lines();
+        let mut part = Vec::new();
         // A corrupt key can make the lines repeat.
         let mut left_bytes = 2 * store.size_bytes();
         while left_bytes > 0 && lines.next(&mut part) > 0 {

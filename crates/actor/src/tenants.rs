@@ -430,8 +430,10 @@ mod tests {
 
     #[tokio::test]
     async fn waiters_are_served_in_order_and_tenants_take_turns() {
-        let (pool, until) = (Pool::new(9), Instant::now() + Duration::from_secs(60));
-        let (one, other) = (Tenant::user("one"), Tenant::user("other"));
+        let pool = Pool::new(9);
+        let until = Instant::now() + Duration::from_secs(60);
+        let one = Tenant::user("one");
+        let other = Tenant::user("other");
         let mut held = fill(&pool, one);
         let mut waits = VecDeque::new();
         for tenant in [one, one, one, other] {
@@ -456,7 +458,8 @@ mod tests {
 
     #[tokio::test]
     async fn small_requests_do_not_starve_a_large_one_from_a_new_tenant() {
-        let (pool, until) = (Pool::new(1000), Instant::now() + Duration::from_secs(60));
+        let pool = Pool::new(1000);
+        let until = Instant::now() + Duration::from_secs(60);
         let busy: Vec<_> = (0..3).map(|tenant| Tenant::user(&tenant.to_string())).collect();
         let mut held = VecDeque::new();
         while let Some(permit) = busy.iter().find_map(|tenant| pool.take(*tenant, 5)) {
@@ -479,7 +482,8 @@ mod tests {
 
     #[tokio::test]
     async fn tenants_with_one_request_each_are_served_in_arrival_order() {
-        let (pool, until) = (Pool::new(4), Instant::now() + Duration::from_secs(60));
+        let pool = Pool::new(4);
+        let until = Instant::now() + Duration::from_secs(60);
         let tenants: Vec<_> = (0..12).map(|tenant| Tenant::user(&tenant.to_string())).collect();
         let mut served = vec![0; tenants.len()];
         let mut waits: VecDeque<_> =

@@ -76,7 +76,8 @@ impl Script {
     /// Answers the waiting requests.
     pub fn release(&self) {
         let mut state = self.state.lock().unwrap();
-        (state.mute, state.holds_writes) = (false, false);
+        state.mute = false;
+        state.holds_writes = false;
         for pending in std::mem::take(&mut state.held) {
             state.answer(pending);
         }
@@ -281,7 +282,8 @@ fn membership() -> Membership {
     membership.index = LogIndex::new(2);
     membership.learners.extend(membership.voters.pop());
     for member in &mut membership.members[..2] {
-        (member.incarnation, member.feature_level) = (7, 3);
+        member.incarnation = 7;
+        member.feature_level = 3;
     }
     membership.members[2].added_index = LogIndex::new(2);
     membership

@@ -68,7 +68,8 @@ fn empty_report() -> LogReport {
 }
 
 fn set(key: &'static str) -> ClientRequest {
-    let (key, value) = (Bytes::from_static(key.as_bytes()), Bytes::from_static(b"v"));
+    let key = Bytes::from_static(key.as_bytes());
+    let value = Bytes::from_static(b"v");
     ClientRequest::Write(Command::Set { key, value, if_mod_revision: None })
 }
 
@@ -257,7 +258,8 @@ async fn each_answer_goes_back_on_the_stream_of_its_request() {
 async fn the_log_receives_a_commit_only_after_the_write_that_replaced_its_entry() {
     let Bench { mut actor, _data, .. } = bench(3, Limits::default());
     for (number, committed) in [(1, None), (2, Some(LogIndex::new(1)))] {
-        let (seq, term) = (WriteSeq::new(number), Term::new(number));
+        let seq = WriteSeq::new(number);
+        let term = Term::new(number);
         let id = EntryId::new(term, LogIndex::new(1));
         let write = LogWrite {
             seq,
@@ -394,7 +396,9 @@ async fn permits_are_released_with_the_responses() {
 async fn the_actor_is_killed_and_every_caller_is_answered() {
     let Bench { actor, handle, peers, _data, .. } = bench(3, Limits::default());
     let actor = tokio::spawn(actor.run(std::future::pending()));
-    let (writer, reader, candidate) = (handle.clone(), handle.clone(), peers.clone());
+    let writer = handle.clone();
+    let reader = handle.clone();
+    let candidate = peers.clone();
     let written = tokio::spawn(async move { writer.request(set("k"), RequestOptions::default()).await });
     let read = tokio::spawn(async move { reader.request(get("k"), RequestOptions::default()).await });
     while handle.status().await.unwrap().pending_requests < 2 {

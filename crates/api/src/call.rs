@@ -91,7 +91,8 @@ impl Session {
         render: impl FnOnce(&Error) -> Response<Body>,
         handler: impl FnOnce(Call, Parts, Body) -> F,
     ) -> Served {
-        let (started, service) = (Instant::now(), &self.front_end.service);
+        let started = Instant::now();
+        let service = &self.front_end.service;
         let metrics = service.handle().metrics();
         let (parts, body) = request.into_parts();
         let parent = || parts.headers.get(TRACEPARENT).and_then(|parent| parent.to_str().ok());
@@ -176,7 +177,8 @@ impl Call {
     /// Yields the messages of a client stream. Each counts against the task's budget, so that a flood of them yields to
     /// other tasks, and against the allowance of an unauthenticated client.
     pub(crate) fn metered(&self, mut messages: Messages<Bytes>) -> Messages<Bytes> {
-        let (call, mut total_bytes) = (self.clone(), 0_usize);
+        let call = self.clone();
+        let mut total_bytes = 0_usize;
         let metered = stream::poll_fn(move |context| {
             let budget = ready!(poll_proceed(context));
             let message = ready!(messages.poll_next_unpin(context));
@@ -202,7 +204,8 @@ impl Call {
         let mut deadline = None;
         // Most bodies arrive in a single frame, so keep the first frame without copying it. Copy only if more frames
         // follow.
-        let (mut first, mut joined) = (Bytes::new(), BytesMut::new());
+        let mut first = Bytes::new();
+        let mut joined = BytesMut::new();
         loop {
             let frame = match body.next().now_or_never() {
                 Some(frame) => frame,

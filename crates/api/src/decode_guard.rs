@@ -62,7 +62,8 @@ impl Nesting {
         if message.len() <= max_fields {
             return Ok(());
         }
-        let (mut unread, mut fields) = (vec![(self, message)], 0);
+        let mut unread = vec![(self, message)];
+        let mut fields = 0;
         while let Some((nesting, mut rest)) = unread.pop() {
             while !rest.is_empty() {
                 let (number, content) = next_field(&mut rest).ok_or_else(malformed)?;
@@ -134,7 +135,9 @@ fn check_json(document: &[u8], max_fields: usize) -> Result<usize, Error> {
         return Ok(0);
     }
     let mut decoded_bytes = 0;
-    let (mut bytes, mut is_in_text, mut fields) = (document.iter(), false, 0);
+    let mut bytes = document.iter();
+    let mut is_in_text = false;
+    let mut fields = 0;
     while let Some(byte) = bytes.next() {
         match byte {
             b'"' => is_in_text = !is_in_text,

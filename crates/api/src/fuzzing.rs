@@ -74,7 +74,8 @@ pub(crate) fn run<T>(limits: Limits, play: impl AsyncFnOnce(&Session, &Script) -
 fn submit<T>(method: impl AsyncFnOnce(Call) -> Result<T, Error>) -> Option<ClientRequest> {
     run(limits(), async |session, script| {
         let call = testing::call(session, None, None, false).await.expect("an idle node admits a request");
-        let (error, mut seen) = (method(call).await.err(), script.seen());
+        let error = method(call).await.err();
+        let mut seen = script.seen();
         seen.iter().for_each(|(request, _)| keeps_to(request, &limits()));
         assert!(
             error.as_ref().is_none_or(|error| !error.message().is_empty() && !error.message().contains('\n'))

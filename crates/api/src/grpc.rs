@@ -93,7 +93,9 @@ async fn run(
     parts: Parts,
     body: Body,
 ) -> Result<Response<Body>, Error> {
-    let (method, headers, max_fields) = (method?, &parts.headers, max_fields(call.limits()));
+    let method = method?;
+    let headers = &parts.headers;
+    let max_fields = max_fields(call.limits());
     let running = match method.handler {
         Handler::Single(handler) => {
             let message = read_message(&mut call, method.limit, headers, body).await?;

@@ -200,7 +200,8 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
         request.extensions_mut().remove().expect("`serve` should have attached a `Session` to the request");
     let routes = if routes.iter().all(|route| session.serves(route.audience)) { routes } else { &[] };
     let route = routes.iter().find(|route| route.methods().any(|method| method == request.method()));
-    let (is_head, is_data) = (request.method() == Method::HEAD, request.uri().path().starts_with(DATA));
+    let is_head = request.method() == Method::HEAD;
+    let is_data = request.uri().path().starts_with(DATA);
     let is_observer = session.is_observer;
     let has_public_metrics = session.front_end.service.settings().probes.has_public_metrics;
     let audience = match route {

@@ -66,7 +66,8 @@ fn key_range(
     end: TextOrBytes,
     limits: &Limits,
 ) -> Result<KeyRange, Error> {
-    let (prefix, start) = (bound("prefix", prefix, limits)?, bound("start", start, limits)?);
+    let prefix = bound("prefix", prefix, limits)?;
+    let start = bound("start", start, limits)?;
     let end = Some(bound("end", end, limits)?).filter(|end| !end.is_empty());
     Ok(KeyRange::prefix(&prefix).and(&KeyRange { start, end }))
 }
@@ -108,7 +109,8 @@ fn key_value(kv: &lograft_kv::KeyValue) -> v1::KeyValue {
 }
 
 fn stored_value(key: &[u8], stored: &VersionedValue) -> v1::KeyValue {
-    let ((key, key_bytes), (value, value_bytes)) = (key_text_or_bytes(key), text_or_bytes(&stored.value));
+    let (key, key_bytes) = key_text_or_bytes(key);
+    let (value, value_bytes) = text_or_bytes(&stored.value);
     v1::KeyValue {
         key,
         value,

@@ -220,9 +220,11 @@ impl<T: Target> Load<T> {
     pub async fn check(self: &Arc<Self>) -> Option<CheckReport> {
         self.ledger.as_ref()?;
         let meter = Meter::from(Instant::now());
-        let (next, checked) = (Arc::new(AtomicU64::new(0)), Arc::new(Mutex::new(CheckReport::default())));
+        let next = Arc::new(AtomicU64::new(0));
+        let checked = Arc::new(Mutex::new(CheckReport::default()));
         self.each_client(&meter, |load, _, client| {
-            let (next, checked) = (Arc::clone(&next), Arc::clone(&checked));
+            let next = Arc::clone(&next);
+            let checked = Arc::clone(&checked);
             async move {
                 let ledger = load
                     .ledger

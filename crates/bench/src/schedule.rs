@@ -30,7 +30,9 @@ impl Schedule {
     /// `rate` operations per second, at least 1, from `begin` up to but not including `end`.
     pub(super) fn new(rate: u32, begin: Instant, end: Instant) -> Self {
         assert!(rate > 0, "the rate must be positive");
-        let (permits, released, taken) = (Semaphore::new(0), AtomicU64::new(0), AtomicU64::new(0));
+        let permits = Semaphore::new(0);
+        let released = AtomicU64::new(0);
+        let taken = AtomicU64::new(0);
         Self { rate, begin, end, permits, released, taken }
     }
 

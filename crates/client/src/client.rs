@@ -85,7 +85,8 @@ impl ClientBuilder {
 
     /// Sets the bearer token, without any whitespace around it. It is sent only over TLS or loopback.
     pub fn token(mut self, token: impl AsRef<str>) -> Self {
-        (self.options.token, self.token_error) = (Some(token.as_ref().trim().to_owned()), None);
+        self.options.token = Some(token.as_ref().trim().to_owned());
+        self.token_error = None;
         self
     }
 
@@ -103,7 +104,8 @@ impl ClientBuilder {
 
     /// Sets the PEM files of the client certificate and its key. Each new connection reads them again.
     pub fn identity(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
-        (self.options.tls.cert, self.options.tls.key) = (Some(certificate.into()), Some(key.into()));
+        self.options.tls.cert = Some(certificate.into());
+        self.options.tls.key = Some(key.into());
         self
     }
 

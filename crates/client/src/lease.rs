@@ -234,7 +234,8 @@ impl Drop for Revocation {
         if self.is_done || lograft_net::simulated().is_some() {
             return;
         }
-        let (raw, id) = (self.raw.reconnected(), self.id);
+        let raw = self.raw.reconnected();
+        let id = self.id;
         let revoke = move || {
             let runtime = runtime::Builder::new_current_thread().enable_all().build().ok()?;
             let revoked = runtime.block_on(async { timeout(SHUTDOWN_TIMEOUT, raw.revoke_drawn(id)).await });

@@ -151,7 +151,9 @@ impl LockRequest {
             }
         };
         let (deleted_tx, is_deleted) = watch::channel(false);
-        let (keeper, its_key, id) = (client.raw.keeper(), key.clone(), lease.id());
+        let keeper = client.raw.keeper();
+        let its_key = key.clone();
+        let id = lease.id();
         let keep_alives = lease.keep_alives();
         let watching = Task(tokio::spawn(async move {
             let taken = keeper.wait_until_taken(&its_key, revision, id, ttl.min(MAX_SILENCE)).await;
@@ -269,12 +271,16 @@ impl RawClient {
         let wanted = request.limit as usize;
         let first_page =
             v1::ListRequest { prefix: format!("{name}/"), sort: Sort::CreateRevision.into(), ..request };
-        let (mut request, mut header, mut line) = (first_page.clone(), None, Vec::new());
+        let mut request = first_page.clone();
+        let mut header = None;
+        let mut line = Vec::new();
         loop {
             let found = match self.list(request.clone()).await {
                 // The revision of the first page was compacted meanwhile, so start over.
                 Err(error) if header.is_some() && error.reason() == Some(Reason::Compacted) => {
-                    (request, header, line) = (first_page.clone(), None, Vec::new());
+                    request = first_page.clone();
+                    header = None;
+                    line = Vec::new();
                     continue;
                 }
                 found => found?,

@@ -154,7 +154,8 @@ impl Follower {
         loop {
             let response = self.watch.next().await?;
             if response.restart {
-                (self.is_reset, self.pending) = (true, BTreeMap::new());
+                self.is_reset = true;
+                self.pending = BTreeMap::new();
             }
             self.pending.extend(response.events.into_iter().filter_map(|event| match Change::from(event) {
                 Change::Set(entry) => Some((entry.key.clone(), Some(entry))),

@@ -135,7 +135,8 @@ impl RawClient {
         let parse =
             |address: &String| Endpoint::parse(address, options.dial_timeout, &options.tls, &resolver);
         let parse_all = || options.endpoints.iter().map(parse).collect::<Result<Arc<[Endpoint]>, _>>();
-        let (endpoints, keepers) = (parse_all()?, parse_all()?);
+        let endpoints = parse_all()?;
+        let keepers = parse_all()?;
         if options.tls.are_given() && !endpoints.iter().any(Endpoint::is_tls) {
             let why = "TLS files are set (by flags, or LOGRAFT_CACERT, LOGRAFT_CERT and LOGRAFT_KEY), but no endpoint uses \
                        https://: use https://HOST:PORT, or unset the TLS files";
@@ -348,7 +349,8 @@ impl RawClient {
     ) -> BoxFuture<'_, Result<Bytes, Error>> {
         let reading = async move {
             let ask = |at: usize| self.ask(at, call, message.clone(), deadline).boxed();
-            let (mut backoff, mut was_refused) = (Backoff::new(deadline), false);
+            let mut backoff = Backoff::new(deadline);
+            let mut was_refused = false;
             loop {
                 let failures = match self.race(deadline, &[], ask).await {
                     Ok((_, answer)) => {
@@ -373,8 +375,11 @@ impl RawClient {
     /// Tries the endpoints sequentially, and returns the first response with the index of its endpoint. Used for
     /// expensive requests, which must not run on two nodes at once.
     async fn call_once<A>(&self, call: Call<A>, message: &impl Message) -> Result<(usize, A), Error> {
-        let (deadline, message) = (self.deadline(), Bytes::from(message.encode_to_vec()));
-        let (mut failures, mut asked, mut backoff) = (Vec::new(), Vec::new(), Backoff::new(deadline));
+        let deadline = self.deadline();
+        let message = Bytes::from(message.encode_to_vec());
+        let mut failures = Vec::new();
+        let mut asked = Vec::new();
+        let mut backoff = Backoff::new(deadline);
         while asked.len() < self.endpoints.len() {
             // Connecting is cheap, so race the connections: a slow endpoint must not delay the others.
             let connect = |at: usize| self.endpoints[at].connection(deadline).boxed();
@@ -455,7 +460,8 @@ impl RawClient {
         latest: Instant,
     ) -> Result<A, Failure> {
         let attempt_timeout = deadline.saturating_duration_since(Instant::now());
-        let (timeout, cluster) = (Timeout { attempt: attempt_timeout, latest }, self.cluster.id());
+        let timeout = Timeout { attempt: attempt_timeout, latest };
+        let cluster = self.cluster.id();
         let connect = || (connection.channel.clone(), self.request(cluster));
         let mut pipelined = call.pipelined.map(|(payload, response)| {
             (connection.pipeline.begin(payload(message.clone()), timeout, cluster, connect), response)
@@ -532,7 +538,8 @@ impl RawClient {
                 tried.push((at, None));
                 running.push(attempt(at).map(move |outcome| (at, outcome)).boxed());
             }
-            let (left, now) = (untried.clone().count() as u32, Instant::now());
+            let left = untried.clone().count() as u32;
+            let now = Instant::now();
             let time_slice = deadline.saturating_duration_since(now) / (left + 2);
             tokio::select! {
                 biased;

@@ -161,13 +161,17 @@ impl Stream for List {
         let list = self.get_mut();
         while list.entries.len() == 0 && list.more {
             let fetching = list.fetching.get_or_insert_with(|| {
-                let (raw, mut request) = (list.raw.clone(), list.request.clone());
+                let raw = list.raw.clone();
+                let mut request = list.request.clone();
                 async move { Ok((raw.list_page(&mut request).await?, request)) }.boxed()
             });
             let fetched = ready!(fetching.poll_unpin(context));
-            (list.fetching, list.more) = (None, false);
+            list.fetching = None;
+            list.more = false;
             let (page, request) = fetched?;
-            (list.entries, list.more, list.request) = (page.kvs.into_iter(), page.more, request);
+            list.entries = page.kvs.into_iter();
+            list.more = page.more;
+            list.request = request;
         }
         Poll::Ready(list.entries.next().map(|pair| Ok(pair.into())))
     }

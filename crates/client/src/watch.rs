@@ -202,7 +202,8 @@ impl Watch {
             .boxed()
         });
         let (watch, response) = ready!(receiving.poll_unpin(context));
-        (self.idle, self.receiving) = (watch, None);
+        self.idle = watch;
+        self.receiving = None;
         self.has_ended = response.as_ref().is_err_and(|error| !error.is_transient());
         Poll::Ready(response.map(|response| self.queue(response)))
     }

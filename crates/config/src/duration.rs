@@ -16,7 +16,8 @@ pub fn parse_duration(text: &str, range: RangeInclusive<Duration>) -> Result<Dur
         return Err(format!("{text:?} is not a duration: add a unit, as in {text}s or {text}ms"));
     }
     humantime::parse_duration(text).ok().filter(fits).ok_or_else(|| {
-        let (min, max) = (format_duration(*range.start()), format_duration(*range.end()));
+        let min = format_duration(*range.start());
+        let max = format_duration(*range.end());
         format!("{text:?} is not a duration from {min} to {max} in whole milliseconds: write 100ms or 5s")
     })
 }

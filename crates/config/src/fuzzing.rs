@@ -26,7 +26,8 @@ pub fn config(bytes: &[u8]) -> &'static str {
     let mut env = BTreeMap::new();
     for line in head.split(|byte| *byte == b'\n') {
         let at = line.iter().position(|byte| *byte == b'=').unwrap_or(line.len());
-        let (name, value) = (&line[..at], line.get(at + 1..).unwrap_or_default());
+        let name = &line[..at];
+        let value = line.get(at + 1..).unwrap_or_default();
         match (name.strip_prefix(b"--"), str::from_utf8(name), str::from_utf8(value)) {
             (Some(_), Ok(name), Ok(value)) => flags.push((name[2..].to_owned(), value.to_owned())),
             (None, Ok(name), _) => {
@@ -78,13 +79,14 @@ pub(super) fn read_back(layers: &Layers, config: Option<&ServerConfig>) -> Layer
     let again =
         again.unwrap_or_else(|error| panic!("cannot parse the printed configuration: {error}\n{text}"));
     for setting in SETTINGS {
-        let (original, found) = (layers.given(setting.name), again.given(setting.name));
+        let original = layers.given(setting.name);
+        let found = again.given(setting.name);
         let Some((original, found)) = original.zip(found) else {
             assert!(original.is_none(), "{} is lost", setting.name);
             continue;
         };
-        let (original, found) =
-            (normalize(setting.kind, &original.text), normalize(setting.kind, &found.text));
+        let original = normalize(setting.kind, &original.text);
+        let found = normalize(setting.kind, &found.text);
         assert_eq!(found, original, "{}", setting.name);
     }
     again

@@ -207,7 +207,8 @@ fn a_missing_config_file_is_reported_with_its_path() {
 #[test]
 fn the_file_named_by_the_environment_is_read_and_a_flag_names_another() {
     let dir = tempfile::tempdir().unwrap();
-    let (one, two) = (dir.path().join("one.toml"), dir.path().join("two.toml"));
+    let one = dir.path().join("one.toml");
+    let two = dir.path().join("two.toml");
     std::fs::write(&one, "name = \"one\"").unwrap();
     std::fs::write(&two, "name = \"two\"").unwrap();
     let env = |name: &str| (name == "LOGRAFT_CONFIG_FILE").then(|| one.clone().into_os_string());
@@ -302,8 +303,10 @@ fn clients_and_peers_cannot_share_a_port() {
 #[test]
 fn tls_files_are_configured_if_and_only_if_a_url_needs_them() {
     let listen = ("listen-client-urls", "https://127.0.0.1:1");
-    let (cert, key) = (("cert-file", "a.crt"), ("key-file", "a.key"));
-    let (ca, auth) = (("trusted-ca-file", "ca.crt"), ("client-cert-auth", "true"));
+    let cert = ("cert-file", "a.crt");
+    let key = ("key-file", "a.key");
+    let ca = ("trusted-ca-file", "ca.crt");
+    let auth = ("client-cert-auth", "true");
     for (flags, expected) in [
         (&[listen][..], "give --cert-file and --key-file"),
         (&[listen, cert], "give both"),
@@ -325,7 +328,8 @@ fn tls_files_are_configured_if_and_only_if_a_url_needs_them() {
 #[test]
 fn peer_tls_needs_a_ca_and_may_be_configured_before_a_url_uses_it() {
     let listen = ("listen-peer-urls", "https://127.0.0.1:1");
-    let (cert, key) = (("peer-cert-file", "a.crt"), ("peer-key-file", "a.key"));
+    let cert = ("peer-cert-file", "a.crt");
+    let key = ("peer-key-file", "a.key");
     let ca = ("peer-trusted-ca-file", "ca.crt");
     let elsewhere = ("initial-cluster", "default=http://127.0.0.1:2380,n2=https://10.0.0.2:1");
     for flags in
@@ -501,7 +505,8 @@ fn stored<'a>(config: &'a ServerConfig, new: &'a NewIdentity) -> StoredIdentity<
 fn bootstrap_flags_that_the_directory_overrides_are_named_in_one_warning() {
     const TOKEN: &str = "initial-cluster-token";
     const LIST: &str = "initial-cluster";
-    let (alone, moved) = ("n1=http://10.0.0.1:2380", THREE.replace(":2380", ":9"));
+    let alone = "n1=http://10.0.0.1:2380";
+    let moved = THREE.replace(":2380", ":9");
     type Flags<'a> = &'a [(&'a str, &'a str)];
     let cases: [(Flags<'_>, Flags<'_>, &[&str]); 12] = [
         (&[(TOKEN, "a")], &[(TOKEN, "a")], &[]),

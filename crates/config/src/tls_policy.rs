@@ -75,7 +75,8 @@ impl TlsPolicy {
     /// Reads the versions and cipher suites, which apply to all ports.
     pub(super) fn read(layers: &Layers) -> Result<Self, ConfigError> {
         let is_tls13 = |name| one_of(layers, name, &[("TLS1.2", false), ("TLS1.3", true)]);
-        let (requires_tls13, allows_tls13) = (is_tls13("tls-min-version")?, is_tls13("tls-max-version")?);
+        let requires_tls13 = is_tls13("tls-min-version")?;
+        let allows_tls13 = is_tls13("tls-max-version")?;
         // Go also knows the ChaCha20 suites without their hash.
         let complete = |name: String| if name.ends_with("POLY1305") { name + "_SHA256" } else { name };
         let listed: Vec<_> = layers.list("cipher-suites").into_iter().map(complete).collect();

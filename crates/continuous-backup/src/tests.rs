@@ -89,7 +89,9 @@ impl Series {
 
     /// Returns the path of the only part.
     async fn snapshot(&self, index: u64, restart_after: Option<u64>) -> String {
-        let (at, mut lines, mut body) = (point(index), store(index).lines(), Vec::new());
+        let at = point(index);
+        let mut lines = store(index).lines();
+        let mut body = Vec::new();
         while lines.next(&mut body) > 0 {}
         self.add(
             Label::Manifest { at, upload: 1, parts: 1, restart_after: restart_after.map(LogIndex::new) },
@@ -217,7 +219,8 @@ async fn a_hash_mismatch_can_be_accepted_but_a_missing_chunk_cannot() {
 #[tokio::test]
 async fn expiry_keeps_the_window_the_last_intact_snapshot_and_foreign_objects() {
     let dir = tempfile::tempdir().unwrap();
-    let (own, other) = (series(dir.path(), 1), series(dir.path(), 3));
+    let own = series(dir.path(), 1);
+    let other = series(dir.path(), 3);
     let expire = async |since_s: u64| {
         for manifest in own.list(object::MANIFESTS, LogIndex::ZERO).await.unwrap() {
             let date = UNIX_EPOCH + Duration::from_millis(manifest.label.point().time_ms);

@@ -129,7 +129,9 @@ impl<'a> Cluster<'a> {
 
     /// Runs all checks. Findings about individual members are in member order.
     pub(super) fn run_checks(&self) -> Vec<Finding> {
-        let (members, voters, leader) = (self.members(), self.voters(), self.leader());
+        let members = self.members();
+        let voters = self.voters();
+        let leader = self.leader();
         let mut findings = vec![self.check_leader(&voters, leader)];
         for member in members {
             match self.member_status(member.id) {
@@ -149,7 +151,7 @@ impl<'a> Cluster<'a> {
                 findings.push(Finding::error(text).for_member(name));
             }
         }
-        if voters.count > 0 && voters.count % 2 == 0 {
+        if voters.count > 0 && voters.count.is_multiple_of(2) {
             findings.push(Finding::warning(format!(
                 "{} voters tolerate no more failures than {}: add a member, or remove one",
                 voters.count,
@@ -170,7 +172,9 @@ impl<'a> Cluster<'a> {
 
     /// Checks that the cluster has a leader and a quorum.
     fn check_leader(&self, voters: &Voters<'_>, leader: Option<(u64, u64)>) -> Finding {
-        let (count, majority, running) = (voters.count, voters.majority(), voters.running.len());
+        let count = voters.count;
+        let majority = voters.majority();
+        let running = voters.running.len();
         let silent: Vec<_> =
             voters.silent.iter().map(|member| rejoin::what_to_bring_back(self, member)).collect();
         let silent = silent.join(" or ");
@@ -244,7 +248,8 @@ impl<'a> Cluster<'a> {
         {
             return None;
         }
-        let (probe_failure, name) = (self.probe_failure(member)?, &member.name);
+        let probe_failure = self.probe_failure(member)?;
+        let name = &member.name;
         let text = if has_not_run(member) {
             format!(
                 "{name} was added, but has not started \
@@ -435,7 +440,8 @@ impl<'a> Cluster<'a> {
     }
 
     fn check_duplicate_process(&self, member: &v1::Member) -> Option<Finding> {
-        let (name, copies) = (&member.name, self.copy_urls(member.id));
+        let name = &member.name;
+        let copies = self.copy_urls(member.id);
         let copies = copies.into_iter().collect::<Vec<_>>().join(" and ");
         (!copies.is_empty()).then(|| {
             let text = format!(

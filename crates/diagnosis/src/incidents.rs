@@ -27,7 +27,8 @@ pub(super) fn findings(name: &str, status: &v1::StatusResponse) -> Vec<Finding> 
             )));
         }
         let recent: Vec<_> = incidents.filter(|incident| is_recent(incident)).collect();
-        let (times, detail) = (if recent.len() == 1 { "once" } else { "repeatedly" }, &recent.last()?.detail);
+        let times = if recent.len() == 1 { "once" } else { "repeatedly" };
+        let detail = &recent.last()?.detail;
         Some(Finding::warning(format!(
             "{name} has repaired corruption in its {part} {times} in the last {REPORTED_DAYS} days ({detail}): {remedy}"
         )))

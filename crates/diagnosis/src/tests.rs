@@ -73,7 +73,8 @@ fn nodes_of_two_clusters_are_distinguished() {
 fn a_double_bootstrap_is_not_mistaken_for_a_removal() {
     let with_incarnation = |pinned_to: u64, mut status: v1::StatusResponse| {
         for member in &mut status.members {
-            (member.pinned, member.incarnation) = (true, pinned_to);
+            member.pinned = true;
+            member.incarnation = pinned_to;
         }
         at_home(status)
     };
@@ -100,7 +101,8 @@ fn a_member_that_knows_no_leader_is_named_with_the_reason() {
 #[test]
 fn a_leader_that_was_replaced_and_does_not_know_it_is_cut_off() {
     let mut old = node(2);
-    (old.leader_id, old.role) = (2, "leader".to_owned());
+    old.leader_id = 2;
+    old.role = "leader".to_owned();
     old.header.as_mut().unwrap().term = 2;
     assert_found(&[at_home(old), at_home(node(1))], &["Error n2 still follows n2", "n1 leads in term 3"]);
 }

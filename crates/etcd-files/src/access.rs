@@ -71,7 +71,8 @@ fn permission(keys: &KeyPermission) -> Option<Permission> {
 /// etcd knows only one privilege, the role `root`, so each operator gets that role: they could grant it to themselves
 /// anyway. A role or user that has this name without that privilege is renamed.
 pub(super) fn export(access: &Access) -> (Vec<authpb::User>, Vec<authpb::Role>) {
-    let (mut users, mut roles) = (access.users.clone(), access.roles.clone());
+    let mut users = access.users.clone();
+    let mut roles = access.roles.clone();
     if let Some(limited) = access.roles.get(ROOT).filter(|role| !role.operator) {
         let name = unused_name(&roles);
         for user in users.values_mut() {

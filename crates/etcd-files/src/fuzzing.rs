@@ -66,7 +66,8 @@ pub fn etcd_snapshot(bytes: &[u8]) -> &'static str {
 /// so that mutations reach the requests. It is also tried as a `.snap` file.
 pub fn etcd_log(bytes: &[u8]) -> &'static str {
     let is_intact = Wal::after(0).read(&InMemory(bytes.to_vec()), true).is_ok();
-    let (mut wal, mut rest) = (Wal::after(0), bytes);
+    let mut wal = Wal::after(0);
+    let mut rest = bytes;
     while let Some((head, frames)) = rest.split_first_chunk::<8>() {
         let length = usize::from(u16::from_le_bytes([head[0], head[1]]));
         let Some(Ok(record)) = frames.get(..length).map(Record::decode) else { break };
@@ -88,7 +89,8 @@ pub fn etcd_log(bytes: &[u8]) -> &'static str {
 }
 
 pub(super) fn assert_loads(store: &Store) {
-    let (mut lines, mut text) = (store.lines(), Vec::new());
+    let mut lines = store.lines();
+    let mut text = Vec::new();
     while lines.next(&mut text) > 0 {}
     assert_eq!(text.len() as u64, store.size_bytes());
     let block = StoreBlock::parse(&text).expect("the lines of an imported store are valid");

@@ -41,7 +41,8 @@ pub(super) fn check(state: &Import, limits: &Limits) -> Result<Vec<String>, Etcd
     if !fatal.is_empty() {
         return Err(EtcdError::TooLarge(fatal.join("; ")));
     }
-    let (leases, max_leases) = (state.leases.len(), limits.max_leases);
+    let leases = state.leases.len();
+    let max_leases = limits.max_leases;
     let warnings = [
         long_keys(state, limits.max_key_bytes)
             .map(|found| format!("{found}; raise --max-key-bytes, or requests that name these keys fail")),

@@ -156,7 +156,8 @@ impl State {
                 Ok(())
             };
         }
-        let (mut ops, next) = (Vec::new(), self.data.revision.next());
+        let mut ops = Vec::new();
+        let next = self.data.revision.next();
         self.select(request, &mut ops);
         let readable = self.data.compacted.get()..next.get();
         for op in &ops {

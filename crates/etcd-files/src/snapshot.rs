@@ -66,7 +66,8 @@ pub fn encode(store: &Store) -> Encoded {
 
 /// The bucket `key`. It includes the deletions of the current revision, because etcd serves a watch from there.
 fn versions(store: &Store) -> Bucket {
-    let (all, current) = (KeyRange::default(), store.revision());
+    let all = KeyRange::default();
+    let current = store.revision();
     let mut versions: Vec<(Revision, Key, Option<StoredValue>)> = Vec::with_capacity(store.len() + 1);
     versions.extend(
         store.range(&all).map(|(key, stored)| (stored.mod_revision, key.into(), Some(stored.clone()))),
@@ -90,7 +91,8 @@ fn versions(store: &Store) -> Bucket {
     let bucket = Bucket::new(len, move |number| {
         let versions = versions.lock().unwrap_or_else(PoisonError::into_inner);
         let (revision, key, stored) = &versions[number];
-        let (mut position, key) = (position(*revision, number as u64), Bytes::copy_from_slice(key));
+        let mut position = position(*revision, number as u64);
+        let key = Bytes::copy_from_slice(key);
         position.extend((stored.is_none() && !key.is_empty()).then_some(b't'));
         let pair = match stored {
             Some(stored) => key_value(key, &stored.to_versioned()),

@@ -207,7 +207,8 @@ impl State {
     }
 
     fn add_role(&mut self, key: &[u8], value: &[u8]) -> Result<(), EtcdError> {
-        let (name, stored): (_, authpb::Role) = (decode_name(key)?, decode("a role", value)?);
+        let name = decode_name(key)?;
+        let stored: authpb::Role = decode("a role", value)?;
         let mut role = self.data.access.role(&name).cloned().unwrap_or_default();
         role.keys.extend(
             stored.key_permission.into_iter().map(parse_permission).filter(|keys| !keys.range.is_empty()),
@@ -217,7 +218,8 @@ impl State {
     }
 
     fn add_user(&mut self, key: &[u8], value: &[u8]) -> Result<(), EtcdError> {
-        let (name, stored): (_, authpb::User) = (decode_name(key)?, decode("a user", value)?);
+        let name = decode_name(key)?;
+        let stored: authpb::User = decode("a user", value)?;
         let has_none = stored.options.is_some_and(|options| options.no_password);
         self.without_password.extend(has_none.then(|| name.clone()));
         let roles = stored.roles.into_iter().filter(|role| self.data.access.role(role).is_some()).collect();
@@ -250,7 +252,8 @@ impl State {
     }
 
     pub(super) fn grant(&mut self, record: &LeaseRecord) -> Result<(), EtcdError> {
-        let (id, ttl_s) = (LeaseId::new(record.id.cast_unsigned()), record.ttl_s.cast_unsigned());
+        let id = LeaseId::new(record.id.cast_unsigned());
+        let ttl_s = record.ttl_s.cast_unsigned();
         if id == LeaseId::NONE || !(1..=MAX_TTL_S).contains(&ttl_s) {
             return Err(corrupt(format!("lease {id} has an invalid id or TTL")));
         }
@@ -366,7 +369,8 @@ impl State {
 
     /// Drops the history up to a revision, which the state has then reached.
     pub(super) fn skip_to(&mut self, revision: Revision) {
-        (self.floor, self.data.revision) = (self.floor.max(revision), self.data.revision.max(revision));
+        self.floor = self.floor.max(revision);
+        self.data.revision = self.data.revision.max(revision);
         while let Some(change) = self.data.history.pop_front_if(|change| change.revision <= revision) {
             self.history_bytes -= change_bytes(&change);
             self.memory.remove_change(&change);

@@ -49,7 +49,8 @@ fn header(flags: u16, count: usize) -> Vec<u8> {
 }
 
 fn leaf(pairs: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
-    let (mut node, mut data) = (header(2, pairs.len()), Vec::new());
+    let mut node = header(2, pairs.len());
+    let mut data = Vec::new();
     for (number, (key, value)) in pairs.iter().enumerate() {
         let fields = [0, (pairs.len() - number) * 16 + data.len(), key.len(), value.len()];
         node.extend(fields.iter().flat_map(|field| (*field as u32).to_le_bytes()));
@@ -76,7 +77,8 @@ fn file(leases: &[(i64, i64)], nodes: &[Vec<u8>]) -> Vec<u8> {
     ]);
     let mut file = vec![0; 2 * PAGE];
     for node in [&root].into_iter().chain(nodes) {
-        let (at, pages) = (file.len(), node.len().div_ceil(PAGE));
+        let at = file.len();
+        let pages = node.len().div_ceil(PAGE);
         file.extend(node);
         file.resize(at + pages * PAGE, 0);
         put(&mut file, at, &((at / PAGE) as u64).to_le_bytes());

@@ -56,7 +56,8 @@ impl AuthState {
         let quotas = Arc::new(quotas(&access));
         let mut auth = Self { access: Arc::new(access), hash: 0, size_bytes: 0, quotas };
         if let Some(access) = auth.line() {
-            let (line, mut bytes): (BorrowedLine<'_>, _) = (Line::Access(access), Vec::new());
+            let line: BorrowedLine<'_> = Line::Access(access);
+            let mut bytes = Vec::new();
             line.append_to(&mut bytes);
             auth.hash = XxHash3_128::oneshot(&bytes);
             auth.size_bytes = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
@@ -84,7 +85,8 @@ impl AuthState {
 
     /// The size without the logins, their epochs and the rate limits, which have their own bounds.
     fn limited_bytes(&self) -> u64 {
-        let (logins, logouts) = (BTreeMap::new(), BTreeMap::new());
+        let logins = BTreeMap::new();
+        let logouts = BTreeMap::new();
         Self::new(Access {
             logins,
             logouts,

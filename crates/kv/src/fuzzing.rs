@@ -70,7 +70,8 @@ pub fn command(bytes: &[u8]) -> &'static str {
 /// Compares reads of all keys, of a prefix and of one key with the model, at a sample of the revisions.
 fn check_past(store: &Store, model: &Model, key: &[u8]) {
     const SAMPLES: usize = 8;
-    let (key, revisions) = (bytes::Bytes::copy_from_slice(key), model.revisions());
+    let key = bytes::Bytes::copy_from_slice(key);
+    let revisions = model.revisions();
     for range in [KeyRange::default(), KeyRange::prefix(&key), KeyRange::only(&key)] {
         let selection = Selection { range, limit: 100, max_bytes: usize::MAX, ..Selection::default() };
         for &revision in revisions.iter().rev().step_by(revisions.len().div_ceil(SAMPLES)) {
@@ -211,7 +212,8 @@ fn read_history(store: &Store) -> &'static str {
 }
 
 fn all_lines(store: &Store) -> Vec<u8> {
-    let (mut lines, mut out) = (store.lines(), Vec::new());
+    let mut lines = store.lines();
+    let mut out = Vec::new();
     while lines.next(&mut out) > 0 {}
     assert_eq!(out.len() as u64, store.size_bytes());
     out

@@ -258,9 +258,11 @@ impl History {
         if revision <= self.present {
             return;
         }
-        let (last, skipped) = (self.last_written(revision), Arc::make_mut(&mut self.skipped));
+        let last = self.last_written(revision);
+        let skipped = Arc::make_mut(&mut self.skipped);
         if last == self.floor {
-            (self.floor, self.settings.floor_time_ms) = (revision, self.settings.time_ms);
+            self.floor = revision;
+            self.settings.floor_time_ms = self.settings.time_ms;
         } else {
             skipped.pop_if(|(before, _)| *before == last);
             skipped.push((last, revision));
@@ -367,7 +369,8 @@ impl History {
     /// Notes that a snapshot has no more changesets up to and including a revision.
     pub(crate) fn load_through(&mut self, revision: Revision) {
         if self.log.len() == 0 {
-            (self.floor, self.present) = (revision, revision);
+            self.floor = revision;
+            self.present = revision;
         }
         self.skip_to(revision);
     }
@@ -380,7 +383,8 @@ impl History {
 
     /// Removes the oldest changeset from the log, and raises the floor.
     fn pop_oldest(&mut self) -> Option<(Revision, Changeset)> {
-        let (revision, changeset) = (self.floor.next(), self.log.pop_front()?);
+        let revision = self.floor.next();
+        let changeset = self.log.pop_front()?;
         self.floor = revision;
         if self.skipped.first().is_some_and(|(last, _)| *last == revision) {
             self.floor = Arc::make_mut(&mut self.skipped).remove(0).1;
@@ -418,9 +422,11 @@ mod tests {
     #[test]
     fn a_read_of_the_past_follows_few_records_whatever_the_writer_does() {
         for versions_per_life in [1, 2, 8, 9, 17, 1000] {
-            let (mut store, mut changes) = (Store::new(), Vec::new());
+            let mut store = Store::new();
+            let mut changes = Vec::new();
             for number in 0..1000 {
-                let (key, if_mod_revision) = ("k".into(), None);
+                let key = "k".into();
+                let if_mod_revision = None;
                 let command = match number % (versions_per_life + 1) == versions_per_life {
                     true => Command::Delete { key, if_mod_revision },
                     false => Command::Set { key, value: "".into(), if_mod_revision },

@@ -230,7 +230,8 @@ impl<'a> Parts<'a> {
     }
 
     pub(crate) fn decode(&self) -> Result<Command, CommandError> {
-        let (json, mut rest) = (&*self.json, self.raw.get(1..).unwrap_or_default());
+        let json = &*self.json;
+        let mut rest = self.raw.get(1..).unwrap_or_default();
         let command = match decode_plain_set(json) {
             Some(set) => set,
             None if json.starts_with(TXN_START) => txn::decode(json, &mut rest)?,
@@ -428,7 +429,8 @@ fn decode_plain_set(mut rest: &[u8]) -> Option<Command> {
     if rest != br#""}"# {
         return None;
     }
-    let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+    let key = Bytes::copy_from_slice(key);
+    let value = Bytes::copy_from_slice(value);
     let set = Command::Set { key, value, if_mod_revision: None };
     with_request_id(set, request_id.map(|id| Text(id.into())), None).ok()
 }

@@ -65,7 +65,8 @@ pub(crate) struct SearchKey<'a> {
 impl<'a> SearchKey<'a> {
     #[inline]
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        let (mut start, len) = ([0; INLINE_BYTES], bytes.len().min(INLINE_BYTES));
+        let mut start = [0; INLINE_BYTES];
+        let len = bytes.len().min(INLINE_BYTES);
         start[..len].copy_from_slice(&bytes[..len]);
         Self { bytes, start: words(&start) }
     }

@@ -112,7 +112,8 @@ impl Leases {
     }
 
     pub(crate) fn set_clock(&mut self, clock_ms: u64) {
-        let ((old_hash, old_bytes), (hash, bytes)) = (clock_line(self.clock_ms), clock_line(clock_ms));
+        let (old_hash, old_bytes) = clock_line(self.clock_ms);
+        let (hash, bytes) = clock_line(clock_ms);
         self.hash_sum = self.hash_sum.wrapping_sub(old_hash).wrapping_add(hash);
         self.size_bytes = self.size_bytes - old_bytes + bytes;
         self.clock_ms = clock_ms;

@@ -245,7 +245,8 @@ impl<V: MapValue> OrderedMap<V> {
 
     fn usage_before(&self, end: Option<&[u8]>) -> Usage {
         let end = end.map(SearchKey::new);
-        let (mut node, mut usage) = (&*self.root, Usage::default());
+        let mut node = &*self.root;
+        let mut usage = Usage::default();
         loop {
             match node {
                 Node::Inner(children) => {
@@ -471,7 +472,8 @@ fn insert<V: Clone + MapValue>(
         Node::Leaf(pairs) => {
             let found = find(pairs, key);
             let value = make(found.ok().map(|at| &pairs[at].1));
-            let (revised_at, usage) = (value.revised_at(), Usage::for_pair(key.bytes, value.size_bytes()));
+            let revised_at = value.revised_at();
+            let usage = Usage::for_pair(key.bytes, value.size_bytes());
             let (old, sibling) = match found {
                 Ok(at) => (Some(std::mem::replace(&mut pairs[at].1, value)), None),
                 Err(at) => (None, add_slot(pairs, at, (Key::from(key.bytes), value), Node::Leaf)),

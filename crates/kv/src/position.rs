@@ -46,7 +46,8 @@ impl Position {
             digits.parse().ok().filter(|_| is_number).map(Revision::new)
         };
         if let Some((complete, next_op)) = text.split_once('+') {
-            let (complete, next_op) = (revision(complete)?, u32::try_from(revision(next_op)?.get()).ok()?);
+            let complete = revision(complete)?;
+            let next_op = u32::try_from(revision(next_op)?.get()).ok()?;
             let newest = Revision::new(complete.get().checked_add(1)?);
             return (complete.get() > 0 && next_op > 0).then_some(Self { complete, newest, next_op });
         }

@@ -307,7 +307,8 @@ impl Requests {
             let full = std::mem::take(&mut self.newest);
             self.blocks.insert(&number, Arc::from(Arc::unwrap_or_clone(full)));
         }
-        let (hash, bytes) = (id_hash(&record.id), self.count(&Line::Request(&record), true));
+        let hash = id_hash(&record.id);
+        let bytes = self.count(&Line::Request(&record), true);
         Arc::make_mut(&mut self.reservations).add(hash.1, record.block(), bytes);
         self.len += 1;
         let is_new = self.by_id().insert(hash, record.index).is_none();
@@ -346,7 +347,8 @@ impl Requests {
         }
         self.len -= expired.len();
         for record in &expired {
-            let (hash, bytes) = (id_hash(&record.id), self.count(&Line::Request(record), false));
+            let hash = id_hash(&record.id);
+            let bytes = self.count(&Line::Request(record), false);
             Arc::make_mut(&mut self.reservations).remove(hash.1, block, bytes);
             self.by_id().remove(&hash);
         }

@@ -226,8 +226,10 @@ impl Selection {
         &self,
         found: impl Iterator<Item = (&'a [u8], V)>,
     ) -> Page {
-        let (mut taken, mut more) = (Vec::new(), false);
-        let (mut page_bytes, mut copied_bytes) = (0_usize, 0);
+        let mut taken = Vec::new();
+        let mut more = false;
+        let mut page_bytes = 0_usize;
+        let mut copied_bytes = 0;
         // A sorted range cannot be read in chunks, so its page may have any size.
         let copies_values = !self.keys_only && self.sort == Sort::Key;
         for (key, stored) in found {

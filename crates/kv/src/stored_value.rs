@@ -77,7 +77,8 @@ impl StoredValue {
         if Self::is_inline(versioned.value.len()) {
             return Self::from_parts(Metadata::new(&versioned), None, &versioned.value);
         }
-        let (metadata, field_bytes) = (Metadata::new(&versioned), field_bytes(&versioned));
+        let metadata = Metadata::new(&versioned);
+        let field_bytes = field_bytes(&versioned);
         let large = Large {
             hash: XxHash3_128::oneshot(&versioned.value).to_le_bytes(),
             field_bytes,
@@ -236,7 +237,8 @@ mod tests {
     use crate::line::{BorrowedLine, Line};
 
     fn versioned(value: Vec<u8>, version: u64) -> VersionedValue {
-        let (create_revision, mod_revision) = (Revision::new(2), Revision::new(version + 1));
+        let create_revision = Revision::new(2);
+        let mod_revision = Revision::new(version + 1);
         VersionedValue { value: value.into(), create_revision, mod_revision, version, lease: LeaseId::new(7) }
     }
 
@@ -246,8 +248,10 @@ mod tests {
         for first in [b'a', b'\n', 0xff] {
             for len in [0, 1, INLINE_BYTES, INLINE_BYTES + 1, 5000] {
                 let value: Vec<u8> = [first].into_iter().chain(std::iter::repeat(b'a')).take(len).collect();
-                let (old, new) = (versioned(value.clone(), 1), versioned(value, 1000));
-                let (set, mut line) = (StoredValue::from(new.clone()), Vec::new());
+                let old = versioned(value.clone(), 1);
+                let new = versioned(value, 1000);
+                let set = StoredValue::from(new.clone());
+                let mut line = Vec::new();
                 BorrowedLine::Pair(b"k\"", &set).append_to(&mut line);
                 let Ok((Line::Pair(_, parsed), _)) = parse_line(&line, 1) else { panic!("{line:?}") };
                 let kept = StoredValue::from(old).with_metadata(Metadata::new(&new));

@@ -285,7 +285,8 @@ impl Txn {
 
     /// Everything that the transaction may change.
     fn changes(&self) -> Result<Mutations<'_>, ChangedTwice> {
-        let (mut changes, failure) = (collect_mutations(&self.success)?, collect_mutations(&self.failure)?);
+        let mut changes = collect_mutations(&self.success)?;
+        let failure = collect_mutations(&self.failure)?;
         changes.sets.extend(failure.sets);
         changes.deletions.extend(failure.deletions);
         Ok(changes)

@@ -197,7 +197,9 @@ impl Watcher {
         if !start.is_exact() || start.complete < history.floor().max(history.settings.restored) {
             return HistoryRead::Behind;
         }
-        let (mut changes, mut size_bytes, mut position) = (Vec::new(), 0, start);
+        let mut changes = Vec::new();
+        let mut size_bytes = 0;
+        let mut position = start;
         for (revision, changeset) in history.after(start.complete).take(MAX_REVISIONS) {
             let earlier = changes.len();
             match self.read_revision(
@@ -222,7 +224,8 @@ impl Watcher {
             return HistoryRead::Behind;
         }
         self.set_synced(position.complete);
-        (self.newest, self.next_op) = (position.newest, position.next_op);
+        self.newest = position.newest;
+        self.next_op = position.next_op;
         if changes.is_empty() && start.next_op == 0 {
             return self.idle_at(store.revision()).unwrap_or(HistoryRead::Unfinished);
         }
@@ -279,7 +282,9 @@ impl Watcher {
     /// `None` means that there is no diff to send, and the caller should [read](Self::read) again: for example, because
     /// the evicted changes did not touch the range.
     pub fn catch_up(&mut self, store: &Store, max_bytes: usize) -> Option<ChangeBatch> {
-        let (before, present, floor) = (self.position(), store.revision(), store.history().floor());
+        let before = self.position();
+        let present = store.revision();
+        let floor = store.history().floor();
         if present < before.newest {
             return None;
         }
@@ -297,7 +302,8 @@ impl Watcher {
             self.seek(Position { complete: UNKNOWN, ..before });
         }
         self.next_op = 0;
-        let (mut changes, mut size_bytes) = (Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut size_bytes = 0;
         while size_bytes < max_bytes && self.parts[0].known < present {
             let Part { mut range, known } =
                 self.parts.pop_front().expect("a watcher should track at least one key range");
@@ -334,7 +340,8 @@ impl Watcher {
 
     /// Marks the whole range as synced up to this revision.
     fn set_synced(&mut self, revision: Revision) {
-        (self.newest, self.next_op) = (revision, 0);
+        self.newest = revision;
+        self.next_op = 0;
         if self.parts.len() > 1 {
             self.parts.truncate(1);
             self.parts[0].range = self.range.clone();

@@ -132,7 +132,8 @@ fn start_lookup(authority: &str) -> Lookup {
 /// Runs `getaddrinfo` on a detached thread. Tokio's blocking pool is not used, because the call cannot be cancelled: a
 /// slow lookup would compete with disk reads and delay the shutdown of the runtime.
 fn system_lookup(authority: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
-    let (authority, (sender, receiver)) = (authority.to_owned(), oneshot::channel());
+    let authority = authority.to_owned();
+    let (sender, receiver) = oneshot::channel();
     let lookup = move || drop(sender.send(authority.to_socket_addrs().map(Iterator::collect)));
     let spawned = std::thread::Builder::new().name("lograft-dns".to_owned()).spawn(lookup).map(drop);
     async move {

@@ -54,7 +54,8 @@ impl Comparison {
     /// With `disputed`, the state is in dispute until a majority confirms it at that index or a later one.
     pub(crate) fn new(config: &NodeConfig, store: &Store, disputed: Option<LogIndex>) -> Self {
         let interval_ms = config.election_timeout_ms().min(INTERVAL_MS);
-        let (own, dispute) = (Box::new([None; MAX_HASHES]), disputed.map(|index| (index, 0)));
+        let own = Box::new([None; MAX_HASHES]);
+        let dispute = disputed.map(|index| (index, 0));
         let mut comparison = Self {
             id: config.identity.node,
             interval_ms,
@@ -69,7 +70,8 @@ impl Comparison {
 
     /// Remembers the store's hash, unless the entries up to `commit` are about to displace it.
     pub(crate) fn applied(&mut self, store: &Store, commit: LogIndex) {
-        let (index, level) = (store.applied(), store.applied().get().trailing_zeros());
+        let index = store.applied();
+        let level = store.applied().get().trailing_zeros();
         if let Some(slot) = self.own.get_mut(level as usize)
             && (commit.get() - index.get()) >> level < 2
         {
@@ -194,7 +196,8 @@ mod tests {
 
     #[test]
     fn a_dispute_outlasts_the_peer_that_differs() {
-        let (mut comparison, later_ms) = (after(8), GRACE_INTERVALS * INTERVAL_MS);
+        let mut comparison = after(8);
+        let later_ms = GRACE_INTERVALS * INTERVAL_MS;
         assert_eq!(judge(&mut comparison, &[(2, 8, 1)], 0), Verdict::Pending);
         assert!(matches!(judge(&mut comparison, &[], later_ms), Verdict::NoMajority(_)));
         assert_eq!(judge(&mut comparison, &[(3, 8, 0)], later_ms), Verdict::Undisputed);

@@ -37,7 +37,8 @@ pub(crate) fn check_result(view: ClusterView<'_>, to: NodeId, leader: NodeId) ->
     if leader == to {
         return Ok(());
     }
-    let (successor, leader_name) = (view.name_of(to), view.name_of(leader));
+    let successor = view.name_of(to);
+    let leader_name = view.name_of(leader);
     Err(RequestError::NotHandedOver(if leader == view.id() {
         format!("{successor} did not take over: {leader_name} remains the leader")
     } else {

@@ -93,7 +93,8 @@ pub(crate) fn check_handshake(
         return Err(removal);
     }
     check_pin(committed, from, handshake_info.incarnation)?;
-    let (level, needed) = (handshake_info.feature_level, committed.feature_level);
+    let level = handshake_info.feature_level;
+    let needed = committed.feature_level;
     if level < needed {
         return Err(Refusal::TooOld { name: handshake_info.name.clone(), level, needed });
     }

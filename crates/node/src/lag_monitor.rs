@@ -26,7 +26,8 @@ impl LagMonitor {
     }
 
     pub(crate) fn tick(&mut self, commit: LogIndex, applied: LogIndex, now_ms: u64) {
-        let (commit, (target, since_ms)) = (commit.max(self.reported.1), self.target);
+        let commit = commit.max(self.reported.1);
+        let (target, since_ms) = self.target;
         let is_late = applied < commit && now_ms - since_ms >= MAX_LAG_MS;
         let has_reached = applied >= target.min(commit);
         if has_reached {

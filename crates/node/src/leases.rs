@@ -211,7 +211,8 @@ impl LeaseClock {
     /// The methods that expire, checkpoint, renew or query leases may be called only while the timers run, and panic
     /// otherwise.
     pub(crate) fn follow_role(&mut self, raft: &Raft, applier: &Applier, config: &NodeConfig) -> bool {
-        let (term, store) = (raft.term(), applier.store());
+        let term = raft.term();
+        let store = applier.store();
         let applied_own = raft.is_leader() && raft.term_at(store.applied()) == Ok(term);
         if !applied_own || applier.is_replacing() {
             self.tenure = None;

@@ -50,7 +50,9 @@ impl OperatorLog {
 
     /// Logs a change of role, term or leader.
     pub(crate) fn role_changed(&mut self, view: ClusterView<'_>) {
-        let (node, role, term) = (&view.config.name, view.raft.role(), view.raft.term());
+        let node = &view.config.name;
+        let role = view.raft.role();
+        let term = view.raft.term();
         let before = std::mem::replace(&mut self.role, (role, term));
         // This node stopped leading without a change of term. It therefore stepped down on its own, because a new
         // leader would have brought a higher term.

@@ -507,7 +507,8 @@ pub(crate) fn check_payload(entry: &Entry) -> Result<(), Refusal> {
             let membership = Membership::decode(&entry.payload);
             let membership = membership.map_err(|error| Refusal::Malformed(error.to_string()))?;
             if membership.index != entry.id.index {
-                let (id, index) = (entry.id, membership.index);
+                let id = entry.id;
+                let index = membership.index;
                 return Err(Refusal::Malformed(format!(
                     "entry {id} holds a configuration whose index {index} differs from the entry's index"
                 )));

@@ -295,10 +295,12 @@ impl Reconfiguration {
                     return Err(Refusal::OtherDirectory { name: name.clone() }.to_string());
                 }
                 if *feature_level < needed {
-                    let (name, level) = (name.clone(), *feature_level);
+                    let name = name.clone();
+                    let level = *feature_level;
                     return Err(Refusal::TooOld { name, level, needed }.to_string());
                 }
-                (member.incarnation, member.feature_level) = (*incarnation, *feature_level);
+                member.incarnation = *incarnation;
+                member.feature_level = *feature_level;
                 Ok(true)
             }
             MemberChange::Update { member, peer_urls, priority } => {
@@ -421,12 +423,14 @@ fn first_membership(view: ClusterView<'_>, index: LogIndex) -> Option<Membership
     let has_met_majority = membership.has_pinned_majority();
     for member in &mut membership.members {
         if member.id == view.id() {
-            (member.incarnation, member.feature_level) = (view.config.incarnation, view.config.feature_level);
+            member.incarnation = view.config.incarnation;
+            member.feature_level = view.config.feature_level;
             continue;
         }
         match view.peers.handshake_info(member.id) {
             Some(announced) => {
-                (member.incarnation, member.feature_level) = (announced.incarnation, announced.feature_level)
+                member.incarnation = announced.incarnation;
+                member.feature_level = announced.feature_level;
             }
             // No handshake is needed: the ID of this member's data directory was recorded during bootstrap.
             None if member.incarnation != 0 => {}

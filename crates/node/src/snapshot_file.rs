@@ -197,7 +197,8 @@ pub fn snapshot_level<O: Os>(file: &SnapshotFile<O>) -> Result<u32, SnapshotErro
 /// # Panics
 /// Panics in the same cases as [`SnapshotWriter::new`].
 pub fn snapshot_writer<O: Os>(os: O, dir: &Path, header: SnapshotHeader, lines: Lines) -> SnapshotWriter<O> {
-    let (mut sums, mut number) = (StoreCheck::default(), 0);
+    let mut sums = StoreCheck::default();
+    let mut number = 0;
     let check: CheckLines<O> = Box::new(move |file, block| {
         let checked = match block {
             Some(block) => parse(file, number, &block, WITHOUT_PAIRS)
@@ -214,11 +215,14 @@ pub fn snapshot_writer<O: Os>(os: O, dir: &Path, header: SnapshotHeader, lines: 
 /// Hashes every byte of a store again, with the checks that its snapshot would get. Returns false if the store is
 /// corrupt. Calls `progress` with the size of each part; it may block to set the pace, or end the check early.
 pub fn rehash(store: Store, progress: &mut dyn FnMut(u64) -> ControlFlow<()>) -> bool {
-    let (keys, revision, state_hash, mut lines) =
-        (store.len() as u64, store.revision(), store.state_hash(), store.lines());
+    let keys = store.len() as u64;
+    let revision = store.revision();
+    let state_hash = store.state_hash();
+    let mut lines = store.lines();
     // The lines release the history as they pass it.
     drop(store);
-    let (mut sums, mut part) = (StoreCheck::default(), Vec::new());
+    let mut sums = StoreCheck::default();
+    let mut part = Vec::new();
     while lines.next(&mut part) > 0 {
         if BlockCheck::parse(&part).and_then(|block| sums.add(block)).is_err() {
             return false;

@@ -485,7 +485,8 @@ impl Snapshots {
         credit: &LogCredit,
     ) -> Option<LogIndex> {
         let index = |position: usize| self.files.get(position).map(|file| file.last.index);
-        let (newest, older) = (index(0)?, index(retention_count(credit) - 1)?);
+        let newest = index(0)?;
+        let older = index(retention_count(credit) - 1)?;
         let grown_bytes = view.raft.log_bytes_after(newest);
         let tail_bytes = match credit.takes_commands() {
             true => (state_bytes / TAIL_DIVISOR).saturating_sub(grown_bytes),
@@ -542,7 +543,8 @@ impl Snapshots {
         file: SnapshotInfo,
         view: ClusterView<'_>,
     ) -> Transfer {
-        let (term, index) = (view.raft.term(), file.last.index);
+        let term = view.raft.term();
+        let index = file.last.index;
         self.transfers.insert(to, (term, index));
         info!(node = %view.config.name, member = view.name_of(to), index = index.get(), "sending a snapshot");
         let growth = self.growth_per_second().saturating_mul(TRANSFER_SPEEDUP);
@@ -577,7 +579,8 @@ impl Snapshots {
 
     /// Records an installed snapshot. An older snapshot is kept only if the log still has all entries after it.
     pub(crate) fn installed(&mut self, info: SnapshotInfo, view: ClusterView<'_>, credit: &LogCredit) {
-        let (index, keys) = (info.last.index.get(), info.keys);
+        let index = info.last.index.get();
+        let keys = info.keys;
         info!(node = %view.config.name, index, keys, "installing a snapshot");
         let log_start = view.raft.first_index().prev().unwrap_or_default();
         self.files.retain(|file| file.last.index >= log_start);

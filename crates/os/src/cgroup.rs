@@ -57,8 +57,11 @@ mod tests {
 
     #[test]
     fn the_limit_is_the_lowest_of_a_group_and_its_ancestors() {
-        let (v1, v2) = ("cgroup cgroup rw,memory", "cgroup2 cgroup2 rw");
-        let (v1_file, v2_file, none) = ("memory.limit_in_bytes", "memory.max", "9223372036854771712");
+        let v1 = "cgroup cgroup rw,memory";
+        let v2 = "cgroup2 cgroup2 rw";
+        let v1_file = "memory.limit_in_bytes";
+        let v2_file = "memory.max";
+        let none = "9223372036854771712";
         for (cgroups, root, kind, file, [top, parent, own], expected) in [
             ("0::/a/b", "/", v2, v2_file, ["max", "5", "7"], Some(5)),
             ("0::/a/b", "/", v2, v2_file, ["max", "max", "max"], None),

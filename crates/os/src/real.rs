@@ -320,7 +320,8 @@ fn write_zeros(file: &File, size_bytes: u64) -> io::Result<()> {
 /// Fills `buffer` from a file that is open with `O_DIRECT`, through an aligned buffer of whole pages.
 fn read_direct(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
     let skipped = (offset % PAGE_BYTES as u64) as usize;
-    let (start, needed) = (offset - skipped as u64, skipped + buffer.len());
+    let start = offset - skipped as u64;
+    let needed = skipped + buffer.len();
     let mut memory = vec![0; needed.next_multiple_of(PAGE_BYTES) + PAGE_BYTES];
     let padding = memory.as_ptr().addr().wrapping_neg() % PAGE_BYTES;
     let pages = &mut memory[padding..][..needed.next_multiple_of(PAGE_BYTES)];

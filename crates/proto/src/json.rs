@@ -193,7 +193,8 @@ impl<'de, T: Request> Visitor<'de> for Reader<T> {
     }
 
     fn visit_map<O: MapAccess<'de>>(mut self, mut object: O) -> Result<T, O::Error> {
-        let (mut seen, mut given) = (Vec::new(), Vec::new());
+        let mut seen = Vec::new();
+        let mut given = Vec::new();
         while let Some(name) = object.next_key::<String>()? {
             let Some(&name) = T::FIELDS.iter().find(|known| **known == name) else {
                 let unknown = if T::IS_CHOICE { O::Error::unknown_variant } else { O::Error::unknown_field };

@@ -60,7 +60,8 @@ impl Raft {
     /// Returns the configuration that the leader must append next, if any: the final configuration of a joint change,
     /// or the cluster's initial configuration.
     pub fn due_configuration(&self) -> Option<Configuration> {
-        let (index, configuration) = (self.log.configuration_index(), self.log.configuration());
+        let index = self.log.configuration_index();
+        let configuration = self.log.configuration();
         if !self.takes_changes() || self.commit < index {
             return None;
         }
@@ -91,14 +92,16 @@ impl Raft {
             let index = self.log.configuration_index();
             return if due == *next { Ok(()) } else { Err(ChangeRefusal::InProgress { index }) };
         }
-        let (index, now) = (self.log.configuration_index(), self.log.configuration());
+        let index = self.log.configuration_index();
+        let now = self.log.configuration();
         if self.commit < index {
             return Err(ChangeRefusal::InProgress { index });
         }
         if next.outgoing() != Some(now.incoming()) {
             return Err(ChangeRefusal::NotNext);
         }
-        let (near, last_index) = (self.catch_up_index(), self.log.last().index);
+        let near = self.catch_up_index();
+        let last_index = self.log.last().index;
         let match_index = |node| leader.progress(node).map_or(LogIndex::ZERO, |peer| peer.match_index());
         if let Some(&node) = next.incoming().difference(now.incoming()).find(|&&new| match_index(new) < near)
         {

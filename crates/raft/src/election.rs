@@ -174,7 +174,8 @@ impl Raft {
     }
 
     fn send_pre_votes(&self, out: &mut Effects) {
-        let (term, last) = (self.term().next(), self.log.last());
+        let term = self.term().next();
+        let last = self.log.last();
         let pre_vote = RequestVote { term, last, pre_vote: true, leadership_transfer: false };
         // A pre-vote promises nothing, so it is the only message that need not wait for the disk.
         out.messages.extend(self.vote_requests(pre_vote));

@@ -204,7 +204,8 @@ impl Raft {
         if peer.is_silent(&self.config) {
             return Err(HandoverRefusal::Silent);
         }
-        let (match_index, last_index) = (peer.match_index(), self.log.last().index);
+        let match_index = peer.match_index();
+        let last_index = self.log.last().index;
         if match_index < self.catch_up_index() {
             return Err(HandoverRefusal::Behind { match_index, last_index });
         }
@@ -266,7 +267,8 @@ impl Raft {
 
     /// Sends `TimeoutNow` to the successor once it has the whole log.
     pub(super) fn advance_handover(&mut self, out: &mut Effects) {
-        let (term, last) = (self.term(), self.log.last());
+        let term = self.term();
+        let last = self.log.last();
         let Some(to) = self.handing_over_to() else { return };
         let has = self.as_leader().and_then(|leader| leader.progress(to)).map(Progress::match_index);
         if has != Some(last.index) {

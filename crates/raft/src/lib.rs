@@ -152,7 +152,8 @@ impl Raft {
     /// the log start and the end of the log.
     pub fn new(config: Config, hard_state: HardState, log: LogView, commit: LogIndex, seed: u64) -> Self {
         config.check();
-        let (start, last) = (log.log_start(), log.last());
+        let start = log.log_start();
+        let last = log.last();
         assert!(
             last.term <= hard_state.term,
             "the last log entry {last} has a higher term than the persisted term {}",

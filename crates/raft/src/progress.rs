@@ -236,7 +236,8 @@ impl Progress {
         mark!(BusyFollower);
         let advanced = self.raise_match(match_index, log);
         self.probe_at(self.match_index.next(), log);
-        (self.paused, self.is_busy) = (true, true);
+        self.paused = true;
+        self.is_busy = true;
         advanced
     }
 

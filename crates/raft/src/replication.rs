@@ -187,7 +187,8 @@ impl Raft {
             self.adopt_term(response.term, out);
             return;
         }
-        let (term, last) = (self.term(), self.log.last().index);
+        let term = self.term();
+        let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         // Ignore responses to requests from an earlier term.
@@ -237,7 +238,8 @@ impl Raft {
             self.adopt_term(response.term, out);
             return;
         }
-        let (term, last) = (self.term(), self.log.last().index);
+        let term = self.term();
+        let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         if response.term < term {

@@ -291,9 +291,11 @@ impl Admission {
 
     /// Exports [`Self::reserved_bytes`] and [`Self::pipelined_operations`].
     pub fn register_metrics(self: &Arc<Self>, metrics: &Metrics) {
-        let (admission, help) = (Arc::clone(self), "Memory reserved for client requests and responses.");
+        let admission = Arc::clone(self);
+        let help = "Memory reserved for client requests and responses.";
         metrics.register_gauge("lograft_reserved_bytes", help, move || admission.reserved_bytes() as f64);
-        let (admission, help) = (Arc::clone(self), "Requests that arrived as operations of `Kv.Pipeline`.");
+        let admission = Arc::clone(self);
+        let help = "Requests that arrived as operations of `Kv.Pipeline`.";
         let count = move || admission.pipelined_operations() as f64;
         metrics.register_counter("lograft_pipelined_operations_total", help, count);
     }
@@ -386,7 +388,8 @@ impl Connection {
 
     /// Takes `bytes` more for a head, a body or a buffer of `total_bytes`.
     fn take(&self, account: Account, bytes: usize, total_bytes: usize) -> Result<PoolPermit, Error> {
-        let (admission, tenant) = (&self.admission, account.tenant);
+        let admission = &self.admission;
+        let tenant = account.tenant;
         if account.kind == RequestKind::Probe {
             let exhausted = || Error::overloaded("this connection's memory for probes", PROBE_BYTES);
             return self.probes.take(tenant, bytes).ok_or_else(exhausted);
@@ -469,7 +472,8 @@ impl Reservation {
     /// An unread frame keeps the library's whole read buffer alive, however small the frame is. So all input of the
     /// connection counts, and flow control does not stop a client that sends many small frames.
     pub fn cover_unread_input(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (connection, account) = (Arc::clone(&self.0.connection), self.0.account);
+        let connection = Arc::clone(&self.0.connection);
+        let account = self.0.account;
         let pool = &connection.admission.pipelines;
         // Leave memory for the frames that have to be read.
         let spare_bytes = 2 * MAX_UNREAD_INPUT_BYTES;

@@ -136,7 +136,8 @@ impl Service {
         consistency: Consistency,
     ) -> Result<Reply<Tree>, Error> {
         let TreeQuery { prefix, start, skips_start, reverse, limit } = query;
-        let (range, mut budget) = (KeyRange::prefix(&prefix), Budget::new(limit)?);
+        let range = KeyRange::prefix(&prefix);
+        let mut budget = Budget::new(limit)?;
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let (header, store, _) = self.authorized_view(context, Permission::Read(&range), consistency).await?;
@@ -170,14 +171,16 @@ impl Service {
         if depth > MAX_DEPTH {
             return Err(Error::invalid(format!("the depth is {depth}, the limit is {MAX_DEPTH}")));
         }
-        let (range, budget) = (KeyRange::prefix(&prefix), Budget::new(limit)?);
+        let range = KeyRange::prefix(&prefix);
+        let budget = Budget::new(limit)?;
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let (header, store, _) = self.authorized_view(context, Permission::Read(&range), consistency).await?;
         let largest = search(context, scan_cost_bytes(&store, &range), move || {
             let [folders, keys] =
                 store.largest(&prefix, depth.max(1) as usize, budget.items).map(|mut ranking| {
-                    let (mut half, mut entries) = (Budget { bytes: budget.bytes / 2, ..budget }, Vec::new());
+                    let mut half = Budget { bytes: budget.bytes / 2, ..budget };
+                    let mut entries = Vec::new();
                     while !half.is_spent()
                         && let Some(entry) = ranking.next()
                     {
@@ -215,7 +218,9 @@ impl Service {
         let range = KeyRange::after(prefix, start_after);
         let cost_bytes = scan_cost_bytes(&store, &range);
         let matches = search(context, cost_bytes, move || {
-            let (mut keys, mut entries, mut scanned_bytes) = (store.search(&range, &text), Vec::new(), 0);
+            let mut keys = store.search(&range, &text);
+            let mut entries = Vec::new();
+            let mut scanned_bytes = 0;
             let last = keys.find_map(|(key, found)| {
                 scanned_bytes += KEY_BYTES + key.len();
                 entries.extend(found.inspect(|entry| budget.spend(entry_bytes(entry))));
@@ -246,7 +251,8 @@ impl Service {
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let (header, store, user) =
             self.authorized_view(context, Permission::Authenticated, Consistency::Linearizable).await?;
-        let (names, budget) = (KeyRange::after(prefix, start_after), Budget::new(0)?);
+        let names = KeyRange::after(prefix, start_after);
+        let budget = Budget::new(0)?;
         let cost_bytes = KEY_BYTES * (store.lease_count() + store.len());
         let value =
             search(context, cost_bytes, move || locks(&store, user.as_deref(), &names, budget)).await?;

@@ -150,7 +150,8 @@ impl Service {
         let memory = self.memory_usage(&node);
         let latencies =
             Stage::ALL.into_iter().map(|stage| (stage, self.handle().metrics().p99(stage))).collect();
-        let (version, ports) = (self.version(), self.0.environment.ports());
+        let version = self.version();
+        let ports = self.0.environment.ports();
         let history = self.handle().feed().history();
         Ok(NodeStatus {
             node,
@@ -292,7 +293,8 @@ impl Service {
         };
         let probes =
             status.into_iter().flat_map(|status| status.members).filter(is_started_peer).map(|member| {
-                let (id, probe) = (member.id, self.0.environment.probe(header, member));
+                let id = member.id;
+                let probe = self.0.environment.probe(header, member);
                 async move { timeout(SURVEY_MEMBER_TIMEOUT, probe).await.ok()?.ok().map(|_| id) }
             });
         let responding =

@@ -118,7 +118,8 @@ impl Service {
         connection: &Arc<Connection>,
         head: &RequestHead<'_>,
     ) -> Result<RequestContext, Error> {
-        let (remote, MethodPolicy { is_public, is_stream, is_probe }) = (&connection.remote, head.policy);
+        let remote = &connection.remote;
+        let MethodPolicy { is_public, is_stream, is_probe } = head.policy;
         let principal = Principal::new(head.authorization, remote);
         let principal = self.resume_login(&principal).unwrap_or(principal);
         let identity = self.0.authorizer.authenticate(&principal, remote);
@@ -134,8 +135,8 @@ impl Service {
             }
             result => result?,
         };
-        let (now, request_timeout) =
-            (Instant::now(), Duration::from_millis(self.limits().request_timeout_ms));
+        let now = Instant::now();
+        let request_timeout = Duration::from_millis(self.limits().request_timeout_ms);
         Ok(RequestContext {
             principal,
             deadline: now + head.timeout.map_or(request_timeout, |timeout| timeout.min(request_timeout)),
@@ -167,7 +168,8 @@ impl Service {
         received: Instant,
         timeout: Option<Duration>,
     ) -> Option<RequestContext> {
-        let (connection, request_timeout) = (stream.reservation.connection(), stream.request_timeout);
+        let connection = stream.reservation.connection();
+        let request_timeout = stream.request_timeout;
         let principal = stream.principal.for_new_request();
         let identity = self.0.authorizer.authenticate(&principal, &connection.remote);
         let is_anonymous = identity.denial.is_some();

@@ -67,7 +67,9 @@ impl Service {
         lease: LeaseId,
         value: Bytes,
     ) -> Result<Option<Reply<Candidate>>, Error> {
-        let (service, context, queue) = (self.clone(), context.clone(), queue(name));
+        let service = self.clone();
+        let context = context.clone();
+        let queue = queue(name);
         let mut end = self.0.campaigns_end.subscribe();
         if *end.borrow() {
             return Err(shutting_down().not_applied());
@@ -298,7 +300,8 @@ impl Service {
         known: Revision,
         sets: bool,
     ) -> Batches {
-        let (service, context) = (self.clone(), context.clone());
+        let service = self.clone();
+        let context = context.clone();
         // With progress, the watch fails if this node loses contact with the cluster.
         let filter = EventFilter { sets, deletes: true, prev_kv: false };
         let options = WatchOptions { filter, progress: true, coalesce: false };

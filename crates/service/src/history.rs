@@ -240,7 +240,8 @@ impl Service {
         let revision = view.revision(Some(revision))?;
         let found =
             view.read(context, revision, 0, move |store, range| store.get_at(&range.start, revision)).await?;
-        let (header, value) = (view.header, found.map(|stored| stored.to_versioned().with_key(&key)));
+        let header = view.header;
+        let value = found.map(|stored| stored.to_versioned().with_key(&key));
         drop(view);
         context.reserve_response(value.as_ref().map_or(0, KeyValue::size_bytes)).await?;
         Ok(Reply { header, value })
@@ -263,7 +264,8 @@ impl Service {
         let view = self.view_range(context, selection.range.clone(), consistency).await?;
         let revision = view.revision(Some(revision))?;
         let read = move |store: &Store, _: &KeyRange| store.page_at(&selection, revision);
-        let (header, page) = (view.header, view.read(context, revision, view.scan_cost_bytes(), read).await?);
+        let header = view.header;
+        let page = view.read(context, revision, view.scan_cost_bytes(), read).await?;
         drop(view);
         context.reserve_response(page.size_bytes() + PAIR_OVERHEAD_BYTES * page.items.len()).await?;
         Ok(Reply { header, value: page })
@@ -317,7 +319,8 @@ impl Service {
             let compacted_through = is_cut.then(|| store.history_status().floor);
             Ok(ChangesPage { changes, next, compacted_through, size_bytes })
         };
-        let (header, page) = (view.header, view.read(context, from, usize::MAX, read).await?);
+        let header = view.header;
+        let page = view.read(context, from, usize::MAX, read).await?;
         drop(view);
         context.reserve_response(page.size_bytes).await?;
         Ok(Reply { header, value: page })
@@ -347,7 +350,8 @@ impl Service {
             let is_complete = keys_only || !diffs.iter().any(KeyDiff::lacks_value);
             is_complete.then_some(DiffPage { diffs, more, from, to, size_bytes }).ok_or(Compacted)
         };
-        let (header, page) = (view.header, view.read(context, from, view.scan_cost_bytes(), read).await?);
+        let header = view.header;
+        let page = view.read(context, from, view.scan_cost_bytes(), read).await?;
         drop(view);
         context.reserve_response(page.size_bytes).await?;
         Ok(Reply { header, value: page })
@@ -378,7 +382,8 @@ impl Service {
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let (_, store) = self.0.node.view(context, Consistency::Linearizable).await?;
-        let (range, auth) = (KeyRange::prefix(&prefix), store.enabled_access());
+        let range = KeyRange::prefix(&prefix);
+        let auth = store.enabled_access();
         let permission = match replaced.is_some() || Permission::Undo(&range).check(context, auth).is_ok() {
             true => Permission::Authenticated,
             false => Permission::Read(&range),
@@ -475,7 +480,8 @@ impl PageSize {
         items: impl Iterator<Item = Result<T, Compacted>>,
         diff: impl Fn(&T) -> &KeyDiff,
     ) -> Result<(Vec<T>, bool, usize), Compacted> {
-        let (mut page, mut page_bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut page_bytes = 0;
         for item in items {
             let item = item?;
             let bytes = DIFF_OVERHEAD_BYTES

@@ -143,7 +143,8 @@ impl KeepAliveStream {
     }
 
     fn start(&mut self, lease: Result<LeaseId, Error>, memory: Option<PoolPermit>) {
-        let (service, context) = (self.service.clone(), self.context.next_request());
+        let service = self.service.clone();
+        let context = self.context.next_request();
         let (mut sender, result) = oneshot::channel();
         // Run in a separate task, so that the keep-alive finishes and releases its permits even if the client stops
         // reading.
@@ -180,7 +181,8 @@ impl Stream for KeepAliveStream {
         match result {
             None if self.leases.is_some() => Poll::Pending,
             Some(Err(error)) => {
-                (self.leases, self.in_flight) = (None, FuturesOrdered::new());
+                self.leases = None;
+                self.in_flight = FuturesOrdered::new();
                 Poll::Ready(Some(Err(error)))
             }
             result => Poll::Ready(result),

@@ -280,9 +280,11 @@ impl Service {
                     operand: Operand::ModRevision(revision),
                 });
                 // If the comparison fails, this List returns the key's mod_revision for the error.
-                let (range, max_bytes) = (KeyRange::only(key), usize::MAX);
+                let range = KeyRange::only(key);
+                let max_bytes = usize::MAX;
                 let found = Selection { range, limit: 1, max_bytes, keys_only: true, ..Selection::default() };
-                let (success, failure) = (vec![operation], vec![Op::List(found)]);
+                let success = vec![operation];
+                let failure = vec![Op::List(found)];
                 let compare = compare.into_iter().collect();
                 Command::Txn(Txn { if_lease, compare, success, failure, large_result_bytes: None })
             }
@@ -308,7 +310,8 @@ impl Service {
         // Authorize the whole range, not the shortened one, so that a denial does not reveal which keys exist.
         self.0.authorizer.authorize_write(context, whole.clone()).await?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
-        let (cost_bytes, range) = (scan_cost_bytes(&store, range), range.clone());
+        let cost_bytes = scan_cost_bytes(&store, range);
+        let range = range.clone();
         search(context, cost_bytes, move || {
             let mut size_bytes = 0;
             let is_beyond = |(position, (key, stored)): &(usize, (&[u8], &StoredValue))| {

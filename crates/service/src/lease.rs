@@ -238,7 +238,8 @@ impl Service {
         let (header, store) = self.0.node.view(context, Consistency::Linearizable).await?;
         let user =
             self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Authenticated)?;
-        let (user, cost_bytes) = (user.map(str::to_owned), KEY_BYTES * store.lease_count());
+        let user = user.map(str::to_owned);
+        let cost_bytes = KEY_BYTES * store.lease_count();
         let _work = reserve_scan(context, cost_bytes).await?;
         context.reserve_response(LEASE_ID_BYTES * store.lease_count()).await?;
         let required = if store.access().rules == PermissionRules::Etcd { store.lease_count() } else { 0 };
@@ -312,7 +313,8 @@ impl Service {
         // still grant the lease.
         let response = self.0.node.request(context, view).await.map(|response| response.body);
         let Ok(ResponseBody::Viewed(store)) = response else { return Ok(()) };
-        let (limit, all) = (self.limits().max_leases, store.lease_count());
+        let limit = self.limits().max_leases;
+        let all = store.lease_count();
         let own = context
             .principal
             .known_user(store.enabled_access())
@@ -365,13 +367,15 @@ pub(crate) fn describe_leases<'a>(
 }
 
 fn list(store: &Store, user: Option<&str>, after: LeaseId, limit: usize) -> Listed<LeaseInfo> {
-    let (describe, mut rest) = (describe_leases(store, user), store.leases_for(user, after));
+    let describe = describe_leases(store, user);
+    let mut rest = store.leases_for(user, after);
     let items = rest.by_ref().take(limit).map(|(id, lease)| describe(id, lease)).collect();
     Listed { items, more: rest.next().is_some() }
 }
 
 fn attached_keys(store: &Store, lease: LeaseId, after: &[u8]) -> Listed<KeyValue> {
-    let (mut items, mut bytes) = (Vec::new(), 0);
+    let mut items = Vec::new();
+    let mut bytes = 0;
     for key in store.attached_keys_after(lease, after) {
         bytes += key.len();
         if items.len() == MAX_LISTED || bytes > MAX_LIST_BYTES {

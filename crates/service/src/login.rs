@@ -74,7 +74,8 @@ impl Logins {
 
     /// Returns the token that was recently issued for this password, unless its login has ended.
     fn reusable(&self, access: &Access, user: &str, password: &str) -> Option<String> {
-        let (mut issued, now_s) = (lock(&self.issued), now_s());
+        let mut issued = lock(&self.issued);
+        let now_s = now_s();
         issued.retain(|_, issued| now_s < issued.until_s);
         let issued = issued.get(user).filter(|issued| access.logins.contains_key(&issued.sha256))?;
         hmac::verify(&key(&issued.token), password.as_bytes(), issued.password.as_ref()).ok()?;
@@ -131,8 +132,10 @@ impl Service {
         password: &str,
         sharing: TokenSharing,
     ) -> Result<Reply<String>, Error> {
-        let (mut context, remote) = (context.clone(), context.reservation.remote());
-        (context.principal, context.admitted_user) = (Principal::from_token(password, remote), None);
+        let remote = context.reservation.remote();
+        let mut context = context.clone();
+        context.principal = Principal::from_token(password, remote);
+        context.admitted_user = None;
         let is_token = || context.principal.known_user(self.0.node.auth().as_ref()) == Some(user);
         if !is_token() {
             self.0.node.confirm().await?;
@@ -163,7 +166,8 @@ impl Service {
         // The audit log names only existing users, because anything else may be a mistyped password.
         context.admitted_user = access()?.users.contains_key(user).then(|| user.into());
         let denied = |denial: Denial| self.0.audit.denied(&context, denial.into(), None);
-        let (logins, remote) = (&self.0.logins, context.reservation.remote());
+        let logins = &self.0.logins;
+        let remote = context.reservation.remote();
         if !remote.is_private {
             return Err(denied(Denial::Insecure));
         }

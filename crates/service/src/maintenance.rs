@@ -112,7 +112,8 @@ impl Service {
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let (header, store) = self.0.node.view(context, Consistency::Serializable).await?;
         self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::SeeHashes)?;
-        let (present, compacted) = (store.revision(), store.history_status().compacted);
+        let present = store.revision();
+        let compacted = store.history_status().compacted;
         let revision = revision.unwrap_or(present);
         if revision > present {
             return Err(Error::future_revision(present));

@@ -131,7 +131,8 @@ impl Service {
     /// Returns whether the caller may see the names of some keys, by this node's auth state, as for a serializable read.
     pub async fn may_read(&self, context: &RequestContext) -> impl Fn(&KeyRange) -> bool + Send + use<> {
         self.0.node.catch_up_for(Consistency::Serializable).await;
-        let (auth, context) = (self.0.node.auth(), context.clone());
+        let auth = self.0.node.auth();
+        let context = context.clone();
         move |keys: &KeyRange| {
             let reads = |range: &KeyRange| Permission::Read(range).check(&context, auth.as_ref()).is_ok();
             if !keys.is_empty() {
@@ -160,7 +161,8 @@ impl Service {
             let now_ms = unix_time_ms();
             let time_ms = (now_ms + SAMPLE_INTERVAL_MS / 5).next_multiple_of(SAMPLE_INTERVAL_MS);
             sleep(Duration::from_millis(time_ms - now_ms)).await;
-            let (load, duration) = (self.handle().metrics().end_interval(), began.elapsed());
+            let load = self.handle().metrics().end_interval();
+            let duration = began.elapsed();
             began += duration;
             let files = self.0.files.clone();
             let free_disk_bytes = blocking(move || file_system::free_bytes(files.dir())).await;
@@ -193,7 +195,8 @@ struct Changes {
 impl Changes {
     /// Returns the events since the previous status.
     fn after(&mut self, now: Status) -> Vec<ClusterEvent> {
-        let (name, mut events) = (&now.name, Vec::new());
+        let name = &now.name;
+        let mut events = Vec::new();
         let before = self.previous.take();
         if before.is_none() {
             events.push(ClusterEvent::notice(format!("{name} started")));
@@ -219,7 +222,8 @@ impl Changes {
         self.unresponsive.retain(|name| now.members.iter().any(|member| member.name == *name));
         let mut events = Vec::new();
         for member in &now.members {
-            let (leader, name) = (&now.name, &member.name);
+            let leader = &now.name;
+            let name = &member.name;
             let reported = self.unresponsive.iter().position(|reported| reported == name);
             let was = find(before, member).and_then(|member| member.progress);
             match (was, member.progress, reported) {

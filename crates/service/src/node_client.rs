@@ -86,7 +86,8 @@ impl NodeClient {
             // Round up to whole milliseconds, so that a timeout error reports the configured value.
             let timeout =
                 context.deadline.saturating_duration_since(Instant::now()) + Duration::from_micros(999);
-            let (tenant, trace) = (context.reservation.tenant(), context.trace.clone());
+            let tenant = context.reservation.tenant();
+            let trace = context.trace.clone();
             self.handle
                 .request(request, RequestOptions { tenant, timeout: Some(timeout), trace, origin })
                 .await

@@ -14,8 +14,8 @@ impl Service {
     /// Waits until the pipeline `stream` must start no more operations, because its node or its connection is shutting
     /// down. Returns the error to send after the last result.
     pub fn pipeline_closing(&self, stream: &RequestContext) -> impl Future<Output = Error> + Send + use<> {
-        let (stopping, connection) =
-            (self.handle().feed().closed(), Arc::clone(stream.reservation.connection()));
+        let stopping = self.handle().feed().closed();
+        let connection = Arc::clone(stream.reservation.connection());
         async move {
             let message = tokio::select! {
                 biased;

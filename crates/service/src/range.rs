@@ -112,7 +112,8 @@ impl Cursor {
         }
         let Self { selection, revision, sorted, more } = self;
         if let Some((pairs, read)) = sorted {
-            let (mut chunk, mut bytes) = (Vec::new(), 0);
+            let mut chunk = Vec::new();
+            let mut bytes = 0;
             for mut pair in pairs[*read..].iter().take(CHUNK_KEYS as usize).cloned() {
                 if !selection.keys_only {
                     let stored = if *revision == store.revision() {
@@ -242,7 +243,8 @@ impl Scanner {
             Some(store) => store,
             None => self.service.0.node.await_view(&self.context).await?,
         };
-        let (cost_bytes, mut cursor) = (self.cursor.cost_bytes(&store), self.cursor.clone());
+        let cost_bytes = self.cursor.cost_bytes(&store);
+        let mut cursor = self.cursor.clone();
         let read = move || (cursor.next(&store), cursor, store);
         let (pairs, cursor, store) = offload(&self.context, cost_bytes, read).await;
         self.park(store);
@@ -307,8 +309,8 @@ impl Reader {
     }
 
     fn list(&mut self, mut selection: Selection) -> Result<Page, Unreadable> {
-        let (range, revision) =
-            (selection.range.clone(), selection.revision.unwrap_or(self.store.revision()));
+        let range = selection.range.clone();
+        let revision = selection.revision.unwrap_or(self.store.revision());
         if revision > self.store.revision() {
             return Err(Unreadable::Future);
         }
@@ -451,7 +453,8 @@ impl Service {
             );
             return Err(Error::new(Reason::TxnTooLarge, message));
         }
-        let (cost_bytes, alive) = (usize::try_from(total * VISIT_BYTES).unwrap_or(usize::MAX), Arc::new(()));
+        let cost_bytes = usize::try_from(total * VISIT_BYTES).unwrap_or(usize::MAX);
+        let alive = Arc::new(());
         let request = Arc::downgrade(&alive);
         let share_bytes = self.0.buffer_sizes.sort_bytes;
         let mut reader = Reader {
@@ -509,7 +512,8 @@ mod tests {
     #[test]
     fn a_read_stops_once_its_request_is_dropped() {
         let read = |request| {
-            let (store, measure) = (Store::new(), KeyValue::size_bytes);
+            let store = Store::new();
+            let measure = KeyValue::size_bytes;
             let mut reader = Reader {
                 store,
                 counts: RecentCounts::default(),

@@ -109,8 +109,9 @@ impl Service {
     /// Scrubs the node until it stops.
     pub async fn scrub(self, log: LogReader<HostOs>, meta: mpsc::Sender<RewriteMeta>) {
         let Scrubber { requested_ms, pass, .. } = &self.0.scrubber;
-        let (mut requests, mut memory_checked, mut files_checked) =
-            (requested_ms.subscribe(), Instant::now(), Instant::now());
+        let mut requests = requested_ms.subscribe();
+        let mut memory_checked = Instant::now();
+        let mut files_checked = Instant::now();
         let mut was_disputed = false;
         loop {
             let served_ms = pass.borrow().since_time_ms;
@@ -209,7 +210,8 @@ impl Service {
         }
         let files = self.0.files.clone();
         if let Some(path) = self.paced(move |_| Directory::scrub(files.dir())).await {
-            let (reason, (request, reply)) = (format!("{} is corrupt", path.display()), oneshot::channel());
+            let reason = format!("{} is corrupt", path.display());
+            let (request, reply) = oneshot::channel();
             if meta.send(request).await.is_err() || reply.await != Ok(true) {
                 return Err(format!("{reason}, and cannot be rewritten"));
             }
@@ -226,7 +228,8 @@ impl Service {
 
     /// Runs a check on a thread of its own. Dropping the future ends the check.
     async fn paced<T: Send + 'static>(&self, check: impl FnOnce(Progress<'_>) -> T + Send + 'static) -> T {
-        let (pass, (done, result)) = (self.0.scrubber.pass.clone(), oneshot::channel());
+        let pass = self.0.scrubber.pass.clone();
+        let (done, result) = oneshot::channel();
         threads::spawn_in_background("lograft-scrub", move || {
             let mut pace = Pace::new(BYTES_PER_SECOND);
             let result = check(&mut |bytes| {
@@ -251,7 +254,8 @@ mod tests {
     #[test]
     fn a_state_of_two_gibibytes_is_checked_within_an_hour() {
         // Two snapshots, and a log that reaches back to the older one.
-        let (state_bytes, file_bytes) = (2 << 30, 4 * (2 << 30));
+        let state_bytes = 2 << 30;
+        let file_bytes = 4 * (2 << 30);
         let passes = Duration::from_secs((state_bytes + file_bytes) / BYTES_PER_SECOND);
         assert!(
             MEMORY.period(state_bytes).max(FILES.period(file_bytes)) + passes < Duration::from_secs(3600)

@@ -145,7 +145,8 @@ impl Service {
         let taken_at = humantime::format_rfc3339_seconds(system_time()).to_string();
         let stamp = BackupStamp { taken_at, version: self.version().to_owned() };
         let stamp = if options.stamped && options.encoder.is_none() { stamp.encode() } else { Vec::new() };
-        let (index, size_bytes) = (contents.index, contents.size_bytes + stamp.len() as u64);
+        let index = contents.index;
+        let size_bytes = contents.size_bytes + stamp.len() as u64;
         let header = Header { revision: contents.revision, ..response.header };
         let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS);
         let service = self.clone();
@@ -191,9 +192,10 @@ impl Service {
             let files = self.0.files.clone();
             match blocking_with(permit, move || files.open_file(info.id)).await {
                 Ok(file) => {
-                    let (index, revision) = (file.header().last.index, file.header().revision);
-                    let (size_bytes, source) =
-                        (file.size_bytes(), Source::File(file.id(), file.into_bytes()));
+                    let index = file.header().last.index;
+                    let revision = file.header().revision;
+                    let size_bytes = file.size_bytes();
+                    let source = Source::File(file.id(), file.into_bytes());
                     return Ok((response, Contents { index, revision, size_bytes, source }));
                 }
                 Err(error) if attempts == OPEN_ATTEMPTS => return Err(failed(&error)),
@@ -264,7 +266,9 @@ impl Service {
         stamp: Vec<u8>,
         chunks: mpsc::Sender<Result<Bytes, Error>>,
     ) {
-        let (mut pace, mut offset, stall) = (Pace::new(BYTES_PER_SECOND), 0, self.0.timing.backup_stall);
+        let mut pace = Pace::new(BYTES_PER_SECOND);
+        let mut offset = 0;
+        let stall = self.0.timing.backup_stall;
         let Contents { size_bytes, mut source, .. } = contents;
         while offset < size_bytes {
             let deadline = Instant::now() + stall;

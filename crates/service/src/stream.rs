@@ -55,7 +55,8 @@ impl Service {
         permission: StreamPermission,
         items: BoxStream<'static, Result<T, Error>>,
     ) -> BoxStream<'static, Result<T, Error>> {
-        let (service, context) = (self.clone(), context.next_step());
+        let service = self.clone();
+        let context = context.next_step();
         until(items, async move { service.revoked(&context, permission).await })
     }
 
@@ -68,7 +69,8 @@ impl Service {
         permission: StreamPermission,
         items: BoxStream<'static, Result<T, Error>>,
     ) -> BoxStream<'static, Result<T, Error>> {
-        let (service, context) = (self.clone(), context.next_step());
+        let service = self.clone();
+        let context = context.next_step();
         until(items, async move {
             let feed = service.handle().feed();
             tokio::select! {

@@ -128,7 +128,8 @@ impl Fixture {
 
     /// A Set that returns the previous value.
     async fn swap(&self, value_bytes: usize) -> Result<(), Error> {
-        let (context, value) = (self.context("").await, Some(vec![0; value_bytes].into()));
+        let context = self.context("").await;
+        let value = Some(vec![0; value_bytes].into());
         let options = WriteOptions { prev_kv: true, ..WriteOptions::default() };
         self.service.set(&context, "k".into(), value, Attachment::None, options).await.map(drop)
     }
@@ -139,7 +140,8 @@ impl Fixture {
 
     /// Polls a write until the node receives it, then drops it like a disconnecting client. Returns whether it arrived.
     async fn abandon(&self, write: impl Future<Output = Result<(), Error>>) -> bool {
-        let (before, mut write) = (self.writes(), Box::pin(write));
+        let before = self.writes();
+        let mut write = Box::pin(write);
         // The scripted node runs on this thread, so each round is one exchange with it.
         for _ in 0..10 {
             assert!(write.as_mut().now_or_never().is_none());
@@ -170,10 +172,12 @@ async fn exhaust(context: &RequestContext, work: Work) -> Vec<PoolPermit> {
 
 #[tokio::test]
 async fn response_memory_outlives_a_client_that_disconnects() {
-    let (fixture, limits) = (Fixture::new(LONG_MS).await, Limits::default());
+    let fixture = Fixture::new(LONG_MS).await;
+    let limits = Limits::default();
     fixture.swap(limits.max_value_bytes).await.unwrap();
     assert_eq!(fixture.admission.reserved_bytes(), 0);
-    let (capacity, mut submitted) = (limits.max_pending_bytes / limits.max_value_bytes, 0);
+    let capacity = limits.max_pending_bytes / limits.max_value_bytes;
+    let mut submitted = 0;
     for _ in 0..2 * capacity {
         submitted += usize::from(fixture.abandon(fixture.swap(limits.max_value_bytes)).await);
     }
@@ -183,7 +187,8 @@ async fn response_memory_outlives_a_client_that_disconnects() {
 
 #[tokio::test]
 async fn an_abandoned_write_releases_its_permits_after_the_request_timeout_and_adds_nothing_to_the_log() {
-    let (fixture, request_timeout) = (Fixture::new(500).await, Duration::from_millis(500));
+    let fixture = Fixture::new(500).await;
+    let request_timeout = Duration::from_millis(500);
     let started = Instant::now();
     assert!(fixture.abandon(fixture.swap(0)).await);
     let released = async {
@@ -221,8 +226,10 @@ async fn deleting_an_empty_range_still_reserves_work_quota() {
 
 #[tokio::test]
 async fn revoking_the_lease_of_another_user_needs_no_work_permit() {
-    let (fixture, lease) = (Fixture::with_auth().await, LeaseId::new(7));
-    let (service, root) = (&fixture.service, fixture.context("root").await);
+    let fixture = Fixture::with_auth().await;
+    let lease = LeaseId::new(7);
+    let service = &fixture.service;
+    let root = fixture.context("root").await;
     service.grant(&root, Some(lease), 1000, String::new()).await.unwrap();
     service
         .set(&root, "k".into(), Some("v".into()), Attachment::To(lease), WriteOptions::default())
@@ -237,7 +244,8 @@ async fn revoking_the_lease_of_another_user_needs_no_work_permit() {
 
 #[tokio::test]
 async fn the_keep_alives_of_one_user_leave_permits_for_those_of_another() {
-    let (fixture, lease) = (Fixture::with_auth().await, LeaseId::new(7));
+    let fixture = Fixture::with_auth().await;
+    let lease = LeaseId::new(7);
     let mut ann = fixture.context("ann").await;
     let _all = exhaust(&ann, Work::KeepAlive).await;
     ann.shorten_timeout(Duration::from_millis(10));
@@ -253,7 +261,8 @@ fn streams_use_no_memory_of_unary_calls_and_leave_some_for_other_users() {
         let account = Account { tenant: Tenant::user(user), is_anonymous: false, kind };
         admission.connect(Remote::default()).reserve(account, 0).unwrap()
     };
-    let (mut responses, mut queued) = (Vec::new(), Vec::new());
+    let mut responses = Vec::new();
+    let mut queued = Vec::new();
     for user in ["a", "b", "c", "d"] {
         responses.extend(std::iter::from_fn(|| reserve(user, true).try_reserve_response(1 << 16)));
     }
@@ -270,8 +279,8 @@ async fn a_write_reserves_the_overhead_of_each_pair_that_it_will_return() {
         let set = Command::Set { key: key.to_string().into(), value: "".into(), if_mod_revision: None };
         fixture.service.handle().request(ClientRequest::Write(set), RequestOptions::default()).await.unwrap();
     }
-    let (context, delete) =
-        (fixture.context("").await, DeleteRange { prev_kv: true, ..DeleteRange::default() });
+    let context = fixture.context("").await;
+    let delete = DeleteRange { prev_kv: true, ..DeleteRange::default() };
     assert!(
         fixture.abandon(fixture.service.delete_range(&context, delete).map(|result| result.map(drop))).await
     );
@@ -322,7 +331,8 @@ async fn a_watch_set_that_waits_for_memory_ends_when_the_node_stops_or_loses_its
 }
 
 fn watch_all(start: Option<Revision>) -> WatchCommand<()> {
-    let (range, filter) = (KeyRange::default(), EventFilter::ALL);
+    let range = KeyRange::default();
+    let filter = EventFilter::ALL;
     WatchCommand::Create { id: None, range, start, filter, progress: false, tag: () }
 }
 
@@ -338,9 +348,11 @@ async fn end<T>(mut items: BoxStream<'_, Result<T, Error>>) -> Error {
 #[tokio::test(start_paused = true)]
 async fn a_lagging_node_ends_and_refuses_every_call_that_follows_its_state() {
     let fixture = Fixture::new(LONG_MS).await;
-    let (service, context) = (&fixture.service, &fixture.context("").await);
+    let service = &fixture.service;
+    let context = &fixture.context("").await;
     let grant = async || service.grant(context, None, 60_000, String::new()).await.unwrap().value;
-    let (holder, waiter) = (grant().await, grant().await);
+    let holder = grant().await;
+    let waiter = grant().await;
     service.campaign(context, b"lock", holder, "".into()).await.unwrap();
     let calls = || {
         let options = WatchOptions { filter: EventFilter::ALL, progress: true, coalesce: true };
@@ -396,7 +408,8 @@ impl Fixture {
     /// Sets the keys `0` to `9` to large values that consist of `byte`. Returns the last revision.
     async fn fill(&self, byte: u8) -> Revision {
         for key in 0..10 {
-            let (key, value) = (key.to_string().into(), vec![byte; LARGE_BYTES].into());
+            let key = key.to_string().into();
+            let value = vec![byte; LARGE_BYTES].into();
             self.apply(Command::Set { key, value, if_mod_revision: None }).await;
         }
         self.service.handle().feed().present().revision
@@ -472,7 +485,8 @@ async fn an_unread_range_holds_no_permit_for_work_and_ends_with_its_user() {
 async fn an_unread_undo_releases_its_view_and_its_slot_and_continues_from_the_history() {
     for compacts in [false, true] {
         let fixture = Fixture::with_auth().await;
-        let (from, revision) = (fixture.fill(1).await, fixture.fill(2).await);
+        let from = fixture.fill(1).await;
+        let revision = fixture.fill(2).await;
         let undo =
             Undo { range: KeyRange::default(), since: Since::Revision(from), to: None, dry_run: false };
         let mut responses = fixture.service.undo(&fixture.context("ann").await, undo).await.unwrap();
@@ -505,7 +519,8 @@ impl Fixture {
 #[tokio::test]
 async fn a_watch_from_before_a_restore_is_sent_to_the_revision_of_the_restore() {
     let fixture = Fixture::with_auth().await;
-    let (old, revision) = (fixture.fill(1).await, Revision::new(1 << 40));
+    let old = fixture.fill(1).await;
+    let revision = Revision::new(1 << 40);
     let bump = ClientRequest::Write(Command::Bump { revision });
     fixture.service.handle().request(bump, RequestOptions::default()).await.unwrap();
     let update = fixture.watch_from(old).await.try_next().await;

@@ -116,7 +116,8 @@ impl Traffic {
         let seen = self.seen[kind as usize].fetch_add(1, Ordering::Relaxed) + 1;
         let slot = XxHash3_64::oneshot(&seen.to_le_bytes()) % seen;
         if slot < RESERVOIR as u64 {
-            let (hit, reservoir) = (hit(), &mut lock(&self.reservoirs)[kind as usize]);
+            let hit = hit();
+            let reservoir = &mut lock(&self.reservoirs)[kind as usize];
             if reservoir.len() < RESERVOIR {
                 reservoir.push(hit);
             } else {
@@ -129,7 +130,8 @@ impl Traffic {
     fn current(&self) -> Vec<Hit> {
         let mut reservoirs = lock(&self.reservoirs).clone();
         for (kind, hits) in reservoirs.iter_mut().enumerate() {
-            let (seen, kept) = (self.seen[kind].load(Ordering::Relaxed), hits.len() as u64);
+            let seen = self.seen[kind].load(Ordering::Relaxed);
+            let kept = hits.len() as u64;
             (0..)
                 .zip(hits)
                 .for_each(|(at, hit)| hit.counts[kind] = seen * (at + 1) / kept - seen * at / kept);

@@ -196,7 +196,8 @@ impl Plan {
 
     /// Checks that the history has everything that the plan needs.
     fn check(&self, store: &Store, range: &KeyRange) -> Result<Summary, Compacted> {
-        let (mut summary, mut size) = (Summary::default(), TxnSize::default());
+        let mut summary = Summary::default();
+        let mut size = TxnSize::default();
         let auth = store.enabled_access().zip(self.user.as_deref());
         let may_write =
             |range: KeyRange| auth.is_none_or(|(access, user)| access.has(user, &Privilege::Write(range)));
@@ -222,7 +223,8 @@ impl Plan {
 
     /// Returns the steps of the next response: the writes of one transaction, or a limited number of skipped keys.
     fn next_steps(&self, store: &Store, range: &KeyRange, pass: Pass) -> Result<Vec<Step>, Compacted> {
-        let (mut steps, mut size) = (Vec::new(), TxnSize::default());
+        let mut steps = Vec::new();
+        let mut size = TxnSize::default();
         for step in self.steps(store, range)? {
             let step = step?;
             if !pass.contains(&step.report.action) {
@@ -332,7 +334,8 @@ impl Service {
             is_irreversible,
             keys: Vec::new(),
         };
-        let (service, context) = (self.clone(), context.next_step());
+        let service = self.clone();
+        let context = context.next_step();
         Ok(Run {
             service,
             context,
@@ -390,7 +393,8 @@ impl Run {
             }
 
             let (view, slot) = self.take_view().await.map_err(|error| self.interrupted(error))?;
-            let (context, plan) = (self.context.next_step(), self.plan.clone());
+            let context = self.context.next_step();
+            let plan = self.plan.clone();
             let read = move |store: &Store, range: &KeyRange| plan.next_steps(store, range, pass);
             let steps = view.read(&context, self.plan.from, view.scan_cost_bytes(), read).await;
             let mut steps = steps.map_err(|error| self.interrupted(error))?;

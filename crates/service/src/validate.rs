@@ -178,7 +178,8 @@ pub(crate) fn selection(selection: &mut Selection, max_bytes: usize, limits: &Li
 /// Checks a transaction, and divides the byte limit of one page among its List operations. Returns the memory to
 /// reserve for it, in bytes, if it has more than the default number of operations, and 0 otherwise.
 pub(crate) fn txn(txn: &mut Txn, limits: &Limits) -> Result<usize, Error> {
-    let (mut operations, mut lists) = (0, 0);
+    let mut operations = 0;
+    let mut lists = 0;
     count(txn, 1, limits.max_txn_ops, &mut operations, &mut lists)?;
     if operations > limits.max_total_txn_ops() {
         let message = format!(

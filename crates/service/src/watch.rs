@@ -90,8 +90,8 @@ impl Service {
         options: WatchOptions,
     ) -> Result<BoxStream<'static, Result<WatchBatch, Error>>, Error> {
         let mut watch = self.open_watch(context, range, start, options, None).await?;
-        let (range, position) =
-            (watch.subscription.watcher.range().clone(), watch.subscription.watcher.position());
+        let range = watch.subscription.watcher.range().clone();
+        let position = watch.subscription.watcher.position();
         let history = watch.feed().history();
         if !options.coalesce && position.is_exact() && position.complete < history.floor.max(history.restored)
         {
@@ -147,7 +147,8 @@ impl Service {
         let tenant = context.principal.tenant(feed.auth_state().as_ref(), context.reservation.remote());
         let subscription = feed.subscribe(Watcher::new(range, options.filter, position), tenant, group)?;
         self.check_watch_quota(context)?;
-        let (is_ahead, is_resumed) = (position.newest > present, matches!(start, WatchStart::Resume(_)));
+        let is_ahead = position.newest > present;
+        let is_resumed = matches!(start, WatchStart::Resume(_));
         let watch = Watch {
             service: self.clone(),
             context: context.next_step(),
@@ -236,7 +237,8 @@ impl Watch {
     }
 
     async fn next_changes(&mut self) -> Result<(ChangeBatch, ResponsePermit), Error> {
-        let (mut is_progress_due, mut is_confirmed) = (false, false);
+        let mut is_progress_due = false;
+        let mut is_confirmed = false;
         let mut permit = ResponsePermit::default();
         loop {
             if self.is_ahead {
@@ -276,7 +278,8 @@ impl Watch {
                     continue;
                 }
             };
-            let (bytes, reservation) = (size_bytes(&batch.changes), &self.context.reservation);
+            let bytes = size_bytes(&batch.changes);
+            let reservation = &self.context.reservation;
             if reservation.covers(&permit, bytes) {
                 return Ok((batch, permit));
             }
@@ -317,7 +320,8 @@ impl Watch {
         let before = self.subscription.watcher.position();
         let view =
             async || self.service.0.node.await_view(&self.context).await.map_err(|_| FeedError::Closed);
-        let (mut store, mut slot) = (view().await?, None);
+        let mut store = view().await?;
+        let mut slot = None;
         if is_large(past_cost_bytes(&store, self.subscription.watcher.range())) {
             // The view keeps old values in memory, so drop it while waiting for a worker thread.
             drop(store);
@@ -380,7 +384,8 @@ impl Watch {
 
     /// Waits until a watched key may have changed. Returns true if a progress notification became due first.
     async fn wait_for_change(&self) -> bool {
-        let (interval, woken) = (self.service.0.timing.watch_progress, self.subscription.woken());
+        let interval = self.service.0.timing.watch_progress;
+        let woken = self.subscription.woken();
         if self.options.progress {
             return timeout_at(self.sent_at.unwrap_or_else(Instant::now) + interval, woken).await.is_err();
         }

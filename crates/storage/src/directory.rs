@@ -621,7 +621,8 @@ pub(super) fn with_checksum(mut json: Vec<u8>) -> Vec<u8> {
 pub(super) fn is_whole(json: &[u8]) -> bool {
     let field = CHECKSUM_FIELD.as_bytes();
     let Some(at) = json.windows(field.len()).rposition(|window| window == field) else { return false };
-    let (content, rest) = (&json[..at], &json[at + field.len()..]);
+    let content = &json[..at];
+    let rest = &json[at + field.len()..];
     rest == format!("{}\n}}\n", crc32c::crc32c(content)).as_bytes()
 }
 

@@ -193,7 +193,8 @@ mod tests {
     #[test]
     fn the_record_is_bounded_and_survives_a_restart_unless_it_is_corrupt() {
         let expected = Some(IndexedHash { index: LogIndex::new(7), hash: u128::MAX });
-        let (os, mut incidents) = (MemOs::new(), Incidents { expected, ..Incidents::default() });
+        let os = MemOs::new();
+        let mut incidents = Incidents { expected, ..Incidents::default() };
         for _ in 0..20 {
             incidents.detected(IncidentKind::Log, "a bad sector".to_owned(), 5);
             incidents.repaired(IncidentKind::Log);

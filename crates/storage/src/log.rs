@@ -286,7 +286,8 @@ impl<O: Os> Log<O> {
         let is_scarce = self.prepared.is_empty() && self.active.free_bytes() < spare;
         if self.is_unproved() && !is_scarce {
             self.ensure_space([MARK_BYTES].into_iter())?;
-            let (last, committed) = (self.state.last(), self.state.committed);
+            let last = self.state.last();
+            let committed = self.state.committed;
             self.put(RecordKind::SyncMarker, last.index, last.term, &record::encode_committed(committed))?;
             self.active.recorded_committed = committed;
         }
@@ -567,7 +568,8 @@ impl<O: Os> Log<O> {
         payload: &[u8],
     ) -> Result<(u32, u64), LogError> {
         let active = &mut self.active;
-        let (prev_crc, durable) = (active.last_crc, active.durable);
+        let prev_crc = active.last_crc;
+        let durable = active.durable;
         let record = Record { kind, prev_crc, index, term, durable, payload };
         let crc = record.encode(active.header.seed, &mut self.scratch);
         let offset = active.tail;
@@ -609,7 +611,8 @@ impl<O: Os> Log<O> {
     ) -> Result<(), LogError> {
         let SegmentHeader { id, seed, .. } = self.active.header;
         self.locked().add_segment(segment_number(id), seed, Arc::new(file));
-        let (committed, hard_state) = (self.state.committed, self.state.hard_state);
+        let committed = self.state.committed;
+        let hard_state = self.state.hard_state;
         let start = SegmentStart { prev_segment, prev_segment_crc, committed, hard_state };
         let last = self.state.last();
         self.put_here(RecordKind::SegmentStart, last.index.next(), last.term, &start.encode())?;
@@ -647,7 +650,8 @@ fn segment_number(id: u64) -> u32 {
 
 fn check_sequence(entries: &[Entry]) -> Result<(), LogError> {
     for pair in entries.windows(2) {
-        let (before, after) = (pair[0].id, pair[1].id);
+        let before = pair[0].id;
+        let after = pair[1].id;
         if Some(after.index) != before.index.checked_add(1) || after.term < before.term {
             return Err(LogError::OutOfOrder(format!("entry {after} cannot follow entry {before}")));
         }

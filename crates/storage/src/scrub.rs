@@ -31,7 +31,8 @@ impl<O: Os> LogReader<O> {
         identity: Identity,
         progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<(), LogError> {
-        let (first, end) = (self.first_segment(), self.flushed().summarized);
+        let first = self.first_segment();
+        let end = self.flushed().summarized;
         let copies = Copies::read(self.dir(), identity, |path| os.open_uncached(path))?;
         // If the log was flushed meanwhile, a copy may have been read half written, and both are new anyway.
         let path = summary_path(self.dir());
@@ -82,7 +83,9 @@ fn scrub_segment(
     if SegmentHeader::decode(&read(0, FIRST_RECORD)?) != Ok(header) {
         return Err(corrupt(0, "the header of the segment is corrupt"));
     }
-    let (limit, mut offset, mut wanted) = (end.unwrap_or(header.size_bytes), FIRST_RECORD, READ_BYTES);
+    let limit = end.unwrap_or(header.size_bytes);
+    let mut offset = FIRST_RECORD;
+    let mut wanted = READ_BYTES;
     while Some(offset) != end {
         let bytes = read(offset, wanted.min(limit - offset))?;
         if progress(bytes.len() as u64).is_break() {

@@ -58,7 +58,8 @@ pub struct Summary {
 impl Summary {
     /// Returns the path of the summary of a log that has begun, if it has lost a copy. Opening the log rewrites it.
     pub fn find_corruption<O: Os>(os: &O, dir: &Path, identity: Identity) -> Option<PathBuf> {
-        let (copies, mut intact) = (Copies::read(dir, identity, |path| os.open(path)).ok()?, Vec::new());
+        let copies = Copies::read(dir, identity, |path| os.open(path)).ok()?;
+        let mut intact = Vec::new();
         copies.newest().into_iter().for_each(|copy| copy.encode(0, &mut intact));
         // A power failure can tear a copy that exceeds a sector.
         (!copies.are_intact() && intact.len() < SECTOR_BYTES).then(|| summary_path(dir))
@@ -116,13 +117,16 @@ impl Summary {
             self.terms = state.terms().collect();
             self.terms.drain(..self.terms.len().saturating_sub(MAX_TERMS));
         }
-        (self.end, self.last_index, self.committed) = (end, state.last().index, state.committed);
+        self.end = end;
+        self.last_index = state.last().index;
+        self.committed = state.committed;
         std::mem::replace(&mut self.hard_state, state.hard_state) != state.hard_state || has_new_terms
     }
 
     fn encode(&self, seed: u32, bytes: &mut Vec<u8>) {
         let Self { end, hard_state, last_index, committed, terms } = self;
-        let (term, vote) = (hard_state.term.get(), vote_number(hard_state.vote));
+        let term = hard_state.term.get();
+        let vote = vote_number(hard_state.vote);
         let head =
             [0, terms.len() as u64, end.segment, end.offset, term, vote, last_index.get(), committed.get()];
         bytes.clear();
@@ -177,7 +181,8 @@ impl Copies {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
             opened => opened.map_err(LogError::io("open", &path))?,
         };
-        let (mut copies, mut bytes) = (Self { intact: Vec::new(), is_readable: true }, vec![0; COPY_BYTES]);
+        let mut copies = Self { intact: Vec::new(), is_readable: true };
+        let mut bytes = vec![0; COPY_BYTES];
         for offset in [0, COPY_BYTES as u64] {
             match file.read_at(offset, &mut bytes) {
                 Ok(()) => copies.intact.extend(Summary::decode(&bytes, seed(identity, 0))),
@@ -220,8 +225,10 @@ impl<O: Os> SummaryFile<O> {
         found: &Copies,
         (state, end): (&State, Position),
     ) -> io::Result<Self> {
-        let (path, seed) = (summary_path(dir), seed(identity, 0));
-        let (mut summary, mut encoded) = (Summary::default(), Vec::new());
+        let path = summary_path(dir);
+        let seed = seed(identity, 0);
+        let mut summary = Summary::default();
+        let mut encoded = Vec::new();
         if !found.is_readable {
             summary.update(state, end);
             summary.encode(seed, &mut encoded);

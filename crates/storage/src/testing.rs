@@ -60,7 +60,8 @@ pub(super) fn hard_state(term: u64, vote: u64) -> HardState {
 
 /// All entries of a log, with their payloads.
 pub(super) fn all<O: Os>(log: &Log<O>, recovered_base: EntryId) -> Vec<Entry> {
-    let (first, last) = (recovered_base.index.next(), log.last().index);
+    let first = recovered_base.index.next();
+    let last = log.last().index;
     if last < first {
         return Vec::new();
     }

@@ -341,7 +341,8 @@ impl<O: Os, F: Fn(LogReport)> Driver<O, F> {
 
     /// Works until the shutdown, or until the handle is dropped.
     fn work(&mut self) -> Result<(), LogError> {
-        let (mut proved, mut turns) = (false, 0_u64);
+        let mut proved = false;
+        let mut turns = 0_u64;
         loop {
             self.dispatch_jobs();
             let first = if proved {

@@ -213,7 +213,8 @@ impl Membership {
     pub fn with_initial_members(mut self, initial_members: &[InitialMember]) -> Self {
         for initial in initial_members.iter().filter(|_| self.index == LogIndex::ZERO) {
             if let Some(member) = self.members.iter_mut().find(|member| member.id == initial.id) {
-                (member.incarnation, member.feature_level) = (initial.incarnation, initial.feature_level);
+                member.incarnation = initial.incarnation;
+                member.feature_level = initial.feature_level;
             }
         }
         self
@@ -406,7 +407,8 @@ mod tests {
     fn joint() -> Membership {
         let mut membership = Membership::first(&members(&[4, 1, 3, 2]));
         membership.index = LogIndex::new(9);
-        (membership.voters, membership.outgoing) = (vec![id(1), id(2)], vec![id(2), id(3)]);
+        membership.voters = vec![id(1), id(2)];
+        membership.outgoing = vec![id(2), id(3)];
         membership.learners = vec![id(3), id(4)];
         membership
     }

@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn tokens_have_distinct_digests_and_a_truncated_token_is_rejected() {
-        let (one, other) = (new(), new());
+        let one = new();
+        let other = new();
         assert_ne!(one, other);
         let known = digest(&one).unwrap();
         assert!(is_digest_prefix(&known) && known.len() == DIGEST_CHARS && Ok(known) != digest(&other));

@@ -82,7 +82,8 @@ impl Plan {
                 args.nodes
             )
         })?;
-        let (dir, serve_flags) = (args.data_dir.clone(), args.serve_flags.clone());
+        let dir = args.data_dir.clone();
+        let serve_flags = args.serve_flags.clone();
         let settings = SETTINGS.iter().map(|setting| setting.name).chain([CONFIG_FILE_SETTING]);
         let withheld_variables = if args.temporary { settings.map(env_name).collect() } else { Vec::new() };
         let start_timeout = args.temporary.then_some(TEMPORARY_START_TIMEOUT);
@@ -195,8 +196,8 @@ impl Plan {
             arguments.extend([flag.to_owned(), value]);
         }
         if self.tls {
-            let (own, ca) =
-                (Pair::at(&self.certificates(), name), CertificateAuthority::files(&self.certificates()));
+            let own = Pair::at(&self.certificates(), name);
+            let ca = CertificateAuthority::files(&self.certificates());
             for (flag, file) in [
                 ("--cert-file", &own.cert),
                 ("--key-file", &own.key),

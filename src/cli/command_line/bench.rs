@@ -141,7 +141,8 @@ impl BenchArgs {
         if self.zipf_exponent.is_some() && self.distribution != Shape::Zipf {
             return wrong("--zipf-exponent needs --distribution zipf".to_owned());
         }
-        let (key_bytes, min_bytes) = (self.key_bytes as usize, Plan::min_key_bytes(keys.max(fill)));
+        let key_bytes = self.key_bytes as usize;
+        let min_bytes = Plan::min_key_bytes(keys.max(fill));
         if key_bytes < min_bytes {
             let keys = keys.max(fill);
             return wrong(format!(

@@ -79,8 +79,8 @@ mod tests {
     #[test]
     fn every_subcommand_is_listed_within_sixty_lines() {
         let rows = TEXT.lines().filter_map(|line| line.strip_prefix("  ")?.split_once("  "));
-        let (listed, command): (BTreeSet<_>, _) =
-            (rows.flat_map(|(names, _)| names.split(", ")).collect(), super::super::command());
+        let listed: BTreeSet<_> = rows.flat_map(|(names, _)| names.split(", ")).collect();
+        let command = super::super::command();
         assert_eq!(listed, command.get_subcommands().map(clap::Command::get_name).chain(["help"]).collect());
         assert!(TEXT.lines().count() <= 60);
     }

@@ -74,7 +74,8 @@ fn serve_flags() -> String {
     for settings in SETTINGS.chunk_by(|one, next| one.group == next.group) {
         text += &format!("\n### {}\n\n", settings[0].group);
         for setting in settings {
-            let (name, help) = (setting.name, setting.help);
+            let name = setting.name;
+            let help = setting.help;
             let value =
                 if setting.kind == Kind::Switch { String::new() } else { format!(" {}", setting.value_name) };
             let default = setting.default.map_or(String::new(), |default| format!(" [default: {default}]"));

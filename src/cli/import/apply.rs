@@ -57,8 +57,9 @@ pub(super) async fn apply(
     mut interrupt: Pin<&mut impl Future<Output = Failure>>,
 ) -> Applied {
     let bar = output::progress_bar("write", changes.len() as u64, "{prefix} [{bar:40}] {pos}/{len} keys");
-    let (mut waiting, mut in_flight, mut applied) =
-        (batches(changes), FuturesUnordered::new(), Applied::default());
+    let mut waiting = batches(changes);
+    let mut in_flight = FuturesUnordered::new();
+    let mut applied = Applied::default();
     loop {
         while applied.failure.is_none()
             && in_flight.len() < CONCURRENT_BATCHES
@@ -129,7 +130,8 @@ fn has_removals(batch: &[Change]) -> bool {
 
 /// Divides the changes into transactions.
 pub(super) fn batches(changes: &[Change]) -> VecDeque<Vec<Change>> {
-    let (mut batches, mut batch_bytes) = (VecDeque::<Vec<Change>>::new(), 0);
+    let mut batches = VecDeque::<Vec<Change>>::new();
+    let mut batch_bytes = 0;
     for change in changes {
         // The key occurs in the comparison and in the operation.
         let size_bytes: usize = change.writes().map(|write| 2 * write.key.len() + write.value.len()).sum();

@@ -57,7 +57,8 @@ pub struct CopyArgs {
 
 /// Copies or moves keys.
 pub fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
-    let (source, target) = (args.source.as_bytes(), args.target.as_bytes());
+    let source = args.source.as_bytes();
+    let target = args.target.as_bytes();
     check_slashes(source, target, args.prefix)?;
     if source == target || args.prefix && (source.starts_with(target) || target.starts_with(source)) {
         return Err(Failure::new(Code::InvalidInput, "the source and the target overlap"));
@@ -132,15 +133,16 @@ pub fn diff(
     exclusions: &Exclusions,
     args: &ClientArgs,
 ) -> Result<(), Failure> {
-    let (client, is_prefix) = (client(args)?, is_prefix || names.iter().any(|name| name.ends_with(b"/")));
+    let client = client(args)?;
+    let is_prefix = is_prefix || names.iter().any(|name| name.ends_with(b"/"));
     check_slashes(names[0], names[1], is_prefix)?;
     if is_prefix {
         hint::missing_slash(names[1]);
     }
     let compare = async {
         let header = client.raw().history_status().await?.header;
-        let (revision, mut pairs) =
-            (header.map_or(0, |header| header.revision), BTreeMap::<_, [_; 2]>::new());
+        let revision = header.map_or(0, |header| header.revision);
+        let mut pairs = BTreeMap::<_, [_; 2]>::new();
         for (side, name) in names.into_iter().enumerate() {
             let entries = read(&client, name, is_prefix, revision).await?;
             if entries.is_empty() && !hint::wildcard(name) {

@@ -78,7 +78,9 @@ fn is_name(name: &str) -> bool {
 
 /// Parses a file. Each key is `prefix`, or else the prefix that the file records, followed by a name.
 pub(super) fn parse(text: &str, prefix: Option<&[u8]>, contents: &mut Contents) -> Result<(), Invalid> {
-    let (mut rest, mut line, mut variables) = (text, 1, Vec::new());
+    let mut rest = text;
+    let mut line = 1;
+    let mut variables = Vec::new();
     while !rest.is_empty() {
         let (variable, after) = statement(rest).map_err(|why| Invalid::at(line, why))?;
         variables.extend(variable.map(|variable| (line, variable)));
@@ -172,7 +174,8 @@ fn without_comment(line: &str) -> &str {
 
 /// Reads a value up to its closing quote, and returns it with the text after that quote.
 fn unquote(text: &str, quote: char) -> Result<(String, &str), &'static str> {
-    let (mut value, mut chars) = (String::new(), text.chars());
+    let mut value = String::new();
+    let mut chars = text.chars();
     loop {
         let next = chars.next().ok_or("a quote is not closed")?;
         match next {

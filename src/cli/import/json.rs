@@ -107,7 +107,8 @@ pub(super) fn parse_nested(text: &str) -> Result<Node, Invalid> {
 }
 
 fn node(value: &RawValue, lines: &mut Lines<'_>, depth: usize) -> Result<Node, Invalid> {
-    let (line, text) = (lines.advance_to(value), value.get());
+    let line = lines.advance_to(value);
+    let text = value.get();
     let invalid = |why| Invalid::at(line, why);
     Ok(match text.as_bytes()[0] {
         _ if depth > MAX_DEPTH => return Err(invalid("it is nested too deeply".to_owned())),
@@ -181,7 +182,8 @@ pub(super) fn parse_etcd(text: &str, contents: &mut Contents) -> Result<(), Inva
     if response.more {
         return Err(Invalid::new("etcd had more keys than it returned: run etcdctl without --limit"));
     }
-    let (mut lines, mut has_values) = (Lines::new(text), response.kvs.is_empty());
+    let mut lines = Lines::new(text);
+    let mut has_values = response.kvs.is_empty();
     for (number, pair) in (1..).zip(response.kvs) {
         let line = lines.advance_to(pair);
         // etcdctl prints a single line, so the line alone does not locate the error.
@@ -205,7 +207,8 @@ fn stored_value(value: &RawValue) -> Result<Vec<u8>, String> {
         "null" => Err(r#"null cannot be stored: use "" for an empty value"#.to_owned()),
         string if string.starts_with('"') => parse_part(string).map(String::into_bytes),
         json => {
-            let (mut in_string, mut is_escaped) = (false, false);
+            let mut in_string = false;
+            let mut is_escaped = false;
             let compact = json.bytes().filter(|byte| {
                 in_string ^= *byte == b'"' && !is_escaped;
                 is_escaped = *byte == b'\\' && !is_escaped;

@@ -152,14 +152,16 @@ impl Plan {
     }
 
     fn push(&mut self, action: Action, key: &[u8], value: &Bytes, compared_revision: u64) {
-        let (key, value) = (Bytes::copy_from_slice(key), value.clone());
+        let key = Bytes::copy_from_slice(key);
+        let value = value.clone();
         self.changes.push(Change { action, key, value, compared_revision, source: None });
     }
 }
 
 /// The condition that a key, or every key of a prefix, was last written at `revision` or before.
 pub(super) fn not_written_after(name: &[u8], is_prefix: bool, revision: u64) -> v1::Compare {
-    let (name, none) = (Bytes::copy_from_slice(name), Bytes::new());
+    let name = Bytes::copy_from_slice(name);
+    let none = Bytes::new();
     let (key_bytes, prefix_bytes) = if is_prefix { (none, name) } else { (name, none) };
     let operand = Some(v1::compare::Operand::ModRevision(revision + 1));
     v1::Compare {

@@ -63,7 +63,8 @@ pub(super) fn plan(format: Format, plan: &Plan, operation: &str, is_dry_run: boo
         undoable: bool,
         keys: Vec<ChangeDoc<'a>>,
     }
-    let (counts, transactions) = (Counts::new(&plan.changes, plan.unchanged), batches(&plan.changes).len());
+    let counts = Counts::new(&plan.changes, plan.unchanged);
+    let transactions = batches(&plan.changes).len();
     if format == Format::Json {
         return line(&PlanDoc {
             counts,
@@ -104,7 +105,8 @@ pub(super) fn outcome(format: Format, plan: &Plan, applied: &Applied, undo_comma
         #[serde(skip_serializing_if = "Option::is_none")]
         undo_command: Option<&'a str>,
     }
-    let (counts, complete) = (Counts::new(&applied.written, plan.unchanged), applied.failure.is_none());
+    let counts = Counts::new(&applied.written, plan.unchanged);
+    let complete = applied.failure.is_none();
     if format == Format::Json {
         return line(&OutcomeDoc { counts, skipped: documents(&applied.conflicts), complete, undo_command });
     }

@@ -142,9 +142,11 @@ impl Reader<'_> {
     }
 
     fn members(&mut self, depth: usize) -> Result<Vec<Member>, Invalid> {
-        let (mut members, mut merged) = (Vec::new(), Vec::new());
+        let mut members = Vec::new();
+        let mut merged = Vec::new();
         while let Some(name) = self.node(depth)? {
-            let (line, value) = (self.line, self.node(depth)?.unwrap_or(Node::Null));
+            let line = self.line;
+            let value = self.node(depth)?.unwrap_or(Node::Null);
             match name {
                 Node::Literal(name) if name == "<<" => {
                     merged.extend(if let Node::List(items) = value { items } else { vec![value] })

@@ -59,7 +59,8 @@ fn at(seconds: u64, otherwise: &str) -> String {
 
 fn token_table(auth: &v1::ShowAuthResponse) -> String {
     let rows = auth.tokens.iter().map(|token| {
-        let (created, expires) = (at(token.created_s, ""), at(token.expires_s, "never"));
+        let created = at(token.created_s, "");
+        let expires = at(token.expires_s, "never");
         [id(token), name(&token.user), created, expires]
     });
     table(&["TOKEN", "USER", "CREATED", "EXPIRES"], rows)

@@ -210,7 +210,8 @@ fn multiline_cell(text: &str) -> String {
 pub fn status(format: Format, answer: &v1::HistoryStatusResponse) -> String {
     let limit = size(answer.limit_bytes) + if answer.default_limit { " (default)" } else { "" };
     let time = (answer.oldest_time_ms > 0).then(|| date(answer.oldest_time_ms / 1000));
-    let (used, oldest) = (size(answer.size_bytes), answer.oldest_revision);
+    let used = size(answer.size_bytes);
+    let oldest = answer.oldest_revision;
     match format {
         Format::Simple => {
             let since = time.map_or(String::new(), |time| format!(", complete since {time}"));

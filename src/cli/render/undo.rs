@@ -47,7 +47,8 @@ pub fn plan(format: Format, plan: &v1::UndoResponse, max_keys: usize) -> String 
     } else {
         "the undo is not atomic: it takes several transactions, and can be continued if it is interrupted"
     };
-    let (first, last) = (plan.from_revision + 1, plan.to_revision);
+    let first = plan.from_revision + 1;
+    let last = plan.to_revision;
     let revisions =
         if first == last { format!("revision {last}") } else { format!("revisions {first} to {last}") };
     format!("{text}plan to revert the changes of {revisions}: {counts}\n{atomicity}\n")

@@ -52,7 +52,8 @@ pub(super) fn etcd_backup(format: Format, path: &Path, revision: u64, size_bytes
 
 /// Renders the result of `restore`.
 pub(super) fn restored(format: Format, dir: &Path, restored: &RestoreReport) -> String {
-    let (meta, header) = (&restored.meta, &restored.header);
+    let meta = &restored.meta;
+    let header = &restored.header;
     match format {
         Format::Simple => format!(
             "{}: node {} of the new cluster {}, index {}, revision {}, keys {}{}{}\n",
@@ -110,7 +111,8 @@ pub(super) fn scrubbed(
     format: Format,
     answers: &[(String, Result<v1::VerifyResponse, lograft_client::Error>)],
 ) -> String {
-    let (mut parts, mut documents) = (Vec::new(), Vec::new());
+    let mut parts = Vec::new();
+    let mut documents = Vec::new();
     for (endpoint, answer) in answers {
         let part = |state, details: &str| Part {
             kind: "node",

@@ -47,7 +47,8 @@ pub(super) fn verify_nodes(args: &StatusArgs) -> Result<(), Failure> {
 
 /// Polls a pass that begins after `since_time_ms`, by the node's clock, until it and its repairs have ended.
 async fn follow_pass(client: &RawClient, since_time_ms: u64) -> Result<v1::VerifyResponse, Error> {
-    let (bar, mut progressed) = (bar("verify"), Instant::now());
+    let bar = bar("verify");
+    let mut progressed = Instant::now();
     loop {
         let answer = client.verify(since_time_ms).await;
         let is_final = match &answer {

@@ -48,7 +48,8 @@ impl Burst {
             self.last_event = None;
         }
         if let Some(event) = response.events.pop() {
-            (self.last_event, self.quiet_at) = (Some(event), now + self.quiet_period);
+            self.last_event = Some(event);
+            self.quiet_at = now + self.quiet_period;
         }
     }
 

@@ -86,7 +86,8 @@ async fn mark(operator: &RawClient) -> u64 {
 }
 
 fn role(name: &str, prefix: &str, permissions: &str) -> Change {
-    let (read, write) = (permissions.contains('r'), permissions.contains('w'));
+    let read = permissions.contains('r');
+    let write = permissions.contains('w');
     let keys = vec![v1::KeyPermission { prefix: prefix.to_owned(), read, write, ..Default::default() }];
     Change::SetRole(v1::Role {
         name: name.to_owned(),
@@ -201,7 +202,8 @@ async fn keep_alive(client: RawClient, seen: Shared, verdict: Verdict) {
 /// Repeats one write. Once it was applied, an auth error must not report it as not applied.
 async fn repeat(caller: Caller, verdict: Verdict, seed: u64) {
     let mut requests = Generator::new(seed, OWN_PREFIX, 0);
-    let (mut write, mut was_applied) = (None, false);
+    let mut write = None;
+    let mut was_applied = false;
     loop {
         let (operation, id) = match write.take() {
             Some(applied) if was_applied => write.insert(applied),
@@ -270,12 +272,15 @@ fn revoke_behind_a_node(
     chance: &mut Chance,
 ) -> Result<(), Violation> {
     let leader = cluster.until("a leader is elected", Cluster::leader)?;
-    let (node, token) = ((leader + 1) % 3, token::new());
+    let node = (leader + 1) % 3;
+    let token = token::new();
     let [operator, client] = [(leader, operators), (node, &token)].map(|(node, token)| {
         RawClient::new(&Options { token: Some(token.to_owned()), ..cluster.options(&[node]) })
             .expect("the endpoints are valid")
     });
-    let (admin, user, given) = (operator.clone(), client.clone(), token_of("user", &token));
+    let admin = operator.clone();
+    let user = client.clone();
+    let given = token_of("user", &token);
     let (may_follow, lease) = cluster.wait("a new token is served", async move {
         let may_follow = change(&admin, Change::AddToken(given)).await;
         let lease =
@@ -373,7 +378,8 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
             "an unauthorized client changed the secret: {secret:?}"
         );
     }
-    let (admin, client) = (operator.clone(), caller(cluster, &[0], "the user", Some(&users)).client);
+    let admin = operator.clone();
+    let client = caller(cluster, &[0], "the user", Some(&users)).client;
     cluster.wait("the user is served again", async move {
         // A duplicated auth change may have revoked a permission again.
         while client.get(get_request(OWN)).await.is_err() {

@@ -56,10 +56,12 @@ impl TestCa {
     /// Writes a certificate and its key. If `hosts` is not empty, the certificate is also valid for servers.
     fn issue(&self, name: &str, hosts: Vec<String>, valid: Duration) -> TlsFiles {
         let serves = (!hosts.is_empty()).then_some(ExtendedKeyUsagePurpose::ServerAuth);
-        let (mut params, key) = (params(name, hosts, valid), key());
+        let mut params = params(name, hosts, valid);
+        let key = key();
         params.extended_key_usages =
             serves.into_iter().chain([ExtendedKeyUsagePurpose::ClientAuth]).collect();
-        let (cert_file, key_file) = (format!("{name}.crt"), format!("{name}.key"));
+        let cert_file = format!("{name}.crt");
+        let key_file = format!("{name}.key");
         write(
             &cert_file,
             &params.signed_by(&key, &self.0).expect("the certificate parameters are valid").pem(),
@@ -69,7 +71,8 @@ impl TestCa {
     }
 
     fn issue_node(&self, cluster: &Cluster, node: usize) {
-        let (name, endpoint) = (&cluster.nodes[node].name, cluster.endpoint(node));
+        let name = &cluster.nodes[node].name;
+        let endpoint = cluster.endpoint(node);
         let (host, _) = endpoint.split_once(':').expect("the endpoint has a port");
         self.issue(name, vec![name.clone(), host.to_owned()], YEAR);
     }
@@ -100,10 +103,8 @@ fn write(path: &str, text: &str) {
 /// Spawns a client that keeps reading and watching, and counts its successful responses in `served`.
 fn linger(cluster: &mut Cluster, node: usize, tls: TlsFiles, served: &Arc<Mutex<u64>>) {
     let client = RawClient::new(&Options { tls, ..cluster.options(&[node]) }).expect("the TLS files exist");
-    let (mut watch, watched) = (
-        client.watch(v1::WatchRequest { prefix: "register/".to_owned(), ..Default::default() }),
-        Arc::clone(served),
-    );
+    let mut watch = client.watch(v1::WatchRequest { prefix: "register/".to_owned(), ..Default::default() });
+    let watched = Arc::clone(served);
     cluster.spawn(async move {
         while watch.next().await.is_ok() {
             *locked(&watched) += 1;
@@ -123,7 +124,8 @@ fn linger(cluster: &mut Cluster, node: usize, tls: TlsFiles, served: &Arc<Mutex<
 fn speaks_for_n2(cluster: &mut Cluster, name: &str) -> Result<bool, Violation> {
     let status = cluster.until("n1 reports its status", |cluster| cluster.status(0))?;
     let n2 = status.members.iter().find(|member| member.name == "n2").expect("n2 is a member");
-    let (cluster_id, to) = (status.header.cluster.get(), status.header.node.get());
+    let cluster_id = status.header.cluster.get();
+    let to = status.header.node.get();
     let vote = v1::RequestVoteRequest {
         cluster_id,
         from: n2.id.get(),

@@ -142,7 +142,9 @@ impl Seen {
     }
 
     fn note(&mut self, status: Status) {
-        let (mut cluster, term, node) = (status.header.cluster, status.header.term, status.header.node);
+        let mut cluster = status.header.cluster;
+        let term = status.header.term;
+        let node = status.header.node;
         if self.second_cluster.contains(&status.name) {
             cluster = ClusterId::new(!cluster.get());
         }
@@ -165,7 +167,8 @@ impl Seen {
         }
         let hash = *self.hashes.entry((cluster, status.applied_index)).or_insert(status.state_hash);
         if hash != status.state_hash {
-            let (name, index) = (&status.name, status.applied_index);
+            let name = &status.name;
+            let index = status.applied_index;
             self.verdict.violate(format!(
                 "{name}'s state hash differs from other nodes' at entry {index} of cluster {cluster}"
             ));
@@ -281,7 +284,9 @@ impl Cluster {
         };
         let verdict = Verdict::default();
         let seen = Arc::new(Mutex::new(Seen { verdict: verdict.clone(), ..Seen::default() }));
-        let (nodes, client_machines, faults) = (Vec::new(), vec![clients], Faults::default());
+        let nodes = Vec::new();
+        let client_machines = vec![clients];
+        let faults = Faults::default();
         Self {
             simulation,
             nodes,
@@ -312,10 +317,12 @@ impl Cluster {
     /// Adds a node that does not run yet.
     pub fn add_node(&mut self) -> usize {
         let number = u8::try_from(self.nodes.len() + 1).expect("there are fewer than 256 machines");
-        let (name, address) = (format!("n{number}"), address(self.network, 0, number));
+        let name = format!("n{number}");
+        let address = address(self.network, 0, number);
         let machine = self.simulation.add_machine(&name, address);
         self.simulation.network().add_node(dns_name(&name), address);
-        let (flags, peer_port) = (BTreeMap::from([("bcrypt-cost", "4".to_owned())]), PEER_PORT);
+        let flags = BTreeMap::from([("bcrypt-cost", "4".to_owned())]);
+        let peer_port = PEER_PORT;
         // A node that is added after an upgrade runs the new version.
         let feature_level = self.nodes.last().map_or(level::CURRENT, |node| node.feature_level);
         self.nodes.push(Node {
@@ -521,7 +528,8 @@ impl Cluster {
     pub fn kill(&mut self, node: usize, has_power: bool) {
         let node = &mut self.nodes[node];
         tracing::info!(node = node.name, has_power, "killed");
-        (node.running, node.starts_at) = (None, None);
+        node.running = None;
+        node.starts_at = None;
         locked(&self.seen).statuses.remove(&node.name);
         self.simulation.kill(node.machine, &data_dir(&node.name), has_power);
     }
@@ -666,7 +674,8 @@ impl Cluster {
     pub fn calm(&mut self) -> Result<(), Violation> {
         self.recover();
         for node in self.all() {
-            let (client, what) = (self.client(&[node]), format!("{} serves", self.nodes[node].name));
+            let client = self.client(&[node]);
+            let what = format!("{} serves", self.nodes[node].name);
             self.wait(&what, async move { retry(|| client.get(get_request("any"))).await })?;
         }
         Ok(())

@@ -154,7 +154,8 @@ impl Cluster {
     pub fn strike(&mut self, chance: &mut Chance) {
         // Use a separate generator, so that skipping this fault does not change later random choices.
         let chance = &mut Chance::new(chance.seed(), 0);
-        let (minor, at) = (chance.pick(&Fault::MINOR), chance.index(self.nodes.len()));
+        let minor = chance.pick(&Fault::MINOR);
+        let at = chance.index(self.nodes.len());
         let mut of_minor = Chance::new(chance.seed(), 0);
         if chance.percent(50) && self.faults.strikes(minor, &self.nodes[at].name) {
             let duration = Duration::from_millis(of_minor.below(3 * TOLERATED_MS));
@@ -163,8 +164,10 @@ impl Cluster {
                 .repaired_at
                 .get_or_insert(self.simulation.now() + Duration::from_millis(of_minor.below(BROKEN_MS)));
         }
-        let (fault, all) = (chance.pick(&Fault::TRANSIENT), self.all());
-        let (any, aims) = (chance.pick(&all), chance.percent(30));
+        let fault = chance.pick(&Fault::TRANSIENT);
+        let all = self.all();
+        let any = chance.pick(&all);
+        let aims = chance.percent(30);
         let node = self.leader().filter(|_| aims).unwrap_or(any);
         if !self.faults.is_chosen(fault, &self.nodes[node].name) {
             return;
@@ -176,7 +179,8 @@ impl Cluster {
             // A `CutStart` is counted later, when the power actually fails during startup.
             self.faults.count(if fault == Fault::CutStart { Fault::PowerCut } else { fault });
         }
-        let (machine, away) = (self.nodes[node].machine, Duration::from_millis(chance.below(AWAY_MS)));
+        let machine = self.nodes[node].machine;
+        let away = Duration::from_millis(chance.below(AWAY_MS));
         let broken = Duration::from_millis(chance.below(BROKEN_MS));
         self.faults.repaired_at.get_or_insert(self.simulation.now() + broken);
         match fault {

@@ -160,7 +160,8 @@ impl Writer {
     }
 
     async fn write_until_answered(&mut self, operation: Operation, id: &str) {
-        let (known, mut needs_http) = (locked(&self.seen).known(), false);
+        let known = locked(&self.seen).known();
+        let mut needs_http = false;
         let answer = loop {
             match self.send(&operation, id, needs_http).await {
                 Ok(answer) => break answer,
@@ -185,7 +186,8 @@ impl Writer {
 
     /// Writes to the shared keys once, in a transaction that sets a unique key in both branches.
     async fn write_marked(&mut self, id: &str) {
-        let (key, mut op) = (format!("once/{id}"), self.requests.write().op);
+        let key = format!("once/{id}");
+        let mut op = self.requests.write().op;
         etcd::restrict(&mut op);
         let mut txn = match op {
             Op::Txn(txn) => txn,
@@ -392,8 +394,8 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     locked(&seen).has_ended = true;
     cluster.join("all writes are answered", writers)?;
     // Make a final change that most watchers must receive. The others receive a progress notification.
-    let (transport, operation) =
-        (Transport::Library(cluster.client(&nodes)), Operation::set(&key(watchers::WATCHED)));
+    let transport = Transport::Library(cluster.client(&nodes));
+    let operation = Operation::set(&key(watchers::WATCHED));
     let last = cluster.wait("the last write", async move {
         let answer = retry(|| transport.send(&operation, "last")).await;
         Call { operation, known: Known::default(), answer }
@@ -406,7 +408,8 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let watched: Vec<_> =
         cluster.join("all watchers have received all events", watchers)?.into_iter().flatten().collect();
     let etcd_watches = cluster.join("etcd's watches have received all events", vec![etcd_watcher])?.remove(0);
-    let (client, unanswered) = (cluster.client(&nodes), std::mem::take(&mut locked(&seen).unanswered));
+    let client = cluster.client(&nodes);
+    let unanswered = std::mem::take(&mut locked(&seen).unanswered);
     let found = cluster.wait("the last read", crate::read_all(client, "once/"))?;
     let mut calls = std::mem::take(&mut locked(&seen).calls);
     let answered = calls.len();

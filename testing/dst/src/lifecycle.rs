@@ -113,7 +113,8 @@ impl Lifecycle<'_> {
 
     /// Retries a membership change through the given nodes until it succeeds. A fault may be injected meanwhile.
     fn change(&mut self, through: &[usize], change: Change) -> Result<(), Violation> {
-        let (client, what) = (self.cluster.client(through), format!("{change:?} is made"));
+        let client = self.cluster.client(through);
+        let what = format!("{change:?} is made");
         let change = v1::MemberChange { change: Some(change) };
         self.under_fault(&what, async move {
             // The response to an earlier removal may have been lost.
@@ -194,7 +195,8 @@ impl Lifecycle<'_> {
     /// Replaces the member whose disk was lost if its node asks for that, and checks whether it has rejoined.
     fn replace_if_needed(&mut self) -> Result<(), Violation> {
         let Some(node) = self.without_disk else { return Ok(()) };
-        let (name, url) = (self.cluster.nodes[node].name.clone(), self.cluster.peer_url(node));
+        let name = self.cluster.nodes[node].name.clone();
+        let url = self.cluster.peer_url(node);
         if self.cluster.runs(node) && self.cluster.status(node).is_some() && self.has_three_voters() {
             // The node is serving: either the cluster had not yet bootstrapped, or the member was replaced.
             self.without_disk = None;
@@ -240,11 +242,13 @@ impl Lifecycle<'_> {
     fn grow(&mut self, no_auto_promote: bool) -> Result<(), Violation> {
         let known = self.all();
         let node = self.cluster.add_node();
-        let (name, url) = (self.cluster.nodes[node].name.clone(), self.cluster.peer_url(node));
+        let name = self.cluster.nodes[node].name.clone();
+        let url = self.cluster.peer_url(node);
         // Hide the new node from fault injection, which could start it before its flags are set.
         let new = self.cluster.nodes.pop().expect("the node was just added");
         known.iter().for_each(|at| self.cluster.start(*at));
-        let (uses_etcd, is_learner) = (self.chance.percent(50), no_auto_promote || self.chance.percent(50));
+        let uses_etcd = self.chance.percent(50);
+        let is_learner = no_auto_promote || self.chance.percent(50);
         if uses_etcd {
             // As in etcd, the strict reconfiguration check refuses additions until the failed member is dealt with.
             if self.without_disk.is_some() {

@@ -95,7 +95,8 @@ fn play(
 ) -> Result<u64, Violation> {
     // Disable latency spikes and client latency, which would distort the disturbances and the measured times.
     let mut profile = cluster.profile();
-    (profile.nodes.spike, profile.clients) = (Duration::ZERO, Path::LOCAL);
+    profile.nodes.spike = Duration::ZERO;
+    profile.clients = Path::LOCAL;
     cluster.set_profile(profile);
     cluster.raft_log = LogSettings { max_segment_bytes: 4 << 20, ..LogSettings::default() };
     cluster.tuning = Tuning::default();
@@ -193,7 +194,8 @@ impl Run<'_> {
                 }
             }
         })?;
-        let (took, round_trip) = (self.cluster.simulation.now() - started, self.round_trip);
+        let took = self.cluster.simulation.now() - started;
+        let round_trip = self.round_trip;
         tracing::info!(?took, ?bound, ?round_trip, "a write is served");
         require!(
             took <= bound,
@@ -302,13 +304,15 @@ impl Run<'_> {
     }
 
     fn require_same_term(&self) -> Result<(), Violation> {
-        let (before, after) = (self.term, self.highest_term());
+        let before = self.term;
+        let after = self.highest_term();
         require!(before == after, "there was an election: term {before} became {after}");
         Ok(())
     }
 
     fn write(&mut self, node: usize, key: &str, bytes: usize) -> Result<(), Violation> {
-        let (client, request) = (self.clients[node].clone(), set_request(key, &"v".repeat(bytes)));
+        let client = self.clients[node].clone();
+        let request = set_request(key, &"v".repeat(bytes));
         let written = self.cluster.wait("a write completes", async move { client.set(request).await })?;
         self.require_same_term()?;
         written.map(drop).map_err(|error| Violation(format!("a write of {bytes} bytes failed: {error}")))
@@ -319,7 +323,8 @@ impl Run<'_> {
         for number in 0..MISSED_VALUES {
             self.write(self.leader, &format!("missed/{number}"), MISSED_VALUE_BYTES)?;
         }
-        let (from, to) = (self.cluster.nodes[self.leader].machine, self.cluster.nodes[follower].machine);
+        let from = self.cluster.nodes[self.leader].machine;
+        let to = self.cluster.nodes[follower].machine;
         let before = self.cluster.simulation.bytes_sent(from, to);
         let committed = self.cluster.until("a status", |cluster| cluster.status(self.leader))?.commit_index;
         self.cluster.start(follower);

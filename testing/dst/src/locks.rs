@@ -86,8 +86,8 @@ struct Contender {
 impl Contender {
     async fn run(mut self) {
         loop {
-            let (ttl, name) =
-                (Duration::from_millis(self.chance.between(1_000, 4_000)), self.number.to_string());
+            let ttl = Duration::from_millis(self.chance.between(1_000, 4_000));
+            let name = self.number.to_string();
             // Some contenders time out quickly. The others wait longer than the test does.
             let wait_limit = Duration::from_millis(self.chance.pick(&[300, 600_000, 600_000, 600_000]));
             let Ok(Ok(lock)) =
@@ -175,7 +175,8 @@ impl Contender {
 /// Holds one lease after another, and renews each manually, at random nodes and ever closer to expiry.
 async fn rely_on_leases(clients: Vec<RawClient>, verdict: Verdict, mut chance: Chance) {
     loop {
-        let (sent, ttl_ms) = (Instant::now(), chance.between(500, 3_000));
+        let sent = Instant::now();
+        let ttl_ms = chance.between(500, 3_000);
         let grant = v1::GrantRequest { ttl_ms, ..Default::default() };
         let Ok(lease) = clients[chance.index(clients.len())].grant(grant).await else {
             sleep_ms(100).await;
@@ -204,7 +205,9 @@ async fn check_lock_loss(
     delay_ms: u64,
 ) -> Result<Result<(), Violation>, Error> {
     let queue = || Client::from(client.clone()).lock("taken").ttl(Duration::from_secs(600)).join();
-    let (first, second, third) = (queue().await?, queue().await?, queue().await?);
+    let first = queue().await?;
+    let second = queue().await?;
+    let third = queue().await?;
     first.turn().await?;
     let remove = async |key: String| match by_setting {
         true => client.set(set_request(&key, "")).await.map(drop),
@@ -222,7 +225,8 @@ async fn check_lock_loss(
     removed?;
     let has_overtaken = timeout(Duration::from_millis(300), &mut turn).await.is_ok();
     remove(first.key().to_owned()).await?;
-    let (is_notified, lease) = (timeout(SOON, first.lost()).await.is_ok(), first.lease().id());
+    let is_notified = timeout(SOON, first.lost()).await.is_ok();
+    let lease = first.lease().id();
     first.abandon();
     Ok(async {
         require!(!has_overtaken, "a waiter acquired a held lock when its predecessor left the queue");
@@ -255,7 +259,8 @@ async fn outlive(client: RawClient) -> Result<Option<Duration>, Error> {
     client.set(v1::SetRequest { lease: lease.id, ..set_request("short", "") }).await?;
     loop {
         drop(client.time_to_live(v1::TimeToLiveRequest { id: lease.id, ..Default::default() }).await);
-        let (stayed, found) = (granted.elapsed(), client.get(get_request("short")).await?);
+        let stayed = granted.elapsed();
+        let found = client.get(get_request("short")).await?;
         if found.kv.is_none() {
             return Ok((found.header.map(|of| of.term) == lease.header.map(|of| of.term)).then_some(stayed));
         }
@@ -299,8 +304,9 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let mut machines = Vec::new();
     for number in 0..CONTENDERS {
         chance.shuffle(&mut nodes);
-        let (client, endpoints, chance) =
-            (cluster.client(&nodes), cluster.endpoints(), Chance::new(chance.seed(), 0));
+        let client = cluster.client(&nodes);
+        let endpoints = cluster.endpoints();
+        let chance = Chance::new(chance.seed(), 0);
         machines.push(cluster.spawn_on_own_machine(
             Contender { number, client, endpoints, held: Arc::clone(&held), chance }.run(),
         ));
@@ -310,8 +316,9 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let until = cluster.simulation.now() + FAULTS;
     while cluster.simulation.now() < until {
         cluster.run_for(Duration::from_millis(chance.below(2_000)))?;
-        let (any, aims, pause) =
-            (chance.index(CONTENDERS), chance.percent(50), Duration::from_millis(chance.below(6_000)));
+        let any = chance.index(CONTENDERS);
+        let aims = chance.percent(50);
+        let pause = Duration::from_millis(chance.below(6_000));
         let sleeper = locked(&held).by.as_ref().filter(|_| aims).map_or(any, |(holder, ..)| *holder);
         if chance.percent(60) {
             cluster.strike(chance);

@@ -85,7 +85,8 @@ fn play_all(arguments: &Arguments) -> Vec<(Scenario, Summary)> {
     let is_over = || arguments.seconds.is_some_and(|seconds| begun.elapsed() > Duration::from_secs(seconds));
     let workloads = arguments.workload.map_or(Workload::ALL.to_vec(), |workload| vec![workload]);
     let seeds = arguments.seeds.unwrap_or(if arguments.seconds.is_some() { u64::MAX } else { 20 });
-    let (next, runs) = (AtomicU64::new(0), Mutex::new(Vec::<(Scenario, Summary)>::new()));
+    let next = AtomicU64::new(0);
+    let runs = Mutex::new(Vec::<(Scenario, Summary)>::new());
     let locked = || runs.lock().expect("the mutex is not poisoned");
     let work = || {
         while !is_over() && locked().iter().all(|(_, run)| run.violation.is_none()) {
@@ -95,7 +96,7 @@ fn play_all(arguments: &Arguments) -> Vec<(Scenario, Summary)> {
             if round >= seeds {
                 return;
             }
-            if index > 0 && index % PROGRESS_SEEDS == 0 {
+            if index > 0 && index.is_multiple_of(PROGRESS_SEEDS) {
                 eprintln!("{index} seeds after {} s", begun.elapsed().as_secs());
             }
             let scenario = Scenario { workload, seed: arguments.seed + round, faults: None };
@@ -188,7 +189,8 @@ fn totals(runs: &[&Summary]) -> String {
 /// Runs a seed in this process and prints its result. Returns whether it passed.
 #[expect(clippy::disallowed_methods, reason = "the log file is output, not simulated state")]
 fn play_one(scenario: &Scenario, is_json: bool) -> bool {
-    let (name, seed) = (scenario.workload.name(), scenario.seed);
+    let name = scenario.workload.name();
+    let seed = scenario.seed;
     // Resolve the path first, because the workload may change the working directory.
     let path = std::env::current_dir().unwrap_or_default().join(format!("lograft-dst-{name}-{seed}.log"));
     let (summary, log) = scenario.play();

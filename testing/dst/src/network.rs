@@ -159,7 +159,9 @@ impl State {
         woken.extend(end.reader.take());
         match content {
             Content::Connect => {
-                (end.start, end.is_open, end.is_connected) = (self.powered[&end.address.ip()], true, true);
+                end.start = self.powered[&end.address.ip()];
+                end.is_open = true;
+                end.is_connected = true;
                 let port = self
                     .listeners
                     .get_mut(&end.address)

@@ -154,7 +154,8 @@ impl Scenario {
     /// Only the first run in a process is reproducible, because tokio seeds its generators from a process-wide counter.
     /// [`Self::play_in_subprocess`] avoids that.
     pub fn play(&self) -> (Summary, String) {
-        let (lines, Self { workload, seed, faults }) = (Lines::default(), self.clone());
+        let lines = Lines::default();
+        let Self { workload, seed, faults } = self.clone();
         let log = lines.clone();
         let run = move || {
             let network = if workload == Workload::Auth { ONE_MACHINE } else { NETWORK };

@@ -129,7 +129,8 @@ impl Turn {
 impl Process {
     fn new() -> Self {
         let turn = Arc::new(Turn::default());
-        let (pausing, leaving) = (Arc::clone(&turn), Arc::clone(&turn));
+        let pausing = Arc::clone(&turn);
+        let leaving = Arc::clone(&turn);
         let mut runtime = Builder::new_current_thread();
         runtime.enable_time().on_thread_park(move || pausing.pause());
         runtime.on_thread_start(move || leaving.has_left.store(true, Ordering::Relaxed));
@@ -200,7 +201,8 @@ impl Simulation {
             speed_permille: self.chance.pick(&[1000 - DRIFT_PERMILLE, 1000, 1000 + DRIFT_PERMILLE]),
             error_s: 0,
         };
-        let (paused_until, slow_until) = (Duration::ZERO, Duration::ZERO);
+        let paused_until = Duration::ZERO;
+        let slow_until = Duration::ZERO;
         let machine =
             Machine { name: name.to_owned(), address, process: None, paused_until, slow_until, clock };
         self.machines.push(machine);
@@ -289,7 +291,8 @@ impl Simulation {
     /// Ends all pauses and slowdowns.
     pub fn wake_all(&mut self) {
         for machine in &mut self.machines {
-            (machine.paused_until, machine.slow_until) = (Duration::ZERO, Duration::ZERO);
+            machine.paused_until = Duration::ZERO;
+            machine.slow_until = Duration::ZERO;
         }
     }
 

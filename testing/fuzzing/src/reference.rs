@@ -11,10 +11,12 @@ use std::{env, fs};
 pub fn check(page: &str, section: &str, generated: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference").join(page);
     let text = fs::read_to_string(&path).expect("the page exists");
-    let (begin, end) = (format!("<!-- begin generated: {section} -->"), "<!-- end generated -->");
+    let begin = format!("<!-- begin generated: {section} -->");
+    let end = "<!-- end generated -->";
     let (before, rest) = text.split_once(&begin).expect("the section has a begin marker");
     let (documented, after) = rest.split_once(end).expect("the section has an end marker");
-    let (documented, generated) = (documented.trim(), generated.trim());
+    let documented = documented.trim();
+    let generated = generated.trim();
     if documented == generated {
         return;
     }

@@ -133,7 +133,8 @@ impl<R: Runner> Cluster<R> {
         let members: Vec<_> =
             urls.map(|(node, port)| format!("{}=http://127.0.0.1:{port}", node.name)).collect();
         for (node, port) in self.nodes.iter_mut().zip(ports) {
-            (node.peer_port, node.members) = (port, members.join(","));
+            node.peer_port = port;
+            node.members = members.join(",");
         }
     }
 
@@ -180,7 +181,8 @@ impl<R: Runner> Cluster<R> {
 
     /// Returns a client of the first node for Lograft's own API, with [`Self::root_token`].
     pub fn lograft(&self) -> RawClient {
-        let (endpoints, token) = (vec![self.nodes[0].endpoint()], Some(self.root_token.clone()));
+        let endpoints = vec![self.nodes[0].endpoint()];
+        let token = Some(self.root_token.clone());
         RawClient::new(&Options { endpoints, token, command_timeout: TIMEOUT, ..Options::default() })
             .expect("a client")
     }
@@ -343,7 +345,8 @@ impl<R: Runner> Node<R> {
 
     /// Lists all keys with this prefix. No client may be writing.
     pub async fn contents(&self, prefix: &str) -> Contents {
-        let (wait, mut contents) = (Wait::begin(), Contents::new());
+        let wait = Wait::begin();
+        let mut contents = Contents::new();
         loop {
             let start_after = contents.last_key_value().map(|(key, _)| key.clone()).unwrap_or_default();
             let list = v1::ListRequest { prefix: prefix.to_owned(), start_after, ..Default::default() };

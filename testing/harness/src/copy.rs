@@ -27,7 +27,8 @@ impl Copy {
         if response.restart {
             self.keys.clear();
         } else {
-            let (before, now) = (self.complete, response.complete_revision);
+            let before = self.complete;
+            let now = response.complete_revision;
             assert!(now >= before, "complete_revision went back from {before} to {now}");
         }
         self.changes += response.events.len();

@@ -222,7 +222,8 @@ impl MemOs {
         for (file, contents) in
             disk.files.iter().enumerate().filter(|(_, contents)| !contents.lengths.is_empty())
         {
-            let (name, length) = (disk.display_name(file), contents.length_after(&mut lengths));
+            let name = disk.display_name(file);
+            let length = contents.length_after(&mut lengths);
             let _ = write!(text, "{name} ends at {length}; ");
         }
         let pages = disk.files.iter().enumerate().flat_map(|(file, contents)| {

@@ -50,7 +50,8 @@ fn names_are_durable_after_a_sync_of_the_directory_only() {
     let outcomes = |os: &MemOs| -> BTreeSet<_> {
         (0..200).map(|seed| os.crash(seed)).map(|os| (read(&os, "old"), read(&os, "name"))).collect()
     };
-    let (old, new) = (Some(b"old".to_vec()), Some(b"new".to_vec()));
+    let old = Some(b"old".to_vec());
+    let new = Some(b"new".to_vec());
     let all = [(old.clone(), None), (old, new.clone()), (None, None), (None, new.clone())];
     assert_eq!(outcomes(&os), BTreeSet::from(all));
     os.sync_dir(Path::new("/d")).unwrap();

@@ -241,7 +241,8 @@ impl Checks {
         clients: &mut Clients,
     ) -> Result<(), Violation> {
         let raft = node.raft();
-        let (id, log) = (raft.id(), disks[&raft.id()].handed_in());
+        let id = raft.id();
+        let log = disks[&raft.id()].handed_in();
         let seen = self.seen(id);
         ensure!(raft.commit() >= seen.commit, "the commit index decreased from {}", seen.commit);
         ensure!(node.applied() >= seen.applied, "the applied index decreased from {}", seen.applied);
@@ -255,7 +256,9 @@ impl Checks {
                 raft.commit()
             );
         }
-        let (first_new, was_applied, since) = (seen.commit.get() + 1, seen.applied, seen.last);
+        let first_new = seen.commit.get() + 1;
+        let was_applied = seen.applied;
+        let since = seen.last;
         if raft.is_leader() && seen.led != Some(raft.term()) {
             seen.led = Some(raft.term());
             seen.matched.clear();

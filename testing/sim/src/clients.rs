@@ -125,7 +125,8 @@ impl Clients {
 
     /// Records that a client has sent a request to a node.
     pub(super) fn ask(&mut self, token: ClientToken, node: usize, request: ClientRequest) {
-        let (mut moment, mut floor) = (self.history.now(), self.seen_revision);
+        let mut moment = self.history.now();
+        let mut floor = self.seen_revision;
         if let ClientRequest::Write(command) = &request {
             let (_, command) = command.split_user();
             if let Command::Idempotent(once, _) = command {

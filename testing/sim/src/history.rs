@@ -235,7 +235,8 @@ impl Search {
             if let Some(before) = before {
                 set(&mut done, self.known.len() + before);
             }
-            let (left, open) = (here.left - 1, here.open);
+            let left = here.left - 1;
+            let open = here.open;
             if !tried.insert((state, done.clone())) {
                 continue;
             }
@@ -324,7 +325,8 @@ mod tests {
 
     #[test]
     fn a_lost_write_is_detected_from_the_previous_value_of_the_next_write() {
-        let (a, b) = (value("a"), value("b"));
+        let a = value("a");
+        let b = value("b");
         let first = (1, 2, Action::Swap { from: None, to: a.clone() });
         assert!(!is_linearizable(&[first.clone(), (3, 4, Action::Swap { from: None, to: b.clone() })]));
         assert!(is_linearizable(&[first, (3, 4, Action::Swap { from: a, to: b })]));

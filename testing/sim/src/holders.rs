@@ -87,9 +87,11 @@ impl Holders {
             }
             holder.epoch += 1;
             let id = 1 + who as u64 + HOLDERS * self.chance.below(IDS);
-            (holder.lease, holder.ttl_ms) = (LeaseId::new(id), self.chance.between(30, MAX_TTL_MS));
+            holder.lease = LeaseId::new(id);
+            holder.ttl_ms = self.chance.between(30, MAX_TTL_MS);
             self.asked.insert(token, Asked { who, epoch: holder.epoch, sent_us: now_us });
-            let (lease, ttl_ms) = (holder.lease, holder.ttl_ms);
+            let lease = holder.lease;
+            let ttl_ms = holder.ttl_ms;
             return Some(ClientRequest::Write(Command::Grant { lease, ttl_ms, label: None }));
         }
         let lease = holder.lease;

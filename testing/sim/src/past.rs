@@ -74,7 +74,8 @@ impl Reader<'_> {
 
     /// Draws a revision, often at a boundary of the history.
     fn draw_revision(&mut self, range: &KeyRange) -> Revision {
-        let (status, present) = (self.store.history_status(), self.store.revision().get());
+        let status = self.store.history_status();
+        let present = self.store.revision().get();
         let near = match self.chance.below(6) {
             0 => status.floor.get(),
             1 => status.compacted.get(),
@@ -87,7 +88,8 @@ impl Reader<'_> {
     }
 
     fn check_status(&self) -> Result<(), Violation> {
-        let (status, expected) = (self.store.history_status(), self.model.retention_at(self.store.applied()));
+        let status = self.store.history_status();
+        let expected = self.model.retention_at(self.store.applied());
         ensure!(status.size_bytes <= status.limit_bytes, "the history exceeds its limit: {status:?}");
         ensure!(
             status.compacted == expected.compacted && self.store.time_ms() == expected.time_ms,
@@ -115,7 +117,8 @@ impl Reader<'_> {
         found: Result<T, Compacted>,
         expected: T,
     ) -> Result<(), Violation> {
-        let (status, present) = (self.store.history_status(), self.store.revision());
+        let status = self.store.history_status();
+        let present = self.store.revision();
         let Ok(found) = found else {
             let oldest = self.store.oldest_revision(range);
             ensure!(at < oldest, "{range:?} is compacted at revision {at}, but the oldest is {oldest}");

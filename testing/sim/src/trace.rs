@@ -74,7 +74,8 @@ impl Trace {
         if self.lines.len() == self.kept_lines {
             self.lines.pop_front();
         }
-        let (ms, us) = (now_us / 1000, now_us % 1000);
+        let ms = now_us / 1000;
+        let us = now_us % 1000;
         // Values may be long.
         let text: String = line().chars().take(LINE_CHARS).collect();
         self.lines.push_back(format!("{:>6} {ms:>5}.{us:03} ms  {text}", self.step));

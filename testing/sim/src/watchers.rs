@@ -207,7 +207,8 @@ impl Served {
         store: &Store,
         model: &Model,
     ) -> Result<(), Violation> {
-        let (Position { complete, newest, next_op }, present) = (batch.position, store.revision());
+        let Position { complete, newest, next_op } = batch.position;
+        let present = store.revision();
         ensure!(next_op == 0, "a small revision was split: {batch:?}");
         ensure!(
             newest <= present.max(before.newest),
@@ -238,7 +239,8 @@ impl Served {
                 prev.filter(|_| self.prev_kv && revision > compacted).cloned(),
             )
         });
-        let (reported, expected): (Vec<_>, Vec<_>) = (reported.collect(), expected.collect());
+        let reported: Vec<_> = reported.collect();
+        let expected: Vec<_> = expected.collect();
         ensure!(reported == expected, "after {before}, {reported:?} was sent instead of {expected:?}");
         Ok(())
     }

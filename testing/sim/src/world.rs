@@ -374,8 +374,8 @@ impl<'t> World<'t> {
         let machine = &mut self.machines[at];
         if !machine.turn_planned {
             machine.turn_planned = true;
-            let (generation, paused_us) =
-                (machine.generation, machine.paused_until_us.saturating_sub(self.now_us));
+            let generation = machine.generation;
+            let paused_us = machine.paused_until_us.saturating_sub(self.now_us);
             let delay_us = self.timing.between(0, self.scenario.turn_us);
             self.plan(delay_us.max(paused_us), SimEvent::Turn { at, generation });
         }
@@ -501,7 +501,8 @@ impl<'t> World<'t> {
         let in_us = self.timing.below(longest_us + late_us + 1);
         let machine = &mut self.machines[at];
         machine.report_at_us = machine.report_at_us.max(self.now_us + in_us);
-        let (in_us, generation) = (machine.report_at_us - self.now_us, machine.generation);
+        let in_us = machine.report_at_us - self.now_us;
+        let generation = machine.generation;
         let last = machine.disk.durable().last();
         self.plan(in_us, SimEvent::Report { at, generation, report, last });
     }

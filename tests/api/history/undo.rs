@@ -9,7 +9,9 @@ impl Client {
     /// Runs an undo, and returns all of its responses.
     pub(super) async fn undo(&self, request: &str) -> Vec<v1::UndoResponse> {
         let opened = self.endpoint.open(self.protocol, &call("History/Undo", request)).await;
-        let (mut stream, mut responses, mut reported) = (opened.expect(request), Vec::new(), 0);
+        let mut stream = opened.expect(request);
+        let mut responses = Vec::new();
+        let mut reported = 0;
         loop {
             let response = stream.next().await.expect(request);
             let response: v1::UndoResponse = response.transcode_to().expect("an UndoResponse");
@@ -40,7 +42,8 @@ async fn a_small_undo_is_one_revision_that_can_itself_be_undone() {
     for protocol in PROTOCOLS {
         let (_cluster, client) = Client::start(2, protocol).await;
         client.write_script().await;
-        let (before, request) = (client.pairs().await, "prefix:'app/' from_revision:3");
+        let before = client.pairs().await;
+        let request = "prefix:'app/' from_revision:3";
         let plan = client.undo(&format!("{request} dry_run:true")).await;
         assert_eq!(actions(&plan), ["RESTORE app/a", "CREATE app/b", "DELETE app/d"]);
         assert_eq!((plan[0].from_revision, plan[0].to_revision, plan[0].atomic), (3, 7, true));
@@ -204,7 +207,8 @@ async fn a_large_undo_stays_within_a_key_quota_that_its_result_satisfies() {
     for protocol in PROTOCOLS {
         let (mut cluster, client) = Client::start(1, protocol).await;
         client.set_many(0..600, 4).await;
-        let (before, from) = (client.pairs().await, client.revision().await);
+        let before = client.pairs().await;
+        let from = client.revision().await;
         // The keys to delete sort after the keys to create.
         client.write("Kv/DeleteRange", "prefix:'many/'").await;
         client.set_many(600..1200, 4).await;

@@ -31,17 +31,16 @@ fn operations() -> Vec<(&'static str, &'static str, String, Needs)> {
     let mut add = |method, field, parts: &[&[&str]], needs| {
         all.extend(product(parts).into_iter().map(|request| (method, field, request, needs)));
     };
-    let (range, reads) = ("etcd.KV/Range", ["", "serializable:true", "revision:2"]);
-    let (without_values, sorts) = (
-        ["keys_only:true", "count_only:true"],
-        [
-            "sort_order:DESCEND limit:1",
-            "sort_order:ASCEND sort_target:VERSION min_mod_revision:1 max_mod_revision:1000000",
-            "sort_target:CREATE min_create_revision:1",
-            "sort_target:MOD max_create_revision:1000000",
-            "sort_target:VALUE keys_only:true",
-        ],
-    );
+    let range = "etcd.KV/Range";
+    let reads = ["", "serializable:true", "revision:2"];
+    let without_values = ["keys_only:true", "count_only:true"];
+    let sorts = [
+        "sort_order:DESCEND limit:1",
+        "sort_order:ASCEND sort_target:VERSION min_mod_revision:1 max_mod_revision:1000000",
+        "sort_target:CREATE min_create_revision:1",
+        "sort_target:MOD max_create_revision:1000000",
+        "sort_target:VALUE keys_only:true",
+    ];
     add(range, "request_range", &[&[KEY, RANGE], &reads], READS);
     add(range, "request_range", &[&[KEY], &without_values], METADATA);
     add(range, "request_range", &[&[RANGE], &[&without_values[..], &sorts].concat()], READS);
@@ -54,7 +53,8 @@ fn operations() -> Vec<(&'static str, &'static str, String, Needs)> {
 }
 
 fn key_cases() -> Vec<Case> {
-    let (mut cases, mut parts) = (Vec::new(), Vec::new());
+    let mut cases = Vec::new();
+    let mut parts = Vec::new();
     for (method, field, request, needs) in operations() {
         cases.push(case(method, &request, needs));
         // RangeStream refuses sorts and revision filters.
@@ -153,9 +153,10 @@ fn auth_cases() -> Vec<Case> {
     let hash =
         "hashedPassword:'JDJhJDA0JC4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4u'";
     let operate = |(method, request): (&'static str, &str)| case(method, request, &[OPERATE]);
-    let (add_user, delete_user) =
-        (("etcd.Auth/UserAdd", "name:'e' options{no_password:true}"), ("etcd.Auth/UserDelete", "name:'e'"));
-    let (add_role, delete_role) = (("etcd.Auth/RoleAdd", "name:'e'"), ("etcd.Auth/RoleDelete", "role:'e'"));
+    let add_user = ("etcd.Auth/UserAdd", "name:'e' options{no_password:true}");
+    let delete_user = ("etcd.Auth/UserDelete", "name:'e'");
+    let add_role = ("etcd.Auth/RoleAdd", "name:'e'");
+    let delete_role = ("etcd.Auth/RoleDelete", "role:'e'");
     let grant_role = ("etcd.Auth/UserGrantRole", "user:'e' role:'e'");
     let grant = ("etcd.Auth/RoleGrantPermission", "name:'e' perm{permType:WRITE key:'a' range_end:'c'}");
     vec![

@@ -16,7 +16,8 @@ const NO_CONNECTION: &str = "there is no connection available";
 
 /// Writes to the state of [`RESET`]. Each has its status code, and the keys that it changes.
 pub(crate) fn cases() -> Vec<(Call, Code, &'static [&'static str])> {
-    let (put, delete) = (("etcd.KV/Put", "request_put"), ("etcd.KV/DeleteRange", "request_delete_range"));
+    let put = ("etcd.KV/Put", "request_put");
+    let delete = ("etcd.KV/DeleteRange", "request_delete_range");
     let operations: [(_, _, _, &[&str]); 10] = [
         (put, "key:'w/m' value:'new' lease:7", Code::Ok, &["w/m"]),
         (put, "key:'w/a' ignore_value:true", Code::Ok, &["w/a"]),
@@ -76,7 +77,8 @@ async fn a_write_changes_its_keys_in_one_revision_or_reports_that_it_was_not_app
                 cluster.run("Kv/Txn", RESET).await;
             }
             is_reset = keys.is_empty();
-            let (node, context) = (&cluster.nodes[(index + turn) % 2], format!("{protocol:?} {call}"));
+            let node = &cluster.nodes[(index + turn) % 2];
+            let context = format!("{protocol:?} {call}");
             let before = list(node, "").await;
             let reply = node.send(protocol, &call).await;
             assert_eq!(code(&reply), expected, "{context}: {reply:?}");
@@ -108,7 +110,8 @@ async fn a_node_that_stops_never_invites_a_retry_of_an_applied_write() {
         cluster.run("Lease/Grant", "id:7 ttl_ms:3600000").await;
         let is_busy = Notify::new();
         let write = async |writer: usize| {
-            let (mut replies, (method, request)) = (Vec::new(), WRITES[writer % WRITES.len()]);
+            let mut replies = Vec::new();
+            let (method, request) = WRITES[writer % WRITES.len()];
             while replies.len() < 20 {
                 let key = format!("{writer}/{}/", replies.len());
                 let call = call(method, &request.replace("KEY", &key));

@@ -64,7 +64,8 @@ impl Cuts {
 /// Runs rounds until at least `wanted` file systems have lost power.
 pub(crate) async fn cut(wanted: usize, seed: u64) -> (Cuts, Tally) {
     use FileSystem::{Ext4, Xfs};
-    let (mut cuts, mut tally) = (Cuts::default(), Tally::default());
+    let mut cuts = Cuts::default();
+    let mut tally = Tally::default();
     for number in 0.. {
         if cuts.all() >= wanted {
             break;

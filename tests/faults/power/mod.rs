@@ -23,8 +23,8 @@ use crate::faults::setting;
 #[ignore = "loop devices and mounts, needs root: cargo test --test integration power:: -- --ignored --nocapture"]
 async fn disks_that_fail_lose_no_acknowledged_write() {
     let seed = setting("LOGRAFT_POWER_SEED").unwrap_or(1);
-    let (wanted, full_disks) =
-        (setting("LOGRAFT_POWER_CUTS").unwrap_or(12), setting("LOGRAFT_FULL_DISKS").unwrap_or(5));
+    let wanted = setting("LOGRAFT_POWER_CUTS").unwrap_or(12);
+    let full_disks = setting("LOGRAFT_FULL_DISKS").unwrap_or(5);
     let freezes = setting("LOGRAFT_FREEZES").unwrap_or(5);
     let (cuts, mut tally) = cuts::cut(wanted, seed).await;
     tally.add(&full::fill(full_disks, seed).await);

@@ -33,7 +33,8 @@ impl DeliveryQueue {
     pub async fn turn(self: &Arc<Self>) {
         let mut is_first = self.line.try_lock().is_ok();
         while !is_first || self.is_spent() {
-            let (queue, (call, called)) = (Arc::clone(self), oneshot::channel());
+            let queue = Arc::clone(self);
+            let (call, called) = oneshot::channel();
             // Wait for the lock in a separate task. A watch is not polled while its client is not reading, so a watch
             // that acquired the lock itself could block all watches queued behind it.
             spawn(async move {

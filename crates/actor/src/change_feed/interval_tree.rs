@@ -36,7 +36,8 @@ impl<T: Default> IntervalTree<T> {
     pub(super) fn entry(&mut self, range: &KeyRange) -> &mut T {
         if self.get_mut(range).is_none() {
             let (before, after) = take(self).split(range);
-            let (priority, reach) = (rand::random(), range.end.clone());
+            let priority = rand::random();
+            let reach = range.end.clone();
             let (left, right) = Default::default();
             let node = Node { range: range.clone(), value: T::default(), priority, reach, left, right };
             *self = before.join(Self(Some(Box::new(node)))).join(after);

@@ -25,7 +25,8 @@ impl Bench {
     }
 
     fn set(&mut self, key: &'static str) {
-        let (key, value) = (Bytes::from_static(key.as_bytes()), Bytes::new());
+        let key = Bytes::from_static(key.as_bytes());
+        let value = Bytes::new();
         self.apply(&Command::Set { key, value, if_mod_revision: None });
         self.publish();
     }
@@ -150,7 +151,8 @@ fn the_feed_holds_a_store_only_while_a_watch_is_awake() {
 #[test]
 fn a_compaction_reaches_new_watches_at_once_and_older_ones_after_the_grace_period() {
     let mut bench = Bench::new();
-    let (mut prompt, mut slow) = (bench.watch(key("a")), bench.watch(key("a")));
+    let mut prompt = bench.watch(key("a"));
+    let mut slow = bench.watch(key("a"));
     (0..3).for_each(|_| bench.set("a"));
     bench.apply(&Command::Compact { revision: Revision::new(4) });
     bench.publish();

@@ -43,7 +43,8 @@ pub(crate) async fn campaign(
     call: Call,
     request: pb::CampaignRequest,
 ) -> Result<pb::CampaignResponse, Failure> {
-    let (service, context) = (call.service(), &call.context);
+    let service = call.service();
+    let context = &call.context;
     let pb::CampaignRequest { name, lease, value } = request;
     let lease = match lease_id(lease) {
         Some(lease) => lease,
@@ -55,7 +56,8 @@ pub(crate) async fn campaign(
     let elected = service.campaign(context, &name, lease, value).await.map_err(Failure::for_write)?;
     let Reply { header: at, value: candidate } =
         elected.ok_or(Failure::Protocol(Code::Unknown, "mutex: session is expired"))?;
-    let (rev, lease) = (candidate.created.get().cast_signed(), lease.get().cast_signed());
+    let rev = candidate.created.get().cast_signed();
+    let lease = lease.get().cast_signed();
     let leader = Some(pb::LeaderKey { name, key: candidate.key, rev, lease });
     Ok(pb::CampaignResponse { header: header(at), leader })
 }

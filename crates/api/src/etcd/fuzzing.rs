@@ -53,7 +53,8 @@ pub fn etcd(bytes: &[u8]) -> &'static str {
 
 fn parse(line: &[u8]) -> Option<Request<Body>> {
     let mut parts = line.splitn(2, |byte| *byte == b' ');
-    let (path, body) = (str::from_utf8(parts.next()?).ok()?, parts.next()?);
+    let path = str::from_utf8(parts.next()?).ok()?;
+    let body = parts.next()?;
     let request = if gateway_path(path).is_some() {
         Request::post(path).body(body.to_vec().into())
     } else {
@@ -78,7 +79,8 @@ pub(crate) async fn exchange(session: &Session, request: Request<Body>) -> &'sta
         return "waiting";
     };
     let (head, body) = served.response.into_parts();
-    let (mut frames, mut text) = (body.into_data_stream(), Vec::new());
+    let mut frames = body.into_data_stream();
+    let mut text = Vec::new();
     while let Some(Some(frame)) = unless_waiting(frames.next()).await {
         text.extend(frame.expect("an error is sent in the body"));
     }

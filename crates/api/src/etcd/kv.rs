@@ -109,7 +109,8 @@ pub(crate) async fn delete_range(
     call: Call,
     request: pb::DeleteRangeRequest,
 ) -> Result<pb::DeleteRangeResponse, Failure> {
-    let (service, context) = (call.service(), &call.context);
+    let service = call.service();
+    let context = &call.context;
     let reply = match delete_operation(request)? {
         Op::Delete { key, prev_kv } => {
             service.delete(context, key, WriteOptions { prev_kv, ..WriteOptions::default() }).await
@@ -132,7 +133,9 @@ pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<Output, F
     }
     // Unlike etcd, a transaction that has only comparisons is linearizable.
     let consistency = consistency(operations().next().is_some() && operations().all(is_serializable));
-    let (service, context, txn) = (call.service(), &call.context, transaction(request)?);
+    let service = call.service();
+    let context = &call.context;
+    let txn = transaction(request)?;
     if txn.is_write() {
         let reply = service.txn(context, txn, None, consistency).await.map_err(Failure::for_write)?;
         return Ok(Output::message(&txn_response(reply.header, &reply.value)));
@@ -179,12 +182,11 @@ fn read_operation(request: pb::RangeRequest) -> Result<Op, Failure> {
         min: positive(min),
         max: (max != 0).then(|| positive(max).unwrap_or_default()),
     };
-    let (created, modified) = (
-        bounds(request.min_create_revision, request.max_create_revision),
-        bounds(request.min_mod_revision, request.max_mod_revision),
-    );
-    let (revision, keys_only, count_only) =
-        (positive(request.revision), request.keys_only, request.count_only);
+    let created = bounds(request.min_create_revision, request.max_create_revision);
+    let modified = bounds(request.min_mod_revision, request.max_mod_revision);
+    let revision = positive(request.revision);
+    let keys_only = request.keys_only;
+    let count_only = request.count_only;
     let is_plain = (created, modified, revision, keys_only, count_only) == Default::default();
     if request.range_end.is_empty() && is_plain {
         return Ok(Op::Get { key });
@@ -224,7 +226,8 @@ fn put_operation(request: pb::PutRequest) -> Result<Op, Failure> {
 }
 
 fn delete_operation(request: pb::DeleteRangeRequest) -> Result<Op, Failure> {
-    let (key, prev_kv) = (required(request.key)?, request.prev_kv);
+    let key = required(request.key)?;
+    let prev_kv = request.prev_kv;
     Ok(match request.range_end.is_empty() {
         true => Op::Delete { key, prev_kv },
         false => Op::DeleteRange { range: key_range(key, request.range_end), prev_kv },

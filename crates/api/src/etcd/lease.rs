@@ -92,7 +92,8 @@ pub(crate) async fn time_to_live(
         call.service().inspect_lease(&call.context, LeaseId::new(id.cast_unsigned()), keys).await?;
     let unknown = pb::LeaseTimeToLiveResponse { header: header(at), id, ttl: -1, ..Default::default() };
     let Some((time, keys)) = value else { return Ok(unknown) };
-    let (ttl, granted_ttl) = ((time.left_ms / 1000).cast_signed(), ttl_s(time.ttl_ms));
+    let ttl = (time.left_ms / 1000).cast_signed();
+    let granted_ttl = ttl_s(time.ttl_ms);
     Ok(pb::LeaseTimeToLiveResponse { ttl, granted_ttl, keys, ..unknown })
 }
 

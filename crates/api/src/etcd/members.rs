@@ -91,7 +91,8 @@ pub(crate) async fn update(
     call: Call,
     request: pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse, Failure> {
-    let (id, peer_urls) = (NodeId::new(request.id), normalize(&request.peer_ur_ls));
+    let id = NodeId::new(request.id);
+    let peer_urls = normalize(&request.peer_ur_ls);
     let check = |survey: &Survey, _: &EtcdApiSettings| {
         require(!peer_urls.is_empty(), INVALID_URLS)?;
         survey.membership.member(id).ok_or(NOT_FOUND)?;

@@ -138,7 +138,8 @@ impl Health for HealthService {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let watched = self.find(&request.into_inner().service);
-        let (handle, last) = (self.handle.clone(), self.last.clone());
+        let handle = self.handle.clone();
+        let last = self.last.clone();
         let start = (handle, last, None);
         let changes = stream::unfold(start, move |(handle, last, last_sent)| async move {
             loop {

@@ -76,7 +76,8 @@ pub(super) async fn open(
 ) -> Result<Messages<Bytes>, Error> {
     call.service().authorize_stream(&call.context).await?;
     let buffers = call.context.reservation().reserve_for_pipeline(BUFFER_BYTES)?;
-    let ((small, batches), (large, singles)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+    let (small, batches) = mpsc::unbounded_channel();
+    let (large, singles) = mpsc::unbounded_channel();
     let (ended, end) = oneshot::channel();
     // The two queues take turns, so that a small result waits for at most one large one.
     let messages =
@@ -152,8 +153,9 @@ impl Pipeline {
                 return Poll::Ready(());
             }
             if let Err(error) = self.start_operations(context) {
-                (self.requests, self.decoded, self.waiting) =
-                    (None, vec::IntoIter::default(), BTreeMap::new());
+                self.requests = None;
+                self.decoded = vec::IntoIter::default();
+                self.waiting = BTreeMap::new();
                 self.error = Some(error);
             }
             self.queue_results(context);
@@ -209,7 +211,8 @@ impl Pipeline {
     /// Expires or starts waiting operations until one must wait on, or the turn ends. Returns the bytes that this
     /// counts towards [`TURN_BYTES`].
     fn start_waiting(&mut self) -> usize {
-        let (now, mut turn_bytes) = (Instant::now(), 0);
+        let now = Instant::now();
+        let mut turn_bytes = 0;
         while turn_bytes < TURN_BYTES
             && let Some((key @ (deadline, _), waiting)) = self.waiting.pop_first()
         {
@@ -264,7 +267,8 @@ impl Pipeline {
     }
 
     fn admit(&self, operation: &Operation, received: Instant) -> Option<RequestContext> {
-        let (service, stream) = (self.call.service(), &self.call.context);
+        let service = self.call.service();
+        let stream = &self.call.context;
         service.admit_pipelined(stream, request_bytes(operation), received, timeout(operation))
     }
 
@@ -310,7 +314,8 @@ impl Pipeline {
         if let Err(refusal) = self.call.service().check_rate(&mut context, || metering(operation)) {
             return self.refuse(operation, &context, *refusal);
         }
-        let (id, label) = (operation.id, label(operation));
+        let id = operation.id;
+        let label = label(operation);
         let call = Call { front_end: Arc::clone(&self.call.front_end), context };
         self.running.push(match &operation.request {
             Some(Payload::Get(get)) => execute(call, id, label, get, None, Call::get, Response::Get),
@@ -330,7 +335,8 @@ impl Pipeline {
 
     /// Polls the running operations, and queues the results that are ready.
     fn queue_results(&mut self, context: &mut Context<'_>) {
-        let (mut batch, mut turn_bytes) = (Batch::default(), 0);
+        let mut batch = Batch::default();
+        let mut turn_bytes = 0;
         while let Poll::Ready(Some((result, memory))) = self.running.poll_next_unpin(context) {
             let size_bytes = result.encoded_len();
             if size_bytes > BATCH_BYTES {
@@ -398,7 +404,8 @@ where
     Resp: 'static,
     F: Future<Output = Result<Resp, Error>> + Send,
 {
-    let (started, metrics) = (Instant::now(), Arc::clone(call.service().handle().metrics()));
+    let started = Instant::now();
+    let metrics = Arc::clone(call.service().handle().metrics());
     let trace = metrics.traces().and_then(|traces| traces.begin(label, None));
     call.context.set_trace(trace.clone());
     let request = decode(&call, encoded, nesting);

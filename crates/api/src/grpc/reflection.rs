@@ -47,7 +47,8 @@ fn routes(services: &[&str]) -> Routes {
         services.iter().fold(builder, |builder, name| builder.with_service_name(*name))
     };
     let compiled = "the embedded descriptors should be valid";
-    let (v1, v1alpha) = (builder().build_v1().expect(compiled), builder().build_v1alpha().expect(compiled));
+    let v1 = builder().build_v1().expect(compiled);
+    let v1alpha = builder().build_v1alpha().expect(compiled);
     Routes::new(v1.max_decoding_message_size(MAX_NAME_REQUEST_BYTES).accept_compressed(Gzip))
         .add_service(v1alpha.max_decoding_message_size(MAX_NAME_REQUEST_BYTES).accept_compressed(Gzip))
 }

@@ -115,7 +115,8 @@ pub(super) fn read_pipeline(
     headers: &HeaderMap,
     body: Body,
 ) -> Result<Messages<Bytes>, Error> {
-    let (for_frames, for_pauses) = (call.context.reservation().clone(), call.context.reservation().clone());
+    let for_frames = call.context.reservation().clone();
+    let for_pauses = call.context.reservation().clone();
     let body = read_ahead_with(
         call,
         body,
@@ -265,10 +266,12 @@ fn read_ahead_with<P: Future<Output = ()> + Send>(
     pause: impl Fn() -> P + Send + 'static,
 ) -> Body {
     let (queue, frames) = mpsc::unbounded_channel();
-    let (call, mut total_bytes) = (call.clone(), 0_usize);
+    let call = call.clone();
+    let mut total_bytes = 0_usize;
     spawn(async move {
         // Each queued frame holds a receiver of `backlog`, which is therefore closed while the queue is empty.
-        let (mut body, backlog) = (body.into_data_stream(), watch::Sender::new(()));
+        let mut body = body.into_data_stream();
+        let backlog = watch::Sender::new(());
         loop {
             consume_budget().await;
             let frame = match body.next().now_or_never() {

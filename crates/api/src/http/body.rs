@@ -63,7 +63,8 @@ pub(crate) async fn read(
     if limit == BodyLimit::Empty {
         return Ok(Bytes::new());
     }
-    let (limits, mut body) = (*call.limits(), body.into_data_stream());
+    let limits = *call.limits();
+    let mut body = body.into_data_stream();
     let declared = parts.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
     let error = match limit.check(declared.unwrap_or(0), &limits) {
         // Do not drain the body if the client is waiting for `100 Continue`, or if the body is too long.

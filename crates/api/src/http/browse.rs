@@ -50,7 +50,8 @@ pub(super) async fn search(call: Call, _: Parts, query: Query, _: Bytes) -> Hand
 
 /// Lists the locks and elections.
 pub(super) async fn locks(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
-    let (prefix_bytes, start_after_bytes) = (query.bytes("prefix"), query.bytes("start_after"));
+    let prefix_bytes = query.bytes("prefix");
+    let start_after_bytes = query.bytes("start_after");
     let request = v1::LocksRequest { prefix_bytes, start_after_bytes, ..Default::default() };
     Ok(respond::long(&call, call.clone().locks(request).await?).await)
 }

@@ -80,7 +80,8 @@ pub(super) async fn backup(call: Call, _: Parts, query: Query, _: Bytes) -> Hand
     let encoder = query.flag("etcd_format")?.then_some(lograft_etcd_files::snapshot::encode as _);
     let backup =
         call.service().backup(&call.context, BackupOptions { serializable, stamped: true, encoder }).await?;
-    let (cluster, index) = (backup.header.cluster.get(), backup.index.get());
+    let cluster = backup.header.cluster.get();
+    let index = backup.index.get();
     let disposition = format!("attachment; filename=\"lograft-{cluster:016x}-{index:016x}.db\"");
     let mut response = respond::stream("application/x-ndjson", Body::from_stream(backup.chunks));
     let headers = response.headers_mut();

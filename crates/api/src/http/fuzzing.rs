@@ -84,7 +84,9 @@ async fn send(session: &Session, request: Request<Vec<u8>>) -> Answer {
 
 /// Sends one request and checks the response.
 async fn exchange(session: &Session, request: Request<Vec<u8>>) -> &'static str {
-    let (method, uri, body) = (request.method().clone(), request.uri().clone(), request.body().clone());
+    let method = request.method().clone();
+    let uri = request.uri().clone();
+    let body = request.body().clone();
     let authorization = request.headers().get(AUTHORIZATION).cloned();
     let answer = send(session, request).await;
     let declares_more = answer.headers.contains_key(CONTENT_LENGTH);

@@ -84,7 +84,8 @@ pub(super) async fn undo(call: Call, _: Parts, query: Query, _: Bytes) -> Handle
         ..selection
     };
     let events = call.clone().undo(request).await?.then(move |progress| {
-        let (call, bytes) = (call.clone(), progress.as_ref().map_or(0, Message::encoded_len));
+        let call = call.clone();
+        let bytes = progress.as_ref().map_or(0, Message::encoded_len);
         let encode = move || match progress {
             Ok(progress) => respond::data_event("", &progress),
             Err(error) => respond::error_event(&error),

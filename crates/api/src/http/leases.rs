@@ -53,7 +53,8 @@ pub(super) async fn revoke(call: Call, parts: Parts, _: Query, _: Bytes) -> Hand
 
 /// Returns a lease's remaining TTL.
 pub(super) async fn time_to_live(call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
-    let (keys, start_after) = (query.flag("keys")?, query.bytes("start_after"));
+    let keys = query.flag("keys")?;
+    let start_after = query.bytes("start_after");
     let time =
         call.clone().time_to_live(v1::TimeToLiveRequest { id: id(&parts)?, keys, start_after }).await?;
     Ok(respond::long(&call, time).await)

@@ -123,7 +123,8 @@ fn responses(route: &Route, errors: &Map<String, Value>, schemas: &mut Schemas) 
             json!({ "text/plain": text })
         }
         Reply::Health => {
-            let (health, error) = (schemas.response("Health"), schemas.response("Error"));
+            let health = schemas.response("Health");
+            let error = schemas.response("Error");
             let content = json!({ JSON: { "schema": { "anyOf": [health, error] } } });
             responses["503"] = json!({ "description": "The check failed.", "content": content });
             json!({ JSON: { "schema": health } })

@@ -228,9 +228,11 @@ async fn list_checks(call: Call) -> HandlerResult {
     let verdict = barrier.clone().err().unwrap_or_else(|| "ok".to_owned());
     let mut lines = String::new();
     let mark = |good: bool| if good { '+' } else { '-' };
-    let (name, role) = (status.name.clone(), &status.role);
+    let name = status.name.clone();
+    let role = &status.role;
     let _ = writeln!(lines, "[+]node {name} ({role})");
-    let (applied, committed) = (status.applied_index, status.commit_index);
+    let applied = status.applied_index;
+    let committed = status.commit_index;
     let _ =
         writeln!(lines, "[{}]applied {applied} of {committed} committed entries", mark(applied == committed));
     for finding in diagnose(&Inquiry::named(&[(name, Ok(status))])) {

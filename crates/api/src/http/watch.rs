@@ -40,7 +40,8 @@ pub(super) async fn get(call: Call, parts: Parts, query: Query, _: Bytes) -> Han
         ..Default::default()
     };
     let events = call.watch_batches(watch).await?.then(move |batch| {
-        let (call, bytes) = (call.clone(), batch.as_ref().map_or(0, |batch| batch.size_bytes));
+        let call = call.clone();
+        let bytes = batch.as_ref().map_or(0, |batch| batch.size_bytes);
         let encode = move || event(batch.map(|batch| watch_response(&batch)));
         async move { Ok::<_, Infallible>(call.offload(bytes, encode).await) }
     });

@@ -155,7 +155,8 @@ async fn a_required_log_that_cannot_be_written_blocks_changes() {
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 async fn a_backup_is_audited_and_is_refused_if_a_required_log_is_unwritable() {
-    let (dir, log) = (tempfile::tempdir().unwrap(), NamedTempFile::new().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let log = NamedTempFile::new().unwrap();
     let file = lograft_actor::testing::snapshot_file(dir.path(), 1, 1);
     let client = |path: &Path, is_required| {
         let log = Arc::new(AuditLog::open(path, is_required).unwrap());

@@ -187,9 +187,11 @@ async fn every_method_that_changes_something_has_its_line() {
         api.handle().request(ClientRequest::Write(upgrade), RequestOptions::default()).await.unwrap();
         for (request, mut line) in steps.clone() {
             api.run(request).await;
-            (line["user"], line["from"]) = (json!("root"), json!("10.0.0.7"));
+            line["user"] = json!("root");
+            line["from"] = json!("10.0.0.7");
             let mut announced = line.clone();
-            (announced["begins"], announced["revision"]) = (json!(true), Value::Null);
+            announced["begins"] = json!(true);
+            announced["revision"] = Value::Null;
             line["revision"] = json!(api.handle().feed().present().revision.get());
             let expected = if is_required { vec![announced, line] } else { vec![line] };
             assert_eq!(new_lines(&log), expected, "{request}");

@@ -44,12 +44,14 @@ async fn a_token_needs_a_private_connection_and_takes_precedence_over_a_certific
 #[tokio::test]
 async fn reads_need_permission_for_every_key_they_may_return() {
     let api = Client::new().with_auth().await;
-    let (ann, root) = (api.user("ann"), api.user("root"));
+    let ann = api.user("ann");
+    let root = api.user("root");
     let list = |prefix: &str| v1::ListRequest { prefix: prefix.to_owned(), ..Default::default() };
     assert_eq!(reason(api.get(get("a")).await), Unauthenticated);
     assert_eq!(reason(api.user("eve").get(get("a")).await), Unauthenticated);
     ann.get(get("a")).await.unwrap();
-    let (present, missing) = (error(ann.get(get("b")).await), error(ann.get(get("missing")).await));
+    let present = error(ann.get(get("b")).await);
+    let missing = error(ann.get(get("missing")).await);
     assert_eq!((present.reason, missing.reason), (PermissionDenied, PermissionDenied));
     assert_eq!(
         missing.message().replace("missing", "b"),
@@ -106,7 +108,8 @@ async fn a_node_that_has_not_caught_up_authorizes_against_a_confirmed_state() {
 #[tokio::test]
 async fn a_denied_write_is_not_replicated() {
     let api = Client::new().with_auth().await;
-    let (ann, before) = (api.user("ann"), api.writes());
+    let ann = api.user("ann");
+    let before = api.writes();
     assert_eq!(reason(api.set(set("a")).await), Unauthenticated);
     assert_eq!(reason(ann.set(set("a")).await), PermissionDenied);
     let empty = v1::DeleteRangeRequest { start: "b".to_owned(), end: "a".to_owned(), ..Default::default() };
@@ -151,7 +154,8 @@ async fn a_denied_retry_is_never_reported_as_not_applied() {
 #[tokio::test]
 async fn a_watch_ends_when_its_permission_is_revoked() {
     let api = Client::new().with_auth().await;
-    let (ann, root) = (api.user("ann"), api.user("root"));
+    let ann = api.user("ann");
+    let root = api.user("root");
     assert_eq!(reason(ann.watch(watch("")).await), PermissionDenied);
     let mut watch = ann.watch(watch("a")).await.unwrap();
     next(&mut watch).await.unwrap();
@@ -178,7 +182,8 @@ async fn a_permission_may_cover_binary_keys() {
 async fn a_token_authenticates_until_it_is_removed() {
     let api = Client::new().with_auth().await;
     let (secret, token) = new_token("ann");
-    let (ann, root) = (api.bearer(&secret), api.user("root"));
+    let ann = api.bearer(&secret);
+    let root = api.user("root");
     assert_eq!(reason(ann.get(get("a")).await), Unauthenticated);
     root.change(Change::AddToken(token.clone())).await.unwrap();
     ann.get(get("a")).await.unwrap();

@@ -12,7 +12,8 @@ const KEYS: u64 = 400;
 const BRIEF: Duration = Duration::from_millis(50);
 
 async fn read(backup: &mut Stream<v1::BackupChunk>) -> Result<Vec<u8>, Error> {
-    let (mut bytes, mut sizes) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut sizes = Vec::new();
     while let Some(chunk) = backup.next().await {
         let chunk = chunk?;
         assert_eq!(chunk.offset, bytes.len() as u64);
@@ -168,7 +169,8 @@ async fn a_slow_client_that_keeps_reading_receives_the_whole_backup() {
     let stall = Duration::from_secs(2);
     let api = Client::with_file(&file, |config| config.timing.backup_stall = stall);
     let mut backup = api.backup_chunks(Default::default()).await.unwrap();
-    let (mut bytes, begun) = (0, tokio::time::Instant::now());
+    let mut bytes = 0;
+    let begun = tokio::time::Instant::now();
     while let Some(chunk) = backup.next().await {
         bytes += chunk.unwrap().data.len() as u64;
         tokio::time::sleep(stall / 4).await;

@@ -21,7 +21,8 @@ async fn a_lease_has_one_id_and_ttl_in_both_apis() {
             api.expect_error(&format!("Lease/LeaseGrant ID:{signed} TTL:9"), "lease already exists").await;
             api.run(&format!("Kv/Set key:'a' lease:{id}")).await;
             api.run(&format!("KV/Put key:'b' lease:{signed}")).await;
-            let (ours, theirs) = (format!("id:{id}"), format!("ID:{signed}"));
+            let ours = format!("id:{id}");
+            let theirs = format!("ID:{signed}");
             let time = format!("{theirs} TTL:{} grantedTTL:{ttl_s}", ttl_ms / 1000);
             for (request, response) in [
                 (format!("Lease/KeepAlive {ours}"), format!("{ours} ttl_ms:{ttl_ms}")),

@@ -81,7 +81,8 @@ impl Tokens {
         for (user, secret, expires_s) in
             [("ann", &self.ann, 0), ("eyes", &self.eyes, 0), ("ann", &self.expired, 1)]
         {
-            let (user, sha256) = (user.to_owned(), token::digest(secret).unwrap());
+            let user = user.to_owned();
+            let sha256 = token::digest(secret).unwrap();
             api.apply(Command::Access(AccessChange::AddToken { user, sha256, created_s: 0, expires_s }))
                 .await;
         }
@@ -160,8 +161,8 @@ async fn every_credential_has_the_same_user_on_every_transport() {
             api.script.clear_seen();
             new_lines(&log);
 
-            let (user, case) =
-                (users[flavor as usize], format!("{request} over {connection:?} with {headers:?}"));
+            let user = users[flavor as usize];
+            let case = format!("{request} over {connection:?} with {headers:?}");
             let denial =
                 if user == Ok("eyes") && access != Access::None { Some(FORBIDDEN) } else { user.err() };
             let outcome = connection.to(&api).open_with(request, headers).await.outcome().await;
@@ -247,7 +248,8 @@ async fn every_idle_stream_ends_when_its_credential_stops_authenticating() {
                 api.apply_as_root(AccessChange::Enable).await;
             }
             let api = if has_token { api.bearer(&tokens.ann) } else { api };
-            let (mut stream, case) = (api.open(request).await, format!("{request} after {change:?}"));
+            let mut stream = api.open(request).await;
+            let case = format!("{request} after {change:?}");
             stream.outcome().await.expect(&case);
             new_lines(&log);
 

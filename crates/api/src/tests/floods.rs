@@ -33,9 +33,11 @@ fn compressed(message: &[u8]) -> Vec<u8> {
 
 /// Sends `start`, and then repeats `unit`, up to 1 MiB. Returns the bytes that were read, and the response frames.
 async fn flood(client: &Client, head: http::request::Builder, start: &[u8], unit: &[u8]) -> (usize, usize) {
-    let (read, mut bytes) = (Arc::new(AtomicUsize::new(0)), [start, &unit.repeat(MIB / unit.len())].concat());
+    let read = Arc::new(AtomicUsize::new(0));
+    let mut bytes = [start, &unit.repeat(MIB / unit.len())].concat();
     bytes.truncate(MIB);
-    let (counter, bytes) = (Arc::clone(&read), Bytes::from(bytes));
+    let counter = Arc::clone(&read);
+    let bytes = Bytes::from(bytes);
     let frames = stream::iter((0..bytes.len()).step_by(FRAME_BYTES)).map(move |at| {
         counter.fetch_add(FRAME_BYTES, Ordering::Relaxed);
         Ok::<_, Infallible>(bytes.slice(at..bytes.len().min(at + FRAME_BYTES)))

@@ -28,7 +28,8 @@ async fn range(request: v1::ListRequest) -> (String, Option<String>) {
 #[tokio::test]
 async fn stored_bytes_come_back_as_text_if_they_are_text() {
     let api = Client::new();
-    let (key_bytes, value_bytes) = ("ü".into(), Bytes::from_static(b"\xfc"));
+    let key_bytes = "ü".into();
+    let value_bytes = Bytes::from_static(b"\xfc");
     api.set(v1::SetRequest { key_bytes, value_bytes, ..Default::default() }).await.unwrap();
     let kv = api.get(get("ü")).await.unwrap().kv.unwrap();
     assert_eq!((kv.key.as_str(), kv.key_bytes.len()), ("ü", 0));

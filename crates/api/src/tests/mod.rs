@@ -150,7 +150,8 @@ impl Client {
             ("eyes", Role { observer: true, ..Role::default() }),
             ("saver", Role { backup: true, ..Role::default() }),
         ] {
-            let (name, roles) = (name.to_owned(), [name.to_owned()].into());
+            let roles = [name.to_owned()].into();
+            let name = name.to_owned();
             self.apply(Command::Access(AccessChange::SetRole { name: name.clone(), role })).await;
             self.apply(Command::Access(AccessChange::SetUser { name, roles })).await;
         }

@@ -32,7 +32,8 @@ fn the_reference_lists_every_reason_with_its_grpc_code_and_http_status() {
         }
         codes.dedup();
         statuses.dedup();
-        let (codes, statuses) = (codes.join(", "), statuses.join(", "));
+        let codes = codes.join(", ");
+        let statuses = statuses.join(", ");
         table += &format!("| `{reason}` | {codes} | {statuses} | {} |\n", meaning(reason));
     }
     reference::check("errors.md", "reasons", &table);

@@ -145,7 +145,9 @@ async fn the_lists_of_a_transaction_share_one_page_limit() {
 #[tokio::test]
 async fn a_range_is_the_intersection_of_prefix_and_bounds() {
     let range = async |prefix: &str, start: &str, end: &str| {
-        let (prefix, start, end) = (prefix.to_owned(), start.to_owned(), end.to_owned());
+        let prefix = prefix.to_owned();
+        let start = start.to_owned();
+        let end = end.to_owned();
         let delete = v1::DeleteRangeRequest { prefix, start, end, ..Default::default() };
         let api = Client::new();
         api.delete_range(delete).await.unwrap();

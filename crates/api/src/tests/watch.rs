@@ -17,7 +17,8 @@ fn with_frequent_progress() -> Client {
 }
 
 async fn set(api: &Client, key: &str, value: impl Into<Bytes>) {
-    let (key, value) = (Bytes::copy_from_slice(key.as_bytes()), value.into());
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    let value = value.into();
     api.apply(Command::Set { key, value, if_mod_revision: None }).await;
 }
 
@@ -301,7 +302,8 @@ async fn many_busy_watches_delay_no_write() {
 async fn an_unread_watch_blocks_no_other_watch_of_its_tenant() {
     let api = Client::new();
     set(&api, "a", "1").await;
-    let (mut unread, mut read) = (api.watch(from(2)).await.unwrap(), api.watch(from(2)).await.unwrap());
+    let mut unread = api.watch(from(2)).await.unwrap();
+    let mut read = api.watch(from(2)).await.unwrap();
     let watcher = Watcher::new(KeyRange::default(), EventFilter::ALL, Position::default());
     api.handle().feed().subscribe(watcher, Tenant::default(), None).unwrap().queue.spend(MIB);
     assert!(unread.next().now_or_never().is_none(), "the watch waits for a slot");

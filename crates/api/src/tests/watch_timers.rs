@@ -65,9 +65,11 @@ fn revision_at(second: u64) -> u64 {
 
 /// Opens a stream, and returns its responses during [`WRITES`], each with its second.
 async fn record<T: Message + Default>(open: impl AsyncFnOnce(&Client) -> Exchange) -> Vec<(u64, T)> {
-    let (api, start) = (Client::new(), Instant::now());
+    let api = Client::new();
+    let start = Instant::now();
     api.run(WRITES[0].1).await;
-    let (mut stream, mut responses) = (open(&api).await, Vec::new());
+    let mut stream = open(&api).await;
+    let mut responses = Vec::new();
     let write = async {
         for (second, request) in &WRITES[1..] {
             sleep_until(start + Duration::from_secs(*second)).await;
@@ -87,7 +89,8 @@ async fn record<T: Message + Default>(open: impl AsyncFnOnce(&Client) -> Exchang
 async fn a_watch_that_asks_for_progress_gets_it_one_interval_after_its_last_response() {
     for options in Options::all().into_iter().filter(|options| !(options.no_set && options.no_delete)) {
         let Options { progress, prev_kv, no_set, no_delete, from } = options;
-        let (mut expected, mut sent_s) = (Vec::new(), 0);
+        let mut expected = Vec::new();
+        let mut sent_s = 0;
         for second in 0..END_S {
             let is_due = second == 0 || progress && second == sent_s + PROGRESS_S;
             let revision = revision_at(second).max(from.saturating_sub(1));
@@ -217,7 +220,8 @@ async fn an_idle_watch_over_http_sends_something_in_each_interval() {
         ("GET /v1/watch?key=a&from=9", ":\n\n"),
         (r#"POST /v3/watch {"create_request":{"key":"YQ==","progress_notify":true}}"#, r#""revision":"3""#),
     ] {
-        let (mut stream, start) = (api.open(request).await, Instant::now());
+        let mut stream = api.open(request).await;
+        let start = Instant::now();
         stream.outcome().await.unwrap();
         for interval in 1..=3 {
             let text = String::from_utf8(stream.data().await.unwrap().into()).unwrap();
@@ -241,7 +245,8 @@ async fn a_node_without_a_majority_ends_a_watch_instead_of_reporting_progress() 
 #[tokio::test(start_paused = true)]
 async fn an_unauthenticated_watch_stream_ends_at_the_request_timeout_even_if_it_is_used() {
     let api = Client::new().with_auth().await;
-    let (mut stream, start) = (api.open("Watch/Watch progress_request{}").await, Instant::now());
+    let mut stream = api.open("Watch/Watch progress_request{}").await;
+    let start = Instant::now();
     timeout(Duration::from_secs(1), stream.message()).await.expect_err("no progress");
     stream.send("create_request{key:'a'}");
     assert!(stream.message().await.unwrap().has_field_by_name("canceled"));

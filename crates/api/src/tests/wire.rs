@@ -106,8 +106,8 @@ impl Exchange {
             if let Some(length) = self.received.get(1..5).map(|mut prefix| prefix.get_u32() as usize)
                 && self.received.len() >= 5 + length
             {
-                let (descriptor, frame) =
-                    (self.method.as_ref().unwrap().output(), self.received.split_to(5 + length));
+                let descriptor = self.method.as_ref().unwrap().output();
+                let frame = self.received.split_to(5 + length);
                 return Ok(DynamicMessage::decode(descriptor, &frame[5..]).unwrap());
             }
             let data = self.data().await?;

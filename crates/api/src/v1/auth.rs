@@ -184,7 +184,8 @@ fn parse_range(permission: v1::RangePermission) -> Result<KeyPermission, Error> 
 }
 
 fn permissions(all: &[KeyPermission]) -> (Vec<v1::KeyPermission>, Vec<v1::RangePermission>) {
-    let (mut prefixes, mut ranges) = (Vec::new(), Vec::new());
+    let mut prefixes = Vec::new();
+    let mut ranges = Vec::new();
     for &KeyPermission { ref range, read, write } in all {
         let (from, from_bytes) = text_or_bytes(&range.start);
         if range.is_prefix() {
@@ -201,7 +202,8 @@ fn role(name: &str, role: &Role, used: Option<Resources>) -> v1::Role {
     let resources =
         |Resources { keys, bytes, leases, watches }| v1::Resources { keys, bytes, leases, watches };
     let &Role { ref keys, operator, observer, backup, lease, quota } = role;
-    let ((keys, ranges), quota) = (permissions(keys), (!quota.is_zero()).then(|| resources(quota)));
+    let (keys, ranges) = permissions(keys);
+    let quota = (!quota.is_zero()).then(|| resources(quota));
     v1::Role {
         name: name.to_owned(),
         keys,
@@ -216,7 +218,8 @@ fn role(name: &str, role: &Role, used: Option<Resources>) -> v1::Role {
 }
 
 fn user(name: &str, user: &User) -> v1::User {
-    let (roles, tokens) = (user.roles.iter().cloned().collect(), user.tokens.keys().cloned().collect());
+    let roles = user.roles.iter().cloned().collect();
+    let tokens = user.tokens.keys().cloned().collect();
     v1::User { name: name.to_owned(), roles, tokens }
 }
 

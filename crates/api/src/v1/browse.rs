@@ -16,7 +16,9 @@ impl Call {
         if !start.is_empty() && !after.is_empty() {
             return Err(Error::invalid("start and start_after are both given: give one of them"));
         }
-        let (skips_start, reverse, limit) = (start.is_empty(), request.reverse, request.limit);
+        let skips_start = start.is_empty();
+        let reverse = request.reverse;
+        let limit = request.limit;
         let query =
             TreeQuery { prefix, start: if skips_start { after } else { start }, skips_start, reverse, limit };
         let reply = self.service().tree(&self.context, query, consistency(request.serializable)).await?;

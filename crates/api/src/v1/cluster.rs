@@ -112,7 +112,9 @@ impl Call {
             encoder: etcd_format.then_some(lograft_etcd_files::snapshot::encode),
         };
         let backup = self.service().backup(&self.context, options).await?;
-        let (header, size_bytes, mut sent_bytes) = (header(backup.header), backup.size_bytes, 0);
+        let header = header(backup.header);
+        let size_bytes = backup.size_bytes;
+        let mut sent_bytes = 0;
         let chunks = backup.chunks.map_ok(move |data| {
             let offset = sent_bytes;
             sent_bytes += data.len() as u64;

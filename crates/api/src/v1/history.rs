@@ -16,7 +16,8 @@ use crate::call::Call;
 
 impl Call {
     pub(crate) async fn changes(self, list: v1::ChangesRequest) -> Result<v1::ChangesResponse, Error> {
-        let (prefix, start) = ((list.prefix, list.prefix_bytes), (list.start, list.start_bytes));
+        let prefix = (list.prefix, list.prefix_bytes);
+        let start = (list.start, list.start_bytes);
         let range = key_range(prefix, start, (list.end, list.end_bytes), self.limits())?;
         let request = Changes {
             range: key_or_range((list.key, list.key_bytes), range, self.limits())?,
@@ -41,7 +42,8 @@ impl Call {
     }
 
     pub(crate) async fn diff(self, diff: v1::DiffRequest) -> Result<v1::DiffResponse, Error> {
-        let (prefix, start) = ((diff.prefix, diff.prefix_bytes), (diff.start, diff.start_bytes));
+        let prefix = (diff.prefix, diff.prefix_bytes);
+        let start = (diff.start, diff.start_bytes);
         let range = key_range(prefix, start, (diff.end, diff.end_bytes), self.limits())?;
         let mut range = key_or_range((diff.key, diff.key_bytes), range, self.limits())?;
         let start_after = bound("start_after", (diff.start_after, diff.start_after_bytes), self.limits())?;
@@ -51,7 +53,8 @@ impl Call {
         let since = since(diff.from_revision, diff.since_ms, diff.since_time_ms)?.ok_or_else(|| {
             Error::invalid("no earlier state is given: set from_revision, since_ms or since_time_ms")
         })?;
-        let (to, keys_only) = (optional_revision(diff.to_revision), diff.keys_only);
+        let to = optional_revision(diff.to_revision);
+        let keys_only = diff.keys_only;
         let request = Diff { range, since, to, limit: diff.limit, keys_only };
         let Reply { header: reply_header, value: page } =
             self.service().diff(&self.context, request, consistency(diff.serializable)).await?;
@@ -70,7 +73,8 @@ impl Call {
         self,
         undo: v1::UndoRequest,
     ) -> Result<BoxStream<'static, Result<v1::UndoResponse, Error>>, Error> {
-        let (prefix, start) = ((undo.prefix, undo.prefix_bytes), (undo.start, undo.start_bytes));
+        let prefix = (undo.prefix, undo.prefix_bytes);
+        let start = (undo.start, undo.start_bytes);
         let range = key_range(prefix, start, (undo.end, undo.end_bytes), self.limits())?;
         let range = key_or_range((undo.key, undo.key_bytes), range, self.limits())?;
         let since = since(undo.from_revision, undo.since_ms, undo.since_time_ms)?;

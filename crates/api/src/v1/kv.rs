@@ -74,7 +74,8 @@ impl Call {
     }
 
     pub(crate) async fn list(self, list: v1::ListRequest) -> Result<v1::ListResponse, Error> {
-        let (consistency, revision) = (consistency(list.serializable), optional_revision(list.revision));
+        let consistency = consistency(list.serializable);
+        let revision = optional_revision(list.revision);
         let selection = selection(list, self.limits())?;
         let Reply { header: reply_header, value } = match revision {
             Some(revision) => self.service().list_at(&self.context, selection, revision, consistency).await?,
@@ -97,8 +98,8 @@ pub(super) fn set_arguments(set: v1::SetRequest) -> Result<(Bytes, Option<Bytes>
         (lease, false) => Attachment::To(LeaseId::new(lease)),
         (_, true) => return Err(Error::invalid("lease and keep_lease are both given: give one of them")),
     };
-    let (key, value) =
-        (either("key", (set.key, set.key_bytes))?, either("value", (set.value, set.value_bytes))?);
+    let key = either("key", (set.key, set.key_bytes))?;
+    let value = either("value", (set.value, set.value_bytes))?;
     if set.keep_value && !value.is_empty() {
         return Err(Error::invalid("a value and keep_value are both given: give one of them"));
     }
@@ -107,7 +108,8 @@ pub(super) fn set_arguments(set: v1::SetRequest) -> Result<(Bytes, Option<Bytes>
 
 /// The range of a DeleteRange. An empty request is rejected, so that an unset variable cannot delete all keys.
 pub(super) fn deleted_range(delete: v1::DeleteRangeRequest, limits: &Limits) -> Result<KeyRange, Error> {
-    let (prefix, start) = ((delete.prefix, delete.prefix_bytes), (delete.start, delete.start_bytes));
+    let prefix = (delete.prefix, delete.prefix_bytes);
+    let start = (delete.start, delete.start_bytes);
     let end = (delete.end, delete.end_bytes);
     if [&prefix, &start, &end].iter().all(|(text, bytes)| text.is_empty() && bytes.is_empty()) {
         return Err(Error::invalid(
@@ -132,7 +134,8 @@ pub(super) fn selection(list: v1::ListRequest, limits: &Limits) -> Result<Select
         }
     };
     let start_after = bound("start_after", (list.start_after, list.start_after_bytes), limits)?;
-    let (prefix, start) = ((list.prefix, list.prefix_bytes), (list.start, list.start_bytes));
+    let prefix = (list.prefix, list.prefix_bytes);
+    let start = (list.start, list.start_bytes);
     let mut range = key_range(prefix, start, (list.end, list.end_bytes), limits)?;
     if !start_after.is_empty() {
         if sort != Sort::Key {

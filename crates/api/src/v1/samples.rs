@@ -81,8 +81,8 @@ fn slow_request(request: SlowRequest) -> v1::SlowRequest {
 }
 
 fn keys(range: &KeyRange) -> v1::Keys {
-    let ((from, from_bytes), (to, to_bytes)) =
-        (text_or_bytes(&range.start), range.end.as_ref().map(text_or_bytes).unwrap_or_default());
+    let (from, from_bytes) = text_or_bytes(&range.start);
+    let (to, to_bytes) = range.end.as_ref().map(text_or_bytes).unwrap_or_default();
     v1::Keys { from, to, from_bytes, to_bytes }
 }
 

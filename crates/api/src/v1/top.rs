@@ -19,7 +19,8 @@ impl Call {
         let fetched =
             join_all(others.iter().map(|member| self.front_end.peers.traffic(status.header, member.clone())))
                 .await;
-        let (service, may_read) = (self.service().clone(), self.service().may_read(&self.context).await);
+        let service = self.service().clone();
+        let may_read = self.service().may_read(&self.context).await;
         let rank = move || {
             let unreachable = others
                 .into_iter()

@@ -45,7 +45,8 @@ impl Call {
             progress: watch.progress,
             coalesce: !watch.no_coalesce,
         };
-        let (prefix, first) = ((watch.prefix, watch.prefix_bytes), (watch.start, watch.start_bytes));
+        let prefix = (watch.prefix, watch.prefix_bytes);
+        let first = (watch.start, watch.start_bytes);
         let range = key_range(prefix, first, (watch.end, watch.end_bytes), self.limits())?;
         let range = key_or_range((watch.key, watch.key_bytes), range, self.limits())?;
         self.service().watch(&self.context, range, start, options).await

@@ -89,7 +89,8 @@ impl Endpoint {
             .origin(url.to_string().parse().map_err(|error: InvalidUri| named(error.to_string()))?)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let (address, authority) = (address.to_owned(), url.authority());
+        let address = address.to_owned();
+        let authority = url.authority();
         let is_private = url.is_tls() || url.is_loopback();
         Ok(Self {
             address,
@@ -215,7 +216,8 @@ impl Endpoint {
                 }
                 None => stream,
             };
-            let ((first, first_bytes), open) = (oneshot::channel(), Arc::new(()));
+            let (first, first_bytes) = oneshot::channel();
+            let open = Arc::new(());
             let mut stream = Some(notify_on_first_read(stream, first, Arc::clone(&open)));
             let once = move || {
                 ready(stream.take().ok_or_else(|| io::Error::other("the connection was lost"))).boxed()

@@ -51,8 +51,10 @@ impl RawClient {
     pub async fn diff_page(&self, diff: &mut v1::DiffRequest) -> Result<v1::DiffResponse, Error> {
         let page: v1::DiffResponse =
             self.read_page("/lograft.v1.History/Diff", diff, |diff| &mut diff.serializable).await?;
-        (diff.from_revision, diff.to_revision) = (page.from_revision, page.to_revision);
-        (diff.since_ms, diff.since_time_ms) = (0, 0);
+        diff.from_revision = page.from_revision;
+        diff.to_revision = page.to_revision;
+        diff.since_ms = 0;
+        diff.since_time_ms = 0;
         if let Some(last) = page.diffs.last() {
             diff.start_after.clear();
             diff.start_after_bytes = Bytes::copy_from_slice(last.raw_key());
@@ -156,7 +158,8 @@ impl Undo {
                     none.insert(self.client.open_stream(call, &self.request).await?)
                 }
             };
-            let (at, waited) = (*at, self.client.command_timeout);
+            let at = *at;
+            let waited = self.client.command_timeout;
             let failure = match timeout(waited, next_message(stream)).await {
                 // The undo waits for a rate limit.
                 Ok(Ok(Some(v1::UndoResponse { keys, .. })))
@@ -173,7 +176,8 @@ impl Undo {
                     Failure::Silent(waited)
                 }
             };
-            (self.stream, self.keys_left) = (None, None);
+            self.stream = None;
+            self.keys_left = None;
             let backoff = self.backoff.get_or_insert_with(|| Backoff::new(self.client.deadline()));
             if !is_resumable(&failure) || !backoff.next().await {
                 let address = self.client.endpoints[at].address();
@@ -193,8 +197,10 @@ impl Undo {
         // A request for one revision is fixed already, and only that kind may leave out the keys.
         if self.request.revision == 0 {
             let request = &mut self.request;
-            (request.from_revision, request.to_revision) = (response.from_revision, response.to_revision);
-            (request.since_ms, request.since_time_ms) = (0, 0);
+            request.from_revision = response.from_revision;
+            request.to_revision = response.to_revision;
+            request.since_ms = 0;
+            request.since_time_ms = 0;
         }
         let keys_left = self.keys_left.unwrap_or(response.total_keys);
         self.keys_left = Some(keys_left.saturating_sub(response.keys.len() as u64));

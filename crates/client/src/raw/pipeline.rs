@@ -159,7 +159,8 @@ impl Pipeline {
             Phase::Open { cluster: checked } if checked == cluster => {
                 let (reply, replied) = oneshot::channel();
                 state.last_id += 1;
-                let (id, is_first) = (state.last_id, state.queued.is_empty());
+                let id = state.last_id;
+                let is_first = state.queued.is_empty();
                 state.queued.insert(id, Queued { request, timeout, reply });
                 attempt.operation = Some((id, replied));
                 drop(state);
@@ -269,7 +270,8 @@ impl Drop for Driver {
             Phase::Opening => Phase::Unavailable { until: Instant::now() + REOPEN_AFTER },
             Phase::Open { .. } | Phase::Closed | Phase::Unavailable { .. } => Phase::Closed,
         };
-        let (queued, sent) = (std::mem::take(&mut state.queued), std::mem::take(&mut state.sent));
+        let queued = std::mem::take(&mut state.queued);
+        let sent = std::mem::take(&mut state.sent);
         drop(state);
         let may_be_executed = !self.end.as_ref().is_some_and(is_not_applied);
         for reply in sent.into_values() {
@@ -353,7 +355,9 @@ impl Shared {
 impl State {
     /// Marks as many queued operations as sent as fit into one message, and returns them.
     fn take_batch(&mut self) -> Vec<Operation> {
-        let (mut operations, mut size_bytes, now) = (Vec::new(), 0, Instant::now());
+        let mut operations = Vec::new();
+        let mut size_bytes = 0;
+        let now = Instant::now();
         while self.sent.len() < MAX_OPERATIONS
             && let Some(first) = self.queued.first_entry()
         {

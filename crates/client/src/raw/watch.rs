@@ -99,7 +99,8 @@ impl RawWatch {
         }
         self.cluster = None;
         self.request.position.clear();
-        (self.request.initial, self.request.from_revision) = (true, 0);
+        self.request.initial = true;
+        self.request.from_revision = 0;
         Ok(())
     }
 }

@@ -221,7 +221,8 @@ impl RawClient {
                 Err(failures) => return Err(attempts.into_error(&failures)),
             };
             let address = self.endpoints[at].address();
-            let (until, encoded) = (attempts.next_deadline(), attempts.message.encoded());
+            let until = attempts.next_deadline();
+            let encoded = attempts.message.encoded();
             match self.call(at, &connection, call, encoded, until, deadline).await {
                 Ok(answer) => {
                     self.cluster.responded(cluster_of(&answer));
@@ -267,7 +268,8 @@ struct Attempts<'a> {
 impl<'a> Attempts<'a> {
     /// Assigns a request id to the write, if it supports one and has none.
     fn new(client: &RawClient, message: &'a mut dyn Write, deadline: Instant) -> Self {
-        let (mut is_repeatable, mut is_marked_here) = (message.is_repeatable(), false);
+        let mut is_repeatable = message.is_repeatable();
+        let mut is_marked_here = false;
         if let Some((id, _)) = message.mark() {
             if id.is_empty() && client.request_ids {
                 is_marked_here = true;

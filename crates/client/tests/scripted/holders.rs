@@ -21,10 +21,8 @@ async fn waiters_acquire_a_lock_in_order() {
     let ttl = Duration::from_secs(60);
     let first = Client::from(client.clone()).campaign("jobs", "n1").ttl(ttl).await.unwrap();
     assert!(first.lease().is_held() && first.key().starts_with("jobs/"));
-    let (second, third) = (
-        Client::from(client.clone()).campaign("jobs", "n2").ttl(ttl).join().await.unwrap(),
-        Client::from(client.clone()).campaign("jobs", "n3").ttl(ttl).join().await.unwrap(),
-    );
+    let second = Client::from(client.clone()).campaign("jobs", "n2").ttl(ttl).join().await.unwrap();
+    let third = Client::from(client.clone()).campaign("jobs", "n3").ttl(ttl).join().await.unwrap();
     let third = tokio::spawn(async move { third.turn().await.map(|()| third) });
     let leader = async || client.leader("jobs").await.unwrap().kv.map(|kv| kv.value);
     assert_eq!(leader().await.as_deref(), Some("n1"));
@@ -47,10 +45,8 @@ async fn deleting_its_key_removes_a_lock_holder_or_waiter() {
     let client = client(&[port.address.to_string()]);
     let ttl = Duration::from_secs(60);
     let first = Client::from(client.clone()).lock("jobs").ttl(ttl).await.unwrap();
-    let (second, third) = (
-        Client::from(client.clone()).campaign("jobs", "n2").ttl(ttl).join().await.unwrap(),
-        Client::from(client.clone()).campaign("jobs", "n3").ttl(ttl).join().await.unwrap(),
-    );
+    let second = Client::from(client.clone()).campaign("jobs", "n2").ttl(ttl).join().await.unwrap();
+    let third = Client::from(client.clone()).campaign("jobs", "n3").ttl(ttl).join().await.unwrap();
     let delete = async |lock: &Lock| {
         let delete = v1::DeleteRequest { key: lock.key().to_owned(), ..Default::default() };
         client.delete(delete).await.unwrap();
@@ -85,7 +81,8 @@ async fn unread_watches_block_neither_a_lock_nor_another_watch() {
     let mut read = watch("jobs/").await;
     let _unread = futures_util::future::join_all((0..8).map(|_| watch("large/"))).await;
     for number in 0..40 {
-        let (key, value) = (format!("large/{number}"), "x".repeat(200 << 10));
+        let key = format!("large/{number}");
+        let value = "x".repeat(200 << 10);
         other.set(v1::SetRequest { key, value, ..Default::default() }).await.unwrap();
     }
     other.delete(v1::DeleteRequest { key: lock.key().to_owned(), ..Default::default() }).await.unwrap();
@@ -132,7 +129,8 @@ async fn a_rejected_lock_request_leaks_no_lease() {
 
 #[tokio::test]
 async fn a_lease_is_granted_by_the_next_endpoint_if_one_hangs() {
-    let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let first = Port::open(Limits::default()).await;
+    let second = Port::open(Limits::default()).await;
     let client = client(&[first.address.to_string(), second.address.to_string()]);
     client.get(v1::GetRequest { key: "k".to_owned(), ..Default::default() }).await.unwrap();
     first.script.hold();
@@ -142,7 +140,8 @@ async fn a_lease_is_granted_by_the_next_endpoint_if_one_hangs() {
 
 #[tokio::test]
 async fn an_attempt_that_is_applied_late_cannot_bring_a_lease_back() {
-    let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let first = Port::open(Limits::default()).await;
+    let second = Port::open(Limits::default()).await;
     first.script.fail_with(RequestError::UnknownOutcome { reason: "it is on its way".to_owned() });
     let client = client(&[first.address.to_string(), second.address.to_string()]);
     let granted = client.grant(v1::GrantRequest { ttl_ms: 60_000, ..Default::default() }).await.unwrap();
@@ -155,7 +154,8 @@ async fn an_attempt_that_is_applied_late_cannot_bring_a_lease_back() {
 
 #[tokio::test]
 async fn a_lease_with_a_reusable_id_is_granted_and_revoked_in_one_attempt_at_a_healthy_node() {
-    let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let first = Port::open(Limits::default()).await;
+    let second = Port::open(Limits::default()).await;
     let writes = |port: &Port| {
         port.script
             .seen()
@@ -219,7 +219,8 @@ async fn renew_with_a_late_response(ttl: Duration) -> Option<(Instant, Instant)>
         lease.is_held().then_some(())?;
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    let (received, before) = (Instant::now(), lease.until());
+    let received = Instant::now();
+    let before = lease.until();
     tokio::time::sleep(Duration::from_millis(50)).await;
     port.script.release();
     while lease.until() == before {

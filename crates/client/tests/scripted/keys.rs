@@ -187,7 +187,8 @@ async fn a_list_has_all_pages_from_one_revision() {
 async fn a_transaction_executes_one_branch() {
     let (_port, client) = node().await;
     let claim = |name| client.txn().when(key("a").is_absent()).set("a", name).get("a").or_get("a");
-    let (won, lost) = (claim("ann").await.unwrap(), claim("bob").await.unwrap());
+    let won = claim("ann").await.unwrap();
+    let lost = claim("bob").await.unwrap();
     assert_eq!((won.succeeded(), lost.succeeded()), (true, false));
     assert_eq!((won.entries(), won.revision()), (lost.entries(), lost.revision()));
     assert_eq!(lost.get("a").unwrap().text(), Ok("ann"));
@@ -226,7 +227,8 @@ async fn each_write_error_has_an_outcome() {
     let builder = Client::builder().endpoints(&port.address.to_string()).timeout(Duration::from_secs(2));
     let hasty = builder.build().unwrap();
     let (set, with_ttl) = tokio::join!(hasty.set("k", ""), hasty.set("k", "").ttl(LONG));
-    let (set, with_ttl) = (set.unwrap_err(), with_ttl.unwrap_err());
+    let set = set.unwrap_err();
+    let with_ttl = with_ttl.unwrap_err();
     assert_eq!((set.outcome(), set.is_transient()), (Outcome::Unknown, false));
     // Only the grant of the lease was sent.
     assert_eq!(with_ttl.outcome(), Outcome::NotApplied);

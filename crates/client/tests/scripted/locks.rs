@@ -133,7 +133,8 @@ enum WatchState {
 async fn lose(loss: Loss, watch: WatchState) {
     let (port, _) = node().await;
     let users = Users::enable(&port).await;
-    let (holder, root) = (&users.ann, &users.root);
+    let holder = &users.ann;
+    let root = &users.root;
     // With a long TTL, no keep-alive reveals the loss.
     let ttl = if loss == Loss::Unreachable { Duration::from_secs(5) } else { LONG };
     let lock = holder.lock("job").ttl(ttl).await.unwrap();

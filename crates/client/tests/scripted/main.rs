@@ -104,11 +104,9 @@ fn ids(port: &Port) -> Vec<String> {
 
 #[tokio::test]
 async fn a_write_whose_response_is_lost_is_sent_again_with_its_id() {
-    let (lost, slow, port) = (
-        Port::open(Limits::default()).await,
-        Port::open(Limits::default()).await,
-        Port::open(Limits::default()).await,
-    );
+    let lost = Port::open(Limits::default()).await;
+    let slow = Port::open(Limits::default()).await;
+    let port = Port::open(Limits::default()).await;
     let (broken, _server) = breaking(1).await;
     lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
     slow.script.hold();
@@ -122,7 +120,8 @@ async fn a_write_whose_response_is_lost_is_sent_again_with_its_id() {
 
 #[tokio::test]
 async fn a_write_carries_its_issued_revision_only_on_retry() {
-    let (lost, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let lost = Port::open(Limits::default()).await;
+    let port = Port::open(Limits::default()).await;
     let client = client(&[&lost.address, &port.address].map(ToString::to_string));
     client.set(set()).await.unwrap();
     lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
@@ -134,7 +133,8 @@ async fn a_write_carries_its_issued_revision_only_on_retry() {
 
 #[tokio::test]
 async fn a_write_rejected_on_retry_may_have_been_applied_before() {
-    let (lost, full) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let lost = Port::open(Limits::default()).await;
+    let full = Port::open(Limits::default()).await;
     lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
     full.script.fail_with(RequestError::DiskFull { node: "n2".to_owned() });
     let result = client(&[&lost.address, &full.address].map(ToString::to_string)).set(set()).await;
@@ -156,7 +156,8 @@ async fn a_write_whose_retry_cannot_connect_reports_both_failures() {
 
 #[tokio::test]
 async fn a_write_that_is_fenced_out_on_retry_was_not_applied() {
-    let (lost, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let lost = Port::open(Limits::default()).await;
+    let port = Port::open(Limits::default()).await;
     lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
     let fenced = v1::SetRequest { if_lease: Some(7), ..set() };
     let result = client(&[&lost.address, &port.address].map(ToString::to_string)).set(fenced).await;
@@ -165,7 +166,8 @@ async fn a_write_that_is_fenced_out_on_retry_was_not_applied() {
 
 #[tokio::test]
 async fn the_write_after_one_that_was_not_retried_goes_to_the_next_node() {
-    let (lost, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let lost = Port::open(Limits::default()).await;
+    let port = Port::open(Limits::default()).await;
     lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
     let endpoints = [&lost.address, &port.address].map(ToString::to_string).into();
     let client = RawClient::new(&Options { endpoints, request_ids: false, ..Options::default() }).unwrap();
@@ -185,7 +187,8 @@ async fn a_range_deletion_with_a_limit_gets_the_whole_timeout() {
 
 #[tokio::test]
 async fn a_write_too_old_to_deduplicate_is_not_retried() {
-    let (lost, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let lost = Port::open(Limits::default()).await;
+    let port = Port::open(Limits::default()).await;
     let client = client(&[&lost.address, &port.address].map(ToString::to_string));
     client.set(set()).await.unwrap();
     lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
@@ -262,7 +265,8 @@ async fn a_write_that_times_out_has_an_unknown_outcome() {
 #[tokio::test]
 async fn an_error_names_each_endpoint_and_what_happened_there() {
     let refused = std::io::Error::from(rustix::io::Errno::CONNREFUSED);
-    let (dead, mute) = (dead().await, MutePort::open().await);
+    let dead = dead().await;
+    let mute = MutePort::open().await;
     let client = client_with_dial_timeout(&[dead.clone(), mute.address.clone()], Duration::from_millis(100));
     let expected =
         format!("{dead}: {refused}; {}: connected, but the node sent no response within 100ms", mute.address);
@@ -280,7 +284,8 @@ async fn an_error_names_each_endpoint_and_what_happened_there() {
 
 #[tokio::test]
 async fn a_transient_rejection_fails_over_to_the_next_endpoint() {
-    let (stopping, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let stopping = Port::open(Limits::default()).await;
+    let port = Port::open(Limits::default()).await;
     let endpoints = [stopping.address.to_string(), port.address.to_string()];
     for error in [RequestError::ShuttingDown, RequestError::Replaced] {
         stopping.script.fail_with(error);
@@ -292,7 +297,8 @@ async fn a_transient_rejection_fails_over_to_the_next_endpoint() {
 
 #[tokio::test]
 async fn an_endpoint_of_another_cluster_reads_and_writes_nothing() {
-    let (mut home, other) = (Port::open_in(CLUSTER).await, Port::open_in(ClusterId::new(8)).await);
+    let mut home = Port::open_in(CLUSTER).await;
+    let other = Port::open_in(ClusterId::new(8)).await;
     let endpoints = [&home.address, &other.address].map(ToString::to_string).to_vec();
     let options = Options { endpoints, command_timeout: Duration::from_secs(1), ..Options::default() };
     let client = RawClient::new(&options).unwrap();
@@ -308,7 +314,8 @@ async fn an_endpoint_of_another_cluster_reads_and_writes_nothing() {
 
 #[tokio::test]
 async fn the_last_used_endpoint_is_skipped_once_it_belongs_to_another_cluster() {
-    let (mut wiped, home) = (Port::open_in(CLUSTER).await, Port::open_in(CLUSTER).await);
+    let mut wiped = Port::open_in(CLUSTER).await;
+    let home = Port::open_in(CLUSTER).await;
     let address = wiped.address;
     let client =
         client_with_dial_timeout(&[address.to_string(), home.address.to_string()], Duration::from_secs(30));
@@ -335,7 +342,8 @@ async fn a_client_switches_clusters_once_all_its_endpoints_belong_to_the_new_one
 
 #[tokio::test]
 async fn watch_responses_imply_nothing_about_other_endpoints() {
-    let (home, other) = (Port::open_in(CLUSTER).await, Port::open_in(ClusterId::new(8)).await);
+    let home = Port::open_in(CLUSTER).await;
+    let other = Port::open_in(ClusterId::new(8)).await;
     let endpoints = [&home.address, &other.address].map(ToString::to_string).to_vec();
     let options = Options { endpoints, command_timeout: Duration::from_millis(200), ..Options::default() };
     let client = RawClient::new(&options).unwrap();
@@ -391,7 +399,8 @@ async fn retries_continue_if_a_node_goes_down_after_a_transient_rejection() {
 
 #[tokio::test]
 async fn permanent_errors_are_not_retried() {
-    let (full, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let full = Port::open(Limits::default()).await;
+    let port = Port::open(Limits::default()).await;
     full.script.fail_with(RequestError::DiskFull { node: "n1".to_owned() });
     let client = client(&[full.address.to_string(), port.address.to_string()]);
     assert!(matches!(client.set(set()).await, Err(Error::Failed(_))));
@@ -509,7 +518,8 @@ async fn errors_are_classified_for_the_caller() {
 
 #[tokio::test]
 async fn every_endpoint_is_asked_for_its_status() {
-    let (one, two) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let one = Port::open(Limits::default()).await;
+    let two = Port::open(Limits::default()).await;
     let endpoints = [one.address.to_string(), dead().await, two.address.to_string()];
     let statuses = client(&endpoints).statuses().await;
     let answered: Vec<_> =
@@ -565,7 +575,8 @@ fn malformed_endpoints_are_rejected() {
 
 #[tokio::test]
 async fn a_watch_resumes_from_its_position_at_another_endpoint() {
-    let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let first = Port::open(Limits::default()).await;
+    let second = Port::open(Limits::default()).await;
     // Both nodes have the same changes, as in a real cluster.
     let write = async || {
         for port in [&first, &second] {
@@ -595,7 +606,8 @@ async fn a_watch_resumes_from_its_position_at_another_endpoint() {
 async fn a_watch_with_a_partial_initial_snapshot_restarts_elsewhere() {
     /// Each value fills a response, and together they exceed the flow-control window.
     const KEYS: usize = 60;
-    let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let first = Port::open(Limits::default()).await;
+    let second = Port::open(Limits::default()).await;
     for port in [&first, &second] {
         let writer = client(&[port.address.to_string()]);
         for key in 0..KEYS {
@@ -608,11 +620,13 @@ async fn a_watch_with_a_partial_initial_snapshot_restarts_elsewhere() {
     let begun = watch.next().await.unwrap();
     assert_eq!((begun.restart, begun.complete_revision, &*begun.position), (true, 0, "0-61"));
     first.script.close_feed();
-    let (mut keys, mut restarts) = (begun.events.len(), 0);
+    let mut keys = begun.events.len();
+    let mut restarts = 0;
     loop {
         let response = watch.next().await.unwrap();
         if response.restart {
-            (keys, restarts) = (0, restarts + 1);
+            keys = 0;
+            restarts += 1;
         }
         keys += response.events.len();
         if response.complete_revision > 0 {
@@ -624,7 +638,8 @@ async fn a_watch_with_a_partial_initial_snapshot_restarts_elsewhere() {
 
 #[tokio::test]
 async fn a_watch_fails_over_from_a_silent_node() {
-    let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let first = Port::open(Limits::default()).await;
+    let second = Port::open(Limits::default()).await;
     client(&[second.address.to_string()]).set(set()).await.unwrap();
     let watching = client(&[first.address.to_string(), second.address.to_string()]);
     let mut watch = watching.watch(v1::WatchRequest::default()).with_silence(Duration::from_millis(100));

@@ -23,7 +23,8 @@ async fn assert_is_exact(client: &Client, snapshot: &Snapshot) {
 async fn a_mirror_follows_its_prefix_and_a_snapshot_never_changes() {
     let (_port, client) = node().await;
     let mut mirror = client.mirror("m/").await.unwrap();
-    let (empty, mut clone) = (mirror.snapshot(), mirror.clone());
+    let empty = mirror.snapshot();
+    let mut clone = mirror.clone();
     client.set("other", "").await.unwrap();
     let revision = client.txn().set("m/a", "1").set(b"m/\xff", b"\xfe").await.unwrap().revision();
     let both = soon(mirror.changed()).await.unwrap();

@@ -157,7 +157,8 @@ async fn a_pipeline_runs_on_the_runtime_of_its_connection() {
     let client = without_retries(port.address);
     client.set(super::set()).await.unwrap();
     let call_from_another_runtime = {
-        let (port, client) = (Arc::clone(&port), client.clone());
+        let port = Arc::clone(&port);
+        let client = client.clone();
         move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(open_pipeline(&port, &client));
@@ -247,12 +248,13 @@ async fn unary_proxy(
     streams: Streams,
 ) -> (SocketAddr, tokio::sync::watch::Receiver<usize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, (seen, pipelines)) = (listener.local_addr().unwrap(), tokio::sync::watch::channel(0));
+    let address = listener.local_addr().unwrap();
+    let (seen, pipelines) = tokio::sync::watch::channel(0);
     tokio::spawn(async move {
         let (node, connection) = h2::client::handshake(TcpStream::connect(backend).await.unwrap()).await?;
         tokio::spawn(connection);
-        let (mut client, mut held) =
-            (h2::server::handshake(listener.accept().await.unwrap().0).await?, Vec::new());
+        let mut client = h2::server::handshake(listener.accept().await.unwrap().0).await?;
+        let mut held = Vec::new();
         while let Some((request, mut respond)) = client.accept().await.transpose()? {
             if request.uri().path().ends_with("/Pipeline") {
                 seen.send_modify(|seen| *seen += 1);

@@ -96,7 +96,8 @@ async fn requests_in_flight_survive_the_death_of_their_backend() {
 
 #[tokio::test]
 async fn a_backend_of_another_cluster_gets_no_write() {
-    let ((home, _), stray) = (node().await, Port::open_in(ClusterId::new(8)).await);
+    let (home, _) = node().await;
+    let stray = Port::open_in(ClusterId::new(8)).await;
     let balancer = Balancer::start(&[home.address, stray.address, home.address]).await;
     let client = connect(&balancer.address);
     client.set("k", "first").await.unwrap();

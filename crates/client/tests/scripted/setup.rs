@@ -92,10 +92,11 @@ async fn a_client_takes_its_endpoints_and_token_from_the_environment() {
     }
     let (port, _) = node().await;
     let users = Users::enable(&port).await;
-    let (token, file) = (format!("{}\n", users.anns_token), tempfile::NamedTempFile::new().unwrap());
+    let token = format!("{}\n", users.anns_token);
+    let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, &token).unwrap();
-    let (token, file) =
-        (("LOGRAFT_TOKEN", token.as_str()), ("LOGRAFT_TOKEN_FILE", file.path().to_str().unwrap()));
+    let token = ("LOGRAFT_TOKEN", token.as_str());
+    let file = ("LOGRAFT_TOKEN_FILE", file.path().to_str().unwrap());
     let run = async |variables: [(&str, &str); 2]| {
         let mut child = std::process::Command::new(env::current_exe().unwrap());
         child.args(["--exact", "setup::a_client_takes_its_endpoints_and_token_from_the_environment"]);

@@ -86,7 +86,8 @@ peer-transport-security: {cert-file: p, key-file: k, trusted-ca-file: ca, allowe
         (config.name.as_str(), config.limits.max_txn_ops, config.etcd_api.progress_notify_ms),
         ("default", 128, 5000)
     );
-    let (clients, peers) = (config.client_tls.unwrap().policy, config.peer_tls.unwrap().policy);
+    let clients = config.client_tls.unwrap().policy;
+    let peers = config.peer_tls.unwrap().policy;
     assert!(clients.names_users && clients.allowed_common_names.is_empty());
     assert_eq!(peers.tls12_suites, ["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"]);
     assert_eq!(peers.allowed_common_names, ["a", "b"]);

@@ -28,7 +28,8 @@ impl Directory {
         path: &str,
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Pending<T> {
-        let (path, (done, result)) = (self.root.join(path), oneshot::channel());
+        let path = self.root.join(path);
+        let (done, result) = oneshot::channel();
         Box::pin(async move {
             thread::Builder::new().name("lograft-backup".to_owned()).spawn(move || {
                 let named = |error: io::Error| {

@@ -140,7 +140,8 @@ fn explain(operation: &str, error: object_store::Error) -> io::Error {
         ("through the proxy", "check HTTPS_PROXY and NO_PROXY"),
         ("HTTP error", "check AWS_ENDPOINT_URL and AWS_REGION"),
     ];
-    let (text, cause) = (error.to_string(), wording::root_cause(&error));
+    let text = error.to_string();
+    let cause = wording::root_cause(&error);
     let hint = HINTS
         .iter()
         .find(|(part, _)| text.contains(part))
@@ -172,7 +173,8 @@ impl Profile {
         if variable("AWS_ACCESS_KEY_ID").or_else(|| variable("AWS_WEB_IDENTITY_TOKEN_FILE")).is_some() {
             return None;
         }
-        let (path, name) = (variable("AWS_SHARED_CREDENTIALS_FILE"), variable("AWS_PROFILE"));
+        let path = variable("AWS_SHARED_CREDENTIALS_FILE");
+        let name = variable("AWS_PROFILE");
         let is_explicit = path.is_some() || name.is_some();
         let path = path.map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".aws/credentials")))?;
         Some(Self { path, name: name.unwrap_or_else(|| "default".to_owned()) })
@@ -180,7 +182,8 @@ impl Profile {
     }
 
     fn read(&self) -> io::Result<AwsCredential> {
-        let (text, head) = (fs::read_to_string(&self.path)?, format!("[{}]", self.name));
+        let text = fs::read_to_string(&self.path)?;
+        let head = format!("[{}]", self.name);
         let section = text
             .lines()
             .map(str::trim)

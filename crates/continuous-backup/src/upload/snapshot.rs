@@ -107,7 +107,8 @@ async fn upload_parts(
     let part_bytes = uploader.object_bytes() as u64;
     let is_intact = loop {
         let label = Label::Part { index: header.last.index, upload, number: paths.len() as u64 };
-        let (own, head) = (series.clone(), Head::new(header.last.term));
+        let own = series.clone();
+        let head = Head::new(header.last.term);
         let part;
         (part, parts, check) = blocking(move || {
             let part = parts.next_chunk().map_err(Error::node)?.map(|body| {

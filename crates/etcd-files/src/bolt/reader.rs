@@ -276,7 +276,8 @@ fn verify_sha256(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<(), EtcdError> {
     const CHUNK_BYTES: u64 = 1 << 20;
-    let (mut hash, mut chunk) = (Context::new(&SHA256), Vec::new());
+    let mut hash = Context::new(&SHA256);
+    let mut chunk = Vec::new();
     for offset in (0..data_bytes).step_by(CHUNK_BYTES as usize) {
         chunk.resize(CHUNK_BYTES.min(data_bytes - offset) as usize, 0);
         input.read_at(offset, &mut chunk)?;

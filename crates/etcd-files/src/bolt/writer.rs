@@ -94,9 +94,12 @@ fn next_page(nodes: &[Node]) -> u64 {
 
 /// Appends the nodes of one level of a tree and of the levels above it. Returns the tree's root page.
 fn lay_out(kind: Kind, level: &Bucket, nodes: &mut Vec<Node>) -> u64 {
-    let (mut children, mut end) = (Vec::new(), 0);
+    let mut children = Vec::new();
+    let mut end = 0;
     loop {
-        let (start, page, mut bytes) = (end, next_page(nodes), HEADER_BYTES);
+        let start = end;
+        let page = next_page(nodes);
+        let mut bytes = HEADER_BYTES;
         // bbolt needs two children in every branch, so a last record never gets a node of its own.
         while end < level.len
             && (bytes < NODE_BYTES || kind == Kind::Branch && (end == start + 1 || end + 1 == level.len))
@@ -119,7 +122,8 @@ fn lay_out(kind: Kind, level: &Bucket, nodes: &mut Vec<Node>) -> u64 {
 impl Node {
     fn encode(self) -> Vec<u8> {
         let page_type = if self.kind == Kind::Branch { BRANCH_PAGE } else { LEAF_PAGE };
-        let (mut node, mut data) = (header(self.pages, page_type, self.records.len()), Vec::new());
+        let mut node = header(self.pages, page_type, self.records.len());
+        let mut data = Vec::new();
         let short = |number: usize| (number as u32).to_le_bytes();
         for number in self.records.clone() {
             let (key, value) = (self.level.record)(number);

@@ -24,7 +24,8 @@ impl LiveFile {
     }
 
     fn append(&mut self, node: &[u8]) -> u64 {
-        let (at, page) = (self.bytes.len(), (self.bytes.len() / self.page_bytes) as u64);
+        let at = self.bytes.len();
+        let page = (self.bytes.len() / self.page_bytes) as u64;
         self.bytes.resize(at + self.page_bytes, 0);
         put(&mut self.bytes, at, node);
         put(&mut self.bytes, at, &page.to_le_bytes());
@@ -64,7 +65,8 @@ fn copy_of(contents: &[(&str, Record)]) -> (Store, EtcdFacts) {
 #[test]
 fn a_copy_has_the_last_transaction_whose_meta_page_is_complete() {
     for page_bytes in [4096, 16 << 10, 64 << 10] {
-        let (mut file, mut contents) = (LiveFile::new(page_bytes), vec![key(2)]);
+        let mut file = LiveFile::new(page_bytes);
+        let mut contents = vec![key(2)];
         file.commit(&contents);
         // The meta pages take turns.
         for revision in 3..=5 {
@@ -82,7 +84,8 @@ fn a_copy_has_the_last_transaction_whose_meta_page_is_complete() {
                 ("uncommitted", with_old(0..2 * page_bytes), revision - 1),
                 ("torn", with_old(meta_at + TRANSACTION_AT + 8..meta_at + page_bytes), revision - 1),
             ] {
-                let ((store, facts), expected) = (imported(&copy).unwrap(), expected.cast_unsigned());
+                let (store, facts) = imported(&copy).unwrap();
+                let expected = expected.cast_unsigned();
                 assert_eq!(
                     (store.revision().get(), facts.keys, facts.has_sha256, facts.size_bytes),
                     (expected, expected - 1, false, copy.len() as u64),
@@ -98,7 +101,8 @@ fn a_copy_has_the_last_transaction_whose_meta_page_is_complete() {
 #[test]
 fn the_revision_counts_a_compaction_at_any_stage() {
     let mark = |name: &str, revision| ("meta", (name.into(), version(revision, "", |_| {}).0));
-    let (finished, scheduled) = (|at| mark("finishedCompactRev", at), |at| mark("scheduledCompactRev", at));
+    let finished = |at| mark("finishedCompactRev", at);
+    let scheduled = |at| mark("scheduledCompactRev", at);
     for (marks, expected) in [
         (vec![scheduled(9)], 9),
         (vec![finished(3), scheduled(9)], 9),

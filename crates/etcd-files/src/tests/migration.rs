@@ -65,7 +65,8 @@ fn the_replay_has_the_same_outcome_as_in_etcd_at_every_revision() {
 #[test]
 fn only_a_torn_end_of_the_log_is_dropped() {
     let [database, log] = member_files();
-    let (last, middle) = (replayed(state(&database), &log).unwrap().last, log.len() / 1024 * 512);
+    let last = replayed(state(&database), &log).unwrap().last;
+    let middle = log.len() / 1024 * 512;
     for end in (middle..).step_by(512).take(10) {
         for zeros in [0, 4096] {
             let torn = [&log[..end], &vec![0; zeros]].concat();
@@ -109,7 +110,8 @@ fn an_exported_store_is_imported_unchanged() {
         };
         store.apply_command(store.applied().next(), &set);
     }
-    let (again, all) = (imported(&exported(&store)).unwrap().0, KeyRange::default());
+    let again = imported(&exported(&store)).unwrap().0;
+    let all = KeyRange::default();
     assert!(again.range(&all).eq(store.range(&all)));
 }
 

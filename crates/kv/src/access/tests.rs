@@ -93,7 +93,8 @@ fn everything_is_allowed_until_auth_is_enabled() {
 fn a_write_is_refused_if_its_token_was_removed_before_it_applies() {
     let mut bench = Bench::new();
     bench.change(AccessChange::Enable);
-    let (user, token) = ("app".to_owned(), "0123456789ab".to_owned());
+    let user = "app".to_owned();
+    let token = "0123456789ab".to_owned();
     let sha256 = format!("{token}cdef");
     let write = Command::Authenticated(UserRef::Token { user: user.clone(), token }, Box::new(set("a/1")));
     assert_eq!(Command::decode(&write.encode()), Ok(write.clone()));
@@ -153,7 +154,8 @@ fn a_removed_and_recreated_role_has_no_users() {
 
 #[test]
 fn every_part_of_a_transaction_needs_permission_whether_it_runs_or_not() {
-    let (key, value) = (bytes("a/1"), Some(bytes("v")));
+    let key = bytes("a/1");
+    let value = Some(bytes("v"));
     let set_op =
         |prev_kv| Op::Set { key: key.clone(), value: value.clone(), lease: Attachment::None, prev_kv };
     let range = |start: &str| KeyRange::prefix(&bytes(start));
@@ -190,7 +192,8 @@ fn every_part_of_a_transaction_needs_permission_whether_it_runs_or_not() {
 
 #[test]
 fn write_permission_allows_reading_metadata_but_not_the_value() {
-    let (own, foreign) = (bytes("a/1"), bytes("b"));
+    let own = bytes("a/1");
+    let foreign = bytes("b");
     let names =
         |key: &Bytes| Selection { range: KeyRange::only(key), keys_only: true, ..Selection::default() };
     let compared = |keys, operand| {
@@ -273,7 +276,8 @@ fn a_token_is_stored_with_its_dates_if_it_has_any() {
 #[test]
 fn revoking_a_lease_needs_write_permission_on_its_keys_except_for_the_leader() {
     let mut bench = Bench::new();
-    let (lease, other) = (LeaseId::new(1), LeaseId::new(2));
+    let lease = LeaseId::new(1);
+    let other = LeaseId::new(2);
     for (lease, key) in [(lease, "a/1"), (other, "b")] {
         assert_eq!(
             bench.run_as("root", Command::Grant { lease, ttl_ms: 1, label: None }),
@@ -312,7 +316,8 @@ fn attach(key: &str, lease: LeaseId) -> Command {
 #[test]
 fn another_users_lease_is_invisible() {
     let mut bench = Bench::new();
-    let (lease, missing) = (LeaseId::new(1), LeaseId::new(2));
+    let lease = LeaseId::new(1);
+    let missing = LeaseId::new(2);
     with_a_lease(&mut bench, lease);
     let guarded = |if_lease| Command::Txn(Txn { if_lease: Some(if_lease), ..Txn::default() });
     let not_run = |lease| match attach("a/2", lease) {
@@ -615,7 +620,8 @@ fn etcds_rules_need_their_feature_level_and_lift_the_size_limit() {
 
 #[test]
 fn an_ended_login_is_never_stored_again() {
-    let (app, password) = (|| "app".to_owned(), || Some("hash".to_owned()));
+    let app = || "app".to_owned();
+    let password = || Some("hash".to_owned());
     let set_password = AccessChange::SetPassword { user: app(), password: password() };
     let logout =
         |user: &str, sha256: &str| AccessChange::Logout { user: user.to_owned(), sha256: sha256.to_owned() };

@@ -219,7 +219,8 @@ impl Changeset {
         by_key.sort_by(|one, other| records[*one as usize].key.cmp(&records[*other as usize].key));
         let mut repeated = Vec::new();
         by_key.dedup_by(|later, first| {
-            let (later, first) = (*later as usize, *first as usize);
+            let later = *later as usize;
+            let first = *first as usize;
             let is_repeated = records[later].key == records[first].key;
             if is_repeated {
                 records[first].is_delete = records[later].is_delete;

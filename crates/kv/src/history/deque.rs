@@ -32,7 +32,8 @@ impl<T: Clone> Deque<T> {
     /// Returns the positions of an item's branch, of its leaf within the branch, and of the item within the leaf.
     fn path(&self, index: usize) -> Option<[usize; 3]> {
         let address = self.skipped + Some(index).filter(|index| *index < self.len)?;
-        let (branch, leaf) = (address / FANOUT / FANOUT, address / FANOUT);
+        let branch = address / FANOUT / FANOUT;
+        let leaf = address / FANOUT;
         Some([
             branch,
             if branch == 0 { leaf - self.skipped / FANOUT } else { leaf % FANOUT },
@@ -47,7 +48,8 @@ impl<T: Clone> Deque<T> {
 
     /// Returns the number of leading items that satisfy `predicate`, which no later item may satisfy. O(log n).
     pub(crate) fn partition_point(&self, predicate: impl Fn(&T) -> bool) -> usize {
-        let (mut low, mut high) = (0, self.len);
+        let mut low = 0;
+        let mut high = self.len;
         while low < high {
             let middle = low.midpoint(high);
             match self.get(middle).is_some_and(&predicate) {
@@ -92,7 +94,8 @@ impl<T: Clone> Deque<T> {
         let branches = Arc::make_mut(&mut self.branches);
         let leaves = Arc::make_mut(branches.front_mut()?);
         let item = Arc::make_mut(&mut leaves[0]).pop_front();
-        (self.skipped, self.len) = (self.skipped + 1, self.len - 1);
+        self.skipped += 1;
+        self.len -= 1;
         if self.skipped.is_multiple_of(FANOUT) {
             leaves.pop_front();
         }
@@ -115,7 +118,9 @@ mod tests {
         fn the_deque_matches_a_vec_deque_and_its_clones_are_independent(
             steps in prop::collection::vec((0..6000_usize, 0..6000_usize), 1..6),
         ) {
-            let (mut deque, mut model, mut clones) = (Deque::default(), VecDeque::new(), Vec::new());
+            let mut deque = Deque::default();
+            let mut model = VecDeque::new();
+            let mut clones = Vec::new();
             for (pushes, pops) in steps {
                 for item in 0..pushes {
                     deque.push_back(item);

@@ -79,7 +79,8 @@ impl History {
 
     /// Charges a changeset that joins the log or, from a snapshot, the archive. Returns its group.
     pub(super) fn charge(&mut self, revision: Revision, changeset: &Changeset) -> Group {
-        let (group, size) = (changeset.group(), changeset.size());
+        let group = changeset.group();
+        let size = changeset.size();
         let accounts = Arc::make_mut(&mut self.accounts);
         accounts.all.add(group, size);
         if revision <= self.settings.retention.old {
@@ -105,7 +106,9 @@ impl History {
         pairs: impl Iterator<Item = (&'a [u8], &'a StoredValue)>,
         data: DataSize,
     ) -> bool {
-        let (mut group, mut size, mut rest) = (None, Size::for_longest_user(), data);
+        let mut group = None;
+        let mut size = Size::for_longest_user();
+        let mut rest = data;
         for (key, stored) in pairs {
             let own = Group::for_key(key);
             group = Some(if group.is_none_or(|group| group == own) { own } else { Group::MIXED });
@@ -141,7 +144,8 @@ impl History {
         mut max_work: usize,
     ) -> usize {
         if let Some(mut changeset) = changeset {
-            let (group, size) = (changeset.group(), changeset.size());
+            let group = changeset.group();
+            let size = changeset.size();
             // Otherwise it would evict others, only to be evicted next.
             if !self.accounts.all.can_retain(group, size, self.limit_bytes(before, now)) {
                 changeset.drop_values();
@@ -170,15 +174,18 @@ impl History {
     fn age(&mut self, max_work: usize) -> usize {
         let mut work = 0;
         while let Some(last) = self.settings.retention.expired(self.settings.time_ms) {
-            let (mut old, mut usage) = (self.settings.retention.old, self.accounts.old.clone());
+            let mut old = self.settings.retention.old;
+            let mut usage = self.accounts.old.clone();
             for (revision, changeset) in self.all_after(old).take_while(|(revision, _)| *revision <= last) {
                 usage.add(changeset.group(), changeset.size());
-                (old, work) = (revision, work + changeset.records().len());
+                old = revision;
+                work += changeset.records().len();
                 if work >= max_work {
                     break;
                 }
             }
-            (self.settings.retention.old, Arc::make_mut(&mut self.accounts).old) = (old, usage);
+            self.settings.retention.old = old;
+            Arc::make_mut(&mut self.accounts).old = usage;
             if work >= max_work {
                 break;
             }
@@ -257,7 +264,8 @@ impl History {
             return 0;
         };
         mark!(HistoryValuesDropped);
-        let (group, values) = (changeset.group(), Size { record_bytes: 0, ..changeset.size() });
+        let group = changeset.group();
+        let values = Size { record_bytes: 0, ..changeset.size() };
         for record in changeset.records() {
             let (hash, line_bytes) = ChangeLine::value_share(revision, record);
             self.hash_sum = self.hash_sum.wrapping_sub(hash);

@@ -128,7 +128,8 @@ fn binary_values_follow_the_json_in_the_order_of_their_operations() {
 fn no_value_puts_a_nul_into_the_log_where_it_could_pass_for_a_record() {
     for (run, end) in (0..520).flat_map(|run| [(run, 0), (run, 1), (run, 2)]) {
         let value = [vec![0; 64], vec![0xff; run], vec![0; end]].concat();
-        let (command, limit) = (set(b"k", &value, None), Command::max_encoded_bytes(1, value.len()));
+        let command = set(b"k", &value, None);
+        let limit = Command::max_encoded_bytes(1, value.len());
         let entry = command.encode();
         assert!(!raw::split(&entry).1[1..].contains(&0) && entry.len() <= limit);
         assert_eq!(Command::decode(&entry), Ok(command));

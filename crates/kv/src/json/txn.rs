@@ -273,7 +273,9 @@ struct RawCompare<'a> {
 /// Fails if the JSON is not a valid transaction.
 pub(super) fn decode(json: &[u8], rest: &mut &[u8]) -> Result<Command, CommandError> {
     let mut raw: RawOp<'_> = serde_json::from_slice(json).map_err(|error| malformed(&error))?;
-    let (user, id, issued) = (raw.user.take(), raw.request_id.take(), raw.issued_revision.take());
+    let user = raw.user.take();
+    let id = raw.request_id.take();
+    let issued = raw.issued_revision.take();
     let large_result_bytes = raw.large.take();
     match decode_op(raw, rest)? {
         Op::Txn(txn) => {

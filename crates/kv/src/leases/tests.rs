@@ -191,7 +191,8 @@ fn the_number_of_keys_on_a_lease_is_limited() {
 }
 
 fn all_lines(store: &Store) -> String {
-    let (mut lines, mut out) = (store.lines(), Vec::new());
+    let mut lines = store.lines();
+    let mut out = Vec::new();
     while lines.next(&mut out) > 0 {}
     String::from_utf8(out).expect("lines are JSON")
 }

@@ -102,7 +102,8 @@ impl<'a> ChangeLine<'a> {
     }
 
     pub(crate) fn borrowed(&self) -> ChangeLine<'_> {
-        let (author, record) = (self.author.as_deref().map(Cow::Borrowed), Cow::Borrowed(&*self.record));
+        let author = self.author.as_deref().map(Cow::Borrowed);
+        let record = Cow::Borrowed(&*self.record);
         ChangeLine { revision: self.revision, op: self.op, author, record }
     }
 

@@ -118,7 +118,8 @@ fn request_records_round_trip_through_snapshot_lines() {
     run(&mut store, &with_request_id("a \"quoted\" id", set("k", "1")));
     let txn = Txn { success: vec![Op::Delete { key: bytes("k"), prev_kv: true }], ..Txn::default() };
     run(&mut store, &with_request_id("b", Command::Txn(txn.clone())));
-    let (mut lines, mut out) = (store.lines(), Vec::new());
+    let mut lines = store.lines();
+    let mut out = Vec::new();
     while lines.next(&mut out) > 0 {}
     assert_eq!(out.len() as u64, store.size_bytes());
     let block = StoreBlock::parse(&out).expect("a store's own snapshot lines are valid");
@@ -242,7 +243,8 @@ fn a_user_cannot_evict_records_within_another_users_reservation() {
             requests.record_outcome(&format!("{user}\0{number}"), LogIndex::new(number), 0, &outcome);
         }
     };
-    let (mut requests, full) = (Requests::default(), MAX_REQUESTS as u64);
+    let mut requests = Requests::default();
+    let full = MAX_REQUESTS as u64;
     send(&mut requests, 1..full + 3000);
     assert!(requests.get("ann\x001", 0).is_some() && requests.get("eve\x002000", 0).is_none());
     assert!(requests.len() <= MAX_REQUESTS && requests.expired_through_for("any") >= Revision::new(2000));

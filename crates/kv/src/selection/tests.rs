@@ -82,7 +82,8 @@ fn only_a_selection_that_scans_every_key_is_a_search() {
 #[test]
 fn a_sorted_page_copies_no_value() {
     let one = Revision::new(1);
-    let (value, lease) = (Bytes::from_static(b"value"), lograft_types::LeaseId::NONE);
+    let value = Bytes::from_static(b"value");
+    let lease = lograft_types::LeaseId::NONE;
     let versioned =
         crate::VersionedValue { value, create_revision: one, mod_revision: one, version: 1, lease };
     let stored = StoredValue::from(versioned.clone());

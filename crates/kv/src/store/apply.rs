@@ -129,7 +129,8 @@ impl Store {
             Command::Authenticated(user_ref, command) => (Some(user_ref), *command),
             command => (None, command),
         };
-        let (user_ref, user) = (user_ref.as_ref(), user_ref.as_ref().map(UserRef::user));
+        let user = user_ref.as_ref().map(UserRef::user);
+        let user_ref = user_ref.as_ref();
         let (request_id, command) = match command {
             Command::Idempotent(request_id, command) => (Some(request_id), *command),
             command => (None, command),
@@ -168,7 +169,8 @@ impl Store {
 
     /// Executes a command, unless it would exceed a quota of its user.
     fn execute(&mut self, index: LogIndex, user: Option<&str>, command: Command) -> Outcome {
-        let (next, before) = (self.revision.next(), self.data_size());
+        let next = self.revision.next();
+        let before = self.data_size();
         self.deletions_bytes = Some(self.capacity().deletions_bytes(self.memory(), self.feature_level()));
         let max_trimmed = match command {
             Command::CompactTombstones { .. } => (TRIMMED_BY_NOOP, TRIMMED_BY_NOOP),
@@ -406,7 +408,8 @@ impl Store {
         if let Some(refusal) = plan.refusal().or_else(|| self.quota_refusal(user, growth)) {
             return Effect::Refused(refusal);
         }
-        let (mut decisions, mut past_pages) = (plan.decisions.into_iter(), plan.past_pages.into_iter());
+        let mut decisions = plan.decisions.into_iter();
+        let mut past_pages = plan.past_pages.into_iter();
         Effect::Txn(self.execute_txn(txn, next, &mut decisions, &mut past_pages, &mut 0))
     }
 
@@ -571,7 +574,8 @@ impl Store {
 
     /// Subtracts a removed or replaced pair from the hash and size totals, and converts it for the history.
     fn retire(&mut self, key: &[u8], stored: &StoredValue) -> Before {
-        let (hash, line_bytes) = (pair_hash(key, stored), stored.line_bytes(key));
+        let hash = pair_hash(key, stored);
+        let line_bytes = stored.line_bytes(key);
         self.size_bytes -= line_bytes;
         self.pair_bytes -= (key.len() + stored.value().len()) as u64;
         self.hash_sum = self.hash_sum.wrapping_sub(hash);

@@ -106,7 +106,8 @@ impl Store {
         depth: usize,
         limit: usize,
     ) -> [impl Iterator<Item = TreeEntry>; 2] {
-        let (mut folders, mut keys) = (BTreeSet::new(), BTreeSet::new());
+        let mut folders = BTreeSet::new();
+        let mut keys = BTreeSet::new();
         let rank = |ranking: &mut BTreeSet<_>, size_bytes: u64, name, keys: u64| {
             let entry = (Reverse(size_bytes), name, keys);
             if ranking.len() < limit || ranking.last().is_some_and(|last| entry < *last) {
@@ -150,7 +151,8 @@ impl Store {
         range: &KeyRange,
         text: &[u8],
     ) -> impl Iterator<Item = (&'a [u8], Option<TreeEntry>)> + use<'a> {
-        let (finder, mut lowercase) = (Finder::new(&text.to_ascii_lowercase()).into_owned(), Vec::new());
+        let finder = Finder::new(&text.to_ascii_lowercase()).into_owned();
+        let mut lowercase = Vec::new();
         self.range(range).map(move |(key, stored)| {
             lowercase.clear();
             lowercase.extend(key.iter().map(u8::to_ascii_lowercase));
@@ -196,7 +198,8 @@ impl Store {
 
     /// Returns when a key changed at `revision`, in milliseconds since the Unix epoch, if the history has that change.
     pub fn time_of_change(&self, key: &Bytes, revision: Revision) -> Option<u64> {
-        let (range, before) = (KeyRange::only(key), Revision::new(revision.get().checked_sub(1)?));
+        let range = KeyRange::only(key);
+        let before = Revision::new(revision.get().checked_sub(1)?);
         let change = self.changes(&range, before, ChangePosition { revision, op: u32::MAX }).next()?.ok()?;
         Some(change.author.time_ms).filter(|time_ms| *time_ms > 0)
     }
@@ -251,7 +254,8 @@ mod tests {
             if reverse {
                 expected.reverse();
             }
-            let (prefix, start) = (Bytes::from(prefix), Bytes::from(start));
+            let prefix = Bytes::from(prefix);
+            let start = Bytes::from(start);
             let listed = store.children(&prefix, &start, reverse).map(|entry| match entry {
                 TreeEntry::Key { key, .. } => (key.to_vec(), 1),
                 TreeEntry::Folder { prefix, usage } => (prefix.to_vec(), usage.keys),

@@ -78,7 +78,8 @@ impl StoreLines {
         let full = out.len() + bytes;
         // Reserve extra capacity for the last line, which overshoots the target.
         out.reserve(bytes + bytes / 8);
-        let (mut count, mut last) = (0, None);
+        let mut count = 0;
+        let mut last = None;
         for line in prefetched(self.rest()) {
             line.append_to(out);
             count += 1;
@@ -462,7 +463,8 @@ impl StoreCheck {
         self.change_totals = (hash_sum.wrapping_add(change.hash()), line_bytes + change.line_bytes());
         let ChangeLine { revision, op, author, record } = change;
         if let Some(author) = author {
-            let (previous, settings) = (Revision::new(revision.get() - 1), &self.store.history.settings);
+            let previous = Revision::new(revision.get() - 1);
+            let settings = &self.store.history.settings;
             if let Some((last, earlier, _)) = &self.open {
                 // Outside the archive, only a restore skips revisions.
                 let follows =
@@ -497,7 +499,8 @@ impl StoreCheck {
         let Some((revision, author, mut records)) = self.open.take() else { return Ok(()) };
         let has_dropped = records.iter().any(|record| matches!(record.before, Before::Dropped(_)));
         let is_mixed = has_dropped && records.iter().any(|record| record.value().is_some());
-        let (count, changeset) = (records.len(), Changeset::new(author, &mut records));
+        let count = records.len();
+        let changeset = Changeset::new(author, &mut records);
         if is_mixed || changeset.records().len() != count {
             return Err(LineError::History { revision });
         }

@@ -248,7 +248,8 @@ impl Model {
                 Effect::Refused(Refusal::LeaseExists(*lease))
             }
             &Command::Grant { lease, ttl_ms, ref label } => {
-                let (granted, granted_revision) = (LogIndex::new(self.commands), self.revision());
+                let granted = LogIndex::new(self.commands);
+                let granted_revision = self.revision();
                 let owner = if self.auth.access().enabled { user.map_or(0, owner_id) } else { 0 };
                 let label = label.clone().map(Arc::new);
                 self.leases.insert(

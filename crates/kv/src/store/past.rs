@@ -261,7 +261,8 @@ impl Store {
             Box::new(merge(self.range(range).map(Latest::set), deleted, is_reversed))
         };
         // A dropped value fails the read only if its key ends up in the page, so it is first listed as empty.
-        let (mut result, mut dropped) = (Ok(()), Vec::new());
+        let mut result = Ok(());
+        let mut dropped = Vec::new();
         let found = keys.map_while(|latest| {
             if latest.revision <= revision {
                 return Some(latest.stored.map(|stored| (latest.key, Cow::Borrowed(stored))));
@@ -303,7 +304,8 @@ impl Store {
         self.check_range(range, from)?;
         self.check_compaction(to)?;
         let diff = move |latest: Latest<'_>| {
-            let (before, after) = (self.rewind(latest, from)?, self.rewind(latest, to)?);
+            let before = self.rewind(latest, from)?;
+            let after = self.rewind(latest, to)?;
             let written =
                 |version: &Option<Version>| version.as_ref().map(|version| version.metadata().mod_revision);
             Ok((written(&before) != written(&after)).then(|| KeyDiff {
@@ -341,7 +343,8 @@ impl Store {
         from: Revision,
         end: ChangePosition,
     ) -> impl Iterator<Item = Result<PastChange, Compacted>> {
-        let (floor, newest) = (self.history.floor(), end.revision.min(self.revision));
+        let floor = self.history.floor();
+        let newest = end.revision.min(self.revision);
         // For a single key, jump from each change to the previous one.
         let candidate = move |upto: Revision| match range.key() {
             Some(key) => self.last_change(key, upto),
@@ -358,7 +361,8 @@ impl Store {
             let positions = ops.into_iter().rev().map(move |op| ChangePosition { revision, op });
             let changes = positions.filter(move |position| *position < end).map(move |position| {
                 let record = &changeset.records()[position.op as usize];
-                let (key, before) = (record.key.clone(), record.before.version());
+                let key = record.key.clone();
+                let before = record.before.version();
                 let diff = KeyDiff { key, before, after: self.written_by(record, revision)? };
                 Ok(PastChange { position, author: changeset.author.clone(), diff })
             });
@@ -484,7 +488,8 @@ fn merge<'a>(
     other: impl Iterator<Item = Latest<'a>>,
     is_reversed: bool,
 ) -> impl Iterator<Item = Latest<'a>> {
-    let (mut one, mut other) = (one.peekable(), other.peekable());
+    let mut one = one.peekable();
+    let mut other = other.peekable();
     iter::from_fn(move || match (one.peek(), other.peek()) {
         (Some(first), Some(second)) if (second.key < first.key) != is_reversed => other.next(),
         (Some(_), _) => one.next(),

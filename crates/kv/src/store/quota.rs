@@ -45,7 +45,8 @@ struct RunningTotals<'g> {
 impl<'g> RunningTotals<'g> {
     fn new(growth: &'g Growth<'_>, store: &Store) -> Self {
         let mut keys = Vec::with_capacity(growth.keys.len());
-        let (mut added, mut removed) = (Usage::default(), Usage::default());
+        let mut added = Usage::default();
+        let mut removed = Usage::default();
         for (key, value_bytes) in &growth.keys {
             let (new, old) = growth.at_key(key, *value_bytes, store);
             added = added + new;
@@ -81,7 +82,8 @@ impl<'g> RunningTotals<'g> {
 
     /// Returns the same as [`Growth::within`]. None of `ranges` may be empty.
     fn within(&self, ranges: &[KeyRange], store: &Store) -> (Usage, Usage) {
-        let (mut added, mut removed) = (Usage::default(), Usage::default());
+        let mut added = Usage::default();
+        let mut removed = Usage::default();
         for range in ranges {
             let (added_to_start, removed_to_start) = self.before(Some(&range.start), store);
             let (added_to_end, removed_to_end) = self.before(range.end.as_ref(), store);
@@ -221,7 +223,8 @@ impl<'c> Growth<'c> {
     /// Returns the usage that the command adds to these ranges, and the usage that it removes.
     fn within(&self, ranges: &[KeyRange], store: &Store, work: &mut usize) -> (Usage, Usage) {
         *work += self.changes();
-        let (mut added, mut removed) = (Usage::default(), Usage::default());
+        let mut added = Usage::default();
+        let mut removed = Usage::default();
         for (key, value_bytes) in self.keys.iter().filter(|(key, _)| contains(ranges, key)) {
             let (new, old) = self.at_key(key, *value_bytes, store);
             added = added + new;

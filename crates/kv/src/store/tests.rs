@@ -288,7 +288,8 @@ proptest! {
             prop_assert!(model.has_same_leases_as(&store));
         }
         prop_assert_eq!(store.len(), model.len());
-        let (prefix, after) = (prefix.as_bytes(), after.as_bytes());
+        let prefix = prefix.as_bytes();
+        let after = after.as_bytes();
         prop_assert_eq!(
             store.list(prefix, after, limit, max_bytes, false),
             model.list(prefix, after, limit, max_bytes)
@@ -331,7 +332,8 @@ proptest! {
 fn revisions_skipped_by_a_restore_match_no_condition_and_no_watch() {
     let mut store = Store::new();
     let set = |if_mod_revision| {
-        let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
+        let key = Bytes::from_static(b"k");
+        let value = Bytes::from_static(b"v");
         Command::Set { key, value, if_mod_revision }
     };
     store.apply_command(LogIndex::new(1), &set(None));

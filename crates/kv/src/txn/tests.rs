@@ -57,7 +57,8 @@ fn all_changes_have_one_revision_and_later_operations_see_earlier_ones() {
     let success = vec![get("a"), set_returning_prev("a", "2"), get("a"), delete_prefix("b/"), get("b/1")];
     let outcome = run(&mut store, Txn { compare: vec![is("a", "1")], success, ..Txn::default() });
     let stored = |value: &str, modified, version| {
-        let (create_revision, mod_revision) = (Revision::new(2), Revision::new(modified));
+        let create_revision = Revision::new(2);
+        let mod_revision = Revision::new(modified);
         VersionedValue { value: bytes(value), create_revision, mod_revision, version, lease: LeaseId::NONE }
             .with_key(&bytes("a"))
     };

@@ -178,7 +178,8 @@ fn a_watcher_that_missed_compacted_tombstones_starts_over() {
     for key in ["a", "b", "c"] {
         bench.set(key, "value");
     }
-    let (mut missed, mut received) = (watcher("", 4), watcher("", 5));
+    let mut missed = watcher("", 4);
+    let mut received = watcher("", 5);
     bench.delete("b");
     bench.set("c", "new");
     bench.compact(5);
@@ -203,7 +204,8 @@ fn a_partial_diff_counts_even_if_the_connection_broke_after_it() {
 
 #[test]
 fn an_interrupted_diff_resumes_without_older_changes() {
-    let (mut ahead, mut behind) = (Bench::new(1), Bench::new(10_000));
+    let mut ahead = Bench::new(1);
+    let mut behind = Bench::new(10_000);
     let histories = ["a1", "b1", "a2", "b2"];
     for value in histories {
         ahead.set(&value[..1], value);
@@ -303,7 +305,8 @@ fn a_heavy_writer_does_not_evict_the_history_of_other_ranges() {
         bench.set("large", &"x".repeat(100 * KIB));
     }
     bench.set("mine", "3");
-    let (mut mine, mut received) = (watcher("mine", 1), Vec::new());
+    let mut mine = watcher("mine", 1);
+    let mut received = Vec::new();
     while let Some(batch) = bench.next_batch(&mut mine, KIB) {
         assert!(!batch.is_diff);
         received.extend(summary(&batch));
@@ -335,7 +338,8 @@ fn a_bulk_import_does_not_evict_the_history_of_other_ranges() {
         let success = (0..128).map(set).collect();
         bench.apply(&Command::Txn(Txn { success, ..Default::default() }));
     }
-    let (mut mine, mut received) = (watcher("mine", 1), 0);
+    let mut mine = watcher("mine", 1);
+    let mut received = 0;
     while let Some(batch) = bench.next_batch(&mut mine, 1 << 20) {
         assert!(!batch.is_diff);
         received += batch.changes.len();

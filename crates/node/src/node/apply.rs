@@ -24,7 +24,8 @@ impl Node {
     /// Applies committed entries from memory, up to the byte and key limits for one pass of the event loop. Requests a
     /// log read if the next entry is not in memory.
     pub(super) fn apply_committed(&mut self, effects: &mut Effects) {
-        let (mut left_bytes, mut left_keys) = (self.config.tuning.max_turn_bytes, MAX_TURN_KEYS);
+        let mut left_bytes = self.config.tuning.max_turn_bytes;
+        let mut left_keys = MAX_TURN_KEYS;
         if self.applier.is_replacing() {
             return;
         }

@@ -154,11 +154,13 @@ impl Harness {
             8 | 9 => self.append_response(choices),
             10 => self.vote_response(choices),
             11 => {
-                let (token, timeout_ms) = (ClientToken(self.token()), u64::from(choices.byte()));
+                let token = ClientToken(self.token());
+                let timeout_ms = u64::from(choices.byte());
                 Event::Client { token, request: request(choices), timeout_ms }
             }
             12 => {
-                let (token, timeout_ms) = (ForwardToken(self.token()), u64::from(choices.byte()));
+                let token = ForwardToken(self.token());
+                let timeout_ms = u64::from(choices.byte());
                 let request = match choices.byte() {
                     200.. => ForwardRequest::Lease { lease: LeaseId::new(1), keeps_alive: true },
                     shape if shape & 1 == 1 => ForwardRequest::ReadIndex,
@@ -242,7 +244,8 @@ impl Harness {
     }
 
     fn append(&mut self, choices: &mut Unstructured<'_>) -> Event {
-        let (from, last) = (peer(choices), self.node.raft.last());
+        let from = peer(choices);
+        let last = self.node.raft.last();
         let term = choices.near(self.node.raft.term().get().max(1));
         let prev_index = LogIndex::new(choices.near(last.index.get()));
         let prev_term = self.node.raft.term_at(prev_index).unwrap_or(last.term);
@@ -263,7 +266,8 @@ impl Harness {
             entries.push(Entry { id, kind, payload });
         }
         let commit = LogIndex::new(choices.near(self.node.applier.commit().get()));
-        let (request_id, read_round) = (u64::from(choices.byte()), u64::from(choices.byte()));
+        let request_id = u64::from(choices.byte());
+        let read_round = u64::from(choices.byte());
         let append = AppendRequest {
             term: Term::new(term),
             leader: from,
@@ -286,10 +290,13 @@ impl Harness {
             let ids = membership.members.iter().zip(&roles).filter(|(_, role)| **role & bit != 0);
             ids.map(|(member, _)| member.id).collect::<Vec<_>>()
         };
-        let (voters, outgoing) = (ids_with(1), ids_with(2));
+        let voters = ids_with(1);
+        let outgoing = ids_with(2);
         let mut learners = ids_with(4);
         learners.retain(|id| !voters.contains(id));
-        (membership.voters, membership.outgoing, membership.learners) = (voters, outgoing, learners);
+        membership.voters = voters;
+        membership.outgoing = outgoing;
+        membership.learners = learners;
         let assigned = membership.clone();
         membership.members.retain(|member| {
             [&assigned.voters, &assigned.outgoing, &assigned.learners]
@@ -301,7 +308,8 @@ impl Harness {
 
     /// Generates a handshake from any node. Some handshakes lack a peer URL. The disk watermark is usually accurate.
     fn handshake(&self, choices: &mut Unstructured<'_>) -> Event {
-        let (from, shape) = (peer(choices), choices.byte());
+        let from = peer(choices);
+        let shape = choices.byte();
         let url = "http://127.0.0.1:1".to_owned();
         let handshake_info = HandshakeInfo {
             log: None,
@@ -363,7 +371,8 @@ impl Harness {
 
     /// Completes the load of an installed snapshot: the newest, or one that a later install has superseded.
     fn snapshot_loaded(&mut self, choices: &mut Unstructured<'_>) -> Event {
-        let (is_stale, is_broken) = (choices.byte() >= 200, choices.byte() >= 200);
+        let is_stale = choices.byte() >= 200;
+        let is_broken = choices.byte() >= 200;
         let Some(id) = (if is_stale { self.loads.first().copied() } else { self.loads.pop() }) else {
             return Event::Ticks(1);
         };
@@ -407,7 +416,8 @@ impl Harness {
 
     fn timeout_now(&mut self, choices: &mut Unstructured<'_>) -> Event {
         let from = peer(choices);
-        let (term, last) = (self.node.raft.term().get(), self.node.raft.last());
+        let term = self.node.raft.term().get();
+        let last = self.node.raft.last();
         let request = TimeoutNow {
             term: Term::new(choices.near(term + 1)),
             last: EntryId::new(last.term, LogIndex::new(choices.near(last.index.get()))),
@@ -491,8 +501,9 @@ impl Harness {
 
     /// Runs one turn and checks its effects. Returns false if the node has halted.
     fn turn(&mut self, event: Event) -> bool {
-        let (commit, applied, term) =
-            (self.node.applier.commit(), self.node.applied(), self.node.raft.term());
+        let commit = self.node.applier.commit();
+        let applied = self.node.applied();
+        let term = self.node.raft.term();
         let named = checks::named_entries(&event);
         let effects = self.node.turn([event]);
         self.check_responses(&effects);

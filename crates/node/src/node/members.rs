@@ -341,7 +341,8 @@ impl Node {
                 }
                 // The target is already the leader, so a retried handover succeeds.
                 Err(HandoverRefusal::AlreadyLeader) => {
-                    let (leader, term) = (self.config.identity.node, self.raft.term());
+                    let leader = self.config.identity.node;
+                    let term = self.raft.term();
                     self.respond(waiter, Ok(ForwardResponse::HandedOver { leader, term }), effects);
                 }
                 Err(refusal) => {

@@ -314,7 +314,8 @@ impl Node {
         }
         if identity::is_outdated(view!(self), &handshake_info, watermark) {
             mark!(DirectoryOutdated);
-            let (name, witness) = (self.config.name.clone(), handshake_info.name);
+            let name = self.config.name.clone();
+            let witness = handshake_info.name;
             effects.halt = Some(HaltReason::Outdated { name, witness, watermark: *watermark });
             return;
         }

@@ -365,7 +365,8 @@ pub(super) fn store_at(index: u64) -> Store {
 pub(super) fn without_history(store: &Store) -> Store {
     let mut limited = store.clone();
     limited.apply_command(store.applied().next(), &Command::LimitHistory { limit_bytes: 1 });
-    let (mut lines, mut out) = (limited.lines(), Vec::new());
+    let mut lines = limited.lines();
+    let mut out = Vec::new();
     while lines.next(&mut out) > 0 {}
     let block = StoreBlock::parse(&out).expect("a store's own lines");
     Store::assemble([block], store.applied(), store.revision()).expect("a store's own lines")

@@ -90,7 +90,8 @@ fn a_mapped_file_that_is_removed_keeps_its_size() {
 #[test]
 fn a_hard_linked_file_is_not_truncated() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, other) = (dir.path().join("f"), dir.path().join("a copy of the administrator"));
+    let path = dir.path().join("f");
+    let other = dir.path().join("a copy of the administrator");
     let bytes = large(&path);
     fs::hard_link(&path, &other).unwrap();
     RealOs.remove(&path).unwrap();
@@ -141,7 +142,9 @@ fn nodes_that_start_together_may_share_a_new_parent() {
     let ready = std::sync::Barrier::new(8);
     std::thread::scope(|threads| {
         for name in ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8"] {
-            let (path, ready, is_first) = (path(name), &ready, std::sync::Once::new());
+            let path = path(name);
+            let ready = &ready;
+            let is_first = std::sync::Once::new();
             // All threads find the parent missing before any of them creates it.
             let sync = move |_: &Path| {
                 is_first.call_once(|| _ = ready.wait());
@@ -164,7 +167,8 @@ fn creating_a_directory_fails_if_it_cannot_be_synced() {
 #[test]
 fn a_flush_fails_if_the_segment_or_its_directory_was_replaced_or_removed() {
     let temporary = tempfile::tempdir().unwrap();
-    let (dir, moved) = (temporary.path().join("data"), temporary.path().join("moved"));
+    let dir = temporary.path().join("data");
+    let moved = temporary.path().join("moved");
     fs::create_dir(&dir).unwrap();
     RealOs.prepare(&dir.join("segment"), b"", 4096).unwrap();
     let mut segment = RealOs.map(&dir.join("segment")).unwrap();

@@ -29,7 +29,8 @@ fn kv() -> v1::KeyValue {
 }
 
 fn binary_kv() -> v1::KeyValue {
-    let (key_bytes, value_bytes) = (Bytes::from_static(b"\xff"), Bytes::from_static(b"\xfe"));
+    let key_bytes = Bytes::from_static(b"\xff");
+    let value_bytes = Bytes::from_static(b"\xfe");
     v1::KeyValue { key: String::new(), key_bytes, value_bytes, lease: 7, ..kv() }
 }
 
@@ -128,7 +129,9 @@ fn leases() -> v1::LeaseListResponse {
 
 #[test]
 fn the_id_of_a_lease_is_text() {
-    let (header, id, ttl_ms) = (HEADER, 7, 9);
+    let header = HEADER;
+    let id = 7;
+    let ttl_ms = 9;
     assert_written(&v1::GrantResponse { header, id, ttl_ms }, r#"{HEADER,"id":"7","ttl_ms":9}"#);
     assert_written(&v1::KeepAliveResponse { header, id, ttl_ms }, r#"{HEADER,"id":"7","ttl_ms":9}"#);
     assert_written(&v1::RevokeResponse { header, deleted: 0 }, r#"{HEADER,"deleted":0}"#);
@@ -147,7 +150,8 @@ fn the_id_of_a_lease_is_text() {
 }
 
 fn members() -> Vec<v1::Member> {
-    let (waits_for, copy_urls) = ("w".into(), vec!["c".into()]);
+    let waits_for = "w".into();
+    let copy_urls = vec!["c".into()];
     let member = v1::Member {
         id: 2,
         incarnation: 8,

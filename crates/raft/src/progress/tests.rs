@@ -247,7 +247,8 @@ fn compacted(through: u64) -> LogView {
 
 #[test]
 fn a_compacted_next_entry_requires_a_snapshot_in_every_state() {
-    let (whole, short) = (log(&[1; 9]), compacted(6));
+    let whole = log(&[1; 9]);
+    let short = compacted(6);
     let sent = || {
         let mut progress = replicating(3, &whole);
         let request = progress.next_append(&whole, &config(), HEADER).expect("entries");
@@ -322,7 +323,8 @@ fn no_snapshot_is_sent_to_a_silent_peer_until_it_responds() {
 
 #[test]
 fn heartbeats_to_a_peer_that_needs_a_snapshot_follow_only_what_it_has() {
-    let (whole, short) = (log(&[1; 9]), compacted(6));
+    let whole = log(&[1; 9]);
+    let short = compacted(6);
     let header = LeaderHeader { commit: index(9), ..HEADER };
     let mut progress = replicating(3, &whole);
     progress.compacted(&short);
@@ -341,7 +343,8 @@ fn heartbeats_to_a_peer_that_needs_a_snapshot_follow_only_what_it_has() {
 
 #[test]
 fn a_peer_that_lost_compacted_entries_is_detected() {
-    let (whole, short) = (log(&[1; 9]), compacted(6));
+    let whole = log(&[1; 9]);
+    let short = compacted(6);
     let mut progress = replicating(3, &whole);
     progress.link_lost(&short);
     let heartbeat = progress.heartbeat_due(&short, &config(), HEADER);
@@ -352,7 +355,8 @@ fn a_peer_that_lost_compacted_entries_is_detected() {
 
 #[test]
 fn an_acknowledgement_of_what_was_in_flight_may_make_a_snapshot_unnecessary() {
-    let (whole, short) = (log(&[1; 9]), compacted(5));
+    let whole = log(&[1; 9]);
+    let short = compacted(5);
     let mut progress = Progress::new(index(4), 0);
     let probe =
         progress.next_append(&whole, &Config { max_append_entries: 9, ..config() }, HEADER).expect("a probe");

@@ -157,7 +157,8 @@ impl Cluster {
         let seed = node.get() * 1000 + self.restarts;
         let commit = commit.max(disk.file.last.index);
         let raft = Raft::new((self.config)(node), disk.hard_state, log, commit, seed);
-        let (state, unflushed) = (disk.file.state, VecDeque::new());
+        let state = disk.file.state;
+        let unflushed = VecDeque::new();
         let started =
             Node { raft, halted: None, crashed: false, state, first_configuration, disk, unflushed };
         self.nodes.insert(node, started);

@@ -181,7 +181,8 @@ fn a_follower_ignores_a_pre_vote_that_its_leader_sent_before_it_won() {
 #[test]
 fn pre_vote_rounds_back_off_up_to_the_election_timeout() {
     let mut cluster = Cluster::new(3);
-    let (mut waits, mut waited) = (Vec::new(), 0);
+    let mut waits = Vec::new();
+    let mut waited = 0;
     while waits.len() < 50 {
         waited += 1;
         if !cluster.step(1, Input::Tick).messages.is_empty() {
@@ -351,7 +352,8 @@ impl Wan {
     fn agreed_leader(&self) -> Option<u64> {
         let running = || self.cluster.ids().into_iter().filter(|node| self.cluster.is_up(*node));
         let follows = |node, leader| {
-            let (node, leader) = (self.cluster.raft(node), self.cluster.raft(leader));
+            let node = self.cluster.raft(node);
+            let leader = self.cluster.raft(leader);
             node.leader() == Some(leader.id()) && node.term() == leader.term()
         };
         running().find(|leader| running().all(|node| follows(node, *leader)))

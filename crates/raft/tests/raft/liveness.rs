@@ -87,7 +87,8 @@ fn a_large_entry_is_sent_once_however_long_it_is_in_transit() {
             cluster.step(1, Input::LinkLost { to: id(2) });
         }
         cluster.step(1, Input::Propose { sizes_bytes: vec![1_000_000] });
-        let (mut in_transit, mut copies) = (Vec::<Packet>::new(), 0);
+        let mut in_transit = Vec::<Packet>::new();
+        let mut copies = 0;
         for _ in 0..5 * TIMEOUT {
             [1, 2].into_iter().for_each(|node| cluster.tick(node, 1));
             while let Some(packet) = cluster.network.pop_front() {

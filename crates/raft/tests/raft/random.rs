@@ -175,7 +175,8 @@ fn change(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus) {
     let leaders = cluster.leaders();
     let Some(&(leader, _)) = leaders.get(rng.next_u32() as usize % leaders.len().max(1)) else { return };
     let now = cluster.raft(leader).configuration().clone();
-    let (mut voters, mut learners) = (now.incoming().clone(), now.learners().clone());
+    let mut voters = now.incoming().clone();
+    let mut learners = now.learners().clone();
     for _ in 0..1 + rng.next_u32() % 2 {
         let node = id(pick(rng, &cluster.ids()));
         if voters.contains(&node) {

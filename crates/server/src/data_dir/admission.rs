@@ -285,7 +285,9 @@ mod tests {
 
     /// The cluster token that a node records when it joins the cluster `identity`.
     fn recorded_token(config: &ServerConfig, identity: Identity) -> Option<String> {
-        let (added_index, members, initial_members) = (LogIndex::ZERO, Vec::new(), Vec::new());
+        let added_index = LogIndex::ZERO;
+        let members = Vec::new();
+        let initial_members = Vec::new();
         let joined = JoinResult::Joined(JoinedMember {
             identity,
             added_index,

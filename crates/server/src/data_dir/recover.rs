@@ -416,15 +416,14 @@ impl Recovery {
         target: Option<&Path>,
         progress: impl FnMut(u64, u64),
     ) -> Result<PathBuf, RecoverError> {
-        let (dir, staging) = (self.source(), self.source().join(STAGING_DIR));
+        let dir = self.source();
+        let staging = self.source().join(STAGING_DIR);
         let failed = |source| RecoverError::Replace { dir: dir.to_owned(), source };
         if target.is_none() {
             HostOs.remove_tree(&staging).map_err(failed)?;
         }
-        let (backup, new) = (
-            Backup::from_store(&self.store, self.last, Some(self.cluster.clone())),
-            target.unwrap_or(&staging),
-        );
+        let backup = Backup::from_store(&self.store, self.last, Some(self.cluster.clone()));
+        let new = target.unwrap_or(&staging);
         write_directory(new, backup, self.meta.clone(), progress)?;
         copy_owner(dir, new);
         if target.is_some() {
@@ -467,7 +466,8 @@ pub(crate) fn force_new_cluster(
 /// The metadata of a new cluster whose only member has the name and the address of the old member, so that the node
 /// starts with its old flags.
 fn only_member(old: &Meta, members: &[Member], state: snapshot::SnapshotId) -> Meta {
-    let (cluster_id, new) = (ClusterId::new(rand::random_range(1..=u64::MAX)), new_meta(&old.name));
+    let cluster_id = ClusterId::new(rand::random_range(1..=u64::MAX));
+    let new = new_meta(&old.name);
     let id = lograft_config::node_id(cluster_id, &old.name);
     let own = members.iter().chain(&old.members).find(|member| member.id == old.node_id);
     let peer_urls = own.map_or_else(|| old.peer_url.iter().cloned().collect(), |own| own.peer_urls.clone());

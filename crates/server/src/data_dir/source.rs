@@ -172,7 +172,8 @@ mod tests {
 
     #[test]
     fn a_piped_backup_can_be_read_and_leaves_no_temporary_file() {
-        let (dir, temporary) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let temporary = tempfile::tempdir().unwrap();
         let file = snapshot_file(dir.path(), 3000, 1000);
         let spool = spool(temporary.path(), &mut File::open(file.path()).unwrap()).unwrap();
         assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0);

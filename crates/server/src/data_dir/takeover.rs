@@ -208,7 +208,9 @@ pub(crate) fn convert(
         return Err(error.text);
     }
     warnings.iter().for_each(|warning| warn!("{warning}"));
-    let (index, revision, keys) = (last.index.get(), store.revision().get(), store.len());
+    let index = last.index.get();
+    let revision = store.revision().get();
+    let keys = store.len();
     info!(index, revision, keys, replayed, "read etcd's database and log");
     members.retain(|member| !config.force_new_cluster || member.id == identity.node.get());
     let backup = Backup::from_store(&store, last, None);

@@ -120,7 +120,9 @@ impl Registry {
 
     /// Asks all other members for their configurations, since any single member may lag like this node.
     fn ask(&self, actor: &PeerHandle) -> impl Future<Output = Arc<MemberSurvey>> + Send + use<> {
-        let (dialer, question, actor) = (self.dialer.clone(), self.question.clone(), actor.clone());
+        let dialer = self.dialer.clone();
+        let question = self.question.clone();
+        let actor = actor.clone();
         let node = self.node.clone();
         async move {
             let ask = async |member: Member| {
@@ -339,7 +341,8 @@ mod tests {
     #[tokio::test]
     async fn an_unknown_peer_needs_a_certificate_for_this_cluster() {
         let server = ExtendedKeyUsagePurpose::ServerAuth;
-        let (here, elsewhere) = (IDENTITY.cluster.to_string(), "1".to_owned());
+        let here = IDENTITY.cluster.to_string();
+        let elsewhere = "1".to_owned();
         let unknown = NodeId::new(77);
         for (name, speaks) in [(dns("web1"), false), (uri(&elsewhere), false), (uri(&here), true)] {
             let mut auth = auth(name.clone(), server.clone());

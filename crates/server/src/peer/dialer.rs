@@ -172,7 +172,8 @@ impl Dialer {
         let endpoint = Endpoint::from_shared(plain)?;
         let is_tls = known.is_some_and(|url| url.is_tls());
         let authority = endpoint.uri().authority().map(ToString::to_string).unwrap_or_default();
-        let (dialer, member) = (self.clone(), member.to_owned());
+        let dialer = self.clone();
+        let member = member.to_owned();
         let mut may_connect = true;
         let connect = move || {
             if !std::mem::replace(&mut may_connect, reconnects) {

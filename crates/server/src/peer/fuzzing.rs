@@ -99,7 +99,8 @@ pub(crate) fn timeout_now_response(message: &v1::TimeoutNowResponse) -> &'static
 
 pub(crate) fn forward(message: v1::ForwardRequest) -> &'static str {
     let envelope: Envelope = wire::envelope!(message);
-    let (id, timeout_ms) = (ForwardId(message.id), message.timeout_ms);
+    let id = ForwardId(message.id);
+    let timeout_ms = message.timeout_ms;
     let Ok(request) = forwarded_request(message.clone()) else { return "refused" };
     if envelope.check(IDENTITY).is_err() {
         return "refused";
@@ -115,7 +116,8 @@ pub(crate) fn forward(message: v1::ForwardRequest) -> &'static str {
 }
 
 pub(crate) fn forward_response(message: v1::ForwardResponse) -> &'static str {
-    let (id, leader) = (message.id, "n3");
+    let id = message.id;
+    let leader = "n3";
     let answer = match wire::forward_response_from_wire(message, leader) {
         Ok(answer) => answer,
         Err(failure) => {
@@ -177,7 +179,8 @@ pub(crate) fn handshake(hello: &v1::HandshakeRequest) -> &'static str {
                 ..hello.clone()
             };
             let first_pins = hello.first_pins.clone();
-            let (is_search, url) = (hello.is_search, hello.url.clone());
+            let is_search = hello.is_search;
+            let url = hello.url.clone();
             assert_eq!(v1::HandshakeRequest { version, is_search, url, first_pins, ..again }, hello);
             let response = wire::handshake_response_to_wire(envelope, info.clone(), watermark);
             assert_eq!(wire::handshake_info!(response), info);

@@ -63,7 +63,8 @@ impl Gate {
             return self.for_small_calls.call(request).await;
         }
         if request.extensions().get::<Arc<Certificate>>().is_some() {
-            let (mut auth, must_be_known) = (self.service.auth(request.extensions()), method == "Forward");
+            let mut auth = self.service.auth(request.extensions());
+            let must_be_known = method == "Forward";
             if let Err(status) = self.service.authenticate(&mut auth, false).await {
                 return Ok(status.into_http());
             }

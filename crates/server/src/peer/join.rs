@@ -189,7 +189,8 @@ impl Caller {
     /// Returns the sender of a handshake, or `None` if it advertises no peer URL.
     pub(crate) fn from_handshake(hello: &v1::HandshakeRequest) -> Option<Self> {
         let name = sanitize(&hello.name, MAX_NAME_BYTES);
-        let (peer_urls, wants) = (hello.peer_urls.clone(), NodeId::new(hello.to));
+        let peer_urls = hello.peer_urls.clone();
+        let wants = NodeId::new(hello.to);
         (!peer_urls.is_empty()).then_some(Self {
             name,
             cluster: ClusterId::new(hello.cluster_id),
@@ -216,8 +217,11 @@ impl JoiningNode {
             true => LISTEN_PERIOD,
             false => Duration::ZERO,
         };
-        let (mut reminders, mut may_be_known, mut listening_since) = (0, false, begun);
-        let (mut questions, mut last_caller) = (0, None);
+        let mut reminders = 0;
+        let mut may_be_known = false;
+        let mut listening_since = begun;
+        let mut questions = 0;
+        let mut last_caller = None;
         let mut absence = Absence::default();
         loop {
             let answers = self.ask_all().await;
@@ -545,7 +549,8 @@ fn decisive_result(answers: &[(String, JoinAnswer)]) -> Option<Result<JoinResult
     }
     answers.iter().find_map(|(member, answer)| match answer {
         JoinAnswer::Refused(reason, _) => {
-            let (member, reason) = (member.clone(), reason.clone());
+            let member = member.clone();
+            let reason = reason.clone();
             Some(Err(JoinRefusal { member, reason, may_be_known: false }))
         }
         JoinAnswer::Late => Some(Ok(JoinResult::Late)),

@@ -190,7 +190,9 @@ impl Link {
     async fn deliver(&self, session: Session) -> Result<Session, LinkError> {
         let outstanding = OpenForwards::default();
         self.outbox.link_up();
-        let (dialer, peer, url) = (self.dialer.clone(), self.peer.name.clone(), session.url.clone());
+        let dialer = self.dialer.clone();
+        let peer = self.peer.name.clone();
+        let url = session.url.clone();
         let liveness = LivenessSender {
             dialer,
             peer,
@@ -317,8 +319,9 @@ impl Link {
                     let mut request =
                         Request::new(wire::repair::hashes_to_wire(self.envelope(), &hashes, capacity_bytes));
                     request.set_timeout(self.silence);
-                    let (mut client, metrics, sent_at) =
-                        (client.clone(), self.etcd_metrics.clone(), Instant::now());
+                    let mut client = client.clone();
+                    let metrics = self.etcd_metrics.clone();
+                    let sent_at = Instant::now();
                     // Ignore a failure: newer hashes follow within a second.
                     spawn(async move {
                         drop(client.compare_hashes(request).await);
@@ -435,7 +438,8 @@ impl Link {
         let (Some(first), Some(last)) = (request.entries.first(), request.entries.last()) else {
             return Ok(None);
         };
-        let (first, last) = (first.id.index, last.id.index);
+        let first = first.id.index;
+        let last = last.id.index;
         let reader = self.reader.clone();
         let entries = match blocking(move || reader.read(first, last, usize::MAX)).await {
             Ok(entries) => entries,

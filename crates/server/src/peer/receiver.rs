@@ -158,7 +158,8 @@ impl Receiver {
         let mut stream = Stream { receiver: self, requests, answers, auth, envelope, install, turn };
         let result = stream.run(first).await;
         if let Err(status) = &result {
-            let (peer, index) = (stream.envelope.from, stream.install.file.last.index.get());
+            let peer = stream.envelope.from;
+            let index = stream.install.file.last.index.get();
             warn!(%peer, index, reason = status.message(), "snapshot transfer interrupted");
         }
         let receiver = self.clone();
@@ -220,7 +221,8 @@ impl Receiver {
 
     /// Deletes the partial snapshot after [`PARTIAL_FILE_TTL`], unless another stream has started by then.
     async fn clean_up(&self, turn: u64) {
-        let (mut turns, mut stopping) = (self.turns.subscribe(), self.stopping.clone());
+        let mut turns = self.turns.subscribe();
+        let mut stopping = self.stopping.clone();
         tokio::select! {
             () = tokio::time::sleep(PARTIAL_FILE_TTL) => {}
             _ = turns.wait_for(|now| now.number != turn) => return,
@@ -239,7 +241,8 @@ impl Stream<'_> {
         let lock = Arc::clone(&self.receiver.incoming).lock_owned();
         let held = self.unless_over(lock).await?;
         let (mut held, mut next_offset) = self.begin(held).await?;
-        let (peer, bytes) = (self.envelope.from, self.install.file.size_bytes);
+        let peer = self.envelope.from;
+        let bytes = self.install.file.size_bytes;
         let index = self.install.file.last.index.get();
         info!(%peer, index, bytes, offset = next_offset, "receiving snapshot");
         let mut message = first;
@@ -335,7 +338,8 @@ impl Stream<'_> {
                 );
                 return Ok(header.clone());
             }
-            let (cluster, announced) = (self.receiver.files.cluster(), self.install.file);
+            let cluster = self.receiver.files.cluster();
+            let announced = self.install.file;
             let stepped = blocking(move || {
                 let stepped = step(&mut held, cluster, announced);
                 if stepped.is_err() {
@@ -414,7 +418,8 @@ async fn over(
     answers: &mpsc::Sender<Result<v1::InstallSnapshotResponse, Status>>,
     turn: u64,
 ) -> Status {
-    let (mut turns, mut stopping) = (receiver.turns.subscribe(), receiver.stopping.clone());
+    let mut turns = receiver.turns.subscribe();
+    let mut stopping = receiver.stopping.clone();
     tokio::select! {
         _ = turns.wait_for(|now| now.number != turn) => replaced(),
         () = answers.closed() => Status::cancelled("the snapshot sender disconnected"),

@@ -59,7 +59,8 @@ impl RepairService {
         &self,
         request: &Request<v1::FetchRequest>,
     ) -> Result<(Offer, RangeInclusive<LogIndex>), Status> {
-        let (message, envelope) = (request.get_ref(), wire::envelope!(request.get_ref()));
+        let message = request.get_ref();
+        let envelope = wire::envelope!(request.get_ref());
         if !(1..=message.last_index).contains(&message.first_index) || message.last_index >= MAX_COUNTER {
             return Err(refused(&Refusal::Malformed("the range of entries is invalid".to_owned())));
         }
@@ -169,7 +170,8 @@ impl RepairApi for RepairService {
                 (Err(error), _) => return Err(service.unreadable(info.id, error).await),
             };
             tokio::time::sleep(pace.pause_after(data.len() as u64)).await;
-            let (snapshot, crc32c) = (Some(snapshot_to_wire(info)), crc32c::crc32c(&data));
+            let snapshot = Some(snapshot_to_wire(info));
+            let crc32c = crc32c::crc32c(&data);
             Ok(Some((
                 v1::FetchSnapshotResponse { snapshot, data: data.into(), crc32c },
                 (service, file, pace),

@@ -278,14 +278,15 @@ impl Raft for RaftService {
                 .refuse_unauthenticated(peer, None, Some(wire::handshake_info!(hello)), refusal)
                 .await);
         }
-        let (version, url) = (hello.version, hello.url);
+        let version = hello.version;
+        let url = hello.url;
         let handshake_info = wire::handshake_info!(hello);
         debug!(%peer, version, handshake_info.name, handshake_info.feature_level, "handshake");
         match self.actor.accept_handshake(peer, handshake_info, watermark).await.map_err(gone)? {
             Ok(watermark) => {
                 self.handshake_info.reached(url);
-                let (envelope, handshake_info) =
-                    (self.actor.envelope_to(peer), self.handshake_info.with_log(&self.actor));
+                let envelope = self.actor.envelope_to(peer);
+                let handshake_info = self.handshake_info.with_log(&self.actor);
                 Ok(Response::new(wire::handshake_response_to_wire(envelope, handshake_info, watermark)))
             }
             Err(refusal) => Err(self.refuse(peer, &refusal).await),
@@ -302,7 +303,9 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::MemberStatusResponse>, Status> {
         let v1::MemberStatusRequest { cluster_id, from, to, run_id, samples_since_ms, traffic } =
             *request.get_ref();
-        let (cluster, from, to) = (ClusterId::new(cluster_id), NodeId::new(from), NodeId::new(to));
+        let cluster = ClusterId::new(cluster_id);
+        let from = NodeId::new(from);
+        let to = NodeId::new(to);
         if from == self.actor.identity().node {
             // A request with this node's own id as the sender is a probe: the member is testing whether a URL leads
             // back to itself. The type of the error shows whether the probe reached the process that sent it, or a
@@ -382,8 +385,10 @@ impl Raft for RaftService {
         &self,
         request: Request<v1::CompareHashesRequest>,
     ) -> Result<Response<v1::CompareHashesResponse>, Status> {
-        let (auth, message) = (self.auth(request.extensions()), request.get_ref());
-        let (envelope, hashes) = (wire::envelope!(message), wire::repair::hashes_from_wire(&message.hashes));
+        let auth = self.auth(request.extensions());
+        let message = request.get_ref();
+        let envelope = wire::envelope!(message);
+        let hashes = wire::repair::hashes_from_wire(&message.hashes);
         self.admit(envelope).await?;
         self.authenticate_sender(auth, envelope.from).await?;
         self.actor.report(Event::Hashes { envelope, hashes }).await.map_err(gone)?;

@@ -283,9 +283,11 @@ impl AtPeer {
 
 /// Serves a peer that hands each stream to the test.
 pub(super) async fn peer(claims: PeerClaims) -> AtPeer {
-    let (open, own_url) = (Arc::new(Semaphore::new(0)), Arc::new(OnceLock::new()));
+    let open = Arc::new(Semaphore::new(0));
+    let own_url = Arc::new(OnceLock::new());
     let (to_handshakes, handshakes) = mpsc::channel(4);
-    let ((to_appends, appends), (to_forwards, forwards)) = (mpsc::channel(4), mpsc::channel(4));
+    let (to_appends, appends) = mpsc::channel(4);
+    let (to_forwards, forwards) = mpsc::channel(4);
     let peer = Peer {
         claims,
         url: Arc::clone(&own_url),

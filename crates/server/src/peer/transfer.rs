@@ -219,7 +219,8 @@ impl SnapshotSender {
         let progress = watch::Sender::new(TransferProgress { begun: None, next_offset: 0 });
         let sent = watch::Sender::new(0);
         let begun = Instant::now();
-        let (mut acknowledged, pace) = (progress.subscribe(), Pace::new(transfer.bytes_per_second));
+        let mut acknowledged = progress.subscribe();
+        let pace = Pace::new(transfer.bytes_per_second);
         let last = tokio::select! {
             last = self.listen(transfer, info, answers, &progress, &sent) => last?,
             failed = push(file, announcement, pace, &requests, &mut acknowledged, &sent) => return Err(failed),

@@ -189,7 +189,8 @@ impl Body for OutgoingBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let (left, rest) = (self.body.size_hint(), self.rest.len() as u64);
+        let left = self.body.size_hint();
+        let rest = self.rest.len() as u64;
         let mut hint = SizeHint::new();
         hint.set_lower(left.lower() + rest);
         if let Some(upper) = left.upper() {
@@ -223,7 +224,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_long_response_is_handed_over_in_parts_and_is_unread_until_all_are_dropped() {
-        let (usage, mut left) = (Arc::new(ConnectionUsage::default()), 2 * PART_BYTES + 1);
+        let usage = Arc::new(ConnectionUsage::default());
+        let mut left = 2 * PART_BYTES + 1;
         let mut body = OutgoingBody::new(vec![7; left].into(), usage.begin(), None);
         assert!(usage.unread.total() > 0, "before the first poll");
         let mut parts = Vec::new();

@@ -154,7 +154,8 @@ impl ConnectionSlots {
 
     /// Decides on a new connection. `charge` is `None` if there is no memory for it.
     pub(super) fn take(self: Arc<Self>, from: IpAddr, charge: Option<Charge>) -> SlotResult {
-        let (audience, limit) = (self.audience, self.limit);
+        let audience = self.audience;
+        let limit = self.limit;
         if self.descriptors.is_over() {
             info!("file descriptors available: connections from {audience} can be accepted again");
         }
@@ -244,7 +245,8 @@ mod tests {
     #[test]
     fn one_address_cannot_take_the_last_slots() {
         let slots = Arc::new(ConnectionSlots::new("clients", 100));
-        let (greedy, modest) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
+        let greedy = IpAddr::from([10, 0, 0, 1]);
+        let modest = IpAddr::from([10, 0, 0, 2]);
         let take = |from| Arc::clone(&slots).try_take(from);
         let mut taken: Vec<_> = (0..100).map_while(|_| take(greedy)).collect();
         assert_eq!(taken.len(), 90);

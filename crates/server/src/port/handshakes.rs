@@ -116,7 +116,8 @@ mod tests {
 
     #[tokio::test]
     async fn handshakes_that_wait_for_their_clients_hold_up_no_other() {
-        let (handshakes, answer) = (Handshakes::new("clients"), Notify::new());
+        let handshakes = Handshakes::new("clients");
+        let answer = Notify::new();
         let slow = (0..2 * MAX_CONCURRENT).map(|_| handshakes.make(TIMEOUT, answer.notified()));
         let slow = futures_util::future::join_all(slow);
         let quick = async {
@@ -129,7 +130,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_handshake_timeout_excludes_the_wait_for_a_busy_node() {
-        let (handshakes, remaining) = (Handshakes::new("clients"), Duration::from_millis(50));
+        let handshakes = Handshakes::new("clients");
+        let remaining = Duration::from_millis(50);
         assert_eq!(handshakes.make(remaining, std::future::pending::<()>()).await, None);
         let turns = handshakes.turns.acquire_many(MAX_CONCURRENT as u32).await.unwrap();
         let node_is_busy = async {

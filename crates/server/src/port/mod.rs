@@ -222,7 +222,8 @@ impl Port {
 
     /// Registers the port's connection and memory metrics.
     pub(crate) fn with_metrics(self, metrics: &Arc<Metrics>) -> Self {
-        let (slots, handshakes) = (Arc::clone(&self.slots), Arc::clone(&self.handshakes));
+        let slots = Arc::clone(&self.slots);
+        let handshakes = Arc::clone(&self.handshakes);
         metrics.register_gauge("lograft_client_connections", "Open client connections.", move || {
             slots.taken() as f64
         });

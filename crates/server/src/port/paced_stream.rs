@@ -273,7 +273,9 @@ impl<S> Inner<S> {
                 // Choose the next read budget from the number of requests per byte just read. That number is accurate
                 // only now, after the HTTP library has started every request in those bytes.
                 self.is_crowded = requests * TURN_BYTES / TURN_REQUESTS >= self.read_bytes;
-                (self.read_bytes, self.begun, self.turn) = (0, begun, Turn::Own);
+                self.read_bytes = 0;
+                self.begun = begun;
+                self.turn = Turn::Own;
                 return Poll::Ready(());
             }
         }

@@ -95,7 +95,8 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
     type Future = Responding;
 
     fn call(&self, request: Request<Incoming>) -> Responding {
-        let (is_http_2, is_grpc) = (request.version() >= Version::HTTP_2, is_grpc(&request));
+        let is_http_2 = request.version() >= Version::HTTP_2;
+        let is_grpc = is_grpc(&request);
         let mut request =
             request.map(|body| Body::new(IncomingBody { body, usage: Arc::clone(&self.usage) }));
         let reject = |request: &Request<Body>, error: &Error| {

@@ -29,9 +29,13 @@ pub(super) struct StreamExecutor {
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamExecutor {
     fn execute(&self, stream: F) {
         // The library starts a stream's task right after it has passed the stream's request to the service.
-        let (request, period) = (self.usage.last_request(), self.unread_timeout / 2);
-        let (interval, mut waited) = (period.min(CHECK_INTERVAL), Duration::ZERO);
-        let (mut stream, mut timer, mut was_revoked) = (Box::pin(stream), None, false);
+        let request = self.usage.last_request();
+        let period = self.unread_timeout / 2;
+        let interval = period.min(CHECK_INTERVAL);
+        let mut waited = Duration::ZERO;
+        let mut stream = Box::pin(stream);
+        let mut timer = None;
+        let mut was_revoked = false;
         self.usage.port.unstarted.fetch_add(1, Ordering::Relaxed);
         let mut counted_in = Some(Arc::clone(&self.usage.port));
         tokio::spawn(poll_fn(move |context| {
@@ -44,7 +48,8 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamE
             // Most streams never wait with unread bytes, and so never need the timer.
             while let Some(request) = request.as_ref().filter(|request| request.unread.total() > 0) {
                 ready!(timer.get_or_insert_with(|| Box::pin(sleep(interval))).as_mut().poll(context));
-                (timer, waited) = (None, waited + interval);
+                timer = None;
+                waited += interval;
                 let is_stale = waited >= period && {
                     waited = Duration::ZERO;
                     request.unread.next_period() == 2

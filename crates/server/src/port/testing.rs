@@ -135,7 +135,8 @@ impl Port {
         address: SocketAddr,
         port: impl FnOnce(Routes) -> port::Port,
     ) -> Self {
-        let (handle, front_end) = (config.handle.clone(), front_end(config));
+        let handle = config.handle.clone();
+        let front_end = front_end(config);
         // A new service sends a read barrier before its first request. Trigger it here, so that tests do not see it.
         let remote = Remote { address: None, certificate_name: None, is_private: true, is_observer: false };
         let read = http::Request::get("/v1/kv/k?serializable=true").body(axum::body::Body::empty()).unwrap();

@@ -78,7 +78,8 @@ async fn change_auth(port: &Port, change: AccessChange) {
 
 /// Enables auth, and returns the token of the user `root`, who has all permissions.
 async fn enable_auth(port: &Port) -> String {
-    let (root, secret) = (|| "root".to_owned(), token::new());
+    let root = || "root".to_owned();
+    let secret = token::new();
     let keys = vec![KeyPermission::for_prefix("", true, true)];
     let sha256 = token::digest(&secret).unwrap();
     for change in [
@@ -175,7 +176,9 @@ async fn a_snapshot_is_written_and_streamed_as_a_backup() {
 #[tokio::test]
 async fn keys_outside_the_limits_are_invalid_and_exactly_the_limit_works() {
     let (_port, mut kv) = port().await;
-    let (empty, longest, too_long) = (String::new(), "k".repeat(4096), "k".repeat(4097));
+    let empty = String::new();
+    let longest = "k".repeat(4096);
+    let too_long = "k".repeat(4097);
     for (key, message) in [
         (&empty, "key is 0 bytes, the minimum is 1"),
         (&too_long, "key is 4097 bytes, the limit is 4096 (--max-key-bytes)"),
@@ -309,7 +312,8 @@ async fn over_http2_only_non_grpc_responses_have_a_date_header() {
 async fn each_error_of_the_node_has_its_code_and_outcome() {
     let (port, mut kv) = port().await;
     let node = NodeId::new(7);
-    let (refused, exhausted) = (Code::Unavailable, Code::ResourceExhausted);
+    let refused = Code::Unavailable;
+    let exhausted = Code::ResourceExhausted;
     for (error, code, outcome) in [
         (RequestError::Overloaded { what: "max-pending-requests", limit: 9 }, exhausted, Some("not-applied")),
         (RequestError::DiskFull { node: "n2".to_owned() }, exhausted, Some("not-applied")),

@@ -116,7 +116,9 @@ impl ConnectionUsage {
     pub(super) fn begin(self: &Arc<Self>) -> OpenRequest {
         self.begun.fetch_add(1, Ordering::Relaxed);
         self.open.fetch_add(1, Ordering::Relaxed);
-        let (connection, unread, on_read) = (Arc::clone(self), UnreadBytes::default(), AtomicWaker::new());
+        let connection = Arc::clone(self);
+        let unread = UnreadBytes::default();
+        let on_read = AtomicWaker::new();
         let request = Arc::new(RequestUsage { connection, unread, on_read, reservation: OnceLock::new() });
         *self.started.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&request);
         OpenRequest(request)

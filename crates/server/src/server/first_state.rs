@@ -44,8 +44,8 @@ pub(super) async fn settle(
     directory: &mut Directory,
 ) -> Result<(), StartError> {
     let own = directory.meta().expect("an initialized data directory should have metadata").clone();
-    let (dir, advice) =
-        (directory.path(), "Restore the same URL with the same flags for every member, and start them");
+    let dir = directory.path();
+    let advice = "Restore the same URL with the same flags for every member, and start them";
     let mut stage = Stage::open(config, lifecycle, Phase::Agreeing).await?;
     let contents = load_restored(dir, &own, load_limit(config.budget)).await?;
     let meta = match stage.agree(dir, own.clone(), contents, dir, advice).await? {

@@ -49,7 +49,8 @@ pub(super) async fn open_repaired(
 ) -> Result<(Directory, OpenDirectory), StartError> {
     lifecycle.enter(Phase::Loading, LOADING);
     let meta = directory.meta().expect("an initialized data directory should have metadata").clone();
-    let (files, before) = (SnapshotFiles::new(directory.path(), meta.cluster_id), incidents.clone());
+    let files = SnapshotFiles::new(directory.path(), meta.cluster_id);
+    let before = incidents.clone();
     let mut startup = Startup { config, lifecycle, meta, files };
     if incidents.is_recurring() {
         return Err(startup.stay_out_of_service().await);
@@ -101,7 +102,8 @@ pub(super) fn rewrite_meta(directory: &mut Directory) -> bool {
 /// Saves a running node's incidents whenever they change, until its actor has ended.
 pub(super) async fn save_changes(mut incidents: watch::Receiver<Incidents>, dir: PathBuf) {
     while incidents.changed().await.is_ok() {
-        let (incidents, dir) = (incidents.borrow_and_update().clone(), dir.clone());
+        let incidents = incidents.borrow_and_update().clone();
+        let dir = dir.clone();
         blocking(move || save(&incidents, &dir)).await;
     }
 }
@@ -128,13 +130,15 @@ impl Startup<'_> {
     }
 
     async fn repair(&mut self, expected: Option<IndexedHash>, corruption: &str) -> Result<(), StartError> {
-        let (meta, path) = (&self.meta, self.files.dir().to_owned());
+        let meta = &self.meta;
+        let path = self.files.dir().to_owned();
         let failed = |source| StartError::Repair {
             corruption: corruption.to_owned(),
             name: meta.name.clone(),
             source: Box::new(source),
         };
-        let (own, dir) = (meta.clone(), path.clone());
+        let own = meta.clone();
+        let dir = path.clone();
         let scanned = blocking(move || {
             let mut repair = Repair::open(HostOs, &dir, own.identity(), &own.members, own.added_index)?;
             if let Some(expected) = expected {
@@ -143,10 +147,8 @@ impl Startup<'_> {
             Ok(repair)
         });
         let repair = scanned.await.map_err(failed)?.within(load_limit(self.config.budget));
-        let (dialer, listed) = (
-            Dialer::new(self.lifecycle.tls.peers.clone(), Some(meta.cluster_id)),
-            address::listed_peers(self.config, meta),
-        );
+        let dialer = Dialer::new(self.lifecycle.tls.peers.clone(), Some(meta.cluster_id));
+        let listed = address::listed_peers(self.config, meta);
         let meta = meta.clone();
         let files = self.files.clone();
         let fetcher = blocking(move || Arc::new(Fetcher::new(repair, meta, dialer, files, listed))).await;
@@ -155,7 +157,8 @@ impl Startup<'_> {
         let peers = repair_peer_router(status.clone(), Arc::clone(&fetcher), self.files.clone());
         self.lifecycle.enter_with_peers(Phase::Repairing, fetching, peers);
         self.lifecycle.notify_ready(&status.borrow());
-        let (begun, mut pause) = (Instant::now(), RETRY.0);
+        let begun = Instant::now();
+        let mut pause = RETRY.0;
         let outcome = loop {
             match fetcher.round(self.config.log_options()).await {
                 Ok(Round::Done) => break Ok(()),

@@ -55,7 +55,8 @@ pub fn provide<'a>(
     nodes: impl IntoIterator<Item = &'a str>,
     hosts: &[String],
 ) -> Result<(), String> {
-    let (ca_validity, others) = (days(VALID_DAYS.0), days(VALID_DAYS.1));
+    let ca_validity = days(VALID_DAYS.0);
+    let others = days(VALID_DAYS.1);
     // Validate first, so that an error leaves all files unchanged.
     let nodes: Vec<_> = nodes.into_iter().collect();
     if nodes.contains(&ADMIN) {
@@ -93,7 +94,8 @@ impl Folders {
     /// # Errors
     /// Fails if a file cannot be read or written, or a name is invalid or taken.
     pub fn provide(dir: &Path, nodes: &[String], hosts: &[String]) -> Result<Vec<PathBuf>, String> {
-        let (ca_validity, others) = (days(VALID_DAYS.0), days(VALID_DAYS.1));
+        let ca_validity = days(VALID_DAYS.0);
+        let others = days(VALID_DAYS.1);
         for dir in [dir, &dir.join(CLIENTS)] {
             if !CertificateAuthority::files(dir).key.exists() {
                 CertificateAuthority::create(dir, ca_validity)?;
@@ -338,7 +340,8 @@ impl Kind {
 impl Pair {
     /// Checks that the files do not exist, or are known to be of this kind.
     fn check_replaceable(&self, kind: Kind) -> Result<(), String> {
-        let (cert, key) = (self.cert.display(), self.key.display());
+        let cert = self.cert.display();
+        let key = self.key.display();
         let why = match self.cert.exists().then(|| Kind::read(&self.cert)) {
             None if !self.key.exists() => return Ok(()),
             None => format!(

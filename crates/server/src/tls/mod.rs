@@ -378,7 +378,9 @@ impl Tls {
 
     /// Returns warnings about the TLS files: a rejected reload, expiry, defects, and a world-readable key.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let (loaded, cert, key) = (self.loaded(), self.files.cert.display(), self.files.key.display());
+        let loaded = self.loaded();
+        let cert = self.files.cert.display();
+        let key = self.files.key.display();
         let mut warnings: Vec<_> = self.current().rejection.iter().cloned().collect();
         warnings.extend(expiry_warning(&format!("{cert}: the"), earliest_expiry(&loaded.parsed)));
         warnings.extend(loaded.revoked.check(&loaded.chain).err().map(|why| format!("{cert}: {why}")));
@@ -456,7 +458,8 @@ impl Tls {
         match checked {
             Ok(loaded) => {
                 let mut current = self.current();
-                (current.loaded, current.rejection) = (Arc::new(loaded), None);
+                current.loaded = Arc::new(loaded);
+                current.rejection = None;
                 drop(current);
                 self.update_defects();
                 info!(%cert, "reloaded the TLS files; new connections use them");
@@ -511,7 +514,8 @@ impl Credentials {
 
     /// Warns of CAs that have expired or will soon.
     fn ca_warnings(&self, file: &Path) -> impl Iterator<Item = String> {
-        let (file, main) = (file.display(), self.cas.first());
+        let file = file.display();
+        let main = self.cas.first();
         // Also warn about the first of the file's other CAs to expire. The node cannot tell whether that CA is left
         // over from a rotation or still issues client or peer certificates, so the warning covers both cases.
         let other = self.cas.iter().skip(1).min_by_key(|ca| ca.expires());
@@ -545,7 +549,8 @@ fn expiry_warning(which: &str, expires: SystemTime) -> Option<String> {
 
 /// Reloads TLS files when they change, and warns daily about certificates that expire soon. Never returns.
 pub(crate) async fn keep_fresh(ports: Vec<Arc<Tls>>) {
-    let (mut warned, mut reloads) = (Instant::now(), reload::subscribe());
+    let mut warned = Instant::now();
+    let mut reloads = reload::subscribe();
     loop {
         if warned.elapsed() >= DAY {
             ports.iter().for_each(|port| port.log_warnings());
@@ -640,7 +645,8 @@ fn with_policy<Side: ConfigSide>(
 /// Reads a CA file. Returns its verifier, and the parsed CAs, ordered as in [`Credentials::cas`].
 fn load_cas(file: &Path, chain: &[CertificateDer<'_>]) -> Result<(Arc<Trust>, Vec<Certificate>), String> {
     let trust = Trust::load(file)?;
-    let (mut cas, mut seen) = (parse(file, trust.certificates())?, BTreeSet::new());
+    let mut cas = parse(file, trust.certificates())?;
+    let mut seen = BTreeSet::new();
     cas.sort_by_cached_key(|ca| Reverse((chain.iter().any(|der| ca.has_issued(der)), ca.expires())));
     cas.retain(|ca| seen.insert((ca.subject.clone(), ca.public_key.clone())));
     Ok((trust, cas))

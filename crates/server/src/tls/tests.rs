@@ -97,7 +97,9 @@ async fn a_client_trusts_only_the_ca_that_it_was_given() {
 
 #[tokio::test]
 async fn a_port_that_requires_certificates_accepts_only_valid_ones_from_its_ca() {
-    let (ours, clients, untrusted) = (Ca::with_node(HERE), Ca::new(), Ca::new());
+    let ours = Ca::with_node(HERE);
+    let clients = Ca::new();
+    let untrusted = Ca::new();
     clients.issuer.issue_client("ann", YEAR).unwrap();
     untrusted.issuer.issue_client("eve", YEAR).unwrap();
     let mut expired = params("old", YEAR);
@@ -159,7 +161,8 @@ async fn mixing_up_http_and_https_gives_a_clear_error() {
 
 #[tokio::test]
 async fn new_files_are_used_for_new_connections_and_bad_ones_never() {
-    let (old, new) = (Ca::with_node(HERE), Ca::with_node(HERE));
+    let old = Ca::with_node(HERE);
+    let new = Ca::with_node(HERE);
     let (port, tls) = open(old.port_files("node", None)).await;
     let endpoint = || format!("https://{}", port.address);
     let options = Options { endpoints: vec![endpoint()], tls: old.client_files(None), ..Options::default() };
@@ -181,7 +184,8 @@ async fn new_files_are_used_for_new_connections_and_bad_ones_never() {
 
 #[test]
 fn unusable_tls_files_are_reported_by_path() {
-    let (ours, other) = (Ca::with_node("h"), Ca::with_node("h"));
+    let ours = Ca::with_node("h");
+    let other = Ca::with_node("h");
     let fails = |files: PortTls, expected_text: &[&str]| {
         let error = load_port(files).unwrap_err();
         assert!(
@@ -205,7 +209,8 @@ fn unusable_tls_files_are_reported_by_path() {
 async fn meet(from: PortTls, to: PortTls, wanted: &str) -> (Result<(), String>, Option<bool>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let (from, to) = (load_port(from).unwrap(), load_port(to).unwrap());
+    let from = load_port(from).unwrap();
+    let to = load_port(to).unwrap();
     let accepting = async {
         let (stream, _) = listener.accept().await.unwrap();
         match to.accept(Box::new(stream), http::Version::HTTP_2).await {
@@ -229,7 +234,8 @@ async fn meet(from: PortTls, to: PortTls, wanted: &str) -> (Result<(), String>, 
 
 #[tokio::test]
 async fn peers_authenticate_each_other_by_certificate_name() {
-    let (ca, untrusted) = (Ca::new(), Ca::new());
+    let ca = Ca::new();
+    let untrusted = Ca::new();
     for name in ["n1", "n2", "n3"] {
         // The host name is irrelevant between nodes: the test never connects to it.
         ca.issuer.issue_node(name, &["elsewhere.example".to_owned()], YEAR).unwrap();
@@ -293,7 +299,8 @@ fn a_certificate_in_a_folder_is_renewed_there_and_keeps_its_names() {
 #[test]
 fn a_key_is_never_replaced_by_one_of_another_kind() {
     let ca = Ca::with_node(HERE);
-    let (dir, issuer) = (ca.dir.path(), &ca.issuer);
+    let dir = ca.dir.path();
+    let issuer = &ca.issuer;
     issuer.issue_client("ann", YEAR).unwrap();
     std::fs::copy(ca.cert(), dir.join("clients.crt")).unwrap();
     std::fs::write(dir.join("lone.key"), "a key").unwrap();
@@ -319,7 +326,8 @@ fn a_key_is_never_replaced_by_one_of_another_kind() {
 
 #[test]
 fn a_ca_signs_only_with_the_key_of_its_own_certificate() {
-    let (old, new) = (Ca::new(), Ca::new());
+    let old = Ca::new();
+    let new = Ca::new();
     let both = [&new, &old].map(|ca| std::fs::read_to_string(ca.cert()).unwrap()).concat();
     std::fs::write(old.cert(), both).unwrap();
     CertificateAuthority::open(old.dir.path()).expect("while one replaces the other, the file has both");
@@ -385,7 +393,8 @@ async fn shown(port: &Arc<Tls>, client: PortTls) -> PeerCertificate {
 
 #[tokio::test]
 async fn a_certificate_is_valid_until_it_expires_or_its_ca_is_withdrawn() {
-    let (ca, next) = (Ca::with_node(HERE), Ca::new());
+    let ca = Ca::with_node(HERE);
+    let next = Ca::new();
     let mut short = params("short", YEAR);
     short.not_after = (system_time() + Duration::from_secs(4)).into();
     ca.issuer.issue("short", short).unwrap();
@@ -419,7 +428,8 @@ async fn a_certificate_is_valid_until_it_expires_or_its_ca_is_withdrawn() {
 
 #[test]
 fn the_ca_hash_depends_only_on_the_set_of_trusted_cas() {
-    let (ca, other) = (Ca::with_node(HERE), Ca::new());
+    let ca = Ca::with_node(HERE);
+    let other = Ca::new();
     let hash = |cas: &[&Ca]| {
         let trusted = ca.dir.path().join("trusted.crt");
         let text: String = cas.iter().map(|ca| std::fs::read_to_string(ca.cert()).unwrap()).collect();

@@ -66,7 +66,8 @@ impl Verifier {
                 (Some(&combined), Some(&combined))
             }
         };
-        let (before, mut after) = (self.defects(old), self.defects(new));
+        let before = self.defects(old);
+        let mut after = self.defects(new);
         after.retain(|check, _| !before.contains_key(check));
         let mut reasons: Vec<_> = after.into_values().collect();
         if reasons.is_empty() && self.chain_defect(old, old_roots).is_none() {
@@ -78,7 +79,8 @@ impl Verifier {
     /// Returns the reasons why peers or clients will certainly reject the current certificate. Expiry is omitted,
     /// because it has a separate warning.
     pub(super) fn certain_defects(&self, current: &Credentials) -> Vec<String> {
-        let (mut defects, is_peer) = (self.defects(current), matches!(self, Self::Peers { .. }));
+        let mut defects = self.defects(current);
+        let is_peer = matches!(self, Self::Peers { .. });
         // Verify the chain only for a peer certificate that has no defect other than its name. rustls reports only the
         // first error, which would otherwise repeat a defect that was already found.
         let checks_chain = is_peer && defects.keys().all(|check| matches!(check, Check::Name(_)));
@@ -104,7 +106,9 @@ impl Verifier {
 
     /// Returns the certificate's defects that can be found without verifying a signature.
     fn defects(&self, credentials: &Credentials) -> Defects {
-        let (own, now, is_peer) = (credentials.own(), system_time(), matches!(self, Self::Peers { .. }));
+        let own = credentials.own();
+        let now = system_time();
+        let is_peer = matches!(self, Self::Peers { .. });
         let mut defects = Defects::new();
         let mut require = |check, holds: bool, defect: &str| {
             if !holds {

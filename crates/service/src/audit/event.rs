@@ -166,7 +166,9 @@ impl AuditEvent {
     /// method and path.
     pub(crate) fn denied(mut self, user: Option<String>, line: Option<&str>) -> Self {
         self.attempted = self.change;
-        (self.user, self.change, self.target) = (user, "refused", line.map(str::to_owned));
+        self.user = user;
+        self.change = "refused";
+        self.target = line.map(str::to_owned);
         self.roles.clear();
         self.granted.clear();
         self.keys.truncate(MAX_REFUSED_KEYS);

@@ -153,7 +153,8 @@ impl AuditLog {
         )) {
             own.omitted += 1;
             if !std::mem::replace(&mut own.is_timed, true) {
-                let (audit, delay) = (Arc::downgrade(self), self.omitted_report_delay);
+                let audit = Arc::downgrade(self);
+                let delay = self.omitted_report_delay;
                 spawn(async move {
                     tokio::time::sleep(delay).await;
                     if let Some(audit) = audit.upgrade() {
@@ -393,7 +394,8 @@ mod tests {
     #[test]
     fn a_renamed_or_removed_audit_log_is_recreated() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, older) = (dir.path().join("audit"), dir.path().join("audit.1"));
+        let path = dir.path().join("audit");
+        let older = dir.path().join("audit.1");
         let audit = AuditLog::open(&path, false).unwrap();
         let event = AuditEvent::backup();
         audit.record(None, &event, None);

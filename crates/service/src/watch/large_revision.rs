@@ -62,7 +62,8 @@ impl LargeRevision {
     /// The client has a part of the revision, so any error must end the stream. The client can then resume the watch,
     /// and learns whether the revision was compacted.
     pub(super) async fn next(&mut self, watch: &mut Watch) -> Result<Fragment, Error> {
-        let (start, mut bytes) = (watch.subscription.watcher.position(), FRAGMENT_BYTES);
+        let start = watch.subscription.watcher.position();
+        let mut bytes = FRAGMENT_BYTES;
         let fragment = loop {
             // Reserve first, so that no fragment is in memory during a wait.
             let permit = watch.context.await_response_permit(bytes).await;

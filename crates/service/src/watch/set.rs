@@ -299,8 +299,8 @@ impl<T: Clone + Send> WatchSet<T> {
         // The revision of a restore has no events, so a watch from it needs nothing that was lost.
         let restored = self.feed().history().restored;
         let first = start.map(|start| if start == restored { start.next() } else { start });
-        let (context, from) =
-            (self.context.next_request(), first.map_or(WatchStart::Now, WatchStart::Revision));
+        let context = self.context.next_request();
+        let from = first.map_or(WatchStart::Now, WatchStart::Revision);
         let mut watch = self.service.open_watch(&context, range, from, options, Some(&self.group)).await?;
         watch.subscription.watcher.set_fragment_bytes(FRAGMENT_BYTES);
         let id = id.unwrap_or_else(|| {
@@ -308,7 +308,8 @@ impl<T: Clone + Send> WatchSet<T> {
             self.next_id = id + 1;
             id
         });
-        let (subscription, after) = (watch.subscription.id(), watch.subscription.watcher.position().complete);
+        let subscription = watch.subscription.id();
+        let after = watch.subscription.watcher.position().complete;
         // A client resumes a watch without a start revision after the revision in this header.
         let present = self.feed().present();
         let header = Header { revision: if start.is_none() { after } else { present.revision }, ..present };
@@ -396,7 +397,8 @@ impl<T: Clone + Send> WatchSet<T> {
     /// work done, as a number of bytes.
     async fn read(&mut self, subscription: u64) -> Result<usize, Error> {
         let Some(member) = self.members.get_mut(&subscription) else { return Ok(0) };
-        let (id, batch_bytes) = (member.id, self.service.settings().tuning.watch_response_bytes);
+        let id = member.id;
+        let batch_bytes = self.service.settings().tuning.watch_response_bytes;
         let read = member.watch.subscription.read(batch_bytes)?;
         let (batch, work_bytes) = match read {
             HistoryRead::Nothing | HistoryRead::Early(_) => return Ok(POLL_COST_BYTES),
@@ -441,7 +443,8 @@ impl<T: Clone + Send> WatchSet<T> {
         if changes.is_empty() {
             return Ok(work_bytes);
         }
-        let (bytes, reservation) = (super::size_bytes(&changes), &self.context.reservation);
+        let bytes = super::size_bytes(&changes);
+        let reservation = &self.context.reservation;
         let spare = std::mem::take(&mut self.spare);
         // New events may have arrived during the wait for the spare permit. Sending them keeps the wait from repeating.
         let permit = if spare.is_empty() {
@@ -502,7 +505,8 @@ impl<T: Clone + Send> WatchSet<T> {
         let header = Header { revision: large.revision, ..self.feed().present() };
         let Some(member) = self.members.get_mut(&subscription) else { return Ok(()) };
         // The stream must not hold memory while it waits for more.
-        (member.had_events, self.spare) = (true, ResponsePermit::default());
+        member.had_events = true;
+        self.spare = ResponsePermit::default();
         let update = if std::mem::replace(&mut large.is_announced, true) {
             WatchUpdate::Fragment(member.id, member.tag.clone(), large.next(&mut member.watch).await?)
         } else {

@@ -80,7 +80,8 @@ impl Forger {
         }
         self.header = Some(header);
         self.body.clear();
-        let (before, before_crc) = (id - 1, self.last_crc);
+        let before = id - 1;
+        let before_crc = self.last_crc;
         self.last_crc = 0;
         match input.byte() {
             // Omit the start record: the segment stays empty, or begins with some other record.
@@ -102,8 +103,10 @@ impl Forger {
                     _ => {}
                 }
                 let payload = start.encode();
-                (self.committed, self.hard_state) = (start.committed, start.hard_state);
-                let (term, durable) = (self.last.term, self.offset());
+                self.committed = start.committed;
+                self.hard_state = start.hard_state;
+                let term = self.last.term;
+                let durable = self.offset();
                 self.put(RecordKind::SegmentStart, index, term, durable, &payload, input);
             }
         }
@@ -174,7 +177,8 @@ impl Forger {
             8 => {
                 let log_start = self.id(input);
                 self.put(RecordKind::Reset, log_start.index, log_start.term, durable, &[], input);
-                (self.committed, self.last) = (log_start.index, log_start);
+                self.committed = log_start.index;
+                self.last = log_start;
             }
             9 => {
                 let commit_choice = input.byte();
@@ -219,7 +223,8 @@ impl Forger {
                     input.take(length),
                     input,
                 );
-                let (seed, offset) = (self.header.map_or(0, |header| header.seed), start + 12);
+                let seed = self.header.map_or(0, |header| header.seed);
+                let offset = start + 12;
                 self.body[offset..offset + 2].copy_from_slice(&code);
                 make_whole(&mut self.body[start..], seed);
                 self.last_crc =

@@ -88,7 +88,8 @@ impl<O: Os> Log<O> {
         salvage: &Salvage,
         log_start: EntryId,
     ) -> Result<(), LogError> {
-        let (mut old, summary) = (recovery::segment_ids(os, dir)?, &salvage.summary);
+        let mut old = recovery::segment_ids(os, dir)?;
+        let summary = &salvage.summary;
         let id = old.iter().copied().fold(summary.end.segment, u64::max).saturating_add(2);
         if i32::try_from(id).is_err() {
             return Err(recovery::corrupt(
@@ -109,7 +110,8 @@ impl<O: Os> Log<O> {
             Preparation { os: os.clone(), dir: dir.to_owned(), header, size: SegmentSize::Usual };
         let PreparedSegment { header, segment, file } =
             preparation.run().map_err(LogError::io("prepare", segment_path(dir, id)))?;
-        let (mut state, mut index) = (State::default(), Index::default());
+        let mut state = State::default();
+        let mut index = Index::default();
         state.hard_state = summary.hard_state;
         if state.hard_state.term < log_start.term {
             state.hard_state = HardState { term: log_start.term, vote: None };

@@ -250,7 +250,8 @@ fn writes_within_the_credit_always_fit_on_a_full_disk() {
         let mut chance = Xoshiro256PlusPlus::seed_from_u64(seed);
         let os = MemOs::new();
         let (mut log, _) = open(&os);
-        let (mut index, mut seq) = (0, 0);
+        let mut index = 0;
+        let mut seq = 0;
         for _ in 0..30 {
             if chance.next_u64() % 2 == 0 {
                 log.prepare_next().unwrap();
@@ -358,7 +359,8 @@ fn reading_and_rolling_take_no_file_descriptor() {
     let os = os.crash(1);
     let (mut log, recovered) = open(&os);
     log.prepare_next().unwrap();
-    let (before, opens) = (log.active.header.id, os.counts().opens);
+    let before = log.active.header.id;
+    let opens = os.counts().opens;
     assert!(before > 2, "the log has rolled");
     os.fail_opening(Some(Errno::MFILE.raw_os_error()));
     let mut last = 300;
@@ -509,7 +511,8 @@ fn concurrent_readers_get_whole_entries_or_an_error() {
     let done = std::sync::atomic::AtomicBool::new(false);
     std::thread::scope(|scope| {
         let reading = scope.spawn(|| {
-            let (mut read, mut chance) = (0_u64, Xoshiro256PlusPlus::seed_from_u64(1));
+            let mut read = 0_u64;
+            let mut chance = Xoshiro256PlusPlus::seed_from_u64(1);
             while !done.load(std::sync::atomic::Ordering::Acquire) || read == 0 {
                 let first = 1 + chance.next_u64() % 400;
                 match reader.read(LogIndex::new(first), LogIndex::new(first + 30), 4000) {

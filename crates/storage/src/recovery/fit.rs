@@ -21,7 +21,8 @@ use crate::error::LogError;
 /// committed entry conflicts with the snapshot.
 pub(super) fn fit<F>(found: &mut Scan<F>, dir: &Path, snapshot: EntryId) -> Result<(), LogError> {
     let state = &found.state;
-    let (start, last) = (state.start(), state.last());
+    let start = state.start();
+    let last = state.last();
     if snapshot.index < start.index {
         let dir = dir.to_owned();
         return Err(LogError::Gap { dir, log_start: start.index, snapshot: snapshot.index });

@@ -201,7 +201,8 @@ fn valid_records_that_contradict_earlier_ones_are_refused() {
     let other = two_segments(b'b').contents(&path(1)).unwrap();
     let offsets = offsets(&os, 1);
     // Splice in a record from the same offset of a different history; its CRC is valid for this segment.
-    let (from, to) = (usize::try_from(offsets[4]).unwrap(), usize::try_from(offsets[5]).unwrap());
+    let from = usize::try_from(offsets[4]).unwrap();
+    let to = usize::try_from(offsets[5]).unwrap();
     for with_next in [true, false] {
         let disk = os.crash(1);
         disk.overwrite(&path(1), offsets[4], &other[from..to]);

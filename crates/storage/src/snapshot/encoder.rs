@@ -106,7 +106,8 @@ impl Encoder {
     pub(super) fn add_lines(&mut self, lines: &[u8], out: &mut Vec<u8>) {
         assert!(lines.ends_with(b"\n"), "each line of a snapshot must end with a newline");
         // Checksums are several times as fast over many lines as over one.
-        let (mut added, mut start) = (0, 0);
+        let mut added = 0;
+        let mut start = 0;
         for end in memchr::memchr_iter(b'\n', lines).map(|newline| newline + 1) {
             let line = &lines[std::mem::replace(&mut start, end)..end];
             let is_key = line.starts_with(b"{\"key\":") || line.starts_with(b"{\"key64\":");

@@ -102,8 +102,8 @@ impl<O: Os> SnapshotFile<O> {
     ) -> Result<(), SnapshotError> {
         let path = &super::snapshot_path(dir, id.index);
         let file = &os.open_uncached(path).map_err(SnapshotError::io("open", path))?;
-        let (frame, size_bytes) =
-            (Frame { path, file }, file.size_bytes().map_err(SnapshotError::io("read", path))?);
+        let frame = Frame { path, file };
+        let size_bytes = file.size_bytes().map_err(SnapshotError::io("read", path))?;
         let mut crc32c = 0;
         for offset in (0..size_bytes).step_by(SCRUB_BYTES as usize) {
             let count = SCRUB_BYTES.min(size_bytes - offset);
@@ -343,7 +343,8 @@ impl<F: ReadFile> Frame<'_, F> {
     fn read_block_ends(&self, trailer: &Trailer, trailer_start: u64) -> Result<Vec<Block>, SnapshotError> {
         let starts = &trailer.end.blocks;
         let mut blocks = Vec::with_capacity(starts.len());
-        let (mut crc32c, mut keys) = (0, 0_u64);
+        let mut crc32c = 0;
+        let mut keys = 0_u64;
         let ends = starts[1..].iter().copied().chain([trailer_start]);
         for ((&start, end), number) in starts.iter().zip(ends).zip(0..) {
             let count = MAX_BLOCK_END_BYTES.min(usize::try_from(end - start).unwrap_or(usize::MAX));

@@ -20,7 +20,8 @@ const SEPARATOR: u8 = 0x1e;
 pub fn snapshot(bytes: &[u8]) -> &'static str {
     let mut input = Unstructured::new(bytes);
     let flip = input.u16();
-    let (keys, offset) = (input.byte(), input.byte());
+    let keys = input.byte();
+    let offset = input.byte();
     let bytes = input.take_rest();
     let unmodified = check_input(bytes, flip);
     if unmodified != "corrupt" {
@@ -51,7 +52,8 @@ fn framed(blocks: &[u8], keys: u8, offset: u8) -> Vec<u8> {
 }
 
 fn check_input(bytes: &[u8], flip: u16) -> &'static str {
-    let (path, size) = (dir().join("f.db"), bytes.len() as u64);
+    let path = dir().join("f.db");
+    let size = bytes.len() as u64;
     let open = |bytes: &[u8]| {
         let os = MemOs::new();
         os.put(&path, bytes.to_vec());

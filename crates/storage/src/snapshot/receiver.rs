@@ -91,7 +91,9 @@ impl<O: Os> SnapshotReceiver<O> {
     /// # Panics
     /// Panics after a failure, or once [`Self::step`] was called.
     pub fn chunk(&mut self, offset: u64, bytes: &[u8], crc32c: u32) -> Result<u64, ReceiveError> {
-        let (next_offset, size_bytes, length) = (self.next_offset, self.size_bytes, bytes.len() as u64);
+        let next_offset = self.next_offset;
+        let size_bytes = self.size_bytes;
+        let length = bytes.len() as u64;
         if crc32c::crc32c(bytes) != crc32c {
             return Err(ReceiveError::Crc { offset });
         }

@@ -102,7 +102,9 @@ impl Harness {
         let reader = log.reader();
         let model = Arc::new(Mutex::new(Model::new()));
         let (sender, reports) = mpsc::channel();
-        let (known, disk, persisted) = (Arc::clone(&model), os.clone(), AtomicU64::new(0));
+        let known = Arc::clone(&model);
+        let disk = os.clone();
+        let persisted = AtomicU64::new(0);
         let failed = AtomicU64::new(0);
         let thread = LogThread::spawn(log, move |report| {
             // The failure was reported; another panic would only hide it.
@@ -145,7 +147,8 @@ impl Harness {
     fn submit(&mut self) {
         let mut random = thread_rng();
         let model = self.model.lock().expect("no thread panics with the lock held");
-        let (last, fixed) = (model.last().len() as u64, model.snapshot.index.get().max(1));
+        let last = model.last().len() as u64;
+        let fixed = model.snapshot.index.get().max(1);
         drop(model);
         let replaces = last > fixed && self.term < 4 && random.gen_ratio(1, 5);
         let first = if replaces { random.gen_range(fixed + 1..=last) } else { last + 1 };

@@ -115,7 +115,9 @@ impl Caller {
 
     /// Attempts an action. Returns the revision at which it was served, or `None` if it was not served.
     pub(super) async fn perform(&self, action: Action, key: &str, serializable: bool) -> Option<u64> {
-        let (client, id, key) = (&self.client, OPERATORS_LEASE, key.to_owned());
+        let client = &self.client;
+        let id = OPERATORS_LEASE;
+        let key = key.to_owned();
         let get = v1::GetRequest { serializable, ..get_request(&key) };
         let list = v1::ListRequest { prefix: key.clone(), serializable, ..Default::default() };
         let txn = |ops: Vec<Op>| {

@@ -36,7 +36,8 @@ pub(super) async fn attempt(
         require!(served < Some(guarded_from), "{name} was served {watch:?} at revision {served:?}");
         return Ok(());
     }
-    let (operation, transport) = (operation(chance), caller.transport(chance));
+    let operation = operation(chance);
+    let transport = caller.transport(chance);
     let id = if operation.is_write() && chance.percent(50) {
         format!("{:x}", chance.seed())
     } else {

@@ -21,7 +21,8 @@ pub(super) async fn rotate(operator: RawClient, nodes: Vec<Options>, verdict: Ve
     };
     change(&operator, user(USER, &["root"])).await;
     // A change that is still in flight could end a login, or bring an old password back.
-    let (mut round, mut is_uncertain) = (0, set(0).await);
+    let mut round = 0;
+    let mut is_uncertain = set(0).await;
     while !is_uncertain {
         let token = Some(retry(|| login(&nodes[round % nodes.len()], round)).await.token);
         let client = |node: &Options| {

@@ -43,7 +43,8 @@ pub(super) fn verify(cluster: &mut Cluster, history: &History) -> Result<(), Vio
             let kv = event.kv.expect("each event has a key");
             (kv.mod_revision, kv.key, is_set, event.prev_kv.map(|prev| prev.mod_revision))
         });
-        let (found, mut expected): (Vec<_>, Vec<_>) = (found.collect(), expected.collect());
+        let found: Vec<_> = found.collect();
+        let mut expected: Vec<_> = expected.collect();
         // The archive retains only some of the compacted changes.
         expected.retain(|change| change.0 > compacted_through || found.contains(change));
         require!(found == expected, "{name} lists the changes {found:?}, expected {expected:?}");

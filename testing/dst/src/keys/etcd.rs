@@ -44,12 +44,15 @@ pub(super) fn restrict(op: &mut Op) {
     match op {
         Op::Set(v1::SetRequest { if_mod_revision, if_lease, .. })
         | Op::Delete(v1::DeleteRequest { if_mod_revision, if_lease, .. }) => {
-            (*if_mod_revision, *if_lease) = (None, None);
+            *if_mod_revision = None;
+            *if_lease = None;
         }
         Op::DeleteRange(delete) => delete.if_lease = None,
         Op::List(list) if list.count_only => {
-            (list.min_mod_revision, list.max_mod_revision) = (0, 0);
-            (list.min_create_revision, list.max_create_revision) = (0, 0);
+            list.min_mod_revision = 0;
+            list.max_mod_revision = 0;
+            list.min_create_revision = 0;
+            list.max_create_revision = 0;
         }
         Op::Get(_) | Op::List(_) => {}
         Op::Txn(txn) => {
@@ -127,7 +130,8 @@ fn request(op: &Op) -> Request {
             ignore_lease: set.keep_lease,
         }),
         Op::Delete(delete) => {
-            let (key, range_end) = (bytes(&delete.key), Bytes::new());
+            let key = bytes(&delete.key);
+            let range_end = Bytes::new();
             Request::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv: delete.prev_kv })
         }
         Op::DeleteRange(delete) => {
@@ -203,17 +207,20 @@ fn compare(compare: &v1::Compare) -> pb::Compare {
 
 /// Converts the response to an operation, ignoring its header.
 fn result(op: &Op, response: &Response) -> OpResult {
-    let (header, all) = (None, |kvs: &[mvccpb::KeyValue]| kvs.iter().map(key_value).collect());
+    let header = None;
+    let all = |kvs: &[mvccpb::KeyValue]| kvs.iter().map(key_value).collect();
     match (op, response) {
         (Op::Set(_), Response::ResponsePut(put)) => {
             OpResult::Set(v1::SetResponse { header, prev_kv: put.prev_kv.as_ref().map(key_value) })
         }
         (Op::Delete(_), Response::ResponseDeleteRange(delete)) => {
-            let (deleted, prev_kv) = (delete.deleted.cast_unsigned(), delete.prev_kvs.first().map(key_value));
+            let deleted = delete.deleted.cast_unsigned();
+            let prev_kv = delete.prev_kvs.first().map(key_value);
             OpResult::Delete(v1::DeleteResponse { header, deleted, prev_kv })
         }
         (Op::DeleteRange(_), Response::ResponseDeleteRange(delete)) => {
-            let (deleted, prev_kvs) = (delete.deleted.cast_unsigned(), all(&delete.prev_kvs));
+            let deleted = delete.deleted.cast_unsigned();
+            let prev_kvs = all(&delete.prev_kvs);
             OpResult::DeleteRange(v1::DeleteRangeResponse { header, deleted, prev_kvs, more: false })
         }
         (Op::Get(_), Response::ResponseRange(range)) => {

@@ -59,14 +59,16 @@ impl Execution<'_> {
             Op::Delete(delete) => {
                 let prev = self.keys.remove(&delete.key);
                 self.changes.extend(prev.iter().map(|kv| (kv.key.clone(), None)));
-                let (deleted, prev_kv) = (prev.is_some().into(), prev.filter(|_| delete.prev_kv));
+                let deleted = prev.is_some().into();
+                let prev_kv = prev.filter(|_| delete.prev_kv);
                 OpResult::Delete(v1::DeleteResponse { header, deleted, prev_kv })
             }
             Op::DeleteRange(v1::DeleteRangeRequest { prefix, start, end, prev_kv, .. }) => {
                 let removed = self.keys.extract_if(.., |key, _| is_in_range(key, prefix, start, end));
                 let removed: Vec<_> = removed.map(|(_, kv)| kv).collect();
                 self.changes.extend(removed.iter().map(|kv| (kv.key.clone(), None)));
-                let (deleted, prev_kvs) = (removed.len() as u64, if *prev_kv { removed } else { Vec::new() });
+                let deleted = removed.len() as u64;
+                let prev_kvs = if *prev_kv { removed } else { Vec::new() };
                 OpResult::DeleteRange(v1::DeleteRangeResponse { header, deleted, prev_kvs, more: false })
             }
             Op::Get(get) => OpResult::Get(v1::GetResponse { header, kv: self.keys.get(&get.key).cloned() }),

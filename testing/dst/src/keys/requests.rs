@@ -176,7 +176,10 @@ impl Generator {
         | Op::Delete(v1::DeleteRequest { key, if_mod_revision, .. }) = &mut operation.op
         {
             match self.chance.below(8) {
-                0..2 => (*key, *if_mod_revision) = (self.recent.key.clone(), Some(self.recent.mod_revision)),
+                0..2 => {
+                    *key = self.recent.key.clone();
+                    *if_mod_revision = Some(self.recent.mod_revision);
+                }
                 2 => *if_mod_revision = Some(0),
                 3 => operation.must_exist = true,
                 _ => {}
@@ -208,21 +211,31 @@ impl Generator {
 
     /// Generates a Set, Delete or DeleteRange, with a bitmask of the keys that it may change.
     pub(crate) fn change(&mut self) -> (Op, u32) {
-        let (number, prev_kv) = (self.chance.below(KEYS), self.chance.percent(40));
+        let number = self.chance.below(KEYS);
+        let prev_kv = self.chance.percent(40);
         let key = self.key(number);
         match self.chance.below(9) {
             0 => {
-                let (mut delete, end) = (v1::DeleteRangeRequest::default(), self.key(number + 3));
+                let mut delete = v1::DeleteRangeRequest::default();
+                let end = self.key(number + 3);
                 match self.chance.below(3) {
                     0 => delete.prefix = key,
-                    1 => (delete.start, delete.end) = (key, end),
-                    _ => (delete.prefix, delete.start, delete.end) = (self.key_group(), key, end),
+                    1 => {
+                        delete.start = key;
+                        delete.end = end;
+                    }
+                    _ => {
+                        delete.prefix = self.key_group();
+                        delete.start = key;
+                        delete.end = end;
+                    }
                 }
                 (Op::DeleteRange(v1::DeleteRangeRequest { prev_kv, ..delete }), 0b111 << number)
             }
             1 | 2 => (Op::Delete(v1::DeleteRequest { key, prev_kv, ..Default::default() }), 1 << number),
             _ => {
-                let (keep_value, keep_lease) = (self.chance.percent(8), self.chance.percent(8));
+                let keep_value = self.chance.percent(8);
+                let keep_lease = self.chance.percent(8);
                 let value =
                     if keep_value { String::new() } else { format!("{:x}", self.chance.seed() >> 32) };
                 let lease = self.maybe_lease().filter(|_| !keep_lease).unwrap_or(0);
@@ -245,13 +258,26 @@ impl Generator {
         }
         let mut list =
             v1::ListRequest { serializable, limit: self.chance.pick(limits), ..Default::default() };
-        let (start, end) = (self.any_key(), self.any_key());
+        let start = self.any_key();
+        let end = self.any_key();
         match self.chance.below(6) {
-            0 => (list.start, list.end) = (start, end),
-            1 => (list.prefix, list.start) = (self.key_group(), start),
-            2 => (list.prefix, list.end) = (self.prefix.to_owned(), end),
+            0 => {
+                list.start = start;
+                list.end = end;
+            }
+            1 => {
+                list.prefix = self.key_group();
+                list.start = start;
+            }
+            2 => {
+                list.prefix = self.prefix.to_owned();
+                list.end = end;
+            }
             3 => list.prefix = self.key_group(),
-            _ => (list.prefix, list.end) = (self.prefix.to_owned(), self.key(KEYS)),
+            _ => {
+                list.prefix = self.prefix.to_owned();
+                list.end = self.key(KEYS);
+            }
         }
         match self.chance.below(3) {
             0 => list.sort = self.chance.pick(&[1, 2, 3]),
@@ -259,8 +285,9 @@ impl Generator {
             _ => {}
         }
         let Self { chance, recent, .. } = self;
-        (list.reverse, list.keys_only, list.count_only) =
-            (chance.percent(30), chance.percent(25), chance.percent(15));
+        list.reverse = chance.percent(30);
+        list.keys_only = chance.percent(25);
+        list.count_only = chance.percent(15);
         [list.min_mod_revision, list.max_mod_revision, list.min_create_revision, list.max_create_revision] =
             [recent.mod_revision, recent.mod_revision, recent.create_revision, recent.create_revision]
                 .map(|bound| if chance.percent(12) { bound } else { 0 });
@@ -291,7 +318,8 @@ impl Generator {
         let compare = (0..self.chance.pick(&[0, 1, 1, 1, 2])).map(|_| self.compare()).collect();
         let before = *changed;
         let [success, failure] = [(); 2].map(|()| {
-            let (count, mut changed_here) = (self.chance.below(4).min(*left), before);
+            let count = self.chance.below(4).min(*left);
+            let mut changed_here = before;
             *left -= count;
             let ops = branch((0..count).map(|_| match (self.chance.below(4), self.change()) {
                 (0, _) if depth < MAX_DEPTH => self.txn(writes, depth + 1, left, &mut changed_here),
@@ -314,7 +342,8 @@ impl Generator {
             self.chance.shuffle(&mut ops);
             let mut branches = [branch(ops), Vec::new()];
             self.chance.shuffle(&mut branches);
-            let ([success, failure], compare) = (branches, vec![self.compare()]);
+            let [success, failure] = branches;
+            let compare = vec![self.compare()];
             op = Op::Txn(v1::TxnRequest { compare, success, failure, ..Default::default() });
         }
         op
@@ -323,13 +352,25 @@ impl Generator {
     /// A watch that includes key 05. It may start shortly after the revision `newest`.
     pub(crate) fn watch(&mut self, newest: u64) -> v1::WatchRequest {
         let mut watch = v1::WatchRequest::default();
-        let (start, end) = (self.chance.below(6), self.chance.between(6, KEYS));
-        let (start, end, prefix) = (self.key(start), self.key(end), self.prefix.to_owned());
+        let start = self.chance.below(6);
+        let end = self.chance.between(6, KEYS);
+        let start = self.key(start);
+        let end = self.key(end);
+        let prefix = self.prefix.to_owned();
         match self.chance.below(7) {
             0 => watch.key = self.key(5),
-            1 | 2 => (watch.start, watch.end) = (start, end),
-            3 => (watch.prefix, watch.start) = (prefix, start),
-            4 => (watch.prefix, watch.end) = (prefix, end),
+            1 | 2 => {
+                watch.start = start;
+                watch.end = end;
+            }
+            3 => {
+                watch.prefix = prefix;
+                watch.start = start;
+            }
+            4 => {
+                watch.prefix = prefix;
+                watch.end = end;
+            }
             _ => watch.prefix = prefix,
         }
         let chance = &mut self.chance;

@@ -80,10 +80,12 @@ async fn by_library(client: &RawClient, operation: Operation, request_id: String
     Ok(match operation.op {
         // Build the transaction that `If-Match: *` expands to, so that gRPC and HTTP can share a request id.
         Op::Set(mut set) if operation.must_exist => {
-            let (key, result, operand) =
-                (set.key.clone(), Relation::Greater.into(), Some(Operand::Version(0)));
+            let key = set.key.clone();
+            let result = Relation::Greater.into();
+            let operand = Some(Operand::Version(0));
             let compare = vec![v1::Compare { key, result, operand, ..Default::default() }];
-            let (if_lease, success) = (set.if_lease.take(), branch([Op::Set(set)]));
+            let if_lease = set.if_lease.take();
+            let success = branch([Op::Set(set)]);
             let txn = v1::TxnRequest { compare, success, if_lease, request_id, ..Default::default() };
             let mut txn = client.txn(txn).await?;
             match txn.results.pop().and_then(|result| result.result) {
@@ -148,7 +150,8 @@ fn to_json(op: &Op) -> (&'static str, Value) {
                     Operand::ValueBytes(_) => unreachable!("all values are text"),
                 };
                 let mut object = fields!(compare, key, prefix);
-                (object["result"], object[name]) = (json!(compare.result().as_str_name()), operand);
+                object["result"] = json!(compare.result().as_str_name());
+                object[name] = operand;
                 object
             });
             let [success, failure] = [&txn.success, &txn.failure].map(|ops| {
@@ -238,8 +241,10 @@ async fn http_answer(operation: &Operation, mut response: http::Response) -> Res
 
 /// Parses the JSON response to the named operation, ignoring its header.
 fn from_json(name: &str, document: &Value) -> OpResult {
-    let (header, prev_kv) = (None, key_value(&document["prev_kv"]));
-    let (deleted, more) = (document["deleted"].as_u64().unwrap_or(0), document["more"] == true);
+    let header = None;
+    let prev_kv = key_value(&document["prev_kv"]);
+    let deleted = document["deleted"].as_u64().unwrap_or(0);
+    let more = document["more"] == true;
     match name {
         "set" => OpResult::Set(v1::SetResponse { header, prev_kv }),
         "delete" => OpResult::Delete(v1::DeleteResponse { header, deleted, prev_kv }),
@@ -249,7 +254,8 @@ fn from_json(name: &str, document: &Value) -> OpResult {
         }
         "get" => OpResult::Get(v1::GetResponse { header, kv: key_value(&document["kv"]) }),
         "list" => {
-            let (kvs, count) = (key_values(&document["kvs"]), document["count"].as_u64());
+            let kvs = key_values(&document["kvs"]);
+            let count = document["count"].as_u64();
             OpResult::List(v1::ListResponse { header, kvs, more, count })
         }
         "txn" => {

@@ -53,9 +53,11 @@ pub(super) fn spawn(
 ) -> Task<Vec<Transcript>> {
     let mut nodes = cluster.all();
     chance.shuffle(&mut nodes);
-    let (of_all, endpoints) = (cluster.client(&nodes), cluster.endpoints());
+    let of_all = cluster.client(&nodes);
+    let endpoints = cluster.endpoints();
     let of_each: Vec<_> = nodes.iter().map(|node| cluster.client(&[*node])).collect();
-    let (seen, mut requests) = (Arc::clone(seen), Generator::new(chance.seed(), "k/", LEASE));
+    let seen = Arc::clone(seen);
+    let mut requests = Generator::new(chance.seed(), "k/", LEASE);
     cluster.spawn(async move {
         let mut transcripts = Vec::new();
         sleep_ms(requests.chance.below(8_000)).await;
@@ -120,7 +122,8 @@ pub(super) fn leave_a_lonely_node(cluster: &mut Cluster) -> Result<(), Violation
 /// Checks that an idle watch receives a change that reaches its node only through a snapshot.
 pub(super) fn wait_through_an_install(cluster: &mut Cluster) -> Result<(), Violation> {
     let leader = cluster.until("a leader is elected", Cluster::leader)?;
-    let (node, writer) = ((leader + 1) % 3, cluster.client(&[leader]));
+    let node = (leader + 1) % 3;
+    let writer = cluster.client(&[leader]);
     let mut watch =
         cluster.client(&[node]).watch(v1::WatchRequest { key: "news".to_owned(), ..Default::default() });
     let mut watch = cluster.wait("a watch begins", async move {
@@ -144,7 +147,8 @@ pub(super) fn wait_through_an_install(cluster: &mut Cluster) -> Result<(), Viola
 impl Watcher {
     async fn run(&mut self, kind: u64, of_all: &RawClient, of_each: &[RawClient], endpoints: &[String]) {
         loop {
-            let (node, stay) = (self.chance.index(endpoints.len()), self.chance.pick(&[1, 2, 5, 40]));
+            let node = self.chance.index(endpoints.len());
+            let stay = self.chance.pick(&[1, 2, 5, 40]);
             let has_ended = match kind {
                 0 => self.by_library(of_all, u64::MAX).await,
                 1 => self.by_library(&of_each[node], stay).await,
@@ -287,7 +291,8 @@ impl Transcript {
         let is_wanted =
             |event: &v1::Event| !if event.r#type() == Type::Set { request.no_set } else { request.no_delete };
         for response in responses {
-            let (position, complete) = (&response.position, response.complete_revision);
+            let position = &response.position;
+            let complete = response.complete_revision;
             if response.coalesced {
                 require!(
                     !request.no_coalesce || !reported.is_whole(),

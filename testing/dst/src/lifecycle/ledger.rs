@@ -56,14 +56,16 @@ impl Ledger {
     /// Writes unique keys in a loop, and reads back a register that only this client writes.
     async fn write(self, client: RawClient, verdict: Verdict, mut chance: Chance) {
         let name = format!("{:08x}", chance.seed() >> 32);
-        let (register, mut newest) = (format!("register/{name}"), 0);
+        let register = format!("register/{name}");
+        let mut newest = 0;
         for count in 1_u64.. {
             if locked(&self.0).has_ended {
                 return;
             }
             let key = if count % 4 == 0 { register.clone() } else { format!("log/{name}/{count:06}") };
             if let Ok(response) = client.set(set_request(&key, &key)).await {
-                let (header, mut promises) = (response.header.unwrap_or_default(), locked(&self.0));
+                let header = response.header.unwrap_or_default();
+                let mut promises = locked(&self.0);
                 promises.clusters.insert(header.cluster_id);
                 if key == register {
                     newest = header.revision;
@@ -90,7 +92,8 @@ impl Ledger {
         cluster.run_for(Duration::from_millis(500))?;
         let mut before = Map::new();
         for node in cluster.all() {
-            let (name, acknowledged) = (cluster.nodes[node].name.clone(), self.acknowledged());
+            let name = cluster.nodes[node].name.clone();
+            let acknowledged = self.acknowledged();
             let found = cluster.wait(&format!("{name} serves"), read_all(cluster.client(&[node]), "log/"))?;
             // An unanswered write may still be applied later, but no key may disappear.
             let lost = acknowledged

@@ -50,7 +50,8 @@ impl Lifecycle<'_> {
         {
             return Ok(());
         }
-        let (directory, client) = (self.cluster.data_dir(node), self.cluster.client(&[node]));
+        let directory = self.cluster.data_dir(node);
+        let client = self.cluster.client(&[node]);
         let copy = self.cluster.simulation.disk(&directory).kill();
         self.cluster.wait("the node has more than the copy", async move {
             retry(|| client.set(set_request("newer", ""))).await
@@ -100,8 +101,8 @@ impl Lifecycle<'_> {
     pub(super) fn change_addresses(&mut self) -> Result<(), Violation> {
         for _ in 0..self.chance.between(1, 3) {
             self.recover()?;
-            let (node, fault) =
-                (self.chance.index(2), self.chance.pick(&[Fault::WrongAddress, Fault::Move, Fault::Move]));
+            let node = self.chance.index(2);
+            let fault = self.chance.pick(&[Fault::WrongAddress, Fault::Move, Fault::Move]);
             if !self.cluster.faults.strikes(fault, &self.cluster.nodes[node].name) {
                 continue;
             }
@@ -112,7 +113,8 @@ impl Lifecycle<'_> {
             }
             self.cluster.disturb(Duration::from_secs(3), self.chance)?;
             self.recover()?;
-            let (name, url) = (self.cluster.nodes[node].name.clone(), self.cluster.peer_url(node));
+            let name = self.cluster.nodes[node].name.clone();
+            let url = self.cluster.peer_url(node);
             if fault == Fault::WrongAddress {
                 self.update(node, url.clone())?;
             }

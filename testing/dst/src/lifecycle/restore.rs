@@ -66,7 +66,8 @@ impl Metadata {
 
 /// The file that `lograft backup` would write, and its revision.
 async fn take_backup(client: &RawClient) -> Result<(Vec<u8>, u64), Error> {
-    let (mut chunks, mut file) = (client.backup(false).await?, Vec::new());
+    let mut chunks = client.backup(false).await?;
+    let mut file = Vec::new();
     while let Some(chunk) = chunks.next().await? {
         file.extend_from_slice(&chunk.data);
         if file.len() as u64 == chunk.size_bytes {
@@ -160,7 +161,8 @@ impl Lifecycle<'_> {
         }
         self.cluster.disturb(Duration::from_secs(2), self.chance)?;
         self.cluster.recover();
-        let (acknowledged, source) = (self.ledger.acknowledged(), self.cluster.client(&[from]));
+        let acknowledged = self.ledger.acknowledged();
+        let source = self.cluster.client(&[from]);
         let (backup, revision) =
             self.cluster.wait("a backup is taken", async move { retry(|| take_backup(&source)).await })?;
         self.cluster.simulation.disk(Path::new(BACKUP)).put(Path::new(BACKUP), backup);

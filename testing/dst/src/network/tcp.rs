@@ -160,7 +160,8 @@ impl State {
 
     /// Moves segments into the queue of a bottleneck until that is full.
     pub(super) fn transmit(&mut self, route: Route) {
-        let (path, now) = (self.path(route), self.now);
+        let path = self.path(route);
+        let now = self.now;
         let max_bytes = path.bytes_per_second.map_or(usize::MAX, |rate| {
             usize::try_from(SEGMENT_BYTES.max(rate / 1_000)).expect("the segment size fits in usize")
         });
@@ -190,7 +191,8 @@ impl State {
         if !self.connections.contains_key(&id.connection) {
             return;
         }
-        let (route, now) = (self.route(id), self.now);
+        let route = self.route(id);
+        let now = self.now;
         let gets_through = self.powered.contains_key(&route.1)
             && !self.cuts.contains(&route)
             && self.lossy_until.get(&route).is_none_or(|until| *until <= now)
@@ -211,7 +213,8 @@ impl State {
             Event::Rejection(_) => {}
             Event::Acknowledgement => {
                 let flow = self.flow(id);
-                (flow.backoff, flow.timeout_at) = (0, None);
+                flow.backoff = 0;
+                flow.timeout_at = None;
                 flow.retransmissions.append(&mut flow.lost);
                 self.enqueue(id);
             }

@@ -81,8 +81,8 @@ impl Disk {
                 (path, record.start..if kind % 2 == 0 { record.start + HEADER_BYTES } else { record.end })
             }
         };
-        let (byte, block_bytes) =
-            (within.start + chance.index(within.len()), chance.pick(&[1, 1, 512, 4096]));
+        let byte = within.start + chance.index(within.len());
+        let block_bytes = chance.pick(&[1, 1, 512, 4096]);
         let start = byte - byte % block_bytes;
         let bytes = start..self.os.contents(&path)?.len().min(start + block_bytes);
         match block_bytes {
@@ -141,8 +141,8 @@ impl Disk {
 
     /// Takes corrupt snapshots that are not in use out of the way, as a starting node does. Returns whether it did.
     pub(crate) fn quarantine_snapshots(&self, in_use: &[SnapshotInfo]) -> bool {
-        let (dir, mut indexes) =
-            (Path::new(DIR), snapshot::list(&self.os, Path::new(DIR)).unwrap_or_default());
+        let dir = Path::new(DIR);
+        let mut indexes = snapshot::list(&self.os, Path::new(DIR)).unwrap_or_default();
         indexes.retain(|index| {
             self.is_suspect && in_use.iter().all(|file| file.id.index != *index) && !self.is_whole(*index)
         });

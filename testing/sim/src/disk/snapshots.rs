@@ -81,7 +81,8 @@ impl Disk {
         refused: &[SnapshotError],
     ) -> Result<(), Violation> {
         ensure!(refused.is_empty(), "a snapshot on an uncorrupted disk was rejected: {refused:?}");
-        let (found, certain) = (state.last(), self.files.certain);
+        let found = state.last();
+        let certain = self.files.certain;
         ensure!(found.index >= certain.index, "the snapshot up to {certain} is missing: found {found}");
         Ok(())
     }

@@ -61,7 +61,8 @@ pub(crate) fn write(os: &MemOs, dir: &Path, identity: Identity, last: EntryId) -
 
 /// Returns the id and bytes of the snapshot up to `last`, as a leader would send it.
 pub(crate) fn sent(identity: Identity, last: EntryId) -> (SnapshotId, Vec<u8>) {
-    let (os, dir) = (MemOs::new(), Path::new("/sender"));
+    let os = MemOs::new();
+    let dir = Path::new("/sender");
     let file = write(&os, dir, identity, last);
     (file.id(), os.contents(file.path()).expect("the data was written earlier"))
 }

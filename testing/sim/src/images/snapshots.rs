@@ -107,7 +107,8 @@ impl Workload {
             let fixed = self.ledger.committed().max(written.log_start().index);
             let hard_state = HardState { term: next_term(written), vote: None };
             let entries = self.entries_behind(fixed, hard_state.term);
-            let (seq, hard_state) = (self.seq.next(), Some(hard_state));
+            let seq = self.seq.next();
+            let hard_state = Some(hard_state);
             self.write(&LogWrite { seq, hard_state, entries, ..LogWrite::default() })?;
             return self.compact();
         }
@@ -142,7 +143,8 @@ impl Workload {
     /// Receives and installs a snapshot. The log is kept if it has the snapshot's last entry; otherwise it is reset.
     pub(super) fn install(&mut self) -> Result<(), Violation> {
         let written = self.ledger.written();
-        let (term, fixed) = (next_term(written), self.ledger.committed().max(self.ledger.snapshot().index));
+        let term = next_term(written);
+        let fixed = self.ledger.committed().max(self.ledger.snapshot().index);
         let above = written.last_index().distance_from(fixed).unwrap_or(0);
         let known = written.entry(fixed.plus(self.chance.below(above + 1))).map(|entry| entry.id);
         let known = known.filter(|known| known.index > self.ledger.snapshot().index);

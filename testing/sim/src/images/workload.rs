@@ -277,7 +277,8 @@ impl Workload {
     }
 
     fn arrange_failure(&mut self) {
-        let (after, survivors) = (self.chance.below(3), self.chance.seed() & self.chance.seed());
+        let after = self.chance.below(3);
+        let survivors = self.chance.seed() & self.chance.seed();
         self.note(format!("flush {after} from now fails"));
         self.flush_fails = true;
         self.os.fail_flush(after, survivors);

@@ -37,8 +37,8 @@ impl World<'_> {
         }
         let gap_us = self.mischief.between(1, self.scenario.corruption_gap_us);
         self.plan(gap_us, SimEvent::Corrupt);
-        let (hit_percent, crash_percent) =
-            (self.mischief.pick(&[30, 30, 100]), self.mischief.pick(&[0, 50, 100]));
+        let hit_percent = self.mischief.pick(&[30, 30, 100]);
+        let crash_percent = self.mischief.pick(&[0, 50, 100]);
         for at in 0..self.machines.len() {
             if self.machines[at].node.is_none()
                 || self.disk_may_fail(at)
@@ -256,7 +256,8 @@ impl World<'_> {
     /// Checks that a node starts with the vote and all committed entries that were durable `before`.
     pub(super) fn check_nothing_is_forgotten(&self, at: usize, before: &Image) -> Result<(), Violation> {
         let now = self.machines[at].disk.durable();
-        let (old, new) = (before.hard_state, now.hard_state);
+        let old = before.hard_state;
+        let new = now.hard_state;
         ensure!(
             new.term > old.term || new.term == old.term && old.vote.is_none_or(|vote| new.vote == Some(vote)),
             "n{} had {old:?}, but starts with {new:?}",
@@ -279,7 +280,8 @@ impl World<'_> {
             .filter(|machine| machine.is_used)
             .collect();
         let is_lost = |machine: &Machine, index| {
-            let (own, committed) = (machine.disk.written().entry(index), self.checks.committed_entry(index));
+            let own = machine.disk.written().entry(index);
+            let committed = self.checks.committed_entry(index);
             let Some(entry) = own.or(committed) else { return false };
             let has_copy = |other: &&Machine| {
                 let node = other.node.as_ref();

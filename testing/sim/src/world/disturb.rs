@@ -75,7 +75,8 @@ impl World<'_> {
 
     /// Sends every kind of request to every member, with a timeout longer than the run.
     fn ask_with_long_timeout(&mut self) {
-        let (key, consistency) = (Bytes::from_static(b"k0"), Consistency::Linearizable);
+        let key = Bytes::from_static(b"k0");
+        let consistency = Consistency::Linearizable;
         let range = KeyRange::prefix(&Bytes::from_static(b"k"));
         let selection = Selection { range, limit: 3, max_bytes: usize::MAX, ..Selection::default() };
         let list = ClientRequest::List { selection: Box::new(selection), consistency };
@@ -128,7 +129,8 @@ impl World<'_> {
         let successor = self.followers_of(leader)[0];
         let members = self.members();
         let through = self.mischief.pick(&members);
-        let (failures, terms) = (self.clients.failures, self.terms());
+        let failures = self.clients.failures;
+        let terms = self.terms();
         self.ask_with_long_timeout();
         let token = ClientToken(self.number());
         let to = Some(self.id(successor));
@@ -159,7 +161,8 @@ impl World<'_> {
         self.note(|| format!("the disk of n{} is full", leader + 1));
         self.set_full(leader, Some(0));
         let until_us = self.now_us + SETTLE_TIMEOUTS * ELECTION_US;
-        let (mut full_since_us, mut before) = (None, self.progress());
+        let mut full_since_us = None;
+        let mut before = self.progress();
         // A log that is compacted in time never fills the disk.
         while self.newest_leader() == Some(leader) && self.now_us < until_us {
             // Limit the uncommitted backlog, so that a slow cluster can commit it before clients time out.

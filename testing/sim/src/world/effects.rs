@@ -50,7 +50,8 @@ impl World<'_> {
         }
         effects.hashes.iter().for_each(|hashes| self.send_hashes(at, hashes));
         if let Some(entry) = effects.long_entry {
-            let (generation, event) = (self.machines[at].generation, Event::Applied(entry.apply()));
+            let generation = self.machines[at].generation;
+            let event = Event::Applied(entry.apply());
             let in_us = self.timing.below(self.scenario.file_step_us + 1);
             self.plan(in_us, SimEvent::Notice { at, generation, event: Box::new(event) });
         }

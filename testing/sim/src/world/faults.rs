@@ -230,7 +230,8 @@ impl World<'_> {
             return;
         }
         self.faults += 1;
-        let (cut_off, power_cut) = (self.mischief.percent(60), self.mischief.percent(80));
+        let cut_off = self.mischief.percent(60);
+        let power_cut = self.mischief.percent(80);
         self.note(|| format!("n{} won and is ambushed: cut off {cut_off}, power cut {power_cut}", at + 1));
         // Delay flush reports on nodes in older terms, which may still be flushing an earlier leader's entries.
         let term = self.machines[at].node.as_ref().map(|node| node.raft().term());
@@ -262,7 +263,8 @@ impl World<'_> {
         else {
             return;
         };
-        let (index, configuration) = (raft.configuration_index(), raft.configuration());
+        let index = raft.configuration_index();
+        let configuration = raft.configuration();
         let Some(outgoing) = configuration.outgoing().filter(|_| self.last_divided < index) else { return };
         let sets = [outgoing, configuration.incoming()].map(|set| Vec::from_iter(set.iter().copied()));
         self.last_divided = index;
@@ -432,7 +434,8 @@ impl World<'_> {
                 self.notice(other, Event::StreamLost { from: id });
             } else {
                 // The peer gets no connection reset, so its link times out after one election timeout.
-                let (generation, event) = (self.machines[other].generation, Event::LinkLost { to: id });
+                let generation = self.machines[other].generation;
+                let event = Event::LinkLost { to: id };
                 self.plan(ELECTION_US, SimEvent::Notice { at: other, generation, event: Box::new(event) });
             }
         }

@@ -149,7 +149,9 @@ impl World<'_> {
 
     pub(super) fn step_transfer(&mut self, number: u64) -> Result<(), Violation> {
         let Some(flight) = self.transfers.get(&number) else { return Ok(()) };
-        let (from, to, stage) = (flight.from, flight.to, flight.stage);
+        let from = flight.from;
+        let to = flight.to;
+        let stage = flight.stage;
         let both_live = self.is_alive(from, flight.is_alive.0) && self.is_alive(to, flight.is_alive.1);
         let is_cut = self.network.is_cut(from, to) || self.network.is_cut(to, from);
         let breaks = self.faults_are_on && self.mischief.percent(self.scenario.transfer_loss_percent);
@@ -199,7 +201,10 @@ impl World<'_> {
     fn offer(&mut self, number: u64, header: Option<SnapshotHeader>) {
         let Some(flight) = self.transfers.get_mut(&number) else { return };
         flight.stage = FlightStage::Awaiting;
-        let (from, to, term, file) = (flight.from, flight.to, flight.term, SnapshotInfo::from(&flight.file));
+        let from = flight.from;
+        let to = flight.to;
+        let term = flight.term;
+        let file = SnapshotInfo::from(&flight.file);
         let sender = &self.machines[from];
         let envelope = Envelope::between(sender.identity, sender.incarnation, flight.peer);
         let leader = envelope.from;
@@ -242,7 +247,8 @@ impl World<'_> {
 
     fn send_chunk(&mut self, number: u64, offset: u64) -> Result<FlightStage, String> {
         let flight = &self.transfers[&number];
-        let (to, size_bytes) = (flight.to, flight.file.size_bytes());
+        let to = flight.to;
+        let size_bytes = flight.file.size_bytes();
         // Use large chunks after the faults end, so that the cluster settles quickly.
         let least = if self.faults_are_on { 1 } else { QUIET_CHUNK_BYTES };
         let limit = self.timing.between(least, self.scenario.chunk_bytes.max(least));

@@ -33,7 +33,8 @@ impl World<'_> {
         machine.disk_is_full = false;
         machine.recorded_peers = None;
         (machine.repairing, machine.incidents) = Default::default();
-        (machine.is_used, machine.is_new) = (true, true);
+        machine.is_used = true;
+        machine.is_new = true;
         let in_us = self.mischief.below(self.scenario.downtime_us);
         self.plan(in_us, SimEvent::AskToJoin { at, incarnation });
     }
@@ -59,7 +60,8 @@ impl World<'_> {
         else {
             return;
         };
-        let (name, cluster) = (self.machines[at].name.clone(), self.machines[at].identity.cluster);
+        let name = self.machines[at].name.clone();
+        let cluster = self.machines[at].identity.cluster;
         let committed = node.committed_members().clone();
         let verdict = check_join(
             cluster,

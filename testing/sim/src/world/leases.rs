@@ -37,8 +37,10 @@ impl World<'_> {
             return Ok(());
         }
         // No holder uses this id. A holder's grant may still be on its way.
-        let (lease, ttl_us) = (LeaseId::new(1000), TTL_TERMS * SHORT_TERM_US);
-        let (leader, token) = (self.wait_for_a_serving_leader()?, ClientToken(self.number()));
+        let lease = LeaseId::new(1000);
+        let ttl_us = TTL_TERMS * SHORT_TERM_US;
+        let leader = self.wait_for_a_serving_leader()?;
+        let token = ClientToken(self.number());
         let earliest_us = self.now_us + ttl_us;
         let grant = Command::Grant { lease, ttl_ms: ttl_us / 1000, label: None };
         self.send_client_request(leader, token, ClientRequest::Write(grant), LONG_TIMEOUT_MS);

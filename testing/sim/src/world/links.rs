@@ -67,7 +67,8 @@ impl World<'_> {
 
     /// Closes a link. Requests that were forwarded to this peer are lost.
     fn end_link(&mut self, at: usize, peer: NodeId) {
-        let (this, far) = (self.id(at), self.machine_of(peer));
+        let this = self.id(at);
+        let far = self.machine_of(peer);
         let is_lost = |sim_event: &SimEvent| match sim_event {
             SimEvent::Deliver(Packet { from, to, body: Body::Forward { .. } }) => (*from, *to) == (at, peer),
             SimEvent::Deliver(Packet { from, body: Body::ForwardResponse { requester, .. }, .. }) => {
@@ -137,7 +138,8 @@ impl World<'_> {
             self.plan_handshake(at, to);
             return Ok(());
         };
-        let (this, handshake_info) = (self.id(at), self.machines[at].handshake_info());
+        let this = self.id(at);
+        let handshake_info = self.machines[at].handshake_info();
         let watermark = self.machines[at].node.as_ref().map(|node| node.watermark_of(to)).unwrap_or_default();
         match node.check_handshake(this, &handshake_info, &watermark) {
             Ok(of_this) => {
@@ -289,7 +291,8 @@ impl World<'_> {
     pub(super) fn masquerade(&mut self, at: usize) {
         let Some(node) = self.machines[at].node.as_ref() else { return };
         let this = self.id(at);
-        let (committed, term) = (node.committed_members(), node.raft().term());
+        let committed = node.committed_members();
+        let term = node.raft().term();
         let pinned = committed.members.iter().filter(|member| member.incarnation != 0 && member.id != this);
         let pinned: Vec<_> = pinned.map(|member| (member.id, member.incarnation)).collect();
         if pinned.is_empty() {
@@ -318,7 +321,8 @@ impl World<'_> {
     pub(super) fn claim_to_lead(&mut self, at: usize, named: usize) {
         self.note(|| format!("n{} gets a forged heartbeat from n{}", at + 1, named + 1));
         let Some(term) = self.machines[at].node.as_ref().map(|node| node.raft().term()) else { return };
-        let (leader, to) = (self.id(named), self.id(at));
+        let leader = self.id(named);
+        let to = self.id(at);
         let Machine { identity: Identity { cluster, .. }, incarnation, .. } = self.machines[named];
         let envelope = Envelope { cluster, from: leader, to, incarnation };
         let heartbeat = AppendRequest {

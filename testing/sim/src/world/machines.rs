@@ -200,7 +200,8 @@ impl World<'_> {
             return Ok(());
         }
         if self.faults_are_on && self.mischief.percent(15) {
-            let (changes, seed) = (self.mischief.below(12), self.mischief.seed());
+            let changes = self.mischief.below(12);
+            let seed = self.mischief.seed();
             self.note(|| {
                 format!("n{} starts, and loses its power after {changes} changes of the disk", at + 1)
             });

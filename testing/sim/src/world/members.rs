@@ -150,7 +150,8 @@ impl World<'_> {
     /// Requests the removal of members, always keeping at least one voter.
     pub(super) fn ask_for_removals(&mut self) {
         let configuration = self.configuration();
-        let (mut voters, learners) = (configuration.voters.clone(), configuration.learners.clone());
+        let mut voters = configuration.voters.clone();
+        let learners = configuration.learners.clone();
         if self.a_member_is_lost() {
             return;
         }

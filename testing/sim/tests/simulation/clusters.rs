@@ -114,7 +114,8 @@ fn spare_machines_do_not_delay_convergence() {
 #[test]
 fn a_seed_replays_to_the_same_trace() {
     for seed in 0..sized(2, 6) {
-        let (mut first, mut second) = (Trace::hashed(), Trace::readable());
+        let mut first = Trace::hashed();
+        let mut second = Trace::readable();
         let scenario = Scenario::from_seed(seed);
         assert_eq!(run(&scenario, &mut first), run(&scenario, &mut second), "seed {seed}");
         assert_eq!((first.hash(), first.step()), (second.hash(), second.step()), "seed {seed}");

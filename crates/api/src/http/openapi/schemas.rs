@@ -67,7 +67,8 @@ impl Schemas {
 
     fn message_schema(&mut self, message: &MessageDescriptor, direction: Direction) -> Value {
         let is_request = direction == Direction::Request;
-        let (mut properties, mut required) = (Map::new(), Vec::new());
+        let mut properties = Map::new();
+        let mut required = Vec::new();
         for field in message.fields() {
             let form = form(&field);
             if is_request && form.is_refused {

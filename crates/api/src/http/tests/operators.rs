@@ -182,10 +182,8 @@ async fn probes_distinguish_liveness_from_readiness() {
     assert_eq!(health.json(), json!({ "health": "false", "reason": why.to_string() }));
     let verbose = edge.get("/readyz?verbose").await;
     assert_eq!(verbose.status(), 503);
-    let (begin, end) = (
-        "[+]node n1 (follower)\n[+]applied 8 of 8 committed entries\n",
-        format!("[-]linearizable read {why}\n"),
-    );
+    let begin = "[+]node n1 (follower)\n[+]applied 8 of 8 committed entries\n";
+    let end = format!("[-]linearizable read {why}\n");
     assert!(verbose.body.starts_with(begin) && verbose.body.ends_with(&end), "{}", verbose.body);
     assert!(verbose.body.contains("\n[-]n1: no leader is known"), "as in `lograft doctor`: {}", verbose.body);
 }

@@ -31,7 +31,8 @@ async fn connection(client: &RawClient) -> Arc<Connection> {
 
 /// Sends concurrent writes until some are pipelined.
 async fn open_pipeline(port: &Port, client: &RawClient) {
-    let (before, begun) = (port.pipelined_operations(), Instant::now());
+    let before = port.pipelined_operations();
+    let begun = Instant::now();
     while port.pipelined_operations() == before {
         assert!(begun.elapsed() < TIMEOUT, "no pipeline was opened");
         try_join(client.set(set("k")), client.set(set("k"))).await.unwrap();

@@ -232,10 +232,12 @@ fn lines_come_in_chunks_from_a_point_in_time_view() {
         let key = format!("{number:05}");
         store.apply_command(store.applied().next(), &set(key.as_bytes(), &[b'v'; 256]));
     }
-    let (before, size_bytes) = (all_lines(&store), store.size_bytes());
+    let before = all_lines(&store);
+    let size_bytes = store.size_bytes();
     let mut lines = store.lines();
     let mut out = Vec::new();
-    let (mut total, mut count) = (Vec::new(), 0);
+    let mut total = Vec::new();
+    let mut count = 0;
     loop {
         out.clear();
         let keys = lines.next(&mut out);
@@ -259,7 +261,9 @@ fn an_evicted_value_is_freed_once_its_line_was_produced() {
     let [first, last] =
         [2, 200].map(|revision| store.get_at(b"a", Revision::new(revision)).unwrap().unwrap());
     let references = || [&first, &last].map(StoredValue::strong_count);
-    let (expected, mut lines, mut out) = (all_lines(&store), store.lines(), Vec::new());
+    let expected = all_lines(&store);
+    let mut lines = store.lines();
+    let mut out = Vec::new();
     store.apply_command(store.applied().next(), &Command::Compact { revision: store.revision() });
     assert_eq!(references(), [2, 2]);
     lines.next(&mut out);
@@ -439,7 +443,8 @@ proptest! {
         for command in &history {
             store.apply_command(store.applied().next(), command);
         }
-        let (mut lines, mut out) = (store.lines(), Vec::new());
+        let mut lines = store.lines();
+        let mut out = Vec::new();
         while lines.next_chunk(chunk_bytes, &mut out) > 0 {}
         prop_assert_eq!(out.len() as u64, store.size_bytes());
         prop_assert_eq!(&out, &all_lines(&store));
@@ -461,7 +466,9 @@ proptest! {
         for step in earlier {
             step.apply(&mut store);
         }
-        let (mut lines, mut out, mut check) = (store.lines(), Vec::new(), StoreCheck::default());
+        let mut lines = store.lines();
+        let mut out = Vec::new();
+        let mut check = StoreCheck::default();
         let mut checked = 0;
         while lines.next_chunk(chunk_bytes, &mut out) > 0 {
             check.add(BlockCheck::parse(&out[checked..]).unwrap()).unwrap();
@@ -509,7 +516,8 @@ proptest! {
         }
         // The history and the tombstones record the order, so both stores discard them.
         for store in [&mut one, &mut other] {
-            let (evict, through) = (Command::LimitHistory { limit_bytes: 1 }, store.revision());
+            let evict = Command::LimitHistory { limit_bytes: 1 };
+            let through = store.revision();
             for command in [evict, Command::CompactTombstones { through }, Command::LimitHistory { limit_bytes: 0 }] {
                 store.apply_command(store.applied().next(), &command);
             }

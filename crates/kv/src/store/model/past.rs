@@ -88,7 +88,8 @@ impl Past {
 impl Model {
     /// Returns the revisions worth reading: the first, the last, and those around each change.
     pub(crate) fn revisions(&self) -> Vec<Revision> {
-        let (first, last) = (Revision::EMPTY_STORE, self.revision());
+        let first = Revision::EMPTY_STORE;
+        let last = self.revision();
         let centers = self.past.revisions.keys().chain([&first, &last]).map(|revision| revision.get());
         let around = centers.flat_map(|center| center.saturating_sub(2)..=center.saturating_add(1));
         let mut all: Vec<_> = around.map(|revision| Revision::new(revision).clamp(first, last)).collect();
@@ -132,7 +133,8 @@ impl Model {
 
     /// Checks the size and extent of the store's history, and its clock.
     pub(crate) fn check_history(&self, store: &Store) {
-        let (status, past) = (store.history_status(), &self.past);
+        let status = store.history_status();
+        let past = &self.past;
         assert!(status.size_bytes <= status.limit_bytes, "{status:?}");
         assert_eq!(status.oldest_revision, store.oldest_revision(&KeyRange::default()));
         assert!(store.compacted_through() <= status.floor, "the history needs its tombstones");
@@ -180,7 +182,8 @@ impl Model {
 
     /// Checks every kind of read of a selection's range as of a revision, and of its changes since then.
     pub(crate) fn check_reads(&self, store: &Store, selection: &Selection, revision: Revision) {
-        let (range, map) = (&selection.range, self.past.map_at(revision));
+        let range = &selection.range;
+        let map = self.past.map_at(revision);
         let expected = Self { map: map.clone(), ..Self::default() }.page(selection);
         if let Some(page) = self.admitted(store, range, revision, store.page_at(selection, revision)) {
             assert_eq!(page, expected, "{selection:?} at {revision}");
@@ -253,7 +256,8 @@ impl Model {
             return assert_eq!(read, Err(Compacted), "{range:?} from {from} to {to}");
         }
         let Some(found) = self.admitted(store, range, from, read) else { return };
-        let (before, after) = (self.past.map_at(from), self.past.map_at(to));
+        let before = self.past.map_at(from);
+        let after = self.past.map_at(to);
         let is_changed = |key: &&Bytes| is_in(key, range) && before.get(*key) != after.get(*key);
         let mut keys: Vec<_> = before.keys().chain(after.keys()).filter(is_changed).collect();
         keys.sort();
@@ -267,7 +271,8 @@ impl Model {
 
     /// Checks the list of changes after a revision, which is read in pages.
     fn check_changes(&self, store: &Store, range: &KeyRange, from: Revision, page_len: usize) {
-        let (mut found, mut end) = (Vec::new(), ChangePosition { revision: store.revision().next(), op: 0 });
+        let mut found = Vec::new();
+        let mut end = ChangePosition { revision: store.revision().next(), op: 0 };
         loop {
             let page = store.changes(range, from, end).take(page_len);
             found.extend(page.map(|change| change.expect("a retained change can be listed")));
@@ -276,7 +281,8 @@ impl Model {
                 None => break,
             }
         }
-        let (all, floor) = (self.past.events(range, from), store.history_status().floor);
+        let all = self.past.events(range, from);
+        let floor = store.history_status().floor;
         let is_archived = |event: &Event<'_>| found.iter().any(|change| change.position == event.position);
         let retained: Vec<_> =
             all.iter().rev().filter(|event| event.position.revision > floor || is_archived(event)).collect();

@@ -84,7 +84,8 @@ fn size_mib(store: &Store) -> u64 {
 
 /// Returns the store that a node loads from a snapshot.
 fn reloaded(store: &Store) -> Store {
-    let (mut lines, mut out) = (store.lines(), Vec::new());
+    let mut lines = store.lines();
+    let mut out = Vec::new();
     while lines.next(&mut out) > 0 {}
     assert_eq!(out.len() as u64, store.size_bytes());
     let loaded =
@@ -178,7 +179,8 @@ fn a_clock_that_is_set_back_and_corrected_evicts_nothing() {
 
 #[test]
 fn deleting_all_data_can_be_undone_for_ten_minutes_beside_other_history() {
-    let (mut store, large) = (with_quiet_key("old"), "x".repeat(MIB));
+    let mut store = with_quiet_key("old");
+    let large = "x".repeat(MIB);
     tick(&mut store, START_MS);
     set_all(&mut store, (0..300).map(|number| format!("bulk/{number}")), &large, 1);
     churn(&mut store, "busy", 200);
@@ -204,8 +206,8 @@ fn a_deletion_keeps_its_values_if_and_only_if_that_was_predicted() {
         store.run(&Command::LimitHistory { limit_bytes: MIB as u64 });
         set_all(&mut store, (0..keys).map(|number| format!("bulk/{number}")), &"x".repeat(value_bytes), 100);
         set_all(&mut store, (0..others).map(|_| "other".to_owned()), &"x".repeat(10 * KIB), 1);
-        let (before, predicted) =
-            (store.revision(), store.can_undo_delete(&KeyRange::prefix(&bytes("bulk/"))));
+        let before = store.revision();
+        let predicted = store.can_undo_delete(&KeyRange::prefix(&bytes("bulk/")));
         delete_prefix(&mut store, "bulk/");
         assert_eq!(store.get_at(b"bulk/0", before).is_ok(), predicted, "{others} {keys} {value_bytes}");
         assert!(store.history_status().size_bytes <= MIB as u64);
@@ -268,7 +270,8 @@ fn a_compaction_purges_the_archive() {
         store.run(&Command::LimitHistory { limit_bytes: 10_000 });
         set_all(&mut store, (0..1000).map(|number| format!("bulk/{number}")), "", 1);
         store.run(&Command::Compact { revision: Revision::new(compacted) });
-        let (mut lines, mut out) = (store.lines(), Vec::new());
+        let mut lines = store.lines();
+        let mut out = Vec::new();
         while lines.next(&mut out) > 0 {}
         assert_eq!(String::from_utf8(out).unwrap().contains("secret"), is_readable, "{compacted}");
         assert_eq!(store.state_hash(), store.recompute_hash());
@@ -280,14 +283,16 @@ fn a_watch_does_not_skip_archived_changes() {
     let mut store = with_quiet_key("old");
     store.run(&Command::LimitHistory { limit_bytes: 10_000 });
     set_all(&mut store, (0..1000).map(|number| format!("bulk/{number}")), "", 1);
-    let (range, start) = (KeyRange::only(&bytes("quiet")), Position::at(Revision::new(2)));
+    let range = KeyRange::only(&bytes("quiet"));
+    let start = Position::at(Revision::new(2));
     let batch = Watcher::new(range, EventFilter::ALL, start).catch_up(&store, 1000).unwrap();
     assert!(batch.is_diff && batch.changes.iter().map(|change| change.revision.get()).eq([3]), "{batch:?}");
 }
 
 #[test]
 fn the_default_limit_for_old_revisions_is_a_quarter_of_a_large_state() {
-    let (mut store, large) = (Store::new(), "x".repeat(1 << 20));
+    let mut store = Store::new();
+    let large = "x".repeat(1 << 20);
     assert_eq!(store.history_status().old_limit_bytes, MIN_OLD_HISTORY_BYTES);
     for number in 0..132 {
         store.run(&set(&number.to_string(), &large));

@@ -108,7 +108,8 @@ fn a_compaction_keeps_its_revision_and_purges_what_that_replaced() {
     assert_eq!(store.run(&compact(4)), Outcome { revision: at(5), effect: Effect::Noted });
     assert_eq!(value_at(&store, "a", 4), Ok(Some("4".into())));
     assert_eq!(["a", "quiet"].map(|key| value_at(&store, key, 3)), [Err(Compacted), Err(Compacted)]);
-    let (mut lines, mut out) = (store.lines(), Vec::new());
+    let mut lines = store.lines();
+    let mut out = Vec::new();
     while lines.next(&mut out) > 0 {}
     assert!(!String::from_utf8(out).unwrap().contains("secret"));
     assert_eq!(store.run(&compact(4)).effect, Effect::Refused(Refusal::Compacted { compacted: at(4) }));
@@ -304,7 +305,8 @@ proptest! {
         steps in steps(),
         reads in prop::collection::vec((0..100_usize, reads(), filters(), 0..3_u32, 0..1200_u64), 1..8),
     ) {
-        let (mut store, mut model) = (Store::new(), Model::default());
+        let mut store = Store::new();
+        let mut model = Model::default();
         for (number, step) in steps.iter().enumerate() {
             let Step { command, time_ms } = step;
             let expected = model.run_at(&store, command, time_ms.unwrap_or(0));

@@ -53,7 +53,8 @@ fn a_follower_records_the_time_of_the_leader() {
 
 #[test]
 fn the_keys_of_an_expired_lease_are_deleted_at_the_time_of_the_expiry() {
-    let (mut bench, lease) = (alone(), LeaseId::new(7));
+    let mut bench = alone();
+    let lease = LeaseId::new(7);
     bench.ticks(1);
     write(&mut bench, ClientRequest::Write(Command::Grant { lease, ttl_ms: 2000, label: None }));
     let attach =

@@ -184,7 +184,8 @@ fn a_removed_node_rejects_all_requests_except_writes_in_flight() {
     let members = three_nodes().node.memberships.members()[1..].to_vec();
     let without_n1 = Membership { index: LogIndex::new(2), ..Membership::first(&members) };
     let mut bench = with(&without_n1, 1);
-    let (write, read) = (bench.ask(set("k", "v")), bench.ask(get("k", Consistency::Linearizable)));
+    let write = bench.ask(set("k", "v"));
+    let read = bench.ask(get("k", Consistency::Linearizable));
     let forward = bench.forwards.iter().find(|forward| matches!(forward.request, ForwardRequest::Write(_)));
     let id = forward.expect("the write was forwarded").id;
     bench.peer(N3, append(N3, 1, (1, 2), Vec::new(), 2));

@@ -227,7 +227,8 @@ fn writes_that_an_installed_snapshot_covers_have_an_unknown_outcome() {
     let mut bench = three_nodes();
     bench.elect();
     let term = bench.node.raft().term().get();
-    let (covered, later) = (bench.ask(set("a", "1")), bench.ask(set("b", "2")));
+    let covered = bench.ask(set("a", "1"));
+    let later = bench.ask(set("b", "2"));
     bench.persist();
     let last = EntryId::new(Term::new(term), LogIndex::new(2));
     bench.peer(N2, install(N2, term + 1, last, Some(membership())));
@@ -479,9 +480,10 @@ fn write(header: SnapshotHeader, lines: Lines) -> SnapshotFile<MemOs> {
 /// Runs [`load`] and [`verify`] on a snapshot, and asserts that they agree for any number of threads.
 fn load_checked(file: &SnapshotFile<MemOs>) -> Result<Store, String> {
     let results = [1, 3, 100].map(|threads| {
-        let (loaded, verified) = (load(file, threads), verify(file, threads));
-        let (loaded, verified) =
-            (loaded.map_err(|error| error.to_string()), verified.map_err(|error| error.to_string()));
+        let loaded = load(file, threads);
+        let verified = verify(file, threads);
+        let loaded = loaded.map_err(|error| error.to_string());
+        let verified = verified.map_err(|error| error.to_string());
         assert_eq!(loaded.as_ref().err(), verified.as_ref().err(), "{threads} threads");
         loaded
     });

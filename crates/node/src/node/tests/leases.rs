@@ -202,7 +202,8 @@ fn a_forwarded_keep_alive_is_answered_or_rejected() {
     let time = Some(LeaseTime { ttl_ms: 1000, left_ms: 1000 });
     assert_eq!(bench.forward_responses, [(ForwardToken(1), Ok(ForwardResponse::Lease(time)))]);
     bench.turn([forward(2)]);
-    let (term, last) = (bench.node.raft().term().get(), bench.node.raft().last());
+    let term = bench.node.raft().term().get();
+    let last = bench.node.raft().last();
     bench.peer(N2, append(N2, term + 1, (last.term.get(), last.index.get()), Vec::new(), 0));
     bench.persist();
     assert!(matches!(bench.forward_responses[1], (ForwardToken(2), Err(RequestError::NotLeader { .. }))));
@@ -222,7 +223,8 @@ fn restart(bench: &mut Bench) {
 
 /// The node restarts from a snapshot of `store`, and leads a new term.
 fn restart_with(bench: &mut Bench, store: Store) {
-    let (term, membership) = (bench.node.raft().term(), bench.node.memberships.latest().clone());
+    let term = bench.node.raft().term();
+    let membership = bench.node.memberships.latest().clone();
     let last = EntryId::new(term, store.applied());
     let log = RecoveredLog { log_start: last, committed: last.index, ..recovered(term.get(), &[]) };
     *bench = Bench::started(
@@ -276,7 +278,8 @@ fn many_abandoned_leases_expire_in_short_terms_with_one_checkpoint_each() {
         store.apply(store.applied().next(), &grant.encode()).expect("a command");
     }
     restart_with(&mut bench, store);
-    let (mut terms, mut deadlines) = (0, 0);
+    let mut terms = 0;
+    let mut deadlines = 0;
     while bench.node.store().lease_count() > 0 {
         // 10 terms for the TTL, and 4 each to checkpoint and to revoke that many leases.
         assert!(terms < 24, "{} leases are left", bench.node.store().lease_count());
@@ -462,17 +465,20 @@ fn on_a_full_disk_lease_revocations_wait_for_space() {
 #[test]
 fn a_leader_that_skips_its_idle_ticks_expires_a_lease_at_the_same_time() {
     let expiry = |step: fn(&Bench) -> u32| {
-        let (mut bench, mut ticks, mut turns) = (granted(2030), 0, 0);
+        let mut bench = granted(2030);
+        let mut ticks = 0;
+        let mut turns = 0;
         while exists(&bench) {
             let count = step(&bench);
             bench.ticks(count);
             bench.persist();
-            (ticks, turns) = (ticks + count, turns + 1);
+            ticks += count;
+            turns += 1;
         }
         (ticks, turns)
     };
-    let ((exact_ticks, _), (ticks, turns)) =
-        (expiry(|_| 1), expiry(|bench| bench.node.idle_ticks().unwrap()));
+    let (exact_ticks, _) = expiry(|_| 1);
+    let (ticks, turns) = expiry(|bench| bench.node.idle_ticks().unwrap());
     assert_eq!(ticks, exact_ticks);
     assert!(turns < ticks / 4, "{turns} turns for {ticks} ticks");
 }
@@ -489,7 +495,8 @@ fn only_a_leader_without_requests_skips_ticks() {
 #[test]
 fn a_leader_that_skips_its_idle_ticks_logs_a_deadline_at_the_same_time() {
     let checkpoint = |step: fn(&Bench) -> u32| {
-        let (mut bench, mut ticks) = (granted(2070), 0);
+        let mut bench = granted(2070);
+        let mut ticks = 0;
         let grant = bench.node.raft().last();
         while bench.node.raft().last() == grant {
             let count = step(&bench);

@@ -451,7 +451,8 @@ fn a_leader_to_be_removed_hands_over_first_and_the_request_continues() {
     let token = bench.ask(change(vec![remove("n1")]));
     assert!(bench.node.is_handing_over());
     assert_eq!(bench.response_to(token), None);
-    let (term, last) = (bench.node.raft().term().next().get(), bench.node.raft().last());
+    let term = bench.node.raft().term().next().get();
+    let last = bench.node.raft().last();
     let before = appended(&bench).len();
     bench.peer(N2, append(N2, term, (last.term.get(), last.index.get()), Vec::new(), 0));
     bench.ticks(2);
@@ -487,7 +488,8 @@ fn a_change_whose_leader_is_lost_may_be_replaced_or_continue() {
     let token = bench.ask(change(vec![add("n4", "http://n4:1")]));
     let joint = appended(&bench).pop().expect("the joint configuration");
     bench.persist();
-    let (term, at) = (bench.node.raft().term().get(), joint.index.get());
+    let term = bench.node.raft().term().get();
+    let at = joint.index.get();
     let index = joint.index.next();
     let ended = Membership { index, outgoing: Vec::new(), ..joint };
     let last = Entry {
@@ -537,7 +539,8 @@ fn an_installed_snapshot_brings_its_configuration_while_a_change_waits() {
     let token = bench.ask(change(vec![add("n4", "http://n4:1")]));
     let joint = appended(&bench).pop().expect("the joint configuration");
     bench.persist();
-    let (term, at) = (bench.node.raft().term().get(), joint.index.get());
+    let term = bench.node.raft().term().get();
+    let at = joint.index.get();
     bench.peer(N2, append(N2, term + 1, (term, at), Vec::new(), at));
     let ended = Membership { index: joint.index.next(), outgoing: Vec::new(), ..joint };
     let last = EntryId::new(Term::new(term + 1), LogIndex::new(at + 5));
@@ -637,7 +640,8 @@ fn a_later_restore_of_the_same_backup_begins_above_an_earlier_one() {
         (0..4).for_each(|_| bench.persist());
         bench.applied(first).expect("the write was applied").get()
     };
-    let (year_2027, minute) = (1_798_761_600_000, 60_000);
+    let year_2027 = 1_798_761_600_000;
+    let minute = 60_000;
     assert_eq!(first_revision(year_2027 + minute), first_revision(year_2027) + 100 * minute);
     let year = 365 * 24 * 60 * minute;
     let by_year: Vec<u64> = (0..30).map(|years| first_revision(year_2027 + years * year)).collect();

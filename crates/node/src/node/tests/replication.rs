@@ -60,7 +60,8 @@ fn a_follower_submits_its_log_write_before_it_applies_entries() {
     let entry = |index| vec![entry(1, index, payload("k", "v"))];
     bench.peer(N2, append(N2, 1, (0, 0), entry(1), 0));
     bench.persist();
-    let (envelope, request) = (bench.envelope_from(N2), append(N2, 1, (1, 1), entry(2), 1));
+    let envelope = bench.envelope_from(N2);
+    let request = append(N2, 1, (1, 1), entry(2), 1);
     let mut effects = bench.node.begin_turn([Event::PeerRequest { envelope, reply_to: ReplyTo(7), request }]);
     assert_eq!((effects.writes.len(), bench.node.applied().get()), (1, 0));
     bench.node.end_turn(&mut effects);

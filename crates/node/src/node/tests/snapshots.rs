@@ -21,7 +21,8 @@ fn ordered(bench: &Bench) -> Option<u64> {
 
 /// The contents of the snapshot in `order`, as text.
 fn lines(order: &SnapshotOrder) -> String {
-    let (mut lines, mut order) = (Vec::new(), order.lines.clone());
+    let mut lines = Vec::new();
+    let mut order = order.lines.clone();
     while order.next(&mut lines) > 0 {}
     String::from_utf8(lines).expect("text")
 }
@@ -339,7 +340,8 @@ fn a_client_is_answered_once_its_snapshot_is_written() {
     let first = bench.ask(ClientRequest::Snapshot);
     assert_eq!(ordered(&bench), Some(2));
     write(&mut bench, "v");
-    let (second, third) = (bench.ask(ClientRequest::Snapshot), bench.ask(ClientRequest::Snapshot));
+    let second = bench.ask(ClientRequest::Snapshot);
+    let third = bench.ask(ClientRequest::Snapshot);
     let index = |bench: &Bench, token| match bench.response_to(token) {
         Some(Ok(ClientResponse { body: ResponseBody::Snapshot(info), .. })) => info.last.index.get(),
         other => panic!("{other:?}"),
@@ -358,7 +360,8 @@ fn a_client_is_answered_once_its_snapshot_is_written() {
 #[test]
 fn a_snapshot_request_fails_if_the_snapshot_cannot_be_written() {
     let mut bench = alone_within(every(1_000_000));
-    let (first, second) = (bench.ask(ClientRequest::Snapshot), bench.ask(ClientRequest::Snapshot));
+    let first = bench.ask(ClientRequest::Snapshot);
+    let second = bench.ask(ClientRequest::Snapshot);
     bench.unwritten();
     let failed = RequestError::SnapshotFailed { reason: "the disk is full".to_owned() };
     assert_eq!((bench.error(first), bench.error(second)), (Some(&failed), Some(&failed)));

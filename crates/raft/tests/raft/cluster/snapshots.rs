@@ -12,7 +12,8 @@ impl Cluster {
     /// Writes a snapshot of a node's applied state, and compacts its log up to `through`.
     pub(crate) fn compact(&mut self, node: u64, through: LogIndex) {
         let state = self.nodes.get_mut(&id(node)).expect("a node");
-        let (raft, applied) = (&state.raft, state.state);
+        let raft = &state.raft;
+        let applied = state.state;
         if applied.index > state.disk.file.last.index {
             let last = EntryId::new(
                 raft.term_at(applied.index).expect("the applied entry is in the log"),

@@ -266,7 +266,8 @@ impl Script {
     /// Takes the messages in flight: all, those from one node to another, or those `from=` or `to=` a node.
     fn take_packets(&mut self, args: &mut Args<'_>) -> Result<Vec<Packet>> {
         let pair = rest_of_nodes(args)?;
-        let (mut from, mut to) = (pair.first().copied(), pair.get(1).copied());
+        let mut from = pair.first().copied();
+        let mut to = pair.get(1).copied();
         if let Some(text) = args.take_key("from") {
             from = Some(node(text)?);
         }
@@ -318,7 +319,8 @@ impl Script {
     fn next_configuration(&mut self, at: u64, args: &mut Args<'_>) -> Result<Configuration> {
         let now = self.cluster()?.raft(at).configuration().clone();
         let mut given = |key| args.take_key(key).map(nodes).transpose();
-        let (voters, learners) = (given("voters")?, given("learners")?.unwrap_or_default());
+        let voters = given("voters")?;
+        let learners = given("learners")?.unwrap_or_default();
         let voters =
             voters.map_or_else(|| now.incoming().clone(), |voters| voters.into_iter().map(id).collect());
         let next = Configuration::new(voters).with_learners(learners.into_iter().map(id));

@@ -150,7 +150,9 @@ pub(super) fn status(cluster: &Cluster, node: u64, names: &Names) -> String {
     }
     let raft = cluster.raft(node);
     let HardState { term, vote } = raft.hard_state();
-    let (role, leader, commit) = (raft.role().as_str(), known(raft.leader()), raft.commit());
+    let role = raft.role().as_str();
+    let leader = known(raft.leader());
+    let commit = raft.commit();
     let log = cluster.entries(node);
     let durable = log.partition_point(|entry| entry.index <= raft.persisted_index());
     let mut shown = String::new();

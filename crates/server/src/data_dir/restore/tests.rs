@@ -54,7 +54,8 @@ fn each_node_restores_the_same_bytes_and_keeps_the_state() {
     assert_ne!(one.meta.incarnation, two.meta.incarnation);
     assert_ne!(one.meta.node_id, two.meta.node_id);
     assert_eq!((one.meta.members.len(), one.meta.state.first().snapshot()), (2, Some(bench.backup.id())));
-    let (old, new) = (bench.backup.header(), &one.header);
+    let old = bench.backup.header();
+    let new = &one.header;
     assert_eq!(
         (new.last, new.revision, new.state_hash, new.keys),
         (old.last, old.revision, old.state_hash, old.keys)

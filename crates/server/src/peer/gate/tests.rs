@@ -51,7 +51,9 @@ const REPAIR_METHODS: [&str; 2] = ["Fetch", "FetchSnapshot"];
 
 /// One valid request from n2 for each method.
 fn requests() -> Vec<(&'static str, Vec<u8>)> {
-    let (cluster_id, from, to) = (IDENTITY.cluster.get(), N2.get(), IDENTITY.node.get());
+    let cluster_id = IDENTITY.cluster.get();
+    let from = N2.get();
+    let to = IDENTITY.node.get();
     macro_rules! from_n2 {
         ($message:ident { $($field:ident: $value:expr),* }) => {{
             #[allow(clippy::needless_update)]
@@ -95,7 +97,9 @@ fn issue_certificates(dir: &Path) {
         params.subject_alt_names = vec![SanType::DnsName("n2".try_into().unwrap())];
         params
     };
-    let (mut client, mut expired, mut bound) = (named_n2(), named_n2(), named_n2());
+    let mut client = named_n2();
+    let mut expired = named_n2();
+    let mut bound = named_n2();
     client.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
     expired.not_after = (system_time() - Duration::from_secs(60)).into();
     bound.subject_alt_names.push(SanType::URI("lograft://1/n2".try_into().unwrap()));
@@ -315,7 +319,9 @@ async fn only_a_member_can_fetch_data_from_a_running_or_a_repairing_node() {
     let fetcher = Fetcher::new(repair, meta, Dialer::new(None, None), files.clone(), Vec::new());
     let repairing =
         PeerPort::open(repair_peer_router(watch::channel(String::new()).1, Arc::new(fetcher), files)).await;
-    let (cluster_id, from, to) = (IDENTITY.cluster.get(), N2.get(), IDENTITY.node.get());
+    let cluster_id = IDENTITY.cluster.get();
+    let from = N2.get();
+    let to = IDENTITY.node.get();
     let request =
         v1::FetchRequest { cluster_id, from, to, first_index: 1, last_index: 1, ..Default::default() }
             .encode_to_vec();

@@ -77,7 +77,8 @@ fn an_awaited_node_joins_and_may_repeat_its_request() {
     let mut replaced = membership();
     let mut successor = replaced.members[2].clone();
     replaced.members[2].incarnation = 13;
-    (successor.id, successor.added_index) = (NodeId::new(2), LogIndex::new(5));
+    successor.id = NodeId::new(2);
+    successor.added_index = LogIndex::new(5);
     replaced.members.insert(2, successor);
     assert_eq!(evaluate_join(CLUSTER, &replaced, &asks("n3", 99, 0)), JoinVerdict::Awaited);
 }
@@ -288,7 +289,8 @@ async fn inconclusive_callers_delay_the_bootstrap_but_cannot_block_it() {
     tokio::spawn(async move {
         // Each call claims another name, and a URL that cannot be dialed.
         for number in 0.. {
-            let (name, peer_urls) = (format!("n{number}"), vec!["no URL".to_owned()]);
+            let name = format!("n{number}");
+            let peer_urls = vec!["no URL".to_owned()];
             let caller = Caller { name, cluster: ClusterId::new(7), peer_urls, wants: NodeId::new(1) };
             let Ok(()) = calls.send(caller).await else { return };
         }

@@ -194,7 +194,8 @@ impl Bench {
     /// Sends the rest, lets the node install the file, and checks that it equals the sender's.
     async fn arrives(&mut self, source: &Source, mut sending: Sending, offset: u64) {
         sending.send_up_to(source, offset, source.info.size_bytes).await;
-        let (term, index) = (sending.announcement.term, source.info.last.index.get());
+        let term = sending.announcement.term;
+        let index = source.info.last.index.get();
         let install = self.node_responds(install_result(sending.announcement.from, term, index, true)).await;
         assert_eq!(install.received.expect("the configuration").voters.len(), 3);
         assert_eq!(install.file, SnapshotInfo { keys: 0, ..source.info });
@@ -223,7 +224,8 @@ async fn a_removed_member_cannot_finish_a_snapshot_transfer_begun_under_another_
         bench.actor.set_members(vec![Member { id: LEADER, name: "n2".to_owned(), peer_urls: Vec::new() }]);
         let mut first = source.announcement(NodeId::new(77), 3);
         if is_sent_ahead {
-            (first.crc32c, first.data) = (crc32c::crc32c(&source.bytes), source.bytes.clone().into());
+            first.crc32c = crc32c::crc32c(&source.bytes);
+            first.data = source.bytes.clone().into();
         }
         let mut sending = bench.open(first).await;
         let asked = timeout(WAIT, bench.lane.recv()).await.expect("the node is asked");
@@ -242,7 +244,8 @@ async fn a_removed_member_cannot_finish_a_snapshot_transfer_begun_under_another_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_is_renamed_before_the_node_is_notified() {
-    let (mut bench, source) = (Bench::new().await, Source::new(300).await);
+    let mut bench = Bench::new().await;
+    let source = Source::new(300).await;
     let (sending, offset) = bench.wanted(&source, LEADER, 3).await;
     assert_eq!(offset, 0);
     bench.arrives(&source, sending, offset).await;
@@ -250,7 +253,8 @@ async fn a_snapshot_is_renamed_before_the_node_is_notified() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_that_the_node_does_not_need_is_not_received() {
-    let (mut bench, source) = (Bench::new().await, Source::new(10).await);
+    let mut bench = Bench::new().await;
+    let source = Source::new(10).await;
     for (term, installed) in [(3, true), (7, false)] {
         let mut sending = bench.open(source.announcement(LEADER, 3)).await;
         bench.node_responds(install_result(LEADER.get(), term, 40, installed)).await;
@@ -262,7 +266,8 @@ async fn a_file_that_the_node_does_not_need_is_not_received() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_resumes_where_the_sender_died_even_under_another_leader() {
-    let (mut bench, source) = (Bench::new().await, Source::new(300).await);
+    let mut bench = Bench::new().await;
+    let source = Source::new(300).await;
     let (mut sending, offset) = bench.wanted(&source, LEADER, 3).await;
     let offset = sending.send_up_to(&source, offset, 2 * CHUNK).await;
     // The sender dies.
@@ -284,7 +289,9 @@ async fn a_transfer_resumes_where_the_sender_died_even_under_another_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_snapshot_replaces_a_partial_one() {
-    let (mut bench, first, second) = (Bench::new().await, Source::new(300).await, Source::new(310).await);
+    let mut bench = Bench::new().await;
+    let first = Source::new(300).await;
+    let second = Source::new(310).await;
     let (mut sending, offset) = bench.wanted(&first, LEADER, 3).await;
     sending.send_up_to(&first, offset, 2 * CHUNK).await;
     let (next, offset) = bench.wanted(&second, LEADER, 3).await;
@@ -295,7 +302,8 @@ async fn another_snapshot_replaces_a_partial_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_that_arrived_under_an_old_leader_is_not_sent_again() {
-    let (mut bench, source) = (Bench::new().await, Source::new(100).await);
+    let mut bench = Bench::new().await;
+    let source = Source::new(100).await;
     let (mut sending, offset) = bench.wanted(&source, LEADER, 3).await;
     sending.send_up_to(&source, offset, source.info.size_bytes).await;
     bench.node_responds(install_result(LEADER.get(), 4, 0, false)).await;
@@ -308,7 +316,8 @@ async fn a_file_that_arrived_under_an_old_leader_is_not_sent_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_invalid_chunk_is_refused_and_changes_nothing() {
-    let (mut bench, source) = (Bench::new().await, Source::new(300).await);
+    let mut bench = Bench::new().await;
+    let source = Source::new(300).await;
     let (mut sending, offset) = bench.wanted(&source, LEADER, 3).await;
     let offset = sending.send_up_to(&source, offset, CHUNK).await;
     // A chunk that has arrived before is acknowledged again.
@@ -361,7 +370,8 @@ async fn an_invalid_chunk_is_refused_and_changes_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn absurd_sizes_are_refused_before_anything_is_written() {
-    let (mut bench, source) = (Bench::new().await, Source::new(10).await);
+    let mut bench = Bench::new().await;
+    let source = Source::new(10).await;
     let free_bytes = SnapshotFiles::new(bench.data.path(), CLUSTER).free_bytes().unwrap();
     let too_much = (free_bytes * 2).min(MAX_FILE_BYTES);
     let sizes = [
@@ -384,7 +394,8 @@ async fn absurd_sizes_are_refused_before_anything_is_written() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_that_differs_from_its_announcement_is_dropped_without_notifying_the_node() {
-    let (mut bench, mut source) = (Bench::new().await, Source::new(100).await);
+    let mut bench = Bench::new().await;
+    let mut source = Source::new(100).await;
     let correct = source.info;
     let other_term = EntryId::new(Term::new(FILE_TERM.get() - 1), correct.last.index);
     let other_id = SnapshotId { crc32c: correct.id.crc32c ^ 1, ..correct.id };
@@ -397,7 +408,8 @@ async fn a_snapshot_that_differs_from_its_announcement_is_dropped_without_notify
         (SnapshotInfo { id: other_id, ..correct }, whole.clone()),
         (SnapshotInfo { size_bytes: correct.size_bytes - 1, ..correct }, whole.clone()),
     ] {
-        (source.info, source.bytes) = (info, bytes);
+        source.info = info;
+        source.bytes = bytes;
         let (mut sending, offset) = bench.wanted(&source, LEADER, 3).await;
         assert_eq!(offset, 0, "the previous snapshot was discarded");
         sending.send_up_to(&source, offset, info.size_bytes).await;
@@ -405,14 +417,16 @@ async fn a_snapshot_that_differs_from_its_announcement_is_dropped_without_notify
         assert_eq!(refused.code(), Code::DataLoss, "{refused}");
         assert_eq!(bench.names(), [""; 0]);
     }
-    (source.info, source.bytes) = (correct, whole);
+    source.info = correct;
+    source.bytes = whole;
     let (sending, offset) = bench.wanted(&source, LEADER, 3).await;
     bench.arrives(&source, sending, offset).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_end_when_the_node_stops() {
-    let (mut bench, source) = (Bench::new().await, Source::new(100).await);
+    let mut bench = Bench::new().await;
+    let source = Source::new(100).await;
     let (mut sending, _) = bench.wanted(&source, LEADER, 3).await;
     bench.stop.send_replace(true);
     let end = sending.answer().await.expect_err("the node stops");

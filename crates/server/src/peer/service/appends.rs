@@ -40,7 +40,8 @@ pub(super) async fn open(
     // Capacity for one response per request in flight, plus the refusal of an invalid message.
     let (answers, answered) = mpsc::channel(max_requests + 1);
     let reply_to = actor.stream_opened(&answers, activity).await.map_err(gone)?;
-    let (slots, notice) = (Arc::new(Semaphore::new(max_requests)), Arc::default());
+    let slots = Arc::new(Semaphore::new(max_requests));
+    let notice = Arc::default();
     let receiver = AppendReceiver {
         actor: actor.clone(),
         auth,

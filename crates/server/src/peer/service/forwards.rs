@@ -73,7 +73,8 @@ pub(in crate::peer) fn forwarded_request(
     use v1::forward_request::Request;
     match message.request {
         Some(Request::Command(payload)) => {
-            let (size, limit) = (payload.len(), LARGEST_COMMAND_BYTES);
+            let size = payload.len();
+            let limit = LARGEST_COMMAND_BYTES;
             if size > limit {
                 return Err(RequestError::Refused(format!(
                     "the command has {size} bytes, the limit is {limit}"

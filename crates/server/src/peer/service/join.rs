@@ -89,7 +89,8 @@ impl RaftService {
             }
             JoinVerdict::MayBootstrap => {
                 let answer = Answer::MayBootstrap.into();
-                let (cluster_id, membership) = (cluster.get(), encoded(&committed)?);
+                let cluster_id = cluster.get();
+                let membership = encoded(&committed)?;
                 let restored_crc32c = self.handshake_info.restored_crc32c;
                 let response =
                     v1::JoinResponse { answer, cluster_id, membership, restored_crc32c, ..join_response() };
@@ -105,7 +106,8 @@ impl RaftService {
             }
             JoinVerdict::Refused(reason) => {
                 let answer = Answer::Refused.into();
-                let (cluster_id, node_id) = (cluster.get(), joining.map_or(0, |member| member.id.get()));
+                let cluster_id = cluster.get();
+                let node_id = joining.map_or(0, |member| member.id.get());
                 let is_late = is_confirmed && newest.is_late(NodeId::new(node_id));
                 let response =
                     v1::JoinResponse { answer, reason, cluster_id, node_id, is_late, ..join_response() };
@@ -138,7 +140,8 @@ impl RaftService {
                 .await?
             }
             JoinVerdict::Awaited => {
-                let (name, incarnation) = (asks.name.clone(), asks.incarnation);
+                let name = asks.name.clone();
+                let incarnation = asks.incarnation;
                 let feature_level = asks.feature_level;
                 lograft_types::check_name(&name).map_err(Status::invalid_argument)?;
                 let naming =

@@ -277,7 +277,8 @@ async fn a_shutdown_sends_the_last_responses_and_then_the_shutdown_status() {
     requests.send(forward(2)).await.unwrap();
     let opening = async { client.forward(ReceiverStream::new(queue)).await.unwrap().into_inner() };
     let mut answers = timeout(TIMEOUT, opening).await.unwrap();
-    let (first, second) = (expect_forward(&mut mailbox).await, expect_forward(&mut mailbox).await);
+    let first = expect_forward(&mut mailbox).await;
+    let second = expect_forward(&mut mailbox).await;
     first.respond.send(Err(RequestError::Replaced), None);
     let answer = timeout(TIMEOUT, answers.next()).await.unwrap().unwrap().unwrap();
     assert_eq!(answer.id, 1);

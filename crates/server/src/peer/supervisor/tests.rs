@@ -111,7 +111,8 @@ impl Bench {
     /// Submits a client write.
     fn ask(&self) -> JoinHandle<Result<ClientResponse, RequestError>> {
         let handle = self.handle.clone();
-        let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
+        let key = Bytes::from_static(b"k");
+        let value = Bytes::from_static(b"v");
         let request = ClientRequest::Write(Command::Set { key, value, if_mod_revision: None });
         tokio::spawn(async move { handle.request(request, RequestOptions::default()).await })
     }
@@ -127,7 +128,8 @@ async fn is_lost(asked: JoinHandle<Result<ClientResponse, RequestError>>) {
 async fn links_come_and_go_with_a_leader_outside_the_configuration_and_the_others_stay() {
     let mut bench = Bench::new().await;
     let (_appends, mut to_n2) = bench.n2.opened().await;
-    let (mut here, mut there) = (peer(N4).await, peer(N4).await);
+    let mut here = peer(N4).await;
+    let mut there = peer(N4).await;
 
     // The node is linked, and gets the client's request.
     bench.handshake(N4, &here).await;

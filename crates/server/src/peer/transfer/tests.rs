@@ -69,7 +69,8 @@ impl Raft for Peer {
         request: Request<Streaming<v1::AppendEntriesRequest>>,
     ) -> Result<Answer<Self::AppendEntriesStream>, Status> {
         let (answers, answered) = mpsc::channel(1);
-        let (appends, mut requests) = (self.appends.clone(), request.into_inner());
+        let appends = self.appends.clone();
+        let mut requests = request.into_inner();
         tokio::spawn(async move {
             while let Ok(Some(append)) = requests.message().await {
                 let _ = appends.send(append).await;
@@ -155,7 +156,8 @@ impl Drop for Bench {
 
 impl Bench {
     async fn new() -> Self {
-        let ((to_transfers, transfers), (to_appends, appends)) = (mpsc::channel(4), mpsc::channel(64));
+        let (to_transfers, transfers) = mpsc::channel(4);
+        let (to_appends, appends) = mpsc::channel(64);
         let peer = Peer { transfers: to_transfers, appends: to_appends };
         let (url, stop) = testing::serve(peer).await;
 

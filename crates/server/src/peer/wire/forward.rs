@@ -134,7 +134,8 @@ pub(in crate::peer) fn forward_response_from_wire(
 }
 
 fn applied_from_wire(applied: v1::Applied) -> Result<ForwardResponse, ForwardFailure> {
-    let (id, revision) = (entry_id(applied.term, applied.index), Revision::new(applied.revision));
+    let id = entry_id(applied.term, applied.index);
+    let revision = Revision::new(applied.revision);
     let effect = Effect::decode(&applied.outcome).ok_or_else(|| {
         lost("the leader's response has a result unknown to this version: upgrade this node")
     })?;
@@ -207,7 +208,8 @@ mod tests {
     #[test]
     fn a_previous_value_that_was_not_requested_is_not_sent() {
         let prev = Some(VersionedValue { value: vec![7; 1000].into(), ..VersionedValue::default() });
-        let (set, deleted) = (Effect::Set { prev: prev.clone().map(Into::into) }, Effect::Deleted { prev });
+        let set = Effect::Set { prev: prev.clone().map(Into::into) };
+        let deleted = Effect::Deleted { prev };
         assert_eq!(sent(set).0, Effect::Set { prev: None });
         let existed = Effect::Deleted { prev: Some(VersionedValue::default()) };
         assert_eq!(sent(deleted).0, existed);
@@ -215,8 +217,8 @@ mod tests {
 
     #[test]
     fn the_longest_outcome_of_a_deleted_range_fits_into_a_message() {
-        let (key, revision) =
-            (Bytes::from(vec![7; MAX_RETURNED_BYTES / MAX_TOUCHED_KEYS]), Revision::new(1 << 60));
+        let key = Bytes::from(vec![7; MAX_RETURNED_BYTES / MAX_TOUCHED_KEYS]);
+        let revision = Revision::new(1 << 60);
         let stored = VersionedValue {
             value: Bytes::new(),
             create_revision: revision,

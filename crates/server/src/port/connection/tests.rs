@@ -250,7 +250,8 @@ async fn partial_bodies_stay_within_their_memory_budget_and_release_it() {
     let half = framed(&set("k", "v".repeat(MIB)))[..MIB / 2].to_vec();
     let mut halves = JoinSet::new();
     for _ in 0..16 {
-        let (channel, half) = (channel.clone(), half.clone());
+        let channel = channel.clone();
+        let half = half.clone();
         halves.spawn(async move { status(&call(channel, "Set", half, false).await) });
     }
     // The bodies that do not fit into 4 MiB are rejected at once. The others time out.

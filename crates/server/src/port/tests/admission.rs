@@ -21,7 +21,8 @@ async fn an_unauthenticated_client_gets_a_small_allowance_and_takes_nothing_from
     let port = Port::open_with(limits, 99, long_timeouts()).await;
     let secret = enable_auth(&port).await;
     let request = RawRequest::set(Protocol::Grpc, 1).header("padding", &"p".repeat(48 * KIB));
-    let (mut connections, mut responses) = (Vec::new(), JoinSet::new());
+    let mut connections = Vec::new();
+    let mut responses = JoinSet::new();
     for _ in 0..4 {
         let mut connection = Http2Connection::open(port.address).await;
         for _ in 0..100 {
@@ -73,7 +74,8 @@ fn for_another_cluster() -> RawRequest {
 async fn unread_refusals_of_requests_that_were_not_admitted_are_bounded() {
     let port = Port::open_with(long_timeout_limits(), 9, long_timeouts()).await;
     let mut connection = Http2Connection::open(port.address).await;
-    let (mut unread, mut complete) = (Vec::new(), 0);
+    let mut unread = Vec::new();
+    let mut complete = 0;
     while complete < 10 {
         let (response, mut body) = connection.begin(&for_another_cluster()).await;
         let _ = body.send_data(Bytes::new(), true);

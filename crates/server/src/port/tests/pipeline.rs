@@ -154,7 +154,8 @@ async fn each_operation_has_its_own_deadline() {
     let port = open(long_timeout_limits()).await;
     let (requests, mut results) = pipeline(&port, None).await;
     let mut message = sets(1, 3);
-    (message.operations[1].timeout_ms, message.operations[2].timeout_ms) = (100_000, u64::MAX);
+    message.operations[1].timeout_ms = 100_000;
+    message.operations[2].timeout_ms = u64::MAX;
     requests.send(message).unwrap();
     read(&mut results, 3).await;
     let mut timeouts_ms: Vec<_> = port.script.seen().into_iter().map(|(_, timeout_ms)| timeout_ms).collect();
@@ -284,7 +285,8 @@ async fn flow_control_stops_a_client_that_is_faster_than_the_node() {
 async fn a_pipeline_ends_if_its_backlog_exceeds_the_memory_limit() {
     let port = open(long_timeout_limits()).await;
     port.script.hold();
-    let (mut client, mut others) = (KvClient::new(port.channel().await), Vec::new());
+    let mut client = KvClient::new(port.channel().await);
+    let mut others = Vec::new();
     // The client cancels a stream only once its requests have ended too.
     let mut senders = Vec::new();
     let mut unfinished = |messages: Vec<_>| {
@@ -336,7 +338,8 @@ async fn tiny_frames_do_not_stay_in_the_http_library() {
 #[tokio::test]
 async fn keep_alives_stay_concurrent_at_the_limit_of_pipelines() {
     let port = open(long_timeout_limits()).await;
-    let (channel, mut pipelines) = (port.channel().await, Vec::new());
+    let channel = port.channel().await;
+    let mut pipelines = Vec::new();
     let refusal = loop {
         match KvClient::new(channel.clone()).pipeline(tokio_stream::pending::<v1::PipelineRequest>()).await {
             Ok(pipeline) => pipelines.push(pipeline),
@@ -400,7 +403,8 @@ async fn a_pipeline_needs_a_valid_token_for_as_long_as_it_lasts() {
 
 #[tokio::test]
 async fn each_operation_is_authorized_with_the_current_permissions_and_audited() {
-    let (log, (handle, script)) = (tempfile::NamedTempFile::new().unwrap(), node(long_timeout_limits()));
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let (handle, script) = node(long_timeout_limits());
     let audit_log = Some(Arc::new(AuditLog::open(log.path(), false).unwrap()));
     let port =
         Port::open_service(ServiceConfig { audit_log, ..lograft_api::testing::config(handle) }, script).await;

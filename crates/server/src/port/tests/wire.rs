@@ -103,7 +103,8 @@ impl RawRequest {
             let socket = TcpSocket::new_v4().unwrap();
             socket.set_recv_buffer_size(256 << 10).unwrap();
             let mut stream = socket.connect(port.address).await.unwrap();
-            let (method, path) = (&self.head.method, self.head.uri.path_and_query().unwrap());
+            let method = &self.head.method;
+            let path = self.head.uri.path_and_query().unwrap();
             let mut head = format!(
                 "{method} {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n",
                 self.body.len()
@@ -243,7 +244,8 @@ impl Exchange {
             },
             Transport::Http2 { response, body, .. } => {
                 let (head, stream) = response.await.map_err(io::Error::other)?.into_parts();
-                (headers, *body) = (head.headers, Some(stream));
+                headers = head.headers;
+                *body = Some(stream);
             }
         }
         self.headers = Some(headers);
@@ -267,7 +269,8 @@ impl Exchange {
     /// Reads the body, and adds the trailers to the headers.
     async fn read_body(&mut self) -> io::Result<Vec<u8>> {
         self.read_head().await?;
-        let (headers, mut bytes) = (self.headers.as_mut().unwrap(), Vec::new());
+        let headers = self.headers.as_mut().unwrap();
+        let mut bytes = Vec::new();
         match &mut self.transport {
             Transport::Http1(stream) => match headers.get("content-length") {
                 Some(length) => {

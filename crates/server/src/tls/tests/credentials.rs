@@ -95,7 +95,8 @@ enum Security {
 #[tokio::main(flavor = "current_thread")]
 async fn enable_auth(from: &str, security: Security, sends_token: bool) -> Result<(), Error> {
     lograft_net::simulate(Rc::new(Masquerade((), SocketAddr::new(from.parse().unwrap(), 1))));
-    let (ca, secret) = (Ca::with_node(HERE), token::new());
+    let ca = Ca::with_node(HERE);
+    let secret = token::new();
     let (port, scheme, tls) = match security {
         Security::Plaintext => {
             (scripted_node::Port::open(Limits::default()).await, "http", TlsFiles::default())
@@ -106,8 +107,8 @@ async fn enable_auth(from: &str, security: Security, sends_token: bool) -> Resul
             (open(ca.port_files("node", Some(&ca))).await.0, "https", ca.client_files(Some((&ca, name))))
         }
     };
-    let (endpoints, token) =
-        (vec![format!("{scheme}://{}", port.address)], sends_token.then(|| secret.clone()));
+    let endpoints = vec![format!("{scheme}://{}", port.address)];
+    let token = sends_token.then(|| secret.clone());
     let client = RawClient::new(&Options { endpoints, tls, token, ..Options::default() })?;
     let keys = vec![v1::KeyPermission { read: true, ..Default::default() }];
     for change in [

@@ -112,7 +112,8 @@ fn a_renewal_is_adopted_only_if_the_other_side_would_accept_it() {
 
 #[test]
 fn rejected_files_are_tried_again_although_they_have_not_changed() {
-    let (ca, next) = (Ca::with_node(HERE), Ca::with_node(HERE));
+    let ca = Ca::with_node(HERE);
+    let next = Ca::with_node(HERE);
     let verifier = Verifier::Clients { hosts: Vec::new(), ca_files: vec![ca.cert()] };
     let port = Tls::open(ca.port_files("node", None), verifier).unwrap();
     for name in ["node.crt", "node.key"] {
@@ -150,11 +151,13 @@ fn a_ca_that_expires_is_reported_unless_it_was_reissued() {
     let issued = |name: &str, not_after: SystemTime| {
         let mut params = params(name, YEAR);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        (params.not_before, params.not_after) = ((system_time() - YEAR).into(), not_after.into());
+        params.not_before = (system_time() - YEAR).into();
+        params.not_after = not_after.into();
         params.self_signed(&key).unwrap().pem()
     };
-    let (name, past, soon) =
-        (name.common_name().unwrap(), system_time() - DAY, system_time() + 12 * DAY + DAY / 2);
+    let name = name.common_name().unwrap();
+    let past = system_time() - DAY;
+    let soon = system_time() + 12 * DAY + DAY / 2;
     let rekeyed = params(name, 2 * YEAR).self_signed(&KeyPair::generate().unwrap()).unwrap().pem();
     for (file, expected_text, is_far) in [
         (rekeyed + &issued(name, soon), Some("CA certificate expires in 12 days"), false),
@@ -183,7 +186,8 @@ fn a_ca_that_expires_is_reported_unless_it_was_reissued() {
 #[test]
 fn a_certificate_that_does_not_verify_may_be_replaced_by_one_of_an_unknown_ca() {
     for has_ca_file in [false, true] {
-        let (ca, public) = (Ca::new(), Ca::with_node(HERE));
+        let ca = Ca::new();
+        let public = Ca::with_node(HERE);
         ca.issuer
             .issue("node", changed(|new| new.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)))
             .unwrap();

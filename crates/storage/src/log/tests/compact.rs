@@ -127,7 +127,8 @@ fn a_removal_that_failed_is_run_again() {
     let (os, mut log) = long_log();
     log.commit(LogIndex::new(390));
     log.compact(LogIndex::new(390));
-    let (counts, all) = (os.counts(), segments(&os).len());
+    let counts = os.counts();
+    let all = segments(&os).len();
     let mut removal = log.take_removal().unwrap();
     let size_bytes = log.size_bytes();
     // The first removal succeeds, its sync does not.

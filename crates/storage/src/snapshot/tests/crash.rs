@@ -15,7 +15,8 @@ fn cut_everywhere(os: &MemOs, whole: &[(u64, u64)]) -> (BTreeSet<u64>, BTreeSet<
         whole.iter().map(|&(number, keys)| (path(number), file_bytes(number, keys))).collect();
     let recorded = os.take_recorded();
     assert!(!recorded.is_empty());
-    let (mut all, mut last) = (BTreeSet::new(), BTreeSet::new());
+    let mut all = BTreeSet::new();
+    let mut last = BTreeSet::new();
     for change in &recorded {
         last.clear();
         for seed in 0..SEEDS {
@@ -146,7 +147,8 @@ fn a_file_is_not_trusted_before_its_name_is_durable() {
 
 #[test]
 fn a_restarted_receiver_restarts_the_transfer() {
-    let (sender, os) = (MemOs::new(), MemOs::new());
+    let sender = MemOs::new();
+    let os = MemOs::new();
     let bytes = file_bytes(20, 30);
     let id = write(&sender, 20, 30).id();
     for cut in (0..bytes.len()).step_by(500) {

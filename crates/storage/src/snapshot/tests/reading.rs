@@ -131,7 +131,8 @@ fn swapped_blocks_are_detected() {
         let length = bytes[start + lines.len()..].iter().position(|byte| *byte == b'\n').unwrap();
         (start, start + lines.len() + length + 1)
     };
-    let (one, other) = (block_range(1), block_range(2));
+    let one = block_range(1);
+    let other = block_range(2);
     assert_eq!(one.1, other.0);
     let swapped =
         [&bytes[..one.0], &bytes[other.0..other.1], &bytes[one.0..one.1], &bytes[other.1..]].concat();

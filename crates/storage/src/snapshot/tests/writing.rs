@@ -123,7 +123,8 @@ fn a_file_that_does_not_match_the_state_is_never_renamed() {
     let blocks = write(&MemOs::new(), 20, 30).blocks();
     assert!(blocks >= 3);
     for refused in 0..=blocks {
-        let (os, mut seen) = (MemOs::new(), 0);
+        let os = MemOs::new();
+        let mut seen = 0;
         write(&os, 10, 5);
         let check: CheckLines<MemOs> = Box::new(move |file, block| {
             assert_eq!(block, (seen < blocks).then(|| file.read_block(seen).unwrap()));
@@ -149,7 +150,8 @@ fn a_file_that_does_not_match_the_state_is_never_renamed() {
 #[test]
 fn a_file_of_many_blocks_is_read_like_any_other() {
     // The trailer lists all blocks, so here it is longer than the first read at the end of the file.
-    let (os, keys) = (MemOs::new(), 2500);
+    let os = MemOs::new();
+    let keys = 2500;
     let writer = |lines, portion| {
         let lines = self::lines(lines, portion);
         SnapshotWriter::with_blocks(os.clone(), dir(), header(20, keys), lines, accept_all(), 100)

@@ -29,7 +29,8 @@ fn the_status_shows_which_members_are_pinned() {
     let status = bench.node.status();
     assert_eq!((status.all_pinned, status.configuration_index), (false, LogIndex::new(5)));
     let shown = |name: &str| status.members.iter().find(|member| member.name == name).expect("a member");
-    let (first, new) = (shown("n1"), shown("n4"));
+    let first = shown("n1");
+    let new = shown("n4");
     assert_eq!(
         (first.learner, first.pinned, first.incarnation),
         (false, true, bench.node.config.incarnation)

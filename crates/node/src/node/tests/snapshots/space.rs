@@ -41,7 +41,8 @@ fn the_space_of_a_snapshot_being_written_is_not_counted_twice() {
     bench.ask(ClientRequest::Snapshot);
     bench.turn([Event::Space { unfinished_bytes: 0, free_bytes }]);
     assert!(bench.node.status().disk_full, "none of the snapshot is written yet");
-    let (unfinished_bytes, free_bytes) = (768 << 10, free_bytes - (64 << 10));
+    let unfinished_bytes = 768 << 10;
+    let free_bytes = free_bytes - (64 << 10);
     bench.turn([Event::Space { unfinished_bytes, free_bytes }]);
     assert!(!bench.node.status().disk_full);
 }

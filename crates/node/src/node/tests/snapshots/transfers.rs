@@ -7,7 +7,8 @@ use lograft_types::{EntryId, MAX_COUNTER};
 use super::*;
 
 fn installed(term: u64, commit: u64) -> Response {
-    let (term, commit) = (Term::new(term), LogIndex::new(commit));
+    let term = Term::new(term);
+    let commit = LogIndex::new(commit);
     Response::InstallSnapshot(InstallSnapshotResponse { term, commit, installed: true })
 }
 
