@@ -281,6 +281,71 @@ fn each_policy_is_read_in_few_files() {
     }
 }
 
+/// The text after the parentheses that `code` begins with.
+fn after_parentheses(code: &str) -> Option<&str> {
+    let mut letters = code.trim_start().strip_prefix('(')?.chars();
+    let mut depth = 1;
+    let mut is_quoted = false;
+    while depth > 0 {
+        match letters.next()? {
+            '\\' => _ = letters.next(),
+            '"' => is_quoted = !is_quoted,
+            '(' if !is_quoted => depth += 1,
+            ')' if !is_quoted => depth -= 1,
+            _ => {}
+        }
+    }
+    Some(letters.as_str())
+}
+
+/// Whether `code` begins with a binding or an assignment that builds a tuple only to take it apart.
+fn unpacks_a_new_tuple(code: &str) -> bool {
+    let Some(rest) = after_parentheses(code.trim_start().trim_start_matches("let ")) else { return false };
+    let rest = rest.strip_prefix(':').and_then(after_parentheses).unwrap_or(rest);
+    let rest = rest.strip_prefix(" =").and_then(after_parentheses);
+    rest.is_some_and(|rest| rest.trim_start().starts_with([';', ',', '}']))
+}
+
+/// The numbers of the lines at which a statement or a match arm sets several values through a tuple.
+fn tuple_bindings(code: &str) -> Vec<usize> {
+    let starts = code.match_indices('\n').chain(code.match_indices("=> ")).map(|(at, mark)| at + mark.len());
+    let found = starts.filter(|&at| !code[at..].starts_with('\n') && unpacks_a_new_tuple(&code[at..]));
+    found.map(|at| code[..at].split('\n').count()).collect()
+}
+
+#[test]
+fn each_value_is_bound_in_its_own_statement() {
+    let mut found = Vec::new();
+    for (name, code) in texts().iter().filter(|(name, _)| name.ends_with(".rs")) {
+        found.extend(tuple_bindings(code).iter().map(|line| format!("{name}:{line}")));
+    }
+    assert_eq!(found, [""; 0], "write one statement for each value");
+}
+
+#[test]
+fn tuple_bindings_are_told_from_other_patterns() {
+    for refused in [
+        "let (a, mut b) = (x, y);",
+        "let (a, b): (u8, Vec<()>) =\n    (f(x), g(\"\\\")\"));",
+        "let (a, b, c) = (\n    x,\n    y,\n    z,\n);",
+        "(self.a, *b) = (x, y);",
+        "(a, b) = (x, y)\n}",
+        concat!("None => ", "(a, b) = (x, y),"),
+    ] {
+        assert_eq!(tuple_bindings(&format!("{{\n\n    {refused}")), [3], "{refused}");
+    }
+    for allowed in [
+        "let (a, b) = pair();",
+        "let (a, b) = (self.pair)(x);",
+        "let (a, b) = (0..9)\n    .partition(f);",
+        "let (Some(a), Some(b)) = (x, y) else { return };",
+        "if let (Some(a), Some(b)) = (x, y) {}",
+        "(a, b) => (x, y),",
+    ] {
+        assert!(tuple_bindings(&format!("{{\n    {allowed}")).is_empty(), "{allowed}");
+    }
+}
+
 #[test]
 fn the_tests_named_in_the_security_policy_exist() {
     let texts = texts();
