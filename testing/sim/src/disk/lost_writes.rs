@@ -2,7 +2,7 @@
 //! truncated or deleted.
 //!
 //! No node can notice a loss that leaves no trace. So the summary is hit only within the limits that
-//! `docs/guide/corruption.md` lists. They are checked with the layout in `docs/FORMAT.md`, not with production code.
+//! `docs/reference/recovery.md` lists. They are checked with the layout in `docs/FORMAT.md`, not with production code.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
