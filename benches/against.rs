@@ -26,8 +26,6 @@ mod state;
 mod support;
 #[path = "against/tails.rs"]
 mod tails;
-#[path = "against/training.rs"]
-mod training;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -48,7 +46,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Parser, Debug)]
 struct Arguments {
     /// The other lograft binary, or a binary named etcd.
-    #[arg(required_unless_present_any = ["state", "train"])]
+    #[arg(required_unless_present = "state")]
     other: Option<PathBuf>,
     /// The lograft binary under test; by default, the one built with this benchmark.
     #[arg(long, default_value = PROGRAM)]
@@ -71,9 +69,6 @@ struct Arguments {
     /// Instead of comparing, fill this build with a state of this size, such as 2GiB, and restart one node.
     #[arg(long, value_parser = |text: &str| lograft::config::parse_size(text).ok_or("expected a size"))]
     state: Option<u64>,
-    /// Instead of comparing, run every load on an instrumented build, for scripts/pgo.
-    #[arg(long)]
-    train: bool,
     /// Compare the tail latencies of writes instead, in one turn for each size and kind of value.
     #[arg(long)]
     tails: bool,
@@ -288,9 +283,6 @@ async fn main() {
     let arguments = Arguments::parse();
     if let Some(size_bytes) = arguments.state {
         return state::measure(&arguments.this, size_bytes).await;
-    }
-    if arguments.train {
-        return training::run(&arguments).await;
     }
     let other = arguments.other.as_deref().expect("required for a comparison");
     if arguments.tails {

@@ -98,14 +98,6 @@ workspace_version() { sed -n '/^\[workspace.package\]$/,/^$/s/^version = "\(.*\)
 # Prints cargo's target directory.
 target_dir() { echo "${CARGO_TARGET_DIR:-$REPO/target}"; }
 
-# Prints the version of the compiler's LLVM.
-llvm_version() { rustc -vV | sed -n 's/^LLVM version: //p'; }
-
-# Prints the path of an llvm-profdata that matches the compiler. Fails if none is installed.
-llvm_profdata() {
-    PATH="$(rustc --print target-libdir)/../bin:$(target_dir)/llvm-$(llvm_version)/bin" command -v llvm-profdata
-}
-
 # Builds the release binaries of the program and of the server simulation.
 build_release() { (cd "$REPO" && cargo build --quiet --locked --release -p lograft -p lograft-dst); }
 
