@@ -10,7 +10,6 @@ mod budget;
 mod budget_start;
 mod by_hand;
 mod client;
-mod cluster_life;
 mod commands;
 mod compatibility;
 mod continuous_backup;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::net::TcpSocket;
 
 /// The first test port. The range lies below the ephemeral ports, so no outgoing connection can take a port before a
-/// node binds it, or while the node is down. It also lies below the fixed ports of `scripts/cluster-life`.
+/// node binds it, or while the node is down.
 const FIRST: u32 = 10_000;
 const COUNT: u32 = 12_000;
 
