@@ -5,7 +5,7 @@
 #         -v lograft:/var/lib/lograft lograft                                  # a cluster of one node, without peers
 #     docker-compose up -d --build                                             # three nodes, of a debug build
 #
-# It needs no BuildKit. If no image registry can be reached, scripts/stand-in-image builds the base image.
+# It needs no BuildKit. If no image registry can be reached, scripts/release-parts/stand-in-image builds the base image.
 
 # This stage extracts the Cargo manifests and gives each crate empty sources, for caching the dependency build.
 FROM rust:1.95-slim-bookworm AS manifests
@@ -16,7 +16,7 @@ RUN mkdir /build && cp Cargo.toml Cargo.lock /build \
            crate="/build/$(dirname "$manifest")" \
            && mkdir -p "$crate/src" && cp "$manifest" "$crate" && touch "$crate/src/lib.rs" || exit 1; \
        done \
-    && cd /build && echo 'fn main() {}' | tee crates/proto/build.rs src/main.rs > testing/sim/src/main.rs
+    && cd /build && echo 'fn main() {}' | tee crates/proto/build.rs src/main.rs > testing/node-sim/src/main.rs
 
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /build

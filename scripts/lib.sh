@@ -1,4 +1,4 @@
-# Helpers for the scripts in this directory. Source it; it runs nothing by itself.
+# Helpers for the scripts in and below this directory. Source it; it runs nothing by itself.
 #
 #     source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 #

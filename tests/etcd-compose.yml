@@ -1,4 +1,4 @@
-# Three members with volumes and TLS, as one would write it for etcd. scripts/etcd-image-test runs it.
+# Three members with volumes and TLS, as one would write it for etcd. scripts/soak-parts/etcd-image-test runs it.
 version: "3.4"
 
 x-member: &member

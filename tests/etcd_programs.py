@@ -1,4 +1,4 @@
-"""Checks etcdctl, Kubernetes, Patroni, Prometheus, kubeadm and a migration on three nodes. Run it with scripts/etcd-programs.
+"""Checks etcdctl, Kubernetes, Patroni, Prometheus, kubeadm and a migration on three nodes. Run it with scripts/soak-parts/etcd-programs.
 
     etcd_programs.py LOGRAFT TOOLS_DIRECTORY PROGRAM...
 """

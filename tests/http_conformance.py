@@ -1,4 +1,4 @@
-"""Checks the HTTP API with schemathesis, and behind nginx and HAProxy. Run it with scripts/http-conformance.
+"""Checks the HTTP API with schemathesis, and behind nginx and HAProxy. Run it with scripts/soak-parts/http-conformance.
 
     http_conformance.py LOGRAFT TOOLS_DIRECTORY PART...
 """

@@ -7,10 +7,10 @@
 mod api;
 mod batches;
 mod cli;
-mod cluster;
 mod etcd;
 mod etcd_differential;
 mod faults;
+mod in_process;
 mod processes;
 mod tidy;
 mod upgrade;

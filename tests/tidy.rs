@@ -82,7 +82,7 @@ fn the_tests_reuse_the_build_of_the_program() {
     let rebuilt: Vec<_> = program.difference(&tests).collect();
     assert!(
         rebuilt.is_empty(),
-        "the tests add features to these: add them to testing/features: {rebuilt:#?}"
+        "the tests add features to these: add them to testing/cargo-features: {rebuilt:#?}"
     );
 }
 

@@ -265,7 +265,7 @@ fn ready_text(plan: &Plan) -> String {
     )
 }
 
-/// For `testing/fuzz`: checks the invariants of the plan built from accepted arguments.
+/// For `testing/fuzz-targets`: checks the invariants of the plan built from accepted arguments.
 ///
 /// # Panics
 /// Panics if the plan is invalid, for example if it uses a port twice.

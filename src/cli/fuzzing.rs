@@ -1,4 +1,4 @@
-//! For `testing/fuzz`: any bytes as a command line.
+//! For `testing/fuzz-targets`: any bytes as a command line.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

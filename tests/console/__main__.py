@@ -1,4 +1,4 @@
-"""Tests the web console in Chromium, against a real three-node cluster. Run it with scripts/page-test.
+"""Tests the web console in Chromium, against a real three-node cluster. Run it with scripts/soak-parts/page-test.
 
 Every function `test_*(page, cluster)` of every module `test_*.py` is a test. The tests share one cluster, which has the
 data of seed.py, so a test writes below a prefix of its own. Each test starts with a new tab, 1,440 pixels wide, and
@@ -49,7 +49,7 @@ def run(name, test, page, cluster):
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="scripts/page-test", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/soak-parts/page-test", description=__doc__)
     parser.add_argument("program", help="the lograft binary")
     parser.add_argument("--only", action="append", metavar="WORD", help="run the tests whose module.name contains WORD")
     parser.add_argument("--pictures", type=Path, metavar="DIR", help="save screenshots in DIR")

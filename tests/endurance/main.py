@@ -1,4 +1,4 @@
-"""The schedule and the checks of the endurance run. Run it with scripts/endurance.
+"""The schedule and the checks of the endurance run. Run it with scripts/soak-parts/endurance.
 
     main.py MINUTES LOGRAFT PREVIOUS_LOGRAFT TOOLS_DIRECTORY SAMPLES CHART
 """

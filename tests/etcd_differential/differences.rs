@@ -2,7 +2,7 @@
 //! this file.
 //!
 //! Wherever the tests avoid a request or normalize a response, they name the difference that allows it. To see one
-//! happen, disallow it in a live run: `ETCD_STRICT=NAME scripts/etcd-differential`.
+//! happen, disallow it in a live run: `ETCD_STRICT=NAME scripts/soak-parts/etcd-differential`.
 
 use std::env;
 use std::sync::LazyLock;

@@ -124,14 +124,14 @@ async fn compare(flags: &str, changes: &[Change]) -> Option<String> {
         flags = flags.replace(name, &port.to_string());
     }
 
-    let etcd = env::var("ETCD").expect("ETCD names etcd's binary: see scripts/etcd-differential");
+    let etcd = env::var("ETCD").expect("ETCD names etcd's binary: see scripts/soak-parts/etcd-differential");
     let expected = transcript(&[&etcd], &flags, ports[0], changes).await;
     let found = transcript(&[program(), "etcd"], &flags, ports[0], changes).await;
     mismatch(&expected, &found).map(|mismatch| format!("{flags}\n{mismatch}"))
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: scripts/etcd-differential"]
+#[ignore = "needs etcd: scripts/soak-parts/etcd-differential"]
 async fn lograft_lists_the_same_members_as_a_live_etcd() {
     let mut differences = Vec::new();
     for flags in include_str!("member_list.txt").lines().filter(|line| line.starts_with("--")) {

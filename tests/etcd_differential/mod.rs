@@ -2,7 +2,7 @@
 //!
 //! A seed stands for a batch of sequences on a fresh pair of servers, because starting etcd takes longer than many
 //! sequences. `cargo test` compares Lograft with etcd's recorded responses. The ignored tests need etcd itself: run them
-//! with `scripts/etcd-differential`. What may differ is listed in [`differences`].
+//! with `scripts/soak-parts/etcd-differential`. What may differ is listed in [`differences`].
 
 mod client;
 mod differences;
@@ -65,12 +65,12 @@ async fn lograft_returns_the_recorded_responses_of_etcd() {
     let recording = fs::read_to_string(RECORDING).expect("the recording exists");
     let recorded: Vec<_> = recording.lines().map(str::to_owned).collect();
     if let Some(mismatch) = mismatch(&recorded, lines(&recorded_seeds(Server::lograft).await)) {
-        panic!("{mismatch}\nIf the requests have changed, run scripts/etcd-differential --record");
+        panic!("{mismatch}\nIf the requests have changed, run scripts/soak-parts/etcd-differential --record");
     }
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: scripts/etcd-differential --record"]
+#[ignore = "needs etcd: scripts/soak-parts/etcd-differential --record"]
 async fn the_recording_has_the_responses_of_etcd() {
     let live = recorded_seeds(Server::etcd).await.unwrap_or_else(|lines| panic!("{}", lines.join("\n")));
     let live = live.join("\n") + "\n";
@@ -78,7 +78,7 @@ async fn the_recording_has_the_responses_of_etcd() {
         fs::write(RECORDING, &live).expect("the recording is writable");
     }
     let is_current = fs::read_to_string(RECORDING).is_ok_and(|recorded| recorded == live);
-    assert!(is_current, "the recording is out of date: run scripts/etcd-differential --record");
+    assert!(is_current, "the recording is out of date: run scripts/soak-parts/etcd-differential --record");
 }
 
 /// Runs the first sequences of a seed on both servers. Returns the number of responses that were compared.
@@ -92,7 +92,9 @@ async fn compare(seed: u64, sequences: u64) -> Result<usize, String> {
         let aborted =
             || expected.is_err().then(|| format!("both were aborted: {:?}", lines(&expected).last()));
         if let Some(failure) = mismatch(lines(&expected), lines(&found)).or_else(aborted) {
-            return Err(format!("{failure}\nTo reproduce: scripts/etcd-differential --seed {seed} {count}"));
+            return Err(format!(
+                "{failure}\nTo reproduce: scripts/soak-parts/etcd-differential --seed {seed} {count}"
+            ));
         }
         responses += lines(&expected).iter().filter(|line| line.is_response()).count();
     }
@@ -100,7 +102,7 @@ async fn compare(seed: u64, sequences: u64) -> Result<usize, String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: scripts/etcd-differential"]
+#[ignore = "needs etcd: scripts/soak-parts/etcd-differential"]
 async fn lograft_returns_the_responses_of_a_live_etcd() {
     let number = |name, default| env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let first_seed: u64 = number("ETCD_SEED", 0);

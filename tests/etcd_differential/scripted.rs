@@ -150,7 +150,7 @@ impl Script {
 fn assert_recorded(lines: &[String]) {
     let recording = fs::read_to_string(RECORDING).expect("the recording exists");
     if let Some(mismatch) = mismatch(&recording.lines().map(str::to_owned).collect::<Vec<_>>(), lines) {
-        panic!("{mismatch}\nIf the requests have changed, run scripts/etcd-differential --record");
+        panic!("{mismatch}\nIf the requests have changed, run scripts/soak-parts/etcd-differential --record");
     }
 }
 
@@ -160,7 +160,7 @@ async fn lograft_returns_the_recorded_responses_of_etcd() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: scripts/etcd-differential --record"]
+#[ignore = "needs etcd: scripts/soak-parts/etcd-differential --record"]
 async fn the_recording_has_the_responses_of_etcd() {
     let live = Script::run(|node| {
         let mut command = Command::new(env::var("ETCD").expect("ETCD names etcd's binary"));

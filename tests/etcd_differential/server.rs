@@ -20,7 +20,8 @@ impl Server {
     /// Starts the etcd that the variable `ETCD` names. Its election timeout stays at the default, because the shortest
     /// TTL of a lease follows from it.
     pub(crate) async fn etcd() -> Self {
-        let program = env::var("ETCD").expect("ETCD names etcd's binary: see scripts/etcd-differential");
+        let program =
+            env::var("ETCD").expect("ETCD names etcd's binary: see scripts/soak-parts/etcd-differential");
         let mut command = Command::new(program);
         command.args(["--unsafe-no-fsync", "--log-level=error"]);
         Self::start(command, Node::etcd_arguments).await

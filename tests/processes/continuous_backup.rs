@@ -162,11 +162,11 @@ async fn a_directory_outlives_its_cluster() {
 }
 
 #[tokio::test]
-#[ignore = "needs an S3 server: scripts/s3-test"]
+#[ignore = "needs an S3 server: scripts/soak-parts/s3-test"]
 async fn an_s3_bucket_outlives_its_cluster() {
     let set_available = |is_available| {
         let action = if is_available { "start-server" } else { "stop-server" };
-        assert!(Command::new("scripts/s3-test").arg(action).status().unwrap().success());
+        assert!(Command::new("scripts/soak-parts/s3-test").arg(action).status().unwrap().success());
     };
     let url = env::var("S3_TEST_URL").unwrap();
     let key_file = survive(&url, Duration::from_secs(60), set_available).await;

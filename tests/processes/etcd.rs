@@ -242,7 +242,7 @@ async fn metrics_follow_calls_and_a_lost_member_and_are_in_the_reference() {
     let (_, metrics) = node.http("GET", "/metrics", "").await;
     let families =
         metrics.split("# HELP ").filter(|family| family.starts_with("etcd_") || family.starts_with("grpc_"));
-    let rows: String = families.map(crate::cluster::reference::row).collect();
+    let rows: String = families.map(crate::in_process::reference::row).collect();
     reference::check(
         "metrics.md",
         "etcd",

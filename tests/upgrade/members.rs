@@ -27,7 +27,9 @@ pub(super) enum Version {
 impl Version {
     pub(super) fn command(self) -> Command {
         match self {
-            Self::Old => Command::new(env::var("LOGRAFT_PREVIOUS").expect("scripts/upgrade-test sets this")),
+            Self::Old => {
+                Command::new(env::var("LOGRAFT_PREVIOUS").expect("scripts/soak --only upgrade sets this"))
+            }
             Self::New => Command::new(program()),
         }
     }

@@ -1,5 +1,5 @@
 //! Upgrades a cluster of the previous release member by member, rolls it back, upgrades it again and finalizes the
-//! upgrade. `scripts/upgrade-test` runs this with both real programs.
+//! upgrade. `scripts/soak --only upgrade` runs this with both real programs.
 //!
 //! The cluster has TLS, auth, a continuous backup and a full history. Clients of both APIs write, watch and hold leases
 //! throughout. The test checks that:
@@ -35,7 +35,7 @@ use members::Version::{self, New, Old};
 use members::{HISTORY_BYTES, MEMBERS, Members, succeed};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the previous release: scripts/upgrade-test"]
+#[ignore = "needs the previous release: scripts/soak --only upgrade"]
 async fn the_previous_release_is_upgraded_rolled_back_and_finalized_under_load() {
     let mut scenario = Scenario::start().await;
     let old_version = scenario.members.status(0).await.version;

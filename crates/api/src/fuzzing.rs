@@ -1,4 +1,4 @@
-//! Fuzz targets for `testing/fuzz` that submit arbitrary client messages.
+//! Fuzz targets for `testing/fuzz-targets` that submit arbitrary client messages.
 
 use std::rc::Rc;
 use std::time::Duration;

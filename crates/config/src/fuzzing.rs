@@ -1,4 +1,4 @@
-//! For `testing/fuzz`: any bytes as the configuration of a node.
+//! For `testing/fuzz-targets`: any bytes as the configuration of a node.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -1,4 +1,4 @@
-//! Fuzz targets for `testing/fuzz`: apply arbitrary bytes as log entries, and parse them as snapshot lines.
+//! Fuzz targets for `testing/fuzz-targets`: apply arbitrary bytes as log entries, and parse them as snapshot lines.
 
 use std::collections::BTreeMap;
 

@@ -6,7 +6,7 @@
 //! attempt alone can take seconds to notice that a partition has healed, because the kernel retransmits a SYN with
 //! exponential backoff.
 //!
-//! The tests are in `testing/dst/tests/dst/dial.rs`, because they need a simulated clock.
+//! The tests are in `testing/server-sim/tests/dst/dial.rs`, because they need a simulated clock.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};

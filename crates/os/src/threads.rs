@@ -4,7 +4,7 @@
 //! the simulation must block only through this module.
 //!
 //! With `--cfg schedules` they are shuttle's. Shuttle runs one thread at a time and picks the next one at random at
-//! each operation; `scripts/schedules` tests the log thread that way. Time does not pass there, so a timed wait may
+//! each operation; `scripts/soak-parts/schedules` tests the log thread that way. Time does not pass there, so a timed wait may
 //! expire at any moment.
 
 use std::cell::RefCell;

@@ -1,4 +1,4 @@
-//! Fuzz targets for `testing/fuzz`: records, segments, data directory histories, meta files and snapshots.
+//! Fuzz targets for `testing/fuzz-targets`: records, segments, data directory histories, meta files and snapshots.
 //!
 //! Random bytes never have a valid checksum. So the targets correct the checksum where nothing else would
 //! reject an input, and inject corruption themselves.

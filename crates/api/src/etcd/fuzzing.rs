@@ -1,4 +1,4 @@
-//! A fuzz target for `testing/fuzz` that sends arbitrary bytes as requests of etcd's API.
+//! A fuzz target for `testing/fuzz-targets` that sends arbitrary bytes as requests of etcd's API.
 
 use std::future::pending;
 use std::time::Duration;

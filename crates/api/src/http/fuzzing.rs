@@ -1,4 +1,4 @@
-//! A fuzz target for `testing/fuzz` that sends arbitrary bytes as HTTP requests to the client port.
+//! A fuzz target for `testing/fuzz-targets` that sends arbitrary bytes as HTTP requests to the client port.
 
 use axum::body::Body;
 use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};

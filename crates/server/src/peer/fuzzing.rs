@@ -1,4 +1,4 @@
-//! Fuzz targets for `testing/fuzz`: they decode arbitrary peer messages.
+//! Fuzz targets for `testing/fuzz-targets`: they decode arbitrary peer messages.
 
 use lograft_kv::Command;
 use lograft_node::{

@@ -1,4 +1,4 @@
-//! The snapshot fuzz target for `testing/fuzz`.
+//! The snapshot fuzz target for `testing/fuzz-targets`.
 //!
 //! Random bytes never have a valid checksum. So the target wraps rejected input in a frame with valid checksums, and
 //! injects corruption itself.

@@ -1,6 +1,6 @@
 //! Tests the log thread, its preparer, its owner and a reader under seeded random thread schedules.
 //!
-//! Built only with `--cfg schedules`; `scripts/schedules` does that. A deadlock, an endless wait or a failed
+//! Built only with `--cfg schedules`; `scripts/soak-parts/schedules` does that. A deadlock, an endless wait or a failed
 //! assertion ends the test and prints the schedule, which `LOGRAFT_SCHEDULE` plays again.
 
 use std::sync::Arc;

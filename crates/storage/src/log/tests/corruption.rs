@@ -1,4 +1,4 @@
-//! Tests of torn records, garbage and missing files. `testing/sim/tests/simulation/crash_images.rs` flips every bit.
+//! Tests of torn records, garbage and missing files. `testing/node-sim/tests/simulation/crash_images.rs` flips every bit.
 
 use super::*;
 

@@ -1,14 +1,14 @@
 # Helpers for the compose cluster tests: three nodes with their own project, names and ports, started from a freshly
 # built image and removed on exit. If LOGRAFT is set, the image contains that binary. Source this after lib.sh.
 #
-#     source "$REPO/scripts/containers.sh"
+#     source "$REPO/scripts/ci-parts/containers.sh"
 #     start_containers "$@"                  # takes --keep: leave the cluster running after a failure; and --tls
 #
 # shellcheck shell=bash
 
 export COMPOSE_PROJECT_NAME="lograft-test-$$"
 export LOGRAFT_CONTAINER_PREFIX=$COMPOSE_PROJECT_NAME
-# Only selects the tag, because scripts/image builds the image. The images of other clusters stay as they are.
+# Only selects the tag, because scripts/release-parts/image builds the image. The images of other clusters stay as they are.
 export LOGRAFT_PROFILE=test
 export LOGRAFT_N1_PORT=12379 LOGRAFT_N2_PORT=13379 LOGRAFT_N3_PORT=14379
 readonly nodes=(n1 n2 n3)
@@ -118,7 +118,7 @@ start_containers() {
         case "$flag" in
         --tls) use_tls ;;
         --keep) keep=true ;;
-        *) die "usage: scripts/${0##*/} [--tls] [--keep]" ;;
+        *) die "usage: $0 [--tls] [--keep]" ;;
         esac
     done
     trap finish EXIT
@@ -131,7 +131,7 @@ start_containers() {
     done
 
     step "the image, which runs as a numeric user"
-    "$REPO/scripts/image" --tag "$LOGRAFT_PROFILE" ${LOGRAFT_DYNAMIC:+--libraries} "$lograft" ${LOGRAFT:+"$LOGRAFT"}
+    "$REPO/scripts/release-parts/image" --tag "$LOGRAFT_PROFILE" ${LOGRAFT_DYNAMIC:+--libraries} "$lograft" ${LOGRAFT:+"$LOGRAFT"}
     [[ "$(docker inspect --format '{{.Config.User}}' "lograft:$LOGRAFT_PROFILE")" == 65532:65532 ]]
 
     step "docker-compose up: three nodes become healthy"

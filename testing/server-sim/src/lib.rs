@@ -1,7 +1,7 @@
 //! Deterministic simulation testing (DST) of the whole program: real servers, with their listeners, peer links, log
 //! threads and snapshots, and real clients, in one process and on one thread. A seed determines the entire run.
 //!
-//! `testing/sim` simulates only the core of a node, at a million events per second. This crate runs the code that
+//! `testing/node-sim` simulates only the core of a node, at a million events per second. This crate runs the code that
 //! ships, and finds integration bugs: in bootstrap and joining, peer links, client retries, and backup restore.
 //!
 //! Modules:
@@ -14,7 +14,7 @@
 //! - [`play`]: running one seed, and minimizing a failure
 //! - [`cost`]: a load without faults, whose instructions are counted
 //!
-//! Limitations: threads switch only where they block, so data races are not detected; `scripts/schedules` looks for
+//! Limitations: threads switch only where they block, so data races are not detected; `scripts/soak-parts/schedules` looks for
 //! those. Computation takes no simulated time, unless a machine is paused or slow.
 
 pub mod auth;

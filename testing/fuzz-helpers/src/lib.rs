@@ -77,7 +77,7 @@ fn number<N>(drawn: Result<N>) -> N {
     drawn.expect("a number can be drawn from any bytes, even from none")
 }
 
-/// Runs a target on the corpus `testing/fuzz/corpus/NAME`, and checks that it returns each of `reaches` for some input.
+/// Runs a target on the corpus `testing/fuzz-targets/corpus/NAME`, and checks that it returns each of `reaches` for some input.
 ///
 /// # Panics
 /// If an input fails (the message names its file), or if no input makes the target return one of `reaches`.
@@ -94,7 +94,7 @@ pub fn play(name: &str, target: fn(&[u8]) -> &'static str, reaches: &[&str]) {
 }
 
 fn corpora() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz-targets/corpus")
 }
 
 /// The inputs of a target, by name.
