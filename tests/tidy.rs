@@ -323,7 +323,7 @@ fn each_value_is_bound_in_its_own_statement() {
 }
 
 #[test]
-fn tuple_bindings_are_told_from_other_patterns() {
+fn tuple_bindings_are_distinguished_from_other_patterns() {
     for refused in [
         "let (a, mut b) = (x, y);",
         "let (a, b): (u8, Vec<()>) =\n    (f(x), g(\"\\\")\"));",

@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(400);
 /// How long the last answer to wait stays valid. A script that has removed the member can add it again meanwhile.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Publishes what a node that may rejoin is waiting for; `None` until a member has told it to wait.
+/// Publishes what a node that may rejoin is waiting for; `None` until a member has answered that it must wait.
 pub type RejoinState = watch::Sender<Option<RejoinWait>>;
 
 /// A member's answer that the node must wait to be replaced.

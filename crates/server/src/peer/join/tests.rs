@@ -365,7 +365,7 @@ fn a_node_bootstraps_with_the_previous_release_but_no_older_one() {
 }
 
 #[test]
-fn only_an_empty_node_that_wants_to_rejoin_a_finalized_cluster_is_told_to_wait() {
+fn only_an_empty_node_that_wants_to_rejoin_a_finalized_cluster_may_wait() {
     let current = membership();
     let n2 = &current.members[1];
     let wants = |incarnation| v1::JoinRequest { wants_rejoin: true, ..asks("n2", incarnation, 0) };
