@@ -18,7 +18,9 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from etcd_programs import ApiServer, Cluster, Failure, Sandbox, isolate
+from tests.python.cluster import Cluster
+from tests.python.kubernetes import ApiServer
+from tests.python.sandbox import Failure, Sandbox, isolate
 
 CLIENTS, ROUNDS, WARM_UP_S, TURN_S, DATA_BYTES = 64, 3, 3, 15, 4096
 
@@ -55,16 +57,16 @@ def turn(tools, lograft, server):
     """Returns the figures of one turn, in the order of the table's columns."""
     work = Path(tempfile.mkdtemp(prefix="apiserver-"))
     with Sandbox(work / "turn") as sandbox:
-        cluster = Cluster(sandbox, lograft, server)
+        cluster = Cluster(sandbox, lograft).use(*server).start().wait_until_ready()
         api = ApiServer(sandbox, cluster.endpoints, tools)
         load(api, WARM_UP_S)
-        groups = (cluster.nodes.values(), [api.process])
+        groups = (cluster.running.values(), [api.process])
         before, started = list(map(cpu_us, groups)), time.monotonic()
         latencies = load(api, TURN_S)
         rate = len(latencies) / (time.monotonic() - started)
         costs = [(cpu_us(group) - earlier) / len(latencies) for group, earlier in zip(groups, before)]
         # A graceful shutdown of either server waits for the other.
-        for process in (api.process, *cluster.nodes.values()):
+        for process in (api.process, *cluster.running.values()):
             process.kill()
     shutil.rmtree(work)
     return rate, statistics.quantiles(latencies, n=100)[-1], *costs

@@ -1,4 +1,4 @@
-//! The OpenAPI description. `scripts/soak-parts/http-conformance` also tests it with generated requests.
+//! The OpenAPI description. `tests/python/http_api` also tests it with generated requests.
 
 use std::collections::BTreeSet;
 

@@ -1,0 +1,32 @@
+"""The screenshots of the documentation: a real cluster, after five minutes of load from `lograft bench`.
+
+pytest runs this file only if it is named.
+"""
+
+import math
+
+PICTURES = (
+    ("overview", "overview?minutes=5", ".legend li"),
+    ("traffic", "traffic", "#traffic td"),
+    ("keys", "keys/config/checkout/settings.json", ".pane time"),
+    ("history", "history/config/", ".change"),
+    ("locks", "locks", "#leases td"),
+    ("cluster", "cluster", "#access td"),
+)
+
+
+def test_capture(page, cluster):
+    cluster.add_user("deploy", "--read", "", "--write", "config/")
+    for step in range(30):
+        rate = round(2500 + 1000 * math.sin(step / 2.5))
+        load = f"bench --keep --keys 2000 --distribution zipf --reads 75 --rate {rate} --duration 10s"
+        cluster.run(*load.split())
+        print(f"load: {10 * step + 10} of 300 s", flush=True)
+    for name, route, content in PICTURES:
+        page.open(route)
+        page.find(content)
+        page.wait_for_text("#health", "3 of 3")
+        if name == "history":
+            page.click(".revision:nth-child(2) .change button")
+            page.find(".diff")
+        page.picture(name)

@@ -1,0 +1,49 @@
+"""Sizes of folders, and comparing, copying and moving them."""
+
+from .waiting import until
+
+
+def choose(page, action, folder, button="Review"):
+    page.press(action)
+    page.type("dialog input", folder)
+    page.press(button)
+
+
+def test_sorted_by_size(page, cluster):
+    cluster.set_many({"sizes/a/k": "x", "sizes/b/deep/k": "x" * 9000, "sizes/c/k": "x" * 900})
+    page.open("keys/sizes/")
+    page.press("By size")
+    until("the order", lambda: page.texts("#sizes a") == ["b/", "c/", "a/", "b/deep/k", "c/k", "a/k"])
+    page.review("folder-sizes")
+    page.click("#sizes a", "b/")
+    until("the subfolder", lambda: page.texts("#sizes a") == ["deep/", "deep/k"])
+
+
+def test_compare_copy_move_and_undo(page, cluster):
+    cluster.set_many({"staging/a": b"\xff", "staging/b": "2", "prod/b": "1", "prod/c": "3"})
+    values = lambda folder: [cluster.get(folder + name) for name in "abc"]
+    page.open("keys/staging/")
+    choose(page, "Compare", "prod", "Compare")
+    page.wait_for_text("dialog", "only in prod/")
+    page.review("folder-compare")
+    page.press("Close")
+
+    choose(page, "Move", "prod/")
+    page.wait_for_text("dialog .key-list", "staging/b")
+    page.review("folder-move")
+    cluster.set("staging/b", "4")
+    page.press("Move")
+    page.wait_for_text("dialog", "nothing was written")
+    page.press("Cancel")
+    choose(page, "Move", "prod/")
+    page.press("Move")
+    until("the move", lambda: values("staging/") + values("prod/") == [None, None, None, b"\xff", b"4", b"3"])
+    page.click(".toast button", "Undo")
+    until("the undo", lambda: values("prod/") == [None, b"1", b"3"])
+
+    page.press("Copy")
+    page.type("dialog input", "prod/")
+    page.click("dialog .check")
+    page.press("Review")
+    page.press("Copy")
+    until("the copy", lambda: values("prod/") == values("staging/") == [b"\xff", b"4", None])

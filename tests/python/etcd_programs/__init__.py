@@ -1,0 +1,1 @@
+"""Unmodified programs that were written for etcd. Each test has its own cluster of three nodes."""

@@ -1,0 +1,1 @@
+"""The HTTP API against its OpenAPI description, and behind proxies."""
