@@ -124,6 +124,10 @@ async fn wipe_and_rejoin(cluster: &mut Cluster, index: usize) -> v1::Member {
     let new = rejoined(cluster, index, &old).await;
     assert_eq!(new.peer_urls, old.peer_urls);
     assert_has_data(&cluster.nodes[index]).await;
+    for refusal in cluster.nodes[index].logged("refused a peer message") {
+        let is_sender_and_recipient = refusal.matches(&new.id.to_string()).count() > 1;
+        assert!(!is_sender_and_recipient, "the node has dialed its predecessor: {refusal}");
+    }
     new
 }
 

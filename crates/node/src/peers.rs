@@ -378,7 +378,12 @@ impl Peers {
         committed: &Membership,
     ) -> Vec<Member> {
         let this = config.identity.node;
-        let others = memberships.members().iter().filter(|member| member.id != this);
+        // A new member replays configurations that list its predecessors, usually at its own URL.
+        let is_replaying = memberships.latest().index <= config.added_index;
+        let is_predecessor =
+            |member: &Member| is_replaying && member.name == config.name && self.leader != Some(member.id);
+        let others =
+            memberships.members().iter().filter(|member| member.id != this && !is_predecessor(member));
         let mut wanted: Vec<_> = others
             .map(|member| Member { peer_urls: self.urls_of(member, config, committed), ..member.clone() })
             .collect();
