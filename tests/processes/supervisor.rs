@@ -150,5 +150,5 @@ async fn a_member_that_waits_to_rejoin_is_reported_and_not_flooded() {
     cluster.wait_for_log("rejoining: ", cluster.output().lines().count()).await;
     cluster.stop().await;
     let log = fs::read_to_string(cluster.dir.join("n3.log")).expect("a log");
-    assert!(!log.contains("frame flood"), "{log}");
+    assert!(!log.contains("throttling connection"), "{log}");
 }

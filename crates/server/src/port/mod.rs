@@ -141,7 +141,7 @@ pub(crate) struct Port {
     routes: Routes,
     /// Serves the gRPC calls of etcd's clients on the peer port.
     etcd_api: Option<Arc<FrontEnd>>,
-    /// Counts and logs the times that a connection was throttled for an HTTP/2 frame flood.
+    /// Counts and logs the times that a connection was throttled for too many rejected requests or HTTP/2 frames.
     throttled: Arc<RateLimitedLog>,
     usage: Arc<PortUsage>,
     timeouts: Timeouts,
@@ -236,7 +236,7 @@ impl Port {
         let throttled = Arc::clone(&self.throttled);
         metrics.register_counter(
             "lograft_throttled_connections_total",
-            "Times a client connection was throttled for an HTTP/2 frame flood.",
+            "Times a client connection was throttled for too many rejected requests or HTTP/2 frames.",
             move || throttled.total() as f64,
         );
         metrics.register_counter(

@@ -160,7 +160,8 @@ impl ConnectionUsage {
         }
         self.idle_frames.fetch_sub(forgiven, Ordering::Relaxed);
         self.throttled.record(|others| {
-            warn!(others, from = self.from.map(display), "throttling connection: HTTP/2 frame flood")
+            let from = self.from.map(tracing::field::display);
+            warn!(others, from, "throttling connection: too many rejected requests or HTTP/2 frames")
         });
         true
     }
