@@ -63,9 +63,13 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let roster = Roster::new(cluster, voters, &priorities);
     let mut rejoin = Rejoin { cluster, chance, ledger, roster, disks: BTreeMap::new(), namesake: None };
     rejoin.recover()?;
+    let clone = if rejoin.chance.percent(50) { Some(rejoin.clone_disk()?) } else { None };
     for _ in 0..rejoin.chance.between(2, 4) {
         rejoin.strike_disk();
-        rejoin.strike_with_namesake();
+        match &clone {
+            Some((original, copy)) => rejoin.strike_with_copy(*original, copy),
+            None => rejoin.strike_with_namesake(),
+        }
         rejoin.disturb()?;
     }
     rejoin.recover()?;

@@ -14,7 +14,7 @@ use lograft_types::NodeId;
 use super::roster::DiskState;
 use super::{MAX_REJOINS, Rejoin};
 use crate::faults::Fault;
-use crate::{Violation, require};
+use crate::{Violation, require, retry, set_request};
 
 /// More than the disk operations with which a node starts, sets its files aside and joins.
 const REJOIN_CHANGES: u64 = 80;
@@ -141,8 +141,6 @@ impl Rejoin<'_> {
     }
 
     /// Sometimes starts a namesake, on an empty disk or on the last directory of a member that has been replaced.
-    ///
-    /// A copy of a current member could act as that member whenever the original is down, which Raft cannot tolerate.
     pub(super) fn strike_with_namesake(&mut self) {
         let node = self.chance.pick(&self.roster.nodes());
         if self.chance.percent(50)
@@ -151,6 +149,33 @@ impl Rejoin<'_> {
             let current = self.roster.status(node).id;
             let copy = self.disks.entry(node).or_default().wiped.take_if(|copy| copy.id != current);
             self.start_namesake(node, copy.as_ref());
+        }
+    }
+
+    /// Copies the directory of a member at a random moment amid faults. Returns the node and the copy, once every
+    /// member has newer entries.
+    ///
+    /// Until then, the copy could win an election while its original is unreachable. No peer can tell that from a
+    /// restart of the member.
+    pub(super) fn clone_disk(&mut self) -> Result<(usize, DirectoryCopy), Violation> {
+        self.disturb()?;
+        let original = self.chance.pick(&self.roster.nodes());
+        // A disk whose power cut is due cannot be read.
+        self.cluster.repair();
+        let copy = self.copy_directory(original);
+        self.recover()?;
+
+        let client = self.cluster.client(&self.roster.nodes());
+        let write = async move { retry(|| client.set(set_request("cloned", ""))).await };
+        self.cluster.wait("a write follows the copy", write)?;
+        self.cluster.calm()?;
+        Ok((original, copy))
+    }
+
+    /// Starts a namesake on a copy of the directory of `original`.
+    pub(super) fn strike_with_copy(&mut self, original: usize, copy: &DirectoryCopy) {
+        if self.cluster.faults.strikes(Fault::Clone, &self.cluster.nodes[original].name) {
+            self.start_namesake(original, Some(copy));
         }
     }
 
