@@ -1,6 +1,6 @@
 //! Asks the other members for their status, so that one node can show the whole cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -89,6 +89,7 @@ impl Neighbours {
             sleep(COPY_INTERVAL).await;
             let Ok(status) = node.status().await else { return };
             self.copies().retain(|id, _| status.members.iter().any(|member| member.id == *id));
+            self.retain_channels(status.members.iter().flat_map(|member| &member.peer_urls));
 
             let mut fetches = Vec::new();
             for member in status.members.into_iter().filter(|member| member.id != status.header.node) {
@@ -134,7 +135,31 @@ impl Neighbours {
         Ok(answer.map_err(|status| wording::status_message(&status))?.into_inner().status)
     }
 
+    /// Closes the connections to all URLs except `urls`. A removed member gets no request whose failure would do that.
+    fn retain_channels<'a>(&self, urls: impl IntoIterator<Item = &'a String>) {
+        let urls: BTreeSet<_> = urls.into_iter().collect();
+        self.channels().retain(|url, _| urls.contains(url));
+    }
+
     fn channels(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Channel>> {
         self.channels.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_connections_to_current_urls_stay_cached() {
+        let neighbours = Neighbours::default();
+        for url in ["http://n2:2380", "http://n3:2380"] {
+            neighbours.channels().insert(url.to_owned(), Channel::from_static(url).connect_lazy());
+        }
+
+        let current = ["http://n2:2380".to_owned()];
+        neighbours.retain_channels(&current);
+        let cached: Vec<_> = neighbours.channels().keys().cloned().collect();
+        assert_eq!(cached, current);
     }
 }
