@@ -87,7 +87,8 @@ pub(crate) fn anonymous_file() -> io::Result<File> {
 #[expect(unsafe_code, reason = "the call has no safe wrapper")]
 #[cfg(feature = "mimalloc")]
 pub(crate) fn disable_huge_pages() {
-    let [on, unused]: [libc::c_ulong; 2] = [1, 0];
+    let on: libc::c_ulong = 1;
+    let unused: libc::c_ulong = 0;
     // SAFETY: this operation takes only integers. If it fails, huge pages stay in use.
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, on, unused, unused, unused) };
 }
