@@ -512,6 +512,9 @@ impl Actor {
         if let Some(peers) = effects.peers.take() {
             let ids: Vec<_> = peers.iter().map(|peer| peer.id).collect();
             self.peer_queues.set(peers);
+            if let Some(etcd) = self.metrics.etcd() {
+                etcd.retain_peers(&ids);
+            }
             for peer in ids {
                 self.peer_queues.set_watermark(peer, self.node.watermark_of(peer));
             }

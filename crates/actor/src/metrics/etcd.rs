@@ -164,7 +164,7 @@ impl EtcdMetrics {
 
     /// Creates the series of a peer.
     pub fn link(&self, peer: NodeId) -> LinkMetrics {
-        let labels = [format!("{:x}", peer.get())];
+        let labels = peer_labels(peer);
         self.received
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -173,6 +173,19 @@ impl EtcdMetrics {
             round_trips: self.peer_round_trips.with_label_values(&labels),
             failures: self.peer_failures.with_label_values(&labels),
             sent_bytes: self.peer_sent.with_label_values(&labels),
+        }
+    }
+
+    /// Removes the series of all nodes except `peers`. Each replacement of a member has a new id.
+    pub(crate) fn retain_peers(&self, peers: &[NodeId]) {
+        let mut received = self.received.lock().unwrap_or_else(PoisonError::into_inner);
+        for (removed, _) in received.extract_if(.., |id, _| !peers.contains(id)) {
+            let labels = peer_labels(removed);
+            // Ignore the errors: they only report that a series does not exist.
+            let _ = self.peer_round_trips.remove_label_values(&labels);
+            for counters in [&self.peer_failures, &self.peer_sent, &self.peer_received] {
+                let _ = counters.remove_label_values(&labels);
+            }
         }
     }
 
@@ -190,5 +203,32 @@ impl EtcdMetrics {
         self.quota
             .set(status.memory.effective_quota_bytes(self.quota_bytes, status.used_bytes).cast_signed());
         self.leader_changes.inc_by(leader_changes - self.leader_changes.get());
+    }
+}
+
+fn peer_labels(peer: NodeId) -> [String; 1] {
+    [format!("{:x}", peer.get())]
+}
+
+#[cfg(test)]
+mod tests {
+    use prometheus::TextEncoder;
+
+    use super::*;
+
+    #[test]
+    fn a_removed_peer_leaves_no_series() {
+        let registry = Registry::new();
+        let metrics = EtcdMetrics::new(&registry, 0);
+        let text = || TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
+        let kept = NodeId::new(2);
+        metrics.link(kept).failures.inc();
+        let before = text();
+
+        metrics.link(NodeId::new(0xab)).failures.inc();
+        assert_ne!(text(), before);
+
+        metrics.retain_peers(&[kept]);
+        assert_eq!(text(), before);
     }
 }
