@@ -11,7 +11,7 @@
 //!
 //! Each row is one load. Rates are medians over the rounds. The ratio is this build's rate divided by the other's:
 //! median, then minimum and maximum. Machine speed varies during a run, but the ratios barely do. If a ratio's range
-//! includes 1, there is no measurable difference.
+//! includes 1, there is no measurable difference. `--chart FILE.svg` also draws the ratios as bars.
 //!
 //! Costs are per operation: CPU microseconds of the leader and of a follower, and bytes that the leader wrote to disk.
 //! They cover the whole time from a row's first round to its last, including between turns, because snapshots and
@@ -19,6 +19,8 @@
 
 #[path = "against/bare.rs"]
 mod bare;
+#[path = "against/chart.rs"]
+mod chart;
 #[path = "against/kubernetes.rs"]
 mod kubernetes;
 #[path = "against/state.rs"]
@@ -36,6 +38,7 @@ use lograft::client::RawClient;
 use lograft_harness::process;
 
 use bare::BareClient;
+use chart::Bar;
 use support::etcd::Etcd;
 use support::{Cluster, Node, PROGRAM, cpu_ticks, leader, per_second, ready, rss_anon_mib};
 
@@ -78,6 +81,9 @@ struct Arguments {
     /// Use a minimal client for both builds, which needs less CPU than the client library.
     #[arg(long)]
     bare: bool,
+    /// Draw the ratios into this SVG file.
+    #[arg(long, conflicts_with_all = ["state", "tails"])]
+    chart: Option<PathBuf>,
     /// Cargo adds this to the arguments of a benchmark.
     #[arg(long, hide = true)]
     bench: bool,
@@ -87,6 +93,8 @@ struct Arguments {
 #[derive(Clone, Copy)]
 struct Kind {
     name: &'static str,
+    /// The load's name in the chart and in docs/PERFORMANCE.md.
+    label: &'static str,
     workload: Workload,
     /// Larger numbers of clients are reduced to this.
     max_clients: usize,
@@ -107,8 +115,13 @@ enum Workload {
 }
 
 impl Kind {
-    const fn keys(name: &'static str, reads_percent: u8, serializable: bool) -> Self {
-        Self { name, workload: Workload::Keys { reads_percent, serializable }, max_clients: usize::MAX }
+    const fn keys(name: &'static str, label: &'static str, reads_percent: u8, serializable: bool) -> Self {
+        Self {
+            name,
+            label,
+            workload: Workload::Keys { reads_percent, serializable },
+            max_clients: usize::MAX,
+        }
     }
 
     const fn needs_etcd_protocol(&self) -> bool {
@@ -117,17 +130,22 @@ impl Kind {
 }
 
 const KINDS: [Kind; 9] = [
-    Kind::keys("sets", 0, false),
-    Kind::keys("gets", 100, false),
-    Kind::keys("serializable", 100, true),
-    Kind::keys("mix", 50, false),
-    Kind { name: "pipelined", workload: Workload::Pipelined, max_clients: usize::MAX },
-    Kind { name: "txns", workload: Workload::Txns, max_clients: usize::MAX },
+    Kind::keys("sets", "write", 0, false),
+    Kind::keys("gets", "read", 100, false),
+    Kind::keys("serializable", "serializable read", 100, true),
+    Kind::keys("mix", "read and write", 50, false),
+    Kind {
+        name: "pipelined",
+        label: "pipelined write",
+        workload: Workload::Pipelined,
+        max_clients: usize::MAX,
+    },
+    Kind { name: "txns", label: "transaction", workload: Workload::Txns, max_clients: usize::MAX },
     // A page has almost 3 MiB, so more clients would only measure the machine's memory.
-    Kind { name: "lists", workload: Workload::Lists, max_clients: 16 },
-    Kind { name: "large-lists", workload: Workload::LargeLists, max_clients: 16 },
+    Kind { name: "lists", label: "list", workload: Workload::Lists, max_clients: 16 },
+    Kind { name: "large-lists", label: "large list", workload: Workload::LargeLists, max_clients: 16 },
     // The client is the writer.
-    Kind { name: "watches", workload: Workload::Watches, max_clients: 1 },
+    Kind { name: "watches", label: "watch", workload: Workload::Watches, max_clients: 1 },
 ];
 
 /// The connections of all clients together.
@@ -256,16 +274,30 @@ fn spread(values: impl Iterator<Item = f64>) -> [f64; 3] {
     [values[0], values[values.len() / 2], values[values.len() - 1]]
 }
 
+/// This build's rate divided by the other's, over the rounds.
+struct Ratio {
+    lowest: f64,
+    median: f64,
+    highest: f64,
+}
+
+impl Ratio {
+    fn from_turns(turns: &[Vec<Turn>; 2]) -> Self {
+        let ratios = turns[0].iter().zip(&turns[1]).map(|(this, other)| this.per_second / other.per_second);
+        let [lowest, median, highest] = spread(ratios);
+        Self { lowest, median, highest }
+    }
+}
+
 /// Prints one row of the table. In each pair, this build comes first.
 fn print_row(name: &str, clients: usize, turns: &[Vec<Turn>; 2], costs: &[Costs; 2]) {
     let medians =
         |metric: fn(&Turn) -> f64| turns.each_ref().map(|turns| spread(turns.iter().map(metric))[1]);
     let cost = |metric: fn(&Costs) -> f64| costs.each_ref().map(metric);
     let both = |[this, other]: [f64; 2], digits| format!("{this:.digits$} / {other:.digits$}");
-    let ratios = turns[0].iter().zip(&turns[1]).map(|(this, other)| this.per_second / other.per_second);
-    let [lowest, ratio, highest] = spread(ratios);
+    let Ratio { lowest, median, highest } = Ratio::from_turns(turns);
     println!(
-        "| {name} | {clients} | {} | **{ratio:.2}** ({lowest:.2} to {highest:.2}) | {} | {} | {} | {} |",
+        "| {name} | {clients} | {} | **{median:.2}** ({lowest:.2} to {highest:.2}) | {} | {} | {} | {} |",
         both(medians(|turn| turn.per_second), 0),
         both(medians(|turn| turn.p99_ms), 0),
         both(cost(|costs| costs.leader_us), 1),
@@ -295,13 +327,18 @@ async fn main() {
     } else {
         kinds.retain(|kind| arguments.kinds.iter().any(|name| name == kind.name));
     }
-    if is_etcd {
+    let bars = if is_etcd {
         assert!(!arguments.bare, "--bare is for two builds of Lograft");
         compare::<Etcd>(&arguments, other, &kinds).await
     } else if arguments.bare {
         compare::<BareClient>(&arguments, other, &kinds).await
     } else {
         compare::<RawClient>(&arguments, other, &kinds).await
+    };
+
+    if let Some(path) = &arguments.chart {
+        let other_name = if is_etcd { "etcd" } else { "the other build" };
+        chart::draw(path, other_name, &bars).expect("the chart is written");
     }
 }
 
@@ -328,8 +365,8 @@ fn start_either(program: &Path) -> Cluster {
     Cluster::start(3, program, quota.as_slice())
 }
 
-/// Runs the comparison. `N` is the client for the sets and gets of both clusters.
-async fn compare<N: Node>(arguments: &Arguments, other: &Path, kinds: &[Kind]) {
+/// Prints the comparison, and returns a bar for each row. `N` is the client for the sets and gets of both clusters.
+async fn compare<N: Node>(arguments: &Arguments, other: &Path, kinds: &[Kind]) -> Vec<Bar> {
     let clusters = [start_either(&arguments.this), start_either(other)];
     print_idle_cpu::<N>(&clusters, Duration::from_secs(2 * arguments.seconds)).await;
     for cluster in &clusters {
@@ -337,6 +374,7 @@ async fn compare<N: Node>(arguments: &Arguments, other: &Path, kinds: &[Kind]) {
     }
     println!("| load | clients | a second | ratio | p99, ms | leader, µs | follower, µs | bytes written |");
     println!("|---|---|---|---|---|---|---|---|");
+    let mut bars = Vec::new();
     for &kind in kinds {
         let mut counts: Vec<_> =
             arguments.clients.iter().map(|clients| kind.max_clients.min(*clients)).collect();
@@ -354,6 +392,7 @@ async fn compare<N: Node>(arguments: &Arguments, other: &Path, kinds: &[Kind]) {
             }
             let costs = [0, 1].map(|side| Costs::measure(&clusters[side], &before[side], &turns[side]));
             print_row(kind.name, clients, &turns, &costs);
+            bars.push(Bar { load: kind.label, clients, ratio: Ratio::from_turns(&turns) });
         }
     }
     let memory = clusters.map(|cluster| {
@@ -362,4 +401,5 @@ async fn compare<N: Node>(arguments: &Arguments, other: &Path, kinds: &[Kind]) {
         nodes.join(", ")
     });
     println!("\nAnonymous memory of the nodes at the end, MiB: {} / {}", memory[0], memory[1]);
+    bars
 }
