@@ -52,7 +52,7 @@ struct Arguments {
     #[arg(required_unless_present = "state")]
     other: Option<PathBuf>,
     /// The lograft binary under test; by default, the one built with this benchmark.
-    #[arg(long, default_value = PROGRAM)]
+    #[arg(long, env = "LOGRAFT", default_value = PROGRAM)]
     this: PathBuf,
     /// Number of turns per build and load.
     #[arg(long, default_value_t = 3)]

@@ -27,7 +27,7 @@ struct Arguments {
     #[arg(long, default_value_t = 20)]
     rounds: usize,
     /// The lograft binary to run.
-    #[arg(long, default_value = PROGRAM)]
+    #[arg(long, env = "LOGRAFT", default_value = PROGRAM)]
     program: PathBuf,
     /// An extra flag for the nodes, such as `--flag=--election-timeout=250ms`.
     #[arg(long)]

@@ -28,7 +28,7 @@ struct Arguments {
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     value_bytes: u32,
     /// The lograft binary under test; by default, the one built with this benchmark.
-    #[arg(long, default_value = PROGRAM)]
+    #[arg(long, env = "LOGRAFT", default_value = PROGRAM)]
     this: PathBuf,
     /// Cargo adds this to the arguments of a benchmark.
     #[arg(long, hide = true)]

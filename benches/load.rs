@@ -8,7 +8,7 @@
 
 mod support;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Parser;
@@ -20,6 +20,9 @@ use support::{Cluster, Node, PROGRAM, cpu_ticks, leader, per_second, ready, rss_
 
 #[derive(Parser, Debug)]
 struct Arguments {
+    /// The lograft binary under test; by default, the one built with this benchmark.
+    #[arg(long, env = "LOGRAFT", default_value = PROGRAM)]
+    this: PathBuf,
     #[arg(long, default_value_t = 64)]
     clients: usize,
     #[arg(long, default_value_t = 8)]
@@ -86,7 +89,7 @@ async fn memory_and_idle(name: &str, cluster: &Cluster) {
 async fn main() {
     let arguments = Arguments::parse();
     let lograft = {
-        let cluster = Cluster::start(3, Path::new(PROGRAM), &[]);
+        let cluster = Cluster::start(3, &arguments.this, &[]);
         ready::<RawClient>(&cluster.endpoints).await;
         let leader = leader::<RawClient>(&cluster.endpoints).await;
         let direct = load::<RawClient>(&[leader], &arguments).await;

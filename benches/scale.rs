@@ -29,7 +29,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Parser, Debug)]
 struct Arguments {
     /// The lograft binary under test; by default, the one built with this benchmark.
-    #[arg(long, default_value = PROGRAM)]
+    #[arg(long, env = "LOGRAFT", default_value = PROGRAM)]
     this: PathBuf,
     /// Numbers of keys, in ascending order.
     #[arg(long, value_delimiter = ',', default_values_t = [100_000, 1_000_000, 10_000_000])]
