@@ -3,7 +3,16 @@
 //! [`Node`] runs a node inside your program, [`Cluster`] runs several for a test, and [`Client`] talks to any cluster.
 //! `docs/guide/library.md` is the guide, and `docs/ARCHITECTURE.md` is the map of the code.
 //!
-//! The default feature `cli` builds the `lograft` program. Applications turn it off with `default-features = false`.
+//! # Cargo features
+//!
+//! The default feature `cli` builds the `lograft` program, and enables all others. Applications turn it off with
+//! `default-features = false`, and select what they need. A node does not start if a setting needs a disabled feature.
+//!
+//! | Feature | What it enables |
+//! |---|---|
+//! | `s3` | continuous backup to S3, with an `s3://` URL in `backup-url` |
+//! | `backup-encryption` | encrypted backups, with `backup-key-file` |
+//! | `opentelemetry` | request tracing, with `otlp-endpoint` |
 
 #![forbid(unsafe_code)]
 

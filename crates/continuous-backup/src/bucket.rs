@@ -1,6 +1,7 @@
 //! The few operations that a backup needs from its storage.
 
 mod directory;
+#[cfg_attr(not(feature = "s3"), path = "bucket/s3_disabled.rs")]
 mod s3;
 
 use std::cell::RefCell;
@@ -53,13 +54,13 @@ pub fn simulate(bucket: Arc<dyn Bucket>) {
 /// Prepares the access to `url`, without contacting it. A directory leaves free space for `data_dir` if they share a disk.
 ///
 /// # Errors
-/// Fails if the `AWS_*` variables are invalid.
+/// Fails if the `AWS_*` variables are invalid, or if the URL needs the Cargo feature `s3` and that is disabled.
 pub fn open(url: &BackupUrl, data_dir: Option<&Path>) -> io::Result<Arc<dyn Bucket>> {
     Ok(match url {
         _ if let Some(simulated) = SIMULATED.with_borrow(Clone::clone) => simulated,
         BackupUrl::Directory(root) => {
             Arc::new(directory::Directory { root: root.clone(), data_dir: data_dir.map(Path::to_owned) })
         }
-        BackupUrl::S3 { bucket, prefix } => Arc::new(s3::S3::open(bucket, prefix)?),
+        BackupUrl::S3 { bucket, prefix } => s3::open(bucket, prefix)?,
     })
 }

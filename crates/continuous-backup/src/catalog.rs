@@ -8,7 +8,7 @@ use lograft_types::LogIndex;
 
 use crate::Error;
 use crate::bucket::Bucket;
-use crate::keys::{KeyError, KeyIds, Keys};
+use crate::keys::{KeyError, KeyIds, Keys, MISSING_KEY_REMEDY};
 use crate::object::{CHECKS, CHUNKS, Label, MANIFESTS, Object, PARTS, Point, Series};
 
 /// The objects of a series, each kind in the order of their indexes.
@@ -278,7 +278,7 @@ pub(crate) async fn check_encryption(own: &Series) -> Result<(), Error> {
         if manifests.iter().any(|manifest| !manifest.keys.is_empty()) {
             return Err(Error::Key(format!(
                 "the key is missing: the series {other} at this URL is encrypted, so no plaintext is uploaded \
-                 beside it: pass --backup-key-file, or use another --backup-url"
+                 beside it: {MISSING_KEY_REMEDY}, or use another --backup-url"
             )));
         }
     }

@@ -3,18 +3,16 @@
 //! Data is encrypted for every key of a file. So any one of them decrypts it, their order has no meaning, and the members
 //! of a cluster can receive a new key one at a time.
 
-#![expect(deprecated, reason = "the age tool of most distributions has no post-quantum keys")]
+#[cfg_attr(not(feature = "backup-encryption"), path = "keys/cipher_disabled.rs")]
+mod cipher;
 
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use age::secrecy::ExposeSecret;
-use age::stream::{StreamReader, StreamWriter};
-use age::x25519::{Identity, Recipient};
-use age::{DecryptError, Decryptor, Encryptor};
-use twox_hash::XxHash3_64;
+pub(crate) use cipher::MISSING_KEY_REMEDY;
+use cipher::{Key, StreamWriter};
 
 /// The most keys in a file. The name of an object lists their ids.
 pub const MAX_KEYS: usize = 8;
@@ -25,7 +23,7 @@ pub const MAGIC: &[u8] = b"age-encryption.org/";
 /// The keys of a key file; none by default.
 #[derive(Clone, Default)]
 pub struct Keys {
-    keys: Arc<[(Identity, Recipient)]>,
+    keys: Arc<[Key]>,
     ids: KeyIds,
     accepts_plaintext: bool,
 }
@@ -38,7 +36,7 @@ pub struct KeyIds([u32; MAX_KEYS]);
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// There is no key file.
-    #[error("it is encrypted with age, and the key is missing: pass --backup-key-file")]
+    #[error("it is encrypted with age, and the key is missing: {}", MISSING_KEY_REMEDY)]
     Missing,
     /// The file has other keys.
     #[error("wrong key: it is encrypted, but with none of the keys in --backup-key-file")]
@@ -82,24 +80,12 @@ impl Keys {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
-            let Ok(identity) = line.parse::<Identity>() else {
-                return Err(format!(
-                    "line {number} is not a secret X25519 key of age: `lograft backup-key` generates one"
-                ));
-            };
-            let recipient = identity.to_public();
-            keys.push((identity, recipient));
+            keys.push(Key::parse(line).map_err(|why| format!("line {number} {why}"))?);
         }
-        let Some(ids) = KeyIds::new(keys.iter().map(|(_, recipient)| id(recipient)).collect()) else {
+        let Some(ids) = KeyIds::new(keys.iter().map(Key::id).collect()) else {
             return Err(format!("it has {} keys, and must have 1 to {MAX_KEYS}", keys.len()));
         };
         Ok(Self { keys: keys.into(), ids, accepts_plaintext: false })
-    }
-
-    /// Returns the text of a key file with one new key.
-    pub fn generate() -> String {
-        let identity = Identity::generate();
-        format!("# id: {:08x}\n{}\n", id(&identity.to_public()), identity.to_string().expose_secret())
     }
 
     /// Identifies the keys without revealing them.
@@ -115,26 +101,15 @@ impl Keys {
         if self.keys.is_empty() {
             return Ok(Sealed::Plain(output));
         }
-        let recipients = self.keys.iter().map(|(_, recipient)| recipient as &dyn age::Recipient);
-        let encryptor = Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
-        Ok(Sealed::Encrypted(Box::new(encryptor.wrap_output(output)?)))
+        Ok(Sealed::Encrypted(Box::new(cipher::encrypt(&self.keys, output)?)))
     }
 
     /// Returns a reader that decrypts `input`. It fails if the data is corrupt or truncated.
     ///
     /// # Errors
     /// See [`KeyError`].
-    pub fn open<R: Read>(&self, input: R) -> Result<StreamReader<R>, KeyError> {
-        let decryptor = match Decryptor::new(input) {
-            Ok(decryptor) if decryptor.is_scrypt() => return Err(KeyError::Passphrase),
-            _ if self.keys.is_empty() => return Err(KeyError::Missing),
-            read => read.map_err(|error| KeyError::Corrupt(error.to_string()))?,
-        };
-        let identities = self.keys.iter().map(|(identity, _)| identity as &dyn age::Identity);
-        decryptor.decrypt(identities).map_err(|error| match error {
-            DecryptError::NoMatchingKeys => KeyError::Wrong,
-            error => KeyError::Corrupt(error.to_string()),
-        })
+    pub fn open<R: Read>(&self, input: R) -> Result<impl Read + use<R>, KeyError> {
+        cipher::decrypt(&self.keys, input)
     }
 
     /// Lets [`Self::check_plaintext`] pass, because the operator trusts the data.
@@ -171,11 +146,6 @@ impl fmt::Debug for Keys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.ids.fmt(f)
     }
-}
-
-/// Never 0, which marks an unused place in [`KeyIds`].
-fn id(recipient: &Recipient) -> u32 {
-    (XxHash3_64::oneshot(recipient.to_string().as_bytes()) as u32).max(1)
 }
 
 impl KeyIds {

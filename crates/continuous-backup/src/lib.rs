@@ -11,6 +11,8 @@
 //! | `upload`, `check`, `expiry` | write, reread and remove them, in a running node |
 //! | `restore`, `moment`, `replay` | choose a series and an entry, and rebuild the state |
 //!
+//! S3 needs the Cargo feature `s3`, and keys need `backup-encryption`.
+//!
 //! # Invariants
 //! - An object's name includes its checksum, so no upload changes an object. Two uploaders need no coordination: both
 //!   write only what is committed, and a replay skips the overlap.

@@ -2,6 +2,9 @@
 //!
 //! A node runs the code of `lograft serve`. It leaves to the application whatever belongs to the process: signals, the
 //! allocator, the logger, resource limits, systemd and the exit.
+//!
+//! The Cargo features `s3`, `backup-encryption` and `opentelemetry` are off by default. The `lograft` package describes
+//! and forwards them.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,8 @@
 //! The library, as an application uses it.
 
+#[path = "library/cargo_features.rs"]
+mod cargo_features;
+
 use lograft_config::{HttpUrl, Layers, ServerConfig};
 use lograft_embed::{Cluster, Error, Node};
 use lograft_server::data_dir::{bootstrap_directory, open_directory};

@@ -24,14 +24,18 @@ static RUNTIME: SharedRuntime = SharedRuntime::new(|| {
     Builder::new_multi_thread().worker_threads(1).thread_name("lograft-s3").enable_all().build()
 });
 
+pub(super) fn open(bucket: &str, prefix: &str) -> io::Result<Arc<dyn Bucket>> {
+    Ok(Arc::new(S3::new(bucket, prefix)?))
+}
+
 #[derive(Debug)]
-pub(super) struct S3 {
+struct S3 {
     client: AmazonS3,
     prefix: Path,
 }
 
 impl S3 {
-    pub(super) fn open(bucket: &str, prefix: &str) -> io::Result<Self> {
+    fn new(bucket: &str, prefix: &str) -> io::Result<Self> {
         let retry = RetryConfig { max_retries: 2, retry_timeout: SILENCE, ..RetryConfig::default() };
         // Some servers lack the call that deletes several objects.
         let mut builder = AmazonS3Builder::new().with_disable_bulk_delete(true);

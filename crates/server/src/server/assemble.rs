@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use lograft_actor::metrics::{Metrics, Stage};
 use lograft_actor::snapshot_files::SnapshotFiles;
-use lograft_actor::traces::Traces;
 use lograft_actor::{Actor, NodeHandle, OpenedDisk, PeerHandle, PeerQueueHandle, RequestOptions, TICK_MS};
 use lograft_api::FrontEnd;
 use lograft_api::etcd::peer_port;
@@ -18,7 +17,6 @@ use lograft_service::{Service, ServiceConfig, ServiceSettings, Timing};
 use lograft_storage::incidents::Incidents;
 use lograft_storage::{Directory, FirstState, HostOs, Log, LogReader, LogReport, LogThread, Meta};
 use lograft_types::LogIndex;
-use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -29,7 +27,7 @@ use super::meta_writer::MetaWriter;
 use super::ports::{GRACE, Ports, PortsTls};
 use super::prepare::members_directory;
 use super::uploads::Uploads;
-use super::{ActorTask, Process, STOP_TIMEOUT, Server, StartError, disable_auth, joined, repair};
+use super::{ActorTask, Process, STOP_TIMEOUT, Server, StartError, disable_auth, joined, otlp, repair};
 use crate::data_dir::admission::probation_left;
 use crate::data_dir::in_memory_warning;
 use crate::data_dir::open::OpenDirectory;
@@ -269,13 +267,7 @@ const fn election_timeout(config: &ServerConfig) -> Duration {
 }
 
 fn open_metrics(config: &ServerConfig) -> Result<Arc<Metrics>, StartError> {
-    let traces = config.otlp_endpoint.as_ref().map(|collector| {
-        // The exporter's connection runs on the runtime in which the exporter is built.
-        let exporter = SpanExporter::builder().with_tonic().with_endpoint(collector.to_string()).build();
-        exporter
-            .map(|exporter| Traces::new(exporter, &config.name))
-            .map_err(|error| StartError::Collector { url: collector.to_string(), why: error.to_string() })
-    });
+    let traces = config.otlp_endpoint.as_ref().map(|collector| otlp::open(collector, &config.name));
     let metrics =
         Metrics::new(config.slow_request, lograft_api::metric_labels()).with_traces(traces.transpose()?);
     Ok(Arc::new(if config.policies.exports_etcd_metrics {

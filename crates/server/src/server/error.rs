@@ -75,6 +75,16 @@ pub enum StartError {
     /// The settings for the continuous backup are invalid.
     #[error("cannot use --backup-url: {0}")]
     BackupUrl(std::io::Error),
+    /// A setting needs code that was not compiled.
+    #[error(
+        "{setting} needs the Cargo feature `{feature}`: enable it for the lograft dependency in Cargo.toml"
+    )]
+    MissingCargoFeature {
+        /// The flag, or the kind of its value.
+        setting: &'static str,
+        /// The feature's name.
+        feature: &'static str,
+    },
     /// Traces cannot be sent.
     #[error("cannot send traces to {url} (--otlp-endpoint): {why}")]
     Collector {

@@ -6,6 +6,7 @@
 
 mod address;
 mod assemble;
+mod cargo_features;
 mod disable_auth;
 mod environment;
 mod error;
@@ -13,6 +14,8 @@ mod first_state;
 mod joining;
 mod lifecycle;
 mod meta_writer;
+#[cfg_attr(not(feature = "opentelemetry"), path = "otlp_disabled.rs")]
+mod otlp;
 mod ports;
 pub mod preflight;
 mod prepare;
@@ -184,6 +187,7 @@ impl Server {
         // Box the future, so that the node's async code is compiled in this crate and not in the calling crate, which
         // is built with less optimisation.
         Box::pin(async {
+            cargo_features::check(&config)?;
             config.budget = detect_budget(config.limits.max_memory_bytes);
             let lifecycle = Lifecycle::new(&config)?;
             let audit = open_audit(&config)?;

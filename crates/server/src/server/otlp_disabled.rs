@@ -1,0 +1,10 @@
+//! Replaces `otlp.rs` without the Cargo feature `opentelemetry`.
+
+use lograft_actor::traces::Traces;
+use lograft_config::HttpUrl;
+
+use super::StartError;
+
+pub(super) fn open(_collector: &HttpUrl, _node: &str) -> Result<Traces, StartError> {
+    Err(StartError::MissingCargoFeature { setting: "--otlp-endpoint", feature: "opentelemetry" })
+}
