@@ -28,9 +28,10 @@ ENV CARGO_PROFILE_RELEASE_DEBUG=line-tables-only CARGO_INCREMENTAL=0
 # Cargo's profile. `dev` builds sooner, but is not for production or measurements.
 ARG PROFILE=release
 
-# Build the dependencies first, with the empty sources: only a change of a manifest or the lock file rebuilds this layer.
-# A manifest must give the `path` of each bench, test or example that it declares, or cargo looks for the file here.
-# Then remove the artefacts of the empty crates, or cargo would consider them newer than the sources that come next.
+# Build the dependencies first, with the empty sources: only a change of a manifest or the lock file rebuilds this
+# layer. A manifest must give the `path` of each bench, test or example that it declares, or cargo looks for the file
+# here. Then remove the artefacts of the empty crates, or cargo would consider them newer than the sources that come
+# next.
 COPY --from=manifests /build ./
 RUN target="$(rustc -vV | sed -n 's/^host: //p')" \
     && cargo build --locked --profile "$PROFILE" -p lograft --bin lograft --target "$target" \
@@ -53,7 +54,8 @@ FROM scratch
 COPY --from=build /lograft /lograft
 # For backups to S3.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
-# An empty named volume takes its owner and mode from the directory it is mounted on, so the node can write without root.
+# An empty named volume takes its owner and mode from the directory it is mounted on, so the node can write without
+# root.
 COPY --from=build --chown=65532:65532 /data /var/lib
 USER 65532:65532
 VOLUME /var/lib/lograft

@@ -1,7 +1,7 @@
 # Runs .ci/run: everything that a change must pass. Its budget is 25 minutes on two cores. The runner needs:
 #
-# - a privileged container with the host's control groups and a volume for /var/lib/docker: .ci/run starts a docker daemon
-#   inside it, for the cluster in containers
+# - a privileged container with the host's control groups and a volume for /var/lib/docker: .ci/run starts a docker
+#   daemon inside it, for the cluster in containers
 # - Debian's package archive, crates.io and PyPI
 #
 # Where no runner allows privileged containers, run .ci/run by hand, as root on a machine with Debian 12 and Rust 1.95.

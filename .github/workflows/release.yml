@@ -1,5 +1,6 @@
-# Builds the artifacts of a version tag, and drafts a release with them. Nothing is public until a maintainer publishes the
-# draft. Started by hand on a branch, it only builds. scripts/release has the steps, and CONTRIBUTING.md the procedure.
+# Builds the artifacts of a version tag, and drafts a release with them. Nothing is public until a maintainer publishes
+# the draft. Started by hand on a branch, it only builds. scripts/release has the steps, and CONTRIBUTING.md the
+# procedure.
 name: release
 
 on:

@@ -1,6 +1,6 @@
 # Runs the quick soak and some checks of the release build nightly, and the full soak when started by hand. Besides the
-# requirements of ci.yml, the runner needs conda-forge. For the full soak it also needs /dev/loop* and a kernel with ext4
-# and XFS: power cut tests shut down file systems on loop devices.
+# requirements of ci.yml, the runner needs conda-forge. For the full soak it also needs /dev/loop* and a kernel with
+# ext4 and XFS: power cut tests shut down file systems on loop devices.
 name: soak
 
 on:

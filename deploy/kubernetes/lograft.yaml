@@ -112,8 +112,8 @@ spec:
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - {name: LOGRAFT_DATA_DIR, value: /var/lib/lograft/node}
-            # Allow the services' host names explicitly: they look like public domains if the namespace has the name of a
-            # top-level domain.
+            # Allow the services' host names explicitly: they look like public domains if the namespace has the name of
+            # a top-level domain.
             - {name: LOGRAFT_ALLOWED_HOST, value: "lograft.$(NAMESPACE),.lograft-nodes.$(NAMESPACE)"}
             # Listener for probes and Prometheus, without TLS or authentication.
             - {name: LOGRAFT_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381"}

@@ -8,7 +8,8 @@
 
 export COMPOSE_PROJECT_NAME="lograft-test-$$"
 export LOGRAFT_CONTAINER_PREFIX=$COMPOSE_PROJECT_NAME
-# Only selects the tag, because scripts/release-parts/image builds the image. The images of other clusters stay as they are.
+# Only selects the tag, because scripts/release-parts/image builds the image. The images of other clusters stay as they
+# are.
 export LOGRAFT_PROFILE=test
 export LOGRAFT_N1_PORT=12379 LOGRAFT_N2_PORT=13379 LOGRAFT_N3_PORT=14379
 readonly nodes=(n1 n2 n3)

@@ -1,7 +1,8 @@
 //! `lograft cluster`: several nodes on this machine, each in its own process, so that each can be killed.
 //!
-//! One task per node keeps it running ([`child`]). Another task polls all nodes and reports what changes ([`observer`]).
-//! This module prints the events and waits for Ctrl-C. The output of each node goes into a file of its own.
+//! One task per node keeps it running ([`child`]). Another task polls all nodes and reports what changes
+//! ([`observer`]). This module prints the events and waits for Ctrl-C. The output of each node goes into a file of its
+//! own.
 //!
 //! # Caveats
 //! - The nodes inherit this process's environment: `LOGRAFT_…` variables apply to all of them, except for what their

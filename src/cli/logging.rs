@@ -4,7 +4,8 @@
 //! queue is full, the line is dropped and counted; the count is logged when the queue drains. See
 //! `docs/decisions/libraries.md` for why no library is used.
 //!
-//! Fields may hold text from peers and clients. Each is escaped and truncated here, so that no call site has to remember it.
+//! Fields may hold text from peers and clients. Each is escaped and truncated here, so that no call site has to
+//! remember it.
 //!
 //! # Caveats
 //! - Lines in the queue are lost if the process is killed. Call [`flush`] before an abort.

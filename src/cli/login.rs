@@ -32,7 +32,8 @@ pub(super) fn token(user: &str, options: Options) -> Result<Option<String>, Fail
     Ok(TOKEN.get_or_init(|| token).clone())
 }
 
-/// Sends the token to `granted`, and then keeps it in use: a command such as `edit` may be idle for longer than it lasts.
+/// Sends the token to `granted`, and then keeps it in use: a command such as `edit` may be idle for longer than it
+/// lasts.
 async fn stay_logged_in(
     options: Options,
     login: v1::LoginRequest,

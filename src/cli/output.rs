@@ -22,8 +22,8 @@ pub fn print(text: &str) -> Result<(), Failure> {
     print_bytes(text.as_bytes())
 }
 
-/// Writes to stdout. If the reader has exited (`lograft list | head`), the output is discarded and the command continues,
-/// so that its exit code is the same as with a reader.
+/// Writes to stdout. If the reader has exited (`lograft list | head`), the output is discarded and the command
+/// continues, so that its exit code is the same as with a reader.
 pub fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = std::io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {

@@ -217,7 +217,8 @@ impl Progress {
         Ok(())
     }
 
-    /// The shell command that reverts this undo. `None` if it wrote nothing, cannot be undone, or has unknown revisions.
+    /// The shell command that reverts this undo. `None` if it wrote nothing, cannot be undone, or has unknown
+    /// revisions.
     fn reverse_command(&self, args: &UndoArgs) -> Option<String> {
         if self.was_resumed || self.report.irreversible {
             return None;

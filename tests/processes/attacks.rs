@@ -412,7 +412,8 @@ fn a_node_with_tls_withstands_handshake_floods() {
             let tls = files(&certs, &certs, "admin");
             let dial_timeout = STARVED;
             let command_timeout = STARVED;
-            // With request ids, the client would abandon its connection after one second and queue up for a new handshake.
+            // With request ids, the client would abandon its connection after one second and queue up for a new
+            // handshake.
             let options = Options {
                 endpoints,
                 tls,

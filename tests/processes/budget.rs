@@ -1,4 +1,5 @@
-//! The rules of the memory budget, at the lowest limit. `scripts/soak-parts/container-memory` has the kernel enforce a limit.
+//! The rules of the memory budget, at the lowest limit. `scripts/soak-parts/container-memory` has the kernel enforce a
+//! limit.
 
 use lograft_harness::etcd::{assert_fails, delete};
 use lograft_harness::process::{Cluster, Node, run};

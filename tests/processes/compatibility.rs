@@ -1,5 +1,5 @@
-//! Checks that this version reads what released versions wrote. A failure here means that an upgrade would lose data, or
-//! make replicas diverge: fix the code, not the fixtures.
+//! Checks that this version reads what released versions wrote. A failure here means that an upgrade would lose data,
+//! or make replicas diverge: fix the code, not the fixtures.
 
 use std::fs;
 use std::path::{Path, PathBuf};

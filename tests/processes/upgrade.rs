@@ -1,4 +1,5 @@
-//! Finalizing an upgrade, from a data directory of the previous release. `scripts/soak --only upgrade` also runs its binary.
+//! Finalizing an upgrade, from a data directory of the previous release. `scripts/soak --only upgrade` also runs its
+//! binary.
 
 use std::fs;
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! `lograft._native`, which runs the futures of `lograft-client` for the Python package.
 //!
-//! Each method converts its arguments, starts one future on a background thread, and returns a `Call`. That thread never
-//! takes the GIL or owns a Python object, so a busy interpreter cannot delay keep-alives. Retries, watches, leases and
-//! locks are implemented in `lograft-client`, and the public API in `python/lograft`.
+//! Each method converts its arguments, starts one future on a background thread, and returns a `Call`. That thread
+//! never takes the GIL or owns a Python object, so a busy interpreter cannot delay keep-alives. Retries, watches,
+//! leases and locks are implemented in `lograft-client`, and the public API in `python/lograft`.
 
 mod call;
 mod client;

@@ -26,8 +26,8 @@ pub enum Error {
     /// No endpoint accepts a connection. Nothing was sent.
     #[error("cannot connect: {0}")]
     BadConnection(String),
-    /// The cluster could not serve the request for now: it has no leader, is overloaded or has a full disk, for example.
-    /// A write was not applied and never will be.
+    /// The cluster could not serve the request for now: it has no leader, is overloaded or has a full disk, for
+    /// example. A write was not applied and never will be.
     #[error("{0}")]
     Failed(Cause),
     /// The write may or may not have been applied, and may still be applied later. The client has already retried it

@@ -72,7 +72,8 @@ impl Mirror {
         self.state.borrow().snapshot.clone()
     }
 
-    /// Returns the error that has stopped the mirror for good, such as a revoked token. Its keys are stale from then on.
+    /// Returns the error that has stopped the mirror for good, such as a revoked token. Its keys are stale from then
+    /// on.
     pub fn error(&self) -> Option<Error> {
         self.state.borrow().error.clone()
     }

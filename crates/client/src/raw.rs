@@ -202,7 +202,8 @@ impl RawClient {
         self.read("/lograft.v1.Auth/Show", &v1::ShowAuthRequest {}).await
     }
 
-    /// Exchanges a password for a token, to be used as [`Options::token`]. The password is sent only where a token would be.
+    /// Exchanges a password for a token, to be used as [`Options::token`]. The password is sent only where a token
+    /// would be.
     ///
     /// # Errors
     /// See [`Error`].

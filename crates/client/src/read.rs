@@ -142,8 +142,8 @@ impl List {
         self
     }
 
-    /// The revision of the list; `None` until the first page has arrived. [`Watch::resume`](crate::Watch::resume) accepts
-    /// it, to continue with the later changes.
+    /// The revision of the list; `None` until the first page has arrived. [`Watch::resume`](crate::Watch::resume)
+    /// accepts it, to continue with the later changes.
     pub const fn revision(&self) -> Option<u64> {
         if self.request.revision == 0 { None } else { Some(self.request.revision) }
     }

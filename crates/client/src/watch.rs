@@ -184,8 +184,8 @@ impl Watch {
         StreamExt::next(self).await
     }
 
-    /// The position for [`Self::resume`]; `None` until the watch has started. It never includes an unread change. In the
-    /// middle of a revision or a reset it is earlier, so a resumed watch repeats some changes.
+    /// The position for [`Self::resume`]; `None` until the watch has started. It never includes an unread change. In
+    /// the middle of a revision or a reset it is earlier, so a resumed watch repeats some changes.
     pub const fn position(&self) -> Option<&Position> {
         self.position.as_ref()
     }

@@ -65,7 +65,8 @@ impl Client {
     }
 
     /// Replaces a key's value with one computed from its current entry, and returns the revision of the write. If
-    /// another client changes the key in between, `change` is called again, as often as needed. The key keeps its lease.
+    /// another client changes the key in between, `change` is called again, as often as needed. The key keeps its
+    /// lease.
     ///
     /// ```no_run
     /// # async fn example(client: lograft_client::Client) -> Result<(), lograft_client::Error> {

@@ -1,8 +1,8 @@
 //! Translates etcd's settings into Lograft's, for `lograft etcd`.
 //!
-//! etcd accepts more than `lograft serve` does, so addresses, TLS and numbers have their own readers here, which warn of
-//! likely mistakes. The other settings have the same names and syntax. `LOGRAFT_*` variables supply what etcd's settings
-//! leave open.
+//! etcd accepts more than `lograft serve` does, so addresses, TLS and numbers have their own readers here, which warn
+//! of likely mistakes. The other settings have the same names and syntax. `LOGRAFT_*` variables supply what etcd's
+//! settings leave open.
 
 mod input;
 mod log_outputs;

@@ -110,8 +110,8 @@ impl ServerConfig {
         self.is_token_given.then_some(&self.token)
     }
 
-    /// Compares the configuration with the data directory. Returns one warning that names every bootstrap flag which the
-    /// directory overrides. That is not an error, because a unit file may set these flags at every start.
+    /// Compares the configuration with the data directory. Returns one warning that names every bootstrap flag which
+    /// the directory overrides. That is not an error, because a unit file may set these flags at every start.
     ///
     /// # Errors
     /// Fails if the directory belongs to another node.

@@ -14,8 +14,8 @@ const TLS12_SUITES: [&str; 6] = [
     "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
 ];
 
-/// Parts of the names that lists written for etcd also have: weak suites, which are never offered, and those of TLS 1.3,
-/// which always are.
+/// Parts of the names that lists written for etcd also have: weak suites, which are never offered, and those of TLS
+/// 1.3, which always are.
 const OTHER_SUITES: [&str; 5] = ["TLS_RSA_WITH_", "_CBC_SHA", "_RC4_128_SHA", "TLS_AES_", "TLS_CHACHA20_"];
 
 /// What a TLS port accepts. At least one version of TLS is allowed.

@@ -24,8 +24,8 @@ pub fn free_row(count: u16) -> Option<u16> {
 
 /// Whether a node could listen on this port.
 ///
-/// The probe binds but does not listen. A child process that another thread is starting holds a copy of the socket until
-/// it calls exec, and a copy that listened would block the port.
+/// The probe binds but does not listen. A child process that another thread is starting holds a copy of the socket
+/// until it calls exec, and a copy that listened would block the port.
 pub fn is_free(port: u16) -> bool {
     let Ok(socket) = TcpSocket::new_v4() else { return false };
     socket.set_reuseaddr(true).is_ok() && socket.bind(([127, 0, 0, 1], port).into()).is_ok()

@@ -124,7 +124,8 @@ fn read(
 ) -> Result<(Store, EtcdFacts), EtcdError> {
     let mut database = Database::open(input, progress)?;
     let mut state = State::read(&mut database, 0, budget)?;
-    // The first leader raises the revision, which ends every watch from this one. The cluster id depends on both fields.
+    // The first leader raises the revision, which ends every watch from this one. The cluster id depends on both
+    // fields.
     state.data.compacted = Revision::default();
     if state.data.revision > Revision::EMPTY_STORE {
         state.data.restored = state.data.revision;

@@ -68,7 +68,8 @@ pub struct Survey {
     pub warnings: Vec<String>,
 }
 
-/// Examines a member's files, without holding large values in memory. etcd may be running. `progress` is as for [`read`].
+/// Examines a member's files, without holding large values in memory. etcd may be running. `progress` is as for
+/// [`read`].
 pub fn survey(
     snap_dir: &Path,
     wal_dir: &Path,

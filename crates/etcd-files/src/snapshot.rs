@@ -19,8 +19,8 @@ use crate::access;
 use crate::bolt::writer::{self, Bucket};
 use crate::keys::key_value;
 
-/// A value of the bucket `lease`. Its third field, the remaining TTL, is left out: the holders cannot renew their leases
-/// during a migration, so each lease starts with its full TTL.
+/// A value of the bucket `lease`. Its third field, the remaining TTL, is left out: the holders cannot renew their
+/// leases during a migration, so each lease starts with its full TTL.
 #[derive(Message)]
 pub(crate) struct LeaseRecord {
     /// The lease id.

@@ -3,8 +3,8 @@
 //! A segment is a sequence of frames, followed by zeros. A frame is a length of 7 bytes, a byte with the amount of
 //! padding, a record, and padding to a multiple of 8 bytes. Each record has the CRC-32C of the data of all so far.
 //!
-//! A crash can tear only the last write, which etcd has not acknowledged. That write is dropped. Any other invalid frame
-//! fails the read, because acknowledged entries may be in it or follow it.
+//! A crash can tear only the last write, which etcd has not acknowledged. That write is dropped. Any other invalid
+//! frame fails the read, because acknowledged entries may be in it or follow it.
 //!
 //! The files are untrusted. Work is linear in their size.
 

@@ -13,8 +13,9 @@
 //! A role may have a quota: once it is reached, the role's users cannot add to the resources that it covers. Other
 //! users who may write the same keys are not limited by the quota, but their writes count towards it.
 //!
-//! A user authenticates with a certificate, with a token of which only the SHA-256 is stored, or with a password of which
-//! only the bcrypt hash is stored. The state machine has no clock, so the node that authenticates a request checks expiry.
+//! A user authenticates with a certificate, with a token of which only the SHA-256 is stored, or with a password of
+//! which only the bcrypt hash is stored. The state machine has no clock, so the node that authenticates a request
+//! checks expiry.
 
 mod change;
 mod grants;

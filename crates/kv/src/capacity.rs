@@ -1,8 +1,8 @@
 //! The replicated limits on the size of the state, and the estimates of memory that they apply to.
 //!
-//! The history gets whatever the rest of the state leaves of the capacity, so it gives way first. The data may take seven
-//! eighths of the capacity, and then stops growing. Of the remainder, request records may take half, tombstones an
-//! eighth and the growth reserve a sixteenth, which leaves enough history for watches.
+//! The history gets whatever the rest of the state leaves of the capacity, so it gives way first. The data may take
+//! seven eighths of the capacity, and then stops growing. Of the remainder, request records may take half, tombstones
+//! an eighth and the growth reserve a sixteenth, which leaves enough history for watches.
 //!
 //! All numbers here decide what is evicted or refused, so nodes that disagreed about them would diverge.
 

@@ -240,7 +240,8 @@ impl Command {
         }
     }
 
-    /// Whether the command can only shrink the state, apart from passwords, logins and rate limits, whose size is bounded.
+    /// Whether the command can only shrink the state, apart from passwords, logins and rate limits, whose size is
+    /// bounded.
     pub fn only_deletes(&self) -> bool {
         match self {
             Self::Delete { .. } | Self::Revoke { .. } | Self::CompactTombstones { .. } => true,
@@ -250,7 +251,8 @@ impl Command {
             Self::Authenticated(_, command) | Self::Idempotent(_, command) => command.only_deletes(),
             // An operator must be able to slow down the client that has filled the store.
             Self::Access(AccessChange::SetRateLimit(_) | AccessChange::RemoveRateLimit(_)) => true,
-            // Leaked credentials must be revocable even when the store is full, and who deletes may have to log in first.
+            // Leaked credentials must be revocable even when the store is full, and who deletes may have to log in
+            // first.
             Self::Access(
                 AccessChange::RemoveToken { .. }
                 | AccessChange::RemoveUser { .. }

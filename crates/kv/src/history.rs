@@ -395,7 +395,8 @@ impl History {
 
 /// Returns the index keys of a changeset.
 ///
-/// A key's version counts its Sets since the last deletion, so no writer can avoid this sample. Most keys are never in it.
+/// A key's version counts its Sets since the last deletion, so no writer can avoid this sample. Most keys are never in
+/// it.
 fn index_keys(revision: Revision, changeset: &Changeset) -> impl Iterator<Item = Vec<u8>> {
     let is_sampled = |record: &&Record| {
         record.is_delete

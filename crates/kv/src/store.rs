@@ -1,7 +1,8 @@
 //! The store: the map, and the history, tombstones, leases, request records and auth state that are replicated with it.
 //!
 //! This file defines the state. The child modules change it (`apply`, after `authorization`, `plan` and `quota` have
-//! checked the command), read it (`reads`, `browse`, `past`, `work`), and convert it to and from snapshot lines (`lines`).
+//! checked the command), read it (`reads`, `browse`, `past`, `work`), and convert it to and from snapshot lines
+//! (`lines`).
 //!
 //! Caveat: as long as a clone lives, everything that it shares with the original stays in memory.
 
@@ -204,8 +205,8 @@ impl Store {
         &self.tombstones
     }
 
-    /// A copy without keys and history, to stand in for this store until another one replaces it. The copy still reports the same
-    /// index, revision and hash, because nodes compare their hashes at equal indexes.
+    /// A copy without keys and history, to stand in for this store until another one replaces it. The copy still
+    /// reports the same index, revision and hash, because nodes compare their hashes at equal indexes.
     #[must_use]
     pub fn emptied(&self) -> Self {
         Self {

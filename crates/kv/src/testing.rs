@@ -281,7 +281,8 @@ pub(crate) fn keys() -> BoxedStrategy<Bytes> {
         .boxed()
 }
 
-/// Generates logs that fill, evict, compact and restore the history. Auth stays disabled, so that most commands change keys.
+/// Generates logs that fill, evict, compact and restore the history. Auth stays disabled, so that most commands change
+/// keys.
 pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
     let value = prop_oneof![
         3 => prop::collection::vec(any::<u8>(), 0..8),

@@ -74,8 +74,8 @@ impl Resolver {
         Ok(Target { resolver: self.clone(), authority: authority.to_owned(), addresses, lookup })
     }
 
-    /// Finds the addresses of `HOST:PORT` for an access check. It never falls back to cached addresses, which may belong
-    /// to another host by now. Returns none if the lookup fails or times out.
+    /// Finds the addresses of `HOST:PORT` for an access check. It never falls back to cached addresses, which may
+    /// belong to another host by now. Returns none if the lookup fails or times out.
     pub async fn current_addresses(&self, authority: &str) -> Vec<SocketAddr> {
         let lookup = self.refresh(authority).lookup;
         match timeout_at(Instant::now() + DNS_TIMEOUT, lookup).await {

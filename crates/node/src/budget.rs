@@ -6,8 +6,8 @@
 //! | the capacity of the state: data, history and records | five sevenths of the rest |
 //! | headroom | two sevenths of the rest |
 //!
-//! The headroom is for the allocator, whose size classes add up to a quarter to the state. Clients have no part of their
-//! own: whatever memory is measured to be free serves them.
+//! The headroom is for the allocator, whose size classes add up to a quarter to the state. Clients have no part of
+//! their own: whatever memory is measured to be free serves them.
 
 use lograft_kv::{Capacity, StateMemory};
 use lograft_types::level::{self, Feature};
@@ -104,8 +104,8 @@ impl Budget {
 
     /// The capacity that a member offers to a cluster at `feature_level`, which is 0 if it is not known yet.
     ///
-    /// While a rollback is possible, that is the capacity of release 0.3, which reserves more for buffers. With a larger
-    /// state, that release would refuse writes, and halt at a peak of its memory.
+    /// While a rollback is possible, that is the capacity of release 0.3, which reserves more for buffers. With a
+    /// larger state, that release would refuse writes, and halt at a peak of its memory.
     pub fn offered_capacity_bytes(self, feature_level: u32) -> u64 {
         if self.limit_bytes == 0 || feature_level == 0 || Feature::LargerCapacity.is_enabled_at(feature_level)
         {

@@ -5,8 +5,8 @@
 //! - A write is *useful* if it removes something that exists, and is not much larger than it must be to name that. An
 //!   operator's logins and removals of credentials are useful too.
 //! - Each user has a small allowance for other writes that add no data, such as logins and retried deletes.
-//! - The useful writes of operators may take all space. All other writes share a budget, which grows as the data shrinks,
-//!   and they leave the end of the log free. Without auth, every client counts as an operator.
+//! - The useful writes of operators may take all space. All other writes share a budget, which grows as the data
+//!   shrinks, and they leave the end of the log free. Without auth, every client counts as an operator.
 //!
 //! Caveats: usefulness is an estimate from the applied state, so only the budget is a hard limit. A new leader starts
 //! with new allowances and a new budget, but leaves the same end of the log free.
@@ -25,8 +25,8 @@ const RATE_LIMITS_BYTES: u64 = 8 << 10;
 /// The smallest shared budget: half of a log's first segment, or a few thousand deletes of small keys.
 const MIN_BUDGET_BYTES: u64 = 512 << 10;
 
-/// The size that an entry may have for each thing that it removes, besides the key. It covers a user, a request id and a
-/// condition.
+/// The size that an entry may have for each thing that it removes, besides the key. It covers a user, a request id and
+/// a condition.
 const TARGET_BYTES: u64 = 768;
 
 /// A conditional delete may name its key four times, in base64.

@@ -1,8 +1,8 @@
 //! Decides whether a node must stop because its cluster has continued with other data.
 //!
-//! A node believes that only from a member that it has dialed itself, at a URL in its configuration. So a rehearsal on a
-//! copy stops no node by calling it, or by listening at one of the fallback URLs. With TLS, the dialer has also checked
-//! that the certificate is that member's.
+//! A node believes that only from a member that it has dialed itself, at a URL in its configuration. So a rehearsal on
+//! a copy stops no node by calling it, or by listening at one of the fallback URLs. With TLS, the dialer has also
+//! checked that the certificate is that member's.
 
 use lograft_types::{BranchPoint, ClusterId, NodeId, Revision};
 use serde::{Deserialize, Serialize};

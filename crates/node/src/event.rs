@@ -237,8 +237,8 @@ pub enum Event {
         /// That member.
         member: NodeId,
     },
-    /// This node has dialed a member, and a node that waits to rejoin has answered. At an `https://` URL, the dialer must
-    /// have checked its certificate like the member's.
+    /// This node has dialed a member, and a node that waits to rejoin has answered. At an `https://` URL, the dialer
+    /// must have checked its certificate like the member's.
     EmptyNodeReached {
         /// The member that this node expected at `url`.
         member: NodeId,

@@ -1,7 +1,8 @@
 //! Decides whether a follower suspects that its leader has failed. The Raft core gets the verdict ([`Input::Suspect`]).
 //!
 //! The leader is suspected while any of these holds:
-//! - A stream from the leader broke without a replacement, and nothing has arrived since: its process has probably exited.
+//! - A stream from the leader broke without a replacement, and nothing has arrived since: its process has probably
+//!   exited.
 //! - Nothing has arrived from the leader for [`NodeConfig::leader_timeout_ticks`]: it is frozen or partitioned.
 //! - This node has been unable to connect to the leader for an election timeout. A leader sends over connections that
 //!   it dials itself, so it could otherwise keep leading from behind a firewall or at an unknown address, where no

@@ -50,8 +50,8 @@ pub(crate) enum Trigger {
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(crate) struct HistoryTrimmer {
-    /// Times in milliseconds with the store's revision, oldest first. Followers sample too, so that a new leader has the
-    /// age of each tombstone since its process started.
+    /// Times in milliseconds with the store's revision, oldest first. Followers sample too, so that a new leader has
+    /// the age of each tombstone since its process started.
     samples: VecDeque<(u64, Revision)>,
     compaction_due_ms: u64,
     /// Whether keys were deleted on a full disk since the last measurement.

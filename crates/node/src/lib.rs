@@ -32,8 +32,8 @@
 //! | `operator_log` | the state last reported in log messages for the operator |
 //!
 //! Components read the cluster state through a `cluster_view`. `identity`, `stale_directory`, `join`, `disk_probe`,
-//! `dismissal`, `client_urls`, `failure` and `status` contain checks and decision logic. `event`, `request`, `peer` and `halt`
-//! define the node's inputs and outputs.
+//! `dismissal`, `client_urls`, `failure` and `status` contain checks and decision logic. `event`, `request`, `peer` and
+//! `halt` define the node's inputs and outputs.
 //!
 //! [`Repair`] runs instead of a node whose data directory is corrupt, until the directory is whole again.
 //!

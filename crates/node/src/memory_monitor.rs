@@ -113,7 +113,8 @@ impl MemoryMonitor {
             && nominal_bytes < Capacity::needed_bytes(store.memory(), store.feature_level())
     }
 
-    /// On the leader: the capacity of the smallest voter. A voter that has not reported counts with the `published` one.
+    /// On the leader: the capacity of the smallest voter. A voter that has not reported counts with the `published`
+    /// one.
     pub(crate) fn capacity(&self, view: ClusterView<'_>, published: Capacity) -> Capacity {
         let others = view.latest().voters.iter().filter(|voter| **voter != view.id());
         let reported = others.map(|voter| self.peers.get(voter).copied().unwrap_or(published.nominal_bytes));

@@ -4,7 +4,8 @@
 //! for as long as no better one can.
 //!
 //! A leader cannot see whether a voter reaches a quorum, or is about to crash again. So it backs off from a voter that
-//! keeps failing to take or to keep the leadership. Followers count the failures too, because any of them may lead next.
+//! keeps failing to take or to keep the leadership. Followers count the failures too, because any of them may lead
+//! next.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -126,7 +127,8 @@ impl Priorities {
         }
     }
 
-    /// Counts a failure only if the leadership falls to a lower priority: a voter that yields to a better one is healthy.
+    /// Counts a failure only if the leadership falls to a lower priority: a voter that yields to a better one is
+    /// healthy.
     fn record_holder(&mut self, view: ClusterView<'_>, holder: NodeId) {
         if let Some(previous) = self.holder
             && priority(view, previous) > priority(view, holder)

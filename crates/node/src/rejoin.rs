@@ -1,8 +1,8 @@
 //! Decides when the leader replaces a member that has started with an empty data directory.
 //!
 //! The replacement is an ordinary membership change: the old id is removed, and the node becomes a learner with a new
-//! one. So Raft's safety does not depend on [`decide`]. Its conditions keep a clone, a mistyped name or a volume that is
-//! never persistent from costing the cluster a working member.
+//! one. So Raft's safety does not depend on [`decide`]. Its conditions keep a clone, a mistyped name or a volume that
+//! is never persistent from costing the cluster a working member.
 //!
 //! The leader relies only on what it has observed itself while leading. A join request is no evidence, because any
 //! address can send one. It only makes the status explain why its sender waits.

@@ -4,11 +4,12 @@
 //! [`Offer`], and makes offers from what it has left, so members that have lost different entries repair each other
 //! without a leader. It starts once it has the log that it had, or a snapshot in place of a prefix.
 //!
-//! The log's summary gives the id of each lost entry, and equal ids mean equal entries (Raft §5.3), so any copy will do.
-//! An entry without a copy is dropped only if it is certainly not committed (Alagappan et al., "Protocol-Aware Recovery
-//! for Consensus-Based Storage", §3.4):
+//! The log's summary gives the id of each lost entry, and equal ids mean equal entries (Raft §5.3), so any copy will
+//! do. An entry without a copy is dropped only if it is certainly not committed (Alagappan et al., "Protocol-Aware
+//! Recovery for Consensus-Based Storage", §3.4):
 //!
-//! - A peer has committed an entry that conflicts with it, or with an earlier one. A working majority always gets there.
+//! - A peer has committed an entry that conflicts with it, or with an earlier one. A working majority always gets
+//!   there.
 //! - Or no voter leads, and too few voters hold it. The voters of the configuration before the entry decide, because
 //!   whichever configuration first commits the entry needs a majority of them.
 //!
@@ -301,7 +302,8 @@ impl<O: Os> Repair<O> {
         (first > self.committed().index).then_some(first)
     }
 
-    /// The configuration that decides on the first missing entry. It is certain, because all earlier entries are intact.
+    /// The configuration that decides on the first missing entry. It is certain, because all earlier entries are
+    /// intact.
     fn deciding(&self) -> Option<Membership> {
         self.membership_before(self.first_undecided()?)
     }
@@ -369,7 +371,8 @@ impl<O: Os> Repair<O> {
         self.missing().next() != before
     }
 
-    /// Takes a copy of an entry, if the log has a gap for it. A copy that contradicts the summary is of another history.
+    /// Takes a copy of an entry, if the log has a gap for it. A copy that contradicts the summary is of another
+    /// history.
     fn fill(&mut self, copy: &Entry) {
         let summary = &self.salvage.summary;
         let contradicts = summary.id_at(copy.id.index).is_some_and(|own| own != copy.id);
@@ -415,8 +418,8 @@ impl<O: Os> Repair<O> {
         is_uncommitted
     }
 
-    /// Applies the entries to the snapshot, up to `last` or up to the first that is missing. Also returns the last entry
-    /// that was applied.
+    /// Applies the entries to the snapshot, up to `last` or up to the first that is missing. Also returns the last
+    /// entry that was applied.
     ///
     /// # Errors
     /// Fails if the snapshot cannot be loaded, an entry cannot be read or applied, or the state does not fit.
@@ -530,7 +533,8 @@ impl<O: Os> Repair<O> {
         Ok(false)
     }
 
-    /// Where the new log begins. It keeps the intact entries before the snapshot, for slow peers and the older snapshot.
+    /// Where the new log begins. It keeps the intact entries before the snapshot, for slow peers and the older
+    /// snapshot.
     fn log_start(&self) -> EntryId {
         let mut log_start = self.base();
         while self.salvage.entries.contains(log_start.index) {

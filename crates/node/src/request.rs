@@ -406,6 +406,7 @@ pub struct MemberStatus {
     pub priority: u32,
     /// When the member last rejoined by itself, oldest first, in milliseconds since the Unix epoch.
     pub rejoin_times_ms: Vec<u64>,
-    /// On the leader: why a node with an empty directory has not replaced this member yet, and what the operator can do.
+    /// On the leader: why a node with an empty directory has not replaced this member yet, and what the operator can
+    /// do.
     pub rejoin_waits_for: Option<String>,
 }

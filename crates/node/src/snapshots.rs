@@ -464,8 +464,8 @@ impl Snapshots {
     /// such entry, or if it cannot be discarded yet.
     ///
     /// Once the newest snapshot covers the unreadable entry, all entries up to the snapshot's index are discarded.
-    /// Peers that need those entries receive the snapshot instead. The older snapshot is dropped too, because the entries
-    /// that follow it are no longer in the log.
+    /// Peers that need those entries receive the snapshot instead. The older snapshot is dropped too, because the
+    /// entries that follow it are no longer in the log.
     pub(crate) fn unreadable_prefix(&mut self, raft: &Raft) -> Option<LogIndex> {
         let newest = self.newest()?.last.index;
         if !(raft.first_index()..=newest).contains(&self.unreadable) || newest > raft.persisted_index() {

@@ -70,8 +70,8 @@ pub(crate) fn check_members(view: ClusterView<'_>) -> Result<(), String> {
 
 /// Measures for how long all members have run this release, for `--auto-finalize-after`.
 ///
-/// Every node measures, so that an election loses no time. The time is counted in ticks, so that a wrong clock cannot end
-/// the possibility of a rollback. It is not stored, because a node cannot know what ran while it was down.
+/// Every node measures, so that an election loses no time. The time is counted in ticks, so that a wrong clock cannot
+/// end the possibility of a rollback. It is not stored, because a node cannot know what ran while it was down.
 #[derive(Debug, Default)]
 pub(crate) struct FinalizeTimer {
     /// The result of [`delay_ms`] at the last tick.

@@ -1,4 +1,5 @@
-//! The wall clock. It decides when certificates and tokens expire, and dates the history; consensus never depends on it.
+//! The wall clock. It decides when certificates and tokens expire, and dates the history; consensus never depends on
+//! it.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -94,8 +94,8 @@ impl MappedFile {
 
     /// Zeroes and maps the whole pages of a range that is about to be written.
     ///
-    /// A fault adds one small page to the cache, which the file system then tracks and writes by itself. A `pwrite` adds
-    /// large folios. They lie within the range, so no later flush writes them again.
+    /// A fault adds one small page to the cache, which the file system then tracks and writes by itself. A `pwrite`
+    /// adds large folios. They lie within the range, so no later flush writes them again.
     pub(crate) fn prefault(&mut self, offset: u64, len: u64) {
         let [start, end] = [offset, offset.saturating_add(len)].map(|at| at.min(self.size_bytes()) as usize);
         let pages = start.next_multiple_of(PAGE_BYTES)..end / PAGE_BYTES * PAGE_BYTES;

@@ -4,8 +4,8 @@
 //! the simulation must block only through this module.
 //!
 //! With `--cfg schedules` they are shuttle's. Shuttle runs one thread at a time and picks the next one at random at
-//! each operation; `scripts/soak-parts/schedules` tests the log thread that way. Time does not pass there, so a timed wait may
-//! expire at any moment.
+//! each operation; `scripts/soak-parts/schedules` tests the log thread that way. Time does not pass there, so a timed
+//! wait may expire at any moment.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -50,7 +50,8 @@ std::thread_local! {
     static SCOPE: RefCell<Option<Arc<std::sync::mpsc::Sender<Infallible>>>> = const { RefCell::new(None) };
 }
 
-/// Runs `work`, and then waits for the threads that it has started with [`spawn`], and for those that they have started.
+/// Runs `work`, and then waits for the threads that it has started with [`spawn`], and for those that they have
+/// started.
 pub fn scope<T>(work: impl FnOnce() -> T) -> T {
     let (running, ended) = std::sync::mpsc::channel();
     let outer = SCOPE.replace(Some(Arc::new(running)));

@@ -150,7 +150,8 @@ impl Raft {
     /// cluster.
     ///
     /// # Errors
-    /// If the promotion is unsafe, returns the voters that are unresponsive, far behind, or lagging and unable to write.
+    /// If the promotion is unsafe, returns the voters that are unresponsive, far behind, or lagging and unable to
+    /// write.
     pub fn may_gain_votes(&self, next: &Configuration) -> Result<(), BTreeSet<NodeId>> {
         let (present, missing): (BTreeSet<_>, BTreeSet<_>) =
             self.log.configuration().incoming().iter().partition(|voter| self.keeps_up(**voter));

@@ -38,7 +38,8 @@ pub struct Config {
     /// A follower stops trusting a leader that sends no request for this long, and a leader steps down if no majority
     /// responds for this long.
     pub election_timeout_ticks: u32,
-    /// The time between a leader's heartbeats, and the first step of the election backoff. It should exceed a round trip.
+    /// The time between a leader's heartbeats, and the first step of the election backoff. It should exceed a round
+    /// trip.
     pub heartbeat_ticks: u32,
     /// The maximum bytes of entries in one message. A single larger entry is still sent, alone.
     pub max_append_bytes: usize,

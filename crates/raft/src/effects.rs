@@ -51,7 +51,8 @@ pub enum Input {
         write: WriteSeq,
     },
     /// The caller's failure detector started or stopped suspecting the leader of the current term. A node still accepts
-    /// entries from a suspected leader, but campaigns and votes as if it had no leader. A new term clears the suspicion.
+    /// entries from a suspected leader, but campaigns and votes as if it had no leader. A new term clears the
+    /// suspicion.
     Suspect {
         /// Whether the leader is now suspected.
         is_suspected: bool,
@@ -122,7 +123,8 @@ pub struct Effects {
     pub loss: Option<Loss>,
     /// The role, the term or the known leader changed.
     pub changed: bool,
-    /// Set if a peer or the local disk violated a Raft safety guarantee. The caller must stop without modifying any data.
+    /// Set if a peer or the local disk violated a Raft safety guarantee. The caller must stop without modifying any
+    /// data.
     pub halt: Option<Halt>,
 }
 

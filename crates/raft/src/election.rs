@@ -83,7 +83,8 @@ impl Raft {
         if let Role::Follower(follower) = &mut self.role {
             follower.silent_ticks = follower.silent_ticks.saturating_add(1);
         }
-        // Votes and vote requests are withheld until the hard state is durable, so pause the election timers until then.
+        // Votes and vote requests are withheld until the hard state is durable, so pause the election timers until
+        // then.
         if !self.promises.hard_state_is_durable() {
             return;
         }
@@ -120,8 +121,8 @@ impl Raft {
         }
     }
 
-    /// Sets the next poll to a random time between one and two steps from now. The first step is the heartbeat interval,
-    /// which exceeds a round trip. Each further one doubles, until the wait is up to an election timeout.
+    /// Sets the next poll to a random time between one and two steps from now. The first step is the heartbeat
+    /// interval, which exceeds a round trip. Each further one doubles, until the wait is up to an election timeout.
     fn back_off(&mut self) {
         let longest = self.config.election_timeout_ticks / 2;
         let step = (2 * self.election.step_ticks).min(longest).max(self.config.heartbeat_ticks);

@@ -124,8 +124,8 @@ impl Raft {
     }
 
     /// On a leader: returns the voters with full disks if a commit needs at least one of them, that is, if the
-    /// responsive voters with free space are not a majority. Otherwise returns an empty list. If the leader filled those
-    /// voters' logs completely, not even deletes could be committed.
+    /// responsive voters with free space are not a majority. Otherwise returns an empty list. If the leader filled
+    /// those voters' logs completely, not even deletes could be committed.
     pub fn full_majority(&self) -> Vec<NodeId> {
         let Some(leader) = self.as_leader() else { return Vec::new() };
         let is_full =
@@ -158,7 +158,8 @@ impl Raft {
         self.eligibility.flushing_ticks >= self.config.election_timeout_ticks
     }
 
-    /// Whether this leader's flush has stalled and it is delaying the handover to confirm that a successor stays healthy.
+    /// Whether this leader's flush has stalled and it is delaying the handover to confirm that a successor stays
+    /// healthy.
     pub fn waits_to_hand_over(&self) -> bool {
         let ticks = 1..=self.config.election_timeout_ticks / OUTPACED_DIVISOR;
         self.is_stuck() && self.as_leader().is_some_and(|leader| ticks.contains(&leader.outpaced_ticks))

@@ -130,7 +130,8 @@ impl LogView {
     /// The term of the entry at an index, or of the log start.
     ///
     /// # Errors
-    /// Fails if `index` is compacted or past the end of the log. A missing entry never has term 0; only the origin does.
+    /// Fails if `index` is compacted or past the end of the log. A missing entry never has term 0; only the origin
+    /// does.
     pub fn term_at(&self, index: LogIndex) -> Result<Term, NoTerm> {
         if index < self.log_start.index {
             return Err(NoTerm::Compacted);

@@ -154,8 +154,9 @@ impl Progress {
         }
     }
 
-    /// Advances the peer's timers. If nothing in flight is acknowledged for an election timeout, returns an empty request
-    /// that follows the last entry sent. The peer rejects it if entries were lost, and otherwise acknowledges again.
+    /// Advances the peer's timers. If nothing in flight is acknowledged for an election timeout, returns an empty
+    /// request that follows the last entry sent. The peer rejects it if entries were lost, and otherwise acknowledges
+    /// again.
     pub(super) fn tick(
         &mut self,
         log: &LogView,

@@ -1,8 +1,8 @@
 //! The phrases of etcd's log that start scripts wait for.
 //!
 //! Bitnami's script starts the server, and reads its log until a phrase shows whether it is still a member. After
-//! [`REMOVED`] or a line with the level `fatal`, it deletes the data directory. It does the same after etcd's phrase for
-//! a peer of another cluster. Lograft never logs that one, because the member may have the last copy of the data.
+//! [`REMOVED`] or a line with the level `fatal`, it deletes the data directory. It does the same after etcd's phrase
+//! for a peer of another cluster. Lograft never logs that one, because the member may have the last copy of the data.
 
 use std::time::Duration;
 

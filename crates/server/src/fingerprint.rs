@@ -47,7 +47,8 @@ impl Contents {
     }
 
     /// A converted state of etcd. The comparison omits what differs between healthy members: the extent and the times
-    /// of the history, short TTLs, the order of permissions, and password hashes, which each member of 3.4 salts itself.
+    /// of the history, short TTLs, the order of permissions, and password hashes, which each member of 3.4 salts
+    /// itself.
     pub(crate) fn from_etcd(store: Store, committed: Revision) -> Self {
         let keys =
             store.pairs_hash_at(store.revision()).expect("the current revision should need no history");

@@ -114,7 +114,8 @@ pub(crate) type LeaderBlockers = SingleFlight<Vec<String>>;
 impl Service {
     /// Returns the node's status. This works without a majority.
     ///
-    /// With `with_peers`, response memory is also reserved for the status of every other member, which the front end adds.
+    /// With `with_peers`, response memory is also reserved for the status of every other member, which the front end
+    /// adds.
     ///
     /// # Errors
     /// Fails if the principal lacks the observe permission, or the node has stopped.
@@ -324,8 +325,8 @@ impl Service {
         self.members_reply(response.header, response.body).await
     }
 
-    /// Transfers leadership to the member with this name or id, or to the best up-to-date voter if `to` is empty. Returns
-    /// the new leader's id and name.
+    /// Transfers leadership to the member with this name or id, or to the best up-to-date voter if `to` is empty.
+    /// Returns the new leader's id and name.
     ///
     /// # Errors
     /// Fails if the principal is not an operator, the member does not exist, or the transfer does not complete.

@@ -141,8 +141,8 @@ impl Service {
         Ok(Reply { header, value: page.items.pop() })
     }
 
-    /// Yields the leader of `name`, and then each new leader and each value that a leader sets. Leaders that come and go
-    /// while the client is behind may be skipped. The stream ends with its first error.
+    /// Yields the leader of `name`, and then each new leader and each value that a leader sets. Leaders that come and
+    /// go while the client is behind may be skipped. The stream ends with its first error.
     pub fn observe(
         &self,
         context: &RequestContext,
@@ -317,7 +317,8 @@ struct Observer {
     name: Bytes,
     /// The key and mod_revision of the leader that was last reported; `None` while there is no leader.
     leader: Option<(Bytes, Revision)>,
-    /// The changes of the leader's key, or of the whole queue while it is empty. `None` if the queue must be read again.
+    /// The changes of the leader's key, or of the whole queue while it is empty. `None` if the queue must be read
+    /// again.
     changes: Option<Batches>,
     unsent: VecDeque<Reply<KeyValue>>,
 }

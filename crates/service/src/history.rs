@@ -174,8 +174,8 @@ impl View {
         }
     }
 
-    /// If a period is one archived revision, narrows the range to that revision's keys. The history of other keys, which
-    /// may have gaps, is then not needed.
+    /// If a period is one archived revision, narrows the range to that revision's keys. The history of other keys,
+    /// which may have gaps, is then not needed.
     pub(crate) fn narrow(&mut self, from: Revision, to: Revision) {
         if let Some(span) = self.store.archived_span(to).filter(|_| from.next() == to) {
             self.range = self.range.and(&span);

@@ -100,7 +100,8 @@ fn push<T>(records: &mut VecDeque<T>, record: T, max: usize) {
 }
 
 impl Service {
-    /// Records samples and events, and maintains the auth state. Never returns; the server runs it as a background task.
+    /// Records samples and events, and maintains the auth state. Never returns; the server runs it as a background
+    /// task.
     pub async fn monitor(self) {
         tokio::join!(
             self.record_samples(),
@@ -128,7 +129,8 @@ impl Service {
         Ok((status, self.recording_for_peer(since_ms)))
     }
 
-    /// Returns whether the caller may see the names of some keys, by this node's auth state, as for a serializable read.
+    /// Returns whether the caller may see the names of some keys, by this node's auth state, as for a serializable
+    /// read.
     pub async fn may_read(&self, context: &RequestContext) -> impl Fn(&KeyRange) -> bool + Send + use<> {
         self.0.node.catch_up_for(Consistency::Serializable).await;
         let auth = self.0.node.auth();

@@ -22,7 +22,8 @@ pub struct Remote {
     pub address: Option<IpAddr>,
     /// The common name in the client's verified certificate.
     pub certificate_name: Option<Arc<str>>,
-    /// Whether the connection may carry passwords and tokens: it uses TLS or loopback, or the operator allows plaintext.
+    /// Whether the connection may carry passwords and tokens: it uses TLS or loopback, or the operator allows
+    /// plaintext.
     pub is_private: bool,
     /// Whether the client connected to the metrics listener, where status and metrics need no authentication.
     pub is_observer: bool,

@@ -1,7 +1,7 @@
 //! Reports each member that has rejoined by itself: in the log, the audit log, a metric and an event.
 //!
-//! Every other member reports a replacement when it learns of the commit, so the report survives a failure of the leader.
-//! A restarted node continues after its recorded commit index. Only a crash just after a report can repeat it.
+//! Every other member reports a replacement when it learns of the commit, so the report survives a failure of the
+//! leader. A restarted node continues after its recorded commit index. Only a crash just after a report can repeat it.
 
 use lograft_node::cluster_events::ClusterEvent;
 use lograft_types::{ConfiguredMember, LogIndex, Membership};
@@ -11,7 +11,8 @@ use tracing::warn;
 use crate::Service;
 
 impl Service {
-    /// Returns a task that reports the replacements that `committed` gains after this call, until its sender is dropped.
+    /// Returns a task that reports the replacements that `committed` gains after this call, until its sender is
+    /// dropped.
     ///
     /// `added_index` is the entry that added this node, which does not report the past that it catches up on.
     pub fn report_replacements(

@@ -78,9 +78,9 @@ pub(crate) struct Scrubber {
 type Progress<'a> = &'a mut dyn FnMut(u64) -> ControlFlow<()>;
 
 impl Service {
-    /// Ensures that a complete pass begins after `since_time_ms`, or after this call if that is 0. Returns its progress,
-    /// and the incidents that are open or were detected since. Callers poll with [`Pass::since_time_ms`], which also
-    /// works across a restart of the node.
+    /// Ensures that a complete pass begins after `since_time_ms`, or after this call if that is 0. Returns its
+    /// progress, and the incidents that are open or were detected since. Callers poll with [`Pass::since_time_ms`],
+    /// which also works across a restart of the node.
     ///
     /// # Errors
     /// Fails if the principal is no operator, or the node has stopped.

@@ -2,8 +2,8 @@
 //!
 //! A node remembers the logins that its clients use, and accepts them without a majority. In the background it extends
 //! them in the replicated state, for the other members. It also stores those again that have dropped out of that state,
-//! because they expired during an outage or were evicted by other logins. Most uses need no log entry, because a login is
-//! stored for a quarter longer than `--auth-token-ttl`.
+//! because they expired during an outage or were evicted by other logins. Most uses need no log entry, because a login
+//! is stored for a quarter longer than `--auth-token-ttl`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

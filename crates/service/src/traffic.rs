@@ -171,7 +171,8 @@ impl Service {
         Ok(status)
     }
 
-    /// This node's samples of the last four to five minutes. Only a peer may see them without the filter of [`Top::new`].
+    /// This node's samples of the last four to five minutes. Only a peer may see them without the filter of
+    /// [`Top::new`].
     pub fn traffic(&self) -> Vec<Hit> {
         self.0.traffic.hits()
     }

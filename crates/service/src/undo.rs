@@ -187,8 +187,8 @@ impl Plan {
         Ok(Some(Step { report, value: value.transpose()?, expected }))
     }
 
-    /// Whether the lease of a version that was written at `mod_revision` no longer exists for the user. A lease with the
-    /// same id that was granted since is another lease.
+    /// Whether the lease of a version that was written at `mod_revision` no longer exists for the user. A lease with
+    /// the same id that was granted since is another lease.
     fn is_expired(&self, store: &Store, lease: LeaseId, mod_revision: Revision) -> bool {
         let found = store.lease_for(self.user.as_deref(), lease);
         lease != LeaseId::NONE && found.is_none_or(|found| found.granted_revision >= mod_revision)

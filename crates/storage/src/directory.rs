@@ -221,7 +221,8 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Opens a data directory for a node. Creates it if it is missing, and completes an interrupted [`Self::set_aside`].
+    /// Opens a data directory for a node. Creates it if it is missing, and completes an interrupted
+    /// [`Self::set_aside`].
     ///
     /// # Errors
     /// See [`DirectoryError`]. A refused directory is left as it was.

@@ -25,7 +25,8 @@ const PAGE_BYTES: u64 = 4096;
 
 const FIRST_SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 
-/// A log of etcd with three empty records: checksum, metadata and snapshot. etcd refuses it, because it has no member id.
+/// A log of etcd with three empty records: checksum, metadata and snapshot. etcd refuses it, because it has no member
+/// id.
 const STUB_LOG: &[u8] = b"\x04\0\0\0\0\0\0\x84\x08\x04\x10\0\0\0\0\0\
                           \x04\0\0\0\0\0\0\x84\x08\x01\x10\0\0\0\0\0\
                           \x04\0\0\0\0\0\0\x84\x08\x05\x10\0\0\0\0\0";

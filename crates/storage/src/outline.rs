@@ -1,13 +1,13 @@
 //! A short description of a log, from which two members can tell that their histories conflict.
 //!
-//! Raft assumes that no disk forgets. If a majority is restored from older volumes, it commits other entries than it did
-//! before, and may even use a term for a second time. Equal ids then no longer mean equal entries (Raft §5.3). So an
-//! outline also has the checksum of each term's first command, which contains its leader's time.
+//! Raft assumes that no disk forgets. If a majority is restored from older volumes, it commits other entries than it
+//! did before, and may even use a term for a second time. Equal ids then no longer mean equal entries (Raft §5.3). So
+//! an outline also has the checksum of each term's first command, which contains its leader's time.
 //!
 //! A snapshot carries the outline of the entries that it replaces, so compaction hides no conflict.
 //!
-//! Caveat: an outline covers only the latest [`MAX_TERMS`] terms. A conflict that it shows is certain, but it cannot show
-//! every conflict.
+//! Caveat: an outline covers only the latest [`MAX_TERMS`] terms. A conflict that it shows is certain, but it cannot
+//! show every conflict.
 
 use lograft_types::{EntryId, EntryKind, LogIndex, Term};
 use serde::{Deserialize, Serialize};
@@ -167,7 +167,8 @@ mod tests {
         EntryId::new(Term::new(term), LogIndex::new(index))
     }
 
-    /// A digit begins that term, and a letter is a command. `|` follows the commit index, and `>` the compacted entries.
+    /// A digit begins that term, and a letter is a command. `|` follows the commit index, and `>` the compacted
+    /// entries.
     fn parse(text: &str) -> (LogOutline, LogIndex) {
         let mut outline = LogOutline::default();
         let mut commit = LogIndex::ZERO;

@@ -13,7 +13,8 @@
 //!
 //! A crash during recovery does not change the outcome: a cut zeroes only bytes that nothing proved durable.
 //!
-//! The state is in memory already, and the log may be far larger. So large segments are mapped, and few payloads are kept.
+//! The state is in memory already, and the log may be far larger. So large segments are mapped, and few payloads are
+//! kept.
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};

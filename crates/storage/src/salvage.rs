@@ -1,8 +1,8 @@
 //! Reads what is left of a log that recovery has refused.
 //!
 //! Records are found by their checksums, wherever they are. The [summary](crate::summary) says which ids belong to the
-//! log, so an entry that was replaced is left out even if the record that replaced it is lost. The summary itself may be
-//! old, so it is first checked against the records after it: see [`mod@reconcile`]. Nothing is changed.
+//! log, so an entry that was replaced is left out even if the record that replaced it is lost. The summary itself may
+//! be old, so it is first checked against the records after it: see [`mod@reconcile`]. Nothing is changed.
 //!
 //! A long log stays in mapped files, and no memory is kept for each record.
 //!
@@ -60,8 +60,8 @@ impl Salvage {
     /// Reads the log in `dir`.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] if the vote or the entries' ids are unknown, because the summary is lost or older than lost
-    /// records, or if a newer version wrote a record. Any I/O error other than unreadable data.
+    /// [`LogError::Corrupt`] if the vote or the entries' ids are unknown, because the summary is lost or older than
+    /// lost records, or if a newer version wrote a record. Any I/O error other than unreadable data.
     pub fn read<O: Os>(os: &O, dir: &Path, identity: Identity) -> Result<Self, LogError> {
         match Self::read_proven(os, dir, identity)? {
             (salvage, None) => Ok(salvage),
@@ -71,8 +71,8 @@ impl Salvage {
         }
     }
 
-    /// Reads what the files in `dir` prove, and also returns why the log may have held more. With such an ambiguity, the
-    /// result can start a new cluster, but its node must never vote again.
+    /// Reads what the files in `dir` prove, and also returns why the log may have held more. With such an ambiguity,
+    /// the result can start a new cluster, but its node must never vote again.
     ///
     /// # Errors
     /// [`LogError::Corrupt`] if the summary is lost, or a newer version wrote a record. Any I/O error other than

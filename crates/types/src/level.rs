@@ -1,8 +1,8 @@
 //! Feature levels, which let a cluster upgrade one member at a time, and roll back.
 //!
 //! A level names one version of the state machine, the files and the peer protocol. Each minor release adds one level,
-//! and also supports that of the release before it. A cluster stays at its level until the upgrade is finalized, so that
-//! it writes nothing that the previous release cannot read.
+//! and also supports that of the release before it. A cluster stays at its level until the upgrade is finalized, so
+//! that it writes nothing that the previous release cannot read.
 //!
 //! Code never compares a level with a number. It names a [`Feature`], so a search for `Feature::` finds every check.
 //! CONTRIBUTING.md explains how to add one, and when to delete it.

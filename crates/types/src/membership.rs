@@ -51,8 +51,8 @@ pub struct Membership {
     /// All members, in the order of their ids.
     pub members: Vec<ConfiguredMember>,
     /// Tells apart clusters that have the same id, because they were bootstrapped or restored with the same flags: the
-    /// incarnation of the leader that appended the first configuration, or a number from a [`MemberChange::Fork`]. 0 until
-    /// the first configuration.
+    /// incarnation of the leader that appended the first configuration, or a number from a [`MemberChange::Fork`]. 0
+    /// until the first configuration.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub lineage: u64,
 }
@@ -149,7 +149,8 @@ pub enum MemberChange {
     },
     /// Require the leader's feature level of every member, which ends the possibility of a rollback.
     FinalizeUpgrade,
-    /// Change the [lineage](Membership::lineage), because a clone of the cluster has the same one. Only a leader asks this.
+    /// Change the [lineage](Membership::lineage), because a clone of the cluster has the same one. Only a leader asks
+    /// this.
     Fork {
         /// Nothing changes unless this is still the lineage.
         old: u64,

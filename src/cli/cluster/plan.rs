@@ -17,8 +17,8 @@ use lograft_node::budget::{Budget, MIN_MEMORY_LIMIT_BYTES};
 use lograft_storage::Directory;
 use lograft_types::{LogIndex, Member};
 
-/// How long a temporary cluster may take to become ready. It usually takes seconds, but a loaded machine must not fail a
-/// test.
+/// How long a temporary cluster may take to become ready. It usually takes seconds, but a loaded machine must not fail
+/// a test.
 const TEMPORARY_START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A cluster on this machine.

@@ -121,7 +121,8 @@ pub struct RecoverArgs {
 
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
-    /// Data directory, backup URL, or backup file, plain or gzip ("-" for stdin) [default: the running nodes at --endpoints]
+    /// Data directory, backup URL, or backup file, plain or gzip ("-" for stdin) [default: the running nodes at
+    /// --endpoints]
     #[arg(value_name = "DIR|FILE|URL", conflicts_with = "cluster", value_parser = crate::cli::args::data_dir())]
     pub path: Option<PathBuf>,
     /// With a backup URL: only the series whose name starts with this [default: all]

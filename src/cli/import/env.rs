@@ -1,7 +1,7 @@
 //! The env format: `NAME=value` lines, as python-dotenv reads them. Nothing is expanded or executed.
 //!
-//! Readers of such files disagree on details. An import refuses what they commonly read in different ways, and an export
-//! writes only what dotenv and a POSIX shell read alike.
+//! Readers of such files disagree on details. An import refuses what they commonly read in different ways, and an
+//! export writes only what dotenv and a POSIX shell read alike.
 //!
 //! Names are relative to a prefix, which an export records in a comment on the first line.
 

@@ -1,7 +1,7 @@
 //! Nested documents in YAML or JSON: a mapping is a folder, and everything else in it is a key.
 //!
-//! Stored values have no types. An export writes a value without quotes if it [is typed](is_typed), so an import refuses
-//! the scalars for which that guess would be wrong.
+//! Stored values have no types. An export writes a value without quotes if it [is typed](is_typed), so an import
+//! refuses the scalars for which that guess would be wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -226,7 +226,8 @@ impl Document {
         Ok(())
     }
 
-    /// Turns each folder whose names count from 0 without a gap into a list. The top stays a mapping, as an import needs.
+    /// Turns each folder whose names count from 0 without a gap into a list. The top stays a mapping, as an import
+    /// needs.
     pub(in crate::cli) fn restore_lists(&mut self) {
         for folder in self.members.values_mut() {
             folder.restore_lists();

@@ -77,7 +77,8 @@ fn number<N>(drawn: Result<N>) -> N {
     drawn.expect("a number can be drawn from any bytes, even from none")
 }
 
-/// Runs a target on the corpus `testing/fuzz-targets/corpus/NAME`, and checks that it returns each of `reaches` for some input.
+/// Runs a target on the corpus `testing/fuzz-targets/corpus/NAME`, and checks that it returns each of `reaches` for
+/// some input.
 ///
 /// # Panics
 /// If an input fails (the message names its file), or if no input makes the target return one of `reaches`.

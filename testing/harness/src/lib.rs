@@ -1,7 +1,7 @@
 //! Clusters and clients for the integration tests and the benchmarks.
 //!
-//! A [`cluster`] runs on loopback, either [`in_process`] or with a [`process`] for each node. The clients in [`etcd`] and
-//! [`http`] never retry, and work over any connection, including TLS and a simulated network.
+//! A [`cluster`] runs on loopback, either [`in_process`] or with a [`process`] for each node. The clients in [`etcd`]
+//! and [`http`] never retry, and work over any connection, including TLS and a simulated network.
 //!
 //! Functions panic if the setup fails or a wait exceeds [`TIMEOUT`]. They return the errors that a test may expect.
 

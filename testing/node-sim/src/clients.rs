@@ -49,7 +49,8 @@ pub(super) struct Clients {
     chance: Chance,
     /// The number of keys.
     keys: u64,
-    /// The key whose value has flipped in some node's memory. Views, and writes that return the old value, may show that.
+    /// The key whose value has flipped in some node's memory. Views, and writes that return the old value, may show
+    /// that.
     pub(super) flipped_key: Option<&'static [u8]>,
     pub(super) history: History,
     /// The newest revision read from each node since its last start.

@@ -135,7 +135,8 @@ pub struct Scenario {
     pub faults: Vec<Fault>,
     /// The longest time from one fault to the next.
     pub fault_gap_us: u64,
-    /// The longest time from one corruption to the next; 0, the default: nothing is corrupted, and no node may report any.
+    /// The longest time from one corruption to the next; 0, the default: nothing is corrupted, and no node may report
+    /// any.
     pub corruption_gap_us: u64,
     /// The share of the corruptions of files in which the node crashes, and its disk loses flushed writes.
     pub lost_write_percent: u64,

@@ -1,4 +1,5 @@
-//! Workload: a cluster backs itself up under faults. The bucket fails and loses objects, clocks jump, and a clone uploads too.
+//! Workload: a cluster backs itself up under faults. The bucket fails and loses objects, clocks jump, and a clone
+//! uploads too.
 //!
 //! A restore must give exactly a state that the cluster had at the requested point, or fail. Once the faults end, the
 //! backup must catch up.

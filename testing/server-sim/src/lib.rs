@@ -14,8 +14,8 @@
 //! - [`play`]: running one seed, and minimizing a failure
 //! - [`cost`]: a load without faults, whose instructions are counted
 //!
-//! Limitations: threads switch only where they block, so data races are not detected; `scripts/soak-parts/schedules` looks for
-//! those. Computation takes no simulated time, unless a machine is paused or slow.
+//! Limitations: threads switch only where they block, so data races are not detected; `scripts/soak-parts/schedules`
+//! looks for those. Computation takes no simulated time, unless a machine is paused or slow.
 
 pub mod auth;
 pub mod backup;

@@ -40,8 +40,8 @@ pub(crate) async fn watch(call: Call, requests: Messages<pb::WatchRequest>) -> R
     Ok(Output::Stream(updates.try_filter_map(|(at, update)| ready(piece(at, update))).boxed()))
 }
 
-/// Converts the error that ends a stream of watches. A client that is no longer authenticated may have a password. After
-/// UNAVAILABLE it logs in and resumes its watches, while any other code is final.
+/// Converts the error that ends a stream of watches. A client that is no longer authenticated may have a password.
+/// After UNAVAILABLE it logs in and resumes its watches, while any other code is final.
 fn interruption(error: Error) -> Status {
     if !needs_login(&error) {
         return Failure::for_stream(error).status();

@@ -1,8 +1,8 @@
 //! gRPC's framing, on encoded messages. Nothing here depends on a method's types, so it is compiled once.
 //!
-//! tonic splits streams and decompresses messages. It allocates as much memory as a length prefix declares, so a request
-//! with a single message is read here instead, and its reservation grows with the bytes that arrive. For a stream, a
-//! small size limit per message bounds the allocation.
+//! tonic splits streams and decompresses messages. It allocates as much memory as a length prefix declares, so a
+//! request with a single message is read here instead, and its reservation grows with the bytes that arrive. For a
+//! stream, a small size limit per message bounds the allocation.
 
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;

@@ -30,7 +30,8 @@ impl RawClient {
     }
 
     /// Revokes a lease and deletes its keys. The request is sent only once, because a delayed attempt could revoke a
-    /// later lease with the same id. [`Lease::revoke`](crate::Lease::revoke) does retry, since its random id is never reused.
+    /// later lease with the same id. [`Lease::revoke`](crate::Lease::revoke) does retry, since its random id is never
+    /// reused.
     ///
     /// # Errors
     /// See [`Error`].

@@ -44,7 +44,8 @@ impl Input {
         Ok(input)
     }
 
-    /// Follows Go's `flag` package: one or two dashes, a boolean takes a value only after `=`, and the last value counts.
+    /// Follows Go's `flag` package: one or two dashes, a boolean takes a value only after `=`, and the last value
+    /// counts.
     fn read_flags(&mut self, arguments: &[String]) -> Result<(), ConfigError> {
         let mut arguments = arguments.iter().map(String::as_str).filter(|argument| *argument != "--");
         while let Some(argument) = arguments.next() {

@@ -20,7 +20,8 @@ pub(super) enum Address {
 }
 
 impl Url {
-    /// Reads a URL of `setting`. After `unix:` and `unixs:` the slashes are optional, and `HOST:PORT` is a relative path.
+    /// Reads a URL of `setting`. After `unix:` and `unixs:` the slashes are optional, and `HOST:PORT` is a relative
+    /// path.
     pub(super) fn parse(setting: &str, text: &str) -> Result<Self, String> {
         let (scheme, rest) = text.split_once(':').unwrap_or_default();
         let path = rest.strip_prefix("//").unwrap_or(rest).into();
@@ -83,8 +84,8 @@ pub(super) fn sorted_texts(urls: &[Url]) -> Vec<String> {
     texts
 }
 
-/// Returns the URLs that etcd advertises. It cannot tell an unset flag from one with the text `default`. In both cases it
-/// names the machine instead of localhost, if its first listen URL is `0.0.0.0`.
+/// Returns the URLs that etcd advertises. It cannot tell an unset flag from one with the text `default`. In both cases
+/// it names the machine instead of localhost, if its first listen URL is `0.0.0.0`.
 pub(super) fn advertised(
     given: Vec<Url>,
     default: &str,

@@ -1,8 +1,8 @@
 //! Keeps the reading of a database within the memory budget.
 //!
 //! The versions are read oldest first, so the data passes through every size that it has had since the last compaction.
-//! The history gives way first. Then large values are omitted, and those that are still current at the end are read again.
-//! If that is not enough, the rest is only counted, for the error.
+//! The history gives way first. Then large values are omitted, and those that are still current at the end are read
+//! again. If that is not enough, the rest is only counted, for the error.
 
 use bytes::Bytes;
 use lograft_kv::{ImportedChange, StateMemory, StoredValue, Usage, VersionedValue};

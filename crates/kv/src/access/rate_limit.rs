@@ -1,4 +1,5 @@
-//! The rate limits of users and client addresses. The state machine only stores them: each node enforces them by itself.
+//! The rate limits of users and client addresses. The state machine only stores them: each node enforces them by
+//! itself.
 
 use std::fmt;
 use std::net::IpAddr;

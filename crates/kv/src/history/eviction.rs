@@ -133,8 +133,8 @@ impl History {
         )
     }
 
-    /// Appends the changeset of the next revision, if any, and evicts what exceeds the limits after the data has changed
-    /// from `before` to `now`. Returns the number of records visited.
+    /// Appends the changeset of the next revision, if any, and evicts what exceeds the limits after the data has
+    /// changed from `before` to `now`. Returns the number of records visited.
     ///
     /// Stops after about `max_work` records, and more in proportion to the changeset. Later calls continue.
     pub(crate) fn record(
@@ -282,7 +282,8 @@ impl History {
         work
     }
 
-    /// Moves the first changeset of the log, which belongs to `group`, to the archive. Returns the number of its records.
+    /// Moves the first changeset of the log, which belongs to `group`, to the archive. Returns the number of its
+    /// records.
     fn archive_first(&mut self, group: Group) -> usize {
         let (revision, changeset) = self.take_first(group);
         let work = changeset.records().len();

@@ -1,7 +1,7 @@
 //! The default retention: which revisions are recent, and how large the history may be.
 //!
-//! Recent revisions are tracked by the minute, and only while the history exceeds the limit for old revisions. A smaller
-//! history loses nothing with age, so it needs no log entries to measure time.
+//! Recent revisions are tracked by the minute, and only while the history exceeds the limit for old revisions. A
+//! smaller history loses nothing with age, so it needs no log entries to measure time.
 
 use lograft_types::Revision;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 //! Reads for people who explore the keys: folders, a search by name, and the queues of locks.
 //!
-//! The store has neither folders nor locks. A folder is a prefix that ends with a slash, and a lock is the common prefix
-//! of keys that end with the id of their own lease.
+//! The store has neither folders nor locks. A folder is a prefix that ends with a slash, and a lock is the common
+//! prefix of keys that end with the id of their own lease.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

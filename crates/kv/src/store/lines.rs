@@ -352,8 +352,8 @@ pub struct StoreCheck {
     newest: Option<Revision>,
     /// The state built from the lines so far, without the key-value pairs.
     store: Store,
-    /// Whether to keep request records, tombstones, the keys of leases and the history in `store`. Verification does not
-    /// need them, and they may be as large as the keys.
+    /// Whether to keep request records, tombstones, the keys of leases and the history in `store`. Verification does
+    /// not need them, and they may be as large as the keys.
     keeps_records: bool,
     /// The memory of those that `store` neither keeps nor counts.
     omitted: StateMemory,

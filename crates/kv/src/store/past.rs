@@ -111,8 +111,8 @@ impl Store {
         self.history.status(self.data_size())
     }
 
-    /// Whether the history would keep the values of a range if it were deleted now, so that the deletion could be undone.
-    /// Later writes can still evict them. Scans the range.
+    /// Whether the history would keep the values of a range if it were deleted now, so that the deletion could be
+    /// undone. Later writes can still evict them. Scans the range.
     pub fn can_undo_delete(&self, range: &KeyRange) -> bool {
         let needed_bytes: u64 = self.range(range).map(|(key, _)| deletion_bytes(key)).sum();
         needed_bytes <= self.capacity().deletions_bytes(self.memory(), self.feature_level())
@@ -127,8 +127,8 @@ impl Store {
         self.history.can_retain_usage(prefix, replaced, self.data_size())
     }
 
-    /// Whether history or tombstones await eviction at a time, in milliseconds since the Unix epoch. Every command evicts
-    /// a bounded amount; without commands, the leader must propose [`Command::NOOP`](crate::Command::NOOP).
+    /// Whether history or tombstones await eviction at a time, in milliseconds since the Unix epoch. Every command
+    /// evicts a bounded amount; without commands, the leader must propose [`Command::NOOP`](crate::Command::NOOP).
     pub fn is_eviction_due(&self, time_ms: u64) -> bool {
         self.history.is_eviction_due(self.data_size(), time_ms)
             || self.tombstones.is_over_limit() && self.has_tombstones_until(self.revision)

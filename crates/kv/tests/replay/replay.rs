@@ -1,4 +1,5 @@
-//! Applies entries and hashes the results. Entries are literal bytes, so that a change of the encoder cannot alter them.
+//! Applies entries and hashes the results. Entries are literal bytes, so that a change of the encoder cannot alter
+//! them.
 
 use std::hash::Hasher;
 

@@ -51,7 +51,8 @@ impl Trust {
         Ok(Arc::new(trust))
     }
 
-    /// Returns the system's CAs, which are read once. There may be none. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace them.
+    /// Returns the system's CAs, which are read once. There may be none. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace
+    /// them.
     pub fn system() -> Arc<Self> {
         static SYSTEM: LazyLock<Arc<Trust>> =
             LazyLock::new(|| Arc::new(Trust::new(rustls_native_certs::load_native_certs().certs)));

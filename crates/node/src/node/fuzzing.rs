@@ -1,4 +1,5 @@
-//! Fuzz target for `testing/fuzz-targets`: interprets arbitrary bytes as the events of a node whose peers may be Byzantine.
+//! Fuzz target for `testing/fuzz-targets`: interprets arbitrary bytes as the events of a node whose peers may be
+//! Byzantine.
 //!
 //! Every peer message is validated on entry, and no valid message may make the node panic. A message that contradicts
 //! Raft makes it halt. Whatever peers send, the node keeps its guarantees: acknowledged entries are durable, it votes

@@ -1,5 +1,5 @@
-//! Reacts to corruption. A node whose state is intact replaces a corrupt file from memory while it keeps serving. A node
-//! whose state is wrong halts, and its owner starts it again from its files.
+//! Reacts to corruption. A node whose state is intact replaces a corrupt file from memory while it keeps serving. A
+//! node whose state is wrong halts, and its owner starts it again from its files.
 
 use std::ops::RangeInclusive;
 

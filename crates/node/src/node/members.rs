@@ -167,12 +167,12 @@ impl Node {
         }
     }
 
-    /// Proposes what the store lacks of the permission rules, the configuration's feature level, the client URLs and the
-    /// capacity. That configuration need not be committed, because later entries cannot commit without it.
+    /// Proposes what the store lacks of the permission rules, the configuration's feature level, the client URLs and
+    /// the capacity. That configuration need not be committed, because later entries cannot commit without it.
     fn propose_cluster_state(&mut self, effects: &mut Effects) {
         let feature_level = self.memberships.latest().feature_level;
-        // There is no level before the first configuration. A leader that was rolled back during a finalization must not
-        // write a level that it does not support.
+        // There is no level before the first configuration. A leader that was rolled back during a finalization must
+        // not write a level that it does not support.
         if !(level::PREVIOUS..=self.config.feature_level).contains(&feature_level) {
             return;
         }

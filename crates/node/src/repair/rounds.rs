@@ -4,8 +4,8 @@
 //! snapshot, or else tries to prove that the entry was never committed. The server and the simulator carry out the
 //! [`RepairStep`]s. Authentication, timeouts and pauses are theirs.
 //!
-//! The lost entries may have changed the membership, so the intact files can lack members and list removed ones. The node
-//! therefore also has the peers that it recorded while it ran, and those that dial it.
+//! The lost entries may have changed the membership, so the intact files can lack members and list removed ones. The
+//! node therefore also has the peers that it recorded while it ran, and those that dial it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

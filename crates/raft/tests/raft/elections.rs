@@ -86,7 +86,8 @@ fn a_better_candidate_that_cannot_win_does_not_block_the_one_that_can() {
     }
     for _ in 0..LONG {
         cluster.tick(2, 1);
-        // Node 1 has a fast link to node 2, so the pre-vote request that node 2 triggered arrives before other responses.
+        // Node 1 has a fast link to node 2, so the pre-vote request that node 2 triggered arrives before other
+        // responses.
         while let Some(at) =
             cluster.network.iter().position(|packet| [packet.from, packet.to].contains(&id(1)))
         {

@@ -1,8 +1,9 @@
-//! Turns the data directory of a stopped survivor into a new one-member cluster, after its cluster has lost its majority.
+//! Turns the data directory of a stopped survivor into a new one-member cluster, after its cluster has lost its
+//! majority.
 //!
 //! The new state is the survivor's snapshot with its whole log applied: an entry that is not known to be committed may
-//! still have been acknowledged. It is written as a [restore](super::restore) writes a backup, so the cluster id is new,
-//! old members are refused, and the first start raises the revision above all that the old cluster has used.
+//! still have been acknowledged. It is written as a [restore](super::restore) writes a backup, so the cluster id is
+//! new, old members are refused, and the first start raises the revision above all that the old cluster has used.
 
 mod inventory;
 
@@ -486,8 +487,9 @@ fn only_member(old: &Meta, members: &[Member], state: snapshot::SnapshotId) -> M
     }
 }
 
-/// Replaces the files in `dir` with those in `staging`, and keeps them in `kept`. The directory itself stays, because it
-/// may be a mount point. It has no `meta.json` while its files are mixed, so no node can start from it after a crash.
+/// Replaces the files in `dir` with those in `staging`, and keeps them in `kept`. The directory itself stays, because
+/// it may be a mount point. It has no `meta.json` while its files are mixed, so no node can start from it after a
+/// crash.
 fn replace_files(dir: &Path, staging: &Path, kept: &Path) -> io::Result<()> {
     let originals = Directory::data_files(dir)?;
     HostOs.make_dir(kept)?;

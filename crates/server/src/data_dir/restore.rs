@@ -262,8 +262,8 @@ pub(super) struct Backup {
 }
 
 impl Backup {
-    /// Opens and verifies a Lograft snapshot. If only its history exceeds `budget`, evicts some. That changes the id, so
-    /// members that evict differently refuse each other.
+    /// Opens and verifies a Lograft snapshot. If only its history exceeds `budget`, evicts some. That changes the id,
+    /// so members that evict differently refuse each other.
     fn open(source: &Source, budget: Budget) -> Result<Self, RestoreError> {
         let file = source.open().map_err(|error| match error {
             SnapshotError::Io { .. } => RestoreError::Unreadable(error),

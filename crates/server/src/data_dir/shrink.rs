@@ -4,8 +4,8 @@
 //! and saves the result as a snapshot.
 //!
 //! The log does not lead to that state, so nobody may replay it again. The snapshot therefore takes the index *after*
-//! the last entry, in a new term, as if the node had elected itself and appended the eviction. In the old term, a leader
-//! that was removing itself may have another entry at that index (Log Matching, Raft §5.3).
+//! the last entry, in a new term, as if the node had elected itself and appended the eviction. In the old term, a
+//! leader that was removing itself may have another entry at that index (Log Matching, Raft §5.3).
 //!
 //! Recovery treats the snapshot like one from a leader, and discards the log and the older snapshots. Members that join
 //! later, and the continuous backup, must begin with it. Its rename is the only step that changes the state, so a crash

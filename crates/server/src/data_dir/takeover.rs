@@ -5,7 +5,8 @@
 //! 3. Rename etcd's `snap` to `snap.etcd`. Before this step, etcd can still use the directory, and a crash restarts the
 //!    takeover. After it, the next start continues with the following step.
 //! 4. [Retire](etcd_layout::retire_log) etcd's log.
-//! 5. Move the snapshot and `meta.json` into place. The node then bootstraps as after a restore, but keeps the revision.
+//! 5. Move the snapshot and `meta.json` into place. The node then bootstraps as after a restore, but keeps the
+//!    revision.
 //!
 //! etcd's files are only renamed. No takeover reads `snap.etcd`, so its outdated data never returns by accident.
 

@@ -337,7 +337,8 @@ impl JoiningNode {
     }
 
     /// Sends a join request to a peer that expects a member at this address. Returns `None` if this node is not that
-    /// member, or the answer is inconclusive. An answer to wait also gives `None`, and is published in [`Self::rejoin`].
+    /// member, or the answer is inconclusive. An answer to wait also gives `None`, and is published in
+    /// [`Self::rejoin`].
     pub async fn ask_caller(&self, caller: Caller) -> Option<Result<JoinResult, JoinRefusal>> {
         let Caller { name: member, cluster, peer_urls, wants } = caller;
         if !self.dialer.may_be(&self.name, &self.url, cluster) {

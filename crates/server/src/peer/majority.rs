@@ -2,9 +2,9 @@
 //!
 //! The others must be [absent](Absence). They stay voters without a pinned data directory, and join when they start.
 //!
-//! An absent member may hold an earlier cluster with the same ids, if a member of both majorities has lost its directory.
-//! Their logs must never mix. That member has another incarnation in each cluster, which tells them apart: see
-//! [`ClusterIdentity`](lograft_types::ClusterIdentity).
+//! An absent member may hold an earlier cluster with the same ids, if a member of both majorities has lost its
+//! directory. Their logs must never mix. That member has another incarnation in each cluster, which tells them apart:
+//! see [`ClusterIdentity`](lograft_types::ClusterIdentity).
 
 use std::time::Duration;
 

@@ -65,8 +65,8 @@ impl Neighbours {
         M::decode(answer?).map_err(|error| error.to_string())
     }
 
-    /// Fetches what a member has recorded after `since_ms`, and adds the samples that this node has copied earlier. If the
-    /// member does not answer, the result has those and the error.
+    /// Fetches what a member has recorded after `since_ms`, and adds the samples that this node has copied earlier. If
+    /// the member does not answer, the result has those and the error.
     pub(crate) async fn recording(self, own: Header, member: MemberStatus, since_ms: u64) -> v1::NodeSamples {
         let id = member.id;
         let wanted = v1::MemberStatusRequest { samples_since_ms: Some(since_ms), ..Default::default() };

@@ -1,5 +1,5 @@
-//! The network side of a [`Repair`](lograft_node::Repair): the `Repair` service of every member, and the rounds in which a corrupt node asks
-//! its peers (`fetch`).
+//! The network side of a [`Repair`](lograft_node::Repair): the `Repair` service of every member, and the rounds in
+//! which a corrupt node asks its peers (`fetch`).
 //!
 //! The service returns any of the cluster's data, so with TLS only a member may call it. Without TLS, the peer port
 //! trusts every caller.

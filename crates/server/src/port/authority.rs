@@ -2,7 +2,8 @@
 //!
 //! Clients send lists of endpoints there, socket paths, or nothing. The HTTP/2 library resets such a stream before any
 //! handler sees it. So every value that is no valid authority is replaced with [`PLACEHOLDER`] in the byte stream, and
-//! [`check`] refuses the request unless it is a gRPC call. This module finds the header blocks, and [`hpack`] edits them.
+//! [`check`] refuses the request unless it is a gRPC call. This module finds the header blocks, and [`hpack`] edits
+//! them.
 //!
 //! # Invariants
 //! This runs on every port, after TLS and before a request is authenticated. The fuzz target `authority` checks that:

@@ -278,8 +278,8 @@ impl Port {
         Self { hosts, ..self }
     }
 
-    /// Rejects what etcd's settings forbid, requests for another cluster, DNS rebinding attempts, and cross-origin gRPC calls.
-    /// Beyond the connection limit, also rejects everything but monitoring.
+    /// Rejects what etcd's settings forbid, requests for another cluster, DNS rebinding attempts, and cross-origin gRPC
+    /// calls. Beyond the connection limit, also rejects everything but monitoring.
     fn check<B>(&self, request: &Request<B>) -> Result<(), Error> {
         if let Some(refusal) = &self.refusal
             && !is_monitoring(request)

@@ -57,7 +57,8 @@ const TURN_REQUESTS: usize = 32;
 /// 8 KiB holds about seventy requests without a body.
 const CROWDED_TURN_BYTES: usize = 8 << 10;
 
-/// While this many streams of the port wait for their task to start, connections that send small requests are held back.
+/// While this many streams of the port wait for their task to start, connections that send small requests are held
+/// back.
 ///
 /// 512 streams keep all threads busy, and take a few MiB.
 const MAX_UNSTARTED_STREAMS: usize = 512;
@@ -92,7 +93,8 @@ struct Inner<S> {
     /// reading [`CROWDED_TURN_BYTES`] instead of [`TURN_BYTES`].
     is_crowded: bool,
     turn: Turn,
-    /// While the connection is held back: for how many more turns, and its part in the port's count of such connections.
+    /// While the connection is held back: for how many more turns, and its part in the port's count of such
+    /// connections.
     held_back: Option<(usize, Arc<()>)>,
     pause: Option<(Pin<Box<Sleep>>, Option<OwnedSemaphorePermit>)>,
     authority: AuthorityRepair,

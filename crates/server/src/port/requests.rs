@@ -45,8 +45,8 @@ const MAX_UNRESERVED_BYTES: usize = 64 << 10;
 pub(super) enum Target {
     Api(Box<Port>, Session),
     Starting(Arc<EarlyConnection>),
-    /// On the peer port, the last field holds the connection's certificate and activity tracker, which are added to each
-    /// request's extensions.
+    /// On the peer port, the last field holds the connection's certificate and activity tracker, which are added to
+    /// each request's extensions.
     Router(Box<Port>, Router, Option<(Option<Arc<Certificate>>, Activity)>),
     /// Every request gets this error.
     Reject(Error),

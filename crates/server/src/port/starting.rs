@@ -1,10 +1,12 @@
 //! What the client and metrics ports do until the node serves.
 //!
-//! **A request waits for up to [`START_WAIT`].** If the node begins to serve meanwhile, the request is served. Otherwise
-//! it fails with the node's status. Only a request that asks for that status, such as a probe, is answered at once.
+//! **A request waits for up to [`START_WAIT`].** If the node begins to serve meanwhile, the request is served.
+//! Otherwise it fails with the node's status. Only a request that asks for that status, such as a probe, is answered at
+//! once.
 //!
-//! gRPC balancers use every node that completes a handshake, and etcd's clients do not retry a failed write. An ordinary
-//! restart must not cause such failures. So while the node only reads its files, HTTP/2 already waits in its handshake.
+//! gRPC balancers use every node that completes a handshake, and etcd's clients do not retry a failed write. An
+//! ordinary restart must not cause such failures. So while the node only reads its files, HTTP/2 already waits in its
+//! handshake.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

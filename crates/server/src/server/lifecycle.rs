@@ -9,8 +9,8 @@
 //! ```
 //!
 //! A start skips the phases that its data directory has completed. Only a serving node votes, acknowledges entries or
-//! returns data. In every other phase, liveness probes succeed, and requests [wait briefly](crate::port::starting) before
-//! they fail with the node's status, which names the phase and its progress.
+//! returns data. In every other phase, liveness probes succeed, and requests [wait briefly](crate::port::starting)
+//! before they fail with the node's status, which names the phase and its progress.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

@@ -271,7 +271,8 @@ impl Server {
         end
     }
 
-    /// Returns to [`Phase::Opening`] after the actor has ended. Waits until nothing changes the data directory any more.
+    /// Returns to [`Phase::Opening`] after the actor has ended. Waits until nothing changes the data directory any
+    /// more.
     async fn reopen(mut self, progress: &'static str) -> (Process, Directory) {
         let closed = self.process.lifecycle.ports().pause();
         self.process.lifecycle.enter(Phase::Opening, progress);

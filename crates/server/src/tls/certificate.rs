@@ -134,7 +134,8 @@ impl Certificate {
         format!("{} of {}", self.serial, self.issuer)
     }
 
-    /// Whether the certificate is valid for a host name or an IP address. A wildcard matches one label (RFC 9525, §6.3).
+    /// Whether the certificate is valid for a host name or an IP address. A wildcard matches one label (RFC 9525,
+    /// §6.3).
     pub(super) fn is_valid_for(&self, host: &str) -> bool {
         if let Ok(address) = host.parse::<IpAddr>() {
             return self.addresses.contains(&address.to_canonical());

@@ -24,8 +24,8 @@ use super::{
 const PREFIX: &str = "replaced-";
 
 impl Directory {
-    /// Moves the node's data to `replaced-<id>`, and makes this the directory of an empty node with a new `incarnation`,
-    /// which may only join. No thread may still write to the files. The change is durable on return.
+    /// Moves the node's data to `replaced-<id>`, and makes this the directory of an empty node with a new
+    /// `incarnation`, which may only join. No thread may still write to the files. The change is durable on return.
     ///
     /// # Errors
     /// Fails on any I/O error. The next [`Self::open`] then finds the old identity with all its files, or the new one.

@@ -1,7 +1,7 @@
 //! The entries of a log with gaps, which may be far larger than the memory.
 //!
-//! Entries stay in mapped files, and only the start of each run of adjacent records is kept. The kernel may evict a page
-//! and read it again, so every read verifies the checksum.
+//! Entries stay in mapped files, and only the start of each run of adjacent records is kept. The kernel may evict a
+//! page and read it again, so every read verifies the checksum.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

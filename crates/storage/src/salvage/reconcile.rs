@@ -1,8 +1,8 @@
 //! Decides what a log has held, from its summary and the records that were written after it. No I/O.
 //!
-//! A summary may be older than the records. After a power failure it *lags* by entries of its last term. If the disk has
-//! lost writes, it may also be *outdated*: it lacks a term or a vote. Intact records always bring it up to date. Where
-//! records are lost, this table decides:
+//! A summary may be older than the records. After a power failure it *lags* by entries of its last term. If the disk
+//! has lost writes, it may also be *outdated*: it lacks a term or a vote. Intact records always bring it up to date.
+//! Where records are lost, this table decides:
 //!
 //! | After the summary's end | Decision |
 //! |---|---|

@@ -121,7 +121,8 @@ impl Disk {
         Some(format!("{} is {fault}: {lost:?}", path.display()))
     }
 
-    /// Loses writes to the summary, unless that would leave no trace of a vote or of the log's end. Returns what was lost.
+    /// Loses writes to the summary, unless that would leave no trace of a vote or of the log's end. Returns what was
+    /// lost.
     pub(crate) fn lose_summary_writes(&mut self, chance: &mut Chance) -> Option<String> {
         let path = summary_path();
         let current = self.os.contents(&path)?;

@@ -312,8 +312,8 @@ impl Generator {
         v1::Compare { key, prefix, result, operand: Some(operand), ..Default::default() }
     }
 
-    /// A transaction of at most `left` operations. `changed` has a bit for each key that an earlier operation may change:
-    /// no key may change twice.
+    /// A transaction of at most `left` operations. `changed` has a bit for each key that an earlier operation may
+    /// change: no key may change twice.
     fn txn(&mut self, writes: bool, depth: u64, left: &mut u64, changed: &mut u32) -> Op {
         let compare = (0..self.chance.pick(&[0, 1, 1, 1, 2])).map(|_| self.compare()).collect();
         let before = *changed;

@@ -1,4 +1,5 @@
-//! Changes members through etcd's API, as an installer does: it reads the list, and repeats a call until the list is right.
+//! Changes members through etcd's API, as an installer does: it reads the list, and repeats a call until the list is
+//! right.
 
 use lograft_proto::etcd::etcdserverpb as pb;
 use tokio::time::timeout;

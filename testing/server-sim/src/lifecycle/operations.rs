@@ -12,8 +12,8 @@ use crate::faults::Fault;
 use crate::{Violation, require, retry, set_request};
 
 impl Lifecycle<'_> {
-    /// Upgrades under faults, sometimes after an attempt that is rolled back. The feature level must rise, but only after
-    /// every node is upgraded for good.
+    /// Upgrades under faults, sometimes after an attempt that is rolled back. The feature level must rise, but only
+    /// after every node is upgraded for good.
     pub(super) fn upgrade(&mut self) -> Result<(), Violation> {
         self.recover()?;
         if self.chance.percent(50) {

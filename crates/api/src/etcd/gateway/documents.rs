@@ -11,8 +11,8 @@ use crate::error::from_status;
 
 /// Returns the documents in `body`, converted by `parse`. None may be longer than `max_bytes`.
 ///
-/// As in etcd, text that is not an object ends the requests but not the call. Unlike in etcd, it is an error if it comes
-/// first, and so is any object that `parse` rejects, because the client would otherwise wait forever.
+/// As in etcd, text that is not an object ends the requests but not the call. Unlike in etcd, it is an error if it
+/// comes first, and so is any object that `parse` rejects, because the client would otherwise wait forever.
 pub(super) fn split(
     body: Body,
     max_bytes: usize,

@@ -1,8 +1,8 @@
 // Edits a value without changing any byte that the user did not change.
 //
 // A textarea turns every line ending into LF, so the original endings and a byte order mark are kept beside it, and put
-// back into the draft. Binary values are shown as hex, and replaced by upload. A value that is easier to read in another form
-// opens in that form, which is read-only.
+// back into the draft. Binary values are shown as hex, and replaced by upload. A value that is easier to read in
+// another form opens in that form, which is read-only.
 
 import { asText, diffLines, endingName, splitLines } from "./diff.js";
 import { download, h, patch } from "./dom.js";

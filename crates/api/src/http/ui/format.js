@@ -1,7 +1,8 @@
 // Converts keys, values and numbers to and from text.
 //
-// Keys and values are arbitrary bytes. In the console, a value is a Uint8Array, and a key is a string with one character
-// for each byte, so that it sorts and compares as on the server. Only `showKey` turns a key into text for people.
+// Keys and values are arbitrary bytes. In the console, a value is a Uint8Array, and a key is a string with one
+// character for each byte, so that it sorts and compares as on the server. Only `showKey` turns a key into text for
+// people.
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });

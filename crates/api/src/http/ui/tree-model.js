@@ -1,10 +1,10 @@
 // The rows of the key tree and of a search.
 //
-// Only a window of each open folder is loaded. It grows as the user scrolls, and a refresh reads only the part on screen,
-// so the cost does not depend on the number of keys.
+// Only a window of each open folder is loaded. It grows as the user scrolls, and a refresh reads only the part on
+// screen, so the cost does not depend on the number of keys.
 //
-// A row has an `id`, a `level` from 1, and a `kind`: "key" or "folder" with the fields of an entry, or "earlier", "more"
-// or "message", which stand for the rest of their `parent` folder.
+// A row has an `id`, a `level` from 1, and a `kind`: "key" or "folder" with the fields of an entry, or "earlier",
+// "more" or "message", which stand for the rest of their `parent` folder.
 
 import { get } from "./api.js";
 import { count, keyOf, percentEncode, plural, sentence, showKey, size } from "./format.js";

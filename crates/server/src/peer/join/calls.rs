@@ -3,8 +3,8 @@
 //! The new node may be unable to reach that member, or its flags may not list it. Its calls are then the only sign that
 //! the cluster exists.
 //!
-//! Caveat: an unknown host must not block a bootstrap. So a caller that is not listed counts only if it has the cluster id
-//! that follows from the flags and, with TLS, a certificate that is bound to that id.
+//! Caveat: an unknown host must not block a bootstrap. So a caller that is not listed counts only if it has the cluster
+//! id that follows from the flags and, with TLS, a certificate that is bound to that id.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

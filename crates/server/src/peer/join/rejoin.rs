@@ -130,7 +130,8 @@ impl JoiningNode {
         }
     }
 
-    /// Returns the names and URLs from the flags, from the cluster's configuration, and of the members that are calling.
+    /// Returns the names and URLs from the flags, from the cluster's configuration, and of the members that are
+    /// calling.
     fn contacts(&self, wait: &RejoinWait, callers: &mut mpsc::Receiver<Caller>) -> Vec<(String, String)> {
         let mut contacts: BTreeSet<_> = self.others.iter().cloned().collect();
         let mut add = |name: &str, urls: &[String]| {

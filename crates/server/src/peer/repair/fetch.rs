@@ -204,7 +204,8 @@ impl Fetcher {
         Ok(in_time(select_ok(attempts)).await?.0)
     }
 
-    /// Notes a dismissal from a member's address. The log may have lost the latest addresses, but the metadata has them.
+    /// Notes a dismissal from a member's address. The log may have lost the latest addresses, but the metadata has
+    /// them.
     fn check_dismissal(&self, peer: &Member, url: &str, status: &Status) {
         let recorded = self.meta.peers.as_ref().unwrap_or(&self.meta.members);
         let Some(member) = recorded.iter().find(|member| member.id == peer.id) else { return };

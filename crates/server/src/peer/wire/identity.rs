@@ -10,7 +10,8 @@ use tonic::metadata::MetadataValue;
 
 /// The gRPC metadata key with which a refusal asks the caller to stop. The value is a [`Dismissal`] as JSON.
 const DISMISSAL: &str = "lograft-dismissal-bin";
-/// The gRPC metadata key with which a node that waits to rejoin fails a handshake. The value is an [`EmptyNode`] as JSON.
+/// The gRPC metadata key with which a node that waits to rejoin fails a handshake. The value is an [`EmptyNode`] as
+/// JSON.
 const EMPTY_NODE: &str = "lograft-empty-node-bin";
 
 /// Encodes a field that holds JSON.

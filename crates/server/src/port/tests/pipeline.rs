@@ -320,7 +320,8 @@ async fn tiny_frames_do_not_stay_in_the_http_library() {
         request.send_data(framed(false, &message.encode_to_vec()).into(), false).unwrap();
     }
     let last = batch(5000, [Operation::Set(set("k", "v".repeat(40 * KIB)))]);
-    // The HTTP library closes a connection that has too many unread tiny frames, so the test must not outrun the server.
+    // The HTTP library closes a connection that has too many unread tiny frames, so the test must not outrun the
+    // server.
     let mut sent = 0_usize;
     for burst in framed(false, &last.encode_to_vec()).chunks(6000) {
         for &byte in burst {

@@ -1,4 +1,5 @@
-//! Tests of torn records, garbage and missing files. `testing/node-sim/tests/simulation/crash_images.rs` flips every bit.
+//! Tests of torn records, garbage and missing files. `testing/node-sim/tests/simulation/crash_images.rs` flips every
+//! bit.
 
 use super::*;
 

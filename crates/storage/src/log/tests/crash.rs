@@ -1,4 +1,5 @@
-//! Hand-picked power failures and failing flushes. `testing/node-sim/tests/simulation/crash_images.rs` is the exhaustive test.
+//! Hand-picked power failures and failing flushes. `testing/node-sim/tests/simulation/crash_images.rs` is the
+//! exhaustive test.
 
 use super::*;
 

@@ -1,6 +1,7 @@
 //! Which state a cluster starts with, given the members' answers. This module does no I/O.
 //!
-//! A state is *used* if etcd has run with it, and otherwise *restored*. The cases apply in this order, until one decides:
+//! A state is *used* if etcd has run with it, and otherwise *restored*. The cases apply in this order, until one
+//! decides:
 //!
 //! | Answers | Decision |
 //! |---|---|
@@ -197,8 +198,8 @@ fn tally(survey: &Survey, quorum: Quorum) -> Tally {
         return Tally { answers, unrestored: Vec::new(), is_complete: survey.missing.is_empty() };
     }
 
-    // A restore starts the log again, so a used directory only seems to be ahead of a restored majority. Had it followed
-    // that restore, it could have committed nothing without them.
+    // A restore starts the log again, so a used directory only seems to be ahead of a restored majority. Had it
+    // followed that restore, it could have committed nothing without them.
     let used = answers.extract_if(.., |answer| answer.is_used(survey.is_from_etcd));
     let unrestored = used.map(|answer| answer.from).collect();
     let Quorum::Majority { has_waited } = quorum else {
@@ -283,8 +284,8 @@ fn has_other_history(other: &Answer, foremost: &Answer) -> bool {
     }
 }
 
-/// Among the most advanced logs, prefers a trusted state, and then the one with the most identical copies. That outvotes
-/// corruption in what a fingerprint omits.
+/// Among the most advanced logs, prefers a trusted state, and then the one with the most identical copies. That
+/// outvotes corruption in what a fingerprint omits.
 fn most_credible<'a>(answers: &'a [Answer], fingerprints: &[Fingerprint]) -> &'a Answer {
     let rank = |answer: &&Answer| {
         let is_trusted = answer.fingerprint.judge(fingerprints) == Verdict::Trusted;
