@@ -21,6 +21,8 @@ def pytest_addoption(parser):
     group.addoption("--pictures", type=Path, metavar="DIR", help="console: save screenshots in DIR")
     group.addoption("--ui", type=Path, metavar="DIR", help="console: serve its files from DIR instead of the binary")
     group.addoption("--minutes", type=int, default=45, help="endurance: the length of the schedule, at least 4")
+    group.addoption("--endpoints", metavar="HOST:PORT,…", help="container_memory: the nodes to fill")
+    group.addoption("--data-limit-bytes", type=int, metavar="N", help="container_memory: their data limit")
 
 
 def pytest_configure(config):

@@ -1,4 +1,4 @@
-"""A load of scripts/soak-parts/container-memory:  container_memory.py DATA_LIMIT_BYTES HOST:PORT,…
+"""Fills an empty cluster that has a memory limit.
 
 Holds many connections and watches on the first node, and writes values of changing sizes through all nodes. Ends at
 the first write that is refused for lack of space. Fails if a node misses a liveness probe.
@@ -10,11 +10,11 @@ import itertools
 import os
 import random
 import resource
-import sys
 import time
 import urllib.request
 
 import grpc
+import pytest
 from google.protobuf.empty_pb2 import Empty
 from google.protobuf.unknown_fields import UnknownFieldSet
 
@@ -147,7 +147,7 @@ def probe(endpoint):
         raise RuntimeError(f"{endpoint} failed its liveness probe: {error}") from None
 
 
-async def main(data_limit_bytes, endpoints):
+async def load_and_probe(data_limit_bytes, endpoints):
     loading = asyncio.create_task(load(data_limit_bytes, endpoints))
     while not loading.done():
         await asyncio.wait([loading], timeout=0.5)
@@ -156,7 +156,14 @@ async def main(data_limit_bytes, endpoints):
     await loading
 
 
-if __name__ == "__main__":
+# Every request has its own timeout.
+@pytest.mark.timeout(0)
+def test_nodes_stay_alive_until_writes_are_refused(pytestconfig):
+    endpoints = pytestconfig.getoption("endpoints")
+    data_limit_bytes = pytestconfig.getoption("data_limit_bytes")
+    if endpoints is None or data_limit_bytes is None:
+        pytest.skip("needs the containers of scripts/soak-parts/container-memory")
+
     _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
-    asyncio.run(main(int(sys.argv[1]), sys.argv[2].split(",")))
+    asyncio.run(load_and_probe(data_limit_bytes, endpoints.split(",")))
