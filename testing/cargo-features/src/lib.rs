@@ -1,4 +1,7 @@
-//! Makes `cargo test --workspace` reuse what `cargo run` has built.
+//! Makes `cargo run` and `cargo test --workspace` compile each dependency once.
 //!
-//! Cargo unites the features that all default members ask for, even if it builds only one of them. This one asks for
-//! those that the tests add. A build with `-p lograft`, or by `cargo install`, has none of them.
+//! Cargo compiles a crate again for each set of features: that of the program, of the tests, and of build scripts and
+//! macros. It also unites the features that all default members ask for, even if it builds only one of them. So this
+//! member asks for the differences. A build with `-p lograft`, or by `cargo install`, has none of them.
+//!
+//! `cargo tree --duplicates --format '{p} {f}'` shows the crates that are still compiled twice.
