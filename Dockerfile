@@ -12,7 +12,7 @@ FROM rust:1.95-slim-bookworm AS manifests
 WORKDIR /all
 COPY . .
 RUN mkdir /build && cp Cargo.toml Cargo.lock /build \
-    && for manifest in Cargo.toml crates/*/Cargo.toml testing/*/Cargo.toml tests/support/*/Cargo.toml; do \
+    && for manifest in Cargo.toml crates/*/Cargo.toml testing/*/Cargo.toml; do \
            crate="/build/$(dirname "$manifest")" \
            && mkdir -p "$crate/src" && cp "$manifest" "$crate" && touch "$crate/src/lib.rs" || exit 1; \
        done \
