@@ -1,6 +1,6 @@
 use axum::http::Request;
 use lograft_service::Reason;
-use protox::prost_reflect::{DescriptorPool, Kind as FieldKind, MessageDescriptor};
+use prost_reflect::{DescriptorPool, Kind as FieldKind, MessageDescriptor};
 
 use super::*;
 use crate::error::ToStatus;
