@@ -141,7 +141,9 @@ fn explain(obstacle: Obstacle, facts: Facts<'_>) -> String {
             facts.required_silence_ms / 1000
         ),
         Obstacle::NotSilent => {
-            format!("member {name} is still running: stop the empty node, or correct its --name")
+            format!(
+                "member {name} is still running: stop the empty node or correct its --name, or stop any copy of {name}"
+            )
         }
         Obstacle::Unverified => format!(
             "the leader has no peer certificate, and cannot reach {urls} to verify the new node: give it one, or run \

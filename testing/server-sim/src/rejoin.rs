@@ -72,6 +72,10 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         }
         rejoin.disturb()?;
     }
+    // A member is not silent while a copy of it calls. The leader must wait, since that could be the original.
+    if clone.is_some_and(|(original, _)| !rejoin.roster.is_intact(original)) {
+        rejoin.remove_namesake();
+    }
     rejoin.recover()?;
     for node in rejoin.roster.nodes() {
         if rejoin.remount(node) {
