@@ -337,7 +337,7 @@ impl<F> Image<F> {
     }
 
     pub(super) fn is_zero_from(&self, offset: u64) -> bool {
-        self.from(offset).iter().all(|byte| *byte == 0)
+        is_zero(self.from(offset))
     }
 
     /// Describes the truncation of all bytes from `offset` through the last nonzero byte.
@@ -535,6 +535,12 @@ impl SegmentCursor {
 
 /// A page of zeros, to overwrite what is cut.
 pub(super) const ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
+
+/// Not generic, so that a debug build scans the unused megabytes of a segment with this crate's optimized code.
+#[inline(never)]
+fn is_zero(bytes: &[u8]) -> bool {
+    bytes.iter().all(|byte| *byte == 0)
+}
 
 #[cfg(test)]
 mod tests;
