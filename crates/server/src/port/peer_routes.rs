@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use lograft_api::error_response;
 use lograft_api::grpc::is_grpc;
 pub(crate) use lograft_api::grpc::peer_port_services;
+use lograft_proto::v1::raft_server::SERVICE_NAME;
 use lograft_service::{Error, Reason, quote};
 use tonic::{Code, Status};
 
@@ -42,9 +43,32 @@ fn with_reason(path: &str, response: Response) -> Response {
 }
 
 async fn not_for_peers(request: Request) -> Response {
-    let message = format!("no service for {} on this port: it is for peers", quote(request.uri().path()));
+    let path = request.uri().path();
+    // During a restore or a takeover, the port serves other services.
+    let message = if is_grpc(&request) && path.split('/').nth(1) == Some(SERVICE_NAME) {
+        "the node is still starting".to_owned()
+    } else {
+        format!("no service for {} on this port: it is for peers", quote(path))
+    };
     if is_grpc(&request) {
         return error_response(&request, &Error::new(Reason::UnknownMethod, message));
     }
     (StatusCode::NOT_FOUND, message + "\n").into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_peer_that_calls_too_early_learns_that_the_node_is_starting() {
+        let request = Request::post("/lograft.v1.Raft/Join").header("content-type", "application/grpc");
+        let response = not_for_peers(request.body(Body::empty()).unwrap()).await;
+
+        let status = Status::from_header_map(response.headers()).unwrap();
+        assert_eq!(status.code(), Code::Unimplemented);
+        assert_eq!(status.message(), "the node is still starting");
+    }
 }
