@@ -65,7 +65,7 @@ pub enum LeaseCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Print the remaining TTL of a lease
+    /// Print the remaining TTL of a lease, in milliseconds
     Ttl {
         /// Lease ID
         id: u64,
