@@ -237,7 +237,9 @@ fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
     let client = raw_client(&args.client)?;
     let replaced = async {
         let old = find(&client, &args.member).await?;
-        let urls = args.url.clone().map_or(old.peer_urls, |url| vec![url]);
+        let urls = args.url.clone().map_or(old.peer_urls.clone(), |url| vec![url]);
+        let client_url = old.client_urls.first().filter(|_| urls == old.peer_urls);
+        let kind = AddKind::Replacement { client_url: client_url.and_then(|url| HttpUrl::parse(url).ok()) };
         // Remove by ID, because another client may replace the member concurrently.
         let remove = v1::RemoveMember { member: old.id.to_string() };
         let remove = v1::MemberChange { change: Some(Change::Remove(remove)) };
@@ -245,10 +247,10 @@ fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
         let changes = vec![remove, add(old.name.clone(), urls, no_auto_promote)];
         // Ask first, because the endpoint may be the member that is replaced.
         let flags = backup_flags(&client).await;
-        Ok((client.member_change(changes).await?, old.name, flags))
+        Ok((client.member_change(changes).await?, old.name, kind, flags))
     };
-    let (changed, name, flags) = run(replaced, INTERRUPTED)?;
-    print_with_command(&args.client, changed, &name, AddKind::Replacement, flags)
+    let (changed, name, kind, flags) = run(replaced, INTERRUPTED)?;
+    print_with_command(&args.client, changed, &name, kind, flags)
 }
 
 /// The member with this name or id.
@@ -326,13 +328,16 @@ fn tls_hint(words: &[String]) -> Option<String> {
     Some(hint)
 }
 
-/// Whether a member is new or a replacement, which determines the suggested data directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Whether a member is new or a replacement, which determines the suggested data directory and client URL.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AddKind {
     /// The default data directory is unused.
     New,
     /// The default data directory may still hold the files of the old member of the same name.
-    Replacement,
+    Replacement {
+        /// Where clients know the old member, unless the replacement has another peer URL.
+        client_url: Option<HttpUrl>,
+    },
 }
 
 /// Builds the `serve` arguments that start member `name` of an existing cluster.
@@ -347,7 +352,15 @@ pub fn start_command(members: &[v1::Member], name: &str, kind: AddKind) -> Resul
         ))
     })?;
     let peer = HttpUrl::parse(new.peer_urls.first().map_or("", String::as_str)).map_err(unusable)?;
-    let client = client_url(members, &peer);
+    let data_dir = match kind {
+        AddKind::New => format!("{name}.lograft"),
+        AddKind::Replacement { .. } => format!("{name}-{}.lograft", new.added_index),
+    };
+    let client = match kind {
+        // On another host, the URL may belong to a proxy or a published port, where the node cannot listen.
+        AddKind::Replacement { client_url: Some(url) } if url.host() == peer.host() => url,
+        AddKind::Replacement { .. } | AddKind::New => client_url(members, &peer),
+    };
     let listen = |url: &HttpUrl| match url.socket_addr() {
         Some(_) => url.to_string(),
         // A host name may mean any machine, so the node cannot listen on it.
@@ -358,13 +371,7 @@ pub fn start_command(members: &[v1::Member], name: &str, kind: AddKind) -> Resul
     let mut words = vec!["lograft".to_owned(), "serve".to_owned()];
     let mut flag = |flag: &str, value: String| words.extend([flag.to_owned(), value]);
     flag("--name", name.to_owned());
-    flag(
-        "--data-dir",
-        match kind {
-            AddKind::New => format!("{name}.lograft"),
-            AddKind::Replacement => format!("{name}-{}.lograft", new.added_index),
-        },
-    );
+    flag("--data-dir", data_dir);
     flag("--listen-peer-urls", listen(&peer));
     flag("--initial-advertise-peer-urls", peer.to_string());
     flag("--listen-client-urls", listen(&client));

@@ -7,7 +7,7 @@ use crate::cli::output::quoted;
 use lograft_client::v1;
 
 use super::{Cli, CliCommand};
-use lograft_config::{Layers, ServerConfig};
+use lograft_config::{HttpUrl, Layers, ServerConfig};
 
 fn member(name: &str, peer_url: &str) -> v1::Member {
     v1::Member { name: name.to_owned(), peer_urls: vec![peer_url.to_owned()], ..Default::default() }
@@ -45,8 +45,17 @@ fn the_start_command_parses_and_lists_all_remaining_members() {
 #[test]
 fn a_replacement_does_not_begin_in_the_directory_of_the_old_member() {
     let members = [v1::Member { added_index: 7, ..member("n1", "http://n1:2380") }];
-    let words = start_command(&members, "n1", AddKind::Replacement).unwrap().join(" ");
+    let words = start_command(&members, "n1", AddKind::Replacement { client_url: None }).unwrap().join(" ");
     assert!(words.contains("--data-dir n1-7.lograft "), "{words}");
+}
+
+#[test]
+fn a_replacement_keeps_a_client_url_on_its_own_host() {
+    for (old, new) in [("http://n1:4001", "http://n1:4001"), ("http://127.0.0.1:22379", "http://n1:2379")] {
+        let kind = AddKind::Replacement { client_url: Some(HttpUrl::parse(old).unwrap()) };
+        let words = start_command(&[member("n1", "http://n1:2380")], "n1", kind).unwrap().join(" ");
+        assert!(words.contains(&format!("--advertise-client-urls {new} ")), "{words}");
+    }
 }
 
 #[test]
