@@ -153,7 +153,10 @@ pub enum Refusal {
         theirs: ClusterId,
     },
     /// The message is addressed to another node.
-    #[error("refused: this is node {ours}, the message is for node {theirs}: check the peer URLs")]
+    #[error(
+        "refused: this is node {ours}, the message is for node {theirs}: unless that member was just replaced, \
+         check the peer URLs"
+    )]
     OtherRecipient {
         /// This node.
         ours: NodeId,
