@@ -261,16 +261,15 @@ async fn a_wrong_address_does_not_hide_a_leader_whose_flag_is_out_of_date() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unreachable_leader_steps_down() {
+async fn a_member_that_no_peer_reaches_is_not_elected_and_logs_why() {
     let mut cluster = three().await;
     for node in &mut cluster.nodes {
         node.kill();
     }
-    // n1 listens on a port that its peers do not know. It is elected because it can dial n2, while n2 can reach no
-    // peer.
+    // n1 listens on a port that its peers do not know. It gets the vote of n2, but could be a copy.
     cluster.nodes[0].peer_port = free_ports(1)[0];
     cluster.nodes[..2].iter_mut().for_each(Node::start);
-    cluster.nodes[0].eventually_sets("k", "n1 leads, for want of another majority").await;
+    cluster.nodes[0].eventually_logs("no peer has connected since this node started").await;
     cluster.nodes[2].start();
     for node in &cluster.nodes[1..] {
         node.eventually_sets("k", "another one leads").await;

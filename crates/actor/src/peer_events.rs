@@ -37,7 +37,10 @@ impl Actor {
             PeerEvent::Handshake { from, handshake_info, watermark, respond } => {
                 let met = self.node.check_handshake(from, &handshake_info, &watermark);
                 match &met {
-                    Ok(_) => turn.events.push(Event::Handshake { from, handshake_info, watermark }),
+                    Ok(_) => {
+                        turn.events.push(Event::Handshake { from, handshake_info, watermark });
+                        turn.events.push(Event::Dialed);
+                    }
                     Err(Refusal::DuplicateProcess { .. }) => {
                         turn.events.push(Event::CopyRefused { from, handshake_info });
                     }

@@ -82,6 +82,8 @@ pub enum Event {
         /// The peer.
         to: NodeId,
     },
+    /// A peer has connected to this process, and its handshake was accepted.
+    Dialed,
     /// Bytes have arrived from a peer, which shows that it is alive even if no complete request has arrived yet.
     PeerActivity {
         /// The peer.

@@ -6,9 +6,11 @@
 //! - A member is pinned to one data directory: the configuration records the directory's random ID, its incarnation.
 //!   A node with the member's name but another directory lacks the member's votes and acknowledged entries.
 //! - A copy of a data directory has the same incarnation. The copy is rejected while the original is active.
+//!   The member is the process that its peers reach, so a process that no peer has dialed is never elected.
 //! - A node that is missing from a committed non-joint configuration was removed, unless a later entry added the node.
 //!   To tell these cases apart, each node's handshake includes the index of the entry that added the node.
 
+use lograft_types::level::Feature;
 use lograft_types::{ClusterIdentity, LogIndex, Membership, NodeId, Relation, mark};
 
 use crate::cluster_view::ClusterView;
@@ -73,6 +75,16 @@ pub(crate) fn check_leader(
     let Some(first) = known.filter(|_| !view.config.peers_are_authenticated) else { return Ok(()) };
     mark!(SecondLeaderRefused);
     Err(Refusal::SecondLeader { term, first, second: from })
+}
+
+/// Whether this process may count the vote or pre-vote of `voter`.
+///
+/// Until a peer dials it, the process may be a copy at another address. As the leader, it would commit entries on a
+/// quorum that includes its own disk, which the original lacks. It cannot vote or follow, since no request reaches it.
+pub(crate) fn may_count_vote(view: ClusterView<'_>, voter: NodeId) -> bool {
+    let level = view.peers.handshake_info(voter).map_or(0, |announced| announced.feature_level);
+    // A voter of an earlier release might never dial.
+    view.peers.was_dialed() || !Feature::CandidateLinks.is_enabled_at(level)
 }
 
 /// Validates a handshake against the committed membership. Returns the highest term and the last committed entry that

@@ -277,6 +277,7 @@ impl Node {
                 self.detector.set_reachable(to, true);
             }
             Event::Unreachable { to } => self.detector.set_reachable(to, false),
+            Event::Dialed => self.peers.dialed(),
             // A peer was rejected because another running process uses the same data directory, or a copy of it.
             Event::CopyRefused { from, handshake_info } => {
                 self.peers.remember_copy(from, handshake_info, self.pending.now_ms());

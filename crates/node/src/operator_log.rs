@@ -91,6 +91,13 @@ impl OperatorLog {
                 "no leader: writes and linearizable reads cannot be served; check that a majority of the members is \
                  running and that they can reach each other"
             );
+            if !view.peers.was_dialed() {
+                warn!(
+                    node = %view.config.name,
+                    "no peer has connected since this node started, so it can neither follow nor lead; if other \
+                     members run, check that they can reach its peer URL"
+                );
+            }
         }
     }
 

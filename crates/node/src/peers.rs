@@ -2,7 +2,8 @@
 //!
 //! A node is linked with the other members of its configuration. That configuration may lag, so the node also follows a
 //! leader that is missing from it (thesis §4.1). To forward requests to such a leader, the node needs a link to it. The
-//! leader's handshake supplies its peer URLs.
+//! leader's handshake supplies its peer URLs. A node without a leader also links with such a candidate, which counts no
+//! votes until a peer has dialed it.
 //!
 //! A URL in the configuration may be wrong: an operator mistyped it, or the member has not moved there yet. A running
 //! majority must still make progress, so a peer is also dialed at three other kinds of URLs: its previous URLs, those
@@ -14,7 +15,7 @@
 //! - The link to a non-member leader stays until another node leads, even while no leader is known.
 //! - The number of handshakes kept from non-members is bounded. The oldest is evicted first, but never the leader's.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lograft_raft::Raft;
 use lograft_types::{EntryId, LogIndex, Member, Membership, NodeId, Term, is_downgrade};
@@ -132,6 +133,10 @@ pub(crate) struct Peers {
     handshakes: u64,
     /// The last known leader, which may be this node.
     leader: Option<NodeId>,
+    /// The non-members that have asked for a vote since this node last had a leader. Each has a record.
+    candidates: BTreeSet<NodeId>,
+    /// Whether any peer has connected to this process.
+    was_dialed: bool,
     /// The peers that [`Self::changed_links`] last returned, and the IDs of their data directories; `None` before its
     /// first call.
     reported: Option<(Vec<Member>, Vec<u64>)>,
@@ -163,6 +168,8 @@ impl Peers {
             copies: BTreeMap::new(),
             handshakes: 0,
             leader: None,
+            candidates: BTreeSet::new(),
+            was_dialed: false,
             reported: None,
             is_due: true,
             refused_messages: 0,
@@ -271,6 +278,23 @@ impl Peers {
         self.links.insert(id, process);
     }
 
+    /// Records that a peer has connected to this process.
+    pub(crate) fn dialed(&mut self) {
+        self.was_dialed = true;
+    }
+
+    pub(crate) const fn was_dialed(&self) -> bool {
+        self.was_dialed
+    }
+
+    /// Records that node `id` has asked for a vote or a pre-vote. The resulting link gives it the trust of a member,
+    /// which it could also get by claiming to lead.
+    pub(crate) fn vote_requested(&mut self, id: NodeId, memberships: &Memberships) {
+        if !memberships.is_member(id) && self.records.contains_key(&id) {
+            self.is_due |= self.candidates.insert(id);
+        }
+    }
+
     /// Whether `process` duplicates a [live process](Self::live_processes) of node `id`, that is, another process with
     /// the same data directory ID.
     pub(crate) fn is_duplicate_process(&self, id: NodeId, process: Process, since_ms: u64) -> bool {
@@ -343,6 +367,7 @@ impl Peers {
         oldest.truncate(oldest.len().saturating_sub(MAX_NON_MEMBERS));
         for (_, id) in oldest {
             self.records.remove(&id);
+            self.candidates.remove(&id);
         }
     }
 
@@ -354,8 +379,9 @@ impl Peers {
         commit: LogIndex,
         leader: Option<NodeId>,
     ) -> Option<Vec<Member>> {
-        if leader.is_some() && self.leader != leader {
+        if leader.is_some() && (self.leader != leader || !self.candidates.is_empty()) {
             self.leader = leader;
+            self.candidates.clear();
             self.is_due = true;
         }
         if !std::mem::take(&mut self.is_due) {
@@ -387,16 +413,18 @@ impl Peers {
         let mut wanted: Vec<_> = others
             .map(|member| Member { peer_urls: self.urls_of(member, config, committed), ..member.clone() })
             .collect();
-        if let Some(leader) = self.leader
-            && leader != this
-            && !memberships.is_member(leader)
-            && let Some(HandshakeInfo { name, peer_urls, .. }) = self.handshake_info(leader)
-            && !peer_urls.is_empty()
-        {
-            // The first URL is from the leader's settings. The others are former ones.
-            let peer_urls =
-                peer_urls.iter().filter(|url| !is_downgrade(&peer_urls[..1], url)).cloned().collect();
-            wanted.push(Member { id: leader, name: name.clone(), peer_urls });
+        let mut non_members = self.candidates.clone();
+        non_members.extend(self.leader);
+        non_members.retain(|id| *id != this && !memberships.is_member(*id));
+        for id in non_members {
+            if let Some(HandshakeInfo { name, peer_urls, .. }) = self.handshake_info(id)
+                && !peer_urls.is_empty()
+            {
+                // The first URL is from that node's settings. The others are former ones.
+                let peer_urls =
+                    peer_urls.iter().filter(|url| !is_downgrade(&peer_urls[..1], url)).cloned().collect();
+                wanted.push(Member { id, name: name.clone(), peer_urls });
+            }
         }
         wanted.sort_unstable_by_key(|member| member.id);
         wanted

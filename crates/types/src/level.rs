@@ -79,6 +79,8 @@ pub enum Feature {
     AutoRejoin,
     /// Members have leader priorities.
     LeaderPriorities,
+    /// A voter dials every candidate, even one that its configuration lacks.
+    CandidateLinks,
 }
 
 impl Feature {
@@ -97,7 +99,8 @@ impl Feature {
             | Self::LargerCapacity
             | Self::GrowthReserve
             | Self::AutoRejoin
-            | Self::LeaderPriorities => 3,
+            | Self::LeaderPriorities
+            | Self::CandidateLinks => 3,
         }
     }
 

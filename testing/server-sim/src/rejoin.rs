@@ -63,22 +63,20 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let roster = Roster::new(cluster, voters, &priorities);
     let mut rejoin = Rejoin { cluster, chance, ledger, roster, disks: BTreeMap::new(), namesake: None };
     rejoin.recover()?;
-    let clone = if rejoin.chance.percent(50) { Some(rejoin.clone_disk()?) } else { None };
     for _ in 0..rejoin.chance.between(2, 4) {
-        rejoin.strike_disk();
-        match &clone {
-            Some((original, copy)) => rejoin.strike_with_copy(*original, copy),
-            None => rejoin.strike_with_namesake(),
+        if rejoin.chance.percent(50) {
+            rejoin.strike_with_copy();
+        } else {
+            rejoin.strike_with_namesake();
         }
+        rejoin.strike_disk();
         rejoin.disturb()?;
     }
-    // A member is not silent while a copy of it calls. The leader must wait, since that could be the original.
-    if clone.is_some_and(|(original, _)| !rejoin.roster.is_intact(original)) {
-        rejoin.remove_namesake();
-    }
+    rejoin.remove_copy_of_lost_disk();
     rejoin.recover()?;
     for node in rejoin.roster.nodes() {
         if rejoin.remount(node) {
+            rejoin.remove_copy_of_lost_disk();
             // A power cut may be due, which a recovery would cancel.
             rejoin.run_for(Duration::from_secs(3))?;
             rejoin.recover()?;

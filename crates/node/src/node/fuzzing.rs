@@ -317,7 +317,7 @@ impl Harness {
             name: format!("n{}", from.get()),
             client_urls: vec![url.clone()],
             peer_urls: vec![url; usize::from(shape / 3 % 3)],
-            feature_level: u32::from(shape % 3),
+            feature_level: u32::from(shape) % (lograft_types::level::CURRENT + 1),
             auto_finalize_ms: None,
             incarnation: u64::from(shape),
             added_index: LogIndex::ZERO,
@@ -561,7 +561,7 @@ fn peer(choices: &mut Unstructured<'_>) -> NodeId {
     NodeId::new(2 + u64::from(choices.byte() % 5))
 }
 
-/// Generates a measurement of this node's memory or a peer's report, or else a refused message.
+/// Generates a measurement of this node's memory or a peer's report, or else a connection or a refused message.
 fn memory(shape: u8) -> Event {
     let budget = budget::Budget { limit_bytes: 100 << 20, ..Default::default() };
     let sizes = [0, 1, u64::MAX];
@@ -570,6 +570,7 @@ fn memory(shape: u8) -> Event {
         shape @ 5..=13 => {
             Event::PeerMemory { envelope: envelope(NodeId::new(2)), capacity_bytes: sizes[shape % 3] }
         }
+        14 => Event::Dialed,
         _ => Event::Refused,
     }
 }

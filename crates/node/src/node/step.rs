@@ -208,6 +208,7 @@ impl Node {
                 self.step(input, StepPayloads::Request(append.entries), effects);
             }
             PeerRequest::Vote { vote, .. } => {
+                self.peers.vote_requested(from, &self.memberships);
                 let request = raft::Request::RequestVote(vote);
                 self.step(Input::Request { from, reply_to, request }, StepPayloads::Nothing, effects);
             }
@@ -287,7 +288,8 @@ impl Node {
         self.peers.received(&envelope, stale_directory::durable_term(&response), self.pending.now_ms());
         if let raft::Response::RequestVote(vote) = &response
             && vote.granted
-            && self.yielding.ignores_vote(view!(self), vote.term)
+            && (!identity::may_count_vote(view!(self), from)
+                || self.yielding.ignores_vote(view!(self), vote.term))
         {
             return;
         }

@@ -216,6 +216,7 @@ impl Bench {
 
     /// n1 has the pre-vote of n2, and asks for votes in the term returned.
     pub(super) fn ask_for_votes(&mut self) -> Term {
+        self.turn([Event::Dialed]);
         self.ticks(160);
         self.persist();
         let term = self.asked_for_a_vote(true);

@@ -1,8 +1,8 @@
 //! The information that this node advertises in handshakes.
 //!
-//! A node's peer URL can be wrong in both its flags and the cluster configuration. Such a node can still be the leader,
-//! because its outbound connections work, but followers cannot connect to it. Handshakes therefore also advertise the
-//! URL at which a peer last reached this node, which is known to work.
+//! A node's peer URL can be wrong in both its flags and the cluster configuration. Its outbound connections work, but
+//! its peers cannot connect to it. Handshakes therefore also advertise the URL at which a peer last reached this node,
+//! which is known to work.
 
 use lograft_actor::PeerHandle;
 use lograft_node::HandshakeInfo;

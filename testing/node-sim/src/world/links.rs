@@ -149,6 +149,7 @@ impl World<'_> {
                 let theirs = self.machines[far].handshake_info();
                 let process = theirs.process();
                 self.notice(far, Event::Handshake { from: this, handshake_info, watermark });
+                self.notice(far, Event::Dialed);
                 self.notice(at, Event::Handshake { from: to, handshake_info: theirs, watermark: of_this });
                 self.notice(at, Event::Linked { to, process });
                 return Ok(());

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use lograft_kv::KeyRange;
 use lograft_mem_os::MemOs;
+use lograft_node::RoleName;
 use lograft_node::budget::Budget;
 use lograft_server::data_dir::recover::Recovery;
 use lograft_storage::{Directory, LOCK_FILE};
@@ -14,7 +15,7 @@ use lograft_types::NodeId;
 use super::roster::DiskState;
 use super::{MAX_REJOINS, Rejoin};
 use crate::faults::Fault;
-use crate::{Violation, require, retry, set_request};
+use crate::{Violation, require};
 
 /// More than the disk operations with which a node starts, sets its files aside and joins.
 const REJOIN_CHANGES: u64 = 80;
@@ -152,30 +153,26 @@ impl Rejoin<'_> {
         }
     }
 
-    /// Copies the directory of a member at a random moment amid faults. Returns the node and the copy, once every
-    /// member has newer entries.
-    ///
-    /// Until then, the copy could win an election while its original is unreachable. No peer can tell that from a
-    /// restart of the member.
-    pub(super) fn clone_disk(&mut self) -> Result<(usize, DirectoryCopy), Violation> {
-        self.disturb()?;
+    /// Copies the directory of a member as it is now, and starts a namesake on the copy.
+    pub(super) fn strike_with_copy(&mut self) {
         let original = self.chance.pick(&self.roster.nodes());
-        // A disk whose power cut is due cannot be read.
-        self.cluster.repair();
-        let copy = self.copy_directory(original);
-        self.recover()?;
-
-        let client = self.cluster.client(&self.roster.nodes());
-        let write = async move { retry(|| client.set(set_request("cloned", ""))).await };
-        self.cluster.wait("a write follows the copy", write)?;
-        self.cluster.calm()?;
-        Ok((original, copy))
+        if self.roster.is_intact(original)
+            && self.cluster.faults.strikes(Fault::Clone, &self.cluster.nodes[original].name)
+        {
+            // A disk whose power cut is due cannot be read.
+            self.cluster.simulation.disk(&self.cluster.data_dir(original)).cancel_stop();
+            let copy = self.copy_directory(original);
+            self.start_namesake(original, Some(&copy));
+        }
     }
 
-    /// Starts a namesake on a copy of the directory of `original`.
-    pub(super) fn strike_with_copy(&mut self, original: usize, copy: &DirectoryCopy) {
-        if self.cluster.faults.strikes(Fault::Clone, &self.cluster.nodes[original].name) {
-            self.start_namesake(original, Some(copy));
+    /// Stops a copy of a member that has lost its disk since. A member is not silent while its copy calls, so the leader
+    /// must wait: that process could be the original.
+    pub(super) fn remove_copy_of_lost_disk(&mut self) {
+        let Some(Namesake { id: Some(id), .. }) = self.namesake else { return };
+        let original = self.roster.nodes().into_iter().find(|node| self.roster.status(*node).id == id);
+        if original.is_some_and(|node| !self.roster.is_intact(node)) {
+            self.remove_namesake();
         }
     }
 
@@ -207,13 +204,14 @@ impl Rejoin<'_> {
         }
     }
 
-    /// Checks that the cluster has given the namesake no identity.
+    /// Checks that the cluster has given the namesake no identity, and has not elected it.
     pub(super) fn check_namesake(&self) -> Result<(), Violation> {
         if let Some(namesake) = &self.namesake
             && let Some(status) = self.cluster.status(namesake.node)
         {
             let id = status.header.node;
             require!(namesake.id == Some(id), "a node at another address has joined as {id}");
+            require!(status.role != RoleName::Leader, "a copy of member {id} leads");
         }
         Ok(())
     }

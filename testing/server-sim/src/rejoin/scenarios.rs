@@ -29,11 +29,12 @@ impl Rejoin<'_> {
         if self.cluster.tls.is_some() && self.chance.percent(30) {
             return self.use_wrong_certificate(node);
         }
-        match self.chance.below(6) {
+        match self.chance.below(7) {
             0 => self.wipe_repeatedly(node),
             1 => self.remove_member(node),
             2 => self.run_namesake_of_stopped_member(node),
             3 => self.run_copy_of_running_member(node),
+            4 => self.run_copy_of_stopped_leader(),
             _ => self.lose_best_voter(),
         }
     }
@@ -152,6 +153,23 @@ impl Rejoin<'_> {
         self.run_for(self.replacement_time())?;
         self.remove_namesake();
         self.recover()
+    }
+
+    /// A copy with the longest log is not elected, even if the other running voters need it for a quorum.
+    fn run_copy_of_stopped_leader(&mut self) -> Result<(), Violation> {
+        let leader = self.cluster.until("there is a leader", |cluster| cluster.leader())?;
+        let mut followers = self.roster.voters();
+        followers.retain(|node| *node != leader);
+        for &node in &followers[..followers.len() / 2] {
+            self.cluster.kill(node, true);
+        }
+        self.cluster.kill(leader, true);
+        let copy = self.copy_directory(leader);
+        self.start_namesake(leader, Some(&copy));
+        self.run_for(self.replacement_time())?;
+        self.recover()?;
+        self.remove_namesake();
+        Ok(())
     }
 
     /// The best voter leads. The next best leads while that one is down, and until it has returned.

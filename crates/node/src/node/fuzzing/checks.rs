@@ -24,7 +24,8 @@ impl Harness {
         }
     }
 
-    /// Checks that the node links with all other members, and with at most one non-member: a leader with known URLs.
+    /// Checks that the node links with all other members, and only with non-members whose URLs it knows. While it has a
+    /// leader, that is the only such non-member.
     pub(super) fn check_peers(&self, effects: &Effects) {
         let Some(peers) = &effects.peers else { return };
         assert!(peers.is_sorted_by(|before, after| before.id < after.id), "{peers:?}");
@@ -35,7 +36,10 @@ impl Harness {
         let (members, non_members): (Vec<_>, Vec<_>) = peers.iter().partition(is_configured);
         let others = self.node.memberships.members().iter().filter(|member| member.id != SELF);
         assert_eq!(members.len(), others.count(), "{members:?}");
-        assert!(non_members.len() <= 1 && non_members.iter().all(|leader| !leader.peer_urls.is_empty()));
+        for peer in non_members {
+            assert!(!peer.peer_urls.is_empty(), "{peer:?}");
+            assert!(self.node.raft.leader().is_none_or(|leader| leader == peer.id), "{peer:?}");
+        }
     }
 
     pub(super) fn take_files(&mut self, effects: &Effects) {

@@ -102,6 +102,53 @@ fn a_leader_that_the_configuration_lacks_is_linked_until_another_node_leads() {
 }
 
 #[test]
+fn a_candidate_that_the_configuration_lacks_is_linked_while_no_node_leads() {
+    let mut bench = three_nodes();
+    bench.turn([handshake_with_url(N4, "http://n4:1"), handshake_with_url(N5, "http://n5:1")]);
+    let campaign = |bench: &mut Bench, candidate: NodeId| {
+        let last = EntryId::default();
+        let vote = lograft_raft::RequestVote {
+            term: Term::new(2),
+            last,
+            pre_vote: true,
+            leadership_transfer: false,
+        };
+        assert_eq!(bench.peer(candidate, PeerRequest::Vote { candidate, vote }), None);
+        reported_peers(bench)
+    };
+    assert_eq!(campaign(&mut bench, N4), Some(vec![N2, N3, N4]));
+    assert_eq!(campaign(&mut bench, N5), Some(vec![N2, N3, N4, N5]));
+    leads(&mut bench, N4, 1);
+    assert_eq!(reported_peers(&mut bench), Some(vec![N2, N3, N4]));
+    assert_eq!(campaign(&mut bench, N5), None);
+}
+
+/// Grants a pre-vote from n2. Returns whether n1 campaigns.
+fn campaigns_after_a_pre_vote(bench: &mut Bench) -> bool {
+    bench.ticks(160);
+    let term = bench.node.raft().term().next();
+    let pre_vote = lograft_raft::RequestVoteResponse { term, granted: true, pre_vote: true };
+    bench.respond(N2, lograft_raft::Response::RequestVote(pre_vote));
+    bench.node.raft().term() == term
+}
+
+#[test]
+fn a_process_counts_no_votes_until_a_peer_has_dialed_it() {
+    let mut bench = three_nodes();
+    bench.turn([handshake(N2, level::CURRENT)]);
+    assert!(!campaigns_after_a_pre_vote(&mut bench));
+    bench.turn([Event::Dialed]);
+    assert!(campaigns_after_a_pre_vote(&mut bench));
+}
+
+#[test]
+fn the_vote_of_a_release_that_might_never_dial_counts_at_once() {
+    let mut bench = three_nodes();
+    bench.turn([handshake(N2, level::Feature::CandidateLinks.level() - 1)]);
+    assert!(campaigns_after_a_pre_vote(&mut bench));
+}
+
+#[test]
 fn the_link_to_a_leader_outside_the_configuration_follows_its_handshake() {
     let mut bench = three_nodes();
     bench.turn([handshake(N4, level::CURRENT)]);
