@@ -177,7 +177,14 @@ async fn a_client_may_have_long_keys_and_many_watches() {
 
 #[tokio::test]
 async fn transactions_and_leases_may_have_any_number_of_keys() {
-    let cluster = start(3, &[]).await;
+    let mut cluster = Cluster::new(3);
+    for node in &mut cluster.nodes {
+        let mut command = Command::new(program());
+        // At full size, a debug build can take longer than the default timeout.
+        command.arg("etcd").args(node.etcd_arguments()).env("LOGRAFT_REQUEST_TIMEOUT", "60s");
+        node.start_as(command);
+    }
+    cluster.ready().await;
     let etcd = cluster.etcd((cluster.leader().await + 1) % 3);
     etcd.grant(7, 600).await.unwrap();
     let attach = |key: usize| {
