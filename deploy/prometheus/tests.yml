@@ -125,7 +125,7 @@ tests:
       - {series: 'lograft_memory_bytes{job="unlimited", purpose="data"}', values: "50x60"}
       - {series: 'lograft_memory_data_limit_bytes{job="unlimited"}', values: "0x60"}
       - {series: 'lograft_memory_bytes{job="steady", purpose="history"}', values: "0+2x60"}
-      - {series: 'lograft_memory_used_bytes{instance="n1"}', values: "70x20 90x20"}
+      - {series: 'lograft_memory_used_bytes{instance="n1"}', values: "89x20 91x20"}
       - {series: 'lograft_memory_limit_bytes{instance="n1"}', values: "100x40"}
     alert_rule_test:
       - {eval_time: 5m, alertname: LograftDataGrowing}
