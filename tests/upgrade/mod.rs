@@ -34,7 +34,9 @@ use load::Load;
 use members::Version::{self, New, Old};
 use members::{HISTORY_BYTES, MEMBERS, Members, succeed};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+// With several workers, hyper can leave a request unanswered that one thread queues while another closes the
+// connection. A deadline would cover that too, but would hide a member that hangs.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs the previous release: scripts/soak --only upgrade"]
 async fn the_previous_release_is_upgraded_rolled_back_and_finalized_under_load() {
     let mut scenario = Scenario::start().await;
