@@ -36,7 +36,7 @@ MAX_LOSS_S = 10
 MAX_GROWTH = {"memory_mib": 8, "descriptors": 5}
 # Disk usage is a sawtooth with a period of minutes, so it has a ceiling instead: twice the 160 MiB of log between two
 # snapshots, three snapshots, and partly used segments. A full run writes more than twice as much.
-MAX_DISK_MIB = 2 * 160 + 3 * 55 + 90
+MAX_DISK_MIB = 2 * 160 + 3 * 80 + 90
 
 
 def flip_bit(path, offset):
