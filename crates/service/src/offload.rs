@@ -4,7 +4,7 @@
 //! dozens of tasks between two checks of its timers. Hundreds of clients that list megabytes could then delay
 //! heartbeats long enough to cause an election.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -33,7 +33,20 @@ const JOBS_PER_TENANT: usize = 2;
 /// The nice value of offload threads. At 10, a job that competes with a request thread gets a tenth of the CPU time.
 const NICENESS: i32 = 10;
 
-static SLOTS: LazyLock<Arc<Pool>> = LazyLock::new(|| Pool::new(JOBS_PER_TENANT));
+#[cfg(not(test))]
+fn slots() -> Arc<Pool> {
+    static SLOTS: std::sync::OnceLock<Arc<Pool>> = std::sync::OnceLock::new();
+    Arc::clone(SLOTS.get_or_init(|| Pool::new(JOBS_PER_TENANT)))
+}
+
+/// Each test has its own slots. A paused clock would jump to the deadline while it waits for those of another test.
+#[cfg(test)]
+fn slots() -> Arc<Pool> {
+    thread_local! {
+        static SLOTS: Arc<Pool> = Pool::new(JOBS_PER_TENANT);
+    }
+    SLOTS.with(Arc::clone)
+}
 
 static THREADS: SharedRuntime = SharedRuntime::new(|| {
     let mut threads = Builder::new_multi_thread();
@@ -80,7 +93,7 @@ pub(crate) async fn search<T: Send + 'static>(
 
 fn search_job(context: &RequestContext, job: Job) -> BoxFuture<'_, Result<JobOutput, Error>> {
     Box::pin(async {
-        let slot = SLOTS.wait(context.reservation.tenant(), 1, context.deadline).await;
+        let slot = slots().wait(context.reservation.tenant(), 1, context.deadline).await;
         let overloaded = || Error::overloaded("the quota of concurrent scans per user", JOBS_PER_TENANT);
         Ok(Slot(slot.ok_or_else(overloaded)?).run_job(job).await)
     })
@@ -109,7 +122,7 @@ pub(crate) struct Slot(PoolPermit);
 impl Slot {
     pub(crate) async fn acquire(tenant: Tenant) -> Self {
         loop {
-            if let Some(permit) = SLOTS.wait(tenant, 1, Instant::now() + Duration::from_secs(3600)).await {
+            if let Some(permit) = slots().wait(tenant, 1, Instant::now() + Duration::from_secs(3600)).await {
                 return Self(permit);
             }
         }
