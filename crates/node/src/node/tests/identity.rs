@@ -222,3 +222,15 @@ fn a_learner_that_never_received_its_own_addition_asks_whether_it_is_a_member() 
         sent.filter(|(_, sent)| matches!(sent, PeerMessage::Vote(vote) if vote.pre_vote)).collect();
     assert!(!asked.is_empty(), "only a rejected pre-vote can report the removal");
 }
+
+#[test]
+fn another_bootstrap_with_the_same_cluster_id_is_refused() {
+    let bootstrap = |lineage| {
+        let mut cluster = lograft_types::ClusterIdentity::default();
+        cluster.instance.id = CLUSTER;
+        cluster.instance.lineage = lineage;
+        cluster
+    };
+    assert_eq!(crate::check_cluster(&bootstrap(1), &bootstrap(1)), Ok(()));
+    assert_eq!(crate::check_cluster(&bootstrap(1), &bootstrap(2)), Err(Refusal::OtherBootstrap));
+}
