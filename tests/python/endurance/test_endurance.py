@@ -34,9 +34,14 @@ COMPACTION = "--auto-compaction-retention=30s"
 FAULT_S = 5
 MAX_LOSS_S = 10
 MAX_GROWTH = {"memory_mib": 8, "descriptors": 5}
-# Disk usage is a sawtooth with a period of minutes, so it has a ceiling instead: twice the 160 MiB of log between two
-# snapshots, three snapshots, and partly used segments. A full run writes more than twice as much.
-MAX_DISK_MIB = 2 * 160 + 3 * 80 + 90
+# At this memory limit, a snapshot has up to 55 MiB of history. The next one is due after 160 MiB of log, plus twice the
+# history beyond 32 MiB: see `history_threshold_bytes`.
+SNAPSHOT_MIB = 65
+SNAPSHOT_INTERVAL_MIB = 160 + 2 * (55 - 32)
+SEGMENT_MIB = 4
+# Disk usage is a sawtooth with a period of minutes, so it has a ceiling instead of a limit on its growth. It peaks as a
+# third snapshot is completed. Two segments are partly used, one is prepared, and one covers the writes in the meantime.
+MAX_DISK_MIB = 2 * SNAPSHOT_INTERVAL_MIB + 3 * SNAPSHOT_MIB + 4 * SEGMENT_MIB
 
 
 def flip_bit(path, offset):
