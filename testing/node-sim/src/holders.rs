@@ -30,6 +30,8 @@ pub(super) struct Holders {
     keys: u64,
     all: Vec<Holder>,
     asked: BTreeMap<ClientToken, Asked>,
+    /// When a client last revoked a lease with each id.
+    revoked_us: BTreeMap<LeaseId, u64>,
 }
 
 #[derive(Debug)]
@@ -40,6 +42,8 @@ struct Holder {
     ttl_ms: u64,
     /// The time until which the holder relies on its lease; 0 if it has none.
     until_us: u64,
+    /// When the holder sent the grant or keep-alive from which it counts `until_us`.
+    since_us: u64,
     /// Incremented for each new lease, so that responses about earlier leases are ignored.
     epoch: u64,
 }
@@ -61,10 +65,11 @@ impl Holders {
             lease: LeaseId::NONE,
             ttl_ms: 0,
             until_us: 0,
+            since_us: 0,
             epoch: 0,
         };
         let all = (0..HOLDERS).map(holder).collect();
-        Self { chance, keys: scenario.keys, all, asked: BTreeMap::new() }
+        Self { chance, keys: scenario.keys, all, asked: BTreeMap::new(), revoked_us: BTreeMap::new() }
     }
 
     /// The maximum relative clock drift, in percent, that a leader must allow for.
@@ -144,12 +149,25 @@ impl Holders {
                 return;
             }
         };
-        holder.until_us = holder.until_us.max(sent_us + ttl_ms * holder.ms_us);
+        let until_us = sent_us + ttl_ms * holder.ms_us;
+        if until_us > holder.until_us {
+            holder.since_us = sent_us;
+            holder.until_us = until_us;
+        }
+    }
+
+    /// Records that a client has revoked a lease. Its holder may not know that, and continues to use the id.
+    pub(super) fn revoked(&mut self, lease: LeaseId, now_us: u64) {
+        self.revoked_us.insert(lease, now_us);
     }
 
     /// Checks that no holder still relies on a lease that a leader has expired.
-    pub(super) fn ended(&self, lease: LeaseId, now_us: u64) -> Result<(), Violation> {
+    pub(super) fn expired(&self, lease: LeaseId, now_us: u64) -> Result<(), Violation> {
         for (who, holder) in self.all.iter().enumerate() {
+            // After a revocation, a delayed grant can reuse the id with a shorter TTL. That is another lease.
+            if self.revoked_us.get(&lease).is_some_and(|revoked_us| *revoked_us >= holder.since_us) {
+                continue;
+            }
             ensure!(
                 holder.lease != lease || holder.until_us <= now_us,
                 "lease {lease} expired, but holder {who} relies on it until {}",

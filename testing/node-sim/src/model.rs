@@ -43,12 +43,21 @@ pub(super) struct Model {
     owners: BTreeMap<LeaseId, String>,
     /// The command and stored outcome of each idempotent request, by request id.
     requests: BTreeMap<String, (Command, Outcome)>,
-    /// The leases that leaders have expired since the last call of `take_ended`.
-    ended: Vec<LeaseId>,
+    /// The leases that have ended since the last call of `take_ended`.
+    ended: Vec<LeaseEnd>,
     /// The history of the auth state: the initial state, then one per change.
     auth: Vec<Access>,
     /// For each auth command (by its debug text), the position in `auth` after it was first applied.
     changed_by: BTreeMap<String, usize>,
+}
+
+/// How a lease has ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum LeaseEnd {
+    /// A leader has expired it.
+    Expired(LeaseId),
+    /// A client has revoked it, not necessarily its holder.
+    Revoked(LeaseId),
 }
 
 impl Model {
@@ -131,8 +140,8 @@ impl Model {
         &self.leases
     }
 
-    /// Takes the leases that leaders have expired since the last call.
-    pub(super) fn take_ended(&mut self) -> Vec<LeaseId> {
+    /// Takes the leases that have ended since the last call, in log order.
+    pub(super) fn take_ended(&mut self) -> Vec<LeaseEnd> {
         std::mem::take(&mut self.ended)
     }
 
@@ -274,7 +283,10 @@ impl Model {
             (Command::Revoke { granted, .. }, Effect::Revoked { lease, .. }) => {
                 self.leases.remove(lease);
                 self.owners.remove(lease);
-                self.ended.extend(granted.map(|_| *lease));
+                self.ended.push(match granted {
+                    Some(_) => LeaseEnd::Expired(*lease),
+                    None => LeaseEnd::Revoked(*lease),
+                });
             }
             _ => {}
         }

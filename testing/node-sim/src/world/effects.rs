@@ -13,6 +13,7 @@ use super::files::FileEffects;
 use super::{Append, Machine, SimEvent, World, role_number};
 use crate::checks::{Checks, Outgoing};
 use crate::disk::Order;
+use crate::model::LeaseEnd;
 use crate::network::{Body, Packet, Requester};
 use crate::scenario::ELECTION_US;
 use crate::{Violation, ensure};
@@ -221,8 +222,11 @@ impl World<'_> {
         let node = machine.node.as_ref().expect("only a running node takes a turn");
         let terms_led = self.checks.terms_led();
         self.checks.after_turn(machine, node, &disks, &mut self.clients)?;
-        for lease in self.checks.model.take_ended() {
-            self.holders.ended(lease, self.now_us)?;
+        for end in self.checks.model.take_ended() {
+            match end {
+                LeaseEnd::Expired(lease) => self.holders.expired(lease, self.now_us)?,
+                LeaseEnd::Revoked(lease) => self.holders.revoked(lease, self.now_us),
+            }
         }
         let won = self.checks.terms_led() > terms_led;
         let raft = node.raft();
