@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 
 use lograft_storage::snapshot::SnapshotFile;
 use lograft_storage::{LogOptions, Os};
-use lograft_types::{LogIndex, MAX_MEMBERS, Member, NodeId};
+use lograft_types::{ConfiguredMember, LogIndex, MAX_MEMBERS, Member, NodeId};
 use tracing::info;
 
 use super::{Offer, Repair, RepairError};
@@ -111,12 +111,25 @@ impl<O: Os> RepairRounds<O> {
             member.name.clone_from(&peer.name);
             add_urls(member, peer);
         }
+        // Until its removal is committed, a member may have the only other copy of a committed entry.
+        if !self.is_outdated()
+            && let Some(committed) = self.repair.committed_membership()
+        {
+            for ConfiguredMember { id, name, peer_urls, .. } in committed.members {
+                known.entry(id).or_insert(Member { id, name, peer_urls });
+            }
+        }
         known
     }
 
-    /// The recorded peers, unless a member has sent a configuration that is newer than this node's whole log.
+    /// Whether a member has sent a configuration that is newer than this node's whole log.
+    fn is_outdated(&self) -> bool {
+        self.repair.newest.index > self.repair.last().index.max(self.repair.added_index)
+    }
+
+    /// The recorded peers, unless they are outdated.
     fn recorded_peers(&self) -> Option<&[Member]> {
-        if self.repair.newest.index > self.repair.last().index.max(self.repair.added_index) {
+        if self.is_outdated() {
             return None;
         }
         self.recorded.as_deref()
