@@ -299,7 +299,12 @@ fn print_with_command(
     kind: AddKind,
     backup_flags: Vec<String>,
 ) -> Result<(), Failure> {
-    let mut words = start_command(&changed.members, name, kind)?;
+    let mut words = start_command(&changed.members, name, kind.clone())?;
+    if let AddKind::Replacement { client_url } = kind
+        && client_url.is_none_or(|url| !words.contains(&url.to_string()))
+    {
+        print_stderr("the client URL in the printed command is a guess: change it if clients expect another");
+    }
     words.extend(backup_flags);
     if let Some(hint) = tls_hint(&words) {
         print_stderr(&hint);

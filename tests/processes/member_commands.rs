@@ -50,6 +50,14 @@ fn peer_url(node: &Node) -> String {
 /// Runs a `lograft member` subcommand against this node, and returns its stdout.
 #[track_caller]
 fn member(at: &Node, arguments: &[&str]) -> String {
+    let (output, hints) = member_with_hints(at, arguments);
+    assert_eq!(hints, "", "{arguments:?}");
+    output
+}
+
+/// Like [`member`], but also returns stderr.
+#[track_caller]
+fn member_with_hints(at: &Node, arguments: &[&str]) -> (String, String) {
     let endpoint = at.endpoint();
     let timeout_args = ["--command-timeout", "30s", "--endpoints", &endpoint];
     let begun = Instant::now();
@@ -59,8 +67,8 @@ fn member(at: &Node, arguments: &[&str]) -> String {
         if errors.contains("another change is still in progress") && begun.elapsed() < TIMEOUT {
             continue;
         }
-        assert_eq!((code, errors.as_str()), (0, ""), "{arguments:?}");
-        return output;
+        assert_eq!(code, 0, "{arguments:?}: {errors}");
+        return (output, errors);
     }
 }
 
@@ -170,6 +178,9 @@ async fn a_member_whose_directory_is_lost_is_replaced() {
 
     let before = until(&cluster.nodes[0], |status| are_voters(status, 3)).await;
     member(&cluster.nodes[0], &["replace", "n3"]);
+    // A replacement that has never run has announced no client URL.
+    let (_, hints) = member_with_hints(&cluster.nodes[0], &["replace", "n3"]);
+    assert!(hints.contains("the client URL in the printed command is a guess"), "{hints}");
     // The node's original command line still works: the cluster now expects a new member with this name.
     cluster.nodes[2].start();
     let after = until(&cluster.nodes[0], |status| are_voters(status, 3)).await;
