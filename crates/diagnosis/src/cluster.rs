@@ -51,6 +51,19 @@ impl<'a> Cluster<'a> {
         self.statuses().find(|status| node_id(status) == id)
     }
 
+    /// A member's status that does not name `leader`, and whose it is. All endpoints of the member are checked, because
+    /// one of them may belong to a cloned machine.
+    fn not_following(&self, member: &v1::Member, leader: u64) -> Option<(String, &'a v1::StatusResponse)> {
+        let answers: Vec<_> =
+            self.answers.iter().filter(|(_, status)| node_id(status) == member.id).collect();
+        if answers.len() > 1 {
+            let (at, status) = answers.into_iter().find(|(_, status)| status.leader_id != leader)?;
+            return Some((format!("{} at {at}", member.name), status));
+        }
+        let status = self.member_status(member.id).filter(|status| status.leader_id != leader)?;
+        Some((member.name.clone(), status))
+    }
+
     /// The members as of the newest configuration that any node knows.
     pub(super) fn members(&self) -> &'a [v1::Member] {
         self.newest().map(|status| status.members.as_slice()).unwrap_or_default()
@@ -105,8 +118,8 @@ impl<'a> Cluster<'a> {
     pub(super) fn is_settled(&self) -> bool {
         let Some((leader, _)) = self.leader() else { return false };
         let leads = self.member_status(leader).is_some_and(|status| status.role == "leader");
-        let mut running = self.members().iter().filter_map(|member| self.member_status(member.id));
-        leads && !self.voters().is_lost() && running.all(|status| status.leader_id == leader)
+        let all_follow = self.members().iter().all(|member| self.not_following(member, leader).is_none());
+        leads && !self.voters().is_lost() && all_follow
     }
 
     /// Returns the voters that decide whether the cluster has a quorum. During a membership change, the voters of the
@@ -283,8 +296,7 @@ impl<'a> Cluster<'a> {
         leader: Option<(u64, u64)>,
     ) -> Vec<Finding> {
         let mut findings = self.check_reachability(member);
-        findings
-            .extend(self.check_feature_level(status).or_else(|| self.check_follower(member, status, leader)));
+        findings.extend(self.check_feature_level(status).or_else(|| self.check_follower(member, leader)));
         findings.extend(Self::check_host(&member.name, status));
         findings.extend(self.check_progress(member, status));
         findings.into_iter().map(|finding| finding.for_member(&member.name)).collect()
@@ -334,34 +346,30 @@ impl<'a> Cluster<'a> {
     }
 
     /// Checks that a running member follows the current leader.
-    fn check_follower(
-        &self,
-        member: &v1::Member,
-        status: &v1::StatusResponse,
-        leader: Option<(u64, u64)>,
-    ) -> Option<Finding> {
-        let name = &member.name;
-        match leader {
-            // The cluster rejects a second process with the same member ID. `check_duplicate_process` reports that.
-            _ if !self.copy_urls(member.id).is_empty() => None,
-            Some((leader, term)) if status.leader_id != leader => {
-                let leader = self.name(leader);
-                let knows = match status.leader_id {
-                    0 => "knows no leader".to_owned(),
-                    other => format!("still follows {} as its leader", self.name(other)),
-                };
-                let reasons = [self.between(name, &leader), self.between(&leader, name)];
-                Some(Finding::error(format!(
-                    "{name} {knows} and rejects writes, although {leader} leads in term {term}. The two nodes must \
-                     be able to reach each other's peer ports: check the peer URLs, the network, the peer \
-                     certificates and the log of \
-                     {name}{}{}",
-                    in_brackets(&reasons.into_iter().flatten().collect::<Vec<_>>()),
-                    see(NO_LEADER)
-                )))
-            }
-            _ => self.check_peer_address(member),
+    fn check_follower(&self, member: &v1::Member, leader: Option<(u64, u64)>) -> Option<Finding> {
+        // The cluster rejects a second process with the same member ID. `check_duplicate_process` reports that.
+        if !self.copy_urls(member.id).is_empty() {
+            return None;
         }
+        if let Some((leader, term)) = leader
+            && let Some((who, status)) = self.not_following(member, leader)
+        {
+            let name = &member.name;
+            let leader = self.name(leader);
+            let knows = match status.leader_id {
+                0 => "knows no leader".to_owned(),
+                other => format!("still follows {} as its leader", self.name(other)),
+            };
+            let reasons = [self.between(name, &leader), self.between(&leader, name)];
+            return Some(Finding::error(format!(
+                "{who} {knows} and rejects writes, although {leader} leads in term {term}. The two nodes must be \
+                 able to reach each other's peer ports: check the peer URLs, the network, the peer certificates \
+                 and the log of {name}{}{}",
+                in_brackets(&reasons.into_iter().flatten().collect::<Vec<_>>()),
+                see(NO_LEADER)
+            )));
+        }
+        self.check_peer_address(member)
     }
 
     /// Checks what a node reports about itself: its reasons for rejecting writes, its warnings and its flush latency.

@@ -351,6 +351,17 @@ fn stopping_the_rejected_duplicate_process_is_advised() {
 }
 
 #[test]
+fn each_endpoint_of_a_member_must_follow_the_leader() {
+    let copy = ("copy:2379".to_owned(), Ok(without_leader(3)));
+    let mut answers = [at_home(node(1)), at_home(node(2)), at_home(node(3)), copy];
+    for _ in 0..2 {
+        assert_found(&answers, &["Error n3 at copy:2379 knows no leader", "n1 leads"]);
+        assert!(!is_settled(&Inquiry::named(&answers)), "an election looks the same");
+        answers.reverse();
+    }
+}
+
+#[test]
 fn a_data_directory_is_compared_with_what_its_cluster_knows() {
     let answers = [at_home(node(1)), at_home(node(2)), at_home(node(3))];
     let asked = Inquiry::named(&answers);
