@@ -1,12 +1,13 @@
 //! A bucket that is slow, fails, and stores parts of objects. Its clock is right.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use lograft_continuous_backup::bucket::{Bucket, Listed, Pending};
 use lograft_fuzzing::chance::Chance;
+use tokio::task;
 
 use super::true_time_ms;
 use crate::{locked, sleep_ms};
@@ -21,7 +22,10 @@ pub(super) struct Objects {
     chance: Chance,
     pub(super) failure_percent: u64,
     has_whole_snapshot: bool,
-    /// The indexes of the snapshots whose uploads began before any had finished. They had no backup to continue.
+    /// The tasks that last listed the snapshots before any upload had finished.
+    found_no_snapshot: BTreeSet<task::Id>,
+    /// The indexes of the snapshots that those tasks have begun. They saw no backup to continue, although a deposed
+    /// leader may have finished its own first snapshot since their listing.
     pub(super) first_snapshots: Vec<u64>,
 }
 
@@ -38,6 +42,7 @@ impl FaultyBucket {
             chance,
             failure_percent: 0,
             has_whole_snapshot: false,
+            found_no_snapshot: BTreeSet::new(),
             first_snapshots: Vec::new(),
         };
         Self(Arc::new(Mutex::new(objects)))
@@ -64,7 +69,7 @@ impl FaultyBucket {
 impl Bucket for FaultyBucket {
     fn put(&self, path: String, data: Bytes) -> Pending<()> {
         if let Some((_, name)) = path.split_once("/parts/")
-            && !locked(&self.0).has_whole_snapshot
+            && locked(&self.0).found_no_snapshot.contains(&task::id())
         {
             let index = name.split_once('-').and_then(|(index, _)| index.parse().ok());
             locked(&self.0).first_snapshots.push(index.expect("a name should begin with an index"));
@@ -95,7 +100,16 @@ impl Bucket for FaultyBucket {
     }
 
     fn list(&self, dir: String, after: String) -> Pending<Vec<Listed>> {
+        let caller = task::id();
         self.run(move |objects| {
+            if dir.ends_with("/snapshots") {
+                if objects.has_whole_snapshot {
+                    objects.found_no_snapshot.remove(&caller);
+                } else {
+                    objects.found_no_snapshot.insert(caller);
+                }
+            }
+
             let later = objects.stored.range(format!("{dir}/{after}")..);
             Ok(later
                 .map_while(|(path, (data, stored_ms))| {
