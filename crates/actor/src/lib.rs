@@ -88,7 +88,7 @@ pub use activity::Activity;
 pub use handle::{ClientMessage, ForwardResult, NodeHandle, PendingForward, RequestOptions};
 pub use outbox::{OutboundMessage, Outbox};
 pub use peer_queues::PeerQueueHandle;
-pub use peers::{ActorGone, PeerEvent, PeerHandle};
+pub use peers::{ActorGone, PeerEvent, PeerHandle, ReservedSlot};
 pub use slow_requests::RequestDetails;
 
 use crate::change_feed::{ChangeFeed, LeaderState};

@@ -105,10 +105,7 @@ pub(crate) async fn put(call: Call, request: pb::PutRequest) -> Result<pb::PutRe
     Ok(pb::PutResponse { header: header(reply.header), prev_kv: reply.value.as_ref().map(pair) })
 }
 
-pub(crate) async fn delete_range(
-    call: Call,
-    request: pb::DeleteRangeRequest,
-) -> Result<pb::DeleteRangeResponse, Failure> {
+pub(crate) async fn delete_range(call: Call, request: pb::DeleteRangeRequest) -> Result<Output, Failure> {
     let service = call.service();
     let context = &call.context;
     let reply = match delete_operation(request)? {
@@ -121,7 +118,15 @@ pub(crate) async fn delete_range(
         _ => unreachable!("a DeleteRange deletes a key or a range"),
     };
     let Reply { header: at, value } = reply.map_err(Failure::for_write)?;
-    Ok(pb::DeleteRangeResponse { header: header(at), ..deleted(value.deleted, &value.prev) })
+
+    let size_bytes = value.prev.iter().map(KeyValue::size_bytes).sum();
+    let encode = move || {
+        Output::message(&pb::DeleteRangeResponse {
+            header: header(at),
+            ..deleted(value.deleted, &value.prev)
+        })
+    };
+    Ok(call.offload(size_bytes, encode).await)
 }
 
 pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<Output, Failure> {
@@ -138,7 +143,9 @@ pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<Output, F
     let txn = transaction(request)?;
     if txn.is_write() {
         let reply = service.txn(context, txn, None, consistency).await.map_err(Failure::for_write)?;
-        return Ok(Output::message(&txn_response(reply.header, &reply.value)));
+        let size_bytes = reply.value.size_bytes();
+        let encode = move || Output::message(&txn_response(reply.header, &reply.value));
+        return Ok(call.offload(size_bytes, encode).await);
     }
     let Reply { header: at, value } = service.read(context, txn, consistency, measure).await?;
     Ok(Output::with_scans(Skeleton::Txn(txn_response(at, &value.effect)), value.scans))

@@ -45,8 +45,8 @@ use super::liveness::LivenessSender;
 use super::wire;
 use crate::etcd_log;
 use connect::BACKOFF;
-use lograft_actor::tasks::{blocking, spawn};
-use lograft_actor::{ActorGone, OutboundMessage, Outbox, PeerHandle};
+use lograft_actor::tasks::{blocking, done, spawn};
+use lograft_actor::{ActorGone, OutboundMessage, Outbox, PeerHandle, ReservedSlot};
 use lograft_net::wording;
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
@@ -491,7 +491,7 @@ impl Link {
             let id = ForwardId(answer.id);
             // Ignore keepalives, duplicate responses, and responses to requests that were never sent.
             if outstanding.lock().unwrap_or_else(PoisonError::into_inner).remove(&id) {
-                report.forward_done(id, wire::forward_response_from_wire(answer, &self.peer.name));
+                report_forward_response(&self.actor, report, answer, &self.peer.name).await;
                 report = self.actor.reserve().await?;
             }
         }
@@ -529,6 +529,33 @@ pub(super) fn keep_alive(silence: Duration) -> impl FnOnce(Endpoint) -> Endpoint
 /// Returns the peer URL for a connection attempt, in round-robin order. Returns an empty string if there is none.
 pub(super) fn url(urls: &[String], attempt: usize) -> String {
     urls.get(attempt % urls.len().max(1)).cloned().unwrap_or_default()
+}
+
+/// Decodes the response to a forwarded request, on another thread if it is large, and passes it to the actor.
+///
+/// Once this future was polled, the actor receives the response even if the future is dropped.
+async fn report_forward_response(
+    actor: &PeerHandle,
+    slot: ReservedSlot<'_>,
+    response: v1::ForwardResponse,
+    leader: &str,
+) {
+    let id = ForwardId(response.id);
+    if response.encoded_len() <= wire::MAX_INLINE_RESULT_BYTES {
+        slot.forward_done(id, wire::forward_response_from_wire(response, leader));
+        return;
+    }
+
+    // The task needs a slot that it owns.
+    drop(slot);
+    let actor = actor.clone();
+    let leader = leader.to_owned();
+    let task = spawn(async move {
+        let result = blocking(move || wire::forward_response_from_wire(response, &leader)).await;
+        // Ignore the error: the actor has already stopped.
+        let _ = actor.report(Event::ForwardDone { id, result }).await;
+    });
+    done(task).await;
 }
 
 /// Notifies the actor if a peer's error status reports that this node was removed from the cluster.

@@ -425,9 +425,9 @@ impl Raft for RaftService {
         let slots = Arc::new(Semaphore::new(max_requests));
         let auth = self.auth(request.extensions());
         spawn(forwards::receive(self.clone(), auth, request.into_inner(), answers, Arc::clone(&slots)));
-        let responses = ReceiverStream::new(answered).map(move |reply| {
+        let responses = ReceiverStream::new(answered).then(move |reply| {
             slots.add_permits(1);
-            Ok(wire::forward_response_to_wire(reply.id, reply.result))
+            async { Ok(forwards::encode_response(reply).await) }
         });
         // Send keepalives, so that the follower never needs an HTTP/2 ping on this connection. On a slow network, a
         // ping can time out queued behind other data.

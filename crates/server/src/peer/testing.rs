@@ -5,11 +5,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use lograft_kv::{Command, Store};
-use lograft_node::{DiskWatermark, Envelope, Event, HandshakeInfo, SnapshotInfo, SnapshotOrder};
+use lograft_kv::{Command, Effect, OpEffect, Outcome, Store, TxnEffect, VersionedValue};
+use lograft_node::{
+    DiskWatermark, Envelope, Event, ForwardResponse, HandshakeInfo, SnapshotInfo, SnapshotOrder,
+};
 use lograft_storage::HostOs;
 use lograft_storage::snapshot::{SnapshotFile, SnapshotHeader};
-use lograft_types::{ClusterId, EntryId, Identity, LogIndex, Member, Membership, NodeId, Term, level};
+use lograft_types::{
+    ClusterId, EntryId, Identity, LogIndex, Member, Membership, NodeId, Revision, Term, level,
+};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
@@ -31,6 +35,23 @@ pub(super) const INCARNATION: u64 = 11;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 /// The term of the last entry in each test snapshot.
 pub(super) const FILE_TERM: Term = Term::new(2);
+
+/// Returns the leader's response to a write that returns a value of `value_bytes`.
+pub(super) fn applied_write(value_bytes: usize) -> ForwardResponse {
+    let stored = VersionedValue { value: vec![7; value_bytes].into(), ..VersionedValue::default() };
+    let effects = vec![OpEffect::Got(Some(stored.with_key(&Bytes::from_static(b"k"))))];
+    let effect = Effect::Txn(TxnEffect { succeeded: true, effects });
+    ForwardResponse::Applied { id: EntryId::ORIGIN, outcome: Outcome { revision: Revision::new(9), effect } }
+}
+
+/// Runs `test` on a runtime where no blocking job starts until the test drops its argument.
+pub(super) fn with_blocked_jobs(test: impl AsyncFnOnce(oneshot::Sender<()>)) {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.max_blocking_threads(1).enable_all().build().unwrap();
+    let (blocker, released) = oneshot::channel();
+    runtime.spawn_blocking(|| released.blocking_recv());
+    runtime.block_on(test(blocker));
+}
 
 /// Returns node 1's handshake information.
 pub(super) fn handshake_info() -> HandshakeInfo {

@@ -19,8 +19,8 @@ pub(super) mod identity;
 pub(super) mod repair;
 
 pub(super) use forward::{
-    forward_response_from_wire, forward_response_to_wire, forward_to_wire, is_shutdown_status,
-    shutdown_status,
+    MAX_INLINE_RESULT_BYTES, forward_response_from_wire, forward_response_to_wire, forward_to_wire,
+    is_shutdown_status, shutdown_status,
 };
 
 /// The version of the peer protocol. Increment it only for an incompatible change that cannot be gated on the cluster's

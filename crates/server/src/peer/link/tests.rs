@@ -168,6 +168,31 @@ async fn a_request_that_expires_in_the_outbox_is_unsent_and_others_carry_their_r
     }
 }
 
+#[test]
+fn a_large_result_is_decoded_on_another_thread_and_outlasts_its_link() {
+    testing::with_blocked_jobs(async |blocker| {
+        let (actor, mut lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
+        let results = [testing::applied_write(1000), testing::applied_write(wire::MAX_INLINE_RESULT_BYTES)];
+        for result in results.clone() {
+            let slot = actor.reserve().await.unwrap();
+            let response = wire::forward_response_to_wire(1, Ok(result));
+            // A link that fails drops the future like this.
+            report_forward_response(&actor, slot, response, "n2").now_or_never();
+        }
+        tokio::task::yield_now().await;
+        assert_eq!(lane.len(), 1, "only the small result is decoded");
+
+        drop(blocker);
+        for expected in results {
+            let event = timeout(TIMEOUT, lane.recv()).await.unwrap();
+            let Some(PeerEvent::Event(Event::ForwardDone { id, result })) = event else {
+                panic!("{event:?}")
+            };
+            assert!(id == ForwardId(1) && result == Ok(expected));
+        }
+    });
+}
+
 #[tokio::test]
 async fn a_link_begins_with_a_handshake_and_each_message_carries_the_incarnation() {
     let mut bench = Bench::new().await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lograft_kv::Command;
 use lograft_node::limits::LARGEST_COMMAND_BYTES;
-use lograft_node::{ForwardRequest, RequestError};
+use lograft_node::{ForwardRequest, ForwardResponse, RequestError};
 use lograft_types::{LeaseId, NodeId};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Streaming;
@@ -14,6 +14,7 @@ use super::{RaftService, refused, use_slot};
 use crate::peer::auth::PeerAuth;
 use crate::peer::wire;
 use lograft_actor::ForwardResult;
+use lograft_actor::tasks::blocking;
 use lograft_actor::tenants::Tenant;
 use lograft_proto::v1;
 
@@ -61,6 +62,16 @@ pub(super) async fn receive(
             let _ = answers.try_send(ForwardResult { id, result: Err(error) });
         }
     }
+}
+
+/// Encodes the response to a forwarded request, on another thread if it is large.
+pub(super) async fn encode_response(ForwardResult { id, result }: ForwardResult) -> v1::ForwardResponse {
+    if let Ok(ForwardResponse::Applied { outcome, .. }) = &result
+        && outcome.effect.size_bytes() > wire::MAX_INLINE_RESULT_BYTES
+    {
+        return blocking(move || wire::forward_response_to_wire(id, result)).await;
+    }
+    wire::forward_response_to_wire(id, result)
 }
 
 /// Decodes and validates a forwarded request. A command that cannot be applied must not enter the log, where it would

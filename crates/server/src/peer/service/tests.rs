@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use lograft_node::limits::Limits;
 use lograft_node::{DiskWatermark, PeerRequest, PeerResult, RequestError};
 use lograft_raft::{AppendEntriesResponse, AppendResult, ReplyTo};
@@ -293,6 +294,21 @@ async fn a_shutdown_sends_the_last_responses_and_then_the_shutdown_status() {
     // The port closes before its grace period is over.
     timeout(TIMEOUT / 2, server).await.expect("the port closes by itself").unwrap();
     drop(requests);
+}
+
+#[test]
+fn only_a_large_result_is_encoded_on_another_thread() {
+    testing::with_blocked_jobs(async |blocker| {
+        let encode =
+            |result| Box::pin(forwards::encode_response(ForwardResult { id: 1, result: Ok(result) }));
+        assert!(encode(testing::applied_write(1000)).now_or_never().is_some());
+
+        let large = testing::applied_write(wire::MAX_INLINE_RESULT_BYTES);
+        let mut encoding = encode(large.clone());
+        assert!(encoding.as_mut().now_or_never().is_none());
+        drop(blocker);
+        assert!(wire::forward_response_from_wire(encoding.await, "n1") == Ok(large));
+    });
 }
 
 #[tokio::test]

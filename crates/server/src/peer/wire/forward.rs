@@ -11,6 +11,10 @@ use tonic::metadata::MetadataValue;
 use super::entry_id;
 use lograft_proto::{NOT_APPLIED, OUTCOME, v1};
 
+/// A larger result of a write is encoded and decoded on another thread, because the peer connections share theirs with
+/// the actor. A result with a million keys takes more than an election timeout.
+pub(in crate::peer) const MAX_INLINE_RESULT_BYTES: usize = 64 << 10;
+
 pub(in crate::peer) fn forward_to_wire(envelope: Envelope, forward: Forward) -> v1::ForwardRequest {
     use v1::forward_request::Request;
     let Forward { id, request, timeout_ms, traceparent, tenant, to: _, client: _ } = forward;
