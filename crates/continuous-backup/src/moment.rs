@@ -9,7 +9,7 @@ use lograft_kv::time_of;
 use lograft_types::LogIndex;
 
 use crate::catalog::Catalog;
-use crate::object::{Object, decode_entries};
+use crate::object::{Object, Point, decode_entries};
 use crate::{Error, unless_corrupt};
 
 /// By how much the clocks of two leaders may differ without a fault.
@@ -61,11 +61,22 @@ pub(crate) fn is_all_postdated(catalog: &Catalog) -> bool {
     catalog.manifests.iter().chain(&catalog.chunks).all(|object| Stamp::of(object, true).is_postdated())
 }
 
-/// Returns when the target stored the entry at `index`, if that was long after its own time, and after `time_ms`.
-pub(crate) fn late_date_ms(catalog: &Catalog, index: LogIndex, time_ms: u64) -> Option<u64> {
-    let object = timeline(catalog).into_iter().find(|object| object.index() >= index)?;
-    let due_ms = object.label.point().time_ms.saturating_add(UPLOAD_MS + TARGET_SKEW_MS);
-    (object.stored_ms > due_ms.max(time_ms)).then_some(object.stored_ms)
+/// Returns when the target stored `point`, if that was long after its own time, and after `time_ms`.
+pub(crate) fn late_date_ms(catalog: &Catalog, point: Point, time_ms: u64) -> Option<u64> {
+    let objects = timeline(catalog);
+    let (earlier, rest) = objects.split_at(objects.partition_point(|object| object.index() < point.index));
+    let object = rest.first()?;
+
+    // A chunk may span a long time, so its last entry normally stands for all. After a late object, the clock may
+    // instead have been behind until the middle of the chunk.
+    let follows_late = earlier.last().is_some_and(|previous| is_late(previous, previous.label.point()));
+    let dated = if follows_late { point } else { object.label.point() };
+    (is_late(object, dated) && object.stored_ms > time_ms).then_some(object.stored_ms)
+}
+
+/// Whether `object` was stored long after the time of `point`.
+const fn is_late(object: &Object, point: Point) -> bool {
+    object.stored_ms > point.time_ms.saturating_add(UPLOAD_MS + TARGET_SKEW_MS)
 }
 
 /// Finds a time. The names of the objects give its surroundings, and only those chunks are read.

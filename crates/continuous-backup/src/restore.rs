@@ -117,7 +117,7 @@ impl Restore<'_> {
             }
             state.warnings.push(format!("the backup has no write after {}", state.point()));
         }
-        if let Some(date_ms) = moment::late_date_ms(self.catalog, state.last.index, time_ms) {
+        if let Some(date_ms) = moment::late_date_ms(self.catalog, state.point(), time_ms) {
             state.warnings.push(format!(
                 "nothing confirms the leader's clock: the target dates this state {}, as after a late upload or a copy",
                 format_time(date_ms)

@@ -165,6 +165,30 @@ async fn every_point_outside_a_gap_is_restored_from_overlapping_chunks() {
 }
 
 #[tokio::test]
+async fn a_restore_warns_if_the_clock_was_behind_when_the_series_began() {
+    // The chunk is stored on time, so only the snapshot's date can show that its first entries are dated too early.
+    for (snapshot_date_s, time_s, warns) in [(3, 10, false), (90, 10, true), (90, 70, true), (90, 99, false)]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let series = series(dir.path(), 1);
+        series.snapshot(2, None).await;
+        let chunk = series.chunk(2, 100).await;
+        let manifests = series.list(object::MANIFESTS, LogIndex::ZERO).await.unwrap();
+        for (path, date_s) in [(series.path(&manifests[0]), snapshot_date_s), (chunk, 101)] {
+            let date = UNIX_EPOCH + Duration::from_secs(date_s);
+            File::open(dir.path().join(path)).unwrap().set_modified(date).unwrap();
+        }
+
+        let all = Catalog::all(&series.bucket, &series.keys, "").await.unwrap();
+        let goal = Goal::Time(time_s * 1000);
+        let state = restore(&all, goal, OnMismatch::Fail, Budget::default(), &mut |_, _| {}).await.unwrap();
+        assert_eq!(state.last.index.get(), time_s);
+        let has_warned = state.warnings.iter().any(|warning| warning.contains("the leader's clock"));
+        assert_eq!(has_warned, warns, "stored at {snapshot_date_s} s, restored to {time_s} s");
+    }
+}
+
+#[tokio::test]
 async fn corruption_is_bypassed_or_reported_with_the_last_point() {
     let dir = tempfile::tempdir().unwrap();
     let series = series(dir.path(), 1);

@@ -226,12 +226,15 @@ impl Truth {
     fn compare(&self, goal: Goal, state: &State) -> Result<(), Violation> {
         let revision = state.store.revision().get();
         let newest = self.written.values().map(|kv| kv.mod_revision).max().unwrap_or(1);
+        // If the clock was already behind at the oldest snapshot, the restore can only warn.
+        let may_be_later = !self.has_right_clocks
+            && state.warnings.iter().any(|warning| warning.contains("nothing confirms the leader's clock"));
         let is_at_goal = match goal {
             Goal::Latest => revision >= newest && self.ticks.iter().all(|tick| tick.revision <= revision),
             Goal::Revision(wanted) => revision == wanted.get(),
             Goal::Time(time_ms) => self.ticks.iter().all(|tick| {
                 if tick.revision <= revision {
-                    tick.sent_ms < time_ms + DRIFT_MS
+                    may_be_later || tick.sent_ms < time_ms + DRIFT_MS
                 } else {
                     tick.acknowledged_ms + DRIFT_MS > time_ms
                 }
