@@ -6,7 +6,7 @@
 //! Caveat: a clock that is behind by less than the pause since the previous write leaves no sign.
 
 use lograft_kv::time_of;
-use lograft_types::LogIndex;
+use lograft_types::{Entry, LogIndex};
 
 use crate::catalog::Catalog;
 use crate::object::{Object, Point, decode_entries};
@@ -89,22 +89,32 @@ pub(crate) async fn find(catalog: &Catalog, time_ms: u64) -> Result<Moment, Erro
     let mut stamps: Vec<Stamp> = Vec::new();
     for (position, (object, stamp)) in objects.iter().zip(coarse).enumerate() {
         let known = stamps.last().map_or(stamp.index, |last| last.index);
-        let mut contents = None;
-        if boundaries.contains(&position) && object.after() <= known && known < stamp.index {
-            contents = unless_corrupt(catalog.series.read(*object, decode_entries).await)?;
-        }
-        let Some((_, entries)) = contents else {
-            stamps.push(stamp);
-            continue;
-        };
-        for entry in entries.iter().filter(|entry| entry.id.index > known) {
-            if let Some(time_ms) = time_of(&entry.payload) {
-                stamps.push(Stamp { index: entry.id.index, time_ms, is_adjacent: true, ..stamp });
+        if boundaries.contains(&position) && known < stamp.index {
+            for entry in read_entries(catalog, *object, known).await? {
+                if let Some(time_ms) = time_of(&entry.payload) {
+                    stamps.push(Stamp { index: entry.id.index, time_ms, is_adjacent: true, ..stamp });
+                }
             }
         }
         stamps.push(stamp);
     }
     Ok(locate(&stamps, time_ms))
+}
+
+/// Reads the entries after `known`, up to the end of `object`, from the first intact chunk that has them all. Returns
+/// none if there is no such chunk.
+async fn read_entries(catalog: &Catalog, object: Object, known: LogIndex) -> Result<Vec<Entry>, Error> {
+    let mut candidates = vec![object];
+    candidates.extend(catalog.chunks_after(known).iter().filter(|chunk| **chunk != object));
+    candidates.retain(|chunk| chunk.after() <= known && chunk.index() >= object.index());
+
+    for chunk in candidates {
+        if let Some((_, mut entries)) = unless_corrupt(catalog.series.read(chunk, decode_entries).await)? {
+            entries.retain(|entry| known < entry.id.index && entry.id.index <= object.index());
+            return Ok(entries);
+        }
+    }
+    Ok(Vec::new())
 }
 
 /// The chunks, and the snapshots that no chunk leads to, with one object for each index.

@@ -165,6 +165,21 @@ async fn every_point_outside_a_gap_is_restored_from_overlapping_chunks() {
 }
 
 #[tokio::test]
+async fn a_time_within_a_corrupt_chunk_is_restored_only_if_another_has_its_entries() {
+    let dir = tempfile::tempdir().unwrap();
+    let series = series(dir.path(), 1);
+    series.snapshot(1, None).await;
+    series.corrupt(series.chunk(1, 6).await).await;
+    assert!(series.restored(Goal::Time(4500)).await.unwrap_err().ends_with("--revision 2"));
+
+    series.chunk(1, 3).await;
+    series.chunk(3, 9).await;
+    for index in 1..=9 {
+        assert_eq!(series.restored(Goal::Time(index * 1000 + 500)).await, Ok(index));
+    }
+}
+
+#[tokio::test]
 async fn a_restore_warns_if_the_clock_was_behind_when_the_series_began() {
     // The chunk is stored on time, so only the snapshot's date can show that its first entries are dated too early.
     for (snapshot_date_s, time_s, warns) in [(3, 10, false), (90, 10, true), (90, 70, true), (90, 99, false)]
