@@ -195,6 +195,8 @@ impl Truth {
             require!(is_whole, "the logs were kept, but there are gaps: {spans:?}");
         }
 
+        // A run is much shorter than the hour by which a clock jumps back.
+        let begins_behind = spans.first().is_some_and(|span| span.from.time_ms + 1_800_000 < true_time_ms());
         let mut goals = vec![(Goal::Latest, true)];
         for _ in 0..self.ticks.len().min(8) {
             let tick = chance.pick(&self.ticks);
@@ -214,7 +216,7 @@ impl Truth {
             }
             match restored {
                 Ok(state) => {
-                    self.compare(goal, &state)?;
+                    self.compare(goal, &state, begins_behind)?;
                     verified += state.store.len() as u64;
                 }
                 Err(error) => require!(!is_due, "{goal:?} cannot be restored: {error}"),
@@ -223,11 +225,11 @@ impl Truth {
         Ok(verified)
     }
 
-    fn compare(&self, goal: Goal, state: &State) -> Result<(), Violation> {
+    fn compare(&self, goal: Goal, state: &State, begins_behind: bool) -> Result<(), Violation> {
         let revision = state.store.revision().get();
         let newest = self.written.values().map(|kv| kv.mod_revision).max().unwrap_or(1);
         // If the clock was already behind at the oldest snapshot, the restore can only warn.
-        let may_be_later = !self.has_right_clocks
+        let may_be_later = begins_behind
             && state.warnings.iter().any(|warning| warning.contains("nothing confirms the leader's clock"));
         let is_at_goal = match goal {
             Goal::Latest => revision >= newest && self.ticks.iter().all(|tick| tick.revision <= revision),
