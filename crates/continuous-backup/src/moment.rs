@@ -67,8 +67,8 @@ pub(crate) fn late_date_ms(catalog: &Catalog, point: Point, time_ms: u64) -> Opt
     let (earlier, rest) = objects.split_at(objects.partition_point(|object| object.index() < point.index));
     let object = rest.first()?;
 
-    // A chunk may span a long time, so its last entry normally stands for all. After a late object, the clock may
-    // instead have been behind until the middle of the chunk.
+    // A chunk may span a long time, so it is normally judged by its last entry. If the previous object was late, the
+    // clock may have been corrected within this chunk, so the time of `point` is used instead.
     let follows_late = earlier.last().is_some_and(|previous| is_late(previous, previous.label.point()));
     let dated = if follows_late { point } else { object.label.point() };
     (is_late(object, dated) && object.stored_ms > time_ms).then_some(object.stored_ms)
