@@ -263,7 +263,7 @@ fn only_the_clusters_release_and_the_next_one_may_join() {
     }
     for (feature_level, problem) in [(level::PREVIOUS, "too old"), (level::CURRENT + 2, "too new")] {
         let reason = refusal(&membership(), &with_level(feature_level));
-        assert!(reason.contains(problem) && reason.ends_with("use lograft 0.4"), "{reason}");
+        assert!(reason.contains(problem) && reason.ends_with("use lograft 0.5"), "{reason}");
     }
 }
 
