@@ -129,7 +129,6 @@ pub struct UpdateArgs {
     #[arg(required_unless_present = "priority", value_name = "URL")]
     urls: Vec<String>,
     /// New leader priority, from 0 to 1000; members start with 1
-    // A node of 0.3 would apply the URLs and ignore the priority.
     #[arg(long, value_name = "N", conflicts_with = "urls")]
     priority: Option<u32>,
     #[command(flatten)]

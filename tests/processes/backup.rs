@@ -172,59 +172,6 @@ async fn an_unwiped_node_cannot_join_the_restored_cluster() {
     }
 }
 
-/// A backup must restore in every later version, so never regenerate this one. It has no lease clock, and its header
-/// names feature levels of pre-release builds (10 and 13).
-const EARLY_BACKUP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-0.1.0/backup.db");
-
-/// The token of the user `admin` in [`EARLY_BACKUP`].
-const EARLY_TOKEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-0.1.0/admin.token");
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_of_an_earlier_version_is_restored_with_keys_leases_users_and_request_ids() {
-    let (code, _, errors) = run(&["verify", EARLY_BACKUP]);
-    assert_eq!(code, 0, "{errors}");
-    let mut cluster = Cluster::new(1);
-    let node = &mut cluster.nodes[0];
-    let (code, _, errors) = restore(node, Path::new(EARLY_BACKUP));
-    assert_eq!(code, 0, "{errors}");
-    node.start();
-    let endpoints = format!("--endpoints=127.0.0.1:{}", node.client_port);
-    let admin = |arguments: &[&str]| run(&[arguments, &[&endpoints, "--token-file", EARLY_TOKEN]].concat());
-    let begun = Instant::now();
-    while admin(&["get", "plain"]).0 != 0 {
-        assert!(begun.elapsed() < TIMEOUT, "{}", node.log_tail());
-        pause().await;
-    }
-    let output = |arguments: &[&str]| {
-        let (code, out, errors) = admin(arguments);
-        assert_eq!(code, 0, "{arguments:?}: {errors}");
-        out
-    };
-    assert_ne!(run(&["get", "plain", &endpoints]).0, 0, "auth is enabled");
-    // The backup contains this request id and a later write to its key, so the retry must have no effect.
-    output(&["set", "owned", "first", "--request-id=retried"]);
-    assert_eq!(output(&["list"]), "checkpointed\na\nfresh\nd\nowned\nsecond\nplain\nc\n");
-    // Both leases have a TTL of an hour. The first was checkpointed after five minutes.
-    for (lease, key, expected_ms) in
-        [("7", "checkpointed", 3_000_000..3_310_000), ("8", "fresh", 3_310_000..3_600_001)]
-    {
-        let out = output(&["lease", "ttl", lease, "--keys"]);
-        let (left_ms, keys) = out.trim_end().split_once('\n').expect("a time and a key");
-        assert!(expected_ms.contains(&left_ms.parse::<u64>().expect("a number")), "{out}");
-        assert_eq!(keys, key);
-    }
-    // The backup has no history, so the history starts at the restore.
-    assert_eq!(admin(&["get", "plain", "--revision=2"]).0, 3);
-    output(&["del", "plain"]);
-    let history: serde_json::Value =
-        serde_json::from_str(&output(&["history", "plain", "-w", "json"])).expect("JSON");
-    output(&["undo", "--yes", &format!("--revision={}", history["changes"][0]["revision"])]);
-    assert_eq!(output(&["get", "plain"]), "plain\nc\n");
-    // The backup's feature level does not carry over.
-    let status: serde_json::Value = serde_json::from_str(&output(&["status", "-w", "json"])).expect("JSON");
-    assert_eq!(status[0]["status"]["feature_level"], lograft_types::level::CURRENT, "{status}");
-}
-
 const ETCD_SNAPSHOTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/etcd-3.5.30");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

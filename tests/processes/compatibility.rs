@@ -1,6 +1,7 @@
 //! Checks that this version reads what released versions wrote. A failure here means that an upgrade would lose data,
 //! or make replicas diverge: fix the code, not the fixtures.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,7 +9,6 @@ use std::process::Command;
 use lograft_harness::process::{Cluster, Node, run};
 use lograft_harness::{TIMEOUT, pause};
 use lograft_kv::{Store, with_time};
-use lograft_storage::FORMAT_VERSION;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -18,9 +18,6 @@ const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
 
 /// The fields of a response that depend on the node or on the time, rather than on the stored data.
 const VOLATILE_FIELDS: [&str; 2] = ["header", "left_ms"];
-
-/// A response of 0.1.0, whose oldest revision could lack values, and the response of later versions.
-const CHANGED_RESPONSE: (&str, &str) = (r#""oldest_revision":2,"#, r#""oldest_revision":3,"#);
 
 /// Returns the directories that `scripts/fixtures` wrote, one for each version.
 fn versions() -> Vec<PathBuf> {
@@ -77,7 +74,6 @@ async fn assert_serves_the_recorded_responses(node: &mut Node, version: &Path) {
         pause().await;
     }
     let responses = fs::read_to_string(version.join("responses.txt")).expect("the responses exist");
-    let responses = responses.replace(CHANGED_RESPONSE.0, CHANGED_RESPONSE.1);
     for response in responses.strip_prefix("$ ").expect("a command").split("\n$ ") {
         let (command, recorded) = response.split_once('\n').expect("a command and its output");
         let (code, out, errors) = admin(command);
@@ -95,33 +91,57 @@ async fn assert_serves_the_recorded_responses(node: &mut Node, version: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_starts_on_a_data_directory_of_its_format_and_refuses_older_ones() {
+async fn a_node_starts_on_the_data_directory_of_every_version() {
     for version in versions() {
         let mut cluster = Cluster::new(1);
         let node = &mut cluster.nodes[0];
         unpack_data_dir(&version, node);
-        let meta = || fs::read_to_string(node.data_dir.join("meta.json")).expect("the metadata exists");
-        let before = meta();
-        if serde_json::from_str::<Value>(&before).expect("JSON")["format_version"].as_u64()
-            >= Some(FORMAT_VERSION.into())
-        {
-            assert_intact(&node.data_dir);
-            assert_serves_the_recorded_responses(node, &version).await;
-        } else {
-            let (code, _, errors) = run(&[
-                "serve",
-                "--name",
-                "n1",
-                "--data-dir",
-                &node.data_dir.display().to_string(),
-                &format!("--listen-client-urls=http://127.0.0.1:{}", node.client_port),
-                &format!("--listen-peer-urls=http://127.0.0.1:{}", node.peer_port),
-            ]);
-            let remedy =
-                if version.ends_with("format-0.1.0") { "run `lograft backup`" } else { "upgrade --finalize" };
-            assert!(code != 0 && errors.contains(remedy), "{errors}");
-            assert_eq!(meta(), before);
+        assert_intact(&node.data_dir);
+        assert_serves_the_recorded_responses(node, &version).await;
+    }
+}
+
+#[track_caller]
+fn assert_too_old((code, out, errors): (i32, String, String)) {
+    assert!(code != 0 && errors.contains("only lograft 0.4") && !errors.contains("corrupt"), "{out}{errors}");
+}
+
+fn read_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = fs::read_dir(dir).expect("a data directory").map(|entry| entry.expect("an entry").path());
+    paths.map(|path| (path.clone(), fs::read(path).expect("a file"))).collect()
+}
+
+/// The directory has a supported format: its cluster was finalized at level 3, but has taken no snapshot since.
+#[test]
+fn a_data_directory_that_needs_the_rules_of_a_lower_level_is_refused_and_not_changed() {
+    for has_snapshots in [true, false] {
+        let cluster = Cluster::new(1);
+        let node = &cluster.nodes[0];
+        unpack_data_dir(&Path::new(FIXTURES).join("too-old"), node);
+        for path in read_files(&node.data_dir).keys() {
+            if !has_snapshots && path.extension().is_some_and(|extension| extension == "db") {
+                fs::remove_file(path).expect("the snapshot is removed");
+            }
         }
+
+        let before = read_files(&node.data_dir);
+        let dir = node.data_dir.display().to_string();
+        let clients = format!("--listen-client-urls=http://127.0.0.1:{}", node.client_port);
+        let peers = format!("--listen-peer-urls=http://127.0.0.1:{}", node.peer_port);
+        assert_too_old(run(&["serve", "--name=n1", "--data-dir", &dir, &clients, &peers]));
+        assert_too_old(run(&["verify", &dir]));
+        assert_too_old(run(&["recover", &dir, "--yes"]));
+        assert!(read_files(&node.data_dir) == before, "the directory has changed");
+    }
+}
+
+#[test]
+fn a_backup_that_needs_the_rules_of_a_lower_level_is_refused() {
+    for backup in [format!("{FIXTURES}/too-old/backup.db"), format!("file://{FIXTURES}/too-old/continuous")] {
+        let cluster = Cluster::new(1);
+        assert_too_old(run(&["verify", &backup]));
+        assert_too_old(restore(&cluster.nodes[0], Path::new(&backup)));
+        assert!(!cluster.nodes[0].data_dir.exists());
     }
 }
 
@@ -140,10 +160,7 @@ async fn the_backup_of_every_version_is_restored() {
 
 #[test]
 fn the_encrypted_backups_of_every_version_can_be_read() {
-    let mut versions = versions();
-    versions.retain(|version| version.join("backup.key").exists());
-    assert!(!versions.is_empty());
-    for version in versions {
+    for version in versions() {
         let version = version.display();
         let key = format!("--backup-key-file={version}/backup.key");
         for backup in [format!("{version}/backup.age"), format!("file://{version}/encrypted")] {
@@ -160,7 +177,9 @@ fn every_command_keeps_its_encoding_and_its_effect_on_the_state_hash() {
     let mut store = Store::new();
     for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.starts_with('#')) {
         let (hash, entry) = line.split_once(' ').expect("a hash and an entry");
-        let mut encoded = lograft_kv::Command::decode(entry.as_bytes()).expect(entry).encode();
+        let command = lograft_kv::Command::decode(entry.as_bytes()).expect(entry);
+        store.check_level_for(&command).expect(entry);
+        let mut encoded = command.encode();
         if let Some(time_ms) = serde_json::from_str::<Value>(entry).expect("JSON")["time_ms"].as_u64() {
             encoded = with_time(&encoded, time_ms);
         }

@@ -91,7 +91,7 @@ async fn a_data_directory_of_an_older_format_prevents_startup() {
     };
     let before = files();
     let reported = refused(&node.arguments());
-    for part in ["has format 2", "`lograft backup`", "`lograft restore`"] {
+    for part in ["was not changed", "lograft 0.4", "`lograft upgrade --finalize`"] {
         assert!(reported.contains(part), "{reported}");
     }
     assert!(files() == before, "the directory was changed");

@@ -142,7 +142,7 @@ const STATUS_METRICS: [StatusMetric; 19] = [
     (
         "lograft_memory_data_limit_bytes",
         "The memory of the data from which on it cannot grow; 0 for no limit.",
-        |status| status.memory.capacity.data_limit_bytes(status.memory.feature_level).unwrap_or(0),
+        |status| status.memory.capacity.data_limit_bytes().unwrap_or(0),
     ),
 ];
 

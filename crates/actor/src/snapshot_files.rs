@@ -50,7 +50,7 @@ impl SnapshotFiles {
     /// Loads the state from the newest valid snapshot. Removes temporary files left by interrupted work.
     ///
     /// # Errors
-    /// Fails if the directory is unreadable, a snapshot was written by a newer version of Lograft, or the state exceeds
+    /// Fails if the directory is unreadable, a snapshot needs another version of Lograft, or the state exceeds
     /// the budget.
     pub fn open(
         &self,
@@ -73,8 +73,7 @@ impl SnapshotFiles {
         })?;
         let Newest { found, refused } = newest;
         for error in refused {
-            // If a newer Lograft version wrote this snapshot, fail instead of falling back to an older snapshot.
-            if matches!(error, SnapshotError::Newer { .. }) {
+            if error.needs_other_version() {
                 return Err(error.into());
             }
             warn!(%error, "skipping an unusable snapshot; recovering from the previous snapshot and the log");

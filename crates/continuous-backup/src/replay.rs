@@ -15,7 +15,8 @@ use lograft_actor::tasks::blocking;
 use lograft_kv::{BlockCheck, Rebuild, RebuildError, StateMemory, Store, StoreBlock, StoreCheck, time_of};
 use lograft_node::budget::{Budget, Pressure};
 use lograft_os::host::is_simulated;
-use lograft_types::{Entry, EntryId, LogIndex, Revision, Term, level};
+use lograft_types::level::{self, TooOld};
+use lograft_types::{Entry, EntryId, LogIndex, Revision, Term};
 
 use crate::Error;
 use crate::catalog::{Catalog, Gap};
@@ -118,6 +119,10 @@ impl State {
     ) -> Result<Self, Error> {
         let series = &catalog.series;
         let head = series.read_head(manifest).await?;
+        // Every supported release records the level along with the hash.
+        if head.state_hash.is_some() && head.feature_level.is_none() {
+            return Err(TooOld.into());
+        }
         let parts = catalog.parts_of(&manifest)?;
         let at = manifest.label.point();
         let mismatch = format!("{} does not match its state hash", series.path(&manifest));
@@ -126,6 +131,7 @@ impl State {
         else {
             return Err(Error::Corrupt(mismatch));
         };
+        store.check_level()?;
         let mut warnings = Vec::new();
         if Some(state_hash) != head.state_hash {
             match on_mismatch {
@@ -220,6 +226,7 @@ impl State {
             Err(RebuildError::Apply(error)) => {
                 return Err(ReplayError::Stuck { why: error.to_string(), last: self.point() });
             }
+            Err(RebuildError::TooOld(why)) => return Err(ReplayError::Other(why.into())),
             Err(RebuildError::NeedsHistory) => {
                 let state = self.rebuild.original(self.store.memory());
                 return Err(ReplayError::Other(out_of_memory(self.budget, state)));

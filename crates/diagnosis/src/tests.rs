@@ -472,19 +472,19 @@ fn the_linked_troubleshooting_sections_exist() {
 fn each_stage_of_an_upgrade_has_its_next_step() {
     // The cluster's level, the level that each member supports, and whether n3 is down.
     for (feature_level, supported, is_down, state, step) in [
-        (0, [3, 3, 3], false, UpgradeState::Current, "wait until"),
-        (2, [2, 2, 2], false, UpgradeState::Current, "restart the members with lograft 0.4"),
-        (2, [2, 3, 2], false, UpgradeState::Mixed, "restart n1, n3 with lograft 0.4"),
-        (2, [2, 3, 2], true, UpgradeState::Blocked, "start n3 before"),
-        (2, [3, 3, 3], true, UpgradeState::Blocked, "start n3 before"),
+        (0, [4, 4, 4], false, UpgradeState::Current, "wait until"),
+        (3, [3, 3, 3], false, UpgradeState::Current, "restart the members with lograft 0.5"),
+        (3, [3, 4, 3], false, UpgradeState::Mixed, "restart n1, n3 with lograft 0.5"),
+        (3, [3, 4, 3], true, UpgradeState::Blocked, "start n3 before"),
+        (3, [4, 4, 4], true, UpgradeState::Blocked, "start n3 before"),
         (
-            2,
-            [3, 3, 3],
+            3,
+            [4, 4, 4],
             false,
             UpgradeState::Ready,
-            "lograft 0.3; otherwise the cluster finalizes by itself after 3 h",
+            "lograft 0.4; otherwise the cluster finalizes by itself after 3 h",
         ),
-        (3, [3, 3, 3], false, UpgradeState::Current, "none"),
+        (4, [4, 4, 4], false, UpgradeState::Current, "none"),
     ] {
         let mut answers = [1, 2, 3].map(|id| {
             let auto_finalize_in_ms = Some((6 - id) * 3_600_000);
@@ -514,8 +514,8 @@ fn finalizing_is_not_advised_on_doubtful_evidence() {
         (blocked(1, Reason::DiskFull), "first resolve"),
         (node(1), "`lograft upgrade` shows"),
     ] {
-        status.feature_level = 2;
-        status.members.iter_mut().for_each(|member| member.feature_level = 3);
+        status.feature_level = 3;
+        status.members.iter_mut().for_each(|member| member.feature_level = 4);
         assert_found(&[at_home(status)], &["the upgrade is not finalized", step]);
     }
 }

@@ -70,10 +70,10 @@ impl AuthState {
     /// # Errors
     /// Fails if the change is invalid, or grows the state beyond [`MAX_ACCESS_BYTES`]. An imported state may be larger.
     /// etcd's rules have no such limit.
-    pub(crate) fn changed(&self, change: &AccessChange, feature_level: u32) -> Result<Self, Refusal> {
+    pub(crate) fn changed(&self, change: &AccessChange) -> Result<Self, Refusal> {
         let keeps_grants = matches!(change, AccessChange::Login { .. } | AccessChange::Logout { .. });
         let cache = if keeps_grants { self.access.cache.shared() } else { GrantCache::enabled() };
-        let changed = Self::with_cache(Access::clone(&self.access).with_at(change, feature_level)?, cache);
+        let changed = Self::with_cache(Access::clone(&self.access).with(change)?, cache);
         // These changes add a bounded number of bytes, and must always work.
         let is_full = changed.size_bytes() > MAX_ACCESS_BYTES
             && self.access.rules == PermissionRules::Lograft

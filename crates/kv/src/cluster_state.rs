@@ -144,10 +144,8 @@ impl ClusterState {
 
 #[cfg(test)]
 mod tests {
-    use lograft_types::level::Feature;
-
     use super::*;
-    use crate::{Command, Effect, Refusal, Store, StoreBlock};
+    use crate::{Command, Effect, Store, StoreBlock};
 
     fn run(store: &mut Store, command: &Command) -> Effect {
         store.apply_command(store.applied().next(), command).effect
@@ -159,35 +157,31 @@ mod tests {
     }
 
     #[test]
-    fn a_command_has_no_effect_before_the_entry_that_enables_its_feature() {
+    fn the_level_is_part_of_the_hash_and_never_falls() {
         let mut store = Store::new();
-        assert_eq!(run(&mut store, &publish()), Effect::Refused(Refusal::UpgradeRequired));
-        assert_eq!((store.state_hash(), store.size_bytes()), (Store::new().state_hash(), 0));
-
-        run(&mut store, &Command::Upgrade { feature_level: Feature::ClientUrls.level() });
-        assert_ne!(store.state_hash(), Store::new().state_hash());
-        assert_eq!(run(&mut store, &publish()), Effect::Noted);
-
+        run(&mut store, &Command::Upgrade { feature_level: level::OLDEST });
         let hash = store.state_hash();
+        assert_ne!(hash, Store::new().state_hash());
+
         run(&mut store, &Command::Upgrade { feature_level: level::BASE });
-        assert_eq!(store.state_hash(), hash, "the level never falls");
+        assert_eq!(store.state_hash(), hash);
     }
 
     #[test]
     fn a_snapshot_has_the_level_and_the_client_urls() {
         let mut store = Store::new();
-        run(&mut store, &Command::Upgrade { feature_level: 2 });
+        run(&mut store, &Command::Upgrade { feature_level: 3 });
         run(&mut store, &publish());
         let mut lines = Vec::new();
         store.lines().next(&mut lines);
         let expected =
-            r#"{"feature_level":2,"release":"0.3","members":[{"id":7,"client_urls":["http://n1:2379"]}]}"#;
+            r#"{"feature_level":3,"release":"0.4","members":[{"id":7,"client_urls":["http://n1:2379"]}]}"#;
         assert_eq!(str::from_utf8(&lines).unwrap().trim_end(), expected);
         assert_eq!(store.size_bytes(), lines.len() as u64);
 
         let block = StoreBlock::parse(&lines).unwrap();
         let loaded = Store::assemble([block], store.applied(), store.revision()).unwrap();
-        assert_eq!((loaded.feature_level(), loaded.published_members()), (2, store.published_members()));
+        assert_eq!((loaded.feature_level(), loaded.published_members()), (3, store.published_members()));
         assert_eq!(loaded, store);
     }
 

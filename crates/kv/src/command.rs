@@ -156,13 +156,6 @@ impl Command {
     pub fn feature(&self) -> Option<Feature> {
         match self {
             Self::Idempotent(_, command) | Self::Authenticated(_, command) => command.feature(),
-            Self::Publish(_) => Some(Feature::ClientUrls),
-            Self::Txn(txn) if txn.is_large() => Some(Feature::LargeTxns),
-            Self::Access(AccessChange::SetRules(_)) => Some(Feature::PermissionRules),
-            Self::Access(AccessChange::Logout { .. }) => Some(Feature::Logout),
-            Self::Access(AccessChange::SetRateLimit(_) | AccessChange::RemoveRateLimit(_)) => {
-                Some(Feature::RateLimits)
-            }
             Self::Set { .. }
             | Self::Delete { .. }
             | Self::Txn(_)
@@ -172,6 +165,7 @@ impl Command {
             | Self::LimitHistory { .. }
             | Self::Bump { .. }
             | Self::Upgrade { .. }
+            | Self::Publish(_)
             | Self::Grant { .. }
             | Self::Revoke { .. }
             | Self::Checkpoint(_)

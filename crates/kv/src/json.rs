@@ -16,7 +16,7 @@
 //! {"command":"EVICT","revision":7}
 //! {"command":"HISTORY","limit_bytes":1073741824}
 //! {"command":"BUMP","revision":1099511627776}
-//! {"command":"UPGRADE","feature_level":2,"release":"0.3"}
+//! {"command":"UPGRADE","feature_level":3,"release":"0.4"}
 //! {"command":"PUBLISH","members":[{"id":7,"client_urls":["http://n1:2379"]}],"capacity":{"nominal_bytes":…}}
 //! ```
 //!

@@ -9,6 +9,7 @@
 pub(crate) mod apply;
 mod authorization;
 pub(crate) mod browse;
+mod first_entries;
 pub(crate) mod import;
 pub(crate) mod lines;
 #[cfg(any(test, fuzzing))]
@@ -175,7 +176,7 @@ impl Store {
 
     /// The data's part of the capacity; `None` without a limit.
     pub fn data_limit_bytes(&self) -> Option<u64> {
-        self.capacity().data_limit_bytes(self.feature_level())
+        self.capacity().data_limit_bytes()
     }
 
     /// Whether the data has reached its part of the capacity, so that it cannot grow.
@@ -186,9 +187,8 @@ impl Store {
     /// Passes the capacity on to the parts that have a share of it.
     fn divide_capacity(&mut self) {
         let capacity = self.capacity();
-        let feature_level = self.feature_level();
-        self.tombstones.max_memory_bytes = capacity.tombstones_bytes(feature_level);
-        self.requests.limit_memory(capacity.requests_bytes(feature_level));
+        self.tombstones.max_memory_bytes = capacity.tombstones_bytes();
+        self.requests.limit_memory(capacity.requests_bytes());
     }
 
     fn data_size(&self) -> DataSize {

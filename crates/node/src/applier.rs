@@ -13,7 +13,6 @@ use lograft_kv::{DecodedEntry, Outcome, RepackCursor, RepackPause, RequestMark, 
 use lograft_raft::Raft;
 use lograft_storage::LogOutline;
 use lograft_storage::snapshot::SnapshotId;
-use lograft_types::level::Feature;
 use lograft_types::{Entry, EntryId, EntryKind, LogIndex, mark};
 
 use crate::cache::EntryCache;
@@ -280,7 +279,7 @@ impl Applier {
     /// applied on another thread.
     ///
     /// # Errors
-    /// Fails if `entry` is not the next entry of the log, or holds an unknown command.
+    /// Fails if `entry` is not the next entry of the log, or holds a command that this version cannot apply.
     pub(crate) fn apply(
         &mut self,
         entry: &Entry,
@@ -293,7 +292,8 @@ impl Applier {
             let why = format!("the log returned entry {} instead", entry.id);
             return Err(HaltReason::UnreadableLog { first: self.store.applied().next(), why });
         }
-        if self.store.is_enabled(Feature::SnapshotOutline) {
+        // Every version begins the outline here, so that all write the same snapshots.
+        if self.store.has_oldest_level() {
             self.outline.put(entry.id, entry.kind, &entry.payload);
         }
         match entry.kind {
@@ -308,6 +308,8 @@ impl Applier {
     fn apply_command(&mut self, entry: &Entry, long_entry_keys: usize) -> Result<Progress, HaltReason> {
         let decoded = DecodedEntry::new(entry.id.index, &entry.payload);
         let decoded = decoded.map_err(|error| unknown_command(entry.id, error.to_string()))?;
+        let checked = self.store.check_level_for(decoded.command());
+        checked.map_err(|why| HaltReason::TooOld { id: entry.id, why })?;
         if !self.store.is_long(decoded.command(), long_entry_keys) {
             let outcome = self.store.apply_decoded(decoded);
             return Ok(Progress::Applied(self.applied_command(outcome)));

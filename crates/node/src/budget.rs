@@ -10,7 +10,6 @@
 //! their own: whatever memory is measured to be free serves them.
 
 use lograft_kv::{Capacity, StateMemory};
-use lograft_types::level::{self, Feature};
 
 const MIB: u64 = 1 << 20;
 
@@ -102,22 +101,9 @@ impl Budget {
         }
     }
 
-    /// The capacity that a member offers to a cluster at `feature_level`, which is 0 if it is not known yet.
-    ///
-    /// While a rollback is possible, that is the capacity of release 0.3, which reserves more for buffers. With a
-    /// larger state, that release would refuse writes, and halt at a peak of its memory.
-    pub fn offered_capacity_bytes(self, feature_level: u32) -> u64 {
-        if self.limit_bytes == 0 || feature_level == 0 || Feature::LargerCapacity.is_enabled_at(feature_level)
-        {
-            return self.capacity_bytes();
-        }
-        let reserved_bytes = 24 * MIB + (self.limit_bytes / 4).clamp(24 * MIB, 1024 * MIB);
-        (self.limit_bytes.saturating_sub(reserved_bytes) / 7 * 5).max(8 * MIB)
-    }
-
     /// The lowest memory limit that holds a state and accepts more data, in whole MiB.
     pub fn needed_bytes(state: StateMemory) -> u64 {
-        let rest_bytes = Capacity::needed_bytes(state, level::CURRENT).div_ceil(5) * 7;
+        let rest_bytes = Capacity::needed_bytes(state).div_ceil(5) * 7;
         (PROGRAM_BYTES + rest_bytes).next_multiple_of(MIB).max(MIN_MEMORY_LIMIT_BYTES)
     }
 
@@ -182,13 +168,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_capacity_rises_only_when_a_rollback_is_no_longer_possible() {
-        for (limit_mib, before_mib, after_mib) in
-            [(0, 0, 0), (96, 34, 40), (256, 120, 154), (8192, 5102, 5822)]
-        {
+    fn the_capacity_follows_from_the_limit() {
+        for (limit_mib, capacity_mib) in [(0, 0), (96, 40), (256, 154), (8192, 5822)] {
             let budget = Budget { limit_bytes: limit_mib * MIB, ..Budget::default() };
-            assert_eq!(budget.offered_capacity_bytes(2) / MIB, before_mib);
-            assert_eq!(budget.offered_capacity_bytes(level::CURRENT) / MIB, after_mib);
+            assert_eq!(budget.capacity_bytes() / MIB, capacity_mib);
         }
     }
 
@@ -213,7 +196,7 @@ mod tests {
             let holds = |limit_bytes| {
                 let capacity = Capacity::new(Budget { limit_bytes, ..Budget::default() }.capacity_bytes());
                 state.total_bytes() <= capacity.memory_bytes
-                    && Some(state.data_bytes) < capacity.data_limit_bytes(level::CURRENT)
+                    && Some(state.data_bytes) < capacity.data_limit_bytes()
             };
             let needed_bytes = Budget::needed_bytes(state);
             assert!(holds(needed_bytes) && !holds(needed_bytes - 2 * MIB), "{state:?}: {needed_bytes}");

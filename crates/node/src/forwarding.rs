@@ -8,12 +8,14 @@
 //! - A request is retried only if it had no effect, or if repeating it is harmless.
 
 use lograft_kv::Outcome;
+use lograft_kv::Store;
 use lograft_types::{LogIndex, NodeId, mark};
 
 use crate::event::{Forward, ForwardFailure, ForwardId, ForwardRequest, ForwardResponse};
 use crate::failure::unknown_outcome;
 use crate::pending::{ForwardedFor, Kind, Operation, Pending, RequestSource, WaiterId};
 use crate::request::RequestError;
+use crate::upgrade::awaits_first_level;
 
 /// Tracks whether the leader accepts forwarded requests.
 ///
@@ -69,9 +71,11 @@ impl Forwarding {
     }
 
     /// Builds the messages that forward the queued requests to the leader `to`, and marks those requests as forwarded.
-    pub(crate) fn forward(&mut self, to: NodeId, pending: &mut Pending) -> Vec<Forward> {
+    pub(crate) fn forward(&mut self, to: NodeId, pending: &mut Pending, store: &Store) -> Vec<Forward> {
         let mut forwards = Vec::new();
-        let writes: Vec<_> = pending.parked(Kind::Write).take(self.writes()).map(|(id, _)| id).collect();
+        let writes = pending.parked(Kind::Write);
+        let writes = writes.filter(|(_, waiter)| !awaits_first_level(store, &waiter.operation));
+        let writes: Vec<_> = writes.take(self.writes()).map(|(id, _)| id).collect();
         forwards.extend(writes.into_iter().filter_map(|waiter| forward_one(to, waiter, pending)));
 
         if let Some(timeout_ms) = pending.parked(Kind::Read).map(|(_, waiter)| pending.left_ms(waiter)).max()

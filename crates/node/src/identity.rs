@@ -10,7 +10,6 @@
 //! - A node that is missing from a committed non-joint configuration was removed, unless a later entry added the node.
 //!   To tell these cases apart, each node's handshake includes the index of the entry that added the node.
 
-use lograft_types::level::Feature;
 use lograft_types::{ClusterIdentity, LogIndex, Membership, NodeId, Relation, mark};
 
 use crate::cluster_view::ClusterView;
@@ -77,14 +76,12 @@ pub(crate) fn check_leader(
     Err(Refusal::SecondLeader { term, first, second: from })
 }
 
-/// Whether this process may count the vote or pre-vote of `voter`.
+/// Whether this process may count votes and pre-votes.
 ///
 /// Until a peer dials it, the process may be a copy at another address. As the leader, it would commit entries on a
 /// quorum that includes its own disk, which the original lacks. It cannot vote or follow, since no request reaches it.
-pub(crate) fn may_count_vote(view: ClusterView<'_>, voter: NodeId) -> bool {
-    let level = view.peers.handshake_info(voter).map_or(0, |announced| announced.feature_level);
-    // A voter of an earlier release might never dial.
-    view.peers.was_dialed() || !Feature::CandidateLinks.is_enabled_at(level)
+pub(crate) fn may_count_vote(view: ClusterView<'_>) -> bool {
+    view.peers.was_dialed()
 }
 
 /// Validates a handshake against the committed membership. Returns the highest term and the last committed entry that
@@ -105,11 +102,7 @@ pub(crate) fn check_handshake(
         return Err(removal);
     }
     check_pin(committed, from, handshake_info.incarnation)?;
-    let level = handshake_info.feature_level;
-    let needed = committed.feature_level;
-    if level < needed {
-        return Err(Refusal::TooOld { name: handshake_info.name.clone(), level, needed });
-    }
+    Refusal::check_level(&handshake_info.name, handshake_info.feature_level, committed.feature_level)?;
     let since_ms = view.now_ms.saturating_sub(view.config.election_timeout_ms());
     if view.peers.is_duplicate_process(from, handshake_info.process(), since_ms) {
         return Err(Refusal::DuplicateProcess { name: handshake_info.name.clone() });

@@ -22,8 +22,6 @@ pub struct MemoryStatus {
     pub state: StateMemory,
     /// How large a state the cluster allows.
     pub capacity: Capacity,
-    /// The store's feature level, which determines how the capacity is divided.
-    pub feature_level: u32,
 }
 
 impl MemoryStatus {
@@ -32,7 +30,7 @@ impl MemoryStatus {
     /// They take the difference for the space that is left, so it must not exceed what the data can still grow by. The
     /// history adds to both numbers, because it gives way.
     pub fn effective_quota_bytes(&self, quota_bytes: u64, size_bytes: u64) -> u64 {
-        let Some(limit_bytes) = self.capacity.data_limit_bytes(self.feature_level) else {
+        let Some(limit_bytes) = self.capacity.data_limit_bytes() else {
             return quota_bytes;
         };
         let free_bytes = limit_bytes.saturating_sub(self.state.data_bytes);
@@ -46,8 +44,6 @@ pub(crate) struct MemoryMonitor {
     budget: Budget,
     used_bytes: u64,
     pressure: Pressure,
-    /// The feature level of the latest configuration; 0 if it is not known yet.
-    pub(crate) feature_level: u32,
     /// Whether the state has been larger than the capacity, so that a start from the files may not fit.
     was_oversized: bool,
     /// The capacities that the peers have reported, in bytes; 0 for no limit.
@@ -55,8 +51,8 @@ pub(crate) struct MemoryMonitor {
 }
 
 impl MemoryMonitor {
-    pub(crate) fn new(budget: Budget, feature_level: u32) -> Self {
-        Self { budget, feature_level, ..Self::default() }
+    pub(crate) fn new(budget: Budget) -> Self {
+        Self { budget, ..Self::default() }
     }
 
     pub(crate) const fn pressure(&self) -> Pressure {
@@ -64,7 +60,7 @@ impl MemoryMonitor {
     }
 
     pub(crate) fn capacity_bytes(&self) -> u64 {
-        self.budget.offered_capacity_bytes(self.feature_level)
+        self.budget.capacity_bytes()
     }
 
     pub(crate) fn status(&self, store: &Store) -> MemoryStatus {
@@ -73,7 +69,6 @@ impl MemoryMonitor {
             used_bytes: self.used_bytes,
             state: store.memory(),
             capacity: store.capacity(),
-            feature_level: store.feature_level(),
         }
     }
 
@@ -108,9 +103,7 @@ impl MemoryMonitor {
         };
         // Machines of the same type differ slightly in their memory.
         let is_smaller = nominal_bytes.saturating_add(nominal_bytes / 32) < store.capacity().nominal_bytes;
-        nominal_bytes > 0
-            && is_smaller
-            && nominal_bytes < Capacity::needed_bytes(store.memory(), store.feature_level())
+        nominal_bytes > 0 && is_smaller && nominal_bytes < Capacity::needed_bytes(store.memory())
     }
 
     /// On the leader: the capacity of the smallest voter. A voter that has not reported counts with the `published`

@@ -151,7 +151,7 @@ impl Node {
             applier: Applier::new(store, compacted, recovered.committed, recovered.replay),
             pending: Pending::new(config.tick_ms),
             forwarding: Forwarding::default(),
-            memory: MemoryMonitor::new(config.budget, memberships.latest().feature_level),
+            memory: MemoryMonitor::new(config.budget),
             memberships,
             reconfiguration: Reconfiguration::new(config.seed),
             rejoins: Rejoins::default(),

@@ -6,7 +6,7 @@
 use lograft_raft as raft;
 use lograft_raft::{AppendResult, ReplyTo};
 use lograft_storage::LogOutline;
-use lograft_types::level::{program_name, release};
+use lograft_types::level::{self, program_name, release};
 use lograft_types::{
     BranchPoint, ClusterId, Entry, EntryId, EntryKind, EntryMeta, Identity, LogIndex, MAX_COUNTER,
     MAX_MEMBERSHIP_BYTES, Membership, NodeId, Term,
@@ -342,6 +342,21 @@ pub enum Refusal {
     /// A field has a value that the protocol does not allow.
     #[error("refused: {0}")]
     Malformed(String),
+}
+
+impl Refusal {
+    /// Checks that the peer `name`, which supports `level`, can be a member of a cluster at `cluster_level`. Either is 0
+    /// if it is not known.
+    ///
+    /// # Errors
+    /// [`Self::TooOld`] if the peer is below the cluster's level, or below any at which this version runs a cluster.
+    pub fn check_level(name: &str, level: u32, cluster_level: u32) -> Result<(), Self> {
+        if level < cluster_level || level::is_outdated(level) {
+            let needed = cluster_level.max(level::PREVIOUS);
+            return Err(Self::TooOld { name: name.to_owned(), level, needed });
+        }
+        Ok(())
+    }
 }
 
 impl Envelope {

@@ -65,7 +65,7 @@ pub struct HandshakeInfo {
     pub run_id: u64,
     /// Whether the sender has peer certificates, even if it does not use them yet.
     pub has_peer_tls: bool,
-    /// The sender's log; `None` from release 0.3, and once it is confirmed to agree with this node's.
+    /// The sender's log; `None` once it is confirmed to agree with this node's.
     pub log: Option<Box<AnnouncedLog>>,
 }
 

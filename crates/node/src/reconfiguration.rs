@@ -11,10 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lograft_kv::Command;
 use lograft_raft::ChangeRefusal;
-use lograft_types::level::Feature;
 use lograft_types::{
     ConfiguredMember, DEFAULT_PRIORITY, LogIndex, MAX_MEMBERS, MemberChange, Membership, NodeId, Revision,
-    Term, is_downgrade, is_tls_url, mark,
+    Term, is_downgrade, mark,
 };
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
@@ -304,7 +303,7 @@ impl Reconfiguration {
                 Ok(true)
             }
             MemberChange::Update { member, peer_urls, priority } => {
-                update(view, next, member, peer_urls, *priority)
+                update(next, member, peer_urls, *priority)
             }
             MemberChange::Fork { old, new } => {
                 if next.lineage != *old {
@@ -348,7 +347,7 @@ impl Reconfiguration {
                 known.peer_urls.join(", ")
             ));
         }
-        reachable(view, next, name, peer_urls)?;
+        check_peer_urls(next, name, peer_urls)?;
         if view.config.has_peer_tls {
             check_keeps_tls(next, peer_urls)?;
         }
@@ -465,19 +464,15 @@ pub(crate) fn late_pins(view: ClusterView<'_>) -> Vec<MemberChange> {
 
 /// Applies a [`MemberChange::Update`] to `next`. Returns whether `next` was modified.
 fn update(
-    view: ClusterView<'_>,
     next: &mut Membership,
     member: &str,
     peer_urls: &[String],
     priority: Option<u32>,
 ) -> Result<bool, String> {
     let before = member_named(next, member)?;
-    if priority.is_some() && !Feature::LeaderPriorities.is_enabled_at(view.committed().feature_level) {
-        return Err("priorities need a finalized upgrade: see `lograft upgrade`".to_owned());
-    }
     let sets_urls = priority.is_none() || !peer_urls.is_empty();
     if sets_urls {
-        reachable(view, next, &before.name, peer_urls)?;
+        check_peer_urls(next, &before.name, peer_urls)?;
     }
 
     let member = next.member_mut(before.id).expect("the member that was just found must exist");
@@ -511,18 +506,12 @@ fn lineage(view: ClusterView<'_>) -> u64 {
     Some(view.latest().lineage).filter(|lineage| *lineage != 0).unwrap_or(view.config.incarnation)
 }
 
-/// Validates the `peer_urls` of member `name`: the list must not be empty, all members must be able to reach
-/// them, and no other member may use the same URLs.
-fn reachable(
-    view: ClusterView<'_>,
-    next: &Membership,
-    name: &str,
-    peer_urls: &[String],
-) -> Result<(), String> {
+/// Validates the `peer_urls` of member `name`: the list must not be empty, and no other member may use the same
+/// URLs.
+fn check_peer_urls(next: &Membership, name: &str, peer_urls: &[String]) -> Result<(), String> {
     if peer_urls.is_empty() {
         return Err(format!("{name} needs a peer URL"));
     }
-    check_tls_support(view, next, peer_urls)?;
     let stays = |member: &&ConfiguredMember| {
         member.name != name && (next.voters.contains(&member.id) || next.learners.contains(&member.id))
     };
@@ -546,29 +535,6 @@ fn check_keeps_tls(next: &Membership, peer_urls: &[String]) -> Result<(), String
         Some(url) => Err(format!("{url} does not use TLS, but all members do: give an https:// URL")),
         None => Ok(()),
     }
-}
-
-/// Until the cluster has [`Feature::PeerTunnels`], a member needs certificates to reach an `https://` URL.
-fn check_tls_support(view: ClusterView<'_>, next: &Membership, peer_urls: &[String]) -> Result<(), String> {
-    if Feature::PeerTunnels.is_enabled_at(next.feature_level) {
-        return Ok(());
-    }
-    let lacks_tls = |member: &&ConfiguredMember| {
-        if member.id == view.id() {
-            return !view.config.has_peer_tls;
-        }
-        view.peers.handshake_info(member.id).is_some_and(|announced| !announced.has_peer_tls)
-    };
-    if let Some(url) = peer_urls.iter().find(|url| is_tls_url(url))
-        && let Some(member) = next.members.iter().find(lacks_tls)
-    {
-        return Err(format!(
-            "{url} needs TLS, and {} has no peer certificate: first finalize the upgrade, or give all members \
-             --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
-            member.name
-        ));
-    }
-    Ok(())
 }
 
 /// On the leader: explains why `learner` has not been promoted yet, and suggests a remedy.

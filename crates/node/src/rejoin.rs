@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use lograft_types::level::{self, Feature};
+use lograft_types::level;
 use lograft_types::{ConfiguredMember, MemberChange, Membership, NodeId, is_tls_url};
 use serde::{Deserialize, Serialize};
 
@@ -91,7 +91,7 @@ enum Obstacle {
 
 fn decide(facts: Facts<'_>) -> Decision<'_> {
     let old = facts.old;
-    if !facts.is_enabled || !Feature::AutoRejoin.is_enabled_at(facts.cluster_level) {
+    if !facts.is_enabled {
         return Decision::Wait(Obstacle::Disabled);
     }
     if facts.healthy_voters <= facts.voters / 2 {

@@ -54,7 +54,7 @@ pub enum RepairError {
     /// A snapshot cannot be read or removed.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// An entry holds an unknown command.
+    /// An entry holds a command that this version cannot apply.
     #[error("entry {0} cannot be applied: {1}")]
     UnknownCommand(EntryId, String),
     /// The state does not fit into the memory limit.
@@ -459,6 +459,9 @@ impl<O: Os> Repair<O> {
                 Ok(()) => applied = entry.id,
                 Err(RebuildError::Apply(error)) => {
                     return Err(RepairError::UnknownCommand(entry.id, error.to_string()));
+                }
+                Err(RebuildError::TooOld(why)) => {
+                    return Err(RepairError::UnknownCommand(entry.id, why.to_string()));
                 }
                 Err(RebuildError::NeedsHistory) => {
                     let state = self.grown(&store, rebuild.original(store.memory()))?;

@@ -80,7 +80,7 @@ pub fn snapshot_lines(lines: StoreLines) -> Lines {
 /// and the state hash.
 ///
 /// # Errors
-/// Fails if the snapshot is unreadable or corrupt, or was written by a newer version.
+/// Fails if the snapshot is unreadable or corrupt, or this version does not support it.
 pub fn load<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<Store, SnapshotError> {
     read_blocks(file, threads, WITH_PAIRS, |blocks| assemble(file, blocks, &mut Rebuild::default()))
 }
@@ -158,13 +158,14 @@ fn assemble<O: Os>(
 
     let (store, state_hash) = store.map_err(|error| file.corrupt(error.to_string()))?;
     check(file, store.len() as u64, state_hash)?;
+    store.check_level().map_err(|why| file.too_old(why))?;
     Ok(store)
 }
 
 /// Checks everything that [`load`] checks, without holding the store in memory.
 ///
 /// # Errors
-/// Fails if the snapshot is unreadable or corrupt, or was written by a newer version.
+/// Fails if the snapshot is unreadable or corrupt, or this version does not support it.
 pub fn verify<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<(), SnapshotError> {
     check_sums(file, sum_blocks(file, threads)?)
 }
@@ -187,6 +188,7 @@ pub fn snapshot_level<O: Os>(file: &SnapshotFile<O>) -> Result<u32, SnapshotErro
     let block = parse(file, 0, &file.read_block(0)?, WITHOUT_PAIRS)?;
     let mut sums = StoreCheck::default();
     sums.add(block).map_err(|error| file.corrupt(error.to_string()))?;
+    sums.check_level().map_err(|why| file.too_old(why))?;
     Ok(sums.feature_level())
 }
 
@@ -236,6 +238,7 @@ pub fn rehash(store: Store, progress: &mut dyn FnMut(u64) -> ControlFlow<()>) ->
 }
 
 fn check_sums<O: Os>(file: &SnapshotFile<O>, sums: StoreCheck) -> Result<(), SnapshotError> {
+    sums.check_level().map_err(|why| file.too_old(why))?;
     let keys = sums.keys();
     let hash = sums.state_hash(file.header().revision).map_err(|error| file.corrupt(error.to_string()))?;
     check(file, keys, hash)

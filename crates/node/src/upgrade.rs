@@ -4,19 +4,28 @@
 //!
 //! 1. A configuration requires the new level of every member. Being a membership change, it cannot overlap with the
 //!    admission of a member that runs the old release. Once it is committed, that release is refused.
-//! 2. [`Command::Upgrade`](lograft_kv::Command::Upgrade) raises the level of the state machine. Unlike a configuration,
+//! 2. [`Command::Upgrade`] raises the level of the state machine. Unlike a configuration,
 //!    it is replayed from backups, and stops a version that does not know it.
 //!
 //! The first configuration of a new cluster requires the highest level that all members support, and is followed by
 //! the same command.
 
+use lograft_kv::{Command, Store};
 use lograft_types::{ConfiguredMember, level};
 
 use crate::cluster_view::ClusterView;
 use crate::operator_log;
+use crate::pending::Operation;
 
 /// The longest pause after a failed automatic finalization. Each attempt appends an entry.
 const RETRY_MS: u64 = 60_000;
+
+/// Whether a write must wait until the first entries of a new cluster have raised its level. Before that, the releases
+/// could apply it differently, or it could prevent the [choice of the permission rules](crate::permission_rules).
+pub(crate) fn awaits_first_level(store: &Store, operation: &Operation) -> bool {
+    let Operation::Write { payload, .. } = operation else { return false };
+    !store.has_oldest_level() && Command::decode(payload).is_ok_and(|command| command.awaits_oldest_level())
+}
 
 /// Whether a member can take part in raising the cluster to this node's level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

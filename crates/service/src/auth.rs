@@ -10,7 +10,6 @@ use lograft_kv::{
 };
 use lograft_node::{ClientRequest, Consistency, Header, ResponseBody};
 use lograft_os::clock::date;
-use lograft_types::level::Feature;
 use lograft_types::{Reason, token};
 
 use crate::audit::AuditEvent;
@@ -167,10 +166,6 @@ impl Service {
                         which could lock you out: create a new token, and retry with that token";
                     return Err(Error::rejected(Reason::WouldLockOut, message));
                 }
-            }
-            // Until then, a leader could undo the change.
-            AccessChange::SetRules(_) if !store.is_enabled(Feature::SettledPermissionRules) => {
-                return Err(Error::from(&Refusal::UpgradeRequired).not_applied());
             }
             AccessChange::Disable
             | AccessChange::SetRole { .. }

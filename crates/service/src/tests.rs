@@ -97,15 +97,6 @@ impl Fixture {
         fixture
     }
 
-    async fn finalize(&self) {
-        let upgrade = Command::Upgrade { feature_level: lograft_types::level::CURRENT };
-        self.service
-            .handle()
-            .request(ClientRequest::Write(upgrade), RequestOptions::default())
-            .await
-            .unwrap();
-    }
-
     /// Admits a request of `user` on a new connection.
     async fn context(&self, user: &str) -> RequestContext {
         self.admit(Remote { certificate_name: Some(user.into()), ..Remote::default() }).await
@@ -611,7 +602,6 @@ async fn a_write_that_is_authorized_again_may_become_large() {
     let fixture = Fixture::with_auth().await;
     let apply =
         |command| fixture.service.handle().request(ClientRequest::Write(command), RequestOptions::default());
-    apply(Command::Upgrade { feature_level: lograft_types::level::CURRENT }).await.unwrap();
     let set_roles = |roles| apply(Command::Access(AccessChange::SetUser { name: "ann".to_owned(), roles }));
     let value = Some(vec![0; 1 << 20].into());
     let mut success = vec![Op::Set { key: "k".into(), value, lease: Attachment::None, prev_kv: false }];
@@ -638,8 +628,6 @@ async fn a_large_result_is_charged_whole_or_its_write_is_not_applied() {
         ..Limits::default()
     };
     let fixture = Fixture::with_limits(&limits).await;
-    let upgrade = ClientRequest::Write(Command::Upgrade { feature_level: lograft_types::level::CURRENT });
-    fixture.service.handle().request(upgrade, RequestOptions::default()).await.unwrap();
     fixture.swap(1 << 20).await.unwrap();
     let context = fixture.context("").await;
     let read_and_delete = |reads: usize| {

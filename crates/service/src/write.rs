@@ -51,8 +51,8 @@ impl Service {
     /// Submits a command, and repeats it as a large transaction if it needs to be one.
     async fn attempt(&self, context: &RequestContext, command: &Command) -> Result<Reply<Effect>, Error> {
         let reply = self.submit(context, command).await?;
-        // Only a transaction that needs it is marked as large, so that all others work at every feature level. One
-        // with a request id cannot be repeated, because its refusal is recorded.
+        // Only a transaction that needs it is marked as large. One with a request id cannot be repeated, because its
+        // refusal is recorded.
         if self.limits().allows_large_txns
             && matches!(reply.value, Effect::Refused(Refusal::TooLarge | Refusal::LeaseFull(_)))
             && let (_, Command::Txn(txn)) = command.split_user()

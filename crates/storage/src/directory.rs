@@ -35,6 +35,7 @@ use super::snapshot::{is_temporary, snapshot_index, snapshot_path};
 use super::summary::SUMMARY_FILE;
 use format::check_format;
 use lograft_os::{HostOs, Lock, Os, ReadFile, is_unreadable};
+use lograft_types::level::TooOld;
 use lograft_types::{Identity, NodeId};
 pub use meta::Meta;
 use state::DirectoryState;
@@ -161,17 +162,13 @@ pub enum DirectoryError {
         /// Names the release to use.
         program: String,
     },
-    /// The directory has a format that this version no longer reads.
-    #[error(
-        "data directory {path} has format {found}, which this version no longer reads; it was not changed. {remedy}"
-    )]
-    OlderFormat {
+    /// The directory has a format, a snapshot or a log that this version no longer supports.
+    #[error("data directory {path} was not changed, because {why}")]
+    TooOld {
         /// The data directory's path.
         path: PathBuf,
-        /// The format version found on disk.
-        found: u64,
-        /// Names the release to use, and the way from there to this one.
-        remedy: String,
+        /// Names the remedy.
+        why: TooOld,
     },
     /// `meta.json` is corrupt.
     #[error("{path} is corrupt ({reason}): {RESTORE_META}")]

@@ -81,7 +81,11 @@ pub fn records<O: Os>(os: O, dir: &Path, identity: Identity, snapshot: EntryId) 
         }
         Err(error) => Some(Problem::Corrupt(error)),
     };
-    // If the segments cannot be listed, there is nothing to read; `problem` already holds the error.
+    Records { problem, ..unchecked_records(os, dir) }
+}
+
+/// Like [`records`], without the first pass. Reads only as far as it is asked to, and ends silently at any problem.
+pub fn unchecked_records<O: Os>(os: O, dir: &Path) -> Records<O> {
     let segments = recovery::segments_in(&os, dir).unwrap_or(RangeInclusive::new(1, 0));
     let (next_segment, last_segment) = segments.into_inner();
     Records {
@@ -91,7 +95,7 @@ pub fn records<O: Os>(os: O, dir: &Path, identity: Identity, snapshot: EntryId) 
         image: None,
         next_segment,
         offset: FIRST_RECORD,
-        problem,
+        problem: None,
     }
 }
 

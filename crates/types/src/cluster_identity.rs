@@ -60,7 +60,7 @@ pub struct Instance {
 pub struct Ancestor {
     /// The earlier cluster.
     pub instance: Instance,
-    /// How much of its log the later cluster has; `None` if release 0.3 has created that cluster.
+    /// How much of its log the later cluster has; `None` if that is not recorded.
     pub branch: Option<BranchPoint>,
 }
 

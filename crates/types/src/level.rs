@@ -7,10 +7,16 @@
 //! Code never compares a level with a number. It names a [`Feature`], so a search for `Feature::` finds every check.
 //! CONTRIBUTING.md explains how to add one, and when to delete it.
 
-/// The level of a state that records none.
+/// The level of a state that records none. Every new cluster begins there.
 pub const BASE: u32 = 1;
 
-/// The lowest level at which this version runs a cluster. Backups of all levels can be restored.
+/// The level with which compatibility begins. This version has the rules of no lower one.
+///
+/// A new cluster passes the lower levels with its first entries, and some client writes may come before those. They
+/// are applied only if the level makes no difference to them. Anything else below this level is [`TooOld`].
+pub const OLDEST: u32 = 3;
+
+/// The lowest level at which this version runs a cluster.
 pub const PREVIOUS: u32 = CURRENT - 1;
 
 /// The highest level that this version supports.
@@ -28,6 +34,22 @@ pub fn release(level: u32) -> Option<&'static str> {
 /// Whether this version no longer runs a cluster at `level`. Level 0 means that the level is not known yet.
 pub fn is_outdated(level: u32) -> bool {
     (BASE..PREVIOUS).contains(&level)
+}
+
+/// Data needs the rules of a level below [`OLDEST`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "it needs the rules of a feature level below 3, which only lograft 0.4 has. Start or restore the cluster with that \
+     release, and run `lograft upgrade --finalize`. Then run `lograft snapshot` on every member, or take a new backup"
+)]
+pub struct TooOld;
+
+/// Checks the level of a stored configuration. That of a new cluster is 0, and then at least [`OLDEST`].
+///
+/// # Errors
+/// Fails for a level in between.
+pub fn check_configured(level: u32) -> Result<(), TooOld> {
+    if (BASE..OLDEST).contains(&level) { Err(TooOld) } else { Ok(()) }
 }
 
 /// Names the program to use in an error message. `release` may be untrusted text from a file.
@@ -52,56 +74,12 @@ pub fn new_cluster_warning(feature_level: u32) -> Option<String> {
 
 /// A change that the release before it does not understand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Feature {
-    /// The members' client URLs and the cluster's capacity are part of the replicated state.
-    ClientUrls,
-    /// A transaction can be exempt from the limits on the keys that it touches, and on the keys of a lease.
-    LargeTxns,
-    /// The permission rules are part of the replicated state, and can be etcd's.
-    PermissionRules,
-    /// A login can be ended.
-    Logout,
-    /// A user can have 1,024 logins instead of 64.
-    ManyLogins,
-    /// Users and client addresses can have rate limits.
-    RateLimits,
-    /// A snapshot has an outline of the entries that it replaces.
-    SnapshotOutline,
-    /// No leader chooses the permission rules anymore. Only an operator changes them.
-    SettledPermissionRules,
-    /// A member without peer certificates reaches members with TLS, through tunnels that those open.
-    PeerTunnels,
-    /// The state may take more of a node's memory, and the data more of the capacity.
-    LargerCapacity,
-    /// Overwrites that add a few bytes pass at the data limit.
-    GrowthReserve,
-    /// The leader replaces a member that has started with an empty directory.
-    AutoRejoin,
-    /// Members have leader priorities.
-    LeaderPriorities,
-    /// A voter dials every candidate, even one that its configuration lacks.
-    CandidateLinks,
-}
+pub enum Feature {}
 
 impl Feature {
     /// The level that enables the feature.
     pub const fn level(self) -> u32 {
-        match self {
-            Self::ClientUrls
-            | Self::LargeTxns
-            | Self::PermissionRules
-            | Self::Logout
-            | Self::RateLimits
-            | Self::ManyLogins => 2,
-            Self::SnapshotOutline
-            | Self::SettledPermissionRules
-            | Self::PeerTunnels
-            | Self::LargerCapacity
-            | Self::GrowthReserve
-            | Self::AutoRejoin
-            | Self::LeaderPriorities
-            | Self::CandidateLinks => 3,
-        }
+        match self {}
     }
 
     /// Whether a cluster at `level` may use the feature.

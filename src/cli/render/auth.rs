@@ -72,7 +72,7 @@ pub(in super::super) fn shown(format: Format, auth: v1::ShowAuthResponse) -> Str
         return line(&auth);
     }
     let state = if auth.enabled { "authentication is enabled" } else { "authentication is disabled" };
-    let rules = rules_name(&auth);
+    let rules = name(&auth.rules);
     format!(
         "{state}\npermission rules: {rules}\n{}{}{}",
         role_table(&auth),
@@ -85,13 +85,8 @@ pub(in super::super) fn shown(format: Format, auth: v1::ShowAuthResponse) -> Str
 pub(in super::super) fn rules(format: Format, auth: v1::ShowAuthResponse) -> String {
     match format {
         Format::Json => line(&auth),
-        Format::Simple | Format::Table => format!("{}\n", rules_name(&auth)),
+        Format::Simple | Format::Table => format!("{}\n", name(&auth.rules)),
     }
-}
-
-/// A node of release 0.3 does not report the rules.
-fn rules_name(auth: &v1::ShowAuthResponse) -> String {
-    if auth.rules.is_empty() { "unknown".to_owned() } else { name(&auth.rules) }
 }
 
 /// Renders the role list.

@@ -183,8 +183,6 @@ async fn every_method_that_changes_something_has_its_line() {
     ];
     for is_required in [false, true] {
         let (api, log) = start(is_required).await;
-        let upgrade = Command::Upgrade { feature_level: lograft_types::level::CURRENT };
-        api.handle().request(ClientRequest::Write(upgrade), RequestOptions::default()).await.unwrap();
         for (request, mut line) in steps.clone() {
             api.run(request).await;
             line["user"] = json!("root");

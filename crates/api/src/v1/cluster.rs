@@ -243,7 +243,7 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
 }
 
 fn memory_status(status: MemoryStatus, usage: lograft_service::MemoryUsage) -> v1::MemoryStatus {
-    let MemoryStatus { budget, used_bytes, state, capacity, feature_level } = status;
+    let MemoryStatus { budget, used_bytes, state, capacity } = status;
     v1::MemoryStatus {
         limit_bytes: budget.limit_bytes,
         limit_source: budget.source.name().to_owned(),
@@ -254,9 +254,9 @@ fn memory_status(status: MemoryStatus, usage: lograft_service::MemoryUsage) -> v
         buffers_bytes: usage.buffers_bytes,
         other_bytes: usage.other_bytes,
         capacity_bytes: capacity.memory_bytes,
-        data_limit_bytes: capacity.data_limit_bytes(feature_level).unwrap_or(0),
-        own_data_limit_bytes: lograft_kv::Capacity::new(budget.offered_capacity_bytes(feature_level))
-            .data_limit_bytes(feature_level)
+        data_limit_bytes: capacity.data_limit_bytes().unwrap_or(0),
+        own_data_limit_bytes: lograft_kv::Capacity::new(budget.capacity_bytes())
+            .data_limit_bytes()
             .unwrap_or(0),
         withheld_bytes: 0,
         history_capped_by: usage.history_capped_by.unwrap_or_default().to_owned(),

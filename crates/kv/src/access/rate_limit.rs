@@ -69,11 +69,8 @@ impl Access {
 mod tests {
     use std::net::Ipv4Addr;
 
-    use lograft_types::LogIndex;
-    use lograft_types::level::Feature;
-
     use super::*;
-    use crate::{AccessChange, Command, Effect, Store};
+    use crate::{AccessChange, Command};
 
     fn set(address: usize) -> AccessChange {
         let client = LimitedClient::Address(Ipv4Addr::from_bits(address as u32).into());
@@ -90,17 +87,8 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_limit_needs_its_feature_level_but_no_free_space() {
-        let mut store = Store::new();
-        let command = Command::Access(set(1));
-        assert!(command.only_deletes());
-        let refused = Effect::Refused(Refusal::UpgradeRequired);
-        assert_eq!(store.apply_command(LogIndex::new(1), &command).effect, refused);
-        store.apply_command(
-            LogIndex::new(2),
-            &Command::Upgrade { feature_level: Feature::RateLimits.level() },
-        );
-        assert_eq!(store.apply_command(LogIndex::new(3), &command).effect, Effect::Noted);
+    fn a_rate_limit_needs_no_free_space() {
+        assert!(Command::Access(set(1)).only_deletes());
     }
 
     #[test]

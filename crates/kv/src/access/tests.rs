@@ -588,14 +588,12 @@ fn logins_are_bounded_and_need_the_current_password_of_their_own_user() {
         Command::Authenticated(UserRef::Password { user: "app".to_owned(), password_id }, Box::new(change))
     };
     (0..100).for_each(|now_s| assert_eq!(bench.run(&login("app", now_s)), Effect::Noted));
-    assert_eq!(bench.store.access().logins.values().map(|login| login.expires_s).min(), Some(1100 - 64));
+    assert_eq!(bench.store.access().logins.values().map(|login| login.expires_s).min(), Some(1000));
     bench.run(&login("app", 2000));
     assert_eq!(bench.run(&login("root", 2001)), forbidden());
     assert_eq!(bench.store.access().logins.len(), 1);
 
     let logout = Command::Access(AccessChange::Logout { user: "app".to_owned(), sha256: "2000".to_owned() });
-    assert_eq!(bench.run_as("app", logout.clone()), Effect::Refused(Refusal::UpgradeRequired));
-    bench.run(&Command::Upgrade { feature_level: lograft_types::level::CURRENT });
     assert_eq!(bench.run_as("app", logout), Effect::Noted);
     assert_eq!(bench.run(&login("app", 2000)), Effect::Refused(Refusal::Unauthenticated));
     (2100..2200).for_each(|now_s| assert_eq!(bench.run(&login("app", now_s)), Effect::Noted));
@@ -607,12 +605,10 @@ fn logins_are_bounded_and_need_the_current_password_of_their_own_user() {
 }
 
 #[test]
-fn etcds_rules_need_their_feature_level_and_lift_the_size_limit() {
+fn etcds_rules_lift_the_size_limit() {
     let mut bench = Bench::new();
     let rules = Command::Access(AccessChange::SetRules(PermissionRules::Etcd));
     let large = Command::Access(AccessChange::AddRole { name: "r".repeat(MAX_ACCESS_BYTES as usize) });
-    assert_eq!(bench.run_as("root", rules.clone()), Effect::Refused(Refusal::UpgradeRequired));
-    bench.run(&Command::Upgrade { feature_level: lograft_types::level::CURRENT });
     assert_eq!(bench.run_as("root", large.clone()), Effect::Refused(Refusal::AccessFull));
     assert_eq!(bench.run_as("root", rules), Effect::Noted);
     assert_eq!(bench.run_as("root", large), Effect::Noted);
@@ -653,7 +649,6 @@ fn an_ended_login_is_never_stored_again() {
 #[test]
 fn by_etcds_rules_a_condition_needs_read_permission() {
     let mut bench = Bench::new();
-    bench.run(&Command::Upgrade { feature_level: lograft_types::level::CURRENT });
     bench.change(AccessChange::Enable);
     bench.change(AccessChange::SetRules(PermissionRules::Etcd));
     let delete = Command::Delete { key: bytes("a/1"), if_mod_revision: Some(Revision::new(1)) };
@@ -664,7 +659,6 @@ fn by_etcds_rules_a_condition_needs_read_permission() {
 #[test]
 fn logins_and_logouts_count_all_roles_as_work_even_if_refused() {
     let mut bench = Bench::new();
-    bench.run(&Command::Upgrade { feature_level: lograft_types::level::PREVIOUS });
     bench.change(AccessChange::Enable);
     let login = Login { user: "app".to_owned(), expires_s: 9 };
     let login = Command::Access(AccessChange::Login { sha256: "a".to_owned(), login, now_s: 0, epoch: 0 });

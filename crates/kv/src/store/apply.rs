@@ -8,7 +8,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lograft_types::level::Feature;
 use lograft_types::{LeaseId, LogIndex, Revision, mark};
 
 use super::Store;
@@ -171,7 +170,7 @@ impl Store {
     fn execute(&mut self, index: LogIndex, user: Option<&str>, command: Command) -> Outcome {
         let next = self.revision.next();
         let before = self.data_size();
-        self.deletions_bytes = Some(self.capacity().deletions_bytes(self.memory(), self.feature_level()));
+        self.deletions_bytes = Some(self.capacity().deletions_bytes(self.memory()));
         let max_trimmed = match command {
             Command::CompactTombstones { .. } => (TRIMMED_BY_NOOP, TRIMMED_BY_NOOP),
             // A new limit holds at once. The node applies this command on another thread.
@@ -242,7 +241,7 @@ impl Store {
                 Effect::Noted
             }
             Command::Upgrade { feature_level } => {
-                self.upgrade(feature_level);
+                self.cluster.upgrade(feature_level);
                 Effect::Noted
             }
             Command::Publish(publication) => {
@@ -251,7 +250,7 @@ impl Store {
             }
             Command::Access(change) => {
                 self.touched_keys += self.auth_change_work();
-                match self.auth.changed(&change, self.feature_level()) {
+                match self.auth.changed(&change) {
                     Ok(auth) => {
                         self.auth = auth;
                         Effect::Noted
@@ -267,14 +266,11 @@ impl Store {
         Outcome { revision: self.revision, effect }
     }
 
-    fn upgrade(&mut self, feature_level: u32) {
-        self.cluster.upgrade(feature_level);
-        if self.is_enabled(Feature::LargerCapacity) {
-            self.divide_capacity();
-        }
-    }
-
     fn publish(&mut self, publication: Publication) {
+        // A node halts before such an entry. Even without that, no command leads to a state that cannot be loaded.
+        if !self.has_oldest_level() {
+            return;
+        }
         // Before the first capacity, a leader with a quota has used the operator's limit to enforce it.
         if self.capacity().is_unlimited() && publication.capacity.quota_bytes > 0 {
             self.history.settings.limit_bytes = 0;

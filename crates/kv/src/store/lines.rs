@@ -1,7 +1,7 @@
 //! The snapshot encoding of the store: one JSON object per line.
 //!
 //! ```text
-//! {"feature_level":2,"release":"0.3","members":[{"id":7,"client_urls":["http://n1:2379"]}]}
+//! {"feature_level":3,"release":"0.4","members":[{"id":7,"client_urls":["http://n1:2379"]}]}
 //! {"forgotten":3}
 //! {"deleted":"farewell","revision":5}
 //! {"lease_clock_ms":2000}
@@ -33,6 +33,7 @@ use std::hint::black_box;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use lograft_types::level::TooOld;
 use lograft_types::{LeaseId, LogIndex, Revision};
 
 use super::rebuild::Rebuild;
@@ -524,6 +525,14 @@ impl StoreCheck {
     /// The feature level, which is known after the first block.
     pub const fn feature_level(&self) -> u32 {
         self.store.feature_level()
+    }
+
+    /// Like [`Store::check_level`]. The result is known after the first block.
+    ///
+    /// # Errors
+    /// See there.
+    pub fn check_level(&self) -> Result<(), TooOld> {
+        self.store.check_level()
     }
 
     /// Returns the [`Store::memory`] of a store with the lines added so far.

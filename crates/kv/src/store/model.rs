@@ -7,7 +7,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lograft_types::{LeaseId, LogIndex, Revision, level};
+use lograft_types::{LeaseId, LogIndex, Revision};
 use twox_hash::XxHash3_128;
 
 use super::Store;
@@ -82,8 +82,6 @@ pub(crate) struct Model {
     /// The applied requests, keyed by user and request id.
     requests: BTreeMap<(Option<String>, String), (Command, Outcome)>,
     auth: AuthState,
-    /// 0 until the first upgrade.
-    feature_level: u32,
     commands: u64,
     changes: u64,
     /// The keys that the current command has changed, in order.
@@ -107,9 +105,6 @@ impl Model {
             Command::Idempotent(request_id, command) => (Some(request_id), &**command),
             command => (None, command),
         };
-        if matches!(plain, Command::Publish(_)) && self.feature_level <= level::BASE {
-            return Outcome { revision: self.revision(), effect: Effect::Refused(Refusal::UpgradeRequired) };
-        }
         if let Some(refusal) = self.auth_refusal(user_ref, plain) {
             return Outcome { revision: self.revision(), effect: Effect::Refused(refusal) };
         }
@@ -234,11 +229,7 @@ impl Model {
                 self.past.was_limited = true;
                 Effect::Noted
             }
-            &Command::Upgrade { feature_level } => {
-                self.feature_level = self.feature_level.max(feature_level);
-                Effect::Noted
-            }
-            Command::Publish(_) => Effect::Noted,
+            Command::Upgrade { .. } | Command::Publish(_) => Effect::Noted,
             Command::Bump { revision } => {
                 self.changes = self.changes.max(revision.get().saturating_sub(1));
                 self.past.restored = self.revision();
@@ -289,7 +280,7 @@ impl Model {
                 }
                 Effect::Noted
             }
-            Command::Access(change) => match self.auth.changed(change, lograft_types::level::BASE) {
+            Command::Access(change) => match self.auth.changed(change) {
                 Ok(auth) => {
                     self.auth = auth;
                     Effect::Noted

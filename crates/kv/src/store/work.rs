@@ -105,8 +105,6 @@ impl Store {
             {
                 self.requests.len()
             }
-            // A new level may give request records less of the capacity.
-            Command::Upgrade { .. } => self.requests.len(),
             Command::CompactTombstones { through } => {
                 self.tombstones.count_until(*through.min(&self.history.floor()), max_keys)
             }
@@ -124,6 +122,7 @@ impl Store {
             Command::Set { .. }
             | Command::Delete { .. }
             | Command::Bump { .. }
+            | Command::Upgrade { .. }
             | Command::Publish(_)
             | Command::Grant { .. }
             | Command::Checkpoint(_) => 0,

@@ -194,10 +194,6 @@ fn a_large_transaction_needs_its_feature_level_and_has_a_bounded_result() {
         large_result_bytes: Some(MAX_LARGE_RETURNED_BYTES),
         ..Txn::default()
     };
-    assert_eq!(run(&mut store, large(2)).effect, Effect::Refused(Refusal::UpgradeRequired));
-
-    let feature_level = lograft_types::level::Feature::LargeTxns.level();
-    store.apply_command(store.applied().next(), &Command::Upgrade { feature_level });
     assert!(matches!(run(&mut store, large(2)).effect, Effect::Txn(_)));
     let too_many = MAX_LARGE_RETURNED_BYTES / value.len() + 1;
     assert_eq!(run(&mut store, large(too_many)).effect, Effect::Refused(Refusal::TooLarge));
@@ -293,8 +289,6 @@ fn a_prefix_is_a_range() {
 #[test]
 fn a_large_transaction_scans_the_store_a_bounded_number_of_times() {
     let mut store = store();
-    let feature_level = lograft_types::level::Feature::LargeTxns.level();
-    store.apply_command(store.applied().next(), &Command::Upgrade { feature_level });
     let success = (0..2000).map(|key| set(&format!("n/{key}"), "")).collect();
     run(&mut store, Txn { success, ..Txn::default() });
     let is_refused = |compare, success| {

@@ -15,11 +15,11 @@ const MINUTE_MS: u64 = 60_000;
 #[test]
 fn commands() {
     /// Later versions append to the file.
-    const ENTRIES_OF_0_2_0: usize = 41;
+    const ENTRIES_OF_0_4_0: usize = 50;
 
     let mut replay = Replay::default();
     let lines = include_str!("../../../../tests/fixtures/commands.txt").lines();
-    for line in lines.filter(|line| !line.starts_with('#')).take(ENTRIES_OF_0_2_0) {
+    for line in lines.filter(|line| !line.starts_with('#')).take(ENTRIES_OF_0_4_0) {
         let (_, entry) = line.split_once(' ').expect("a hash and an entry");
         replay.try_apply(entry);
         replay.restart("command");
@@ -40,7 +40,7 @@ fn raw_values() {
         r#""failure":[{"command":"SET","key64":"/w==","value_bytes":260}]}"#,
     );
 
-    let mut replay = Replay::default();
+    let mut replay = Replay::at_level(3);
     for _ in 0..2 {
         replay.apply([&set[..], &[0], &stuffed].concat());
         replay.apply([txn.as_bytes(), &[0], &other, &stuffed].concat());
@@ -72,7 +72,7 @@ fn log_in(replay: &mut Replay, user: &str, token: u64, now_s: u64, expires_s: u6
 
 #[test]
 fn access_changes() {
-    let mut replay = Replay::default();
+    let mut replay = Replay::at_level(3);
     enable_auth(&mut replay);
     let changes = [
         r#"{"add_user":{"name":"ann","password":"hash"}}"#,
@@ -105,20 +105,20 @@ fn access_changes() {
 
 #[test]
 fn login_expiry() {
-    let mut replay = Replay::default();
+    let mut replay = Replay::at_level(3);
     enable_auth(&mut replay);
     for user in 0..40 {
         replay.access(&format!(r#"{{"add_user":{{"name":"u{user}","password":"hash"}}}}"#));
     }
 
-    for token in 0..70 {
+    for token in 0..1030 {
         log_in(&mut replay, "u0", token, 0, 100 + token % 7);
     }
-    assert_eq!(replay.store.access().logins.len(), 64);
+    assert_eq!(replay.store.access().logins.len(), 1024);
     replay.restart("user limit");
 
-    for token in 70..2150 {
-        log_in(&mut replay, &format!("u{}", token % 40), token, 0, 100 + token % 7);
+    for token in 1030..2150 {
+        log_in(&mut replay, &format!("u{}", 1 + token % 39), token, 0, 100 + token % 7);
     }
     assert_eq!(replay.store.access().logins.len(), 2048);
     replay.restart("total limit");
@@ -132,7 +132,7 @@ fn login_expiry() {
 
 #[test]
 fn eviction_by_explicit_limit() {
-    let mut replay = Replay::default();
+    let mut replay = Replay::at_level(3);
     replay.limit_history(64 << 10);
     replay.set("quiet", 10);
     let quiet = replay.store.revision();
@@ -191,7 +191,7 @@ fn eviction_by_explicit_limit() {
 
 #[test]
 fn eviction_by_default_limit() {
-    let mut replay = Replay::default();
+    let mut replay = Replay::at_level(3);
     replay.noop(START_MS);
     replay.set("large", MIB);
     replay.touch("large", 300);
@@ -219,7 +219,7 @@ fn eviction_by_default_limit() {
 
 #[test]
 fn eviction_by_age() {
-    let mut replay = Replay::default();
+    let mut replay = Replay::at_level(3);
     replay.noop(START_MS);
     replay.set("quiet", 10);
     replay.set("large", MIB / 4);
@@ -247,7 +247,7 @@ fn eviction_by_age() {
 
 #[test]
 fn eviction_work_per_command() {
-    let mut replay = Replay::default();
+    let mut replay = Replay::at_level(3);
     replay.noop(START_MS);
     replay.set("small", 1000);
     replay.touch("small", 45_000);
@@ -272,7 +272,7 @@ fn eviction_work_per_command() {
 #[test]
 fn tombstone_limits() {
     let count = |replay: &Replay| replay.store.tombstones_in(&KeyRange::default());
-    let mut replay = Replay::default();
+    let mut replay = Replay::at_level(3);
     for (name, key_bytes, batches, limit) in [("count", 8, 105, 100_000), ("bytes", 1024, 13, 8192)] {
         for batch in 0..batches {
             replay.set_all((0..1000).map(|number| format!("{:0key_bytes$}", batch * 1000 + number)));
@@ -292,6 +292,32 @@ fn tombstone_limits() {
         replay.apply(format!(r#"{{"command":"FORGET","revision":{revision}}}"#));
     }
     replay.finish("tombstone_limits");
+}
+
+#[test]
+fn capacity_limits() {
+    let mut replay = Replay::at_level(3);
+    let capacity = r#"{"nominal_bytes":2097152,"memory_bytes":2097152,"quota_bytes":0}"#;
+    replay.apply(format!(r#"{{"command":"PUBLISH","members":[],"capacity":{capacity}}}"#));
+    for batch in 0..20 {
+        replay.set_all((0..1000).map(|number| format!("deleted/{batch}/{number}")));
+        replay.delete_prefix("deleted/");
+    }
+    replay.restart("tombstones");
+
+    let mut write = |key: usize, value_bytes: usize| {
+        let value = "v".repeat(value_bytes);
+        let id = format!("{key}-{value_bytes}");
+        let entry = format!(r#"{{"command":"SET","key":"{key}","value":"{value}","request_id":"{id}"}}"#);
+        !matches!(replay.try_apply(entry), Effect::Refused(Refusal::MemoryFull { .. }))
+    };
+    let keys = (0..).take_while(|key| write(*key, 200)).count();
+    let grown = (0..keys).take_while(|key| write(*key, 300)).count();
+    assert!((1..keys).contains(&grown), "the growth reserve is used up");
+    replay.restart("full");
+
+    replay.delete_prefix("");
+    replay.finish("capacity_limits");
 }
 
 /// Sends `count` requests, which must overflow the deduplication table. The user `quiet` stays just within the
@@ -322,7 +348,7 @@ fn overflow_requests(replay: &mut Replay, command: &str, count: usize) {
 
 #[test]
 fn request_expiry_by_count() {
-    let mut replay = Replay::default();
+    let mut replay = Replay::at_level(3);
     overflow_requests(&mut replay, r#"{"command":"DELETE","key":"missing""#, 1_070_000);
     replay.finish("request_expiry_by_count");
 }
@@ -330,7 +356,7 @@ fn request_expiry_by_count() {
 #[test]
 fn request_expiry_by_bytes() {
     let get = r#"{"command":"TXN","compare":[],"success":[{"command":"GET","key":"key"}],"failure":[]"#;
-    let mut replay = Replay::default();
+    let mut replay = Replay::at_level(3);
     replay.set("key", 2900);
     overflow_requests(&mut replay, get, 68_000);
 

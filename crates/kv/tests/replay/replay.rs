@@ -20,6 +20,13 @@ pub(crate) struct Replay {
 }
 
 impl Replay {
+    /// Begins with the entry that raises a new cluster to `level`.
+    pub(crate) fn at_level(level: u32) -> Self {
+        let mut replay = Self::default();
+        replay.apply(format!(r#"{{"command":"UPGRADE","feature_level":{level}}}"#));
+        replay
+    }
+
     /// Applies an entry, which may be refused.
     pub(crate) fn try_apply(&mut self, entry: impl AsRef<[u8]>) -> Effect {
         let outcome = self.store.apply(self.store.applied().next(), entry.as_ref()).expect("a valid entry");

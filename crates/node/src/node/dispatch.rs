@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use lograft_kv::{AccessChange, Command, with_time};
 use lograft_raft::Input;
-use lograft_types::level::Feature;
 use lograft_types::{EntryId, EntryKind, MemberChange, Membership, mark};
 
 use super::Node;
@@ -20,7 +19,6 @@ use crate::disk_reserve::{Candidate, DiskReserve};
 use crate::event::{Effects, ForwardFailure, ForwardRequest, ForwardToken};
 use crate::memberships::names;
 use crate::pending::{Kind, Operation, Read, RequestSource};
-use crate::permission_rules;
 use crate::quota::{exceeds_quota, is_quota_reached};
 use crate::request::{ClientRequest, ClientToken, Consistency, RequestError, ResponseBody};
 use crate::upgrade;
@@ -66,8 +64,11 @@ impl Node {
                 return;
             }
             ClientRequest::ChangeMembers(changes) => {
-                if let Err(error) = self.check_levels(&changes) {
-                    effects.client_responses.push((token, Err(error)));
+                // A leader with the previous release would find nothing to finalize.
+                if changes.contains(&MemberChange::FinalizeUpgrade)
+                    && let Err(why) = upgrade::check_versions(view!(self))
+                {
+                    effects.client_responses.push((token, Err(RequestError::NotChanged(why))));
                     return;
                 }
                 self.pending.park(Operation::Change { changes, origin }, timeout_ms);
@@ -95,19 +96,6 @@ impl Node {
             }
         };
         self.on_read(token, read, consistency, timeout_ms, effects);
-    }
-
-    /// Refuses the membership changes that a leader with the previous release would not understand.
-    fn check_levels(&self, changes: &[MemberChange]) -> Result<(), RequestError> {
-        if changes.contains(&MemberChange::FinalizeUpgrade) {
-            upgrade::check_versions(view!(self)).map_err(RequestError::NotChanged)?;
-        }
-        let sets_priority =
-            changes.iter().any(|change| matches!(change, MemberChange::Update { priority: Some(_), .. }));
-        if sets_priority && !Feature::LeaderPriorities.is_enabled_at(self.committed_members().feature_level) {
-            return Err(RequestError::NotUnderstood { needed: Feature::LeaderPriorities.level() });
-        }
-        Ok(())
     }
 
     fn on_read(
@@ -192,7 +180,11 @@ impl Node {
                 self.fail(waiter, self.not_leader(), effects);
             }
             if let Some(leader) = self.raft.leader() {
-                effects.forwards.extend(self.forwarding.forward(leader, &mut self.pending));
+                effects.forwards.extend(self.forwarding.forward(
+                    leader,
+                    &mut self.pending,
+                    self.applier.store(),
+                ));
             }
         }
     }
@@ -270,13 +262,12 @@ impl Node {
         let has_space = takes_commands && !self.credit.disk_full();
         self.disk_reserve.take_if(|reserve| has_space || reserve.term() != term);
 
-        let awaits_rules = permission_rules::is_choice_due(&self.config.leader, self.store());
         let mut waiters = Vec::new();
         let mut payloads = Vec::new();
         let mut refused = Vec::new();
         for (id, waiter) in self.pending.parked(Kind::Write) {
             let Operation::Write { payload, .. } = &waiter.operation else { continue };
-            if awaits_rules && permission_rules::enables_auth(payload) {
+            if upgrade::awaits_first_level(self.applier.store(), &waiter.operation) {
                 continue;
             }
             let payload = self.entry_payload(payload.clone(), &payloads);

@@ -115,8 +115,10 @@ impl Harness {
             repaired: None,
         };
         let report = LogReport { credit_bytes: 1 << 16, segment_bytes: 1 << 20, ..LogReport::default() };
+        let mut node = Node::new(config, state, recovered, &report);
+        node.peers.dialed();
         Self {
-            node: Node::new(config, state, recovered, &report),
+            node,
             report,
             unflushed: VecDeque::new(),
             durable: BTreeMap::new(),

@@ -41,7 +41,6 @@ impl Node {
     pub(super) fn on_memory(&mut self, budget: Budget, used_bytes: u64, effects: &mut Effects) {
         let reported_bytes = self.capacity_bytes();
         let state = self.store().memory();
-        self.memory.feature_level = self.memberships.latest().feature_level;
         self.memory.measured(budget, used_bytes);
         if self.capacity_bytes() != reported_bytes {
             self.comparison.report_now();

@@ -288,8 +288,7 @@ impl Node {
         self.peers.received(&envelope, stale_directory::durable_term(&response), self.pending.now_ms());
         if let raft::Response::RequestVote(vote) = &response
             && vote.granted
-            && (!identity::may_count_vote(view!(self), from)
-                || self.yielding.ignores_vote(view!(self), vote.term))
+            && (!identity::may_count_vote(view!(self)) || self.yielding.ignores_vote(view!(self), vote.term))
         {
             return;
         }

@@ -53,7 +53,6 @@ fn each_unmet_condition_prevents_the_replacement_and_is_explained() {
     };
     let cases = [
         (Facts { is_enabled: false, ..facts }, "--auto-rejoin"),
-        (Facts { cluster_level: level::PREVIOUS, ..facts }, "member replace n3"),
         (Facts { healthy_voters: 1, ..facts }, "no quorum"),
         (Facts { voters: 4, ..facts }, "no quorum"),
         (Facts { silent_ms: SILENCE_MS - 1, ..facts }, "is still running"),

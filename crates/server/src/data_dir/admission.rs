@@ -222,7 +222,8 @@ fn member_meta(
                 // Record the peer URL as advertised: the operator gave it to the cluster when adding this member.
                 peer_url: Some(config.peer_url.clone()),
                 cluster_token: token.map(str::to_owned),
-                ..new.with_ancestors(ancestors)
+                ancestors,
+                ..new
             }
         }
     })

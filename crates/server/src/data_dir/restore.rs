@@ -227,7 +227,7 @@ pub(super) fn write_directory(
         Ok(())
     })?;
     let ancestors = backup.cluster.map(|source| source.branch_at(BranchPoint { last, revision }));
-    let meta = meta.with_ancestors(ancestors.unwrap_or_default());
+    let meta = Meta { ancestors: ancestors.unwrap_or_default(), ..meta };
     let feature_level = lograft_node::snapshot_level(&new)?;
     let meta = meta.requiring(feature_level);
     directory.initialize(meta.clone())?;

@@ -25,7 +25,7 @@ use lograft_storage::{Directory, DirectoryError, HostOs, Meta, RecordKind, Summa
 use lograft_types::{EntryId, LogIndex};
 
 use super::DataDirError;
-use super::open::{check_backup, check_member_state};
+use super::open::{check_backup, check_level, check_member_state};
 use crate::data_dir::source::{Source, SourceError};
 use lograft_actor::snapshot_files::load_threads;
 
@@ -41,7 +41,7 @@ pub enum VerifyError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// The snapshots cannot be listed.
+    /// The snapshots cannot be listed, or the file is too old.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     /// The backup cannot be read, unpacked or copied to a temporary file.
@@ -219,6 +219,9 @@ pub fn verify_with_progress(
         return Err(VerifyError::Neither { path: source.name });
     }
     let file = file(source.name.clone(), source.open());
+    if let Err(error @ SnapshotError::TooOld { .. }) = file.result {
+        return Err(error.into());
+    }
     Ok(Findings {
         meta: None,
         files: vec![file],
@@ -243,11 +246,14 @@ fn directory(path: &Path) -> Result<Findings, VerifyError> {
         DirectoryError::NoMeta { path } => VerifyError::Neither { path },
         error => VerifyError::Directory(error),
     })?;
+    check_level(&directory)?;
     let meta = directory.meta().expect("an inspected directory should have metadata").clone();
     // Each snapshot must belong to this cluster, and its last index must match the index in its file name.
     let found =
         |index| file(snapshot_path(path, index), snapshot::open_at(&HostOs, path, index, meta.cluster_id));
-    let files: Vec<FileFindings> = snapshot::list(&HostOs, path)?.into_iter().map(found).collect();
+    let mut files: Vec<FileFindings> = snapshot::list(&HostOs, path)?.into_iter().map(found).collect();
+    // No start needs such a snapshot, because the directory has passed the check.
+    files.retain(|file| !matches!(file.result, Err(SnapshotError::TooOld { .. })));
     let newest = files.iter().find_map(|file| file.result.as_ref().ok());
     let snapshot_last = newest.map_or(EntryId::ORIGIN, |facts| facts.header.last);
     let mut log = LogFindings { entries: LiveEntries::default(), problem: None };

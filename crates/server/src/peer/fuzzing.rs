@@ -178,10 +178,9 @@ pub(crate) fn handshake(hello: &v1::HandshakeRequest) -> &'static str {
                 watermark: Some(hello.watermark.unwrap_or_default()),
                 ..hello.clone()
             };
-            let first_pins = hello.first_pins.clone();
             let is_search = hello.is_search;
             let url = hello.url.clone();
-            assert_eq!(v1::HandshakeRequest { version, is_search, url, first_pins, ..again }, hello);
+            assert_eq!(v1::HandshakeRequest { version, is_search, url, ..again }, hello);
             let response = wire::handshake_response_to_wire(envelope, info.clone(), watermark);
             assert_eq!(wire::handshake_info!(response), info);
             "handshake"

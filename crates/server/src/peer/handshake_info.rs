@@ -18,7 +18,7 @@ pub struct LocalHandshakeInfo {
     fixed: HandshakeInfo,
     reached_at: watch::Sender<Option<String>>,
     /// What this node knew of its cluster when it became a member.
-    pub(super) first_identity: ClusterIdentity,
+    first_identity: ClusterIdentity,
     /// The checksum of the state that this node was restored with.
     pub(super) restored_crc32c: Option<u32>,
 }

@@ -66,7 +66,6 @@ impl RepairService {
         }
         let range = LogIndex::new(message.first_index)..=LogIndex::new(message.last_index);
         let theirs = wire::identity::decode(&message.cluster_identity, Instance::new(envelope.cluster));
-        // A caller with release 0.3 announces no log.
         let log: AnnouncedLog = serde_json::from_slice(&message.log).unwrap_or_default();
         let (offer, unread) = match &self.source {
             Source::Node(raft, _) => {
@@ -97,7 +96,7 @@ impl RepairService {
                 (offer, range)
             }
         };
-        // A caller with release 0.3 sends no identity.
+        // Another directory of a member has the same cluster identity.
         match offer.membership.member(envelope.from) {
             Some(member) if ![0, envelope.incarnation].contains(&member.incarnation) => {
                 Err(refused(&Refusal::OtherDirectory { name: member.name.clone() }))

@@ -132,7 +132,7 @@ pub(super) fn peer_handshake_info(url: &str) -> HandshakeInfo {
         name: "n2".to_owned(),
         client_urls: vec!["http://n2:2379".to_owned()],
         peer_urls: vec![url.to_owned()],
-        feature_level: 1,
+        feature_level: lograft_types::level::PREVIOUS,
         auto_finalize_ms: None,
         incarnation: 12,
         added_index: LogIndex::new(13),

@@ -25,7 +25,6 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use lograft_net::{Duplex, wording};
 use lograft_node::HandshakeInfo;
 use lograft_types::MAX_MEMBERS;
-use lograft_types::level::Feature;
 use tokio::io::{AsyncBufReadExt, BufReader, DuplexStream, duplex};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -128,7 +127,7 @@ impl Link {
     /// Opens and serves tunnels to the `peer` at `url`, if it needs them, until the future is dropped.
     pub(super) async fn offer_tunnels(&self, url: String, peer: HandshakeInfo) -> Infallible {
         let Some(port) = self.dialer.tunnel_port() else { return pending().await };
-        if peer.has_peer_tls || !Feature::PeerTunnels.is_enabled_at(peer.feature_level) {
+        if peer.has_peer_tls {
             return pending().await;
         }
         let mut serving = JoinSet::new();

@@ -84,7 +84,6 @@ pub(super) fn handshake_to_wire(
         run_id: handshake_info.run_id,
         watermark: Some(watermark_to_wire(watermark)),
         is_search: false,
-        first_pins: Vec::new(),
         cluster_identity: Default::default(),
         url: String::new(),
         has_peer_tls: handshake_info.has_peer_tls,

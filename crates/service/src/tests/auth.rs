@@ -1,22 +1,15 @@
 //! Changes of the auth state.
 
 use lograft_kv::PermissionRules;
-use lograft_types::level::Feature;
 
 use super::*;
 
 #[tokio::test]
-async fn only_an_operator_of_a_finalized_cluster_changes_the_permission_rules() {
+async fn only_an_operator_changes_the_permission_rules() {
     let fixture = Fixture::with_auth().await;
     let root = fixture.context("root").await;
     let ann = fixture.context("ann").await;
     let service = &fixture.service;
-    let upgrade = Command::Upgrade { feature_level: Feature::PermissionRules.level() };
-    service.handle().request(ClientRequest::Write(upgrade), RequestOptions::default()).await.unwrap();
-    let early = service.change_auth(&root, AccessChange::SetRules(PermissionRules::Etcd)).await;
-    assert_eq!(early.unwrap_err().reason, Reason::UpgradeRequired);
-
-    fixture.finalize().await;
     for rules in [PermissionRules::Etcd, PermissionRules::Lograft] {
         service.change_auth(&ann, AccessChange::SetRules(rules)).await.unwrap_err();
         service.change_auth(&root, AccessChange::SetRules(rules)).await.unwrap();
@@ -27,7 +20,6 @@ async fn only_an_operator_of_a_finalized_cluster_changes_the_permission_rules() 
 #[tokio::test]
 async fn a_logout_waits_for_the_work_quota_of_its_user() {
     let fixture = Fixture::with_auth().await;
-    fixture.finalize().await;
     let ann = fixture.context("ann").await;
     let logout = Command::Access(AccessChange::Logout { user: "ann".to_owned(), sha256: "a".to_owned() });
     let permits = (exhaust(&ann, Work::Write(1000)).await, exhaust(&ann, Work::Write(1)).await);

@@ -7,7 +7,6 @@ use super::*;
 /// Both users may send one request and write one byte per second.
 async fn limited() -> Fixture {
     let fixture = Fixture::with_auth().await;
-    fixture.finalize().await;
     let root = fixture.context("root").await;
     for user in ["root", "ann"] {
         let limit =

@@ -2,16 +2,16 @@
 
 use std::path::Path;
 
-use lograft_types::level;
+use lograft_types::level::{self, TooOld};
 
 use super::{DirectoryError, Meta};
 
-/// The format of a new directory, which is the oldest that this version reads: the node may be joining a cluster that
-/// can still be rolled back.
+/// The format of a new directory. The node may be joining a cluster that can still be rolled back.
 pub const FORMAT_VERSION: u32 = format_at(level::PREVIOUS);
 
-/// The format of release 0.1, from which there is no rolling upgrade.
-const FORMAT_OF_0_1: u64 = 4;
+/// The format in which release 0.4 creates a directory, without naming a release. It keeps that until it learns its
+/// cluster's level.
+const NEW_FORMAT_OF_0_4: u64 = 7;
 
 /// The format of a directory whose cluster has this feature level.
 const fn format_at(feature_level: u32) -> u32 {
@@ -44,23 +44,8 @@ pub(super) fn check_format(dir: &Path, found: u64, release: Option<&str>) -> Res
             program: level::program_name(release),
         });
     }
-    if found >= u64::from(FORMAT_VERSION) {
+    if found >= u64::from(FORMAT_VERSION) || (found == NEW_FORMAT_OF_0_4 && release.is_none()) {
         return Ok(());
     }
-
-    let successor = (level::BASE..=level::CURRENT).find(|level| u64::from(format_at(*level)) == found + 1);
-    let remedy = match successor {
-        Some(next) if next > level::BASE => {
-            let program = level::program_name(level::release(next));
-            format!("Upgrade the cluster to {program} first, and run `lograft upgrade --finalize`")
-        }
-        Some(_) | None => {
-            let program = if found == FORMAT_OF_0_1 { "lograft 0.1" } else { "the version that wrote it" };
-            format!(
-                "To move the data, start the cluster with {program}, run `lograft backup`, and restore that file into \
-                 an empty directory on every member with this version's `lograft restore`"
-            )
-        }
-    };
-    Err(DirectoryError::OlderFormat { path, found, remedy })
+    Err(DirectoryError::TooOld { path, why: TooOld })
 }

@@ -43,9 +43,6 @@ pub struct Meta {
     /// The clusters from whose data this one was restored or recovered. Read them through [`Self::cluster`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ancestors: Vec<Ancestor>,
-    /// The id of the latest ancestor, which is all that release 0.3 reads and writes of them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replaces: Option<ClusterId>,
     /// The peer URL that the node has advertised to its cluster since the first start, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer_url: Option<String>,
@@ -81,7 +78,6 @@ impl Meta {
             peers: None,
             initial_members: Vec::new(),
             ancestors: Vec::new(),
-            replaces: None,
             peer_url: None,
             reached_at: None,
             cluster_token: None,
@@ -99,19 +95,7 @@ impl Meta {
     pub fn cluster(&self) -> ClusterIdentity {
         let own =
             Instance { node: self.node_id, added_index: self.added_index, ..Instance::new(self.cluster_id) };
-        let ancestors = match self.replaces {
-            Some(id) if self.ancestors.is_empty() => {
-                vec![Ancestor { instance: Instance::new(id), branch: None }]
-            }
-            Some(_) | None => self.ancestors.clone(),
-        };
-        ClusterIdentity { instance: own.with_pins(&self.initial_members), ancestors }
-    }
-
-    /// Records the clusters that the node's cluster descends from.
-    #[must_use]
-    pub fn with_ancestors(self, ancestors: Vec<Ancestor>) -> Self {
-        Self { replaces: ancestors.first().map(|latest| latest.instance.id), ancestors, ..self }
+        ClusterIdentity { instance: own.with_pins(&self.initial_members), ancestors: self.ancestors.clone() }
     }
 
     /// The node's identity.

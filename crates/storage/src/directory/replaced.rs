@@ -14,7 +14,6 @@ use std::path::{Path, PathBuf};
 
 use lograft_os::{HostOs, Os};
 use lograft_types::NodeId;
-use lograft_types::level::Feature;
 use tracing::warn;
 
 use super::{
@@ -75,9 +74,7 @@ impl Directory {
 fn successor(old: &Meta, incarnation: u64) -> Meta {
     let mut members = old.peers.as_ref().unwrap_or(&old.members).clone();
     members.retain(|member| member.name != old.name);
-    let new = Meta { members, former_node_id: Some(old.node_id), ..Meta::new(&old.name, incarnation) };
-    // An older release would not complete the move.
-    new.requiring(Feature::AutoRejoin.level())
+    Meta { members, former_node_id: Some(old.node_id), ..Meta::new(&old.name, incarnation) }
 }
 
 /// The id whose files may remain to be moved. Once the node has joined, all files are its own.

@@ -7,7 +7,6 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 
 use lograft_types::{ClusterId, EntryId, LogIndex, Member};
 
-use super::format::FORMAT_VERSION;
 use super::*;
 use crate::snapshot::SnapshotId;
 use crate::{FirstState, Log, LogOptions, Retirement};
@@ -213,16 +212,24 @@ fn the_log_opens_within_the_data_directory() {
 
 #[test]
 fn a_directory_of_an_older_format_is_refused_and_not_changed() {
-    for format_version in 1..FORMAT_VERSION {
+    for (format_version, release) in [(1, None), (4, None), (6, None), (7, Some("0.3"))] {
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path();
-        let json = encoded(&Meta { format_version, ..meta() });
+        let json = encoded(&Meta { format_version, release: release.map(str::to_owned), ..meta() });
         fs::write(path.join(META_FILE), &json).unwrap();
         let error = Directory::open(path).unwrap_err();
-        assert!(matches!(error, DirectoryError::OlderFormat { .. }), "{error}");
+        assert!(matches!(error, DirectoryError::TooOld { .. }), "{error}");
         assert_eq!(HostOs.list(path).unwrap(), [META_FILE]);
         assert_eq!(fs::read(path.join(META_FILE)).unwrap(), json);
     }
+}
+
+#[test]
+fn a_directory_that_the_previous_release_has_only_created_is_opened() {
+    let temporary = tempfile::tempdir().unwrap();
+    let created = Meta { format_version: 7, ..meta() };
+    fs::write(temporary.path().join(META_FILE), encoded(&created)).unwrap();
+    assert_eq!(Directory::open(temporary.path()).unwrap().meta(), Some(&created));
 }
 
 #[test]
@@ -231,7 +238,7 @@ fn the_format_rises_only_with_the_feature_level_and_never_falls() {
     let mut directory = Directory::open(temporary.path()).unwrap();
     directory.initialize(meta()).unwrap();
     for (feature_level, format_version, release) in
-        [(0, 7, None), (1, 7, None), (2, 7, None), (3, 8, Some("0.4")), (2, 8, Some("0.4"))]
+        [(0, 8, None), (3, 8, None), (4, 9, Some("0.5")), (3, 9, Some("0.5"))]
     {
         directory.update(directory.meta().unwrap().clone().requiring(feature_level)).unwrap();
         let stored = read_meta(temporary.path()).unwrap().unwrap();
@@ -241,11 +248,9 @@ fn the_format_rises_only_with_the_feature_level_and_never_falls() {
 
 #[test]
 fn the_refusal_of_another_format_names_the_release_to_use() {
-    for (format_version, release, advice) in [
-        (4, None, "with lograft 0.1,"),
-        (6, None, "to lograft 0.3 first"),
-        (99, Some("7.1"), "use lograft 7.1"),
-    ] {
+    for (format_version, release, advice) in
+        [(6, None, "only lograft 0.4"), (99, Some("7.1"), "use lograft 7.1")]
+    {
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path();
         let json = encoded(&Meta { format_version, release: release.map(str::to_owned), ..meta() });

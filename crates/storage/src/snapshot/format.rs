@@ -5,6 +5,7 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use lograft_types::level::{self, TooOld};
 use lograft_types::{ClusterId, EntryId, LogIndex, MAX_MEMBERSHIP_BYTES, Membership, Revision, Term};
 
 use crate::outline::{LogOutline, MAX_OUTLINE_BYTES};
@@ -56,7 +57,7 @@ pub struct SnapshotHeader {
     pub configuration: Membership,
     /// The number of keys in the state.
     pub keys: u64,
-    /// The outline of the entries up to `last`. It is empty below the feature level that records it.
+    /// The outline of the entries up to `last`. It omits those with which a new cluster reaches its level.
     pub outline: LogOutline,
 }
 
@@ -65,14 +66,8 @@ pub struct SnapshotHeader {
 pub(super) enum Defect {
     /// A newer version of Lograft wrote the line.
     Newer(String),
+    TooOld(TooOld),
     Corrupt(String),
-}
-
-/// A header field in backups of pre-release builds, which must stay restorable. It is ignored, and never written.
-#[derive(Serialize, Deserialize)]
-struct Needs {
-    level: u32,
-    version: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -88,8 +83,6 @@ struct RawHeader {
     keys: u64,
     #[serde(default, skip_serializing_if = "LogOutline::is_empty")]
     outline: LogOutline,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    needs: Option<Needs>,
 }
 
 impl Defect {
@@ -118,7 +111,6 @@ impl SnapshotHeader {
             configuration: self.configuration.clone(),
             keys: self.keys,
             outline: self.outline.clone(),
-            needs: None,
         })
     }
 
@@ -128,6 +120,8 @@ impl SnapshotHeader {
             return Err(Defect::newer_format_version(format));
         }
         let raw: RawHeader = parse("the header", bytes).map_err(|defect| match defect {
+            // Only backups from before the first feature level have this field.
+            Defect::Corrupt(reason) if reason.contains("unknown field `needs`") => Defect::TooOld(TooOld),
             // The first block's checksum was valid, so an unknown field comes from a newer version, not from
             // corruption.
             Defect::Corrupt(reason) if reason.starts_with("the header: unknown field") => {
@@ -155,6 +149,7 @@ impl SnapshotHeader {
         if raw.state_hash != format!("{:032x}", header.state_hash) {
             return Err(corrupt("a non-canonical state hash"));
         }
+        level::check_configured(header.configuration.feature_level).map_err(Defect::TooOld)?;
         Ok(header)
     }
 

@@ -145,25 +145,6 @@ fn the_growth_reserve_bounds_the_net_growth_until_the_data_is_below_its_limit() 
 }
 
 #[test]
-fn an_upgrade_moves_capacity_from_the_records_to_the_data() {
-    let mut store = Store::new();
-    let capacity = Capacity::new(CAPACITY_BYTES);
-    apply(&mut store, &Command::Upgrade { feature_level: 2 });
-    apply(&mut store, &Command::Publish(Publication { members: Vec::new(), capacity }));
-    apply(&mut store, &set("renewed", "v"));
-    fill(&mut store, &"v".repeat(800));
-    assert_eq!(store.data_limit_bytes(), Some(CAPACITY_BYTES / 4 * 3));
-    assert!(store.requests.memory_bytes() > CAPACITY_BYTES / 16);
-    assert!(!apply(&mut store, &set("renewed", "vv")).is_change());
-
-    apply(&mut store, &Command::Upgrade { feature_level: level::CURRENT });
-    assert_eq!(store.data_limit_bytes(), Some(CAPACITY_BYTES / 8 * 7));
-    assert!(store.requests.memory_bytes() <= CAPACITY_BYTES / 16);
-    assert_eq!(reloaded(&store), store);
-    assert!(apply(&mut store, &set("new", "v")).is_change());
-}
-
-#[test]
 fn no_transaction_adds_keys_or_attachments_to_full_data() {
     let mut store = small_store();
     let lease = LeaseId::new(1);

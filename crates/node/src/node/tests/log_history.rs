@@ -39,7 +39,10 @@ fn a_leader_refuses_a_member_with_commits_that_it_lacks() {
 fn a_candidate_yields_to_newer_data_for_a_while_and_then_keeps_that_member_out() {
     let mut bench = restarted();
     let handshake_info = committed_through(entry_id(1, 9));
-    bench.turn([Event::Handshake { from: N3, handshake_info, watermark: DiskWatermark::default() }]);
+    bench.turn([
+        Event::Handshake { from: N3, handshake_info, watermark: DiskWatermark::default() },
+        Event::Dialed,
+    ]);
     bench.ticks(160);
     let pre_vote = RequestVoteResponse { term: Term::new(2), granted: true, pre_vote: true };
     bench.respond(N2, Response::RequestVote(pre_vote));

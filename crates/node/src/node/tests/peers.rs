@@ -142,13 +142,6 @@ fn a_process_counts_no_votes_until_a_peer_has_dialed_it() {
 }
 
 #[test]
-fn the_vote_of_a_release_that_might_never_dial_counts_at_once() {
-    let mut bench = three_nodes();
-    bench.turn([handshake(N2, level::Feature::CandidateLinks.level() - 1)]);
-    assert!(campaigns_after_a_pre_vote(&mut bench));
-}
-
-#[test]
 fn the_link_to_a_leader_outside_the_configuration_follows_its_handshake() {
     let mut bench = three_nodes();
     bench.turn([handshake(N4, level::CURRENT)]);

@@ -667,25 +667,3 @@ fn a_restored_cluster_raises_its_revision_on_full_disks_too() {
     let revision = bench.applied(first).expect("there is space again");
     assert!(revision.get() > REVISION_GAP, "{revision:?}");
 }
-
-#[test]
-fn before_the_upgrade_is_finalized_a_tls_url_needs_certificates_on_all_members() {
-    let mut bench = three_nodes();
-    bench.turn([handshake(N2, level::PREVIOUS), handshake(N3, level::PREVIOUS)]);
-    bench.elect();
-    bench.acknowledge(N3);
-    replicate_to_all(&mut bench);
-    let refusal = |bench: &mut Bench| {
-        let token = bench.ask(change(vec![update("n2", "https://n2:1")]));
-        bench.error(token).map(|error| error.to_string())
-    };
-    assert!(refusal(&mut bench).unwrap().contains("n1 has no peer certificate"));
-
-    bench.node.config.has_peer_tls = true;
-    let without = HandshakeInfo { feature_level: level::PREVIOUS, ..HandshakeInfo::default() };
-    bench.turn([Event::Handshake { from: N3, handshake_info: without, watermark: DiskWatermark::default() }]);
-    assert!(refusal(&mut bench).unwrap().contains("n3 has no peer certificate"));
-
-    bench.turn([handshake(N3, level::PREVIOUS)]);
-    assert_eq!(refusal(&mut bench), None);
-}

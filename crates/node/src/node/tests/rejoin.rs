@@ -19,6 +19,7 @@ fn leading(count: u64) -> Bench {
         member.priority = 7;
     }
     let mut bench = Bench::started(state, recovered(0, &[]), default_config());
+    bench.turn([Event::Dialed]);
     bench.ticks(160);
     for pre_vote in [true, false] {
         bench.persist();

@@ -10,7 +10,6 @@ use lograft_node::EmptyNode;
 use lograft_proto::v1;
 use lograft_proto::v1::join_response::Answer;
 use lograft_proto::v1::raft_server::Raft;
-use lograft_types::level::Feature;
 use lograft_types::{ClusterId, ConfiguredMember, MAX_NAME_BYTES, Membership, level};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
@@ -246,10 +245,7 @@ pub(in crate::peer) fn may_rejoin(
     asks: &v1::JoinRequest,
 ) -> bool {
     let has_other_directory = ![0, asks.incarnation].contains(&member.incarnation);
-    asks.wants_rejoin
-        && !asks.is_restored
-        && has_other_directory
-        && Feature::AutoRejoin.is_enabled_at(newest.feature_level)
+    asks.wants_rejoin && !asks.is_restored && has_other_directory && newest.feature_level > 0
 }
 
 /// Decides whether to admit, refuse or allow the bootstrap of the node that sent a join request, given `membership`.

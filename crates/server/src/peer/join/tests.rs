@@ -374,7 +374,7 @@ fn only_an_empty_node_that_wants_to_rejoin_a_finalized_cluster_may_wait() {
     assert!(!may_rejoin(&current, &current.members[2], &wants(99)), "it is awaited");
     assert!(!may_rejoin(&current, n2, &asks("n2", 99, 0)));
     assert!(!may_rejoin(&current, n2, &v1::JoinRequest { is_restored: true, ..wants(99) }));
-    assert!(!may_rejoin(&Membership { feature_level: level::PREVIOUS, ..membership() }, n2, &wants(99)));
+    assert!(!may_rejoin(&Membership { feature_level: 0, ..membership() }, n2, &wants(99)));
 }
 
 fn wait(has_quorum: bool, reason: &str) -> RejoinWait {

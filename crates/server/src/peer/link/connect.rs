@@ -130,15 +130,9 @@ impl Link {
             peer_watermark,
         );
         let is_search = self.urls.borrow().first().is_none_or(|configured| configured != url);
-        let first_pins = wire::identity::pins_to_wire(&self.handshake_info.first_identity.instance);
         let cluster_identity = wire::identity::json(&self.handshake_info.cluster(&self.actor));
-        let mut hello = Request::new(v1::HandshakeRequest {
-            is_search,
-            first_pins,
-            cluster_identity,
-            url: url.to_owned(),
-            ..hello
-        });
+        let mut hello =
+            Request::new(v1::HandshakeRequest { is_search, cluster_identity, url: url.to_owned(), ..hello });
         hello.set_timeout(self.silence.max(HANDSHAKE_TIMEOUT));
         let answer = client.handshake(hello).await?.into_inner();
         let envelope: Envelope = wire::envelope!(answer);
@@ -156,10 +150,8 @@ impl Link {
             return Err(LinkError::OtherIncarnation);
         }
         let needed = self.actor.committed_members().borrow().feature_level;
-        if answer.feature_level < needed {
+        if let Err(refusal) = Refusal::check_level(&self.peer.name, answer.feature_level, needed) {
             self.actor.refused().await?;
-            let refusal =
-                Refusal::TooOld { name: self.peer.name.clone(), level: answer.feature_level, needed };
             return Err(Status::failed_precondition(refusal.to_string()).into());
         }
         Ok((client, answer))

@@ -23,7 +23,7 @@ use lograft_proto::v1::repair_client::RepairClient;
 use lograft_storage::snapshot::{Progress, SnapshotError, SnapshotFile, SnapshotReceiver};
 use lograft_storage::{HostOs, LogOptions, Meta};
 use lograft_types::{
-    ClusterId, ClusterIdentity, Instance, LogIndex, Member, check_name, check_peer_urls, is_downgrade,
+    ClusterId, ClusterIdentity, LogIndex, Member, check_name, check_peer_urls, is_downgrade,
 };
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -234,12 +234,6 @@ impl Fetcher {
         let response = response.inspect_err(|status| self.check_dismissal(peer, &url, status))?;
         let offer = offer_from_wire(response.into_inner());
         let offer = offer.map_err(|refusal| refused(&refusal))?;
-        let added_index =
-            offer.membership.member(peer.id).map(|member| member.added_index).unwrap_or_default();
-        // A peer with release 0.3 has not compared the identities.
-        let theirs = Instance { node: peer.id, added_index, ..Instance::new(self.meta.cluster_id) };
-        let theirs = ClusterIdentity::from(theirs).with_configuration(&offer.membership);
-        check_cluster(&self.cluster, &theirs).map_err(|refusal| refused(&refusal))?;
         Ok((client, offer))
     }
 }

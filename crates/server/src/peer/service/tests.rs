@@ -175,7 +175,7 @@ async fn a_handshake_identifies_both_sides_and_responses_carry_the_incarnation()
         name: "n2".to_owned(),
         client_urls: vec!["http://n2:2379".to_owned()],
         peer_urls: vec!["http://n2:2380".to_owned(), "http://n2:2381".to_owned()],
-        feature_level: 1,
+        feature_level: lograft_types::level::PREVIOUS,
         auto_finalize_ms: None,
         incarnation: 12,
         added_index: LogIndex::new(13),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lograft_node::{Dismissal, EmptyNode};
 use lograft_proto::v1;
-use lograft_types::{ClusterId, ClusterIdentity, Instance, LogIndex, NodeId};
+use lograft_types::{ClusterId, ClusterIdentity, Instance};
 use serde::Serialize;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
@@ -19,7 +19,7 @@ pub(in crate::peer) fn json(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).expect("numbers and strings should be serializable").into()
 }
 
-/// Decodes the field `cluster_identity`. Release 0.3 does not send it, so only `fallback` is known of such a peer.
+/// Decodes the field `cluster_identity`. If it is invalid, only `fallback` is known of the peer.
 pub(in crate::peer) fn decode(field: &[u8], fallback: Instance) -> ClusterIdentity {
     match serde_json::from_slice::<ClusterIdentity>(field) {
         Ok(cluster) if cluster.instance.id == fallback.id => cluster,
@@ -28,17 +28,7 @@ pub(in crate::peer) fn decode(field: &[u8], fallback: Instance) -> ClusterIdenti
 }
 
 pub(in crate::peer) fn from_handshake(hello: &v1::HandshakeRequest) -> ClusterIdentity {
-    let fallback = Instance {
-        pins: hello.first_pins.iter().map(|pin| (NodeId::new(pin.node_id), pin.incarnation)).collect(),
-        node: NodeId::new(hello.from),
-        added_index: LogIndex::new(hello.added_index),
-        ..Instance::new(ClusterId::new(hello.cluster_id))
-    };
-    decode(&hello.cluster_identity, fallback)
-}
-
-pub(in crate::peer) fn pins_to_wire(instance: &Instance) -> Vec<v1::MemberPin> {
-    instance.pins.iter().map(|(id, &incarnation)| v1::MemberPin { node_id: id.get(), incarnation }).collect()
+    decode(&hello.cluster_identity, Instance::new(ClusterId::new(hello.cluster_id)))
 }
 
 pub(in crate::peer) fn with_dismissal(mut status: Status, dismissal: &Dismissal) -> Status {

@@ -25,7 +25,6 @@ pub(in crate::peer) fn hashes_to_wire(
         incarnation: envelope.incarnation,
         hashes: hashes.iter().map(convert).collect(),
         nominal_capacity_bytes: capacity_bytes,
-        capacity_bytes,
     }
 }
 

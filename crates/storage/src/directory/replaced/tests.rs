@@ -3,7 +3,7 @@ use lograft_types::{ClusterId, Member};
 
 use super::*;
 use crate::directory::parse_meta;
-use crate::{DirectoryState, FORMAT_VERSION, FirstState};
+use crate::{DirectoryState, FirstState};
 
 const ID: NodeId = NodeId::new(1);
 const DATA: [&str; 5] =
@@ -125,7 +125,6 @@ fn the_new_identity_knows_the_latest_peers_and_may_only_join() {
         let new = successor(&Meta { peers: Some(peers.clone()), ..old() }, 12);
         assert_eq!(new.members, peers);
         assert!(new.is_late());
-        assert!(new.format_version > FORMAT_VERSION);
     }
 }
 

@@ -46,11 +46,18 @@ fn the_status_shows_which_members_are_pinned() {
 }
 
 #[test]
-fn a_command_of_the_base_level_is_accepted_before_the_first_configuration() {
+fn only_ordinary_writes_are_accepted_before_the_first_configuration() {
     let mut bench = three_nodes();
     bench.elect();
-    let accepted = bench.ask(ClientRequest::Write(Command::Access(lograft_kv::AccessChange::Disable)));
+    let held = bench.ask(ClientRequest::Write(Command::Access(lograft_kv::AccessChange::Disable)));
+    let accepted = bench.ask(set("k", "v"));
     replicate_to_all(&mut bench);
     assert_eq!(appended(&bench), []);
     assert!(matches!(bench.response_to(accepted), Some(Ok(_))));
+    assert!(bench.response_to(held).is_none());
+
+    bench.turn([handshake(N2, level::CURRENT), handshake(N3, level::CURRENT)]);
+    replicate_to_all(&mut bench);
+    replicate_to_all(&mut bench);
+    assert!(matches!(bench.response_to(held), Some(Ok(_))));
 }

@@ -59,7 +59,7 @@ fn write_burst(bench: &mut Bench) {
 }
 
 /// Makes n1 follow `leader` in the next term.
-fn follow(bench: &mut Bench, leader: NodeId) {
+pub(super) fn follow(bench: &mut Bench, leader: NodeId) {
     let term = bench.node.raft().term().next();
     let last = bench.node.raft().last();
     bench.peer(leader, append(leader, term.get(), (last.term.get(), last.index.get()), Vec::new(), 0));
@@ -88,23 +88,6 @@ fn a_priority_survives_a_new_url_and_a_replacement() {
     let replaced =
         complete(&mut bench, vec![remove("n3"), add("n3", "http://n3:9"), add("n4", "http://n4:9")]);
     assert_eq!(["n3", "n4"].map(|name| replaced.find(name).unwrap().priority), [0, 1]);
-}
-
-#[test]
-fn priorities_are_refused_until_the_upgrade_is_finalized() {
-    let mut bench = three_nodes();
-    bench.turn([handshake(N2, level::CURRENT), handshake(N3, level::PREVIOUS)]);
-    bench.elect();
-    replicate_to_all(&mut bench);
-    let request = ForwardRequest::Change(vec![prioritize("n2", 5)]);
-    bench.turn([Event::Forwarded { token: ForwardToken(1), request, timeout_ms: 1000 }]);
-    assert!(matches!(bench.forward_responses[..], [(_, Err(RequestError::NotChanged(_)))]));
-
-    follow(&mut bench, N3);
-    let token = bench.ask(change(vec![prioritize("n2", 5)]));
-    let needed = level::Feature::LeaderPriorities.level();
-    assert_eq!(bench.error(token), Some(&RequestError::NotUnderstood { needed }));
-    assert!(bench.forwards.is_empty(), "the leader could not decode the request");
 }
 
 #[test]

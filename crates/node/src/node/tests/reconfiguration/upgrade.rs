@@ -60,11 +60,29 @@ fn a_new_cluster_starts_at_the_highest_level_that_all_members_support() {
 }
 
 #[test]
-fn a_command_is_refused_until_its_level_is_committed() {
+fn a_peer_of_an_outdated_release_is_refused_even_before_the_first_configuration() {
+    let outdated = HandshakeInfo { feature_level: level::PREVIOUS - 1, ..HandshakeInfo::default() };
+    let refusal = three_nodes().node.check_handshake(N3, &outdated, &DiskWatermark::default()).unwrap_err();
+    assert!(refusal.to_string().ends_with("upgrade it to lograft 0.4"), "{refusal}");
+}
+
+#[test]
+fn a_node_halts_at_an_entry_that_needs_the_rules_of_a_lower_level() {
+    let mut bench = alone();
+    bench.ask(ClientRequest::Write(Command::Publish(lograft_kv::Publication::default())));
+    bench.persist();
+    assert!(matches!(bench.halt, Some(HaltReason::TooOld { .. })), "{:?}", bench.halt);
+    assert_eq!(bench.node.applied(), LogIndex::new(2));
+}
+
+#[test]
+fn a_follower_forwards_only_ordinary_writes_before_the_first_level() {
     let mut bench = three_nodes();
-    let early = bench.ask(ClientRequest::Write(Command::Publish(lograft_kv::Publication::default())));
-    let needed = level::Feature::ClientUrls.level();
-    assert_eq!(bench.error(early), Some(&RequestError::NotUnderstood { needed }));
+    super::priorities::follow(&mut bench, N3);
+    bench.ask(ClientRequest::Write(Command::Access(AccessChange::Disable)));
+    assert!(bench.forwards.is_empty());
+    bench.ask(set("k", "v"));
+    assert_eq!(bench.forwards.len(), 1);
 }
 
 #[test]
@@ -207,8 +225,10 @@ fn a_new_cluster_has_the_permission_rules_of_its_first_leader() {
 
 #[test]
 fn enabling_auth_waits_for_the_choice_of_the_permission_rules() {
-    let mut bench = mixed();
+    let mut bench = three_nodes();
     bench.node.config.leader.initial_permission_rules = PermissionRules::Etcd;
+    bench.turn([handshake(N2, level::CURRENT), handshake(N3, level::PREVIOUS)]);
+    bench.elect_without_commit();
     let user = AccessChange::SetUser { name: ROOT.to_owned(), roles: [ROOT.to_owned()].into() };
     for write in [user, AccessChange::Enable] {
         bench.ask(ClientRequest::Write(Command::Access(write)));

@@ -93,6 +93,7 @@ fn by(user: &str, command: Command) -> Command {
 /// A leader with the keys 0 to 999 and a nearly full disk. The users ann and eve may write, and root is the operator.
 fn nearly_full(auth: AccessChange) -> Bench {
     let mut bench = alone();
+    bench.ask(ClientRequest::Write(Command::Upgrade { feature_level: lograft_types::level::CURRENT }));
     for key in 0..1000 {
         bench.ask(set(&key.to_string(), "v"));
         bench.persist();
