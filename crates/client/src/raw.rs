@@ -9,6 +9,7 @@ mod inspect;
 mod known_cluster;
 mod lease;
 mod pipeline;
+mod probe;
 mod watch;
 mod write;
 
@@ -308,7 +309,7 @@ impl RawClient {
         self.each(STATUS, &v1::StatusRequest { others: true }).await
     }
 
-    /// Checks concurrently whether each endpoint serves linearizable reads and accepts writes.
+    /// Checks concurrently whether each endpoint is ready and accepts writes.
     pub async fn healths(&self) -> Answers<v1::HealthResponse> {
         self.each("/lograft.v1.Cluster/Health", &v1::HealthRequest {}).await
     }

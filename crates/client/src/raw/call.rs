@@ -1,5 +1,7 @@
 //! gRPC calls on pre-encoded messages, so that the call machinery is compiled once rather than per message type.
 
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, BufMut, Bytes};
@@ -12,7 +14,7 @@ use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::codegen::{Service, StdError, http};
+use tonic::codegen::{Body as _, Service, StdError, http};
 use tonic::transport::{self, Channel, channel};
 use tonic::{Request, Status, Streaming};
 
@@ -101,6 +103,18 @@ pub(super) async fn bidirectional(
     let mut grpc = grpc(channel);
     ready(&mut grpc).await?;
     Ok(grpc.streaming(request, PathAndQuery::from_static(method), RawCodec).await?.into_inner())
+}
+
+/// Sends a plain `GET` of `path`. Returns the response's head, and the beginning of its body.
+pub(super) async fn http_get(
+    mut channel: Channel,
+    path: &'static str,
+) -> Result<http::Response<Bytes>, StdError> {
+    poll_fn(|context| channel.poll_ready(context)).await?;
+    let (head, mut body) = channel.call(http::Request::get(path).body(Body::empty())?).await?.into_parts();
+    let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await.transpose()?;
+    let text = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
+    Ok(http::Response::from_parts(head, text))
 }
 
 fn grpc(channel: Channel) -> Grpc<Checked> {

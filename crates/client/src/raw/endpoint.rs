@@ -3,8 +3,11 @@
 //! The kernel accepts connections even for a hung process. A connection therefore counts as established only once the
 //! node has sent its first bytes, which an HTTP/2 server does unprompted. Transparent reconnection is disabled, because
 //! it would send a request on the new connection before that check.
+//!
+//! A starting node stays silent until it gets a request. It is therefore prompted with a liveness probe, but only after
+//! the other endpoints have had their chance.
 
-use std::future::ready;
+use std::future::{pending, ready};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -13,13 +16,14 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_util::io::InspectReader;
 use tonic::codegen::http::uri::InvalidUri;
 use tonic::transport::{self, Channel};
 
+use super::call::http_get;
 use super::failure::Failure;
 use super::pipeline::Pipeline;
 use crate::Error;
@@ -33,6 +37,9 @@ const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// The largest window that HTTP/2 allows, so that an unread watch stops only its own stream. It takes about a thousand
 /// full streams to exhaust it.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+
+/// How long a node may stay silent on a new connection before it is prompted. It exceeds [`super::SLOW_AFTER`].
+const PROMPT_AFTER: Duration = Duration::from_millis(500);
 
 /// An address to connect to, and the connection in use.
 #[derive(Debug)]
@@ -209,6 +216,7 @@ impl Endpoint {
             is_interrupted.store(error.kind() != io::ErrorKind::InvalidData, Ordering::Relaxed);
             tls::client_handshake_error(error)
         };
+        let limit = self.stage_timeout(deadline);
         let handshake = async {
             let stream: Box<dyn Duplex> = match tls {
                 Some((name, connector)) => {
@@ -224,14 +232,24 @@ impl Endpoint {
             };
             let channel = net::channel(self.transport.clone(), Box::new(once)).await;
             let channel = channel.map_err(|error| io::Error::other(root_cause(&error)))?;
-            first_bytes.await.map_err(|_| io::Error::other(self.why_closed()))?;
+            let prompt = async {
+                sleep(PROMPT_AFTER.min(limit / 2)).await;
+                // Only the first bytes count.
+                let _ = http_get(channel.clone(), "/livez").await;
+                pending().await
+            };
+            let responded = tokio::select! {
+                biased;
+                responded = first_bytes => responded,
+                never = prompt => never,
+            };
+            responded.map_err(|_| io::Error::other(self.why_closed()))?;
             Ok(Connection {
                 channel,
                 pipeline: Pipeline::new(Handle::current()),
                 open: Arc::downgrade(&open),
             })
         };
-        let limit = self.stage_timeout(deadline);
         timeout_at(deadline.min(Instant::now() + limit), handshake).await.unwrap_or_else(|_| {
             Err(io::Error::other(format!(
                 "connected, but the node sent no response within {}",

@@ -24,14 +24,15 @@ impl MutePort {
     }
 }
 
-/// Whether the bytes that an HTTP/2 client sent on a new connection contain a request's headers.
+/// Whether the bytes that an HTTP/2 client sent on a new connection contain a request with a body, unlike a probe.
 pub(super) fn holds_a_request(bytes: &[u8]) -> bool {
     const PREFACE_BYTES: usize = 24;
     const HEADERS_FRAME: u8 = 1;
+    const END_STREAM: u8 = 1;
     let mut frames = bytes.get(PREFACE_BYTES..).unwrap_or_default();
-    while let [high, middle, low, kind, _, _, _, _, _, rest @ ..] = frames {
+    while let [high, middle, low, kind, flags, _, _, _, _, rest @ ..] = frames {
         let payload_bytes = u32::from_be_bytes([0, *high, *middle, *low]) as usize;
-        if *kind == HEADERS_FRAME && rest.len() >= payload_bytes {
+        if *kind == HEADERS_FRAME && flags & END_STREAM == 0 && rest.len() >= payload_bytes {
             return true;
         }
         frames = rest.get(payload_bytes..).unwrap_or_default();
