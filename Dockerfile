@@ -69,7 +69,8 @@ ENV LOGRAFT_DATA_DIR=/var/lib/lograft \
     LOGRAFT_LISTEN_PEER_URLS=http://0.0.0.0:2380 \
     LOGRAFT_INITIAL_ADVERTISE_PEER_URLS=http://127.0.0.1:2380
 
+# Liveness, not readiness: Docker Swarm publishes only the names of healthy containers, and members need each other's.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=10s --retries=3 \
-    CMD ["/lograft", "status", "--endpoints", "127.0.0.1:2379"]
+    CMD ["/lograft", "health", "--alive", "--endpoints", "127.0.0.1:2379"]
 ENTRYPOINT ["/lograft"]
 CMD ["serve"]

@@ -14,7 +14,7 @@ x-node: &node
   depends_on:
     certificates: {condition: service_completed_successfully}
   healthcheck:
-    test: ["CMD", "/lograft", "status", "--endpoints", "127.0.0.1:2381"]
+    test: ["CMD", "/lograft", "health", "--ready", "--endpoints", "127.0.0.1:2381"]
 
 x-tls: &tls
   LOGRAFT_INITIAL_CLUSTER: n1=https://n1:2380,n2=https://n2:2380,n3=https://n3:2380

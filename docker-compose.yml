@@ -28,7 +28,7 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   healthcheck:
-    test: ["CMD", "/lograft", "status", "--endpoints", "127.0.0.1:2379"]
+    test: ["CMD", "/lograft", "health", "--ready", "--endpoints", "127.0.0.1:2379"]
     interval: 5s
     timeout: 5s
     retries: 3

@@ -21,7 +21,7 @@ Exit codes:
   2    no endpoint accepted a connection
   3    invalid input (a key too long, a file that cannot be read, not a data directory)
   4    `get --fail`: key not found
-  5    interrupted; or an endpoint does not respond (`status`) or is unhealthy (`health`)
+  5    interrupted; or an endpoint does not respond or is starting (`status`), or is unhealthy (`health`)
   6    `serve`: the node was removed or superseded, or its data directory is a stale copy; do not restart it
   7    `lock` or `elect`: still held by another client when --command-timeout expired
   8    a condition failed: --if-mod-revision, --if-value, --if-lease, a `txn` comparison, an `edit` conflict
@@ -216,6 +216,18 @@ pub struct MoveLeaderArgs {
     pub to: String,
     #[command(flatten)]
     pub client: ClientArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct HealthArgs {
+    /// Check only that the node is alive: a restart would not help
+    #[arg(long, conflicts_with = "ready")]
+    pub alive: bool,
+    /// Check only that the node is ready: it may get traffic, and the next member may be taken down
+    #[arg(long)]
+    pub ready: bool,
+    #[command(flatten)]
+    pub targets: StatusArgs,
 }
 
 #[derive(Debug, Args)]

@@ -140,14 +140,16 @@ async fn supervise(
         report(DEBUG_BUILD_NOTE);
     }
     report(&format!("nodes: {}; logs in {}", plan.nodes.len(), plan.logs()));
-    systemd::ready(&format!("supervising {} nodes; logs in {}", plan.nodes.len(), plan.logs()));
     let mut ready = false;
     let mut failed = BTreeSet::new();
     let result = loop {
         tokio::select! {
             _ = signals.any() => break Ok(()),
             Some(event) = nodes.happened.recv() => {
-                ready |= matches!(event, Event::Ready);
+                if event == Event::Ready {
+                    ready = true;
+                    systemd::ready(&format!("supervising {} nodes; logs in {}", plan.nodes.len(), plan.logs()));
+                }
                 if let (false, Some((node, failure))) = (ready, failed_to_start(&plan, &event)) {
                     failed.insert(node);
                     // An existing cluster keeps running as long as a majority of its nodes can start.

@@ -29,7 +29,7 @@ pub use bench::BenchArgs;
 pub use disaster_recovery::{BackupArgs, BackupFormat, RecoverArgs, RestoreArgs, VerifyArgs};
 pub use doctor::DoctorArgs;
 
-use super::args::{ClientArgs, EXIT_CODES, Endpoints, Format, MoveLeaderArgs, StatusArgs};
+use super::args::{ClientArgs, EXIT_CODES, Endpoints, Format, HealthArgs, MoveLeaderArgs, StatusArgs};
 use super::backup_key::{BACKUP_KEY_NOTES, BackupKeyArgs};
 use super::continuous_backup::{BACKUPS_NOTES, BackupsArgs};
 use super::upgrade::{UPGRADE_NOTES, UpgradeArgs};
@@ -219,9 +219,9 @@ pub enum CliCommand {
     /// Show a one-line verdict, then the status of every endpoint
     #[command(after_help = EXIT_CODES)]
     Status(StatusArgs),
-    /// Show whether every endpoint serves linearizable reads and accepts writes
+    /// Show whether every endpoint is ready and accepts writes
     #[command(after_help = EXIT_CODES)]
-    Health(StatusArgs),
+    Health(HealthArgs),
     /// Show the busiest keys and clients, with members, latencies and events
     #[command(after_help = format!("{TOP_NOTES}\n\n{EXIT_CODES}"))]
     Top(ClientArgs),

@@ -34,7 +34,8 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         CliCommand::Serve(args) | CliCommand::Config(args) => serve(&args),
         CliCommand::Cluster(args) => cluster(&args),
         CliCommand::Key(subcommand) => client(subcommand.client()),
-        CliCommand::Status(args) | CliCommand::Health(args) => client(&args.client),
+        CliCommand::Status(args) => client(&args.client),
+        CliCommand::Health(args) => client(&args.targets.client),
         CliCommand::Top(args) | CliCommand::Snapshot(args) => client(&args),
         CliCommand::Bench(args) => {
             super::bench::check_plan(&args);

@@ -438,19 +438,22 @@ pub fn findings(format: Format, findings: &[Finding]) -> String {
     }
 }
 
-/// Renders the health check result of each endpoint.
-pub fn health(format: Format, answers: &[(String, Result<v1::HealthResponse, Error>)]) -> String {
-    let describe = |answer: &Result<v1::HealthResponse, Error>| match answer {
-        Ok(_) => ("healthy", String::new()),
-        Err(error) => ("unhealthy", error.to_string()),
+/// Renders the health check result of each endpoint, in the words for success and failure.
+pub fn health<A>(
+    format: Format,
+    (passed, failed): (&str, &str),
+    answers: &[(String, Result<A, Error>)],
+) -> String {
+    let describe = |answer: &Result<A, Error>| match answer {
+        Ok(_) => (passed, String::new()),
+        Err(error) => (failed, error.to_string()),
     };
     match format {
         Format::Simple => {
-            let line =
-                |(endpoint, answer): &(String, Result<v1::HealthResponse, Error>)| match describe(answer) {
-                    (healthy, why) if why.is_empty() => format!("{endpoint}, {healthy}\n"),
-                    (unhealthy, why) => format!("{endpoint}, {unhealthy}: {why}\n"),
-                };
+            let line = |(endpoint, answer): &(String, Result<A, Error>)| match describe(answer) {
+                (healthy, why) if why.is_empty() => format!("{endpoint}, {healthy}\n"),
+                (unhealthy, why) => format!("{endpoint}, {unhealthy}: {why}\n"),
+            };
             answers.iter().map(line).collect()
         }
         Format::Json => {

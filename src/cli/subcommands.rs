@@ -17,7 +17,7 @@ use lograft_client::{Answers, Client, Error, RawClient};
 use lograft_diagnosis::{Grade, Inquiry, diagnose};
 use lograft_types::file::check_symlinks;
 
-use super::args::{ClientArgs, Format, MoveLeaderArgs, StatusArgs};
+use super::args::{ClientArgs, Format, HealthArgs, MoveLeaderArgs, StatusArgs};
 use super::exit::{Code, Failure, cannot_start, print_stderr};
 use super::{output, render};
 
@@ -93,19 +93,42 @@ pub fn status(args: &StatusArgs) -> Result<(), Failure> {
     let cluster_id =
         |answer: &v1::StatusResponse| answer.header.as_ref().map_or(0, |header| header.cluster_id);
     // The findings printed above already report a cluster ID mismatch.
-    check_same_cluster(&answers, cluster_id).map_err(|failure| Failure::new(failure.code, ""))
+    check_same_cluster(&answers, cluster_id).map_err(|failure| Failure::new(failure.code, ""))?;
+
+    let mut statuses = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+    match statuses.find(|status| !status.starting.is_empty()) {
+        Some(status) => {
+            Err(Failure::new(Code::Interrupted, format!("{} is starting: {}", status.name, status.starting)))
+        }
+        None => Ok(()),
+    }
 }
 
-/// Shows whether every endpoint serves linearizable reads and accepts writes.
-pub fn health(args: &StatusArgs) -> Result<(), Failure> {
-    let answers = query_each(args, async |client| client.healths().await)?;
-    output::print(&render::health(args.client.write_out, &answers))?;
+/// Shows whether every endpoint is healthy, or only whether it is alive or ready.
+pub fn health(args: &HealthArgs) -> Result<(), Failure> {
+    let targets = &args.targets;
+    let format = targets.client.write_out;
+    if args.alive {
+        let answers = query_each(targets, async |client| client.alive().await)?;
+        return report_check(format, ("alive", "not alive"), &answers);
+    }
+    if args.ready {
+        let answers = query_each(targets, async |client| client.ready().await)?;
+        return report_check(format, ("ready", "not ready"), &answers);
+    }
 
-    let failed = answers.iter().filter(|(_, answer)| answer.is_err()).count();
-    verdict(&answers).map_err(|code| {
-        Failure::new(code, format!("{failed} of {} endpoints are unhealthy", answers.len()))
-    })?;
+    let answers = query_each(targets, async |client| client.healths().await)?;
+    report_check(format, ("healthy", "unhealthy"), &answers)?;
     check_same_cluster(&answers, |answer| answer.header.as_ref().map_or(0, |header| header.cluster_id))
+}
+
+/// Prints the results of a health check, in the `words` for success and failure. Fails if any endpoint has failed.
+fn report_check<A>(format: Format, words: (&str, &str), answers: &Answers<A>) -> Result<(), Failure> {
+    output::print(&render::health(format, words, answers))?;
+    let failed = answers.iter().filter(|(_, answer)| answer.is_err()).count();
+    verdict(answers).map_err(|code| {
+        Failure::new(code, format!("{failed} of {} endpoints are {}", answers.len(), words.1))
+    })
 }
 
 /// Converts the client's errors to those that the diagnosis distinguishes.

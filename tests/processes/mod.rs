@@ -36,6 +36,7 @@ mod port_zero;
 mod priorities;
 mod quorum;
 mod rate_limits;
+mod readiness;
 mod recover;
 mod refused;
 mod rejoin;

@@ -109,7 +109,7 @@ async fn grown(count: usize, flags: &[&str]) -> Cluster {
 }
 
 /// Repeats a `lograft member` subcommand until the cluster accepts it.
-async fn change_members(node: &Node, arguments: &[&str]) {
+pub(super) async fn change_members(node: &Node, arguments: &[&str]) {
     let endpoint = node.endpoint();
     let command = [&["member"], arguments, &["--endpoints", &endpoint]].concat();
     until("the change is accepted", async || run(&command).0 == 0).await;

@@ -1,5 +1,4 @@
-//! Notifications to systemd (`Type=notify`). A node reports readiness without waiting for its peers, because systemd
-//! may start the nodes one after another.
+//! Notifications to systemd (`Type=notify`), which may start the nodes one after another.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
@@ -8,28 +7,30 @@ use std::process::{Child, Command, Stdio};
 use lograft_harness::process::{Cluster, Node, program, run};
 use lograft_harness::{TIMEOUT, free_row};
 
+use super::rejoin::{voter, wipe};
+
 /// A fake systemd: the socket that receives notifications.
-struct Systemd {
+pub(super) struct Systemd {
     socket: UnixDatagram,
     path: PathBuf,
 }
 
 impl Systemd {
-    fn new(dir: &Path) -> Self {
+    pub(super) fn new(dir: &Path) -> Self {
         let path = dir.join("notify");
         let socket = UnixDatagram::bind(&path).expect("a new path");
         socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         Self { socket, path }
     }
 
-    fn start(&self, node: &mut Node) {
+    pub(super) fn start(&self, node: &mut Node) {
         let mut command = Command::new(program());
         command.args(node.arguments()).env("NOTIFY_SOCKET", &self.path);
         node.start_as(command);
     }
 
-    /// Waits for a notification that contains this text, and returns it.
-    fn wait_for_message(&self, expected: &str) -> String {
+    /// Waits for a notification that contains this text, and returns it. Fails if an unexpected `READY=1` comes first.
+    pub(super) fn wait_for_message(&self, expected: &str) -> String {
         let mut received = Vec::new();
         let mut buffer = [0; 4096];
         loop {
@@ -39,6 +40,7 @@ impl Systemd {
             if message.contains(expected) {
                 return message;
             }
+            assert!(expected == "STOPPING=1" || !message.contains("READY=1"), "{expected:?}: {message}");
             received.push(message);
         }
     }
@@ -67,17 +69,20 @@ async fn a_bootstrapping_node_notifies_readiness_before_its_peers_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_notifies_readiness_without_a_majority_or_a_cluster_to_join() {
+async fn a_wiped_member_notifies_readiness_only_as_a_voter() {
     let dir = tempfile::tempdir().expect("a directory");
     let systemd = Systemd::new(dir.path());
     let mut cluster = Cluster::start(3).await;
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.heal("kept", "yes").await;
+    let old = voter(&cluster, 0).await;
+    wipe(&mut cluster.nodes[0]);
     systemd.start(&mut cluster.nodes[0]);
     systemd.wait_for_message("READY=1");
-    let mut joining = Cluster::new(3);
-    joining.nodes[0].flags.push("--initial-cluster-state=existing".to_owned());
-    systemd.start(&mut joining.nodes[0]);
-    systemd.wait_for_message("READY=1");
+
+    cluster.nodes[1].kill();
+    cluster.nodes[0].eventually_sets("written", "without n2").await;
+    assert_eq!(cluster.nodes[0].get_serializable("kept").await.unwrap().as_deref(), Some("yes"));
+    assert_ne!(cluster.nodes[0].status().await.unwrap().header.unwrap().node_id, old.id);
 }
 
 #[test]

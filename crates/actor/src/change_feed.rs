@@ -50,6 +50,7 @@ pub struct ChangeFeed {
     leader: watch::Sender<LeaderState>,
     /// Whether the node cannot keep up with the committed entries.
     is_lagging: watch::Sender<bool>,
+    has_caught_up: AtomicBool,
     /// Whether the process is near its memory limit.
     is_short_of_memory: watch::Sender<bool>,
     free_memory: Arc<FreeMemory>,
@@ -194,6 +195,7 @@ impl ChangeFeed {
             old_states: OldStates::default(),
             leader: watch::Sender::new(LeaderState::Known),
             is_lagging: watch::Sender::default(),
+            has_caught_up: AtomicBool::new(false),
             is_short_of_memory: watch::Sender::default(),
             free_memory: Arc::default(),
             slots: Pool::new(max_watches),
@@ -290,9 +292,24 @@ impl ChangeFeed {
         self.leader.send_if_modified(|known| std::mem::replace(known, state) != state);
     }
 
+    /// Whether the node has a leader, as last recorded.
+    pub fn leader_state(&self) -> LeaderState {
+        *self.leader.borrow()
+    }
+
     /// Waits until the node's [`LeaderState`] is one that `is_awaited` accepts, and returns it.
     pub async fn await_leader(&self, is_awaited: impl FnMut(&LeaderState) -> bool) -> LeaderState {
         *self.leader.subscribe().wait_for(is_awaited).await.expect("the feed should own the sender")
+    }
+
+    /// Records whether the node has applied everything that was committed before it started.
+    pub fn set_caught_up(&self, has_caught_up: bool) {
+        self.has_caught_up.store(has_caught_up, Ordering::Relaxed);
+    }
+
+    /// Whether the node has caught up since it started, and so knows whether auth is enabled.
+    pub fn has_caught_up(&self) -> bool {
+        self.has_caught_up.load(Ordering::Relaxed)
     }
 
     /// Records whether the node cannot keep up with the committed entries: see [`lograft_node::Node::is_lagging`].

@@ -593,7 +593,8 @@ impl Actor {
             Some(at) if now < at + self.election_timeout / 2 => LeaderState::Electing,
             Some(at) if now > at + self.election_timeout * 3 => LeaderState::Lost,
             None if now < self.started_at + self.election_timeout * 3 => LeaderState::Electing,
-            Some(_) | None => LeaderState::Missing,
+            None => LeaderState::Lost,
+            Some(_) => LeaderState::Missing,
         });
     }
 

@@ -260,7 +260,8 @@ impl State {
             feature_level: level::CURRENT,
             auto_finalize_in_ms: None,
             is_finalizing: false,
-            is_joining: false,
+            has_data: true,
+            vote: lograft_node::readiness::Vote::Voter,
             configuration_index: LogIndex::new(2),
             members: Vec::new(),
         }
@@ -292,6 +293,7 @@ fn membership() -> Membership {
 /// Creates a node handle, and the mailbox that receives its requests.
 pub fn handle(limits: Limits) -> (NodeHandle, mpsc::Receiver<ClientMessage>) {
     let feed = ChangeFeed::new(header(Revision::EMPTY_STORE), limits.max_watches);
+    feed.set_caught_up(true);
     NodeHandle::new(limits, Arc::new(feed), Arc::default())
 }
 

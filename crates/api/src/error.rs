@@ -110,7 +110,8 @@ pub(crate) fn metadata(error: &Error) -> MetadataMap {
             | Detail::NoCredentials
             | Detail::InsecureToken
             | Detail::UnknownCertificate
-            | Detail::LeaderRequired,
+            | Detail::LeaderRequired
+            | Detail::Starting,
         )
         | None => {}
     }
@@ -128,7 +129,8 @@ pub(crate) const fn oldest_revision(error: &Error) -> Option<u64> {
             | Detail::NoCredentials
             | Detail::InsecureToken
             | Detail::UnknownCertificate
-            | Detail::LeaderRequired,
+            | Detail::LeaderRequired
+            | Detail::Starting,
         )
         | None => None,
     }
@@ -170,7 +172,8 @@ pub(crate) fn pipeline_error(error: &Error) -> v1::PipelineError {
                 | Detail::NoCredentials
                 | Detail::InsecureToken
                 | Detail::UnknownCertificate
-                | Detail::LeaderRequired,
+                | Detail::LeaderRequired
+                | Detail::Starting,
             )
             | None => None,
         },

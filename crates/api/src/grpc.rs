@@ -23,7 +23,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use lograft_actor::NodeHandle;
-use lograft_service::{Error, Reason, quote};
+use lograft_service::{Error, Reason, Service, quote};
 use tonic::Status;
 use tonic::codegen::Service as _;
 use tonic::service::Routes;
@@ -60,8 +60,8 @@ pub fn peer_port_services(handle: NodeHandle) -> Routes {
     )
 }
 
-pub(crate) fn client_port_services(handle: NodeHandle) -> Routes {
-    let health = HealthService::for_clients(handle).into_server();
+pub(crate) fn client_port_services(service: Service) -> Routes {
+    let health = HealthService::for_clients(service).into_server();
     library_errors::with_reasons(reflection::for_clients().add_service(health)).prepare()
 }
 

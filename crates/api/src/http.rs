@@ -14,7 +14,7 @@ mod keys;
 mod leases;
 mod openapi;
 mod operations;
-mod probes;
+pub(crate) mod probes;
 mod query;
 pub(crate) mod respond;
 #[cfg(test)]

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::http::{Request, Response};
 use futures_util::future::BoxFuture;
-use lograft_service::{Error, Reason, Service};
+use lograft_service::{Error, Service};
 
 pub use etcd::gateway::GatewayInput;
 use method::Api;
@@ -44,7 +44,7 @@ impl FrontEnd {
         service.handle().metrics().etcd().inspect(|metrics| etcd::metrics::register(metrics));
         Arc::new(Self {
             admission: service.new_admission(),
-            standard_services: grpc::client_port_services(service.handle().clone()),
+            standard_services: grpc::client_port_services(service.clone()),
             http: http::router(),
             service,
             peers,
@@ -68,9 +68,6 @@ impl Session {
 /// The error as a response in the protocol of `request`.
 pub fn error_response<B>(request: &Request<B>, error: &Error) -> Response<Body> {
     let api = api(request);
-    let is_leaderless =
-        api == Api::Etcd && error.reason == Reason::Bootstrapping && etcd::requires_leader(request.headers());
-    let error = if is_leaderless { &Error::leader_required() } else { error };
     match api {
         _ if grpc::is_grpc(request) => grpc::rejection(api, request.uri().path(), error),
         Api::Lograft => http::error_response(error),

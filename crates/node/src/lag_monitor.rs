@@ -8,11 +8,18 @@ use lograft_types::{LogIndex, Term};
 use tracing::{info, warn};
 
 /// A node lags if it takes this long to apply an entry that it knows to be committed.
-const MAX_LAG_MS: u64 = 3000;
+pub const MAX_LAG_MS: u64 = 3000;
+
+/// How long a request waits for a lagging follower to apply entries. Its client then has time to try another node.
+pub(crate) const MAX_WAIT_WHILE_LAGGING_MS: u64 = 1000;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(crate) struct LagMonitor {
+    /// The index of the entry that added this member; 0 for an initial member.
+    added_index: LogIndex,
+    /// The first commit index that this node has learned as a member, from its own log or from a leader.
+    first_commit: Option<LogIndex>,
     /// The highest commit index that the newest leader has reported.
     reported: (Term, LogIndex),
     /// The committed index that the node is applying up to, and when it was noted.
@@ -21,12 +28,32 @@ pub(crate) struct LagMonitor {
 }
 
 impl LagMonitor {
+    /// `commit` is the commit index that the node's own log records.
+    pub(crate) fn new(added_index: LogIndex, commit: LogIndex) -> Self {
+        let mut monitor = Self { added_index, ..Self::default() };
+        monitor.note_commit(commit);
+        monitor
+    }
+
     pub(crate) fn leader_committed(&mut self, term: Term, commit: LogIndex) {
         self.reported = self.reported.max((term, commit));
+        self.note_commit(commit);
+    }
+
+    fn note_commit(&mut self, commit: LogIndex) {
+        if commit > LogIndex::ZERO && commit >= self.added_index {
+            self.first_commit.get_or_insert(commit);
+        }
+    }
+
+    /// See [`crate::Status::has_data`].
+    pub(crate) fn has_data(&self, applied: LogIndex) -> bool {
+        self.first_commit.is_some_and(|commit| applied >= commit)
     }
 
     pub(crate) fn tick(&mut self, commit: LogIndex, applied: LogIndex, now_ms: u64) {
         let commit = commit.max(self.reported.1);
+        self.note_commit(commit);
         let (target, since_ms) = self.target;
         let is_late = applied < commit && now_ms - since_ms >= MAX_LAG_MS;
         let has_reached = applied >= target.min(commit);
@@ -62,6 +89,19 @@ mod tests {
             monitor.is_lagging() != before
         });
         times.collect()
+    }
+
+    #[test]
+    fn a_node_has_data_once_it_has_applied_its_own_log_or_what_the_leader_had() {
+        let index = LogIndex::new;
+        // The member's addition, its own commit index, and the least applied index at which it has data.
+        for (added, own, needed) in [(0, 7, 7), (5, 7, 7), (0, 0, 20), (10, 0, 20), (10, 7, 20)] {
+            let mut monitor = LagMonitor::new(index(added), index(own));
+            assert_eq!(monitor.has_data(index(own)), needed == own);
+            monitor.leader_committed(Term::new(1), index(20));
+            monitor.leader_committed(Term::new(1), index(30));
+            assert!(!monitor.has_data(index(needed - 1)) && monitor.has_data(index(needed)), "{added} {own}");
+        }
     }
 
     #[test]

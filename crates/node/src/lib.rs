@@ -32,8 +32,8 @@
 //! | `operator_log` | the state last reported in log messages for the operator |
 //!
 //! Components read the cluster state through a `cluster_view`. `identity`, `stale_directory`, `join`, `disk_probe`,
-//! `dismissal`, `client_urls`, `failure` and `status` contain checks and decision logic. `event`, `request`, `peer` and
-//! `halt` define the node's inputs and outputs.
+//! `dismissal`, `client_urls`, `failure`, `status` and [`readiness`] contain checks and decision logic. `event`,
+//! `request`, `peer` and `halt` define the node's inputs and outputs.
 //!
 //! [`Repair`] runs instead of a node whose data directory is corrupt, until the directory is whole again.
 //!
@@ -83,6 +83,7 @@ mod pending;
 mod permission_rules;
 mod priorities;
 mod quota;
+pub mod readiness;
 mod reconfiguration;
 mod rejoin;
 mod repair;
@@ -107,6 +108,7 @@ pub use event::{
 pub use halt::HaltReason;
 pub use identity::check_cluster;
 pub use join::{InitialMemberInfo, JoinResult, JoinVerdict, JoinedMember, Joiner, check_join};
+pub use lag_monitor::MAX_LAG_MS;
 pub use limits::Limits;
 pub use log_history::AnnouncedLog;
 pub use lograft_raft::RoleName;

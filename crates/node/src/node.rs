@@ -53,7 +53,7 @@ use crate::forwarding::Forwarding;
 use crate::halt::HaltReason;
 use crate::handover::Eligibility;
 use crate::history_trimmer::HistoryTrimmer;
-use crate::lag_monitor::LagMonitor;
+use crate::lag_monitor::{LagMonitor, MAX_WAIT_WHILE_LAGGING_MS};
 use crate::leases::LeaseClock;
 use crate::log_history::{AnnouncedLog, Yielding};
 use crate::memberships::Memberships;
@@ -63,12 +63,13 @@ use crate::peer::Refusal;
 use crate::peers::{HandshakeInfo, Peers};
 use crate::pending::Pending;
 use crate::priorities::Priorities;
+use crate::readiness::Vote;
 use crate::reconfiguration::Reconfiguration;
 use crate::rejoin::Rejoins;
 use crate::request::{ClientToken, Header, MemberStatus, Status};
 use crate::snapshots::Snapshots;
 use crate::stale_directory::DiskWatermark;
-use crate::status::{awaits_vote, is_pinned, member_status};
+use crate::status::{is_pinned, member_status};
 use crate::upgrade::FinalizeTimer;
 use crate::{failure, identity};
 
@@ -163,7 +164,7 @@ impl Node {
             dismissal: None,
             detector: FailureDetector::default(),
             commit_monitor: CommitMonitor::default(),
-            lag_monitor: LagMonitor::default(),
+            lag_monitor: LagMonitor::new(config.added_index, recovered.committed),
             eligibility: Eligibility::default(),
             priorities: Priorities::default(),
             lease_clock: LeaseClock::default(),
@@ -354,6 +355,9 @@ impl Node {
         self.forwarding.tick();
         self.commit_monitor.tick(&self.raft, self.memberships.latest().members.len(), &self.config);
         self.lag_monitor.tick(self.applier.commit(), self.applied(), self.pending.now_ms());
+        if self.is_lagging() && !self.raft.is_leader() {
+            self.pending.limit_waits_for_apply(MAX_WAIT_WHILE_LAGGING_MS);
+        }
         self.time_out_requests(effects);
         self.release_answered_writes(effects);
         self.pin_late_members(effects);
@@ -545,8 +549,8 @@ impl Node {
             feature_level: committed.feature_level,
             auto_finalize_in_ms: self.finalize_timer.left_ms(),
             is_finalizing: committed.index > LogIndex::ZERO && latest.feature_level > committed.feature_level,
-            is_joining: committed.index < self.config.added_index
-                || awaits_vote(committed, self.config.identity.node),
+            has_data: self.lag_monitor.has_data(self.applied()),
+            vote: Vote::new(self.config.identity.node, committed, latest),
             configuration_index: committed.index,
             members,
         }

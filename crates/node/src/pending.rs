@@ -36,7 +36,7 @@ pub(crate) enum Operation {
     Write { payload: Bytes, origin: RequestSource },
     /// A forwarded write that the leader has applied. The leader's response is held until this node has applied the
     /// write too, so that the client can read its own write from this node. The response is sent earlier if the request
-    /// times out or the local disk fails.
+    /// times out, the local disk fails or the node is lagging.
     Answered { response: Box<ClientResponse>, token: ClientToken },
     /// A client's read of the local store.
     Read { read: Read, token: ClientToken },
@@ -214,6 +214,17 @@ impl Pending {
         let over = self.finish_all(|waiter| waiter.deadline_tick <= now);
         self.next_deadline_tick = self.all().map(|waiter| waiter.deadline_tick).min().unwrap_or(u64::MAX);
         over
+    }
+
+    /// Shortens the timeout of the requests that wait for an index to be applied to `limit_ms`.
+    pub(crate) fn limit_waits_for_apply(&mut self, limit_ms: u64) {
+        for id in self.applying.values().flatten() {
+            let waiter = &mut self.requests[id.slot];
+            let timeout_ms = waiter.timeout_ms.min(limit_ms);
+            waiter.deadline_tick -= (waiter.timeout_ms - timeout_ms) / self.tick_ms;
+            waiter.timeout_ms = timeout_ms;
+            self.next_deadline_tick = self.next_deadline_tick.min(waiter.deadline_tick);
+        }
     }
 
     /// Removes and returns a pending request; `None` if it was already answered.

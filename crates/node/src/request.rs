@@ -72,6 +72,22 @@ pub enum ClientRequest {
 }
 
 impl ClientRequest {
+    /// Whether the node cannot answer the request by itself.
+    pub fn needs_quorum(&self) -> bool {
+        match self {
+            Self::Get { consistency, .. } | Self::List { consistency, .. } | Self::View { consistency } => {
+                *consistency == Consistency::Linearizable
+            }
+            Self::Write(_)
+            | Self::Barrier
+            | Self::WasDone(_)
+            | Self::Lease { .. }
+            | Self::HandOver { .. }
+            | Self::ChangeMembers(_) => true,
+            Self::Members | Self::NewestMembers | Self::Snapshot | Self::Export => false,
+        }
+    }
+
     /// The size that counts against the limit on pending request bytes: the request's keys and values.
     pub fn size_bytes(&self) -> usize {
         match self {
@@ -229,6 +245,9 @@ pub enum RequestError {
         /// How long the request waited.
         waited_ms: u64,
     },
+    /// The request needs a quorum, and the node has not caught up since it started.
+    #[error("not applied: {0}")]
+    Starting(crate::readiness::NotReady),
     /// The request was sent to a node that is not the leader.
     #[error("not applied: node {node} is not the leader")]
     NotLeader {
@@ -357,8 +376,11 @@ pub struct Status {
     pub auto_finalize_in_ms: Option<u64>,
     /// Whether the log has a finalization that is not known to be committed.
     pub is_finalizing: bool,
-    /// Whether this node has not caught up to its own addition, or has rejoined by itself and does not vote yet.
-    pub is_joining: bool,
+    /// Whether the state is one that this member has had before, or is as new as the leader's was when they first met.
+    /// It may be stale, but it is not the beginning of a copy.
+    pub has_data: bool,
+    /// The node's part in elections and commits.
+    pub vote: crate::readiness::Vote,
     /// The index of the latest configuration known to be committed; 0 for the initial members.
     pub configuration_index: LogIndex,
     /// The members of the latest configuration, sorted by name.

@@ -1,7 +1,7 @@
 //! Builds the per-member part of a node's status.
 
 use lograft_kv::Store;
-use lograft_types::{ConfiguredMember, Membership, NodeId};
+use lograft_types::{ConfiguredMember, Membership};
 
 use crate::budget::Budget;
 use crate::client_urls::client_urls;
@@ -55,42 +55,4 @@ pub(crate) fn member_status(
 /// Whether the configuration records the ID of the member's data directory.
 pub(crate) fn is_pinned(member: &ConfiguredMember) -> bool {
     member.incarnation != 0
-}
-
-/// Whether the member `id` has rejoined by itself, and its promotion is not complete in `committed`. The joint
-/// configuration of the promotion still needs a majority of the other voters, so it tolerates no further failure.
-pub(crate) fn awaits_vote(committed: &Membership, id: NodeId) -> bool {
-    let Some(member) = committed.member(id) else { return false };
-    let voters = if committed.is_joint() { &committed.outgoing } else { &committed.voters };
-    !member.rejoin_times_ms.is_empty() && !member.no_auto_promote && !voters.contains(&id)
-}
-
-#[cfg(test)]
-mod tests {
-    use lograft_types::Member;
-
-    use super::*;
-
-    #[test]
-    fn a_rejoined_member_awaits_its_vote_until_the_promotion_is_complete() {
-        let ids = [1, 2, 3].map(NodeId::new);
-        let members = ids.map(|id| Member { id, name: format!("n{id}"), peer_urls: Vec::new() });
-        let mut promoted = Membership::first(&members);
-        promoted.members[2].rejoin_times_ms = vec![1];
-        assert!(!awaits_vote(&promoted, ids[2]));
-
-        let joint = Membership { outgoing: ids[..2].to_vec(), ..promoted.clone() };
-        assert!(awaits_vote(&joint, ids[2]));
-
-        let learning = Membership { voters: ids[..2].to_vec(), learners: vec![ids[2]], ..promoted };
-        assert!(awaits_vote(&learning, ids[2]));
-
-        let mut permanent = learning.clone();
-        permanent.members[2].no_auto_promote = true;
-        assert!(!awaits_vote(&permanent, ids[2]));
-
-        let mut added_by_operator = learning;
-        added_by_operator.members[2].rejoin_times_ms.clear();
-        assert!(!awaits_vote(&added_by_operator, ids[2]));
-    }
 }

@@ -66,6 +66,7 @@ impl RequestError {
             // error maps to `DiskStuck` or `CommitStalled`, because under those conditions writes simply time out.
             Self::Overloaded { .. }
             | Self::LeaderOverloaded(_)
+            | Self::Starting(_)
             | Self::NotLeader { .. }
             | Self::NotUnderstood { .. }
             | Self::Replaced

@@ -48,7 +48,6 @@ impl Service {
     /// # Errors
     /// Fails if the client is not authenticated, or the node has stopped.
     pub async fn who_am_i(&self, context: &RequestContext) -> Result<Reply<Caller>, Error> {
-        self.0.node.catch_up_for(Consistency::Serializable).await;
         let auth = self.0.node.auth();
         let user = self.0.authorizer.authorize_in(context, auth.as_ref(), Permission::Authenticated)?;
         let access = auth.as_deref().zip(user);

@@ -178,6 +178,7 @@ impl Authorizer {
             let user = Permission::Write(command).check(context, auth.as_ref())?;
             Ok(auth.as_deref().zip(user).map(|(access, user)| context.principal.user_ref(access, user)))
         };
+        // The local auth state counts only once the node has caught up, which may happen before the command is proposed.
         let local = self.node.has_caught_up().then(|| user_ref(self.node.auth(), &command));
         let decision = match local {
             Some(Ok(user_ref)) => Ok(user_ref),

@@ -1,6 +1,6 @@
 //! Status, health, membership and leadership.
 //!
-//! A node is ready if it serves linearizable reads. It is healthy if it also accepts writes (has no [`WriteBlocker`]).
+//! A node is healthy if it is [ready](lograft_node::readiness) and accepts writes (has no [`WriteBlocker`]).
 //! A node with a full disk or memory stays ready, because it must remain reachable for the reads and deletes that it
 //! still serves.
 
@@ -12,11 +12,12 @@ use lograft_actor::metrics::Stage;
 use lograft_actor::single_flight::SingleFlight;
 use lograft_actor::tasks::blocking;
 use lograft_kv::HistoryStatus;
+use lograft_node::readiness::NotReady;
 use lograft_node::{ClientRequest, Header, MemberStatus, RequestError, ResponseBody, Status, WriteBlocker};
 use lograft_os::clock::system_time;
 use lograft_os::file_system::{self, Usage};
 use lograft_types::uploads::BackupStatus;
-use lograft_types::{ClusterId, LogIndex, MemberChange, Membership, NodeId, Reason};
+use lograft_types::{ClusterId, MemberChange, Membership, NodeId, Reason};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::audit::AuditEvent;
@@ -70,6 +71,8 @@ pub struct PortStatus {
 pub struct NodeStatus {
     /// The state of Raft, the log and the store.
     pub node: Status,
+    /// Why the node has not finished starting; `None` once it has.
+    pub starting: Option<NotReady>,
     /// The size and extent of the history.
     pub history: HistoryStatus,
     /// The memory besides that of the state.
@@ -155,6 +158,7 @@ impl Service {
         let ports = self.0.environment.ports();
         let history = self.handle().feed().history();
         Ok(NodeStatus {
+            starting: self.unfinished_start(&node),
             node,
             history,
             memory,
@@ -168,47 +172,12 @@ impl Service {
         })
     }
 
-    /// Checks that the node serves linearizable reads, and that the cluster has finished bootstrapping. This needs no
-    /// authentication.
-    ///
-    /// # Errors
-    /// Fails if the node is shutting down, no leader confirms a read in time, or the cluster is still bootstrapping.
-    /// A member that has rejoined fails until it votes again, so that a rolling restart waits for it.
-    pub async fn ready(&self, context: &RequestContext) -> Result<(), Error> {
-        if self.handle().is_leaving() {
-            return Err(RequestError::ShuttingDown.into());
-        }
-        match self.0.node.request(context, ClientRequest::Barrier).await {
-            Ok(_) => {}
-            // A busy node is ready. The node's own barrier is shared, and needs none of the clients' permits.
-            Err(RequestError::Overloaded { .. } | RequestError::LeaderOverloaded(_)) => {
-                self.0.node.confirm().await?
-            }
-            Err(error) => return Err(error.into()),
-        }
-        let status = self.handle().status().await?;
-        if status.is_joining {
-            let message = "rejoining: this member does not vote yet; `lograft member list` shows why";
-            return Err(Error::new(Reason::Bootstrapping, message));
-        }
-        // Report "bootstrapping" if all initial members have been heard from (their feature level is known) but the
-        // first configuration entry is not committed yet. While an initial member has not started, that entry cannot be
-        // committed. The node reports ready in that case, because a majority can serve requests.
-        if status.configuration_index == LogIndex::ZERO
-            && status.members.iter().all(|member| member.feature_level > 0)
-        {
-            let message = "the cluster is starting: its first configuration is not committed yet; try again";
-            return Err(Error::new(Reason::Bootstrapping, message));
-        }
-        Ok(())
-    }
-
     /// Checks that the node is ready, and that neither it nor its leader rejects writes. It needs no authentication.
     ///
     /// # Errors
     /// Fails with [`Reason::Unhealthy`], listing all causes, if the node is not ready or writes are rejected.
     pub async fn health(&self, context: &RequestContext) -> Result<ClusterId, Error> {
-        let ready = self.ready(context).await;
+        let ready = self.readiness(context.deadline).await;
         let status = self.status_with_blockers().await?;
         let mut causes: Vec<_> = status.write_blockers.iter().map(ToString::to_string).collect();
         match ready {

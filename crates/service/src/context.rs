@@ -82,35 +82,50 @@ impl Service {
     /// An unauthenticated request is admitted with memory from a separate pool. The operation itself denies it later.
     ///
     /// # Errors
-    /// Fails with [`Reason::Overloaded`] if no memory can be reserved, or with [`Error::leader_required`].
+    /// Fails with [`Reason::Overloaded`] if no memory can be reserved, with [`Error::leader_required`], or if the node
+    /// [is starting](crate::readiness).
     pub async fn admit(
         &self,
         connection: &Arc<Connection>,
         head: RequestHead<'_>,
     ) -> Result<RequestContext, Error> {
-        let context = self.admit_locally(connection, &head)?;
+        let mut context = self.admit_locally(connection, &head)?;
         if head.requires_leader {
             let elected = self.handle().feed().await_leader(|state| *state != LeaderState::Electing);
             if Box::pin(timeout_at(context.deadline, elected)).await != Ok(LeaderState::Known) {
                 return Err(Error::leader_required());
             }
         }
+        if !self.0.node.has_caught_up() && !head.policy.is_probe {
+            let started = Box::pin(self.await_start(&context)).await;
+            // A public method either returns none of the node's data, or needs a quorum anyway.
+            if !head.policy.is_public {
+                started?;
+            }
+            context = self.admit_again(connection, &head, context)?;
+        }
         if context.unauthenticated.is_none() {
             return Ok(context);
         }
         // The token or user may be so new that this node has not applied it yet: catch up, then authenticate again.
-        Box::pin(async move {
-            let Err(error) = self.0.node.confirm().await else {
-                let client_deadline = context.client_deadline;
-                drop(context);
-                let mut context =
-                    RequestContext { client_deadline, ..self.admit_locally(connection, &head)? };
-                context.restart_timeout();
-                return Ok(context);
-            };
-            Ok(RequestContext { unauthenticated: Some(Box::new(error)), ..context })
-        })
-        .await
+        match Box::pin(self.0.node.confirm()).await {
+            Ok(()) => self.admit_again(connection, &head, context),
+            Err(error) => Ok(RequestContext { unauthenticated: Some(Box::new(error)), ..context }),
+        }
+    }
+
+    /// Replaces `context` after a wait, during which the auth state may have changed.
+    fn admit_again(
+        &self,
+        connection: &Arc<Connection>,
+        head: &RequestHead<'_>,
+        context: RequestContext,
+    ) -> Result<RequestContext, Error> {
+        let client_deadline = context.client_deadline;
+        drop(context);
+        let mut context = RequestContext { client_deadline, ..self.admit_locally(connection, head)? };
+        context.restart_timeout();
+        Ok(context)
     }
 
     fn admit_locally(
@@ -259,7 +274,8 @@ impl Service {
     /// The denial, which is audited. Or [`Reason::NoLeader`], if no majority confirmed that the credential is invalid.
     pub fn require_authentication(&self, context: &RequestContext) -> Result<(), Error> {
         let Some(error) = context.unauthenticated.as_deref().cloned() else { return Ok(()) };
-        Err(if error.reason == Reason::NoLeader { error } else { self.0.audit.denied(context, error, None) })
+        let is_unconfirmed = matches!(error.reason, Reason::NoLeader | Reason::NodeLagging);
+        Err(if is_unconfirmed { error } else { self.0.audit.denied(context, error, None) })
     }
 }
 

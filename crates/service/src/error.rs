@@ -48,6 +48,8 @@ pub enum Detail {
     UnknownCertificate,
     /// With [`Reason::NoLeader`]: the client asked for the request to fail if the node has no leader.
     LeaderRequired,
+    /// The node has not finished starting, and has not begun the request. Another node may serve it.
+    Starting,
     /// With [`Reason::RateLimited`]: how long the client should wait before it retries, in milliseconds; at least 1.
     RetryAfterMs(u64),
 }
@@ -200,6 +202,7 @@ impl From<RequestError> for Error {
             RequestError::Corrupt => (Reason::Corrupt, Some(NotApplied)),
             RequestError::QuotaExceeded => (Reason::QuotaExceeded, Some(NotApplied)),
             RequestError::NoLeader { .. } => (Reason::NoLeader, Some(NotApplied)),
+            RequestError::Starting(why) => (crate::readiness::reason(*why), Some(NotApplied)),
             RequestError::NotLeader { .. } | RequestError::Replaced | RequestError::Refused(_) => {
                 (Reason::LeaderChanged, Some(NotApplied))
             }
@@ -220,7 +223,8 @@ impl From<RequestError> for Error {
         } else {
             None
         };
-        Self { outcome, limit, ..Self::new(reason, error.to_string()) }
+        let detail = matches!(error, RequestError::Starting(_)).then_some(Detail::Starting);
+        Self { outcome, detail, limit, ..Self::new(reason, error.to_string()) }
     }
 }
 

@@ -71,7 +71,6 @@ impl Service {
         validate::key(&key, self.limits())?;
         self.deny_unauthenticated(context)?;
         self.0.traffic.read(context, || KeyRange::only(&key));
-        self.0.node.catch_up_for(consistency).await;
         let response = self
             .0
             .node
@@ -100,7 +99,6 @@ impl Service {
         consistency: Consistency,
     ) -> Result<Reply<Page>, Error> {
         validate::selection(&mut selection, MAX_LIST_BYTES, self.limits())?;
-        self.0.node.catch_up_for(consistency).await;
         let permission = Permission::Read(&selection.range);
         match self.0.authorizer.authorize(context, permission, Freshness::ConfirmDenial).await {
             // This early permission check fails with `NoLeader` if the local auth state denies the read and no majority

@@ -43,6 +43,7 @@ mod pipeline;
 mod principal;
 mod range;
 mod rate_limit;
+mod readiness;
 mod replacements;
 mod scrub;
 mod session;
@@ -56,7 +57,8 @@ pub mod validate;
 mod watch;
 mod write;
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use lograft_actor::NodeHandle;
@@ -68,6 +70,7 @@ pub use lograft_storage::incidents::Incident;
 use lograft_types::api_settings::{AuthSettings, EtcdApiSettings, ProbeSettings};
 pub use lograft_types::{MAX_QUOTED_BYTES, Reason, quote};
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 pub use admission::{Admission, Connection, Reservation, ResponsePermit};
 pub use auth::{AuthOverview, Caller};
@@ -88,6 +91,7 @@ pub use offload::offload;
 pub use principal::Remote;
 pub use range::{Measure, Read, Scan};
 pub use rate_limit::{DelayedRefusal, Metering};
+pub use readiness::START_WAIT;
 pub use scrub::{Pass, RewriteMeta};
 pub use snapshots::{Backup, BackupOptions, MAX_BACKUPS};
 pub use traffic::{Counts, Hit, Top};
@@ -113,6 +117,10 @@ impl std::fmt::Debug for Service {
 
 struct Parts {
     node: Arc<NodeClient>,
+    /// Until when requests wait for the node to catch up. The first request sets it.
+    start_deadline: OnceLock<Instant>,
+    /// See [`lograft_node::readiness::ends_start`].
+    has_started: AtomicBool,
     authorizer: Authorizer,
     audit: Arc<Audit>,
     files: SnapshotFiles,
@@ -207,6 +215,8 @@ impl Service {
         let service = Self(Arc::new(Parts {
             authorizer: Authorizer::new(Arc::clone(&node), Arc::clone(&audit)),
             node,
+            start_deadline: OnceLock::new(),
+            has_started: AtomicBool::new(false),
             audit,
             files,
             environment,

@@ -11,7 +11,7 @@ use lograft_actor::metrics::{Interval, SlowRequest};
 use lograft_actor::tasks::blocking;
 use lograft_kv::KeyRange;
 use lograft_node::cluster_events::{ClusterEvent, EventTracker, Observation};
-use lograft_node::{Consistency, MemberStatus, Status, WriteBlocker};
+use lograft_node::{MemberStatus, Status, WriteBlocker};
 use lograft_os::clock::unix_time_ms;
 use lograft_os::{file_system, process};
 use lograft_storage::incidents::Incident;
@@ -131,8 +131,7 @@ impl Service {
 
     /// Returns whether the caller may see the names of some keys, by this node's auth state, as for a serializable
     /// read.
-    pub async fn may_read(&self, context: &RequestContext) -> impl Fn(&KeyRange) -> bool + Send + use<> {
-        self.0.node.catch_up_for(Consistency::Serializable).await;
+    pub fn may_read(&self, context: &RequestContext) -> impl Fn(&KeyRange) -> bool + Send + use<> {
         let auth = self.0.node.auth();
         let context = context.clone();
         move |keys: &KeyRange| {

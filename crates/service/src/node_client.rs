@@ -1,13 +1,16 @@
 //! The service's access to the actor, and the tracking of whether the node's state is up to date.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use lograft_actor::change_feed::LeaderState;
 use lograft_actor::single_flight::SingleFlight;
 use lograft_actor::{NodeHandle, RequestDetails, RequestOptions};
 use lograft_kv::{Access, CompareTarget, Store};
-use lograft_node::{ClientRequest, ClientResponse, Consistency, Header, RequestError, ResponseBody};
+use lograft_node::readiness::{NotReady, Quorum};
+use lograft_node::{
+    ClientRequest, ClientResponse, Consistency, Header, MAX_LAG_MS, RequestError, ResponseBody,
+};
 use tokio::time::{Instant, sleep};
 
 use crate::{Error, Reason, RequestContext};
@@ -15,12 +18,8 @@ use crate::{Error, Reason, RequestContext};
 /// The timeout of the read barrier that confirms that this node is up to date.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long serializable reads on a restarted node wait for it to catch up, counted from the first such read. 3 s is
-/// longer than an election takes.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The pause between two attempts of a restarted node to catch up with the leader.
-const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
+/// The timeout of the read barrier that shows that this node has caught up.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(MAX_LAG_MS);
 
 /// The pause before a stream retries reading the store of a busy node.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -30,19 +29,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct NodeClient {
     handle: NodeHandle,
     confirmation: SingleFlight<bool>,
-    /// Whether the node has caught up with the commit index since startup, and so knows whether auth is enabled.
-    has_caught_up: AtomicBool,
-    catch_up_deadline: OnceLock<Instant>,
+    quorum_check: SingleFlight<bool>,
 }
 
 impl NodeClient {
     pub(crate) fn new(handle: NodeHandle) -> Self {
-        Self {
-            handle,
-            confirmation: SingleFlight::default(),
-            has_caught_up: AtomicBool::new(false),
-            catch_up_deadline: OnceLock::new(),
-        }
+        Self { handle, confirmation: SingleFlight::default(), quorum_check: SingleFlight::default() }
     }
 
     pub(crate) const fn handle(&self) -> &NodeHandle {
@@ -55,7 +47,40 @@ impl NodeClient {
     }
 
     pub(crate) fn has_caught_up(&self) -> bool {
-        self.has_caught_up.load(Ordering::Relaxed)
+        self.handle.feed().has_caught_up()
+    }
+
+    /// Fails until the node has caught up. A request would otherwise time out, while other members could serve it.
+    fn check_caught_up(&self) -> Result<(), RequestError> {
+        if self.has_caught_up() {
+            return Ok(());
+        }
+        let has_leader = self.handle.feed().leader_state() == LeaderState::Known;
+        Err(RequestError::Starting(if has_leader { NotReady::CatchingUp } else { NotReady::NoQuorum }))
+    }
+
+    /// Attempts a linearizable read. The first success shows that the node has caught up.
+    pub(crate) async fn check_quorum(&self) -> Quorum {
+        tokio::select! {
+            biased;
+            _ = self.handle.feed().await_leader(|state| *state == LeaderState::Lost) => Quorum::Lost,
+            is_confirmed = self.shared_barrier(&self.quorum_check, CATCH_UP_TIMEOUT) => {
+                if !is_confirmed {
+                    return Quorum::Unconfirmed;
+                }
+                self.handle.feed().set_caught_up(true);
+                Quorum::Confirmed
+            }
+        }
+    }
+
+    /// Runs one read barrier for the concurrent users of `flight`. It counts against no user's quota, so a busy node
+    /// passes it too.
+    async fn shared_barrier(&self, flight: &SingleFlight<bool>, timeout: Duration) -> bool {
+        let handle = self.handle.clone();
+        let options = RequestOptions::with_timeout(timeout);
+        let barrier = async move { handle.request(ClientRequest::Barrier, options).await.is_ok() };
+        Box::pin(flight.since(Instant::now(), barrier)).await
     }
 
     /// Submits a request within the context's deadline and its connection's concurrency limit.
@@ -82,6 +107,9 @@ impl NodeClient {
             client: context.reservation.remote().address,
         }));
         async move {
+            if request.needs_quorum() {
+                self.check_caught_up()?;
+            }
             let _slot = context.reservation.execution_slot(context.deadline).await?;
             // Round up to whole milliseconds, so that a timeout error reports the configured value.
             let timeout =
@@ -101,37 +129,17 @@ impl NodeClient {
             RequestError::ReadTimedOut { waited_ms } => RequestError::NoLeader { waited_ms },
             error => error,
         })?;
-        self.has_caught_up.store(true, Ordering::Relaxed);
         Ok(response.auth_state)
     }
 
     /// Confirms with a majority that this node is up to date, like [`Self::barrier`] but with a short timeout.
-    /// Concurrent callers share one read barrier, which does not count against any user's quota.
+    /// Concurrent callers share one read barrier.
     pub(crate) async fn confirm(&self) -> Result<(), Error> {
-        let handle = self.handle.clone();
-        let options = RequestOptions { timeout: Some(CONFIRM_TIMEOUT), ..RequestOptions::default() };
-        let barrier = async move { handle.request(ClientRequest::Barrier, options).await.is_ok() };
-        if !Box::pin(self.confirmation.since(Instant::now(), barrier)).await {
+        self.check_caught_up()?;
+        if !self.shared_barrier(&self.confirmation, CONFIRM_TIMEOUT).await {
             return Err(RequestError::NoLeader { waited_ms: CONFIRM_TIMEOUT.as_secs() * 1000 }.into());
         }
-        self.has_caught_up.store(true, Ordering::Relaxed);
         Ok(())
-    }
-
-    /// Before a serializable read on a restarted node, waits until the node has caught up, because auth may have been
-    /// enabled while the node was down. The wait is limited to a few seconds, because serializable reads must also work
-    /// without a majority.
-    pub(crate) async fn catch_up_for(&self, consistency: Consistency) {
-        if consistency == Consistency::Linearizable || self.has_caught_up() {
-            return;
-        }
-        let deadline = *self.catch_up_deadline.get_or_init(|| Instant::now() + CATCH_UP_TIMEOUT);
-        Box::pin(async move {
-            while Instant::now() < deadline && self.confirm().await.is_err() {
-                sleep(CATCH_UP_PAUSE).await;
-            }
-        })
-        .await;
     }
 
     /// Returns a copy-on-write clone of the store, read with `consistency`.
@@ -150,7 +158,6 @@ impl NodeClient {
         consistency: Consistency,
         keys: Option<CompareTarget>,
     ) -> Result<(Header, Store), Error> {
-        self.catch_up_for(consistency).await;
         let response = self.request_for(context, ClientRequest::View { consistency }, keys).await?;
         let ResponseBody::Viewed(store) = response.body else { return Err(Error::unexpected_response()) };
         Ok((response.header, *store))

@@ -124,7 +124,6 @@ impl Service {
     /// Fails if the principal may not take backups, too many backups are running, no leader responds in time, or the
     /// snapshot cannot be produced ([`Reason::SnapshotFailed`]).
     pub async fn backup(&self, context: &RequestContext, options: BackupOptions) -> Result<Backup, Error> {
-        self.0.node.catch_up_for(lograft_node::Consistency::Serializable).await;
         // `Freshness::Confirmed` runs a read barrier, so the backup also includes every previously acknowledged write.
         let freshness = if options.serializable { Freshness::Local } else { Freshness::Confirmed };
         self.0.authorizer.authorize(context, Permission::Backup, freshness).await?;

@@ -74,7 +74,6 @@ impl Fixture {
             settings: ServiceSettings::default(),
             buffer_sizes: BufferSizes::new(budget, limits),
         });
-        service.0.node.confirm().await.unwrap();
         Self { admission: service.new_admission(), service, script }
     }
 

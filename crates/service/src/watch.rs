@@ -13,8 +13,8 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_actor::change_feed::{ChangeFeed, FeedError, Subscription, WakeGroup};
 use lograft_kv::{Change, ChangeBatch, EventFilter, HistoryRead, KeyRange, Position, Watcher};
+use lograft_node::Header;
 use lograft_node::limits::KIB;
-use lograft_node::{Consistency, Header};
 use lograft_types::{Reason, Revision};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -207,12 +207,10 @@ impl Watch {
     }
 
     async fn next(&mut self) -> Result<WatchBatch, Error> {
-        match self.sent_at {
-            None => self.service.0.node.catch_up_for(Consistency::Serializable).await,
-            Some(sent_at) if std::mem::take(&mut self.is_caught_up) => {
-                sleep_until(sent_at + BATCH_INTERVAL).await
-            }
-            Some(_) => {}
+        if let Some(sent_at) = self.sent_at
+            && std::mem::take(&mut self.is_caught_up)
+        {
+            sleep_until(sent_at + BATCH_INTERVAL).await;
         }
         let (changes, permit) = self.next_changes().await?;
         self.reauthorize().await?;

@@ -44,6 +44,6 @@ impl Default for EtcdApiSettings {
 pub struct ProbeSettings {
     /// Whether the metrics that are not named `lograft_…` can be read without a login.
     pub has_public_metrics: bool,
-    /// Whether `/readyz` also fails on a learner, and during an alarm for corruption.
+    /// Whether `/readyz` also fails during an alarm for corruption.
     pub has_strict_readiness: bool,
 }

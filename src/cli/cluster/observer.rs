@@ -87,8 +87,8 @@ pub(super) async fn observe(plan: Arc<Plan>, events: mpsc::Sender<Event>) {
             reasons.push("there is no leader".to_owned());
         }
         if reasons.is_empty() {
-            let reads = join_all(probes.iter().map(Probe::read)).await;
-            reasons = describe_failures(&plan, &reads);
+            let answers = join_all(probes.iter().map(Probe::ready)).await;
+            reasons = describe_failures(&plan, &answers);
         }
         let Some(event) = startup.event(begun.elapsed(), &reasons) else { continue };
         ready = event == Event::Ready;
@@ -125,10 +125,9 @@ impl Probe {
         status
     }
 
-    /// Makes a linearizable read, with a key that is within any `--max-key-bytes`.
-    async fn read(&self) -> Result<v1::GetResponse, Error> {
-        let request = v1::GetRequest { key: "?".to_owned(), ..Default::default() };
-        self.client.clone()?.get(request).await
+    async fn ready(&self) -> Result<(), Error> {
+        let (_, answer) = self.client.clone()?.ready().await.remove(0);
+        answer
     }
 }
 
@@ -141,7 +140,6 @@ fn is_denied<T>(answer: &Result<T, Error>) -> bool {
 fn describe_failures<T>(plan: &Plan, answers: &[Result<T, Error>]) -> Vec<String> {
     let mut failures = Vec::new();
     for (node, answer) in plan.nodes.iter().zip(answers) {
-        // A denial counts as serving, because the node performs the linearizable read before the permission check.
         if let Err(error) = answer
             && !is_denied(answer)
         {

@@ -168,11 +168,11 @@ fn health_output_lists_each_endpoint_and_its_problem() {
     let down = Err(Error::BadConnection("b:2: Connection refused".to_owned()));
     let answers = [("a:1".to_owned(), Ok(v1::HealthResponse::default())), ("b:2".to_owned(), down)];
     let expected = "a:1, healthy\nb:2, unhealthy: cannot connect: b:2: Connection refused\n";
-    assert_eq!(health(Format::Simple, &answers), expected);
-    let document = parse(health(Format::Json, &answers));
+    assert_eq!(health(Format::Simple, ("healthy", "unhealthy"), &answers), expected);
+    let document = parse(health(Format::Json, ("healthy", "unhealthy"), &answers));
     assert_eq!((&document[0]["health"], &document[1]["health"]), (&json!(true), &json!(false)));
     assert!(document[1]["error"].as_str().unwrap().contains("Connection refused"));
-    assert!(health(Format::Table, &answers).contains("| unhealthy |"));
+    assert!(health(Format::Table, ("healthy", "unhealthy"), &answers).contains("| unhealthy |"));
 }
 
 fn member_list() -> v1::MemberListResponse {

@@ -56,7 +56,7 @@ impl Failure {
                 | Reason::TooManyConnections
         );
         if is_unavailable && error.outcome == Some(WriteOutcome::NotApplied) {
-            return Self::Protocol(Code::Unavailable, "there is no connection available");
+            return Self::Protocol(Code::Unavailable, NOT_SENT);
         }
         error.into()
     }
@@ -85,6 +85,8 @@ pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
 pub(super) const INVALID_MANAGEMENT: &str = "etcdserver: invalid auth management";
 const PERMISSION_DENIED: &str = "etcdserver: permission denied";
+/// The only kind of error after which etcd's Go client repeats every call, including a write.
+const NOT_SENT: &str = "there is no connection available";
 const TIMED_OUT: &str = "etcdserver: request timed out";
 
 /// Returns etcd's status for an error. An error that etcd does not have keeps Lograft's code and message.
@@ -99,6 +101,9 @@ pub(crate) fn status(error: &Error) -> Status {
 }
 
 fn equivalent(error: &Error) -> Option<(Code, &'static str)> {
+    if error.detail == Some(Detail::Starting) {
+        return Some((Code::Unavailable, NOT_SENT));
+    }
     Some(match error.reason {
         Reason::ValueTooLarge | Reason::RequestTooLarge => {
             (Code::InvalidArgument, "etcdserver: request is too large")

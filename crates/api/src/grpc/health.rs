@@ -1,18 +1,18 @@
 //! `grpc.health.v1`: whether a node is serving.
 //!
-//! A client service is SERVING while the node knows a leader and is not joining, stopping or lagging.
+//! A service that needs a quorum is SERVING while the node is [ready](lograft_node::readiness).
 //!
-//! The peer service is SERVING while the node's actor responds: peers need it most
-//! when there is no leader. The empty service name stands for the port's main service (Kv or Raft), so a load
-//! balancer's default check reports on the service that it routes to.
+//! The others, such as the peer service, are SERVING while the node's actor responds: they are needed most when there is
+//! no leader. The empty service name stands for the port's main service (Kv or Raft), so a load balancer's default check
+//! reports on the service that it routes to.
 //!
 //! Each check queries the node; nothing runs in the background. Health watches poll every [`WATCH_INTERVAL`] and share
-//! one status query.
+//! one query.
 
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
-use lograft_service::{Error, Reason, quote};
+use lograft_service::{Error, Reason, Service, quote};
 use tokio::time::{Instant, sleep};
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Request, Response, Status};
@@ -20,65 +20,70 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
+use crate::http::probes::READY_WITHIN;
 use lograft_actor::NodeHandle;
 use lograft_actor::single_flight::SingleFlight;
 
 /// The polling interval of a health watch, and the maximum age of the status that it uses.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A service name, and whether the service needs a leader to be SERVING.
+/// A service name, and whether the node must be ready for the service to be SERVING.
 #[derive(Clone, Copy, Debug)]
 struct ServiceHealth {
     name: &'static str,
-    needs_leader: bool,
+    needs_quorum: bool,
 }
 
 /// The health of the services of one port.
 #[derive(Clone, Debug)]
 pub(super) struct HealthService {
     handle: NodeHandle,
+    /// `None` on the peer port, where no service needs a quorum.
+    service: Option<Service>,
     services: &'static [ServiceHealth],
-    last: SingleFlight<State>,
-}
-
-/// Whether the node is running and knows a leader.
-#[derive(Clone, Copy, Debug)]
-enum State {
-    Led,
-    Leaderless,
-    Joining,
-    Stopped,
+    is_alive: SingleFlight<bool>,
+    is_ready: SingleFlight<bool>,
 }
 
 impl HealthService {
     /// Creates the health service for the client port.
-    pub(super) fn for_clients(handle: NodeHandle) -> Self {
+    pub(super) fn for_clients(service: Service) -> Self {
         const SERVICES: &[ServiceHealth] = &[
-            ServiceHealth { name: "", needs_leader: true },
-            ServiceHealth { name: "lograft.v1.Kv", needs_leader: true },
-            ServiceHealth { name: "lograft.v1.History", needs_leader: true },
-            ServiceHealth { name: "lograft.v1.Lease", needs_leader: true },
-            ServiceHealth { name: "lograft.v1.Auth", needs_leader: true },
-            ServiceHealth { name: "lograft.v1.Cluster", needs_leader: false },
-            ServiceHealth { name: "etcdserverpb.KV", needs_leader: true },
-            ServiceHealth { name: "etcdserverpb.Watch", needs_leader: true },
-            ServiceHealth { name: "etcdserverpb.Lease", needs_leader: true },
-            ServiceHealth { name: "etcdserverpb.Auth", needs_leader: true },
-            ServiceHealth { name: "etcdserverpb.Cluster", needs_leader: false },
-            ServiceHealth { name: "etcdserverpb.Maintenance", needs_leader: false },
-            ServiceHealth { name: "v3lockpb.Lock", needs_leader: true },
-            ServiceHealth { name: "v3electionpb.Election", needs_leader: true },
+            ServiceHealth { name: "", needs_quorum: true },
+            ServiceHealth { name: "lograft.v1.Kv", needs_quorum: true },
+            ServiceHealth { name: "lograft.v1.History", needs_quorum: true },
+            ServiceHealth { name: "lograft.v1.Lease", needs_quorum: true },
+            ServiceHealth { name: "lograft.v1.Auth", needs_quorum: true },
+            ServiceHealth { name: "lograft.v1.Cluster", needs_quorum: false },
+            ServiceHealth { name: "etcdserverpb.KV", needs_quorum: true },
+            ServiceHealth { name: "etcdserverpb.Watch", needs_quorum: true },
+            ServiceHealth { name: "etcdserverpb.Lease", needs_quorum: true },
+            ServiceHealth { name: "etcdserverpb.Auth", needs_quorum: true },
+            ServiceHealth { name: "etcdserverpb.Cluster", needs_quorum: false },
+            ServiceHealth { name: "etcdserverpb.Maintenance", needs_quorum: false },
+            ServiceHealth { name: "v3lockpb.Lock", needs_quorum: true },
+            ServiceHealth { name: "v3electionpb.Election", needs_quorum: true },
         ];
-        Self { handle, services: SERVICES, last: SingleFlight::default() }
+        Self::new(service.handle().clone(), Some(service), SERVICES)
     }
 
     /// Creates the health service for the peer port.
     pub(super) fn for_peers(handle: NodeHandle) -> Self {
         const SERVICES: &[ServiceHealth] = &[
-            ServiceHealth { name: "", needs_leader: false },
-            ServiceHealth { name: "lograft.v1.Raft", needs_leader: false },
+            ServiceHealth { name: "", needs_quorum: false },
+            ServiceHealth { name: "lograft.v1.Raft", needs_quorum: false },
         ];
-        Self { handle, services: SERVICES, last: SingleFlight::default() }
+        Self::new(handle, None, SERVICES)
+    }
+
+    fn new(handle: NodeHandle, service: Option<Service>, services: &'static [ServiceHealth]) -> Self {
+        Self {
+            handle,
+            service,
+            services,
+            is_alive: SingleFlight::default(),
+            is_ready: SingleFlight::default(),
+        }
     }
 
     pub(super) fn into_server(self) -> HealthServer<Self> {
@@ -90,27 +95,21 @@ impl HealthService {
     fn find(&self, name: &str) -> Option<ServiceHealth> {
         self.services.iter().find(|watched| watched.name == name).copied()
     }
-}
 
-async fn state(handle: NodeHandle) -> State {
-    match handle.status().await {
-        Ok(status) if status.is_joining => State::Joining,
-        Ok(status) if status.leader.is_some() => State::Led,
-        Ok(_) => State::Leaderless,
-        Err(_) => State::Stopped,
-    }
-}
-
-impl ServiceHealth {
-    fn serving_status(self, handle: &NodeHandle, state: State) -> ServingStatus {
-        match state {
-            _ if self.needs_leader && (handle.is_leaving() || handle.feed().is_lagging()) => {
-                ServingStatus::NotServing
+    /// Returns the status of `watched`, from a query that began at most `max_age` ago.
+    async fn status(&self, watched: ServiceHealth, max_age: Duration) -> ServingStatus {
+        let now = Instant::now();
+        let is_serving = match self.service.clone() {
+            Some(service) if watched.needs_quorum => {
+                let query = async move { service.readiness(now + READY_WITHIN).await.is_ok() };
+                self.is_ready.since(now - max_age, query).await
             }
-            State::Led => ServingStatus::Serving,
-            State::Leaderless | State::Joining if !self.needs_leader => ServingStatus::Serving,
-            State::Leaderless | State::Joining | State::Stopped => ServingStatus::NotServing,
-        }
+            Some(_) | None => {
+                let handle = self.handle.clone();
+                self.is_alive.since(now - max_age, async move { handle.status().await.is_ok() }).await
+            }
+        };
+        if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing }
     }
 }
 
@@ -129,7 +128,7 @@ impl Health for HealthService {
                 format!("no service {} on this port", quote(name)),
             )));
         };
-        let status = watched.serving_status(&self.handle, state(self.handle.clone()).await);
+        let status = self.status(watched, Duration::ZERO).await;
         Ok(Response::new(HealthCheckResponse { status: status.into() }))
     }
 
@@ -138,21 +137,15 @@ impl Health for HealthService {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let watched = self.find(&request.into_inner().service);
-        let handle = self.handle.clone();
-        let last = self.last.clone();
-        let start = (handle, last, None);
-        let changes = stream::unfold(start, move |(handle, last, last_sent)| async move {
+        let changes = stream::unfold((self.clone(), None), move |(health, last_sent)| async move {
             loop {
                 let now = match watched {
-                    Some(watched) => {
-                        let since = Instant::now() - WATCH_INTERVAL;
-                        watched.serving_status(&handle, last.since(since, state(handle.clone())).await)
-                    }
+                    Some(watched) => health.status(watched, WATCH_INTERVAL).await,
                     None => ServingStatus::ServiceUnknown,
                 };
                 if last_sent != Some(now) {
                     let response = HealthCheckResponse { status: now.into() };
-                    return Some((Ok(response), (handle, last, Some(now))));
+                    return Some((Ok(response), (health, Some(now))));
                 }
                 sleep(WATCH_INTERVAL).await;
             }

@@ -10,10 +10,12 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{Request, Response, StatusCode};
 use serde::Serialize;
+use tokio::time::Instant;
 
 use super::query::Query;
 use super::{operations, respond};
 use lograft_diagnosis::{Finding, Grade, Health, Inquiry, diagnose, leader};
+use lograft_node::readiness::NotReady;
 use lograft_node::{Status, WriteBlocker};
 use lograft_proto::v1;
 use lograft_service::{Error, Reason, quote};
@@ -23,7 +25,7 @@ const LIVE_WITHIN: Duration = Duration::from_secs(2);
 
 /// How long the readiness and health probes wait for the node. Callers such as Kubernetes time out after 1 s by
 /// default, and the response needs time to reach them.
-const READY_WITHIN: Duration = Duration::from_millis(800);
+pub(crate) const READY_WITHIN: Duration = Duration::from_millis(800);
 
 /// Returns this node's status, including its view of the cluster.
 pub(super) async fn status(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
@@ -94,8 +96,9 @@ enum Check {
     Alive,
     /// The node serves from its own state.
     SerializableRead,
-    LinearizableRead,
-    /// The node serves linearizable reads and accepts writes.
+    /// See [`lograft_node::readiness`].
+    Ready,
+    /// The node is ready, and accepts writes.
     Write,
     Voter,
     NoCorruption,
@@ -126,14 +129,12 @@ impl<'a> Probe<'a> {
         let check = match path {
             "/livez" | "/livez/serializable_read" => Check::Alive,
             "/readyz/serializable_read" => Check::SerializableRead,
-            "/readyz" | "/readyz/linearizable_read" => {
-                unless_excluded("linearizable_read", Check::LinearizableRead)
-            }
+            "/readyz" | "/readyz/linearizable_read" => unless_excluded("linearizable_read", Check::Ready),
             "/readyz/non_learner" => unless_excluded(name, Check::Voter),
             "/readyz/data_corruption" => unless_excluded(name, Check::NoCorruption),
             // This is the liveness probe of installations that are older than etcd's `/livez`.
             "/health" if is_serializable => Check::Alive,
-            "/health" if query.has("exclude", "NOSPACE") => Check::LinearizableRead,
+            "/health" if query.has("exclude", "NOSPACE") => Check::Ready,
             "/health" => Check::Write,
             _ => return Err(Error::new(Reason::NotFound, format!("no such check: {}", quote(path)))),
         };
@@ -182,16 +183,14 @@ pub fn probe_before_serving<B>(request: &Request<B>, reason: &str) -> Option<Res
 /// Answers a probe for a node that serves.
 pub(super) async fn probe(call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
     let probe = Probe::parse(parts.uri.path(), &query)?;
-    if call.settings().probes.has_strict_readiness && parts.uri.path() == "/readyz" {
-        for (name, check) in [("data_corruption", Check::NoCorruption), ("non_learner", Check::Voter)] {
-            if !query.has("exclude", name)
-                && let Err(reason) = run(check, call.clone()).await
-            {
-                return Ok(Probe { format: Format::Named(name), ..probe }.respond(Err(reason)));
-            }
-        }
+    if call.settings().probes.has_strict_readiness
+        && parts.uri.path() == "/readyz"
+        && !query.has("exclude", "data_corruption")
+        && let Err(reason) = check_no_alarm(&call).await
+    {
+        return Ok(Probe { format: Format::Named("data_corruption"), ..probe }.respond(Err(reason)));
     }
-    if probe.is_verbose && matches!((&probe.format, probe.check), (Format::Text, Check::LinearizableRead)) {
+    if probe.is_verbose && matches!((&probe.format, probe.check), (Format::Text, Check::Ready)) {
         return list_checks(call).await;
     }
     Ok(probe.respond(run(probe.check, call).await))
@@ -202,9 +201,9 @@ async fn run(check: Check, mut call: Call) -> Result<(), String> {
     match check {
         // Only an actor that hangs needs a restart. After its end, the process exits or repairs the node.
         Check::Alive => in_time(call.service().handle().status()).await.map(drop),
-        Check::SerializableRead => local_status(&call).await.map(drop),
-        Check::LinearizableRead => {
-            call.service().ready(&call.context).await.map_err(|error| error.to_string())
+        Check::SerializableRead => check_data(&call).await,
+        Check::Ready => {
+            call.service().readiness(Instant::now() + READY_WITHIN).await.map_err(|error| error.to_string())
         }
         Check::Write => call.health().await.map(drop).map_err(|error| error.to_string()),
         Check::Voter => check_voter(&call).await,
@@ -224,8 +223,8 @@ async fn in_time<T>(response: impl Future<Output = T>) -> Result<T, String> {
 /// Answers `/readyz?verbose`, which also lists the node's findings.
 async fn list_checks(call: Call) -> HandlerResult {
     let status = call.clone().status(v1::StatusRequest::default()).await?;
-    let barrier = run(Check::LinearizableRead, call).await;
-    let verdict = barrier.clone().err().unwrap_or_else(|| "ok".to_owned());
+    let readiness = run(Check::Ready, call).await;
+    let verdict = readiness.clone().err().unwrap_or_else(|| "ok".to_owned());
     let mut lines = String::new();
     let mark = |good: bool| if good { '+' } else { '-' };
     let name = status.name.clone();
@@ -238,8 +237,12 @@ async fn list_checks(call: Call) -> HandlerResult {
     for finding in diagnose(&Inquiry::named(&[(name, Ok(status))])) {
         let _ = writeln!(lines, "[{}]{}", mark(finding.grade == Grade::Ok), finding.text);
     }
-    let _ = writeln!(lines, "[{}]linearizable read {verdict}", mark(barrier.is_ok()));
-    Ok(respond::text(status_code(&barrier), lines))
+    let _ = writeln!(lines, "[{}]ready: {verdict}", mark(readiness.is_ok()));
+    Ok(respond::text(status_code(&readiness), lines))
+}
+
+async fn check_data(call: &Call) -> Result<(), String> {
+    if local_status(call).await?.has_data { Ok(()) } else { Err(NotReady::Empty.to_string()) }
 }
 
 async fn check_no_alarm(call: &Call) -> Result<(), String> {

@@ -47,22 +47,23 @@ fn every_method_in_the_descriptors_has_a_row_that_matches_it() {
 
 #[test]
 fn a_rejection_by_the_port_lets_clients_retry_elsewhere() {
-    let error = Error::rejected(Reason::Bootstrapping, "bootstrapping");
-    let rejection = |path: &str, hasleader| {
+    let rejection = |path: &str, error: &Error| {
         let request =
-            Request::post(path).header("content-type", "application/grpc").header("hasleader", hasleader);
-        let response = error_response(&request.body(()).unwrap(), &error);
+            Request::post(path).header("content-type", "application/grpc").header("hasleader", "true");
+        let response = error_response(&request.body(()).unwrap(), error);
         let status = tonic::Status::from_header_map(response.headers()).unwrap();
         assert_eq!(status.code(), tonic::Code::Unavailable, "{path}");
         status.message().to_owned()
     };
-    assert_eq!(rejection("/etcdserverpb.KV/Range", ""), "etcdserver: request timed out");
-    assert_eq!(rejection("/etcdserverpb.KV/Put", ""), "there is no connection available");
-    assert_eq!(rejection("/etcdserverpb.Watch/Watch", ""), "etcdserver: request timed out");
-    METHODS
-        .iter()
-        .filter(|method| method.api == Api::Etcd)
-        .for_each(|method| assert_eq!(rejection(method.path, "true"), "etcdserver: no leader"));
+    let stopping = Error::rejected(Reason::ShuttingDown, "stopping");
+    assert_eq!(rejection("/etcdserverpb.KV/Range", &stopping), "etcdserver: server stopped");
+    assert_eq!(rejection("/etcdserverpb.KV/Put", &stopping), "there is no connection available");
+
+    // Any of etcd's own errors would end a watch, even if only its login gets it.
+    let starting = Error::rejected(Reason::Bootstrapping, "").with_detail(lograft_service::Detail::Starting);
+    for method in METHODS.iter().filter(|method| method.api == Api::Etcd) {
+        assert_eq!(rejection(method.path, &starting), "there is no connection available");
+    }
 }
 
 #[test]

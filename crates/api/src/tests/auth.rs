@@ -344,7 +344,7 @@ async fn the_watch_quota_of_a_role_is_enforced_and_exported() {
 async fn the_bounds_of_an_empty_range_are_shown_only_to_their_readers() {
     let ann = Client::new().with_auth().await.user("ann");
     let call = ann.call(false).await.unwrap();
-    let may_read = call.service().may_read(&call.context).await;
+    let may_read = call.service().may_read(&call.context);
     for (start, end, is_shown) in [("a2", "a1", true), ("secret", "a", false), ("a", "0", false)] {
         let range = lograft_kv::KeyRange { start: start.into(), end: Some(end.into()) };
         assert_eq!(may_read(&range), is_shown, "{range:?}");

@@ -182,8 +182,19 @@ fn member_list(reply: Reply<Members>) -> v1::MemberListResponse {
 
 /// Converts a node's own status to a Status response, without the status of the other members.
 pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
-    let NodeStatus { node, history, memory, backup, version, ports, warnings, latencies, clock, disk_usage } =
-        status;
+    let NodeStatus {
+        node,
+        starting,
+        history,
+        memory,
+        backup,
+        version,
+        ports,
+        warnings,
+        latencies,
+        clock,
+        disk_usage,
+    } = status;
     let port = |port: PortStatus| v1::PortStatus {
         audience: port.audience.to_owned(),
         tls: port.is_tls,
@@ -227,6 +238,7 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
         feature_level: node.feature_level.into(),
         auto_finalize_in_ms: node.auto_finalize_in_ms,
         finalizing: node.is_finalizing,
+        starting: starting.map(|why| why.to_string()).unwrap_or_default(),
         all_pinned: node.all_pinned,
         configuration_index: node.configuration_index.get(),
         ports: ports.into_iter().map(port).collect(),

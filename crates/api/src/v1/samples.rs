@@ -25,7 +25,7 @@ impl Call {
             });
         let mut nodes = join_all(others.collect::<Vec<_>>()).await;
         nodes.push(v1::NodeSamples { name: status.name, ..node_samples(own) });
-        let may_read = self.service().may_read(&self.context).await;
+        let may_read = self.service().may_read(&self.context);
         for request in nodes.iter_mut().flat_map(|node| &mut node.slow_requests) {
             request.keys.take_if(|keys| !may_read(&range(keys)));
         }

@@ -20,7 +20,7 @@ impl Call {
             join_all(others.iter().map(|member| self.front_end.peers.traffic(status.header, member.clone())))
                 .await;
         let service = self.service().clone();
-        let may_read = self.service().may_read(&self.context).await;
+        let may_read = self.service().may_read(&self.context);
         let rank = move || {
             let unreachable = others
                 .into_iter()

@@ -262,10 +262,11 @@ async fn serve_stream(
     }
 }
 
-/// Lets an HTTP/2 connection [wait for a starting node](super::starting), and paces those [beyond the
+/// Lets an HTTP/2 connection [wait until the node is ready](super::handshake_gate), and paces those [beyond the
 /// limit](overflow). Returns `None` if it is to be closed.
 async fn hold_handshake(port: &Port, stream: Box<dyn Duplex>) -> Option<Box<dyn Duplex>> {
-    if port.starting().is_none() && port.refusal.is_none() {
+    let closed_gate = port.handshake_gate.as_ref().filter(|gate| !gate.is_open());
+    if closed_gate.is_none() && port.refusal.is_none() {
         return Some(stream);
     }
     // Later reads are larger, and bypass this buffer.
@@ -276,12 +277,8 @@ async fn hold_handshake(port: &Port, stream: Box<dyn Duplex>) -> Option<Box<dyn 
         debug!("closing HTTP/2 connection: too many are beyond the connection limit");
         return None;
     }
-    if is_http_2
-        && let Some(starting) = port.starting()
-        && !starting.hold_handshake().await
-    {
-        debug!("closing HTTP/2 connection: the node is still loading");
-        return None;
+    if is_http_2 && let Some(gate) = closed_gate {
+        return gate.hold(Box::new(stream)).await;
     }
     Some(Box::new(stream))
 }
@@ -531,7 +528,7 @@ struct Preface {
 }
 
 /// The HTTP/2 connection preface. A connection that starts differently is treated as HTTP/1.1.
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 impl Preface {
     fn new(port: &Port, usage: Arc<ConnectionUsage>) -> Self {

@@ -20,6 +20,7 @@ pub(crate) mod connection;
 pub(crate) mod connection_limit;
 mod connection_memory;
 mod frames;
+pub(crate) mod handshake_gate;
 mod handshakes;
 pub(crate) mod hosts;
 mod overflow;
@@ -63,6 +64,7 @@ use tracing::debug;
 use connection::Timeouts;
 use connection_limit::{ConnectionSlots, SlotResult};
 use connection_memory::ConnectionMemory;
+use handshake_gate::HandshakeGate;
 use handshakes::Handshakes;
 use hosts::Hosts;
 use overflow::Overflow;
@@ -150,6 +152,8 @@ pub(crate) struct Port {
     accepts_plaintext: bool,
     request_filter: Arc<RequestFilter>,
     handshakes: Arc<Handshakes>,
+    /// Only the client port has one.
+    handshake_gate: Option<HandshakeGate>,
     audit: Option<Arc<AuditLog>>,
     /// This node's cluster id; `None` until it is known. Requests addressed to another cluster are rejected.
     cluster: Option<ClusterId>,
@@ -209,6 +213,7 @@ impl Port {
             accepts_plaintext: false,
             request_filter: Arc::default(),
             handshakes: Arc::new(Handshakes::new(audience.as_str())),
+            handshake_gate: None,
             audit: None,
             cluster: None,
             replaced: None,
@@ -323,6 +328,11 @@ impl Port {
         Self { memory: ConnectionMemory::unmeasured(max_bytes), ..self }
     }
 
+    /// Keeps balancing gRPC clients away until `gate` opens.
+    pub(crate) fn with_handshake_gate(self, gate: HandshakeGate) -> Self {
+        Self { handshake_gate: Some(gate), ..self }
+    }
+
     fn starting(&self) -> Option<&Arc<Starting>> {
         let Routes::Starting(starting) = &self.routes else { return None };
         Some(starting)
@@ -341,11 +351,7 @@ impl Port {
 
     /// The version of HTTP for a TLS client that offers both. A probe must not wait in the handshake of HTTP/2.
     fn preferred_version(&self) -> Version {
-        if self.refusal.is_some() || self.starting().is_some_and(|starting| starting.is_reading()) {
-            Version::HTTP_11
-        } else {
-            Version::HTTP_2
-        }
+        if self.refusal.is_some() { Version::HTTP_11 } else { Version::HTTP_2 }
     }
 
     /// Sets the port's TLS configuration; `None` means plaintext.

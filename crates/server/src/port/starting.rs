@@ -3,32 +3,20 @@
 //! **A request waits for up to [`START_WAIT`].** If the node begins to serve meanwhile, the request is served.
 //! Otherwise it fails with the node's status. Only a request that asks for that status, such as a probe, is answered at
 //! once.
-//!
-//! gRPC balancers use every node that completes a handshake, and etcd's clients do not retry a failed write. An
-//! ordinary restart must not cause such failures. So while the node only reads its files, HTTP/2 already waits in its
-//! handshake.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Request, Response};
 use lograft_api::grpc::deadline;
 use lograft_api::http::probe_before_serving;
 use lograft_api::{Session, error_response};
-use lograft_service::{Error, Reason};
+use lograft_service::{Detail, Error, Reason, START_WAIT};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
-use tonic::Status;
 
 use super::connection::Remote;
 use super::{Port, Routes};
-
-/// How long a request waits for a starting node.
-///
-/// 3 s is twice the time for which a new node listens for an existing cluster. A client with the usual timeout of 5 s
-/// can still try another node.
-pub(crate) const START_WAIT: Duration = Duration::from_secs(3);
 
 /// The memory for the waiting requests of a port, without their bodies. Further requests fail at once.
 const MAX_WAITING_BYTES: usize = 16 << 20;
@@ -43,10 +31,8 @@ const STATUS_METHODS: [&str; 3] =
 /// How far a node has started, as far as that matters to clients.
 #[derive(Clone, Debug)]
 pub(crate) enum Stage {
-    /// It reads its own files, as in every restart.
-    Reading,
-    /// It sets up its first state, or waits for other members.
-    Bootstrapping,
+    /// It reads its own files, sets up its first state, or waits for other members.
+    Starting,
     Repairing,
     /// It will not serve without an operator, so nothing waits.
     OutOfService,
@@ -72,10 +58,6 @@ impl Starting {
         self.stage.send_replace(stage);
     }
 
-    pub(super) fn is_reading(&self) -> bool {
-        matches!(*self.stage.borrow(), Stage::Reading)
-    }
-
     pub(super) fn successor(&self) -> Option<Port> {
         let Stage::Serving(port) = &*self.stage.borrow() else { return None };
         Some(Port::clone(port))
@@ -83,11 +65,6 @@ impl Starting {
 
     pub(super) async fn wait_until_serving(self: Arc<Self>) {
         self.wait_until(|stage| matches!(stage, Stage::Serving(_))).await;
-    }
-
-    /// Lets an HTTP/2 handshake wait. Returns whether it may complete.
-    pub(super) async fn hold_handshake(&self) -> bool {
-        timeout(START_WAIT, self.wait_until(|stage| !matches!(stage, Stage::Reading))).await.is_ok()
     }
 
     /// Lets a request wait, but not so long that the client would miss the error.
@@ -111,25 +88,14 @@ impl Starting {
     }
 
     /// Answers a request with the node's status. Only liveness probes succeed.
-    fn report_status(&self, request: &mut Request<Body>) -> Response<Body> {
+    fn report_status(&self, request: &Request<Body>) -> Response<Body> {
         let status = self.status.borrow().clone();
         if let Some(response) = probe_before_serving(request, &status) {
             return response;
         }
-        if matches!(*self.stage.borrow(), Stage::Repairing | Stage::OutOfService) {
-            return error_response(request, &Error::rejected(Reason::Repairing, status));
-        }
-
-        // Some errors end the watches of etcd's clients. A starting etcd avoids them by answering nothing.
-        if request.uri().path().starts_with("/etcdserverpb.") {
-            // With this header, the error would be "no leader".
-            request.headers_mut().remove("hasleader");
-            if request.uri().path().ends_with("/Authenticate") {
-                // Any of etcd's own errors would end the watch for which the client logs in.
-                return Status::unavailable(status).into_http();
-            }
-        }
-        error_response(request, &Error::rejected(Reason::Bootstrapping, status))
+        let is_repairing = matches!(*self.stage.borrow(), Stage::Repairing | Stage::OutOfService);
+        let reason = if is_repairing { Reason::Repairing } else { Reason::Bootstrapping };
+        error_response(request, &Error::rejected(reason, status).with_detail(Detail::Starting))
     }
 }
 

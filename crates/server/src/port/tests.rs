@@ -430,7 +430,7 @@ async fn health_of(client: &mut HealthClient<Channel>, service: &str) -> Result<
 }
 
 #[tokio::test]
-async fn health_follows_the_leader() {
+async fn health_follows_readiness() {
     let (port, _) = port().await;
     let mut health = HealthClient::new(port.channel().await);
     let request = HealthCheckRequest { service: "lograft.v1.Kv".to_owned() };
@@ -438,7 +438,11 @@ async fn health_follows_the_leader() {
     for (leaderless, expected) in
         [(false, ServingStatus::Serving), (true, ServingStatus::NotServing), (false, ServingStatus::Serving)]
     {
-        port.script.lose_leader(leaderless);
+        if leaderless {
+            port.script.fail_with(lograft_node::RequestError::NoLeader { waited_ms: 1 });
+        } else {
+            port.script.recover();
+        }
         assert_eq!(watch.next().await.unwrap().unwrap().status(), expected);
         assert_eq!(health_of(&mut health, "").await, Ok(expected));
         assert_eq!(health_of(&mut health, "lograft.v1.Kv").await, Ok(expected));

@@ -31,13 +31,12 @@ use super::{ActorTask, Process, STOP_TIMEOUT, Server, StartError, disable_auth, 
 use crate::data_dir::admission::probation_left;
 use crate::data_dir::in_memory_warning;
 use crate::data_dir::open::OpenDirectory;
-use crate::etcd_log;
 use crate::peer::repair::{RepairService, Source};
 use crate::peer::routes::peer_router;
 use crate::peer::{Dialer, Gate, Listed, LocalHandshakeInfo, Neighbours, RaftService, Supervisor};
 use crate::port::{Audience, Port, Routes};
 
-/// How long a restarted node waits for its cluster before it answers clients from its own state.
+/// How long a restarted node waits for its cluster before it reports its status.
 const MEETING_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The queues of each peer to which the actor needs a link.
@@ -92,6 +91,7 @@ impl Server {
         for port in client_ports {
             process.lifecycle.ports().serve(port);
         }
+        background.spawn(process.lifecycle.announce_readiness(service.clone()).boxed());
 
         // These apply only to a start by the operator, and not to a restart after corruption.
         process.config.force_new_cluster = false;
@@ -128,9 +128,9 @@ async fn load_directory(process: &mut Process) -> Result<(Directory, OpenDirecto
     repair::open_repaired(config, lifecycle, directory, incidents).await
 }
 
-/// Gives the peers time to dismiss this node, before serializable reads and watches can return its data.
+/// Gives this node time to learn whether auth is enabled, before it answers requests for its status.
 async fn meet_the_cluster(node: &NodeHandle) {
-    // Those need no quorum, so the node serves them after a failure too.
+    // Those need no quorum, so the node answers them after a failure too.
     let _ = node.request(ClientRequest::Barrier, RequestOptions::with_timeout(MEETING_TIMEOUT)).await;
 }
 
@@ -244,7 +244,6 @@ impl Parts {
         tasks.spawn(service.clone().scrub(self.reader.clone(), rewrite_meta).boxed());
         tasks.spawn(service.clone().monitor().boxed());
         tasks.spawn(self.neighbours.clone().copy_samples(self.handle.clone()).boxed());
-        tasks.spawn(etcd_log::announce_ready(self.handle.clone()).boxed());
         if config.disable_auth {
             tasks.spawn(disable_auth::disable(service.clone()).map(drop).boxed());
         }

@@ -141,7 +141,9 @@ impl<'a> Stage<'a> {
         let advice = if absence.is_some() && !own.is_used(&own.candidate) { MAJORITY_ADVICE } else { advice };
         let mut reminder = Instant::now() + 10 * PAUSE;
         let copied = loop {
-            let (text, reasons) = match own.round(&dialer, &mut question, absence.as_mut()).await {
+            let round = own.round(&dialer, &mut question, absence.as_mut()).await;
+            let is_waiting = matches!(&round, Round::Waiting(missing) if !missing.is_empty());
+            let (text, reasons) = match round {
                 Round::Late => return Ok(Outcome::Other(Box::new(late_member_meta(meta)))),
                 Round::TooLarge(limit_bytes) => {
                     self.lifecycle.enter(self.phase, "shortening the history");
@@ -173,7 +175,9 @@ impl<'a> Stage<'a> {
             if Instant::now() >= reminder {
                 reminder = Instant::now() + REMINDER_INTERVAL;
                 warn!(reasons, "{text}");
-                self.lifecycle.notify_ready(&text);
+                if is_waiting {
+                    self.lifecycle.wait_for_members();
+                }
             }
             sleep(PAUSE).await;
         };

@@ -85,7 +85,7 @@ pub(super) async fn become_member(
     };
     let routes = bootstrap_peer_router(service, agreement.as_ref().map(Agreement::server));
     lifecycle.enter_with_peers(Phase::Joining, &waiting_for(&names), routes);
-    lifecycle.notify_ready(&lifecycle.status().borrow());
+    lifecycle.wait_for_members();
 
     let (awaited, mut missing) = watch::channel(names);
     let mut asking = pin!(joining_node.ask(&mut called, &awaited));

@@ -10,12 +10,15 @@
 //!
 //! A start skips the phases that its data directory has completed. Only a serving node votes, acknowledges entries or
 //! returns data. In every other phase, liveness probes succeed, and requests [wait briefly](crate::port::starting)
-//! before they fail with the node's status, which names the phase and its progress.
+//! before they fail with the node's status, which names the phase and its progress. A serving node is not
+//! [ready](lograft_node::readiness) before it has caught up and votes.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use lograft_config::ServerConfig;
+use lograft_node::readiness::{NotReady, ends_start};
+use lograft_service::Service;
 use lograft_storage::{DirectoryState, Meta};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -23,6 +26,7 @@ use tracing::{debug, info};
 
 use super::ports::{Ports, PortsTls};
 use super::{StartError, systemd};
+use crate::etcd_log;
 use crate::peer::routes::unavailable_peer_router;
 use crate::port::starting::Stage;
 use crate::port::{Audience, Grace, Routes};
@@ -136,8 +140,9 @@ impl Lifecycle {
     /// Enters a phase in which the node does not serve, but answers its peers with `peers`.
     pub(super) fn enter_with_peers(&mut self, phase: Phase, progress: &str, peers: Routes) {
         let stage = match phase {
-            Phase::Opening | Phase::Loading => Stage::Reading,
-            Phase::TakingOver | Phase::Agreeing | Phase::Joining => Stage::Bootstrapping,
+            Phase::Opening | Phase::Loading | Phase::TakingOver | Phase::Agreeing | Phase::Joining => {
+                Stage::Starting
+            }
             Phase::Repairing => Stage::Repairing,
             Phase::OutOfService => Stage::OutOfService,
             Phase::Serving => unreachable!("a serving node has its own routes for clients"),
@@ -185,14 +190,46 @@ impl Lifecycle {
     /// Like [`Self::report`], but with a more specific word for what the node does in this phase.
     pub(super) fn report_as(&self, activity: &str, progress: &str) -> String {
         let status = format!("{activity}: {progress}");
-        self.status.send_replace(status.clone());
+        if self.status.send_replace(status.clone()) != status && self.notifies_systemd {
+            systemd::status(&status);
+        }
         status
     }
 
-    /// Tells systemd that the process is ready, unless the node is part of another program.
-    pub(super) fn notify_ready(&self, status: &str) {
+    /// Ends the start for systemd, because the node can only continue once other machines have booted. It must either
+    /// have its data, or be an initial member that has found no cluster.
+    pub(super) fn wait_for_members(&self) {
         if self.notifies_systemd {
-            systemd::ready(status);
+            systemd::ready(&self.status.borrow());
+        }
+    }
+
+    /// Returns the task that ends the start of a serving node, for systemd and for gRPC clients.
+    pub(super) fn announce_readiness(&mut self, service: Service) -> impl Future<Output = ()> + use<> {
+        let notifies_systemd = self.notifies_systemd;
+        let handshakes = self.ports().handshake_gate();
+        async move {
+            let mut known = None;
+            loop {
+                let readiness = service.next_readiness(known).await;
+                let status = match readiness {
+                    Ok(()) => etcd_log::READY.to_owned(),
+                    Err(NotReady::Stopping) => return,
+                    Err(why) => format!("not ready: {why}"),
+                };
+                info!("{status}");
+                if ends_start(readiness) {
+                    handshakes.open();
+                }
+                if notifies_systemd && ends_start(readiness) {
+                    systemd::ready(&status);
+                } else if notifies_systemd {
+                    systemd::status(&status);
+                }
+
+                let Err(why) = readiness else { return };
+                known = Some(why);
+            }
         }
     }
 

@@ -105,8 +105,6 @@ pub fn serve_observed(
                 () = &mut stop => return Ok(ActorEnd::ShutDown),
                 started = starting => started?,
             };
-            let status = format!("listening for clients at {}", joined(&server.client_addresses));
-            server.process.lifecycle.notify_ready(&status);
             on_serving(&server);
             match server.run_actor(&mut stop).await {
                 ActorEnd::Corrupt(reason) if !stop.is_terminated() => {

@@ -20,6 +20,7 @@ use tracing::{info, warn};
 
 use super::error::StartError;
 use crate::port::connection_limit::ConnectionLimits;
+use crate::port::handshake_gate::HandshakeGate;
 use crate::port::hosts::Hosts;
 use crate::port::request_filter::RequestFilter;
 use crate::port::starting::{Stage, Starting};
@@ -138,6 +139,7 @@ pub(super) struct Ports {
     hosts: Hosts,
     /// The client and metrics ports while the node starts.
     starting: Vec<(Port, Arc<Starting>)>,
+    handshake_gate: HandshakeGate,
     /// Ends the accept loops of the client and metrics ports. Each keeps a receiver until its connections have closed.
     stop_clients: watch::Sender<bool>,
     /// Ends the accept loops of the peer port.
@@ -156,6 +158,7 @@ impl Ports {
             early_connection_bytes: config.buffer_sizes().early_connection_bytes,
             hosts: Hosts::from_config(config),
             starting: Vec::new(),
+            handshake_gate: HandshakeGate::default(),
             stop_clients: watch::Sender::default(),
             stop_peers: watch::Sender::default(),
             tasks: JoinSet::new(),
@@ -208,11 +211,19 @@ impl Ports {
             Audience::Clients | Audience::Observers => self.limits.clients,
             Audience::Peers => self.limits.peers,
         };
-        let port = Port::new(audience, routes, connections, grace).with_hosts(self.hosts.clone());
+        let mut port = Port::new(audience, routes, connections, grace).with_hosts(self.hosts.clone());
+        if audience == Audience::Clients {
+            port = port.with_handshake_gate(self.handshake_gate());
+        }
         match self.starting.iter().find(|(early, _)| early.audience == audience) {
             Some((early, _)) => port.with_connections_of(early),
             None => port,
         }
+    }
+
+    /// The gate of the client port. It is closed from each [`Self::pause`] until the caller opens it.
+    pub(super) fn handshake_gate(&self) -> HandshakeGate {
+        self.handshake_gate.clone()
     }
 
     /// Lets the requests of the client and metrics ports wait for a node at `stage`. Open connections continue.
@@ -260,6 +271,7 @@ impl Ports {
     /// Stops accepting, and begins to close all connections. The result completes once they are closed.
     pub(super) fn pause(&mut self) -> impl Future<Output = ()> + use<> {
         self.starting.clear();
+        self.handshake_gate = HandshakeGate::default();
         join(stop_loops(&mut self.stop_clients), stop_loops(&mut self.stop_peers)).map(drop)
     }
 

@@ -156,7 +156,6 @@ impl Startup<'_> {
         let status = self.lifecycle.status();
         let peers = repair_peer_router(status.clone(), Arc::clone(&fetcher), self.files.clone());
         self.lifecycle.enter_with_peers(Phase::Repairing, fetching, peers);
-        self.lifecycle.notify_ready(&status.borrow());
         let begun = Instant::now();
         let mut pause = RETRY.0;
         let outcome = loop {
@@ -183,6 +182,9 @@ impl Startup<'_> {
                         let text = self.lifecycle.report(&text);
                         error!(?failures, "{text}");
                     }
+                    if !failures.is_empty() && begun.elapsed() > LISTEN_PERIOD {
+                        self.lifecycle.wait_for_members();
+                    }
                     sleep(pause).await;
                     pause = (2 * pause).min(RETRY.1);
                 }
@@ -207,7 +209,6 @@ impl Startup<'_> {
         self.lifecycle.enter(Phase::OutOfService, &text);
         let status = self.lifecycle.status().borrow().clone();
         error!("{status}");
-        self.lifecycle.notify_ready(&status);
         std::future::pending().await
     }
 }

@@ -1,7 +1,7 @@
 //! Status notifications to systemd (`Type=notify`). Without systemd, they do nothing.
 //!
-//! The process reports readiness without waiting for other members. Otherwise `systemctl start` would block, and a
-//! script that starts the machines one after another would never reach the next one.
+//! `READY=1` ends `systemctl start`, after which a rollout takes the next member down. A node sends it once it is
+//! ready, or once it waits only for other members: see [`lograft_node::readiness::ends_start`].
 
 use sd_notify::NotifyState;
 use tracing::warn;
@@ -9,6 +9,11 @@ use tracing::warn;
 /// Notifies systemd that the process is ready. `status` is the text that `systemctl status` shows.
 pub fn ready(status: &str) {
     notify(&[NotifyState::Status(status), NotifyState::Ready]);
+}
+
+/// Sets the text that `systemctl status` shows.
+pub(super) fn status(status: &str) {
+    notify(&[NotifyState::Status(status)]);
 }
 
 /// Notifies systemd that the process is shutting down.

@@ -37,7 +37,7 @@ async fn a_node_without_permits_for_clients_is_ready() {
 
     let context = fixture.admit(Remote { address: Some([10, 0, 0, 1].into()), ..Remote::default() }).await;
     assert_eq!(fixture.service.0.node.barrier(&context).await.unwrap_err().reason, Reason::Overloaded);
-    fixture.service.ready(&context).await.unwrap();
+    fixture.service.readiness(context.deadline).await.unwrap();
 }
 
 #[tokio::test]

@@ -13,8 +13,8 @@ use lograft_actor::change_feed::{ChangeFeed, FeedError, WakeGroup};
 use lograft_actor::refusals::Refused;
 use lograft_actor::tenants::PoolPermit;
 use lograft_kv::{Change, EventFilter, HistoryRead, HistoryStatus, KeyRange, Position};
+use lograft_node::Header;
 use lograft_node::limits::KIB;
-use lograft_node::{Consistency, Header};
 use lograft_types::{Reason, Revision};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
@@ -295,7 +295,6 @@ impl<T: Clone + Send> WatchSet<T> {
     ) -> Result<(), Error> {
         let memory =
             self.context.reservation.reserve_watch(WATCH_BYTES + range.size_bytes(), BACKLOG_BYTES)?;
-        self.service.0.node.catch_up_for(Consistency::Serializable).await;
         // The revision of a restore has no events, so a watch from it needs nothing that was lost.
         let restored = self.feed().history().restored;
         let first = start.map(|start| if start == restored { start.next() } else { start });

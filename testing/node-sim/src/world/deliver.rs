@@ -95,6 +95,7 @@ fn as_failure(error: RequestError) -> ForwardFailure {
         | RequestError::NoLeader { .. }
         | RequestError::NotUnderstood { .. }
         | RequestError::Refused(_)
+        | RequestError::Starting(_)
         | RequestError::NothingApplied
         | RequestError::SnapshotFailed { .. }
         | RequestError::ShuttingDown

@@ -128,9 +128,9 @@ async fn each_etcd_health_check_has_its_own_path() {
     let edge = Edge::new();
     assert_eq!(edge.get("/readyz/linearizable_read").await.body, "ok\n");
     assert_eq!(edge.get("/readyz/non_learner?verbose").await.body, "[+]non_learner ok\nok\n");
-    let why = RequestError::ReadTimedOut { waited_ms: 5000 };
-    edge.script.fail_with(why.clone());
+    edge.script.fail_with(RequestError::ReadTimedOut { waited_ms: 5000 });
     edge.script.lose_leader(true);
+    let why = lograft_node::readiness::NotReady::Unconfirmed;
     let failed = edge.get("/readyz/linearizable_read").await;
     assert_eq!((failed.status(), failed.body), (503, format!("[-]linearizable_read failed: {why}\n")));
     for (path, status) in [
@@ -156,16 +156,9 @@ async fn probes_distinguish_liveness_from_readiness() {
     let versions = json!({ "lograft": "1.2.3", "api": "v1", "etcdserver": "3.5.30", "etcdcluster": "3.5.0" });
     assert_eq!(edge.get("/version").await.json(), versions);
 
-    // A prober waits one second by default.
-    for path in ["/readyz", "/health"] {
-        edge.get(path).await;
-        let (asked, timeout_ms) = edge.script.seen().pop().unwrap();
-        assert!(asked == ClientRequest::Barrier && timeout_ms < 1000, "{path}: {timeout_ms} ms");
-    }
-
-    let why = RequestError::ReadTimedOut { waited_ms: 5000 };
-    edge.script.fail_with(why.clone());
+    edge.script.fail_with(RequestError::ReadTimedOut { waited_ms: 5000 });
     edge.script.lose_leader(true);
+    let why = lograft_node::readiness::NotReady::Unconfirmed;
     assert_eq!(edge.get("/livez").await.status(), 200, "a node without a leader is alive");
     for (path, status) in [
         ("/livez?verbose&exclude=a", 200),
@@ -183,9 +176,20 @@ async fn probes_distinguish_liveness_from_readiness() {
     let verbose = edge.get("/readyz?verbose").await;
     assert_eq!(verbose.status(), 503);
     let begin = "[+]node n1 (follower)\n[+]applied 8 of 8 committed entries\n";
-    let end = format!("[-]linearizable read {why}\n");
+    let end = format!("[-]ready: {why}\n");
     assert!(verbose.body.starts_with(begin) && verbose.body.ends_with(&end), "{}", verbose.body);
     assert!(verbose.body.contains("\n[-]n1: no leader is known"), "as in `lograft doctor`: {}", verbose.body);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_probe_fails_before_a_prober_gives_up() {
+    let edge = Edge::new();
+    edge.script.hold();
+    for path in ["/readyz", "/health"] {
+        let begun = tokio::time::Instant::now();
+        assert_eq!(edge.get(path).await.status(), 503, "{path}");
+        assert!(begun.elapsed().as_millis() < 1000, "{path}");
+    }
 }
 
 #[tokio::test]

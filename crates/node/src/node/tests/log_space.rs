@@ -188,3 +188,22 @@ fn a_follower_with_a_full_disk_lags_until_it_has_applied_the_leaders_commits() {
     bench.report_credit(PLENTY, false);
     assert!(!follow_for_5_s(&mut bench, &entries, 1));
 }
+
+#[test]
+fn a_lagging_follower_lets_no_read_wait_until_its_timeout() {
+    let mut bench = three_nodes();
+    bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 9));
+    bench.persist();
+    let token = bench.token();
+    bench.turn([Event::Client { token, request: get("k", Consistency::Linearizable), timeout_ms: 60_000 }]);
+    let forward = bench.forwards.pop().expect("the request is forwarded to the leader");
+    let result = Ok(ForwardResponse::ReadAt(LogIndex::new(9)));
+    bench.turn([Event::ForwardDone { id: forward.id, result }]);
+
+    while !bench.node.is_lagging() {
+        assert_eq!(bench.response_to(token), None);
+        bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 9));
+        bench.ticks(1);
+    }
+    assert!(matches!(bench.error(token), Some(RequestError::ReadBehind { .. })));
+}

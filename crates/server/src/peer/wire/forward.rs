@@ -104,6 +104,7 @@ fn forward_error_to_wire(error: &RequestError) -> v1::ForwardError {
         | RequestError::NothingApplied
         | RequestError::SnapshotFailed { .. } => Reason::Invalid,
         RequestError::NoLeader { .. }
+        | RequestError::Starting(_)
         | RequestError::ReadTimedOut { .. }
         | RequestError::ReadBehind { .. } => Reason::Expired,
         RequestError::UnknownOutcome { .. } => Reason::UnknownOutcome,

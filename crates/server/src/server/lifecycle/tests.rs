@@ -1,11 +1,11 @@
 use std::net::SocketAddr;
 
 use lograft_config::{HttpUrl, Layers};
+use lograft_service::START_WAIT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::port::starting::START_WAIT;
 
 async fn bound() -> (Lifecycle, SocketAddr) {
     let mut config = ServerConfig::from_layers(&Layers::load(&[], &|_| None).unwrap()).unwrap();
@@ -80,15 +80,30 @@ async fn a_request_waits_through_all_phases_until_the_start_has_ended() {
     let (mut lifecycle, address) = bound().await;
     let begun = Instant::now();
     let request = tokio::spawn(get(address, "/v1/kv/key"));
-    let handshake = tokio::spawn(speaks_http_2(address));
     for phase in [Phase::Opening, Phase::Joining, Phase::Loading, Phase::Repairing, Phase::Loading] {
         lifecycle.enter(phase, "begun");
         get(address, "/livez").await;
     }
     lifecycle.enter(Phase::OutOfService, "for good");
     assert!(request.await.unwrap().contains("out of service: for good"));
-    assert!(handshake.await.unwrap());
     assert!(begun.elapsed() < START_WAIT);
+}
+
+#[tokio::test]
+async fn a_grpc_handshake_completes_when_the_gate_opens_or_with_a_request() {
+    let (mut lifecycle, address) = bound().await;
+    lifecycle.enter(Phase::Loading, "begun");
+    let (mut client, connection) =
+        h2::client::handshake(TcpStream::connect(address).await.unwrap()).await.unwrap();
+    tokio::spawn(connection);
+    let probe = axum::http::Request::get("http://localhost/livez").body(()).unwrap();
+    assert_eq!(client.send_request(probe, true).unwrap().0.await.unwrap().status(), 200);
+
+    let handshake = tokio::spawn(speaks_http_2(address));
+    get(address, "/livez").await;
+    assert!(!handshake.is_finished());
+    lifecycle.ports().handshake_gate().open();
+    assert!(handshake.await.unwrap());
 }
 
 #[tokio::test]

@@ -1,0 +1,132 @@
+//! Decides whether a node is ready: whether it may get traffic, and whether the next member may be taken down.
+//!
+//! Every signal that other programs act on follows [`decide`]: the probes, gRPC health, the HTTP/2 handshake of the
+//! client port, exit codes, and systemd. A node whose actor does not run yet is never ready.
+//!
+//! A node that is not ready may still be *alive*, which means that a restart would not help.
+
+use lograft_types::{Membership, NodeId};
+
+/// What readiness depends on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Facts {
+    /// Whether the node has begun to shut down.
+    pub is_stopping: bool,
+    /// See [`crate::Status::has_data`].
+    pub has_data: bool,
+    /// Whether the node has caught up with a leader since it started, and has not been lagging for the last seconds.
+    pub is_caught_up: bool,
+    /// The result of a linearizable read that was attempted just now.
+    pub quorum: Quorum,
+    /// The node's part in elections and commits.
+    pub vote: Vote,
+    /// Whether a new cluster is about to commit its first configuration, and rejects some requests until then.
+    pub awaits_first_configuration: bool,
+}
+
+/// Whether a node reaches a quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Quorum {
+    /// The node has served a linearizable read.
+    Confirmed,
+    /// It has not, but it has a leader or an election may be in progress.
+    Unconfirmed,
+    /// It has had no leader for three election timeouts.
+    Lost,
+}
+
+/// A member's part in elections and commits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Vote {
+    /// It votes in the committed configuration.
+    Voter,
+    /// It is a learner until an operator promotes it.
+    PermanentLearner,
+    /// Its promotion is in its log, but is not known to be complete. A joint configuration still needs a majority of
+    /// the other voters, so it tolerates no further failure.
+    BeingPromoted,
+    /// It is a learner that the leader will promote.
+    Awaited,
+}
+
+impl Vote {
+    pub(crate) fn new(id: NodeId, committed: &Membership, latest: &Membership) -> Self {
+        let voters = if committed.is_joint() { &committed.outgoing } else { &committed.voters };
+        if voters.contains(&id) {
+            Self::Voter
+        } else if latest.voters.contains(&id) {
+            Self::BeingPromoted
+        } else if committed.member(id).is_some_and(|member| member.no_auto_promote) {
+            Self::PermanentLearner
+        } else {
+            Self::Awaited
+        }
+    }
+}
+
+/// Why a node is not ready. Unauthenticated clients see these messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotReady {
+    /// The node has begun to shut down.
+    #[error("the node is shutting down")]
+    Stopping,
+    /// The node's state says nothing about the cluster's keys, users or permissions.
+    #[error("this member has not received the cluster's data yet")]
+    Empty,
+    /// The node's state is behind the leader's.
+    #[error("this member is catching up with the leader")]
+    CatchingUp,
+    /// The node has done all that it can do without the other members.
+    #[error("no leader: is a majority of the cluster running?")]
+    NoQuorum,
+    /// A linearizable read has failed, as it does during an election.
+    #[error("no leader confirmed a read in time")]
+    Unconfirmed,
+    /// The cluster tolerates one failure less until the node is promoted.
+    #[error("this member does not vote yet: `lograft member list` shows why")]
+    AwaitsVote,
+    /// A new cluster has not committed its first configuration.
+    #[error("the cluster is starting: its first configuration is not committed yet")]
+    Bootstrapping,
+}
+
+/// Decides whether a node is ready.
+///
+/// # Errors
+/// Returns the reason if it is not.
+pub fn decide(facts: Facts) -> Result<(), NotReady> {
+    if facts.is_stopping {
+        return Err(NotReady::Stopping);
+    }
+    if !facts.has_data && !facts.is_caught_up {
+        return Err(NotReady::Empty);
+    }
+    if facts.quorum == Quorum::Lost {
+        // Without a quorum, a member cannot learn that its promotion was committed, and the others may need its vote.
+        return Err(if facts.vote == Vote::Awaited { NotReady::AwaitsVote } else { NotReady::NoQuorum });
+    }
+    if facts.quorum == Quorum::Unconfirmed && facts.is_caught_up {
+        return Err(NotReady::Unconfirmed);
+    }
+    if !facts.is_caught_up {
+        return Err(NotReady::CatchingUp);
+    }
+    if matches!(facts.vote, Vote::Awaited | Vote::BeingPromoted) {
+        return Err(NotReady::AwaitsVote);
+    }
+    if facts.awaits_first_configuration {
+        return Err(NotReady::Bootstrapping);
+    }
+    Ok(())
+}
+
+/// Whether a node has finished starting, given a result of [`decide`].
+///
+/// A member that has its data but finds no quorum has finished too. Otherwise machines could not boot one after another,
+/// and no client could read or back up its data during an outage.
+pub const fn ends_start(readiness: Result<(), NotReady>) -> bool {
+    matches!(readiness, Ok(()) | Err(NotReady::NoQuorum))
+}
+
+#[cfg(test)]
+mod tests;

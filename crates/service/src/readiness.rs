@@ -1,0 +1,126 @@
+//! Gathers the facts for [`lograft_node::readiness`], and holds requests back while the node starts.
+//!
+//! | Until the node has caught up | a request that needs a quorum | any other request |
+//! |---|---|---|
+//! | in the first [`START_WAIT`], unless no quorum is found | waits | waits |
+//! | later, with its own data | fails at once | is served |
+//! | later, without data | fails at once | fails at once |
+//!
+//! Such failures were certainly not applied, so a client can repeat the request on another node. Probes, status and
+//! metrics are always answered.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use lograft_actor::change_feed::LeaderState;
+use lograft_node::readiness::{Facts, NotReady, Quorum, decide, ends_start};
+use lograft_node::{RequestError, Status};
+use lograft_types::LogIndex;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::{Error, Reason, RequestContext, Service};
+
+/// How long a request waits for a starting node.
+///
+/// 3 s is longer than an election takes, and twice the time for which a new node listens for an existing cluster. A
+/// client with the usual timeout of 5 s can still try another node.
+pub const START_WAIT: Duration = Duration::from_secs(3);
+
+/// How long a request still waits after [`START_WAIT`] if the node has a leader, which it may have found just now.
+const LATE_WAIT: Duration = Duration::from_millis(250);
+
+/// The pause between two attempts of a starting node to reach a quorum.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+impl Service {
+    /// Checks that the node is ready, by `deadline`. This needs no authentication.
+    ///
+    /// # Errors
+    /// Returns the reason if it is not.
+    pub async fn readiness(&self, deadline: Instant) -> Result<(), NotReady> {
+        let quorum = if self.handle().is_leaving() {
+            Quorum::Unconfirmed
+        } else {
+            timeout_at(deadline, self.0.node.check_quorum()).await.unwrap_or(Quorum::Unconfirmed)
+        };
+        let status = self.handle().status().await.map_err(|_| NotReady::Stopping)?;
+
+        let readiness = decide(self.facts(&status, quorum));
+        if ends_start(readiness) {
+            self.0.has_started.store(true, Ordering::Relaxed);
+        }
+        readiness
+    }
+
+    /// Waits until [`Self::readiness`] differs from `known`, and returns it.
+    pub async fn next_readiness(&self, known: Option<NotReady>) -> Result<(), NotReady> {
+        loop {
+            let readiness = self.readiness(Instant::now() + START_WAIT).await;
+            if readiness.is_ok() || readiness.err() != known {
+                return readiness;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Why the node has not [finished starting](ends_start); `None` once it has. This does not wait for a quorum.
+    pub(crate) fn unfinished_start(&self, status: &Status) -> Option<NotReady> {
+        if self.0.has_started.load(Ordering::Relaxed) {
+            return None;
+        }
+        let quorum = if self.0.node.has_caught_up() { Quorum::Confirmed } else { Quorum::Unconfirmed };
+        decide(self.facts(status, quorum)).err()
+    }
+
+    fn facts(&self, status: &Status, quorum: Quorum) -> Facts {
+        // The first configuration needs the feature level of every initial member. While one has not started, a
+        // majority serves without it.
+        let have_all_started = status.members.iter().all(|member| member.feature_level > 0);
+        Facts {
+            is_stopping: self.handle().is_leaving(),
+            has_data: status.has_data,
+            is_caught_up: self.0.node.has_caught_up() && !self.handle().feed().is_lagging(),
+            quorum,
+            vote: status.vote,
+            awaits_first_configuration: status.configuration_index == LogIndex::ZERO && have_all_started,
+        }
+    }
+
+    /// Lets a request wait for a node that has not caught up yet. Keys may have changed while it was down, and auth may
+    /// have been enabled.
+    ///
+    /// # Errors
+    /// Fails if the node still has no data, or the client's deadline has come first.
+    pub(crate) async fn await_start(&self, context: &RequestContext) -> Result<(), Error> {
+        let now = Instant::now();
+        let mut end = *self.0.start_deadline.get_or_init(|| now + START_WAIT);
+        if self.handle().feed().leader_state() == LeaderState::Known {
+            end = end.max(now + LATE_WAIT);
+        }
+
+        let attempts = async {
+            while Instant::now() < end && self.0.node.check_quorum().await == Quorum::Unconfirmed {
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+        let client_deadline = context.client_deadline.unwrap_or(end);
+        if timeout_at(end.min(client_deadline), attempts).await.is_err() && client_deadline < end {
+            return Err(RequestError::Starting(NotReady::CatchingUp).into());
+        }
+
+        if self.0.node.has_caught_up() || self.handle().status().await?.has_data {
+            return Ok(());
+        }
+        Err(RequestError::Starting(NotReady::Empty).into())
+    }
+}
+
+/// The reason of the errors that a node returns while it is not ready.
+pub(crate) const fn reason(why: NotReady) -> Reason {
+    match why {
+        NotReady::Stopping => Reason::ShuttingDown,
+        NotReady::Empty | NotReady::AwaitsVote | NotReady::Bootstrapping => Reason::Bootstrapping,
+        NotReady::CatchingUp => Reason::NodeLagging,
+        NotReady::NoQuorum | NotReady::Unconfirmed => Reason::NoLeader,
+    }
+}
