@@ -2,7 +2,7 @@
 //!
 //! A node believes that only from a member that it has dialed itself, at a URL in its configuration. So a rehearsal on
 //! a copy stops no node by calling it, or by listening at one of the fallback URLs. With TLS, the dialer has also
-//! checked that the certificate is that member's.
+//! checked that the certificate is that member's. A successor in turn asks only callers that have dialed its own URL.
 
 use lograft_types::{BranchPoint, ClusterId, NodeId, Revision};
 use serde::{Deserialize, Serialize};

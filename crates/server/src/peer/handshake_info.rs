@@ -4,6 +4,9 @@
 //! its peers cannot connect to it. Handshakes therefore also advertise the URL at which a peer last reached this node,
 //! which is known to work.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use lograft_actor::PeerHandle;
 use lograft_node::HandshakeInfo;
 use lograft_storage::Meta;
@@ -17,6 +20,8 @@ use lograft_config::HttpUrl;
 pub struct LocalHandshakeInfo {
     fixed: HandshakeInfo,
     reached_at: watch::Sender<Option<String>>,
+    /// Whether the node has checked its peer URL in the cluster configuration since it started.
+    is_address_confirmed: Arc<AtomicBool>,
     /// What this node knew of its cluster when it became a member.
     first_identity: ClusterIdentity,
     /// The checksum of the state that this node was restored with.
@@ -30,6 +35,7 @@ impl LocalHandshakeInfo {
         Self {
             fixed,
             reached_at: watch::Sender::new(reached_at),
+            is_address_confirmed: Arc::default(),
             first_identity: ClusterIdentity::default(),
             restored_crc32c: None,
         }
@@ -72,6 +78,25 @@ impl LocalHandshakeInfo {
         if is_plain && HttpUrl::parse(&url).is_ok() {
             self.reached_at.send_replace(Some(url));
         }
+    }
+
+    /// Records that the cluster configuration has this member's current peer URL.
+    pub(crate) fn confirm_address(&self) {
+        self.is_address_confirmed.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether `url` is this member's peer URL in the cluster configuration.
+    ///
+    /// A recovered copy begins with the URL of its original. So the settings must agree until the address is confirmed.
+    pub(super) fn is_own_url(&self, actor: &PeerHandle, url: &str) -> bool {
+        let is_preferred = self.fixed.peer_urls.first().is_some_and(|preferred| preferred == url);
+        if !is_preferred && !self.is_address_confirmed.load(Ordering::Relaxed) {
+            return false;
+        }
+
+        let committed = actor.committed_members().borrow();
+        let own = committed.member(actor.identity().node);
+        own.is_some_and(|own| own.peer_urls.iter().any(|configured| configured == url))
     }
 
     /// Subscribes to the URL at which a peer last reached this node. Each handshake updates it.

@@ -70,7 +70,7 @@ impl RepairService {
         let (offer, unread) = match &self.source {
             Source::Node(raft, _) => {
                 if let Err(refusal) = check_cluster(&raft.cluster(), &theirs) {
-                    return Err(raft.refuse(envelope.from, &refusal).await);
+                    return Err(raft.refuse_cluster(envelope.from, &refusal, &message.url).await);
                 }
                 envelope.check(raft.actor.identity()).map_err(|refusal| refused(&refusal))?;
                 if let Err(refusal) = raft.auth(request.extensions()).check_member(envelope.from).await {

@@ -184,13 +184,25 @@ impl RaftService {
         self.status_for(refusal).await
     }
 
-    /// Converts a refusal, and adds the request to stop if the refusal justifies one.
+    /// Refuses a caller of another cluster, which has dialed `url`.
+    ///
+    /// A predecessor is asked to stop only if that URL is this member's own. A rehearsal can get a member's former
+    /// address, to which a stale DNS record or a cached lookup still leads.
+    pub(super) async fn refuse_cluster(&self, peer: NodeId, refusal: &Refusal, url: &str) -> Status {
+        let status = self.refuse(peer, refusal).await;
+        if let Refusal::Predecessor { ours, branch, .. } = *refusal
+            && self.handshake_info.is_own_url(&self.actor, url)
+        {
+            let name = self.handshake_info.fixed().name.clone();
+            return with_dismissal(status, &Dismissal::Superseded { name, successor: ours, branch });
+        }
+        status
+    }
+
+    /// Converts a refusal, and adds the request to stop if a conflicting history justifies one.
     async fn status_for(&self, refusal: &Refusal) -> Status {
         let status = refused(refusal);
-        if let Refusal::Predecessor { ours, branch, .. } = *refusal {
-            let name = self.handshake_info.fixed().name.clone();
-            with_dismissal(status, &Dismissal::Superseded { name, successor: ours, branch })
-        } else if matches!(refusal, Refusal::OtherHistory { .. }) && self.leads_a_quorum().await {
+        if matches!(refusal, Refusal::OtherHistory { .. }) && self.leads_a_quorum().await {
             with_dismissal(status, &Dismissal::Outvoted)
         } else {
             status
@@ -263,7 +275,7 @@ impl Raft for RaftService {
             self.check_displacement(&hello, &auth);
         }
         if let Err(refusal) = wire::check_protocol(hello.protocol).and(same_cluster) {
-            return Err(self.refuse(peer, &refusal).await);
+            return Err(self.refuse_cluster(peer, &refusal, &hello.url).await);
         }
         self.admit_handshake(&hello).await?;
         let watermark = wire::watermark_from_wire(hello.watermark);

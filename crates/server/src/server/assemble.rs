@@ -249,7 +249,9 @@ impl Parts {
         }
 
         let mut moving = JoinSet::new();
-        moving.spawn(self.own_address.clone().announce(self.handle.clone(), self.dialer.clone()));
+        let announced = self.own_address.clone().announce(self.handle.clone(), self.dialer.clone());
+        let handshake_info = self.handshake_info.clone();
+        moving.spawn(announced.inspect(move |_| handshake_info.confirm_address()));
         MetaWriter {
             moving,
             reached_at: self.handshake_info.reached_at(),

@@ -180,6 +180,7 @@ impl Fetcher {
             hashed_revisions: Vec::new(),
             cluster_identity: wire::identity::json(&self.cluster),
             log: wire::identity::json(&self.log),
+            url: String::new(),
         }
     }
 
@@ -230,7 +231,7 @@ impl Fetcher {
     ) -> Result<(RepairClient<Channel>, Offer), Status> {
         let mut client =
             connect(&self.dialer, &peer.name, &url).await.map_err(|failure| failed(failure.why))?;
-        let response = client.fetch(self.request(peer, range)).await;
+        let response = client.fetch(v1::FetchRequest { url: url.clone(), ..self.request(peer, range) }).await;
         let response = response.inspect_err(|status| self.check_dismissal(peer, &url, status))?;
         let offer = offer_from_wire(response.into_inner());
         let offer = offer.map_err(|refusal| refused(&refusal))?;

@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use lograft_node::limits::Limits;
 use lograft_node::{DiskWatermark, PeerRequest, PeerResult, RequestError};
 use lograft_raft::{AppendEntriesResponse, AppendResult, ReplyTo};
-use lograft_types::{Identity, LogIndex, NodeId, Term};
+use lograft_types::{Identity, LogIndex, Member, Membership, NodeId, Term};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -367,5 +367,38 @@ async fn only_a_leader_with_a_quorum_dismisses_a_peer_with_another_history() {
         let dismissal =
             response.await.unwrap().err().and_then(|status| wire::identity::dismissal_in(&status));
         assert_eq!(dismissal.is_some(), is_dismissed, "{voters}, {leads}, {has_quorum}");
+    }
+}
+
+#[tokio::test]
+async fn a_successor_dismisses_only_a_caller_that_has_dialed_its_own_url() {
+    // The settings state `STATED`. A recovered copy still has `OLD` in its configuration.
+    const STATED: &str = "http://n1:2380";
+    const OLD: &str = "http://old:2380";
+    for (configured, is_confirmed, dialed, is_dismissed) in [
+        (STATED, false, STATED, true),
+        (STATED, true, OLD, false),
+        (STATED, true, "", false),
+        (OLD, false, OLD, false),
+        (OLD, true, OLD, true),
+        (OLD, true, STATED, false),
+    ] {
+        let (actor, _lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
+        let own = Member { id: IDENTITY.node, name: "n1".to_owned(), peer_urls: vec![configured.to_owned()] };
+        actor.committed_members().send_replace(Membership::first(&[own]));
+        let handshake_info = testing::local_handshake_info();
+        handshake_info.reached(dialed.to_owned());
+        if is_confirmed {
+            handshake_info.confirm_address();
+        }
+        let (handle, _script) = scripted_node::node(Limits::default());
+        let files = SnapshotFiles::new("no such directory".as_ref(), IDENTITY.cluster);
+        let service = RaftService::new(actor, handle, handshake_info, files, watch::channel(false).1);
+
+        let refusal =
+            Refusal::Predecessor { ours: IDENTITY.cluster, theirs: ClusterId::new(9), branch: None };
+        let status = service.refuse_cluster(PEER, &refusal, dialed).await;
+        let dismissal = wire::identity::dismissal_in(&status);
+        assert_eq!(dismissal.is_some(), is_dismissed, "{configured}, {is_confirmed}, {dialed}");
     }
 }
