@@ -38,6 +38,7 @@ struct State {
     forgets_ids: bool,
     mute: bool,
     holds_writes: bool,
+    holds_barriers: bool,
     mutes_watches: bool,
     held: Vec<PendingRequest>,
     leaderless: bool,
@@ -73,11 +74,17 @@ impl Script {
         self.state.lock().unwrap().holds_writes = true;
     }
 
+    /// Holds all further read barriers until [`Self::release`].
+    pub fn hold_barriers(&self) {
+        self.state.lock().unwrap().holds_barriers = true;
+    }
+
     /// Answers the waiting requests.
     pub fn release(&self) {
         let mut state = self.state.lock().unwrap();
         state.mute = false;
         state.holds_writes = false;
+        state.holds_barriers = false;
         for pending in std::mem::take(&mut state.held) {
             state.answer(pending);
         }
@@ -134,7 +141,8 @@ impl Script {
             ClientMessage::Request(pending) => {
                 self.seen.lock().unwrap().push((pending.request.clone(), pending.timeout_ms));
                 let is_write = matches!(pending.request, ClientRequest::Write(_));
-                if state.mute || state.holds_writes && is_write {
+                let is_barrier = matches!(pending.request, ClientRequest::Barrier);
+                if state.mute || state.holds_writes && is_write || state.holds_barriers && is_barrier {
                     state.held.push(pending)
                 } else {
                     state.answer(pending)
@@ -307,6 +315,7 @@ pub fn node(limits: Limits) -> (NodeHandle, Script) {
         forgets_ids: false,
         mute: false,
         holds_writes: false,
+        holds_barriers: false,
         mutes_watches: false,
         held: Vec::new(),
         leaderless: false,

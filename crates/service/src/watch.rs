@@ -3,6 +3,7 @@
 //! A batch is built only when the client is ready to receive it. So the node keeps no queue for a slow client, only its
 //! position in the change history ([`lograft_kv::Watcher`]), and the next batch continues from there.
 
+mod confirmations;
 pub(crate) mod large_revision;
 pub(crate) mod set;
 
@@ -76,6 +77,12 @@ fn size_bytes(changes: &[Change]) -> usize {
     changes.iter().map(Change::encoded_bytes).sum()
 }
 
+/// Copies the bounds of a range. A slice would keep the whole request in memory.
+fn copy_range(range: &KeyRange) -> KeyRange {
+    let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
+    KeyRange { start: copy(&range.start), end: range.end.as_ref().map(copy) }
+}
+
 impl Service {
     /// Starts a watch. The first batch is sent immediately, even if it is empty. The stream ends with its first error.
     ///
@@ -119,9 +126,7 @@ impl Service {
     ) -> Result<Watch, Error> {
         validate::range(&range, self.limits())?;
         self.check_current()?;
-        // Copy the bounds: a slice would keep the whole request in memory for as long as the watch lasts.
-        let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
-        let range = KeyRange { start: copy(&range.start), end: range.end.as_ref().map(copy) };
+        let range = copy_range(&range);
         self.authorize_watch(context, &range).await?;
         match start {
             // Catch up with the leader first, so that the watch does not report writes that were acknowledged before it
@@ -168,6 +173,19 @@ impl Service {
         let result =
             self.0.authorizer.authorize(context, Permission::Read(range), Freshness::ConfirmDenial).await;
         result.map_err(|error| if error.reason == Reason::NoLeader { lagging() } else { error })
+    }
+
+    /// Whether this node's auth state, which may be stale, permits a watch.
+    fn may_watch(&self, context: &RequestContext, range: &KeyRange) -> bool {
+        Permission::Read(range).check(context, self.0.node.auth().as_ref()).is_ok()
+    }
+
+    /// Like [`Self::may_watch`], but a denial is final, and is audited.
+    fn authorize_locally(&self, context: &RequestContext, range: &KeyRange) -> Result<(), Error> {
+        self.0
+            .authorizer
+            .authorize_in(context, self.0.node.auth().as_ref(), Permission::Read(range))
+            .map(drop)
     }
 
     /// Checks the watch quotas of the user's roles. The count includes the watch that has just subscribed.

@@ -3,8 +3,12 @@
 //! One task serves all watches of a stream. It reads those that the change feed has woken, and queues their responses
 //! in order. Progress is queued only at a moment when no watch has anything left to read, so it never overtakes an
 //! event, and no later event is at or below it.
+//!
+//! The task does not wait for a quorum. A watch starts at the revision that the node had when it received the request.
+//! Only a denial must be [confirmed](super::confirmations), and the other watches continue meanwhile.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,12 +23,13 @@ use lograft_types::{Reason, Revision};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 
+use super::confirmations::{Confirmations, Ticket};
 use super::large_revision::{FRAGMENT_BYTES, Fragment, LargeRevision, MeasureEvent};
-use super::{POLL_COST_BYTES, Watch, WatchOptions, WatchStart};
+use super::{POLL_COST_BYTES, Watch, WatchOptions, WatchStart, copy_range};
 use crate::admission::SMALL_BYTES;
 use crate::offload::KEY_BYTES;
 use crate::stream::StreamPermission;
-use crate::{Detail, Error, RequestContext, ResponsePermit, Service};
+use crate::{Detail, Error, RequestContext, ResponsePermit, Service, validate};
 
 /// The memory reserved for each watch of a stream, in addition to its range. Covers a response too small for a permit.
 const WATCH_BYTES: usize = 5 * KIB;
@@ -32,6 +37,9 @@ const WATCH_BYTES: usize = 5 * KIB;
 /// A new watch must leave this much memory for the requests that are queued behind it, because a stream ends if it
 /// cannot queue one. 2 MiB holds 10,000 requests with short keys.
 const BACKLOG_BYTES: usize = 2048 * KIB;
+
+/// A stream receives up to this many requests ahead of the one that it executes.
+const MAX_INBOX_REQUESTS: usize = 4096;
 
 /// A stream reads about this many bytes of events before it lets its client, and other tasks, catch up.
 const ROUND_BYTES: usize = 256 * KIB;
@@ -119,6 +127,9 @@ struct WatchSet<T> {
     context: RequestContext,
     /// `None` once the client has closed its side. The watches continue.
     commands: Option<BoxStream<'static, Result<WatchCommand<T>, Error>>>,
+    /// The requests that are not executed yet. Clients match the responses to them by their order.
+    inbox: VecDeque<Request<T>>,
+    confirmations: Confirmations,
     group: Arc<WakeGroup>,
     /// By the id of their subscription.
     members: BTreeMap<u64, Member<T>>,
@@ -126,6 +137,8 @@ struct WatchSet<T> {
     next_id: i64,
     /// The members that are not asleep in the change feed.
     awake: VecDeque<u64>,
+    /// The members that are neither asleep nor awake, because their denial is being confirmed.
+    suspended: Vec<u64>,
     outbox: VecDeque<(Update<T>, ResponsePermit)>,
     /// The size of the events in the last [`WatchUpdate::Events`] that was queued.
     packed_bytes: usize,
@@ -136,6 +149,16 @@ struct WatchSet<T> {
     spare: ResponsePermit,
     is_progress_wanted: bool,
     next_periodic_progress: Instant,
+}
+
+struct Request<T> {
+    command: Result<WatchCommand<T>, Error>,
+    /// The node's revision when the request was received.
+    revision: Revision,
+    /// The confirmation that makes a denial of the request final.
+    ticket: Ticket,
+    /// Without memory, no further request is received until this one is executed.
+    memory: Option<PoolPermit>,
 }
 
 struct Member<T> {
@@ -149,6 +172,8 @@ struct Member<T> {
     /// The start revision, if the client gave one. As in etcd, there is no progress until it exists.
     start: Option<Revision>,
     had_events: bool,
+    /// While the node's auth state denies the watch: the confirmation that makes this final.
+    denial: Option<Ticket>,
     _memory: PoolPermit,
 }
 
@@ -182,11 +207,14 @@ impl Service {
             service: self.clone(),
             context: context.next_step(),
             commands: Some(commands.boxed()),
+            inbox: VecDeque::new(),
+            confirmations: Confirmations::new(self.clone()),
             group: Arc::default(),
             members: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
             next_id: 0,
             awake: VecDeque::new(),
+            suspended: Vec::new(),
             outbox: VecDeque::new(),
             packed_bytes: 0,
             measure,
@@ -223,12 +251,15 @@ impl<T: Clone + Send> WatchSet<T> {
         }
     }
 
-    /// Waits for a command, a change or the time of periodic progress, and queues the responses.
+    /// Waits for a command, a change, a confirmation or the time of periodic progress, and queues the responses.
     async fn step(&mut self) -> Result<(), Error> {
         if let Some((subscription, large)) = self.large.take() {
             return self.queue_fragment(subscription, large).await;
         }
-        let is_urgent = self.is_progress_wanted || !self.awake.is_empty();
+        let can_receive = self.inbox.len() < MAX_INBOX_REQUESTS
+            && self.inbox.back().is_none_or(|last| last.memory.is_some() && last.command.is_ok());
+        let can_execute = self.prepare_request();
+        let is_urgent = !self.awake.is_empty() || (self.is_progress_wanted && self.suspended.is_empty());
         let group = &self.group;
         let woken = async {
             if !is_urgent {
@@ -239,8 +270,13 @@ impl<T: Clone + Send> WatchSet<T> {
         let command = async { commands.as_mut()?.next().await.or_else(|| commands.take().and(None)) };
         tokio::select! {
             biased;
-            Some(command) = command => {
-                self.execute(command?).await?;
+            Some(command) = command, if can_receive => self.receive(command),
+            result = self.confirmations.completed() => {
+                result?;
+                self.awake.extend(std::mem::take(&mut self.suspended));
+            }
+            () = ready(()), if can_execute => {
+                self.execute_next().await?;
                 // A flood of requests must starve neither this stream's events nor other tasks.
                 self.round().await?;
                 consume_budget().await;
@@ -251,8 +287,35 @@ impl<T: Clone + Send> WatchSet<T> {
         Ok(())
     }
 
-    async fn execute(&mut self, command: WatchCommand<T>) -> Result<(), Error> {
-        match command {
+    fn receive(&mut self, mut command: Result<WatchCommand<T>, Error>) {
+        let mut bytes = size_of::<Request<T>>();
+        if let Ok(WatchCommand::Create { range, .. }) = &mut command {
+            *range = copy_range(range);
+            bytes += range.size_bytes();
+        }
+        self.inbox.push_back(Request {
+            command,
+            revision: self.feed().present().revision,
+            ticket: self.confirmations.ticket(),
+            memory: self.context.reservation.reserve_queued(bytes).ok(),
+        });
+    }
+
+    /// Returns whether the next request can be executed. Starts the confirmation that it needs, if any.
+    fn prepare_request(&mut self) -> bool {
+        let Some(request) = self.inbox.front() else { return false };
+        let Ok(WatchCommand::Create { range, .. }) = &request.command else { return true };
+        self.service.may_watch(&self.context, range) || self.confirmations.redeem(request.ticket)
+    }
+
+    async fn execute_next(&mut self) -> Result<(), Error> {
+        let Some(Request { command, revision, .. }) = self.inbox.pop_front() else { return Ok(()) };
+        if self.inbox.is_empty() {
+            // An idle stream keeps no buffer.
+            self.inbox.shrink_to_fit();
+        }
+
+        match command? {
             WatchCommand::Create { start: Some(start), .. } if start.get() == 0 => {
                 self.queue(WatchUpdate::Refused(WatchRefusal::InvalidStart));
             }
@@ -264,7 +327,7 @@ impl<T: Clone + Send> WatchSet<T> {
             }
             WatchCommand::Create { id, range, start, filter, progress, tag } => {
                 let options = WatchOptions { filter, progress, coalesce: false };
-                match self.create(id, range, start, options, tag).await {
+                match self.create(id, range, start, revision, options, tag).await {
                     // A limit concerns only the new watch.
                     Err(error) if error.reason == Reason::Overloaded => self.refuse(error),
                     // The client would give up a refused watch, but it retries a broken stream.
@@ -285,11 +348,13 @@ impl<T: Clone + Send> WatchSet<T> {
         Ok(())
     }
 
+    /// Starts a watch at `start`, or else after the revision at which its request was `received`.
     async fn create(
         &mut self,
         id: Option<i64>,
         range: KeyRange,
         start: Option<Revision>,
+        received: Revision,
         options: WatchOptions,
         tag: T,
     ) -> Result<(), Error> {
@@ -299,7 +364,9 @@ impl<T: Clone + Send> WatchSet<T> {
         let restored = self.feed().history().restored;
         let first = start.map(|start| if start == restored { start.next() } else { start });
         let context = self.context.next_request();
-        let from = first.map_or(WatchStart::Now, WatchStart::Revision);
+        validate::range(&range, self.service.limits())?;
+        self.service.authorize_locally(&context, &range)?;
+        let from = WatchStart::Revision(first.unwrap_or(received.next()));
         let mut watch = self.service.open_watch(&context, range, from, options, Some(&self.group)).await?;
         watch.subscription.watcher.set_fragment_bytes(FRAGMENT_BYTES);
         let id = id.unwrap_or_else(|| {
@@ -321,9 +388,10 @@ impl<T: Clone + Send> WatchSet<T> {
                 tag,
                 watch,
                 after,
-                created_at: present.revision,
+                created_at: header.revision,
                 start,
                 had_events: false,
+                denial: None,
                 _memory: memory,
             },
         );
@@ -383,7 +451,7 @@ impl<T: Clone + Send> WatchSet<T> {
             return Ok(());
         }
         self.spare = ResponsePermit::default();
-        if std::mem::take(&mut self.is_progress_wanted) {
+        if self.suspended.is_empty() && std::mem::take(&mut self.is_progress_wanted) {
             let has_started = |member: &Member<T>| member.start <= Some(present.revision);
             if !self.members.is_empty() && self.members.values().all(has_started) {
                 self.outbox.push_back(((present, WatchUpdate::Progress(None)), ResponsePermit::default()));
@@ -392,9 +460,34 @@ impl<T: Clone + Send> WatchSet<T> {
         Ok(())
     }
 
-    /// Reads the next events of a watch, which goes back to `awake` unless it has fallen asleep or ended. Returns the
-    /// work done, as a number of bytes.
+    /// Returns whether a watch may be read. If its user has lost the permission, it is suspended until that is
+    /// confirmed, and then ends.
+    fn check_permission(&mut self, subscription: u64) -> bool {
+        let Some(member) = self.members.get_mut(&subscription) else { return false };
+        let Watch { context, subscription: feed, .. } = &member.watch;
+        let range = feed.watcher.range();
+        if self.service.may_watch(context, range) {
+            member.denial = None;
+            return true;
+        }
+
+        let ticket = *member.denial.get_or_insert(self.confirmations.ticket());
+        if !self.confirmations.redeem(ticket) {
+            self.suspended.push(subscription);
+            return false;
+        }
+        let Err(error) = self.service.authorize_locally(context, range) else { return true };
+        let id = member.id;
+        self.end(subscription, WatchUpdate::Failed(id, error));
+        false
+    }
+
+    /// Reads the next events of a watch, which goes back to `awake` unless it has fallen asleep, is suspended or has
+    /// ended. Returns the work done, as a number of bytes.
     async fn read(&mut self, subscription: u64) -> Result<usize, Error> {
+        if !self.check_permission(subscription) {
+            return Ok(POLL_COST_BYTES);
+        }
         let Some(member) = self.members.get_mut(&subscription) else { return Ok(0) };
         let id = member.id;
         let batch_bytes = self.service.settings().tuning.watch_response_bytes;
@@ -527,7 +620,8 @@ impl<T: Clone + Send> WatchSet<T> {
         let present = self.collect_woken();
         for (subscription, member) in &mut self.members {
             let is_quiet = !std::mem::take(&mut member.had_events) && member.watch.options.progress;
-            if is_quiet && member.start <= Some(present.revision) && !self.awake.contains(subscription) {
+            let has_started = member.start <= Some(present.revision);
+            if is_quiet && has_started && member.denial.is_none() && !self.awake.contains(subscription) {
                 self.outbox.push_back((
                     (present, WatchUpdate::Progress(Some(member.id))),
                     ResponsePermit::default(),
