@@ -139,6 +139,15 @@ async fn the_metrics_port_serves_only_metrics_and_health_checks() {
 }
 
 #[tokio::test]
+async fn the_metrics_port_has_few_connections_and_serves_probes_beyond_them() {
+    let port = free_row(1);
+    let cluster = start(&[("listen-metrics-urls", &format!("http://127.0.0.1:{port}"))]).await;
+    let _held: Vec<_> = (0..65).map(|_| std::net::TcpStream::connect(("127.0.0.1", port)).unwrap()).collect();
+    cluster.nodes[0].eventually_logs("rejecting new observers").await;
+    assert_eq!(Request::new("GET", "/metrics").fetch(port).await.0, 200);
+}
+
+#[tokio::test]
 async fn a_generated_certificate_is_saved_before_the_other_members_start() {
     let mut cluster = Cluster::new(3);
     let node = &mut cluster.nodes[0];

@@ -57,6 +57,10 @@ pub(crate) const METRIC_LABEL: &str = "http";
 /// read, because some reads, such as backups, are expensive.
 const DATA: &str = "/v1/";
 
+/// A POST with this header stands for the method that it names, and has query parameters as its body. Two long keys do
+/// not fit into the head of a request.
+const METHOD_OVERRIDE: &str = "x-http-method-override";
+
 type HandlerResult = Result<Response<Body>, Error>;
 
 /// An HTTP route with its admission policy, body limit, interface and handler.
@@ -199,9 +203,15 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
     let session: Session =
         request.extensions_mut().remove().expect("`serve` should have attached a `Session` to the request");
     let routes = if routes.iter().all(|route| session.serves(route.audience)) { routes } else { &[] };
-    let route = routes.iter().find(|route| route.methods().any(|method| method == request.method()));
-    let is_head = request.method() == Method::HEAD;
     let is_data = request.uri().path().starts_with(DATA);
+    let may_override = is_data && request.method() == Method::POST && !session.is_observer;
+    let overridden = if may_override { request.headers().get(METHOD_OVERRIDE) } else { None };
+    let route = match overridden {
+        Some(method) => routes.iter().find(|route| route.body == Empty && method == route.method.as_str()),
+        None => routes.iter().find(|route| route.methods().any(|method| method == request.method())),
+    };
+    let is_overridden = overridden.is_some();
+    let is_head = request.method() == Method::HEAD;
     let is_observer = session.is_observer;
     let has_public_metrics = session.front_end.service.settings().probes.has_public_metrics;
     let audience = match route {
@@ -228,15 +238,20 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
             return Err(foreign_origin());
         }
         let Some(route) = route else { return Ok(no_route(routes, &parts, is_observer)) };
-        check_headers(route, &parts.headers)?;
-        match body::read(&mut call, route.body, &parts, body).await {
-            Ok(body) => {
-                let query = parts.uri.query().filter(|_| !route.operation.ignores_query());
-                let query = Query::parse(query, route.operation.parameters)?;
-                (route.handler)(call, parts, query, body).await
-            }
-            Err(error) => Ok(body::error_response(&error)),
-        }
+        let limit = if is_overridden { Document } else { route.body };
+        check_headers(route, limit, &parts.headers)?;
+        let body = match body::read(&mut call, limit, &parts, body).await {
+            Ok(body) => body,
+            Err(error) => return Ok(body::error_response(&error)),
+        };
+
+        let known = route.operation.parameters;
+        let query = if is_overridden {
+            Query::parse_with_body(parts.uri.query(), &body, known)?
+        } else {
+            Query::parse(parts.uri.query().filter(|_| !route.operation.ignores_query()), known)?
+        };
+        (route.handler)(call, parts, query, body).await
     };
     let Served { mut response, reservation } =
         session.exchange(admit, request, error_response, handler).await;
@@ -258,7 +273,7 @@ pub(crate) fn protect_from_browsers(headers: &mut HeaderMap) {
 
 /// Rejects a write that has a header or a body that its route does not support. Silently ignoring, for example,
 /// `If-Match` would apply a different write than the client intended.
-fn check_headers(route: &Route, headers: &HeaderMap) -> Result<(), Error> {
+fn check_headers(route: &Route, limit: BodyLimit, headers: &HeaderMap) -> Result<(), Error> {
     if route.method.is_safe() {
         return Ok(());
     }
@@ -279,7 +294,7 @@ fn check_headers(route: &Route, headers: &HeaderMap) -> Result<(), Error> {
     }
     let has_body = headers.contains_key(TRANSFER_ENCODING)
         || headers.get(CONTENT_LENGTH).is_some_and(|length| length != "0");
-    if has_body && route.body == Empty {
+    if has_body && limit == Empty {
         return Err(Error::invalid(
             "this endpoint takes no request body: use query parameters, such as ?to=n2 or ?ttl_ms=10000",
         ));

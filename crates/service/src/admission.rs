@@ -58,7 +58,10 @@ const PROBE_BYTES: usize = REQUEST_OVERHEAD_BYTES + SMALL_BYTES;
 pub(crate) const SMALL_REQUEST_BYTES: usize = 16 * KIB;
 
 /// The maximum size of a request's head: its request line and headers.
-pub const MAX_HEAD_BYTES: usize = 64 * KIB;
+///
+/// 16 KiB holds a percent-encoded key of the default maximum size. The HTTP library allocates for a head before it is
+/// admitted, and twice its size if it has many headers.
+pub const MAX_HEAD_BYTES: usize = 16 * KIB;
 
 /// How many requests of one connection the node executes concurrently. Further requests wait.
 ///

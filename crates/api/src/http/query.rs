@@ -67,6 +67,12 @@ impl Query {
         Ok(Self { parameters })
     }
 
+    /// Like [`Self::parse`], with further parameters in `body`.
+    pub(super) fn parse_with_body(raw: Option<&str>, body: &[u8], known: &[&str]) -> Result<Self, Error> {
+        let body = str::from_utf8(body).map_err(|error| not_utf8("the body", &error))?;
+        Self::parse(Some(&format!("{}&{body}", raw.unwrap_or_default())), known)
+    }
+
     fn get(&self, name: &str) -> Option<&Bytes> {
         self.parameters.iter().find(|(known, _)| known == name).map(|(_, value)| value)
     }

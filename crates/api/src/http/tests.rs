@@ -466,3 +466,27 @@ fn the_reference_lists_every_route() {
         assert!(is_listed(&path) || is_empty_key, "http-api.md does not list {} {path}", route.method);
     }
 }
+
+#[tokio::test]
+async fn parameters_may_be_the_body_of_a_post_that_names_the_method() {
+    let edge = Edge::new();
+    let post = async |method: &str, path: &str, body: String| {
+        let request = Request::post(path).header("x-http-method-override", method);
+        edge.request(request.header("content-length", body.len()).body(body.into()).unwrap()).await
+    };
+    let [first, last] = ["%01", "%FF"].map(|byte| byte.repeat(4096));
+    let range = format!("start={first}&end={last}");
+    edge.send("PUT", "/v1/kv/k", "v").await;
+
+    let listed = post("GET", "/v1/kv?keys_only", format!("{range}&start_after={first}")).await;
+    assert_eq!(listed.json()["kvs"][0]["key"], "k");
+    assert_eq!(post("DELETE", "/v1/kv", range).await.json()["deleted"], 1);
+
+    post("GET", "/v1/kv?limit=1", "limit=2".to_owned()).await.assert_reason(400, Reason::InvalidRequest);
+    post("GET", "/v1/kv", "p".repeat(MIB)).await.assert_reason(413, Reason::RequestTooLarge);
+    // The body of a PUT is the value, and a GET never becomes a write.
+    post("PUT", "/v1/kv/k", "v".to_owned()).await.assert_reason(405, Reason::UnknownMethod);
+    edge.send("PUT", "/v1/kv/k", "v").await;
+    let get = Request::get("/v1/kv/k").header("x-http-method-override", "DELETE");
+    assert_eq!(edge.request(get.body(Body::empty()).unwrap()).await.body, "v");
+}

@@ -26,6 +26,7 @@ use std::ops::Range;
 
 use axum::http::Request;
 use lograft_api::grpc::is_grpc;
+use lograft_service::admission::MAX_HEAD_BYTES;
 use lograft_service::{Error, Reason};
 
 /// A valid authority that names no host. It is short, because it may take the place of a single byte.
@@ -101,6 +102,12 @@ impl AuthorityRepair {
         // A new buffer, so that an idle connection keeps no large one.
         self.held = if used == 0 { held } else { held[used..].to_vec() };
         Cow::Owned(repaired)
+    }
+
+    /// Whether the incomplete header block is so far beyond the limit that the connection must be closed. The library
+    /// would answer with 431, but only after it has buffered up to seven frames.
+    pub(super) const fn is_overfull(&self) -> bool {
+        self.held.len() > 2 * MAX_HEAD_BYTES
     }
 
     /// Repairs as much of `bytes` as is complete. Also returns how many bytes that is.

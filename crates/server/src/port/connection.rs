@@ -128,7 +128,7 @@ fn http(max_streams: u32, usage: &Arc<ConnectionUsage>, unread_timeout: Duration
     // Make the HTTP library queue the chunks of a response, which own their reservation. Otherwise it copies them into
     // a buffer that nothing counts, and that never shrinks.
     http.http1().writev(true);
-    http.http1().timer(TokioTimer::new()).header_read_timeout(HEAD).max_buf_size(2 * MAX_HEAD_BYTES);
+    http.http1().timer(TokioTimer::new()).header_read_timeout(HEAD).max_buf_size(MAX_HEAD_BYTES);
     http.http2()
         .timer(TokioTimer::new())
         .auto_date_header(false)

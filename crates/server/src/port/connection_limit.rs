@@ -28,15 +28,15 @@ const SHORTAGE_COOLDOWN: Duration = Duration::from_secs(5);
 /// The default limit of client connections. Each connection uses about 30 KiB of memory.
 const DEFAULT_MAX_CLIENTS: usize = 10_000;
 
-/// The connection limit of the peer port. It is far above the size of a cluster, to allow for health probes and for
-/// peers that are reconnecting.
+/// The connection limit of the peer port, and that of the metrics port. It is far above the size of a cluster, to allow
+/// for health probes and for peers that are reconnecting. It is low enough to bound their memory without measurements.
 const MAX_PEERS: usize = 64;
 
 /// The file descriptors reserved for the log, the data directory, outbound peer connections, the listeners and the
 /// runtime. This reserve applies only if `--max-connections` is set.
 const OTHER_DESCRIPTORS: usize = 64;
 
-/// The connection limits of the client and peer ports. The metrics port has the same limit as the client port.
+/// The connection limits of the client and peer ports. The metrics port has the same limit as the peer port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConnectionLimits {
     pub(crate) clients: usize,
@@ -51,14 +51,13 @@ impl ConnectionLimits {
     pub(crate) fn new(descriptors: u64, asked: Option<usize>, has_observers: bool) -> Self {
         let descriptors = usize::try_from(descriptors).unwrap_or(usize::MAX);
         let peers = (descriptors / 8).clamp(1, MAX_PEERS);
-        let ports = 1 + usize::from(has_observers);
+        let observers = if has_observers { peers + overflow::MAX_CONNECTIONS } else { 0 };
         let available = match asked {
             None => descriptors / 2,
-            Some(_) => {
-                descriptors.saturating_sub(peers + ports * overflow::MAX_CONNECTIONS + OTHER_DESCRIPTORS)
-            }
+            Some(_) => descriptors.saturating_sub(peers + overflow::MAX_CONNECTIONS + OTHER_DESCRIPTORS),
         };
-        Self { clients: asked.unwrap_or(DEFAULT_MAX_CLIENTS).min(available / ports).max(1), peers }
+        let clients = asked.unwrap_or(DEFAULT_MAX_CLIENTS).min(available.saturating_sub(observers));
+        Self { clients: clients.max(1), peers }
     }
 }
 
@@ -173,12 +172,12 @@ impl ConnectionSlots {
         if self.full.record() {
             warn!(limit, has_memory, "connection limit reached; rejecting new {audience}");
         }
-        let source = if audience == Audience::Peers.as_str() {
-            "no flag raises it"
-        } else if has_memory {
+        let source = if !has_memory {
+            "the node's free memory is exhausted"
+        } else if audience == Audience::Clients.as_str() {
             "--max-connections, capped by its file descriptors"
         } else {
-            "the node's free memory is exhausted"
+            "no flag raises it"
         };
         let message = format!(
             "not applied: this node is at its limit of {limit} connections from {audience} \
@@ -235,10 +234,10 @@ mod tests {
             assert_eq!(shares, ConnectionLimits { clients, peers }, "{descriptors}, {asked:?}");
         }
         for (descriptors, asked, clients) in
-            [(1024, None, 256), (1024, Some(300), 300), (1024, Some(5000), 416), (1 << 20, None, 10_000)]
+            [(1024, None, 416), (1024, Some(300), 300), (1024, Some(5000), 768), (1 << 20, None, 10_000)]
         {
-            let each = ConnectionLimits::new(descriptors, asked, true).clients;
-            assert_eq!(each, clients, "observers get as many: {descriptors}, {asked:?}");
+            let limits = ConnectionLimits::new(descriptors, asked, true);
+            assert_eq!(limits.clients, clients, "beside observers: {descriptors}, {asked:?}");
         }
     }
 

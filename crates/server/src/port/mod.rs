@@ -86,6 +86,10 @@ const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 /// 10 s: a probe opens a new connection each time, and Prometheus reconnects.
 const OBSERVER_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The most headers of a request, which is the HTTP library's limit for HTTP/1.1. Over HTTP/2, one byte can stand for a
+/// header that takes about a hundred bytes of memory.
+const MAX_HEADERS: usize = 100;
+
 /// How long a server waits for its open requests when it shuts down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Grace(pub(crate) Duration);
@@ -290,6 +294,10 @@ impl Port {
             && !is_monitoring(request)
         {
             return Err(Error::clone(refusal));
+        }
+        if request.headers().len() > MAX_HEADERS {
+            let message = format!("the request has more than {MAX_HEADERS} headers");
+            return Err(Error::rejected(Reason::RequestTooLarge, message));
         }
         self.request_filter.check(request, self.tls.is_some())?;
         if self.tls.is_none() {

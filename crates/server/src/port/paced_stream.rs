@@ -202,6 +202,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for PacedStream<S> {
                 }
             };
             buffer.set_filled(before + kept_bytes);
+            if inner.authority.is_overfull() {
+                return Poll::Ready(Err(io::Error::other("the head of a request is too large")));
+            }
             // An empty read would mean the end of the stream.
             if kept_bytes > 0 {
                 return Poll::Ready(Ok(()));

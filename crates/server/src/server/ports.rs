@@ -208,8 +208,8 @@ impl Ports {
     /// Returns a port with this node's limits, for [`Self::serve`].
     pub(super) fn port(&self, audience: Audience, routes: Routes, grace: Grace) -> Port {
         let connections = match audience {
-            Audience::Clients | Audience::Observers => self.limits.clients,
-            Audience::Peers => self.limits.peers,
+            Audience::Clients => self.limits.clients,
+            Audience::Peers | Audience::Observers => self.limits.peers,
         };
         let mut port = Port::new(audience, routes, connections, grace).with_hosts(self.hosts.clone());
         if audience == Audience::Clients {

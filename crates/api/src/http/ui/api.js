@@ -11,6 +11,9 @@ const TOKEN = "lograft-token";
 const READ_TIMEOUT_MS = 20_000;
 const WRITE_TIMEOUT_MS = 60_000;
 
+/** A longer query is sent as the body, because nodes and proxies limit the head of a request. */
+const MAX_QUERY_LENGTH = 4096;
+
 export const token = {
   get: () => sessionStorage.getItem(TOKEN),
   set: (value) => sessionStorage.setItem(TOKEN, value),
@@ -67,12 +70,17 @@ export async function request(method, path, { query = {}, body, signal } = {}) {
   if (!hasQuorum() && method !== "GET" && KEY_WRITES.test(path)) throw noQuorum("the change was not sent");
   const headers = {};
   if (token.get()) headers.authorization = `Bearer ${token.get()}`;
+  const unknown = method === "GET" ? "" : "; the change may or may not have been made";
+  let search = queryString(query);
+  if (search.length > MAX_QUERY_LENGTH && body === undefined) {
+    headers["x-http-method-override"] = method;
+    [method, body, search] = ["POST", search.slice(1), ""];
+  }
   // Behind a proxy that replaces `Host`, this type shows the node that a POST is not a cross-site form.
   if (method === "POST") headers["content-type"] = "application/json";
-  const unknown = method === "GET" ? "" : "; the change may or may not have been made";
   let response;
   try {
-    response = await fetch(`..${path}${queryString(query)}`, { method, headers, body, signal });
+    response = await fetch(`..${path}${search}`, { method, headers, body, signal });
   } catch (error) {
     if (error.name === "AbortError") throw error;
     throw new ApiError(0, { message: `the node does not answer${unknown}` });

@@ -20,18 +20,18 @@ async fn an_unauthenticated_client_gets_a_small_allowance_and_takes_nothing_from
     let limits = Limits { max_pending_bytes: 2 * MIB, max_pending_requests: 64, ..long_timeout_limits() };
     let port = Port::open_with(limits, 99, long_timeouts()).await;
     let secret = enable_auth(&port).await;
-    let request = RawRequest::set(Protocol::Grpc, 1).header("padding", &"p".repeat(48 * KIB));
+    let request = RawRequest::set(Protocol::Grpc, 1).header("padding", &"p".repeat(15 * KIB));
     let mut connections = Vec::new();
     let mut responses = JoinSet::new();
-    for _ in 0..4 {
+    for _ in 0..8 {
         let mut connection = Http2Connection::open(port.address).await;
-        for _ in 0..100 {
+        for _ in 0..102 {
             let (response, body) = connection.begin(&request).await;
             responses.spawn(async move { (response.await, body) });
         }
         connections.push(connection);
     }
-    // No body is sent, so only refusals arrive. At most 292 of these requests fit into 16 MiB.
+    // No body is sent, so only refusals arrive. At most 712 of these requests fit into 16 MiB.
     for _ in 0..100 {
         let response = responses.join_next().await.unwrap().unwrap().0.unwrap();
         assert_eq!(reason(&Status::from_header_map(response.headers()).unwrap()), Reason::Overloaded);
@@ -318,7 +318,7 @@ async fn idle_anonymous_streams_leave_memory_for_probes() {
         .header("content-type", "application/grpc");
     let mut streams = Vec::new();
     // Large streams fill most of the allowance, and small ones the rest.
-    for request in [watch.clone().header("padding", &"p".repeat(48 * KIB)), watch] {
+    for request in [watch.clone().header("padding", &"p".repeat(15 * KIB)), watch] {
         loop {
             let (response, mut body) = connection.begin(&request).await;
             let _ = body.send_data(health.clone().into(), true);
@@ -336,14 +336,22 @@ async fn idle_anonymous_streams_leave_memory_for_probes() {
 }
 
 #[tokio::test]
-async fn empty_headers_count_against_the_memory_reservation() {
+async fn empty_headers_count_against_the_memory_reservation_and_are_limited() {
     let port = Port::open(long_timeout_limits()).await;
     let mut request = RawRequest::set(Protocol::Grpc, 1);
-    for _ in 0..1000 {
+    for _ in 0..90 {
         request.head.headers.append("a", http::HeaderValue::from_static(""));
     }
-    let _exchange = request.begin(&port).await;
-    until("the headers are counted", || port.reserved_bytes() > 100 * KIB).await;
+    let _exchange = request.clone().begin(&port).await;
+    until("the headers are counted", || port.reserved_bytes() > 18 * KIB).await;
+
+    for _ in 0..10 {
+        request.head.headers.append("a", http::HeaderValue::from_static(""));
+    }
+    let mut connection = Http2Connection::open(port.address).await;
+    let (response, _body) = connection.begin(&request).await;
+    let status = Status::from_header_map(response.await.unwrap().headers()).unwrap();
+    assert_eq!(reason(&status), Reason::RequestTooLarge);
 }
 
 #[tokio::test]

@@ -1,10 +1,11 @@
 //! Errors that originate in a library get a reason, and quote little of the request.
 
+use lograft_node::limits::KIB;
 use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 
-use super::wire::{Protocol, RawRequest, framed};
+use super::wire::{Http2Connection, Protocol, RawRequest, framed};
 use super::*;
 
 fn call(path: &str, body: Vec<u8>) -> RawRequest {
@@ -59,7 +60,7 @@ async fn the_http_library_rejects_a_head_that_it_cannot_parse() {
     let (port, _) = port().await;
     for (head, expected) in [
         ("GET / HTTP/1.1\r\nno colon\r\n\r\n".to_owned(), "HTTP/1.1 400"),
-        (format!("GET /{} HTTP/1.1\r\n\r\n", "p".repeat(65_534)), "HTTP/1.1 414"),
+        (format!("GET /{} HTTP/1.1\r\n\r\n", "p".repeat(16 * KIB)), "HTTP/1.1 431"),
         (format!("GET / HTTP/1.1\r\n{}\r\n", "a: b\r\n".repeat(101)), "HTTP/1.1 431"),
     ] {
         let mut stream = TcpStream::connect(port.address).await.unwrap();
@@ -68,4 +69,38 @@ async fn the_http_library_rejects_a_head_that_it_cannot_parse() {
         stream.read_exact(&mut status).await.unwrap();
         assert_eq!(String::from_utf8_lossy(&status), expected);
     }
+}
+
+#[tokio::test]
+async fn the_head_of_a_request_holds_the_longest_key_and_little_more() {
+    let (port, _) = port().await;
+    let secret = enable_auth(&port).await;
+    let path = format!("/v1/kv/{}", "%FF".repeat(Limits::default().max_key_bytes));
+    for protocol in [Protocol::Http1, Protocol::Http2] {
+        let put = RawRequest::http(protocol, "PUT", &path, Vec::new()).token(&secret);
+        let put = put.header("padding", &"p".repeat(3 * KIB));
+        assert_eq!(put.send(&port).await.read().await.unwrap().reason, None, "{protocol:?}");
+    }
+
+    let request = RawRequest::list(Protocol::Http2).header("padding", &"p".repeat(16 * KIB));
+    let mut connection = Http2Connection::open(port.address).await;
+    assert_eq!(connection.begin(&request).await.0.await.unwrap().status(), 431);
+}
+
+#[tokio::test]
+async fn a_connection_with_a_long_unfinished_header_block_is_closed() {
+    let (port, _) = port().await;
+    let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
+    // HEADERS and CONTINUATION, each of 16 KiB.
+    for kind in [1, 9] {
+        sent.extend([0, 0x40, 0, kind, 0, 0, 0, 0, 1]);
+        sent.extend([0; 16 * KIB]);
+    }
+    let mut stream = TcpStream::connect(port.address).await.unwrap();
+    stream.write_all(&sent).await.unwrap();
+
+    // A reset counts as closed. A ping would time out only after 40 s.
+    let mut received = Vec::new();
+    let closed = tokio::time::timeout(Duration::from_secs(15), stream.read_to_end(&mut received)).await;
+    assert!(closed.is_ok());
 }
