@@ -1,11 +1,14 @@
 //! The replicated limits on the size of the state, and the estimates of memory that they apply to.
 //!
-//! The history gets whatever the rest of the state leaves of the capacity, so it gives way first. The data may take
-//! seven eighths of the capacity, and then stops growing. Of the remainder, request records may take half, tombstones
-//! an eighth and the growth reserve a sixteenth, which leaves enough history for watches.
+//! The history gets whatever the rest of the state leaves of the capacity, so it gives way first. It never gets more
+//! than half, because clients use the memory that the state leaves free.
+//!
+//! The data may take seven eighths of the capacity, and then stops growing. Of the remainder, request records may take
+//! half, tombstones an eighth and the growth reserve a sixteenth, which leaves enough history for watches.
 //!
 //! All numbers here decide what is evicted or refused, so nodes that disagreed about them would diverge.
 
+use lograft_types::level::Feature;
 use serde::{Deserialize, Serialize};
 
 use crate::ordered_map::Usage;
@@ -102,11 +105,21 @@ impl Capacity {
         (self.memory_bytes > 0).then_some(self.memory_bytes - self.remainder_bytes())
     }
 
+    /// The most that the history may take, however small the rest of the state is; `u64::MAX` without a limit.
+    pub fn max_history_bytes(self, feature_level: u32) -> u64 {
+        if self.memory_bytes > 0 && Feature::HistoryLeavesHalf.is_enabled_at(feature_level) {
+            (self.memory_bytes / 2).max(MIN_HISTORY_BYTES)
+        } else {
+            u64::MAX
+        }
+    }
+
     /// The most that the history may take beside the rest of the state; `u64::MAX` without a limit.
-    pub fn history_ceiling_bytes(self, state: StateMemory, pairs: Usage) -> u64 {
-        let mut ceiling_bytes = u64::MAX;
+    pub fn history_ceiling_bytes(self, state: StateMemory, pairs: Usage, feature_level: u32) -> u64 {
+        let mut ceiling_bytes = self.max_history_bytes(feature_level);
         if self.memory_bytes > 0 {
-            ceiling_bytes = self.memory_bytes.saturating_sub(state.data_bytes + state.records_bytes);
+            let left_bytes = self.memory_bytes.saturating_sub(state.data_bytes + state.records_bytes);
+            ceiling_bytes = ceiling_bytes.min(left_bytes);
         }
         if self.quota_bytes > 0 {
             // About 90%, because etcd's standard alert fires at 95% of the quota.

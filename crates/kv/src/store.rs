@@ -196,7 +196,12 @@ impl Store {
         DataSize {
             keys: self.len() as u64,
             line_bytes: self.size_bytes,
-            ceiling_bytes: capacity.history_ceiling_bytes(self.memory(), self.total_usage()),
+            ceiling_bytes: capacity.history_ceiling_bytes(
+                self.memory(),
+                self.total_usage(),
+                self.feature_level(),
+            ),
+            max_ceiling_bytes: capacity.max_history_bytes(self.feature_level()),
             has_quota: capacity.quota_bytes > 0,
         }
     }

@@ -45,12 +45,14 @@ impl Service {
     fn history_capped_by(&self, status: &Status) -> Option<&'static str> {
         let memory = status.memory;
         let pairs = Usage { keys: status.keys, bytes: status.data_bytes };
-        let ceiling_bytes = memory.capacity.history_ceiling_bytes(memory.state, pairs);
+        let ceiling_bytes = memory.capacity.history_ceiling_bytes(memory.state, pairs, status.feature_level);
         let without_quota = Capacity { quota_bytes: 0, ..memory.capacity };
         // The feed and the status may be some writes apart.
         if self.handle().feed().history().limit_bytes < ceiling_bytes / 16 * 15 {
             None
-        } else if ceiling_bytes < without_quota.history_ceiling_bytes(memory.state, pairs) {
+        } else if ceiling_bytes
+            < without_quota.history_ceiling_bytes(memory.state, pairs, status.feature_level)
+        {
             Some("quota")
         } else {
             Some("memory")

@@ -74,12 +74,17 @@ pub fn new_cluster_warning(feature_level: u32) -> Option<String> {
 
 /// A change that the release before it does not understand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Feature {}
+pub enum Feature {
+    /// The history takes at most half of the capacity.
+    HistoryLeavesHalf,
+}
 
 impl Feature {
     /// The level that enables the feature.
     pub const fn level(self) -> u32 {
-        match self {}
+        match self {
+            Self::HistoryLeavesHalf => 4,
+        }
     }
 
     /// Whether a cluster at `level` may use the feature.

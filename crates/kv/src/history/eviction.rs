@@ -121,6 +121,7 @@ impl History {
                 .saturating_add(stored.value().len() as u64)
                 .saturating_sub(deletion_bytes(key) / 2);
         }
+        rest.ceiling_bytes = rest.ceiling_bytes.min(data.max_ceiling_bytes);
         group.is_none_or(|group| self.accounts.all.can_retain(group, size, self.limit_bytes(data, rest)))
     }
 

@@ -32,6 +32,8 @@ pub(crate) struct DataSize {
     pub(crate) line_bytes: u64,
     /// See [`Capacity::history_ceiling_bytes`](crate::Capacity::history_ceiling_bytes).
     pub(crate) ceiling_bytes: u64,
+    /// What deletions can raise `ceiling_bytes` to.
+    pub(crate) max_ceiling_bytes: u64,
     /// Whether there is a space quota, which replaces the default retention.
     pub(crate) has_quota: bool,
 }

@@ -64,7 +64,7 @@ fn the_history_gives_way_and_then_only_growth_is_refused() {
     for _ in 0..700 {
         assert!(apply(&mut store, &set("hot", &value)).is_change());
     }
-    assert!((CAPACITY_BYTES / 10 * 9..CAPACITY_BYTES).contains(&store.memory().history_bytes));
+    assert!((CAPACITY_BYTES / 20 * 9..=CAPACITY_BYTES / 2).contains(&store.memory().history_bytes));
 
     let refused = fill(&mut store, &value);
     assert!(store.is_memory_full());
@@ -77,6 +77,27 @@ fn the_history_gives_way_and_then_only_growth_is_refused() {
     assert!(apply(&mut store, &delete_prefix("hot")).is_change());
     let retry = with_id(refused, set(&format!("k/{refused}"), &value));
     assert!(apply(&mut store, &retry).is_change(), "the refusal is not recorded");
+}
+
+#[test]
+fn the_history_shrinks_to_half_of_the_capacity_when_the_upgrade_is_finalized() {
+    let feature_level = level::Feature::HistoryLeavesHalf.level();
+    let value = "v".repeat(50_000);
+    for (quota_bytes, limit_bytes) in [(0, 0), (1 << 30, 0), (0, 1 << 30)] {
+        let mut store = Store::new();
+        let capacity = Capacity { quota_bytes, ..Capacity::new(CAPACITY_BYTES) };
+        apply(&mut store, &Command::Upgrade { feature_level: feature_level - 1 });
+        apply(&mut store, &Command::Publish(Publication { members: Vec::new(), capacity }));
+        apply(&mut store, &Command::LimitHistory { limit_bytes });
+        for _ in 0..400 {
+            apply(&mut store, &set("hot", &value));
+        }
+        assert!(store.memory().history_bytes > CAPACITY_BYTES / 10 * 9);
+
+        apply(&mut store, &Command::Upgrade { feature_level });
+        apply(&mut store, &set("hot", &value));
+        assert!((CAPACITY_BYTES / 20 * 9..=CAPACITY_BYTES / 2).contains(&store.memory().history_bytes));
+    }
 }
 
 /// Returns a store with 2,000 empty values, whose last write has exceeded the data limit by more than the reserve.
