@@ -19,8 +19,8 @@ This check cannot see:
 - Clients' certificates. They must be X.509 v3, and no CA unless they are trusted themselves.
 - Clients' TLS algorithms. SHA-1 signatures, CBC and RSA key exchange are unsupported.
 - What clients call, such as the v2 API. Read `lograft help etcd-compatibility`.
-- The other members and their client URLs. Check each, and compare their data
-  with `etcdctl endpoint hashkv --cluster`.
+- The other members, what they can reach, and their client URLs. Check each, and compare
+  their data with `etcdctl endpoint hashkv --cluster`.
 - Whether the target of a continuous backup accepts uploads. `lograft doctor` checks that later.
 - etcd's own settings, permissions and memory limit. It uses those of this process.
 ";

@@ -162,6 +162,7 @@ async fn the_check_runs_beside_etcd_and_changes_nothing() {
     {
         assert!(findings.contains(text), "{findings}");
     }
+    assert!(findings.contains("network: "), "{findings}");
     assert!(files(node, "") == before);
     assert_eq!(fs::read_dir(node.data_dir.join("member")).unwrap().count(), 2);
 

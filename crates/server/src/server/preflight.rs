@@ -1,9 +1,13 @@
-//! Decides whether a member of etcd can be taken over. `lograft etcd --check` and the takeover run the same checks.
+//! Decides whether a member of etcd can be taken over. `lograft etcd --check` and the takeover run the same checks,
+//! but only the former dials the members, which are stopped during a takeover.
 //!
 //! They write nothing, bind no port, and keep no values in memory, so they can run beside etcd.
 
+mod reachability;
+
 use lograft_actor::memory::detect_budget;
 use lograft_config::{HttpUrl, ServerConfig};
+use lograft_etcd_files::member::Survey;
 use lograft_os::clock::system_time;
 
 use super::ports::PortsTls;
@@ -11,25 +15,37 @@ use super::uploads;
 pub use crate::data_dir::takeover::checks::{Finding, Grade};
 use crate::data_dir::takeover::checks::{check_survey, dialed_urls, survey};
 
-/// Runs all checks. Blocks while it reads etcd's files.
+/// Runs all checks. Blocks while it reads etcd's files and dials the members, so it must not run in a task.
 pub fn check(config: &ServerConfig) -> Vec<Finding> {
     let mut config = config.clone();
     config.budget = detect_budget(config.limits.max_memory_bytes);
-    match PortsTls::open(&config) {
-        Ok(tls) => check_with(&config, Some(&tls), &mut |_, _| {}),
-        Err(error) => {
-            let mut findings = check_with(&config, None, &mut |_, _| {});
-            findings.push(Finding::new(Grade::Error, "certificates", error.to_string()));
-            findings
-        }
+    let tls = PortsTls::open(&config);
+    let survey = survey(&config, &mut |_, _| {});
+
+    let mut findings = check_files(&config, tls.as_ref().ok(), &survey);
+    if let Err(error) = tls {
+        findings.push(Finding::new(Grade::Error, "certificates", error.to_string()));
     }
+    if let Ok(survey) = survey {
+        findings.extend(reachability::check(&config, &survey));
+    }
+    findings
 }
 
-/// Like [`check`], with TLS files that are already loaded. Without them, it skips the certificates.
+/// Runs the checks of a takeover, with TLS files that are already loaded.
 pub(super) fn check_with(
     config: &ServerConfig,
     tls: Option<&PortsTls>,
     progress: &mut dyn FnMut(u64, u64),
+) -> Vec<Finding> {
+    check_files(config, tls, &survey(config, progress))
+}
+
+/// Checks the settings, etcd's files and, with `tls`, the certificates.
+fn check_files(
+    config: &ServerConfig,
+    tls: Option<&PortsTls>,
+    survey: &Result<Survey, String>,
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
     // The node opens the backup only after the takeover, when etcd can no longer start.
@@ -40,10 +56,10 @@ pub(super) fn check_with(
     }
 
     let mut own_urls = Vec::new();
-    match survey(config, progress) {
+    match survey {
         Ok(survey) => {
-            own_urls = dialed_urls(config, &survey);
-            findings.extend(check_survey(config, &survey));
+            own_urls = dialed_urls(config, survey);
+            findings.extend(check_survey(config, survey));
         }
         Err(why) => findings.push(Finding::new(Grade::Error, "data", why)),
     }

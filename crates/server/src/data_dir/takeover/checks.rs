@@ -2,13 +2,14 @@
 
 use lograft_config::{HttpUrl, ServerConfig};
 use lograft_etcd_files::member::{self, Survey};
-use lograft_kv::{StateMemory, Usage};
+use lograft_kv::{Capacity, StateMemory, Usage};
 use lograft_node::Limits;
 use lograft_node::budget::Budget;
 use lograft_node::limits::MIB;
 use lograft_os::file_system;
 use lograft_service::quote;
 use lograft_storage::ETCD_SNAP_DIR;
+use lograft_types::{Member, level};
 
 use crate::data_dir::in_memory_warning;
 use crate::data_dir::takeover::{self, Owner, members, older_releases};
@@ -77,14 +78,19 @@ pub(crate) fn survey(config: &ServerConfig, progress: &mut dyn FnMut(u64, u64)) 
     Ok(survey)
 }
 
-/// Returns the URLs at which the other members reach this one. etcd stores them, and ignores later flags.
-pub(crate) fn dialed_urls(config: &ServerConfig, survey: &Survey) -> Vec<HttpUrl> {
+/// Returns the members that will dial each other. A sole member dials none.
+pub(crate) fn dialed_members(config: &ServerConfig, survey: &Survey) -> Vec<Member> {
     if survey.members.len() == 1 {
         return Vec::new();
     }
-    let id = survey.identity.node;
     // `check_members` reports the error.
-    let members = members::convert(config, id, &survey.members).unwrap_or_default();
+    members::convert(config, survey.identity.node, &survey.members).unwrap_or_default()
+}
+
+/// Returns the URLs at which the other members reach this one. etcd stores them, and ignores later flags.
+pub(crate) fn dialed_urls(config: &ServerConfig, survey: &Survey) -> Vec<HttpUrl> {
+    let id = survey.identity.node;
+    let members = dialed_members(config, survey);
     let urls = members.iter().filter(|member| member.id == id).flat_map(|member| &member.peer_urls);
     urls.filter_map(|url| HttpUrl::parse(url).ok()).collect()
 }
@@ -178,7 +184,10 @@ pub(super) fn check_space(limits: &Limits, budget: Budget, pairs: Usage, state: 
 fn kept_history_bytes(budget: Budget, state: StateMemory) -> u64 {
     match budget.capacity_bytes() {
         0 => state.history_bytes,
-        capacity_bytes => state.history_bytes.min(capacity_bytes.saturating_sub(state.data_bytes)),
+        capacity_bytes => {
+            let max_bytes = Capacity::new(capacity_bytes).max_history_bytes(level::CURRENT);
+            state.history_bytes.min(max_bytes).min(capacity_bytes.saturating_sub(state.data_bytes))
+        }
     }
 }
 
@@ -198,7 +207,9 @@ fn check_disk(free_bytes: u64, snapshot_bytes: u64) -> Finding {
 fn check_memory(budget: Budget, state: StateMemory) -> Finding {
     let data = StateMemory { data_bytes: state.data_bytes, ..StateMemory::default() };
     let needed_bytes = Budget::needed_bytes(data);
-    let later_bytes = Budget::needed_bytes(state);
+    // The history may take half of the capacity.
+    let doubled = StateMemory { history_bytes: 2 * state.history_bytes, ..StateMemory::default() };
+    let later_bytes = Budget::needed_bytes(state).max(Budget::needed_bytes(doubled));
     let grade = grade_capacity(budget.limit_bytes, needed_bytes, later_bytes);
 
     let [limit, needed, later] = [budget.limit_bytes, needed_bytes, later_bytes].map(mebibytes);
@@ -247,7 +258,7 @@ mod tests {
     fn data_that_could_not_grow_is_an_error_and_a_shorter_history_a_warning() {
         let budget = Budget { limit_bytes: 256 << 20, ..Budget::default() };
         for (data_mib, history_mib, grade) in
-            [(134_u64, 20_u64, Grade::Ok), (1, 250, Grade::Warning), (135, 0, Grade::Error)]
+            [(134_u64, 20_u64, Grade::Ok), (1, 100, Grade::Warning), (135, 0, Grade::Error)]
         {
             let state = StateMemory {
                 data_bytes: data_mib << 20,
