@@ -12,7 +12,7 @@ use hdrhistogram::Histogram;
 use lograft_os::Os as _;
 use lograft_os::clock::date;
 use lograft_os::process::raise_descriptor_limit;
-use lograft_storage::{DirectoryError, HostOs};
+use lograft_storage::{Directory, DirectoryError, HostOs};
 use tokio::time::Instant;
 
 use crate::cli::args::{ClientArgs, Format, check_symlinks};
@@ -205,10 +205,14 @@ fn check_host(dir: &Path) -> Vec<Finding> {
     };
     let (own, state) = sizes(dir);
     let needed = MIN_DISK_BYTES.max(STATES * state);
+    let replaced: String = Directory::replaced_dirs(dir)
+        .iter()
+        .map(|(name, bytes)| diagnosis::replaced_advice(name, *bytes))
+        .collect();
     let space = match HostOs.free_bytes(dir) {
         Ok(free) if free + own < needed => Finding::warning(format!(
             "the disk has {} MB free, and the node uses {} MB: provide {} MB in total (seven times the state size, \
-             at least 1 GB){}",
+             at least 1 GB){replaced}{}",
             free / 1_000_000,
             own / 1_000_000,
             needed / 1_000_000,

@@ -55,6 +55,15 @@ pub fn see(section: &str) -> String {
     format!(" (`lograft help troubleshooting`, \"{section}\")")
 }
 
+/// Formats a clause, to follow a finding about disk space, that names a `replaced-ID` directory.
+pub fn replaced_advice(name: &str, size_bytes: u64) -> String {
+    format!(
+        "; {name} in the data directory takes {} MB for the files of a replaced member, which the node does not \
+         need: move it away or delete it",
+        size_bytes.div_ceil(1_000_000)
+    )
+}
+
 /// Formats a duration in one unit, rounded down.
 fn short_duration(duration_ms: u64) -> String {
     match duration_ms / 1000 {

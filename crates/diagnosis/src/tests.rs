@@ -256,12 +256,21 @@ fn every_write_blocker_is_reported_as_an_error() {
 #[test]
 fn deleting_keys_is_advised_only_if_they_fill_the_disk() {
     let advice = |data_dir_bytes, keys| {
-        let disk_usage = Some(v1::DiskUsage { used_bytes: 100_000_000, data_dir_bytes });
+        let disk_usage =
+            Some(v1::DiskUsage { used_bytes: 100_000_000, data_dir_bytes, replaced: Vec::new() });
         found(&[at_home(v1::StatusResponse { disk_usage, keys, ..blocked(1, Reason::DiskFull) })])
     };
     assert!(advice(90_000_000, 5).contains("its data takes 90 MB and other files 10 MB: delete keys"));
     assert!(advice(10_000_000, 5).contains("other files 90 MB: remove other files"));
     assert!(advice(90_000_000, 0).contains("MB: enlarge the file system"));
+}
+
+#[test]
+fn a_replaced_directory_on_a_full_disk_is_named() {
+    let replaced = vec![v1::ReplacedDirectory { name: "replaced-7".to_owned(), size_bytes: 60_000_000 }];
+    let disk_usage = Some(v1::DiskUsage { used_bytes: 100_000_000, data_dir_bytes: 40_000_000, replaced });
+    let status = v1::StatusResponse { disk_usage, ..blocked(1, Reason::DiskFull) };
+    assert_found(&[at_home(status)], &["replaced-7 in the data directory takes 60 MB"]);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Findings for the reasons why a node rejects writes.
 
-use super::{AUDIT_LOG, COMMIT_STALLED, DISK_FULL, DISK_SLOW, Finding, STATES_DIFFER, see};
+use super::{AUDIT_LOG, COMMIT_STALLED, DISK_FULL, DISK_SLOW, Finding, STATES_DIFFER, replaced_advice, see};
 use crate::v1;
 use crate::v1::write_blocker::Reason;
 
@@ -57,19 +57,20 @@ pub(super) fn findings(name: &str, status: &v1::StatusResponse) -> Vec<Finding> 
 /// Returns advice for a full disk. Deleting keys is suggested only if the node's data takes most of the used space.
 fn disk_full_advice(status: &v1::StatusResponse) -> String {
     let megabytes = |bytes: u64| bytes.div_ceil(1_000_000);
-    let Some(v1::DiskUsage { used_bytes, data_dir_bytes }) = status.disk_usage else {
+    let Some(v1::DiskUsage { used_bytes, data_dir_bytes, ref replaced }) = status.disk_usage else {
         return "check that the directory exists and that its disk has space".to_owned();
     };
     let other_bytes = used_bytes.saturating_sub(data_dir_bytes);
     let advice = if other_bytes > data_dir_bytes {
         "remove other files, enlarge the file system, or check the directory's permissions and quota"
     } else if status.keys > 0 {
-        "delete keys (`lograft del` still works) or enlarge the file system, but never remove files from the directory"
+        "delete keys (`lograft del` still works) or enlarge the file system, but never remove the node's own files"
     } else {
         "enlarge the file system"
     };
+    let replaced: String = replaced.iter().map(|dir| replaced_advice(&dir.name, dir.size_bytes)).collect();
     format!(
-        "on that disk, its data takes {} MB and other files {} MB: {advice}",
+        "on that disk, its data takes {} MB and other files {} MB: {advice}{replaced}",
         megabytes(data_dir_bytes),
         megabytes(other_bytes)
     )

@@ -16,6 +16,7 @@ use lograft_node::readiness::NotReady;
 use lograft_node::{ClientRequest, Header, MemberStatus, RequestError, ResponseBody, Status, WriteBlocker};
 use lograft_os::clock::system_time;
 use lograft_os::file_system::{self, Usage};
+use lograft_storage::Directory;
 use lograft_types::uploads::BackupStatus;
 use lograft_types::{ClusterId, MemberChange, Membership, NodeId, Reason};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -91,6 +92,8 @@ pub struct NodeStatus {
     pub clock: SystemTime,
     /// A breakdown of the disk usage; `None` unless the disk is full.
     pub disk_usage: Option<Usage>,
+    /// While the disk is full, the name and the size in bytes of each `replaced-ID` directory.
+    pub replaced_dirs: Vec<(String, u64)>,
 }
 
 /// The cluster's committed membership configuration.
@@ -137,8 +140,9 @@ impl Service {
     pub async fn status_for_peer(&self) -> Result<NodeStatus, Error> {
         let node = self.status_with_blockers().await?;
         let files = self.0.files.clone();
-        let disk_usage =
-            if node.disk_full { blocking(move || file_system::usage(files.dir())).await } else { None };
+        let measure = move || (file_system::usage(files.dir()), Directory::replaced_dirs(files.dir()));
+        let (disk_usage, replaced_dirs) =
+            if node.disk_full { blocking(measure).await } else { (None, Vec::new()) };
         let mut warnings = self.0.environment.warnings();
         warnings.extend(self.0.node.auth().and_then(|access| auth::expiry_warning(&access)));
         warnings.extend(self.handle().metrics().refusals().warnings());
@@ -169,6 +173,7 @@ impl Service {
             latencies,
             clock: system_time(),
             disk_usage,
+            replaced_dirs,
         })
     }
 

@@ -194,6 +194,7 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
         latencies,
         clock,
         disk_usage,
+        replaced_dirs,
     } = status;
     let port = |port: PortStatus| v1::PortStatus {
         audience: port.audience.to_owned(),
@@ -233,8 +234,11 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
         disk_full: node.disk_full,
         disk_stuck: node.write_blockers.contains(&WriteBlocker::DiskStuck),
         write_blockers: node.write_blockers.iter().map(write_blocker).collect(),
-        disk_usage: disk_usage
-            .map(|usage| v1::DiskUsage { used_bytes: usage.used_bytes, data_dir_bytes: usage.dir_bytes }),
+        disk_usage: disk_usage.map(|usage| v1::DiskUsage {
+            used_bytes: usage.used_bytes,
+            data_dir_bytes: usage.dir_bytes,
+            replaced: replaced_dirs.iter().map(replaced_directory).collect(),
+        }),
         feature_level: node.feature_level.into(),
         auto_finalize_in_ms: node.auto_finalize_in_ms,
         finalizing: node.is_finalizing,
@@ -294,6 +298,10 @@ fn backup_status(backup: BackupStatus) -> v1::BackupStatus {
         key_file: backup.key_file,
         key_ids: backup.key_ids,
     }
+}
+
+fn replaced_directory((name, size_bytes): &(String, u64)) -> v1::ReplacedDirectory {
+    v1::ReplacedDirectory { name: name.clone(), size_bytes: *size_bytes }
 }
 
 fn incident(incident: &Incident) -> v1::Incident {

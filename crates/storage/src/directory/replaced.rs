@@ -12,7 +12,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use lograft_os::{HostOs, Os};
+use lograft_os::{HostOs, Os, file_system};
 use lograft_types::NodeId;
 use tracing::warn;
 
@@ -21,6 +21,7 @@ use super::{
 };
 
 const PREFIX: &str = "replaced-";
+const PARTIAL_SUFFIX: &str = ".partial";
 
 impl Directory {
     /// Moves the node's data to `replaced-<id>`, and makes this the directory of an empty node with a new
@@ -43,6 +44,21 @@ impl Directory {
     /// Whether the data directory `path` has files that were [set aside](Self::set_aside).
     pub fn has_replaced_files(path: &Path) -> bool {
         HostOs.list(path).is_ok_and(|names| names.iter().any(|name| name.starts_with(PREFIX)))
+    }
+
+    /// Returns the name and the size in bytes of each complete directory that was set aside in `path`.
+    pub fn replaced_dirs(path: &Path) -> Vec<(String, u64)> {
+        let mut dirs = Vec::new();
+        for name in HostOs.list(path).unwrap_or_default() {
+            if name.starts_with(PREFIX)
+                && !name.ends_with(PARTIAL_SUFFIX)
+                && let Some(usage) = file_system::usage(&path.join(&name))
+            {
+                dirs.push((name, usage.dir_bytes));
+            }
+        }
+        dirs.sort_unstable();
+        dirs
     }
 
     pub(super) fn finish_setting_aside(&self) -> Result<(), DirectoryError> {
@@ -83,7 +99,7 @@ fn id_to_move(meta: &Meta) -> Option<NodeId> {
 }
 
 fn partial_path(dir: &Path, id: NodeId) -> PathBuf {
-    dir.join(format!("{PREFIX}{id}.partial"))
+    dir.join(format!("{PREFIX}{id}{PARTIAL_SUFFIX}"))
 }
 
 fn begin<O: Os>(os: &O, dir: &Path, old: &Meta, new: &Meta) -> io::Result<()> {

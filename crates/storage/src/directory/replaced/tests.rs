@@ -138,6 +138,8 @@ fn the_directory_stays_locked_and_the_old_files_can_be_inspected() {
 
     directory.set_aside(12).unwrap();
     assert!(Directory::has_replaced_files(path));
+    let dirs = Directory::replaced_dirs(path);
+    assert!(matches!(&dirs[..], [(name, 1..)] if name.starts_with(PREFIX)), "{dirs:?}");
     assert!(matches!(Directory::open(path), Err(DirectoryError::InUse { .. })));
     assert_eq!(Directory::open_for_inspection(&kept(path)).unwrap().meta(), Some(&old()));
 }
