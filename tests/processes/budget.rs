@@ -196,13 +196,15 @@ async fn connections_that_fill_their_buffers_together_are_closed() {
     let node = &cluster.nodes[0];
     let address = node.endpoint().replace("http://", "");
     let mut clients = Vec::new();
-    for _ in 0..1200 {
+    for _ in 0..2000 {
         let mut client = TcpStream::connect(&address).await.unwrap();
         // Here and below, the node may have closed the connection already.
-        let _ = client.write_all(b"GET /version HTTP/1.1\r\nx: ").await;
+        let _ = client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await;
         clients.push(client);
     }
-    let header = vec![b'a'; 100_000];
+    // A HEADERS frame of 16 KiB, and most of a CONTINUATION.
+    let frame = |kind, bytes| [vec![0, 0x40, 0, kind, 0, 0, 0, 0, 1], vec![0; bytes]].concat();
+    let header = [frame(1, 16 << 10), frame(9, 16_000)].concat();
     for client in &mut clients {
         let _ = client.write_all(&header).await;
     }
