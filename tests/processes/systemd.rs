@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use lograft_harness::process::{Cluster, Node, program, run};
-use lograft_harness::{TIMEOUT, free_row};
+use lograft_harness::{TIMEOUT, free_row, until};
 
 use super::rejoin::{voter, wipe};
 
@@ -27,6 +27,18 @@ impl Systemd {
         let mut command = Command::new(program());
         command.args(node.arguments()).env("NOTIFY_SOCKET", &self.path);
         node.start_as(command);
+    }
+
+    /// Whether any notification so far has reported readiness.
+    fn has_heard_ready(&self) -> bool {
+        self.socket.set_nonblocking(true).expect("a valid socket");
+        let mut buffer = [0; 4096];
+        while let Ok(length) = self.socket.recv(&mut buffer) {
+            if String::from_utf8_lossy(&buffer[..length]).contains("READY=1") {
+                return true;
+            }
+        }
+        false
     }
 
     /// Waits for a notification that contains this text, and returns it. Fails if an unexpected `READY=1` comes first.
@@ -53,7 +65,7 @@ async fn a_bootstrapping_node_notifies_readiness_before_its_peers_start() {
     let mut cluster = Cluster::new(3);
     systemd.start(&mut cluster.nodes[0]);
     let reported = systemd.wait_for_message("READY=1");
-    assert!(reported.contains("STATUS=") && reported.contains("n2 and n3"), "{reported}");
+    assert!(reported.contains("STATUS=") && reported.contains("n2") && reported.contains("n3"), "{reported}");
     // The waiting node passes its liveness probe, while /readyz and `lograft status` name the missing members.
     let node = &cluster.nodes[0];
     assert_eq!(node.http("GET", "/livez", "").await.0, 200);
@@ -83,6 +95,41 @@ async fn a_wiped_member_notifies_readiness_only_as_a_voter() {
     cluster.nodes[0].eventually_sets("written", "without n2").await;
     assert_eq!(cluster.nodes[0].get_serializable("kept").await.unwrap().as_deref(), Some("yes"));
     assert_ne!(cluster.nodes[0].status().await.unwrap().header.unwrap().node_id, old.id);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn machines_that_boot_one_after_another_form_a_cluster() {
+    let mut cluster = Cluster::new(3);
+    for node in &mut cluster.nodes {
+        let dir = tempfile::tempdir().expect("a directory");
+        let systemd = Systemd::new(dir.path());
+        systemd.start(node);
+        systemd.wait_for_message("READY=1");
+    }
+    cluster.ready().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_node_that_may_only_join_or_has_found_its_cluster_is_not_ready() {
+    let dirs = [(); 3].map(|()| tempfile::tempdir().expect("a directory"));
+    let [of_joining, of_wiped, of_new] = dirs.each_ref().map(|dir| Systemd::new(dir.path()));
+    let mut joining = Cluster::new(3);
+    joining.nodes[0].flags.push("--initial-cluster-state=existing".to_owned());
+    of_joining.start(&mut joining.nodes[0]);
+
+    let mut cluster = Cluster::start(3).await;
+    cluster.nodes[1].kill();
+    wipe(&mut cluster.nodes[0]);
+    of_wiped.start(&mut cluster.nodes[0]);
+    let wiped = &cluster.nodes[0];
+    until("the node has found its cluster", async || !wiped.logged("rejoining").is_empty()).await;
+
+    // An initial member that starts later shows that both have had the time to report.
+    let mut new = Cluster::new(3);
+    of_new.start(&mut new.nodes[0]);
+    of_new.wait_for_message("READY=1");
+    assert!(!of_joining.has_heard_ready());
+    assert!(!of_wiped.has_heard_ready());
 }
 
 #[test]

@@ -26,7 +26,7 @@ use super::handshake_info::LocalHandshakeInfo;
 use super::receiver::Receiver;
 use super::wire;
 use super::wire::identity::with_dismissal;
-use crate::peer::join::{Caller, JoiningNode};
+use crate::peer::join::{Caller, Conclusion, JoiningNode};
 use lograft_actor::rate_limited_log::RecentLines;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::tasks::{done, spawn};
@@ -251,7 +251,7 @@ impl RaftService {
                 rejoin: None,
                 dialer: dialer.clone(),
             };
-            if let Some(Err(why)) = joining_node.ask_caller(caller).await {
+            if let Some(Conclusion::Refused(why)) = joining_node.ask_caller(&caller).await {
                 // Ignore the error: the actor has already stopped serving.
                 let _ = service.actor.report(Event::Displaced { why: why.to_string() }).await;
             }
@@ -306,7 +306,7 @@ impl Raft for RaftService {
     }
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
-        self.answer_join(request).await
+        self.answer_join(request).await?.encode().map(Response::new)
     }
 
     async fn status(

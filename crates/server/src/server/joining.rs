@@ -13,7 +13,7 @@ use super::StartError;
 use super::lifecycle::{Lifecycle, Phase};
 use crate::data_dir::admission::{former_peers, record_members, record_result, restored_with};
 use crate::peer::Dialer;
-use crate::peer::join::{Calls, JoiningNode, JoiningNodeService, MAX_CALLERS, RejoinState};
+use crate::peer::join::{Calls, JoiningNode, JoiningNodeService, MAX_CALLERS, RejoinState, Waiting};
 use crate::peer::repair::agreement::Agreement;
 use crate::peer::routes::bootstrap_peer_router;
 
@@ -85,18 +85,21 @@ pub(super) async fn become_member(
     };
     let routes = bootstrap_peer_router(service, agreement.as_ref().map(Agreement::server));
     lifecycle.enter_with_peers(Phase::Joining, &waiting_for(&names), routes);
-    lifecycle.wait_for_members();
 
-    let (awaited, mut missing) = watch::channel(names);
-    let mut asking = pin!(joining_node.ask(&mut called, &awaited));
+    let (progress, mut waiting) = watch::channel(Waiting { missing: names, found_no_cluster: false });
+    let mut asking = pin!(joining_node.ask(&mut called, &progress));
     let mut checks = tokio::time::interval(DIRECTORY_CHECK_INTERVAL);
     let outcome = loop {
         tokio::select! {
             biased;
             outcome = &mut asking => break outcome,
             _ = checks.tick() => directory.check_identity()?,
-            Ok(()) = missing.changed() => {
-                lifecycle.report(&waiting_for(&missing.borrow()));
+            Ok(()) = waiting.changed() => {
+                let Waiting { missing, found_no_cluster } = waiting.borrow().clone();
+                lifecycle.report(&waiting_for(&missing));
+                if found_no_cluster {
+                    lifecycle.wait_for_members();
+                }
             }
             Ok(()) = waits.changed() => {
                 let Some(wait) = waits.borrow().clone() else { continue };

@@ -498,7 +498,7 @@ async fn a_callers_response_counts_only_for_the_cluster_that_both_certificates_f
         };
         let peer_urls = vec![format!("https://{}", port.address)];
         let caller = Caller { name: "n1".to_owned(), cluster: ClusterId::new(claimed), peer_urls, wants: N2 };
-        assert_eq!(joining_node.ask_caller(caller).await.is_some(), counts, "{identity}, cluster {claimed}");
+        assert_eq!(joining_node.ask_caller(&caller).await.is_some(), counts, "{identity}, cluster {claimed}");
     }
 }
 

@@ -7,13 +7,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use lograft_node::JoinResult;
+use lograft_node::JoinedMember;
 use lograft_proto::v1;
-use lograft_types::{ClusterId, Member, Membership, NodeId, is_downgrade};
+use lograft_types::{Identity, Member, is_downgrade};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::{Caller, JoinAnswer, JoinRefusal, JoiningNode, MAX_CALLERS, decisive_result};
+use super::{Caller, Conclusion, JoinRefusal, JoiningNode, MAX_CALLERS};
 
 /// The delay between two rounds of requests. It exceeds the backoff of a link, so that each caller is in every round.
 const PAUSE: Duration = Duration::from_millis(400);
@@ -26,34 +26,18 @@ pub type RejoinState = watch::Sender<Option<RejoinWait>>;
 /// A member's answer that the node must wait to be replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RejoinWait {
-    pub(super) cluster: ClusterId,
     /// The member with this node's name.
-    pub(super) replaces: NodeId,
+    pub(super) replaces: Identity,
     pub(crate) members: Vec<Member>,
     /// Whether the cluster has dialed this node as that member since this answer. A clone or a node with a mistyped
     /// name is never dialed that way, so its directory stays free for another use.
     pub(crate) is_dialed: bool,
-    has_quorum: bool,
+    pub(super) has_quorum: bool,
     /// Empty unless the leader has answered.
-    leaders_reason: String,
+    pub(super) leaders_reason: String,
 }
 
 impl RejoinWait {
-    pub(super) fn from_response(response: v1::JoinResponse) -> Self {
-        let members = Membership::decode(&response.membership).map(|known| known.members).unwrap_or_default();
-        Self {
-            cluster: ClusterId::new(response.cluster_id),
-            replaces: NodeId::new(response.node_id),
-            members: members
-                .into_iter()
-                .map(|member| Member { id: member.id, name: member.name, peer_urls: member.peer_urls })
-                .collect(),
-            is_dialed: false,
-            has_quorum: response.has_quorum,
-            leaders_reason: response.reason,
-        }
-    }
-
     /// Explains why the node has not been admitted yet.
     pub(crate) fn reason(&self) -> &str {
         if !self.has_quorum {
@@ -67,15 +51,6 @@ impl RejoinWait {
     }
 }
 
-/// Returns the best-informed of the answers that tell the node to wait.
-pub(super) fn best_wait(answers: &[(String, JoinAnswer)]) -> Option<&RejoinWait> {
-    let waits = answers.iter().filter_map(|(_, answer)| {
-        let JoinAnswer::Wait(wait) = answer else { return None };
-        Some(wait)
-    });
-    waits.max_by_key(|wait| (wait.has_quorum, !wait.leaders_reason.is_empty()))
-}
-
 /// Returns the answer to wait that was published last.
 pub(super) fn current_wait(state: Option<&RejoinState>) -> Option<RejoinWait> {
     state?.borrow().clone()
@@ -85,47 +60,41 @@ pub(super) fn current_wait(state: Option<&RejoinState>) -> Option<RejoinWait> {
 pub(super) fn record_dial(state: &RejoinState, hello: &v1::HandshakeRequest) {
     state.send_if_modified(|wait| {
         let Some(wait) = wait else { return false };
-        let is_dialed =
-            !hello.is_search && hello.cluster_id == wait.cluster.get() && hello.to == wait.replaces.get();
+        let Identity { cluster, node } = wait.replaces;
+        let is_dialed = !hello.is_search && hello.cluster_id == cluster.get() && hello.to == node.get();
         wait.is_dialed |= is_dialed;
         is_dialed
     });
 }
 
 impl JoiningNode {
-    pub(super) fn publish(&self, wait: RejoinWait) {
-        if let Some(state) = &self.rejoin {
-            state.send_replace(Some(wait));
-        }
-    }
-
     /// Repeats the join request until the node is admitted, or its name is no longer a member's.
     pub(super) async fn await_replacement(
         &self,
         mut wait: RejoinWait,
         callers: &mut mpsc::Receiver<Caller>,
-    ) -> Result<JoinResult, JoinRefusal> {
+    ) -> Result<JoinedMember, JoinRefusal> {
         let mut node = Self { bootstrap_cluster: None, ..self.clone() };
         let mut confirmed = Instant::now();
         loop {
-            self.publish(wait.clone());
+            if let Some(state) = &self.rejoin {
+                state.send_replace(Some(wait.clone()));
+            }
             tokio::time::sleep(PAUSE).await;
             node.others = self.contacts(&wait, callers);
             let has_expired = confirmed.elapsed() >= GRACE;
-            let answers = node.ask_all().await;
 
-            match decisive_result(&answers) {
-                Some(Ok(result)) => return Ok(result),
-                Some(Err(refusal)) if has_expired => {
+            match node.ask_all().await.conclusion {
+                Some(Conclusion::Joined(joined)) => return Ok(joined),
+                Some(Conclusion::AwaitReplacement(newer)) => {
+                    wait = newer;
+                    confirmed = Instant::now();
+                }
+                _ if !has_expired => {}
+                Some(Conclusion::Refused(refusal)) => {
                     return Err(JoinRefusal { may_be_known: true, ..refusal });
                 }
-                Some(Err(_)) | None => {}
-            }
-            if let Some(newer) = best_wait(&answers) {
-                wait = newer.clone();
-                confirmed = Instant::now();
-            } else if has_expired {
-                wait.has_quorum = false;
+                Some(Conclusion::Late) | None => wait.has_quorum = false,
             }
         }
     }
@@ -143,7 +112,7 @@ impl JoiningNode {
             add(&member.name, &member.peer_urls);
         }
         for caller in std::iter::from_fn(|| callers.try_recv().ok()).take(MAX_CALLERS) {
-            if caller.cluster == wait.cluster {
+            if caller.cluster == wait.replaces.cluster {
                 add(&caller.name, &caller.peer_urls);
             }
         }

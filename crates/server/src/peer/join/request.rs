@@ -4,20 +4,18 @@ use std::time::Duration;
 
 use lograft_actor::sanitize::sanitize;
 use lograft_proto::v1;
-use lograft_proto::v1::join_response::Answer;
 use lograft_proto::v1::raft_client::RaftClient;
-use lograft_types::{MAX_NAME_BYTES, Membership, level};
-use tonic::{Request, Response};
+use lograft_types::{Membership, level};
+use tonic::Request;
 
+use super::wire::{JoinAnswer, MAX_REASON_BYTES};
 use crate::peer::Dialer;
 use crate::peer::dialer::NoAnswer;
-use crate::peer::wire::{PROTOCOL, check_protocol};
+use crate::peer::wire::PROTOCOL;
 
 /// The timeout of a join request, not counting the time to connect. The member may have to contact its leader and
 /// commit an entry before it can respond.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(6);
-/// The length to which the reason in a join response is truncated.
-const MAX_REASON_BYTES: usize = 1024;
 
 /// A member's request to update its peer URL in the cluster configuration.
 #[derive(Clone, Debug)]
@@ -62,11 +60,13 @@ pub(crate) async fn members(
     url: &str,
     question: v1::JoinRequest,
 ) -> Result<Membership, String> {
-    let response = ask(dialer, member, url, question).await.map_err(|failure| failure.why)?;
-    if response.answer() != Answer::Joined {
-        return Err(response.reason);
+    match ask(dialer, member, url, question).await.map_err(|failure| failure.why)? {
+        JoinAnswer::Joined { membership, .. } => Ok(membership),
+        JoinAnswer::New { .. } | JoinAnswer::MayBootstrap { .. } => Err(format!("{member} is bootstrapping")),
+        JoinAnswer::AwaitReplacement { reason, .. }
+        | JoinAnswer::Late { reason, .. }
+        | JoinAnswer::Refused { reason, .. } => Err(reason),
     }
-    Membership::decode(&response.membership).map_err(|error| error.to_string())
 }
 
 /// Sends a join request to `member` at `url`.
@@ -75,34 +75,16 @@ pub(super) async fn ask(
     member: &str,
     url: &str,
     question: v1::JoinRequest,
-) -> Result<v1::JoinResponse, NoAnswer> {
+) -> Result<JoinAnswer, NoAnswer> {
     let answer = async {
         let mut client = RaftClient::new(dialer.connect(member, url).await?);
         let mut request = Request::new(question);
         request.set_timeout(JOIN_TIMEOUT);
         let response = tokio::time::timeout(JOIN_TIMEOUT, client.join(request)).await;
-        let response = response.map_err(|_| "the join request timed out".to_owned())?;
-        response.map(Response::into_inner).map_err(NoAnswer::from)
+        let response = response.map_err(|_| "the join request timed out".to_owned())??;
+        JoinAnswer::decode(response.get_ref()).map_err(NoAnswer::from)
     };
-    // Sanitize the peer's strings: they reach the log, stderr, systemd and clients.
-    match answer.await {
-        Ok(response) if let Err(refusal) = check_protocol(response.protocol) => match response.answer() {
-            // Honour a refusal even from a peer with another protocol version: it proves that a cluster exists, so this
-            // node must not bootstrap a second one.
-            Answer::Refused => {
-                Ok(v1::JoinResponse { name: String::new(), reason: refusal.to_string(), ..response })
-            }
-            Answer::Unspecified | Answer::New | Answer::MayBootstrap | Answer::Joined => {
-                Err(refusal.to_string().into())
-            }
-        },
-        Ok(response) => Ok(v1::JoinResponse {
-            name: sanitize(&response.name, MAX_NAME_BYTES),
-            reason: sanitize(&response.reason, MAX_REASON_BYTES),
-            ..response
-        }),
-        Err(failure) => Err(NoAnswer { why: sanitize(&failure.why, MAX_REASON_BYTES), ..failure }),
-    }
+    answer.await.map_err(|failure| NoAnswer { why: sanitize(&failure.why, MAX_REASON_BYTES), ..failure })
 }
 
 /// Returns a join request with the protocol version set, and defaults in all other fields.

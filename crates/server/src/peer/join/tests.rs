@@ -1,16 +1,21 @@
-//! Tests how members answer join requests, and how a joining node interprets the answers.
+//! Tests the encoding of join responses, and a new node's requests and peer service.
 
 use std::sync::Arc;
 
+use lograft_node::InitialMemberInfo;
+use lograft_proto::v1::join_response::Answer;
 use lograft_proto::v1::raft_server::Raft;
-use lograft_types::level;
+use lograft_types::{ClusterIdentity, Identity, Instance, LogIndex, Member, Membership, level};
 use tonic::Request;
 
+use super::rejoin::current_wait;
 use super::*;
+use crate::peer::wire::{PROTOCOL, identity};
 
-const CLUSTER: ClusterId = ClusterId::new(9);
+pub(super) const CLUSTER: ClusterId = ClusterId::new(9);
+pub(super) const N3: Identity = Identity { cluster: CLUSTER, node: NodeId::new(3) };
 
-fn members() -> Vec<Member> {
+pub(super) fn members() -> Vec<Member> {
     let member = |id: u64| Member {
         id: NodeId::new(id),
         name: format!("n{id}"),
@@ -20,7 +25,7 @@ fn members() -> Vec<Member> {
 }
 
 /// The configuration of entry 5: n1 and n2 are known, n3 is awaited.
-fn membership() -> Membership {
+pub(super) fn membership() -> Membership {
     let mut membership = Membership { index: LogIndex::new(5), ..Membership::first(&members()) };
     membership.feature_level = level::CURRENT;
     membership.members[0].incarnation = 11;
@@ -29,69 +34,7 @@ fn membership() -> Membership {
     membership
 }
 
-fn asks(name: &str, incarnation: u64, bootstrap_cluster: u64) -> v1::JoinRequest {
-    v1::JoinRequest {
-        url: String::new(),
-        name: name.to_owned(),
-        incarnation,
-        cluster_id: bootstrap_cluster,
-        feature_level: level::CURRENT,
-        peer_urls: Vec::new(),
-        is_restored: false,
-        protocol: PROTOCOL,
-        wants_rejoin: false,
-        cluster_token: None,
-    }
-}
-
-fn refusal(membership: &Membership, asks: &v1::JoinRequest) -> String {
-    match evaluate_join(CLUSTER, membership, asks) {
-        JoinVerdict::Refused(reason) => reason,
-        other => panic!("{other:?}"),
-    }
-}
-
-#[test]
-fn an_empty_directory_under_a_members_name_is_refused_whatever_its_flags() {
-    for bootstrap_cluster in [0, CLUSTER.get(), 77] {
-        let why = refusal(&membership(), &asks("n2", 99, bootstrap_cluster));
-        assert!(
-            why.contains("put the original directory back") && why.contains("lograft member replace n2"),
-            "{why}"
-        );
-        let why = refusal(&membership(), &asks("n4", 99, bootstrap_cluster));
-        assert!(why.contains("lograft member add n4 URL"), "{why}");
-    }
-}
-
-#[test]
-fn an_awaited_node_joins_and_may_repeat_its_request() {
-    assert_eq!(evaluate_join(CLUSTER, &membership(), &asks("n3", 99, 0)), JoinVerdict::Awaited);
-    assert_eq!(
-        evaluate_join(CLUSTER, &membership(), &asks("n3", 99, CLUSTER.get())),
-        JoinVerdict::Awaited,
-        "whatever the flags say"
-    );
-    assert_eq!(evaluate_join(CLUSTER, &membership(), &asks("n2", 12, 0)), JoinVerdict::Known);
-    // While n3 is being replaced, two members have its name. The newer one takes precedence.
-    let mut replaced = membership();
-    let mut successor = replaced.members[2].clone();
-    replaced.members[2].incarnation = 13;
-    successor.id = NodeId::new(2);
-    successor.added_index = LogIndex::new(5);
-    replaced.members.insert(2, successor);
-    assert_eq!(evaluate_join(CLUSTER, &replaced, &asks("n3", 99, 0)), JoinVerdict::Awaited);
-}
-
-#[test]
-fn an_initial_member_may_bootstrap_while_no_incarnation_is_known() {
-    let new = Membership::first(&members());
-    assert_eq!(evaluate_join(CLUSTER, &new, &asks("n2", 99, CLUSTER.get())), JoinVerdict::MayBootstrap);
-    let why = refusal(&new, &asks("n2", 99, 77));
-    assert!(why.contains("--initial-cluster-token"), "{why}");
-}
-
-fn joining_node(bootstrap_cluster: Option<ClusterId>) -> JoiningNode {
+pub(super) fn joining_node(bootstrap_cluster: Option<ClusterId>) -> JoiningNode {
     JoiningNode {
         name: "n3".to_owned(),
         url: String::new(),
@@ -110,181 +53,91 @@ fn joining_node(bootstrap_cluster: Option<ClusterId>) -> JoiningNode {
     }
 }
 
+/// The fields are those of release 0.4.
 #[test]
-fn a_joining_node_distinguishes_the_join_responses() {
-    let joins = joining_node(None);
-    let bootstraps = joining_node(Some(CLUSTER));
-    let answer = |answer: Answer, cluster_id: u64| v1::JoinResponse {
+fn each_answer_has_its_encoding() {
+    let wire = |answer: Answer, node_id, reason: &str| v1::JoinResponse {
         answer: answer.into(),
-        cluster_id,
-        ..v1::JoinResponse::default()
+        cluster_id: CLUSTER.get(),
+        node_id,
+        reason: reason.to_owned(),
+        protocol: PROTOCOL,
+        ..Default::default()
     };
-    let new = v1::JoinResponse { incarnation: 98, feature_level: 8, ..answer(Answer::New, CLUSTER.get()) };
-    let own = InitialMemberInfo { incarnation: 98, feature_level: 8 };
-    assert_eq!(bootstraps.interpret_response(new), JoinAnswer::MayBootstrap { own, known: BTreeMap::new() });
-    let mut first = Membership::first(&members());
-    first.members[1].incarnation = 12;
-    let bootstrapped = v1::JoinResponse {
-        membership: first.encode().unwrap().into(),
-        ..answer(Answer::MayBootstrap, CLUSTER.get())
-    };
-    let known = BTreeMap::from([("n2".to_owned(), InitialMemberInfo { incarnation: 12, feature_level: 0 })]);
-    assert_eq!(
-        bootstraps.interpret_response(bootstrapped),
-        JoinAnswer::MayBootstrap { own: InitialMemberInfo::default(), known }
-    );
-    assert!(
-        matches!(bootstraps.interpret_response(answer(Answer::New, 77)), JoinAnswer::Nothing(why) if why.contains("different initial members"))
-    );
-    assert!(
-        matches!(bootstraps.interpret_response(answer(Answer::New, 0)), JoinAnswer::Nothing(_)),
-        "the responder may only join"
-    );
-    assert!(matches!(joins.interpret_response(answer(Answer::Unspecified, 0)), JoinAnswer::Nothing(_)));
-    let refused = v1::JoinResponse { reason: "why".to_owned(), node_id: 3, ..answer(Answer::Refused, 0) };
-    assert_eq!(bootstraps.interpret_response(refused), JoinAnswer::Refused("why".to_owned(), NodeId::new(3)));
-    let mut configuration = membership();
-    configuration.voters.pop();
-    configuration.learners = vec![NodeId::new(3)];
-    let joined = v1::JoinResponse {
-        node_id: 3,
-        added_index: 4,
-        membership: configuration.encode().unwrap().into(),
-        ..answer(Answer::Joined, CLUSTER.get())
-    };
-    let JoinAnswer::Joined(found) = joins.interpret_response(joined.clone()) else { panic!() };
-    assert_eq!(
-        (found.identity, found.added_index),
-        (Identity { cluster: CLUSTER, node: NodeId::new(3) }, LogIndex::new(4),)
-    );
-    assert_eq!(found.members, members()[..2], "only voters are listed, and the joining node is a learner");
-    let broken = v1::JoinResponse { membership: vec![b'{'].into(), ..joined };
-    assert!(matches!(joins.interpret_response(broken), JoinAnswer::Nothing(_)));
-}
-
-#[test]
-fn a_node_that_has_not_restored_the_backup_is_distinguished_from_one_with_other_settings() {
-    let restored = JoiningNode { restored_crc32c: Some(1), ..joining_node(Some(CLUSTER)) };
-    let empty = joining_node(Some(ClusterId::new(77)));
-    let new = |cluster: u64, is_restored| v1::JoinResponse {
-        answer: Answer::New.into(),
-        cluster_id: cluster,
-        is_restored,
-        ..v1::JoinResponse::default()
-    };
-    let why = |joining_node: &JoiningNode, response| match joining_node.interpret_response(response) {
-        JoinAnswer::Nothing(why) => why,
-        other => panic!("{other:?}"),
-    };
-    assert!(why(&restored, new(77, false)).contains("restore the same backup on it"));
-    assert!(why(&restored, new(78, true)).contains("another backup"));
-    assert!(why(&empty, new(CLUSTER.get(), true)).contains("restore the same backup here"));
-    // The other nodes may still run from an earlier restore of the same backup, with the same cluster id.
-    for cluster in [CLUSTER.get(), 78] {
-        let refused = v1::JoinResponse {
-            answer: Answer::Refused.into(),
-            cluster_id: cluster,
-            reason: "its reason".to_owned(),
-            ..v1::JoinResponse::default()
-        };
-        assert_eq!(why(&restored, refused), "its reason");
-    }
-}
-
-#[test]
-fn a_restore_beside_a_running_cluster_gets_the_harmless_advice_first() {
-    let asks = |name: &str| v1::JoinRequest { is_restored: true, ..asks(name, 99, CLUSTER.get()) };
-    let reason = refusal(&membership(), &asks("n2"));
-    let harmless = reason.find("lograft member replace n2").expect("the advice");
-    assert!(
-        reason.find("restore the backup there, too").is_some_and(|harmful| harmless < harmful),
-        "{reason}"
-    );
-    // The cluster waits for n3, but must not count on a directory that n3 cannot use.
-    let reason = refusal(&membership(), &asks("n3"));
-    assert!(reason.contains("empty directory"), "{reason}");
-}
-
-#[test]
-fn an_admission_overrides_the_refusal_of_a_lagging_member() {
-    let refused = ("n1".to_owned(), JoinAnswer::Refused("add it first".to_owned(), NodeId::new(0)));
-    let silent = ("n2".to_owned(), JoinAnswer::Nothing("it does not answer".to_owned()));
-    let joined = JoinedMember {
-        ancestors: Vec::new(),
-        identity: Identity { cluster: CLUSTER, node: NodeId::new(4) },
-        added_index: LogIndex::new(9),
-        members: members(),
-        initial_members: Vec::new(),
-    };
-    let let_in = ("n3".to_owned(), JoinAnswer::Joined(joined.clone()));
-    assert_eq!(
-        decisive_result(&[refused.clone(), silent.clone(), let_in]),
-        Some(Ok(JoinResult::Joined(joined)))
-    );
-    assert!(
-        matches!(decisive_result(&[silent.clone(), refused]), Some(Err(JoinRefusal { member, .. })) if member == "n1")
-    );
-    assert_eq!(decisive_result(&[silent]), None);
-}
-
-#[tokio::test]
-async fn an_initial_member_at_the_address_of_another_is_not_mistaken_for_it() {
-    let (callers, _) = mpsc::channel(1);
-    let bootstrap_cluster = Some(CLUSTER);
-    let name = "n2".to_owned();
-    let n2 = JoiningNodeService {
-        name,
-        bootstrap_cluster,
-        incarnation: 12,
+    let with_membership =
+        |response| v1::JoinResponse { membership: membership().encode().unwrap().into(), ..response };
+    let info = InitialMemberInfo { incarnation: 98, feature_level: 8 };
+    let new = v1::JoinResponse {
+        name: "n1".to_owned(),
+        incarnation: 98,
         feature_level: 8,
-        restored_crc32c: None,
-        others: Vec::new(),
-        callers,
-        ignored: Arc::default(),
-        calls: Default::default(),
-        rejoin: None,
+        ..wire(Answer::New, 0, "")
     };
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    let server = tonic::transport::Server::builder().add_service(v1::raft_server::RaftServer::new(n2));
-    tokio::spawn(server.serve_with_incoming(tokio_stream::wrappers::TcpListenerStream::new(listener)));
-    let others = vec![("n1".to_owned(), url.clone()), ("n2".to_owned(), url)];
-    let answers = JoiningNode { others, ..joining_node(bootstrap_cluster) }.ask_all().await;
-    assert!(matches!(&answers[0].1, JoinAnswer::Nothing(why) if why.starts_with("the peer URL leads to n2")));
-    assert!(matches!(&answers[1].1, JoinAnswer::MayBootstrap { own, .. } if own.incarnation == 12));
-}
+    let origin = ClusterIdentity::from(Instance { node: NodeId::new(1), ..Instance::new(CLUSTER) });
+    let cases = [
+        (
+            JoinAnswer::New { name: "n1".to_owned(), cluster: None, info, restored_crc32c: None },
+            v1::JoinResponse { cluster_id: 0, ..new.clone() },
+        ),
+        (
+            JoinAnswer::New { name: "n1".to_owned(), cluster: Some(CLUSTER), info, restored_crc32c: Some(0) },
+            v1::JoinResponse { is_restored: true, restored_crc32c: Some(0), ..new },
+        ),
+        (
+            JoinAnswer::MayBootstrap { cluster: CLUSTER, membership: membership(), restored_crc32c: Some(5) },
+            v1::JoinResponse {
+                restored_crc32c: Some(5),
+                ..with_membership(wire(Answer::MayBootstrap, 0, ""))
+            },
+        ),
+        (
+            JoinAnswer::Joined {
+                member: N3,
+                added_index: LogIndex::new(4),
+                membership: membership(),
+                origin: origin.clone(),
+            },
+            v1::JoinResponse {
+                added_index: 4,
+                cluster_identity: identity::json(&origin),
+                ..with_membership(wire(Answer::Joined, 3, ""))
+            },
+        ),
+        (
+            JoinAnswer::AwaitReplacement {
+                member: N3,
+                membership: membership(),
+                has_quorum: true,
+                reason: "why".to_owned(),
+            },
+            v1::JoinResponse {
+                may_rejoin: true,
+                has_quorum: true,
+                ..with_membership(wire(Answer::Refused, 3, "why"))
+            },
+        ),
+        (
+            JoinAnswer::Late { member: N3, reason: "why".to_owned() },
+            v1::JoinResponse { is_late: true, ..wire(Answer::Refused, 3, "why") },
+        ),
+        (JoinAnswer::Refused { member: N3, reason: "why".to_owned() }, wire(Answer::Refused, 3, "why")),
+    ];
+    for (answer, response) in cases {
+        assert_eq!(JoinAnswer::decode(&response).as_ref(), Ok(&answer));
+        assert_eq!(answer.encode().unwrap(), response);
+        assert!(JoinAnswer::decode(&v1::JoinResponse { protocol: PROTOCOL + 1, ..response }).is_err());
+    }
 
-#[test]
-fn only_the_clusters_release_and_the_next_one_may_join() {
-    let with_level = |feature_level| v1::JoinRequest { feature_level, ..asks("n3", 13, 0) };
-    for feature_level in [level::CURRENT, level::CURRENT + 1] {
-        let verdict = evaluate_join(CLUSTER, &membership(), &with_level(feature_level));
-        assert_eq!(verdict, lograft_node::JoinVerdict::Awaited);
+    for answer in [Answer::Unspecified, Answer::MayBootstrap, Answer::Joined] {
+        assert!(JoinAnswer::decode(&wire(answer, 3, "")).is_err(), "{answer:?} without a membership");
     }
-    for (feature_level, problem) in [(level::PREVIOUS, "too old"), (level::CURRENT + 2, "too new")] {
-        let reason = refusal(&membership(), &with_level(feature_level));
-        assert!(reason.contains(problem) && reason.ends_with("use lograft 0.5"), "{reason}");
-    }
+    let hostile = JoinAnswer::decode(&wire(Answer::Refused, 3, "\x1b[2J"));
+    assert!(matches!(hostile, Ok(JoinAnswer::Refused { reason, .. }) if !reason.contains('\x1b')));
 }
 
 #[tokio::test]
 async fn inconclusive_callers_delay_the_bootstrap_but_cannot_block_it() {
-    let node = JoiningNode {
-        name: "n1".to_owned(),
-        url: String::new(),
-        incarnation: 1,
-        feature_level: level::CURRENT,
-        bootstrap_cluster: Some(CLUSTER),
-        cluster_token: None,
-        others: Vec::new(),
-        has_lasting_address: true,
-        is_local: true,
-        restored_crc32c: None,
-        waits_for_all: true,
-        calls: Default::default(),
-        rejoin: None,
-        dialer: Dialer::new(None, None),
-    };
+    let node = JoiningNode { has_lasting_address: true, is_local: true, ..joining_node(Some(CLUSTER)) };
     let (calls, mut callers) = mpsc::channel(MAX_CALLERS);
     tokio::spawn(async move {
         // Each call claims another name, and a URL that cannot be dialed.
@@ -311,11 +164,8 @@ async fn a_new_node_neither_joins_nor_bootstraps_with_a_peer_of_another_protocol
     const PEER: NodeId = NodeId::new(2);
     let peer = testing::peer(PeerClaims { in_handshake: PEER, with_votes: PEER, protocol: 0 }).await;
     let others = vec![("n2".to_owned(), peer.url.clone())];
-    let answers = JoiningNode { others, ..joining_node(None) }.ask_all().await;
-    assert!(
-        matches!(&answers[0].1, JoinAnswer::Nothing(why) if why.contains("`lograft restore`")),
-        "{answers:?}"
-    );
+    let round = JoiningNode { others, ..joining_node(None) }.ask_all().await;
+    assert!(round.occupied == 1 && round.missing[0].1.contains("`lograft restore`"), "{round:?}");
 
     let service = JoiningNodeService {
         name: "n3".to_owned(),
@@ -329,76 +179,21 @@ async fn a_new_node_neither_joins_nor_bootstraps_with_a_peer_of_another_protocol
         calls: Default::default(),
         rejoin: None,
     };
-    let request = v1::JoinRequest { protocol: 0, ..asks("n2", 99, CLUSTER.get()) };
+    let request = v1::JoinRequest { protocol: 0, ..joining_node(Some(CLUSTER)).request() };
     let status = service.join(Request::new(request)).await.unwrap_err();
     assert!(status.message().contains("`lograft restore`"), "{status}");
 }
 
-#[test]
-fn members_with_one_cluster_id_and_different_restored_states_do_not_bootstrap_together() {
-    let node = JoiningNode { restored_crc32c: Some(1), ..joining_node(Some(CLUSTER)) };
-    for answer in [Answer::New, Answer::MayBootstrap] {
-        for (restored_crc32c, agrees) in [(Some(1), true), (None, true), (Some(2), false)] {
-            let response = v1::JoinResponse {
-                answer: answer.into(),
-                cluster_id: CLUSTER.get(),
-                restored_crc32c,
-                ..join_response()
-            };
-            assert_eq!(matches!(node.interpret_response(response), JoinAnswer::MayBootstrap { .. }), agrees);
-        }
-    }
+pub(super) fn wait(has_quorum: bool, reason: &str) -> RejoinWait {
+    let leaders_reason = reason.to_owned();
+    RejoinWait { replaces: N3, members: Vec::new(), is_dialed: false, has_quorum, leaders_reason }
 }
 
 #[test]
-fn a_node_bootstraps_with_the_previous_release_but_no_older_one() {
-    for (feature_level, agrees) in [(level::PREVIOUS, true), (level::PREVIOUS - 1, false)] {
-        let response = v1::JoinResponse {
-            answer: Answer::New.into(),
-            cluster_id: CLUSTER.get(),
-            feature_level,
-            ..join_response()
-        };
-        let answer = joining_node(Some(CLUSTER)).interpret_response(response);
-        assert_eq!(matches!(answer, JoinAnswer::MayBootstrap { .. }), agrees);
-    }
-}
-
-#[test]
-fn only_an_empty_node_that_wants_to_rejoin_a_finalized_cluster_may_wait() {
-    let current = membership();
-    let n2 = &current.members[1];
-    let wants = |incarnation| v1::JoinRequest { wants_rejoin: true, ..asks("n2", incarnation, 0) };
-    assert!(may_rejoin(&current, n2, &wants(99)));
-    assert!(!may_rejoin(&current, n2, &wants(12)), "it is the member");
-    assert!(!may_rejoin(&current, &current.members[2], &wants(99)), "it is awaited");
-    assert!(!may_rejoin(&current, n2, &asks("n2", 99, 0)));
-    assert!(!may_rejoin(&current, n2, &v1::JoinRequest { is_restored: true, ..wants(99) }));
-    assert!(!may_rejoin(&Membership { feature_level: 0, ..membership() }, n2, &wants(99)));
-}
-
-fn wait(has_quorum: bool, reason: &str) -> RejoinWait {
-    let reason = reason.to_owned();
-    RejoinWait::from_response(v1::JoinResponse {
-        cluster_id: CLUSTER.get(),
-        has_quorum,
-        reason,
-        ..join_response()
-    })
-}
-
-#[test]
-fn a_waiting_node_ignores_a_lagging_member_and_prefers_the_leaders_reason() {
-    let answers = [
-        JoinAnswer::Wait(wait(true, "why")),
-        JoinAnswer::Wait(wait(true, "")),
-        JoinAnswer::Wait(wait(false, "")),
-        JoinAnswer::Refused("add it first".to_owned(), NodeId::new(0)),
-    ];
-    let answers = answers.map(|answer| (String::new(), answer));
-    assert_eq!(decisive_result(&answers), None);
-    assert_eq!(best_wait(&answers).unwrap().reason(), "why");
-    assert!(best_wait(&answers[2..]).unwrap().reason().contains("no quorum"));
+fn a_waiting_node_reports_a_missing_quorum_before_the_leaders_reason() {
+    assert_eq!(wait(true, "why").reason(), "why");
+    assert!(wait(true, "").reason().contains("waiting for the leader"));
+    assert!(wait(false, "why").reason().contains("no quorum"));
 }
 
 #[tokio::test]
@@ -425,7 +220,7 @@ async fn a_waiting_node_identifies_itself_only_to_its_cluster_and_agrees_to_no_b
     state.send_replace(Some(wait(true, "")));
     assert_eq!(shown_to(CLUSTER.get()).await, Some(99));
     assert_eq!(shown_to(77).await, None);
-    assert!(service.join(Request::new(asks("n3", 98, CLUSTER.get()))).await.is_err());
+    assert!(service.join(Request::new(joining_node(Some(CLUSTER)).request())).await.is_err());
 }
 
 #[test]
@@ -435,9 +230,9 @@ fn only_a_dial_of_its_members_configured_url_binds_a_waiting_node_to_the_cluster
         rejoin::record_dial(&state, &hello);
         current_wait(Some(&state)).unwrap().is_dialed
     };
-    let hello = || v1::HandshakeRequest { cluster_id: CLUSTER.get(), ..Default::default() };
+    let hello = || v1::HandshakeRequest { cluster_id: CLUSTER.get(), to: 3, ..Default::default() };
     assert!(is_dialed_by(hello()));
     assert!(!is_dialed_by(v1::HandshakeRequest { cluster_id: 77, ..hello() }));
-    assert!(!is_dialed_by(v1::HandshakeRequest { to: 3, ..hello() }));
+    assert!(!is_dialed_by(v1::HandshakeRequest { to: 2, ..hello() }));
     assert!(!is_dialed_by(v1::HandshakeRequest { is_search: true, ..hello() }));
 }

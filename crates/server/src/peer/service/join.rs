@@ -2,18 +2,17 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use lograft_actor::{ActorGone, RequestOptions};
-use lograft_node::{ClientRequest, Event, Refusal, RequestError, ResponseBody};
+use lograft_node::{ClientRequest, Event, MemberStatus, Refusal, RequestError, ResponseBody};
 use lograft_proto::v1;
-use lograft_proto::v1::join_response::Answer;
-use lograft_types::{LogIndex, MemberChange, Membership, NodeId, is_downgrade};
-use tonic::{Request, Response, Status};
+use lograft_types::{Identity, LogIndex, MemberChange, Membership, NodeId, is_downgrade};
+use tonic::{Request, Status};
 use tracing::info;
 
 use super::{RaftService, gone, refused};
 use crate::peer::auth::UNNAMED;
-use crate::peer::join::{JoinVerdict, evaluate_join, join_response, may_rejoin};
+use crate::peer::join::JoinAnswer;
+use crate::peer::join::admission::{Decision, Facts, Freshness, decide, needs_barrier};
 use crate::peer::wire;
 
 /// How long a member tries to confirm that its membership is current before it refuses a joining node.
@@ -27,240 +26,159 @@ impl RaftService {
         Self { cluster_tokens: [stored.to_owned(), configured.to_owned()].into(), ..self }
     }
 
-    fn is_for_other_cluster(&self, asks: &v1::JoinRequest) -> bool {
-        let Some(token) = &asks.cluster_token else { return false };
-        let has_same_id = asks.cluster_id == self.actor.identity().cluster.get();
-        !has_same_id && !self.cluster_tokens.is_empty() && !self.cluster_tokens.contains(token)
-    }
-
-    pub(super) async fn answer_join(
-        &self,
-        request: Request<v1::JoinRequest>,
-    ) -> Result<Response<v1::JoinResponse>, Status> {
+    pub(super) async fn answer_join(&self, request: Request<v1::JoinRequest>) -> Result<JoinAnswer, Status> {
         let auth = self.auth(request.extensions());
-        let asks = request.into_inner();
-        if let Err(refusal) = wire::check_protocol(asks.protocol) {
+        let request = request.into_inner();
+        let v1::JoinRequest { name, url, peer_urls, .. } = &request;
+        if let Err(refusal) = wire::check_protocol(request.protocol) {
             return Err(self.refuse(UNNAMED, &refusal).await);
         }
         // This node may not know the member yet. The URL that it claims then earns it an answer, but no admission.
-        let known = self.actor.members().await.iter().find(|member| member.name == asks.name).cloned();
-        let urls =
-            [known.map(|member| member.peer_urls).unwrap_or_default(), vec![asks.url.clone()]].concat();
-        if let Err(refusal) = auth.check_name(&asks.name, &urls) {
+        let known = self.actor.members().await.iter().find(|member| member.name == *name).cloned();
+        let mut urls = known.map(|member| member.peer_urls).unwrap_or_default();
+        urls.push(url.clone());
+        if let Err(refusal) = auth.check_name(name, &urls) {
             return Err(self.refuse(UNNAMED, &refusal).await);
         }
-        let cluster = self.actor.identity().cluster;
-        let (mut verdict, mut newest, mut committed) = self.evaluate_join(&asks).await?;
-        let is_confirmed = matches!(verdict, JoinVerdict::Refused(_)) && self.catches_up(&newest).await?;
-        if is_confirmed {
-            (verdict, newest, committed) = self.evaluate_join(&asks).await?;
+
+        let mut facts = self.gather(&request, Freshness::Unconfirmed).await?;
+        if needs_barrier(&facts) {
+            let freshness = self.catch_up().await;
+            facts = self.gather(&request, freshness).await?;
         }
-        let joining = newest.find_joining(&asks.name, &asks.url);
         // Any node can choose the name in its own certificate, so an unnamed member must prove its host.
-        if let Some(member) = joining
+        if let Some(member) = facts.membership.find_joining(name, url)
             && let Err(refusal) = auth.check_name(&member.name, &member.peer_urls)
         {
             return Err(self.refuse(UNNAMED, &refusal).await);
         }
-        if let Some(member) = joining
-            && may_rejoin(&newest, member, &asks)
-        {
-            if !self.is_for_other_cluster(&asks) {
-                return self.answer_rejoin(member.id, &newest, is_confirmed).await.map(Response::new);
-            }
-            verdict = JoinVerdict::Refused(format!(
-                "{} is a member of cluster {cluster}, which has another --initial-cluster-token: use that token to \
-                 rejoin, or stop all members of that cluster to bootstrap a new one",
-                member.name
-            ));
-        }
-        if !self.recent_logs.should_log(format!("{} {verdict:?} {:?}", asks.name, asks.peer_urls)) {
+
+        let decision = decide(&facts);
+        if !self.recent_logs.should_log(format!("{name} {decision:?} {peer_urls:?}")) {
             // Already logged: a joining node repeats its request until it gets a final answer.
-        } else if asks.peer_urls.is_empty() {
-            info!(name = asks.name, ?verdict, "received a join request");
+        } else if peer_urls.is_empty() {
+            info!(name, ?decision, "received a join request");
         } else {
-            info!(name = asks.name, ?verdict, peer_urls = ?asks.peer_urls, "a member announced a new peer URL");
+            info!(name, ?decision, ?peer_urls, "a member announced a new peer URL");
         }
-        let membership = match verdict {
-            // This node joined after the bootstrap and has not caught up: it has only the member list from its join
-            // response, so it cannot tell whether the requester is an initial member.
-            JoinVerdict::MayBootstrap if self.handshake_info.fixed().added_index > LogIndex::ZERO => {
-                return Err(lags());
-            }
-            JoinVerdict::MayBootstrap => {
-                let answer = Answer::MayBootstrap.into();
-                let cluster_id = cluster.get();
-                let membership = encoded(&committed)?;
-                let restored_crc32c = self.handshake_info.restored_crc32c;
-                let response =
-                    v1::JoinResponse { answer, cluster_id, membership, restored_crc32c, ..join_response() };
-                return Ok(Response::new(response));
-            }
-            // A late member can join as soon as the majority has committed its first configuration.
-            JoinVerdict::Refused(_)
-                if newest.index == LogIndex::ZERO
-                    && newest.has_pinned_majority()
-                    && joining.is_some_and(|member| member.incarnation == 0) =>
-            {
-                return Err(lags());
-            }
-            JoinVerdict::Refused(reason) => {
-                let answer = Answer::Refused.into();
-                let cluster_id = cluster.get();
-                let node_id = joining.map_or(0, |member| member.id.get());
-                let is_late = is_confirmed && newest.is_late(NodeId::new(node_id));
-                let response =
-                    v1::JoinResponse { answer, reason, cluster_id, node_id, is_late, ..join_response() };
-                return Ok(Response::new(response));
-            }
-            JoinVerdict::Known if asks.peer_urls.is_empty() => committed,
-            JoinVerdict::Known => {
-                let status = self.handle.status().await.map_err(|_| gone(ActorGone))?;
-                if status
-                    .members
-                    .iter()
-                    .any(|member| member.name == asks.name && !member.copy_urls.is_empty())
-                {
-                    // Two processes run with copies of the member's data directory. The copy must not change the
-                    // member's URL.
-                    return Err(refused(&Refusal::DuplicateProcess { name: asks.name }));
-                }
-                let peer_urls = lograft_types::check_peer_urls(&asks.name, &asks.peer_urls);
-                let peer_urls = peer_urls.map_err(Status::invalid_argument)?;
-                if let Some(member) = joining
-                    && peer_urls.iter().any(|url| is_downgrade(&member.peer_urls, url))
-                {
-                    return Err(Status::failed_precondition("only `member update` turns off peer TLS"));
-                }
-                self.change(vec![MemberChange::Update {
-                    member: asks.name.clone(),
-                    peer_urls,
-                    priority: None,
-                }])
-                .await?
-            }
-            JoinVerdict::Awaited => {
-                let name = asks.name.clone();
-                let incarnation = asks.incarnation;
-                let feature_level = asks.feature_level;
-                lograft_types::check_name(&name).map_err(Status::invalid_argument)?;
-                let naming =
-                    joining.map(|member| MemberChange::Name { member: member.id, name: name.clone() });
-                // Record the id of this data directory in the configuration, so that no other directory can act as the
-                // member.
-                self.change(
-                    naming
-                        .into_iter()
-                        .chain([MemberChange::Pin { name, incarnation, feature_level }])
-                        .collect(),
-                )
-                .await?
-            }
-        };
-        let named = membership.find(&asks.name).filter(|member| member.incarnation == asks.incarnation);
-        let member =
-            named.ok_or_else(|| Status::unavailable("the membership changed during the join: retry"))?;
-        Ok(Response::new(v1::JoinResponse {
-            answer: Answer::Joined.into(),
-            cluster_id: cluster.get(),
-            node_id: member.id.get(),
-            added_index: member.added_index.get(),
-            membership: encoded(&membership)?,
-            cluster_identity: wire::identity::json(&self.cluster()),
-            ..join_response()
-        }))
+        self.carry_out(decision, facts).await
     }
 
-    /// Tells an empty node to wait until the leader has replaced `member` with it.
-    async fn answer_rejoin(
-        &self,
-        member: NodeId,
-        newest: &Membership,
-        has_quorum: bool,
-    ) -> Result<v1::JoinResponse, Status> {
-        self.actor.report(Event::RejoinRequested { member }).await.map_err(gone)?;
-        let status = self.handle.status().await.map_err(|_| gone(ActorGone))?;
-        let known = status.members.iter().find(|known| known.id == member);
-        Ok(v1::JoinResponse {
-            answer: Answer::Refused.into(),
-            may_rejoin: true,
-            has_quorum,
-            reason: known.and_then(|known| known.rejoin_waits_for.clone()).unwrap_or_default(),
-            cluster_id: self.actor.identity().cluster.get(),
-            node_id: member.get(),
-            membership: encoded(newest)?,
-            ..join_response()
+    async fn gather<'a>(
+        &'a self,
+        request: &'a v1::JoinRequest,
+        freshness: Freshness,
+    ) -> Result<Facts<'a>, Status> {
+        let membership = self.membership_from(ClientRequest::NewestMembers).await?;
+        let committed = self.membership_from(ClientRequest::Members).await?;
+        Ok(Facts {
+            request,
+            cluster: self.actor.identity().cluster,
+            cluster_tokens: &self.cluster_tokens,
+            is_initial_member: self.handshake_info.fixed().added_index == LogIndex::ZERO,
+            is_committed: membership == committed,
+            membership,
+            freshness,
         })
     }
 
-    /// Reads the committed or the newest configuration, as selected by `which`.
-    async fn members(&self, which: ClientRequest) -> Result<Membership, Status> {
-        let answer = self.handle.request(which, RequestOptions::default()).await;
-        match answer.map_err(|error| Status::unavailable(error.to_string()))?.body {
-            ResponseBody::Members(membership) => Ok(membership),
-            _ => Err(Status::internal("unexpected response type for a member list request")),
+    async fn catch_up(&self) -> Freshness {
+        let options = RequestOptions::with_timeout(CATCH_UP_TIMEOUT);
+        match self.handle.request(ClientRequest::Barrier, options).await {
+            Ok(_) => Freshness::Confirmed,
+            Err(RequestError::ReadBehind { .. }) => Freshness::Behind,
+            Err(_) => Freshness::Unconfirmed,
         }
     }
 
-    /// Decides a join request against the newest and the committed configuration. Returns the verdict, the newest
-    /// configuration and the committed one.
-    async fn evaluate_join(
+    async fn carry_out(&self, decision: Decision, facts: Facts<'_>) -> Result<JoinAnswer, Status> {
+        let Facts { request, cluster, membership, freshness, .. } = facts;
+        let member = |node| Identity { cluster, node };
+        match decision {
+            Decision::Retry(why) => Err(Status::unavailable(why)),
+            Decision::MayBootstrap => {
+                let restored_crc32c = self.handshake_info.restored_crc32c;
+                Ok(JoinAnswer::MayBootstrap { cluster, membership, restored_crc32c })
+            }
+            Decision::Admit(id) => self.joined(request, self.pin(id, request).await?),
+            Decision::Known => self.joined(request, membership),
+            Decision::UpdateUrls(id) => {
+                self.joined(request, self.update_urls(id, request, &membership).await?)
+            }
+            Decision::AwaitReplacement(id) => {
+                self.actor.report(Event::RejoinRequested { member: id }).await.map_err(gone)?;
+                let reason = self.member_status(id).await?.and_then(|status| status.rejoin_waits_for);
+                Ok(JoinAnswer::AwaitReplacement {
+                    member: member(id),
+                    membership,
+                    has_quorum: freshness == Freshness::Confirmed,
+                    reason: reason.unwrap_or_default(),
+                })
+            }
+            Decision::Late(id, reason) => Ok(JoinAnswer::Late { member: member(id), reason }),
+            Decision::Refuse(id, reason) => Ok(JoinAnswer::Refused { member: member(id), reason }),
+        }
+    }
+
+    /// Gives member `id` the name and the data directory of the joining node. Returns the committed configuration.
+    async fn pin(&self, id: NodeId, request: &v1::JoinRequest) -> Result<Membership, Status> {
+        let &v1::JoinRequest { ref name, incarnation, feature_level, .. } = request;
+        lograft_types::check_name(name).map_err(Status::invalid_argument)?;
+        let changes = vec![
+            MemberChange::Name { member: id, name: name.clone() },
+            MemberChange::Pin { name: name.clone(), incarnation, feature_level },
+        ];
+        self.membership_from(ClientRequest::ChangeMembers(changes)).await
+    }
+
+    /// Gives member `id` the peer URLs in its request. Returns the committed configuration.
+    async fn update_urls(
         &self,
-        asks: &v1::JoinRequest,
-    ) -> Result<(JoinVerdict, Membership, Membership), Status> {
-        let cluster = self.actor.identity().cluster;
-        // An uncommitted configuration is enough to refuse a joining node, but only a committed one may admit it.
-        let newest = self.members(ClientRequest::NewestMembers).await?;
-        let committed = self.members(ClientRequest::Members).await?;
-        let verdict = match evaluate_join(cluster, &newest, asks) {
-            refused @ JoinVerdict::Refused(_) => refused,
-            _ if newest.index != committed.index => {
-                let why = "a membership change is not committed yet: retry";
-                return Err(Status::unavailable(why));
-            }
-            _ => evaluate_join(cluster, &committed, asks),
-        };
-        Ok((verdict, newest, committed))
-    }
-
-    /// Confirms with a read barrier that this node's membership is current. Returns `false` if no quorum responds. The
-    /// caller must then rely on the local membership.
-    async fn catches_up(&self, newest: &Membership) -> Result<bool, Status> {
-        match self
-            .handle
-            .request(ClientRequest::Barrier, RequestOptions::with_timeout(CATCH_UP_TIMEOUT))
-            .await
+        id: NodeId,
+        request: &v1::JoinRequest,
+        membership: &Membership,
+    ) -> Result<Membership, Status> {
+        let name = request.name.clone();
+        // If two processes run with copies of the member's data directory, the copy must not change the member's URL.
+        if self.member_status(id).await?.is_some_and(|status| !status.copy_urls.is_empty()) {
+            return Err(refused(&Refusal::DuplicateProcess { name }));
+        }
+        let peer_urls = lograft_types::check_peer_urls(&name, &request.peer_urls);
+        let peer_urls = peer_urls.map_err(Status::invalid_argument)?;
+        if let Some(member) = membership.member(id)
+            && peer_urls.iter().any(|url| is_downgrade(&member.peer_urls, url))
         {
-            Ok(_) => Ok(true),
-            Err(RequestError::ReadBehind { .. }) => Err(lags()),
-            // This node has just joined and has not received a configuration from the leader yet. The member list from
-            // its join response is not enough to decide another node's join request, so report that this node lags.
-            Err(_)
-                if newest.index == LogIndex::ZERO
-                    && self.handshake_info.fixed().added_index > LogIndex::ZERO =>
-            {
-                Err(lags())
-            }
-            Err(_) => Ok(false),
+            return Err(Status::failed_precondition("only `member update` turns off peer TLS"));
         }
+
+        let update = MemberChange::Update { member: name, peer_urls, priority: None };
+        self.membership_from(ClientRequest::ChangeMembers(vec![update])).await
     }
 
-    /// Submits a membership change and waits for the leader to commit it.
-    async fn change(&self, changes: Vec<MemberChange>) -> Result<Membership, Status> {
-        let answer =
-            self.handle.request(ClientRequest::ChangeMembers(changes), RequestOptions::default()).await;
-        match answer.map_err(|error| Status::unavailable(error.to_string()))?.body {
+    /// Answers a node whose data directory the `committed` configuration should record.
+    fn joined(&self, request: &v1::JoinRequest, committed: Membership) -> Result<JoinAnswer, Status> {
+        let named = committed.find(&request.name).filter(|member| member.incarnation == request.incarnation);
+        let member =
+            named.ok_or_else(|| Status::unavailable("the membership changed during the join: retry"))?;
+        Ok(JoinAnswer::Joined {
+            member: Identity { cluster: self.actor.identity().cluster, node: member.id },
+            added_index: member.added_index,
+            membership: committed,
+            origin: self.cluster(),
+        })
+    }
+
+    async fn member_status(&self, id: NodeId) -> Result<Option<MemberStatus>, Status> {
+        let status = self.handle.status().await.map_err(|_| gone(ActorGone))?;
+        Ok(status.members.into_iter().find(|member| member.id == id))
+    }
+
+    /// Submits a request that reads or changes the configuration, and returns the configuration in its response.
+    async fn membership_from(&self, request: ClientRequest) -> Result<Membership, Status> {
+        let response = self.handle.request(request, RequestOptions::default()).await;
+        match response.map_err(|error| Status::unavailable(error.to_string()))?.body {
             ResponseBody::Members(membership) => Ok(membership),
-            _ => Err(Status::internal("unexpected response type for a membership change")),
+            _ => Err(Status::internal("unexpected response type for a membership request")),
         }
     }
-}
-
-fn lags() -> Status {
-    Status::unavailable("this member is lagging and does not have the current membership yet: retry")
-}
-
-/// Encodes a configuration for a join response.
-fn encoded(membership: &Membership) -> Result<Bytes, Status> {
-    membership.encode().map(Bytes::from).map_err(|error| Status::internal(error.to_string()))
 }

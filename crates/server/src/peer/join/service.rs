@@ -1,32 +1,25 @@
-//! Answering a join request: by a node that is itself new ([`JoiningNodeService`]), or by a member
-//! ([`evaluate_join`]).
+//! The peer service of a new node, which answers join requests and takes note of the members that call.
 
 use std::slice::from_ref;
 use std::sync::Arc;
 
 use lograft_actor::rate_limited_log::RecentLines;
 use lograft_actor::sanitize::sanitize;
-use lograft_node::EmptyNode;
+use lograft_node::{EmptyNode, InitialMemberInfo};
 use lograft_proto::v1;
-use lograft_proto::v1::join_response::Answer;
 use lograft_proto::v1::raft_server::Raft;
-use lograft_types::{ClusterId, ConfiguredMember, MAX_NAME_BYTES, Membership, level};
+use lograft_types::{ClusterId, MAX_NAME_BYTES};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
 use super::rejoin::{RejoinState, current_wait, record_dial};
-use super::{Caller, Calls, JoinVerdict};
+use super::{Caller, Calls, JoinAnswer};
 use crate::peer::service::refused;
-use crate::peer::wire::{PROTOCOL, check_protocol, identity};
+use crate::peer::wire::{check_protocol, identity};
 use crate::tls::Certificate;
 
 const REJOINING: &str = "this node has an empty data directory, and waits to rejoin its cluster";
-
-/// Returns a join response with the protocol version set, and defaults in all other fields.
-pub(in crate::peer) fn join_response() -> v1::JoinResponse {
-    v1::JoinResponse { protocol: PROTOCOL, ..Default::default() }
-}
 
 /// The peer service of a node that has not yet bootstrapped or joined.
 #[derive(Clone, Debug)]
@@ -97,7 +90,7 @@ impl JoiningNodeService {
 
     /// Fails a handshake from `cluster`. If the node waits to rejoin that cluster, the status identifies it.
     fn decline_handshake(&self, cluster: ClusterId) -> Status {
-        if current_wait(self.rejoin.as_ref()).is_none_or(|wait| wait.cluster != cluster) {
+        if current_wait(self.rejoin.as_ref()).is_none_or(|wait| wait.replaces.cluster != cluster) {
             return Self::not_yet();
         }
         let node = EmptyNode {
@@ -123,16 +116,13 @@ impl Raft for JoiningNodeService {
         if current_wait(self.rejoin.as_ref()).is_some() {
             return Err(Status::unavailable(REJOINING));
         }
-        Ok(Response::new(v1::JoinResponse {
-            answer: Answer::New.into(),
-            cluster_id: self.bootstrap_cluster.map_or(0, ClusterId::get),
-            incarnation: self.incarnation,
-            feature_level: self.feature_level,
-            is_restored: self.restored_crc32c.is_some(),
-            restored_crc32c: self.restored_crc32c,
+        let answer = JoinAnswer::New {
             name: self.name.clone(),
-            ..join_response()
-        }))
+            cluster: self.bootstrap_cluster,
+            info: InitialMemberInfo { incarnation: self.incarnation, feature_level: self.feature_level },
+            restored_crc32c: self.restored_crc32c,
+        };
+        answer.encode().map(Response::new)
     }
 
     async fn handshake(
@@ -233,64 +223,5 @@ impl Raft for JoiningNodeService {
         _: Request<Streaming<v1::InstallSnapshotRequest>>,
     ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
         Err(Self::not_yet())
-    }
-}
-
-/// Whether the sender of a join request should wait to replace `member`, which has its name, instead of being refused.
-///
-/// `newest` need not be committed: a restarted member without a quorum may not know that it is, and the leader decides.
-pub(in crate::peer) fn may_rejoin(
-    newest: &Membership,
-    member: &ConfiguredMember,
-    asks: &v1::JoinRequest,
-) -> bool {
-    let has_other_directory = ![0, asks.incarnation].contains(&member.incarnation);
-    asks.wants_rejoin && !asks.is_restored && has_other_directory && newest.feature_level > 0
-}
-
-/// Decides whether to admit, refuse or allow the bootstrap of the node that sent a join request, given `membership`.
-pub(crate) fn evaluate_join(
-    cluster: ClusterId,
-    membership: &Membership,
-    asks: &v1::JoinRequest,
-) -> JoinVerdict {
-    let bootstrap_cluster = Some(ClusterId::new(asks.cluster_id)).filter(|cluster| cluster.get() != 0);
-    let joining_node = lograft_node::Joiner {
-        name: &asks.name,
-        peer_url: &asks.url,
-        incarnation: asks.incarnation,
-        bootstrap_cluster,
-    };
-    let name = &asks.name;
-    let needed = membership.feature_level;
-    match lograft_node::check_join(cluster, membership, joining_node) {
-        // The message suggests replacing the one member before it suggests restoring the whole cluster, because a
-        // restore discards all writes since the backup.
-        JoinVerdict::Refused(_) if asks.is_restored => JoinVerdict::Refused(format!(
-            "that member belongs to cluster {cluster}, but {name} was restored from a backup. If only {name} has lost its data, give it \
-             an empty directory, and run `lograft member replace {name}` unless it rejoins by itself. Only if the \
-             backup is to replace the whole cluster, stop each member of cluster {cluster}, and restore the backup \
-             there, too"
-        )),
-        JoinVerdict::Awaited if asks.is_restored => JoinVerdict::Refused(format!(
-            "that member belongs to cluster {cluster}, which expects {name} to join with an empty directory, not a restored backup: \
-             start {name} with an empty data directory"
-        )),
-        // Feature level 0 and new URLs come from a node that has already bootstrapped a cluster. Never admit it.
-        JoinVerdict::Awaited if asks.feature_level == 0 || !asks.peer_urls.is_empty() => {
-            JoinVerdict::Refused(format!(
-                "cluster {cluster} expects {name} to join with an empty directory after `lograft member replace` or `add`: move \
-             this data directory away and restart the node"
-            ))
-        }
-        // A release supports its own feature level and the one before it.
-        JoinVerdict::Awaited if !matches!(asks.feature_level.checked_sub(needed), Some(0 | 1)) => {
-            let age = if asks.feature_level < needed { "old" } else { "new" };
-            let program = level::program_name(level::release(needed));
-            JoinVerdict::Refused(format!(
-                "the release of {name} is too {age} for cluster {cluster}, which has feature level {needed}: use {program}"
-            ))
-        }
-        verdict => verdict,
     }
 }
