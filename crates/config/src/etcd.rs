@@ -221,8 +221,6 @@ fn choose_policies(config: &mut ServerConfig) {
     config.leader.initial_permission_rules = PermissionRules::Etcd;
     config.probes.has_public_metrics = true;
     config.probes.has_strict_readiness = true;
-    // Installers count on a new voter as soon as it serves.
-    config.leader.promote_after_ms = 0;
 }
 
 /// Milvus's start script runs etcdctl with the peer URLs. That must not bypass the TLS of either port, nor expose a

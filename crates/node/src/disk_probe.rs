@@ -6,6 +6,10 @@
 //! voters, and every member that gains a vote, has flushed the probe. No majority of the old voters is required: every
 //! write already depends on them, and the purpose of the change may be to remove a slow voter.
 //!
+//! An automatic promotion must also not make the cluster depend on the new voter where it did not before. A voter that
+//! has only just failed still looks healthy, so the probe must show that all current voters work, or enough of them to
+//! be a majority of the new ones.
+//!
 //! Before the feature level rises, every member must flush the probe. A connection alone does not show that a member
 //! still runs, and one that has hung may be about to be rolled back.
 //!
@@ -80,22 +84,20 @@ impl DiskProbes {
         view: ClusterView<'_>,
         next: &Membership,
     ) -> ProbeResult {
-        match cause {
+        let probe = match cause {
             ChangeCause::Request(request) => {
-                let probe = self.for_requests.filter(|(after, _)| request <= *after);
-                evaluate_probe(probe.map(|(_, probe)| probe), view, next)
+                self.for_requests.filter(|(after, _)| request <= *after).map(|(_, probe)| probe)
             }
-            ChangeCause::Finalization => evaluate_probe(self.for_finalization, view, next),
-            ChangeCause::Rejoin => evaluate_probe(self.for_rejoin, view, next),
-            ChangeCause::Promotion => {
-                let result = evaluate_probe(self.for_promotion, view, next);
-                if let Some(probe) = self.for_promotion.take_if(|_| matches!(result, ProbeResult::Failed(_)))
-                {
-                    self.failed = probe.entry.index;
-                }
-                result
-            }
+            ChangeCause::Finalization => self.for_finalization,
+            ChangeCause::Rejoin => self.for_rejoin,
+            ChangeCause::Promotion => self.for_promotion,
+        };
+        let result = evaluate_probe(cause, probe, view, next);
+        if let (ChangeCause::Promotion, Some(probe), ProbeResult::Failed(_)) = (cause, probe, &result) {
+            self.failed = probe.entry.index;
+            self.end_promotion();
         }
+        result
     }
 
     /// Records the no-op entry appended to test the voters' disks before the membership change triggered by `cause`.
@@ -133,7 +135,12 @@ impl DiskProbes {
 }
 
 /// On the leader: checks whether the members that the joint configuration `next` needs have flushed `probe` in time.
-fn evaluate_probe(probe: Option<DiskProbe>, view: ClusterView<'_>, next: &Membership) -> ProbeResult {
+fn evaluate_probe(
+    cause: ChangeCause,
+    probe: Option<DiskProbe>,
+    view: ClusterView<'_>,
+    next: &Membership,
+) -> ProbeResult {
     let raises_level = next.feature_level > view.latest().feature_level;
     if next.outgoing == next.voters && !raises_level {
         return ProbeResult::Passed;
@@ -147,6 +154,8 @@ fn evaluate_probe(probe: Option<DiskProbe>, view: ClusterView<'_>, next: &Member
             next.members.iter().map(|member| member.id).filter(|id| *id != view.id()),
             probe.entry.index,
         )
+    } else if matches!(cause, ChangeCause::Promotion) {
+        check_promotion(view, next, probe.entry.index)
     } else {
         check_flushed(view, &configuration(next), probe.entry.index)
     };
@@ -162,9 +171,23 @@ fn evaluate_probe(probe: Option<DiskProbe>, view: ClusterView<'_>, next: &Member
     }
 }
 
+/// On the leader: like [`check_flushed`], for an automatic promotion. If any current voter is behind, the others must be
+/// a majority of the new voters by themselves.
+pub(crate) fn check_promotion(
+    view: ClusterView<'_>,
+    next: &Membership,
+    index: LogIndex,
+) -> Result<(), BTreeSet<NodeId>> {
+    check_flushed(view, &configuration(next), index)?;
+    match check_all_flushed(view, next.outgoing.iter().copied(), index) {
+        Err(behind) if next.outgoing.len() - behind.len() <= next.voters.len() / 2 => Err(behind),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
 /// On the leader: checks that a majority of the new voters in `next`, and every member that gains a vote, have flushed
 /// their logs up to `index`. The error lists the voters that are behind.
-pub(crate) fn check_flushed(
+fn check_flushed(
     view: ClusterView<'_>,
     next: &Configuration,
     index: LogIndex,
@@ -176,10 +199,13 @@ pub(crate) fn check_flushed(
 
 fn check_all_flushed(
     view: ClusterView<'_>,
-    peers: impl Iterator<Item = NodeId>,
+    members: impl Iterator<Item = NodeId>,
     index: LogIndex,
 ) -> Result<(), BTreeSet<NodeId>> {
-    let lacks_it = |id: &NodeId| view.raft.progress(*id).is_none_or(|(flushed, _)| flushed < index);
-    let missing: BTreeSet<_> = peers.filter(lacks_it).collect();
+    let lacks_it = |id: &NodeId| match view.raft.progress(*id) {
+        Some((flushed, _)) => flushed < index,
+        None => *id != view.id() || view.raft.persisted_index() < index,
+    };
+    let missing: BTreeSet<_> = members.filter(lacks_it).collect();
     if missing.is_empty() { Ok(()) } else { Err(missing) }
 }

@@ -94,6 +94,11 @@ impl MemoryMonitor {
         self.peers.retain(|id, _| view.latest().member(*id).is_some());
     }
 
+    /// Whether `learner` could be [too small](Self::is_too_small), but has not reported its capacity yet.
+    pub(crate) fn awaits_report(&self, learner: NodeId, store: &Store) -> bool {
+        store.capacity().nominal_bytes > 0 && !self.peers.contains_key(&learner)
+    }
+
     /// Whether a learner has less memory than the voters, and would cost history or stop writes as a voter.
     pub(crate) fn is_too_small(&self, view: ClusterView<'_>, learner: NodeId, store: &Store) -> bool {
         let nominal_bytes = if learner == view.id() {

@@ -276,6 +276,8 @@ impl Node {
             Event::Linked { to, process } => {
                 self.peers.linked(to, process);
                 self.detector.set_reachable(to, true);
+                // The leader promotes a learner only once a report has shown its capacity.
+                self.comparison.report_now();
             }
             Event::Unreachable { to } => self.detector.set_reachable(to, false),
             Event::Dialed => self.peers.dialed(),

@@ -7,7 +7,7 @@
 //! (incarnation) and feature level. Until then, the members cannot change. Only after a bootstrap by a majority does it
 //! leave the others unpinned.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use lograft_kv::Command;
 use lograft_raft::ChangeRefusal;
@@ -62,8 +62,6 @@ pub(crate) struct Reconfiguration {
     /// Generates the IDs of new members. Also generates the first revision of a cluster restored from a backup, if the
     /// wall clock is too implausible to be used for that.
     rng: Xoshiro256PlusPlus,
-    /// For how many ticks each learner has been caught up.
-    caught_up_ticks: BTreeMap<NodeId, u32>,
     /// The last term in which this node proposed the command that raises the revision after a restore from a backup.
     raised_in: Option<Term>,
     /// When the role, the term or the leader last changed.
@@ -75,7 +73,6 @@ impl Reconfiguration {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
-            caught_up_ticks: BTreeMap::new(),
             raised_in: None,
             role_since_ms: 0,
             probes: DiskProbes::default(),
@@ -194,18 +191,7 @@ impl Reconfiguration {
         view: ClusterView<'_>,
         next: &Membership,
     ) -> ProbeResult {
-        let result = self.probes.result(cause, view, next);
-        match (cause, &result) {
-            (ChangeCause::Promotion, ProbeResult::Passed) => self.caught_up_ticks.clear(),
-            // Some learners did not flush the no-op entry that tests their disks. Restart the waiting period before
-            // promotion for those learners only, so that the other learners are promoted without them.
-            (ChangeCause::Promotion, ProbeResult::Failed(missing)) => {
-                self.caught_up_ticks.retain(|id, _| !missing.contains(id));
-            }
-            (ChangeCause::Promotion, ProbeResult::Due | ProbeResult::Open)
-            | (ChangeCause::Request(_) | ChangeCause::Finalization | ChangeCause::Rejoin, _) => {}
-        }
-        result
+        self.probes.result(cause, view, next)
     }
 
     /// Records that a no-op entry was appended to test the voters' disks.
@@ -363,14 +349,16 @@ impl Reconfiguration {
         Ok(true)
     }
 
-    /// Called every tick. Once a learner has been caught up for long enough, returns the joint configuration that
-    /// promotes it together with all other learners that have caught up.
+    /// Called every tick. Returns the joint configuration that promotes the learners that have caught up, and for which
+    /// `has_memory` holds.
     pub(crate) fn promotion(
         &mut self,
         view: ClusterView<'_>,
+        has_memory: impl Fn(NodeId) -> bool,
         mut has_credit_for: impl FnMut(&Membership) -> bool,
     ) -> Option<Membership> {
-        let changes = self.due_promotions(view);
+        let due = view.latest().learners.iter().filter(|id| self.may_promote(view, **id) && has_memory(**id));
+        let changes: Vec<_> = due.map(|id| MemberChange::Promote { member: id.to_string() }).collect();
         // Try to promote all learners at once. If that could lose the quorum, try each learner alone. If none can be
         // promoted, the next tick retries.
         for changes in changes.chunks(MAX_MEMBERS).chain(changes.chunks(1)) {
@@ -385,33 +373,14 @@ impl Reconfiguration {
         None
     }
 
-    /// Tracks how long each learner has been caught up with the leader; called every tick. As soon as one learner has
-    /// been caught up for `promote_after_ms`, returns promotions for all learners that are currently caught up.
-    fn due_promotions(&mut self, view: ClusterView<'_>) -> Vec<MemberChange> {
-        if !view.raft.takes_changes() {
-            self.caught_up_ticks.clear();
-            return Vec::new();
-        }
-        let latest = view.latest();
-        let waits = |id: &&NodeId| {
-            let member = latest.member(**id);
-            member.is_some_and(|member| member.incarnation != 0 && !member.no_auto_promote)
-                && view.raft.has_caught_up(**id)
-                && !view.raft.is_full(**id)
-                && self.probes.has_recovered(view, **id)
-        };
-        let waiting: BTreeSet<NodeId> = latest.learners.iter().filter(waits).copied().collect();
-        self.caught_up_ticks.retain(|id, _| waiting.contains(id));
-        for &id in &waiting {
-            *self.caught_up_ticks.entry(id).or_default() += 1;
-        }
-        let due_ms = view.config.leader.promote_after_ms;
-        let is_due =
-            self.caught_up_ticks.values().any(|&ticks| u64::from(ticks) * view.config.tick_ms >= due_ms);
-        if !is_due {
-            return Vec::new();
-        }
-        waiting.iter().map(|id| MemberChange::Promote { member: id.to_string() }).collect()
+    /// On a leader: whether `learner` is meant to vote, and can keep up with the log.
+    fn may_promote(&self, view: ClusterView<'_>, learner: NodeId) -> bool {
+        let member = view.latest().member(learner);
+        view.raft.takes_changes()
+            && member.is_some_and(|member| member.incarnation != 0 && !member.no_auto_promote)
+            && view.raft.has_caught_up(learner)
+            && !view.raft.is_full(learner)
+            && self.probes.has_recovered(view, learner)
     }
 }
 
@@ -559,7 +528,7 @@ pub(crate) fn vote_waits_for(view: ClusterView<'_>, learner: &ConfiguredMember) 
     next.learners.retain(|id| *id != learner.id);
     insert(&mut next.voters, learner.id);
     missing_for(view, &next).or_else(|| {
-        let missing = disk_probe::check_flushed(view, &configuration(&next), view.commit).err()?;
+        let missing = disk_probe::check_promotion(view, &next, view.commit).err()?;
         Some(format!(
             "waiting for a log flush on {}: if this persists, check the disk",
             names_of(view, missing)

@@ -13,10 +13,6 @@ pub struct LeaderSettings {
     pub auto_compaction: Option<AutoCompaction>,
     /// The permission rules that this node chooses if it leads a cluster that has not settled them yet.
     pub initial_permission_rules: PermissionRules,
-    /// How long a learner must stay caught up before it is promoted to voter. Milliseconds.
-    ///
-    /// The default is much longer than a network hiccup, and too short for an operator to notice.
-    pub promote_after_ms: u64,
     /// Whether members that have lost their data directory are replaced without an operator. A node for which this is
     /// off neither replaces others nor rejoins by itself.
     pub auto_rejoin: bool,
@@ -28,7 +24,6 @@ impl Default for LeaderSettings {
             keeps_lease_deadlines: true,
             auto_compaction: None,
             initial_permission_rules: PermissionRules::Lograft,
-            promote_after_ms: 2_000,
             auto_rejoin: true,
         }
     }

@@ -27,7 +27,11 @@ pub(crate) fn member_status(
     } else if memory.is_too_small(view, id, store) {
         Some(format!("more memory: it needs {} MiB", Budget::needed_bytes(store.memory()) >> 20))
     } else {
-        vote_waits_for(view, member)
+        vote_waits_for(view, member).or_else(|| {
+            let is_awaited = view.raft.is_leader() && memory.awaits_report(id, store);
+            is_awaited
+                .then(|| "it has not reported its memory yet: check that it can dial the leader".to_owned())
+        })
     };
     MemberStatus {
         id,

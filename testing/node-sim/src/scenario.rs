@@ -114,9 +114,6 @@ pub struct Scenario {
     pub nodes: usize,
     /// The number of machines without an initial member. They are off until they join.
     pub spare_machines: usize,
-    /// How long a learner must be caught up before it is promoted. Must be less than the interval between writes while
-    /// the cluster settles: with tiny in-flight limits, a learner lags after each write.
-    pub promote_after_ms: u64,
     /// How long tombstones are kept before they are compacted.
     pub tombstone_retention_ms: u64,
     /// The typical limit that clients set on the history; 0: they keep the default, which no run fills.
@@ -247,7 +244,6 @@ impl Scenario {
             seed,
             nodes: 3,
             spare_machines: 2,
-            promote_after_ms: 100,
             tombstone_retention_ms: 500,
             history_bytes: 5_000,
             compact_percent: u64::from(seed.is_multiple_of(4)),
@@ -373,7 +369,6 @@ impl Scenario {
         Self {
             nodes: chance.pick(&[1, 2, 3, 3, 4, 5]),
             spare_machines: chance.pick(&[1, 2, 3]),
-            promote_after_ms: chance.pick(&[20, 100, 150]),
             faults: changes.into_iter().chain(chance.pick(others).iter().copied()).collect(),
             fault_gap_us: chance.pick(&[60_000, 150_000, 300_000]),
             ambush_percent: chance.pick(&[0, 0, 30, 80]),
@@ -400,7 +395,6 @@ impl Scenario {
         Self {
             nodes: chance.pick(&[1, 2, 3, 3, 3, 4, 5, 5, 6, 7]),
             spare_machines: chance.pick(&[0, 1, 2, 3]),
-            promote_after_ms: chance.pick(&[20, 100, 150]),
             tombstone_retention_ms: chance.pick(&[0, 200, 1_000, 1 << 40]),
             history_bytes: chance.pick(&[0, 1, 2_000, 20_000]),
             fault_gap_us: chance.pick(&[40_000, 150_000, 500_000]),

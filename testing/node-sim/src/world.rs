@@ -609,10 +609,7 @@ impl<'t> World<'t> {
             feature_level: lograft_types::level::CURRENT,
             auto_finalize_ms: None,
             limits: Limits::default(),
-            leader: LeaderSettings {
-                promote_after_ms: scenario.promote_after_ms,
-                ..LeaderSettings::default()
-            },
+            leader: LeaderSettings::default(),
             raft_log: LogSettings { snapshot_count: scenario.snapshot_count, ..LogSettings::default() },
             tuning: Tuning {
                 entry_cache_bytes: scenario.entry_cache_bytes,

@@ -45,8 +45,11 @@ impl Node {
     /// Called every tick: promotes the learners that have caught up.
     pub(super) fn promote_learners(&mut self, effects: &mut Effects) {
         let has_credit_for = |next: &Membership| self.credit.admit_configuration(next) == Admission::Now;
-        if let Some(membership) = self.reconfiguration.promotion(view!(self), has_credit_for)
-            && !self.promotes_too_small(&membership)
+        let store = self.applier.store();
+        let view = view!(self);
+        let has_memory =
+            |id| !self.memory.awaits_report(id, store) && !self.memory.is_too_small(view, id, store);
+        if let Some(membership) = self.reconfiguration.promotion(view, has_memory, has_credit_for)
             && self.probe_disks(ChangeCause::Promotion, &membership, effects) == ProbeResult::Passed
         {
             mark!(AutoPromoted);

@@ -29,7 +29,6 @@ macro_rules! numbers {
 numbers!(
     nodes,
     spare_machines,
-    promote_after_ms,
     tombstone_retention_ms,
     history_bytes,
     compact_percent,

@@ -4,6 +4,7 @@ use lograft_kv::Command;
 use lograft_types::{Entry, EntryId, EntryKind, MemberChange, Membership, Term, level};
 
 use super::*;
+use crate::budget::{Budget, LimitSource};
 use crate::memberships::decode;
 
 /// The least distance between the revision of a backup and that of the restored cluster.
@@ -368,26 +369,71 @@ fn learners_that_have_caught_up_are_promoted_together() {
         }
     };
     pass(&mut bench, 300, &[]);
-    let configurations = appended(&bench).len();
     assert_eq!(bench.node.memberships.latest().voters.len(), 3, "the learners have no entries yet");
     learners.iter().for_each(|id| bench.conflict(*id, EntryId::ORIGIN));
-    pass(&mut bench, 190, &learners);
-    assert_eq!(appended(&bench).len(), configurations, "not at once");
-    pass(&mut bench, 40, &learners);
+    pass(&mut bench, 30, &learners);
     let joint = appended(&bench).pop().expect("a joint configuration");
     assert_eq!((joint.voters.len(), names(&joint, &joint.learners)), (5, vec!["n6".to_owned()]));
+}
+
+/// Adds n4, which has just caught up. Returns its id.
+fn add_caught_up_learner(bench: &mut Bench) -> NodeId {
+    let pin = MemberChange::Pin { name: "n4".to_owned(), incarnation: 7, feature_level: level::CURRENT };
+    for step in [add("n4", "http://n4:1"), pin] {
+        bench.ask(change(vec![step]));
+        (0..2).for_each(|_| replicate_to_all(bench));
+    }
+    let n4 = bench.node.memberships.latest().learners[0];
+    bench.conflict(n4, EntryId::ORIGIN);
+    bench.acknowledge_everything(n4);
+    n4
+}
+
+/// Lets one tick begin a promotion and `peers` flush its probe. Returns whether the next tick promotes the learner.
+fn is_promoted_with(bench: &mut Bench, peers: &[NodeId]) -> bool {
+    bench.ticks(1);
+    flush_probe(bench, peers);
+    bench.ticks(1);
+    bench.node.memberships.latest().learners.is_empty()
+}
+
+#[test]
+fn a_learner_is_promoted_as_soon_as_the_probe_is_flushed() {
+    let mut bench = leading();
+    let n4 = add_caught_up_learner(&mut bench);
+    assert!(is_promoted_with(&mut bench, &[N2, N3, n4]));
+}
+
+#[test]
+fn a_voter_that_has_only_just_failed_defers_a_promotion() {
+    let mut bench = leading();
+    let n4 = add_caught_up_learner(&mut bench);
+    assert!(!is_promoted_with(&mut bench, &[N2, n4]), "n1 and n2 are not a majority of four");
+    assert!(is_promoted_with(&mut bench, &[N3]));
+}
+
+#[test]
+fn a_learner_is_promoted_only_after_it_has_reported_enough_memory() {
+    let mut bench = leading();
+    let budget = Budget { limit_bytes: 96 << 20, source: LimitSource::Flag };
+    bench.turn([Event::Memory { budget, used_bytes: 0 }]);
+    bench.ask(set("k", "v"));
+    let n4 = add_caught_up_learner(&mut bench);
+    assert!(!is_promoted_with(&mut bench, &[N2, N3, n4]));
+    let waits_for = bench.node.status().members.pop().and_then(|member| member.waits_for);
+    assert!(waits_for.is_some_and(|why| why.contains("has not reported its memory")));
+
+    for (capacity_bytes, is_enough) in [(1, false), (budget.capacity_bytes(), true)] {
+        let envelope = Envelope { incarnation: 7, ..bench.envelope_from(n4) };
+        bench.turn([Event::PeerMemory { envelope, capacity_bytes }]);
+        assert_eq!(is_promoted_with(&mut bench, &[N2, N3, n4]), is_enough);
+    }
 }
 
 #[test]
 fn no_learner_is_auto_promoted_while_that_could_cost_the_majority() {
     let mut bench = leading();
-    bench.ask(change(vec![add("n4", "http://n4:1")]));
-    (0..2).for_each(|_| replicate_to_all(&mut bench));
-    let pin = MemberChange::Pin { name: "n4".to_owned(), incarnation: 7, feature_level: level::CURRENT };
-    bench.ask(change(vec![pin]));
-    (0..2).for_each(|_| replicate_to_all(&mut bench));
-    let n4 = bench.node.memberships.latest().learners[0];
-    bench.conflict(n4, EntryId::ORIGIN);
+    let n4 = add_caught_up_learner(&mut bench);
     let pass = |bench: &mut Bench, answering: &[NodeId]| {
         for _ in 0..40 {
             bench.ticks(10);

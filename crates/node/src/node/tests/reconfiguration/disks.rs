@@ -90,6 +90,7 @@ fn promote_beside_one_that_flushes_after(ticks: u32) {
             bench.acknowledge_heartbeat(hung);
         } else {
             bench.acknowledge_everything(hung);
+            flushing_for = 0;
         }
     }
     assert_eq!(bench.node.memberships.latest().learners, [hung]);
