@@ -552,6 +552,15 @@ impl Cluster {
         locked(&self.seen).statuses.get(&self.nodes[node].name).cloned()
     }
 
+    /// Advances the simulation until a node's status is polled again, and returns it.
+    ///
+    /// # Errors
+    /// Fails if the recovery timeout expires or an invariant was violated.
+    pub fn next_status(&mut self, node: usize) -> Result<Status, Violation> {
+        locked(&self.seen).statuses.remove(&self.nodes[node].name);
+        self.until("a node reports its status", |cluster| cluster.status(node))
+    }
+
     /// A node whose last polled status says that it is the leader.
     pub fn leader(&self) -> Option<usize> {
         self.all()

@@ -10,7 +10,7 @@
 //! - [`cluster`]: starting and stopping nodes, and cluster-wide invariants
 //! - [`faults`]: fault injection
 //! - the workloads: [`lifecycle`], [`keys`], [`locks`], [`auth`], [`certificates`], [`liveness`], [`backup`],
-//!   [`majority`], [`takeover`], [`recovery`], [`identity`], [`rejoin`]
+//!   [`majority`], [`takeover`], [`recovery`], [`identity`], [`rejoin`], [`rollout`]
 //! - [`play`]: running one seed, and minimizing a failure
 //! - [`cost`]: a load without faults, whose instructions are counted
 //!
@@ -36,6 +36,7 @@ pub mod network;
 pub mod play;
 pub mod recovery;
 pub mod rejoin;
+pub mod rollout;
 pub mod simulation;
 pub mod takeover;
 mod threads;

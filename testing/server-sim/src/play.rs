@@ -19,7 +19,7 @@ use crate::network::Profile;
 use crate::trace::{Lines, Trace};
 use crate::{
     Violation, auth, backup, certificates, identity, keys, lifecycle, liveness, locks, majority, recovery,
-    rejoin, takeover,
+    rejoin, rollout, takeover,
 };
 
 /// Real time after which a seed counts as hung. A seed normally takes seconds.
@@ -56,11 +56,13 @@ pub enum Workload {
     Identity,
     /// Disks are wiped, unmounted and cloned, and members return without an operator
     Rejoin,
+    /// Each member is wiped or restarted as soon as the previous one is ready
+    Rollout,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Lifecycle,
         Self::Keys,
         Self::Locks,
@@ -75,6 +77,7 @@ impl Workload {
         Self::Majority,
         Self::Identity,
         Self::Rejoin,
+        Self::Rollout,
     ];
 
     /// The workload's name on the command line.
@@ -94,6 +97,7 @@ impl Workload {
             Self::Majority => "majority",
             Self::Identity => "identity",
             Self::Rejoin => "rejoin",
+            Self::Rollout => "rollout",
         }
     }
 
@@ -114,6 +118,7 @@ impl Workload {
             Self::Majority => majority::run(cluster, chance),
             Self::Identity => identity::run(cluster, chance),
             Self::Rejoin => rejoin::run(cluster, chance),
+            Self::Rollout => rollout::run(cluster, chance),
         }
     }
 }

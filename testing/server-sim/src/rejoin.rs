@@ -90,7 +90,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
 }
 
 /// Bootstraps a cluster of the first nodes, and adds the others as permanent learners.
-fn start_members(cluster: &mut Cluster, voters: usize) -> Result<(), Violation> {
+pub(crate) fn start_members(cluster: &mut Cluster, voters: usize) -> Result<(), Violation> {
     let nodes = cluster.all();
     let (voters, learners) = nodes.split_at(voters);
     // A learner lists all members, and a voter only the initial ones.

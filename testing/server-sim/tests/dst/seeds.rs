@@ -71,6 +71,11 @@ fn members_that_lose_their_disks_return_without_an_operator() {
 }
 
 #[test]
+fn a_rollout_that_waits_for_readiness_keeps_the_quorum() {
+    pass("rollout");
+}
+
+#[test]
 fn a_repair_survives_power_cuts() {
     pass("repair");
 }
