@@ -89,7 +89,7 @@ const HAS_DATA: &str = "that member has data and is calling this node, so no emp
                         reachable and restore its quorum, or stop it if its data is obsolete";
 
 /// A node that starts with a new data directory, and the members that it contacts to join or bootstrap a cluster.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct JoiningNode {
     /// The node's member name.
     pub name: String,

@@ -240,16 +240,8 @@ impl RaftService {
                 url: service.handshake_info.fixed().peer_urls.first().cloned().unwrap_or_default(),
                 incarnation: service.handshake_info.fixed().incarnation,
                 feature_level: 0,
-                bootstrap_cluster: None,
-                cluster_token: None,
-                others: Vec::new(),
-                has_lasting_address: true,
-                is_local: false,
-                restored_crc32c: None,
-                waits_for_all: true,
-                calls: Default::default(),
-                rejoin: None,
                 dialer: dialer.clone(),
+                ..JoiningNode::default()
             };
             if let Some(Conclusion::Refused(why)) = joining_node.ask_caller(&caller).await {
                 // Ignore the error: the actor has already stopped serving.

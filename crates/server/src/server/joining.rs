@@ -71,18 +71,7 @@ pub(super) async fn become_member(
     }
     let (callers, mut called) = mpsc::channel(MAX_CALLERS);
     let names: Vec<_> = joining_node.others.iter().map(|(name, _)| name.clone()).collect();
-    let service = JoiningNodeService {
-        name: config.name.clone(),
-        bootstrap_cluster,
-        incarnation: new.incarnation,
-        feature_level: config.feature_level,
-        restored_crc32c,
-        others: joining_node.others.clone(),
-        callers,
-        calls: joining_node.calls.clone(),
-        rejoin: joining_node.rejoin.clone(),
-        ignored: Default::default(),
-    };
+    let service = JoiningNodeService::new(joining_node.clone(), callers);
     let routes = bootstrap_peer_router(service, agreement.as_ref().map(Agreement::server));
     lifecycle.enter_with_peers(Phase::Joining, &waiting_for(&names), routes);
 

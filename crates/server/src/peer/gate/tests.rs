@@ -390,18 +390,15 @@ async fn a_removed_member_learns_of_its_removal() {
 #[tokio::test]
 async fn a_bootstrapping_node_responds_only_to_its_initial_members() {
     let (callers, mut called) = mpsc::channel(16);
-    let service = JoiningNodeService {
+    let node = JoiningNode {
         name: "n1".to_owned(),
         bootstrap_cluster: Some(IDENTITY.cluster),
         incarnation: 1,
         feature_level: lograft_types::level::PREVIOUS,
-        restored_crc32c: None,
         others: ["n2", "n3"].map(|name| (name.to_owned(), String::new())).into(),
-        callers,
-        ignored: Arc::default(),
-        calls: Default::default(),
-        rejoin: None,
+        ..JoiningNode::default()
     };
+    let service = JoiningNodeService::new(node, callers);
     let port = PeerPort::open(bootstrap_peer_router(service, None)).await;
     let hello_from = |cluster_id, name: &str| {
         let peer_urls = vec![format!("https://{name}:2380")];

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use lograft_node::JoinedMember;
 use lograft_proto::v1;
-use lograft_types::{Identity, Member, is_downgrade};
+use lograft_types::{ClusterId, Identity, Member, is_downgrade};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -51,11 +51,6 @@ impl RejoinWait {
     }
 }
 
-/// Returns the answer to wait that was published last.
-pub(super) fn current_wait(state: Option<&RejoinState>) -> Option<RejoinWait> {
-    state?.borrow().clone()
-}
-
 /// Sets [`RejoinWait::is_dialed`] if the handshake is for the member that the node waits to replace.
 pub(super) fn record_dial(state: &RejoinState, hello: &v1::HandshakeRequest) {
     state.send_if_modified(|wait| {
@@ -68,6 +63,11 @@ pub(super) fn record_dial(state: &RejoinState, hello: &v1::HandshakeRequest) {
 }
 
 impl JoiningNode {
+    /// The cluster that the node is waiting to rejoin, if any.
+    pub(super) fn awaited_cluster(&self) -> Option<ClusterId> {
+        Some(self.rejoin.as_ref()?.borrow().as_ref()?.replaces.cluster)
+    }
+
     /// Repeats the join request until the node is admitted, or its name is no longer a member's.
     pub(super) async fn await_replacement(
         &self,

@@ -13,8 +13,8 @@ use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
-use super::rejoin::{RejoinState, current_wait, record_dial};
-use super::{Caller, Calls, JoinAnswer};
+use super::rejoin::record_dial;
+use super::{Caller, JoinAnswer, JoiningNode};
 use crate::peer::service::refused;
 use crate::peer::wire::{check_protocol, identity};
 use crate::tls::Certificate;
@@ -24,29 +24,18 @@ const REJOINING: &str = "this node has an empty data directory, and waits to rej
 /// The peer service of a node that has not yet bootstrapped or joined.
 #[derive(Clone, Debug)]
 pub struct JoiningNodeService {
-    /// The node's member name.
-    pub name: String,
-    /// The id of the cluster that the node would bootstrap; `None` if it may only join.
-    pub bootstrap_cluster: Option<ClusterId>,
-    /// The unique id of the node's data directory.
-    pub incarnation: u64,
-    /// The highest feature level that the node supports.
-    pub feature_level: u32,
-    /// The checksum of the node's state, if it was restored from a backup.
-    pub restored_crc32c: Option<u32>,
-    /// The names and peer URLs of the other initial members.
-    pub others: Vec<(String, String)>,
+    node: JoiningNode,
     /// Queues peers that dialed this address, so that the node can send them a join request.
-    pub callers: mpsc::Sender<Caller>,
-    /// Records the members that are calling this node.
-    pub calls: Calls,
-    /// Shows whether the node waits to rejoin; `None` if it never does.
-    pub rejoin: Option<RejoinState>,
+    callers: mpsc::Sender<Caller>,
     /// Rate-limits the warning about untrusted peers that dial this address.
-    pub(crate) ignored: Arc<RecentLines>,
+    ignored: Arc<RecentLines>,
 }
 
 impl JoiningNodeService {
+    pub(crate) fn new(node: JoiningNode, callers: mpsc::Sender<Caller>) -> Self {
+        Self { node, callers, ignored: Arc::default() }
+    }
+
     /// Checks that the caller's certificate, if it has one, is for the member and the cluster in its request.
     fn authenticate<T>(
         request: &Request<T>,
@@ -68,8 +57,8 @@ impl JoiningNodeService {
     /// Whether this node should send a join request to the authenticated sender of a handshake, and accept its answer.
     fn trusts(&self, caller: &Caller, certificate: Option<&Arc<Certificate>>) -> bool {
         let is_listed = self.is_listed(caller, certificate);
-        match self.bootstrap_cluster {
-            _ if self.others.is_empty() => true,
+        match self.node.bootstrap_cluster {
+            _ if self.node.others.is_empty() => true,
             None => is_listed,
             // Trust a member of the same cluster even if `--initial-cluster` does not list it: it may have been added
             // later, and ignoring it could bootstrap the cluster twice. With TLS, an unlisted member's certificate must
@@ -82,7 +71,7 @@ impl JoiningNodeService {
 
     fn is_listed(&self, caller: &Caller, certificate: Option<&Arc<Certificate>>) -> bool {
         // The caller chooses the URLs in its handshake, so only the listed one proves who it is.
-        self.others.iter().any(|(name, url)| {
+        self.node.others.iter().any(|(name, url)| {
             *name == caller.name
                 && certificate.is_none_or(|shown| shown.identifies(name, from_ref(url), Some(caller.cluster)))
         })
@@ -90,14 +79,11 @@ impl JoiningNodeService {
 
     /// Fails a handshake from `cluster`. If the node waits to rejoin that cluster, the status identifies it.
     fn decline_handshake(&self, cluster: ClusterId) -> Status {
-        if current_wait(self.rejoin.as_ref()).is_none_or(|wait| wait.replaces.cluster != cluster) {
+        if self.node.awaited_cluster() != Some(cluster) {
             return Self::not_yet();
         }
-        let node = EmptyNode {
-            name: self.name.clone(),
-            incarnation: self.incarnation,
-            feature_level: self.feature_level,
-        };
+        let JoiningNode { ref name, incarnation, feature_level, .. } = self.node;
+        let node = EmptyNode { name: name.clone(), incarnation, feature_level };
         identity::with_empty_node(Status::unavailable(REJOINING), &node)
     }
 
@@ -113,16 +99,15 @@ impl Raft for JoiningNodeService {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         Self::authenticate(&request, &request.get_ref().name, from_ref(&request.get_ref().url), None)?;
         check_protocol(request.get_ref().protocol).map_err(|refusal| refused(&refusal))?;
-        if current_wait(self.rejoin.as_ref()).is_some() {
+        if self.node.awaited_cluster().is_some() {
             return Err(Status::unavailable(REJOINING));
         }
-        let answer = JoinAnswer::New {
-            name: self.name.clone(),
-            cluster: self.bootstrap_cluster,
-            info: InitialMemberInfo { incarnation: self.incarnation, feature_level: self.feature_level },
-            restored_crc32c: self.restored_crc32c,
-        };
-        answer.encode().map(Response::new)
+        let JoiningNode { incarnation, feature_level, bootstrap_cluster: cluster, restored_crc32c, .. } =
+            self.node;
+        let info = InitialMemberInfo { incarnation, feature_level };
+        JoinAnswer::New { name: self.node.name.clone(), cluster, info, restored_crc32c }
+            .encode()
+            .map(Response::new)
     }
 
     async fn handshake(
@@ -131,7 +116,7 @@ impl Raft for JoiningNodeService {
     ) -> Result<Response<v1::HandshakeResponse>, Status> {
         let hello = request.get_ref();
         Self::authenticate(&request, &hello.name, &hello.peer_urls, Some(ClusterId::new(hello.cluster_id)))?;
-        if let Some(state) = &self.rejoin {
+        if let Some(state) = &self.node.rejoin {
             record_dial(state, hello);
         }
         let declined = self.decline_handshake(ClusterId::new(hello.cluster_id));
@@ -140,7 +125,7 @@ impl Raft for JoiningNodeService {
         let is_trusted = self.trusts(&caller, certificate);
         // After a takeover or a restore, the id of a listed member's cluster does not follow from the flags.
         if is_trusted || (!hello.is_search && self.is_listed(&caller, certificate)) {
-            self.calls.record(&caller.name, &identity::from_handshake(hello));
+            self.node.calls.record(&caller.name, &identity::from_handshake(hello));
         }
 
         // Do not ask a peer that dialed a fallback URL instead of a member's configured URL. Such a dial is no evidence

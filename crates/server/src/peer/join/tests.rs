@@ -1,14 +1,11 @@
 //! Tests the encoding of join responses, and a new node's requests and peer service.
 
-use std::sync::Arc;
-
 use lograft_node::InitialMemberInfo;
 use lograft_proto::v1::join_response::Answer;
 use lograft_proto::v1::raft_server::Raft;
 use lograft_types::{ClusterIdentity, Identity, Instance, LogIndex, Member, Membership, level};
 use tonic::Request;
 
-use super::rejoin::current_wait;
 use super::*;
 use crate::peer::wire::{PROTOCOL, identity};
 
@@ -37,19 +34,11 @@ pub(super) fn membership() -> Membership {
 pub(super) fn joining_node(bootstrap_cluster: Option<ClusterId>) -> JoiningNode {
     JoiningNode {
         name: "n3".to_owned(),
-        url: String::new(),
         incarnation: 99,
         feature_level: level::CURRENT,
         bootstrap_cluster,
-        cluster_token: None,
-        others: Vec::new(),
-        has_lasting_address: false,
-        is_local: false,
-        restored_crc32c: None,
         waits_for_all: true,
-        calls: Default::default(),
-        rejoin: None,
-        dialer: Dialer::default(),
+        ..JoiningNode::default()
     }
 }
 
@@ -167,18 +156,7 @@ async fn a_new_node_neither_joins_nor_bootstraps_with_a_peer_of_another_protocol
     let round = JoiningNode { others, ..joining_node(None) }.ask_all().await;
     assert!(round.occupied == 1 && round.missing[0].1.contains("`lograft restore`"), "{round:?}");
 
-    let service = JoiningNodeService {
-        name: "n3".to_owned(),
-        bootstrap_cluster: Some(CLUSTER),
-        incarnation: 12,
-        feature_level: level::CURRENT,
-        restored_crc32c: None,
-        others: Vec::new(),
-        callers: mpsc::channel(1).0,
-        ignored: Arc::default(),
-        calls: Default::default(),
-        rejoin: None,
-    };
+    let service = JoiningNodeService::new(joining_node(Some(CLUSTER)), mpsc::channel(1).0);
     let request = v1::JoinRequest { protocol: 0, ..joining_node(Some(CLUSTER)).request() };
     let status = service.join(Request::new(request)).await.unwrap_err();
     assert!(status.message().contains("`lograft restore`"), "{status}");
@@ -199,18 +177,8 @@ fn a_waiting_node_reports_a_missing_quorum_before_the_leaders_reason() {
 #[tokio::test]
 async fn a_waiting_node_identifies_itself_only_to_its_cluster_and_agrees_to_no_bootstrap() {
     let state = RejoinState::default();
-    let service = JoiningNodeService {
-        name: "n2".to_owned(),
-        bootstrap_cluster: Some(CLUSTER),
-        incarnation: 99,
-        feature_level: level::CURRENT,
-        restored_crc32c: None,
-        others: Vec::new(),
-        callers: mpsc::channel(1).0,
-        ignored: Arc::default(),
-        calls: Default::default(),
-        rejoin: Some(state.clone()),
-    };
+    let node = JoiningNode { rejoin: Some(state.clone()), ..joining_node(Some(CLUSTER)) };
+    let service = JoiningNodeService::new(node, mpsc::channel(1).0);
     let shown_to = async |cluster_id: u64| {
         let hello = Request::new(v1::HandshakeRequest { cluster_id, ..Default::default() });
         identity::empty_node_in(&service.handshake(hello).await.unwrap_err()).map(|node| node.incarnation)
@@ -228,7 +196,7 @@ fn only_a_dial_of_its_members_configured_url_binds_a_waiting_node_to_the_cluster
     let is_dialed_by = |hello: v1::HandshakeRequest| {
         let state = RejoinState::new(Some(wait(true, "")));
         rejoin::record_dial(&state, &hello);
-        current_wait(Some(&state)).unwrap().is_dialed
+        state.borrow().as_ref().unwrap().is_dialed
     };
     let hello = || v1::HandshakeRequest { cluster_id: CLUSTER.get(), to: 3, ..Default::default() };
     assert!(is_dialed_by(hello()));
