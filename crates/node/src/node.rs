@@ -164,7 +164,7 @@ impl Node {
             dismissal: None,
             detector: FailureDetector::default(),
             commit_monitor: CommitMonitor::default(),
-            lag_monitor: LagMonitor::new(config.added_index, recovered.committed),
+            lag_monitor: LagMonitor::new(config.added_index, recovered.committed, raft.last().index),
             eligibility: Eligibility::default(),
             priorities: Priorities::default(),
             lease_clock: LeaseClock::default(),

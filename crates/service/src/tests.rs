@@ -5,6 +5,7 @@ mod budget;
 mod overload;
 mod rate_limits;
 mod replacements;
+mod starting;
 mod watch_sets;
 
 use std::path::Path;

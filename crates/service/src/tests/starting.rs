@@ -1,0 +1,56 @@
+//! Requests to a node that has not caught up since it started.
+
+use super::*;
+
+async fn admit(fixture: &Fixture, timeout: Option<Duration>) -> Result<RequestContext, Error> {
+    let head = RequestHead {
+        policy: MethodPolicy { is_public: false, is_stream: false, is_probe: false },
+        line: ("", ""),
+        authorization: None,
+        size_bytes: 0,
+        timeout,
+        requires_leader: false,
+        trace: None,
+    };
+    fixture.service.admit(&fixture.admission.connect(Remote::default()), head).await
+}
+
+/// A service whose node knows its leader, but is too far behind for a linearizable read.
+async fn behind() -> Fixture {
+    let fixture = Fixture::new(LONG_MS).await;
+    fixture.service.handle().feed().set_caught_up(false);
+    fixture.script.fail_with(RequestError::ReadTimedOut { waited_ms: 1 });
+    fixture
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_waits_for_an_ordinary_start() {
+    let fixture = behind().await;
+    let catch_up = async {
+        sleep(START_WAIT / 2).await;
+        fixture.script.recover();
+    };
+    let (context, ()) = tokio::join!(admit(&fixture, None), catch_up);
+    fixture.service.get(&context.unwrap(), "k".into(), Consistency::Linearizable).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_short_deadline_does_not_skip_the_wait() {
+    let fixture = behind().await;
+    let error = admit(&fixture, Some(START_WAIT / 10)).await.unwrap_err();
+    assert_eq!((error.reason, error.detail), (Reason::NodeLagging, Some(Detail::Starting)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_the_wait_only_what_needs_a_quorum_fails() {
+    let fixture = behind().await;
+    admit(&fixture, None).await.unwrap();
+    let begun = Instant::now();
+    let context = admit(&fixture, None).await.unwrap();
+    assert!(begun.elapsed() < START_WAIT / 10);
+
+    fixture.script.recover();
+    fixture.service.get(&context, "k".into(), Consistency::Serializable).await.unwrap();
+    let error = fixture.service.get(&context, "k".into(), Consistency::Linearizable).await.unwrap_err();
+    assert_eq!((error.detail, error.outcome), (Some(Detail::Starting), Some(WriteOutcome::NotApplied)));
+}
