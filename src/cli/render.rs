@@ -526,10 +526,8 @@ fn size_and_limit(bytes: u64, limit_bytes: u64) -> String {
 fn backup(answer: &v1::StatusResponse) -> Option<String> {
     let backup = answer.backup.as_ref()?;
     let unknown = if backup.uploading { "no upload yet" } else { "by the leader" };
-    let mut text = lograft_diagnosis::newest_backed_up(answer).unwrap_or_else(|| unknown.to_owned());
-    if let Some(check) = lograft_diagnosis::last_backup_check(answer) {
-        text += &format!(", {check}");
-    }
+    let newest = lograft_diagnosis::newest_backed_up(answer).unwrap_or_else(|| unknown.to_owned());
+    let text = format!("{newest}, {}", lograft_diagnosis::last_backup_check(backup, answer.clock_ms));
     if lograft_diagnosis::is_backup_behind(backup) {
         return Some(format!("BEHIND: {text}"));
     }

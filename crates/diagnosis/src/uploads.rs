@@ -21,23 +21,20 @@ pub fn is_backup_behind(backup: &v1::BackupStatus) -> bool {
     backup.lag_ms > MAX_LAG_MS || !backup.error.is_empty()
 }
 
-/// Describes the last good check: "checked 5 h ago". `None` if the node's release does not check.
-pub fn last_backup_check(status: &v1::StatusResponse) -> Option<String> {
-    let backup = status.backup.as_ref().filter(|backup| reports_settings(backup))?;
+/// Describes the last good check: "checked 5 h ago". `clock_ms` is the time of the node that reports it.
+pub fn last_backup_check(backup: &v1::BackupStatus, clock_ms: u64) -> String {
     if backup.checked_ms == 0 {
-        return Some("not checked yet".to_owned());
+        return "not checked yet".to_owned();
     }
-    Some(format!("checked {} ago", short_duration(status.clock_ms.saturating_sub(backup.checked_ms))))
+    format!("checked {} ago", short_duration(clock_ms.saturating_sub(backup.checked_ms)))
 }
 
 /// The flags and values with which another member gets the same backup.
 pub fn backup_flags(backup: &v1::BackupStatus) -> Vec<(&'static str, String)> {
     let mut flags = vec![("--backup-url", backup.url.clone())];
-    if reports_settings(backup) {
-        let units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
-        flags.push(("--backup-retention", in_largest_unit(backup.retention_ms, &units)));
-        flags.push(("--backup-log-bytes", in_largest_unit(backup.log_bytes, &[("MiB", 1 << 20), ("", 1)])));
-    }
+    let units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
+    flags.push(("--backup-retention", in_largest_unit(backup.retention_ms, &units)));
+    flags.push(("--backup-log-bytes", in_largest_unit(backup.log_bytes, &[("MiB", 1 << 20), ("", 1)])));
     if !backup.key_file.is_empty() {
         flags.push(("--backup-key-file", backup.key_file.clone()));
     }
@@ -50,18 +47,14 @@ fn in_largest_unit(number: u64, units: &[(&str, u64)]) -> String {
     format!("{}{unit}", number / size)
 }
 
-const fn reports_settings(backup: &v1::BackupStatus) -> bool {
-    backup.retention_ms > 0
-}
-
 /// What must be the same on all members. The path of the key file need not be.
 fn settings(backup: &v1::BackupStatus) -> Vec<String> {
     let flags = backup_flags(&v1::BackupStatus { key_file: String::new(), ..backup.clone() });
     let mut settings: Vec<_> = flags.iter().map(|(flag, value)| format!("{flag} {value}")).collect();
-    if !backup.key_ids.is_empty() {
-        settings.push(format!("--backup-key-file with the keys {}", backup.key_ids.join(" and ")));
-    } else if reports_settings(backup) {
+    if backup.key_ids.is_empty() {
         settings.push("no --backup-key-file".to_owned());
+    } else {
+        settings.push(format!("--backup-key-file with the keys {}", backup.key_ids.join(" and ")));
     }
     settings
 }
@@ -72,7 +65,7 @@ pub fn usual_backup<'a>(members: &[&'a v1::StatusResponse]) -> Option<(&'a str, 
         members.iter().filter_map(|status| Some((&*status.name, status.backup.as_ref()?))).collect();
     let rank = |(_, backup): &(&str, &v1::BackupStatus)| {
         let copies = backups.iter().filter(|(_, other)| settings(other) == settings(backup)).count();
-        (reports_settings(backup), copies, backup.key_ids.len(), backup.uploading)
+        (copies, backup.key_ids.len(), backup.uploading)
     };
     backups.iter().copied().max_by_key(rank)
 }
@@ -146,10 +139,9 @@ fn problems(status: &v1::StatusResponse) -> Vec<String> {
 fn current(status: &v1::StatusResponse) -> Option<Finding> {
     let backup = status.backup.as_ref().filter(|backup| !is_backup_behind(backup))?;
     let mut text = format!("the backup at {} is current: {}", backup.url, newest_backed_up(status)?);
-    if let Some(check) = last_backup_check(status) {
-        let encryption = if backup.key_ids.is_empty() { "not encrypted" } else { "encrypted" };
-        text += &format!(", {check}, {encryption}, series {}", backup.series);
-    }
+    let check = last_backup_check(backup, status.clock_ms);
+    let encryption = if backup.key_ids.is_empty() { "not encrypted" } else { "encrypted" };
+    text += &format!(", {check}, {encryption}, series {}", backup.series);
     if backup.forbids_deletion {
         text += "; the target forbids deletion, so nothing expires";
     }

@@ -121,6 +121,5 @@ impl Members for Voters {
 }
 
 fn retention(status: v1::StatusResponse) -> Option<BackupRetention> {
-    let retention_ms = status.backup?.retention_ms;
-    (retention_ms > 0).then_some(BackupRetention { clock_ms: status.clock_ms, retention_ms })
+    Some(BackupRetention { clock_ms: status.clock_ms, retention_ms: status.backup?.retention_ms })
 }
