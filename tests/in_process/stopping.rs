@@ -103,6 +103,7 @@ async fn without_a_leader_a_request_waits_until_its_deadline() {
     assert_outcome_is_reported(&status);
     assert!(status.message().contains("no leader"), "{status}");
     let local = v1::GetRequest { key: "k".to_owned(), serializable: true, ..Default::default() };
-    kv.get(local).await.expect("a serializable read needs no leader");
+    let status = kv.get(local).await.expect_err("the node has no data");
+    assert!(status.message().contains("has not received"), "{status}");
     cluster.nodes[0].idle().await;
 }

@@ -51,7 +51,7 @@ async fn the_members_wait_for_each_other_and_continue_the_most_advanced_log() {
     let (status, text) = cluster.nodes[2].http("GET", "/v1/kv/first?serializable=true", "").await;
     assert!(status == 503 && text.contains("stop etcd on every member"), "{text}");
     let refused = cluster.etcd(2).with("hasleader", "true").call::<()>("KV/Range", ()).await.unwrap_err();
-    assert_eq!(refused.message(), "etcdserver: request timed out", "clients give up after `no leader`");
+    assert_eq!(refused.message(), "there is no connection available", "clients give up after `no leader`");
     cluster.nodes[2].kill();
     assert!(files(&cluster.nodes[2], "") == before[2]);
     [2, 0].into_iter().for_each(|node| cluster.nodes[node].start_as_etcd());

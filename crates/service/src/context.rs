@@ -274,8 +274,7 @@ impl Service {
     /// The denial, which is audited. Or [`Reason::NoLeader`], if no majority confirmed that the credential is invalid.
     pub fn require_authentication(&self, context: &RequestContext) -> Result<(), Error> {
         let Some(error) = context.unauthenticated.as_deref().cloned() else { return Ok(()) };
-        let is_unconfirmed = matches!(error.reason, Reason::NoLeader | Reason::NodeLagging);
-        Err(if is_unconfirmed { error } else { self.0.audit.denied(context, error, None) })
+        Err(if error.reason == Reason::NoLeader { error } else { self.0.audit.denied(context, error, None) })
     }
 }
 

@@ -51,7 +51,7 @@ impl NodeClient {
     }
 
     /// Fails until the node has caught up. A request would otherwise time out, while other members could serve it.
-    fn check_caught_up(&self) -> Result<(), RequestError> {
+    pub(crate) fn check_caught_up(&self) -> Result<(), RequestError> {
         if self.has_caught_up() {
             return Ok(());
         }
@@ -133,9 +133,14 @@ impl NodeClient {
     }
 
     /// Confirms with a majority that this node is up to date, like [`Self::barrier`] but with a short timeout.
-    /// Concurrent callers share one read barrier.
+    /// Concurrent callers share one read barrier. Every failure has [`Reason::NoLeader`], by which callers distinguish
+    /// it from a denial.
     pub(crate) async fn confirm(&self) -> Result<(), Error> {
-        self.check_caught_up()?;
+        if let Err(error) = self.check_caught_up() {
+            let mut error = Error::from(error);
+            error.reason = Reason::NoLeader;
+            return Err(error);
+        }
         if !self.shared_barrier(&self.confirmation, CONFIRM_TIMEOUT).await {
             return Err(RequestError::NoLeader { waited_ms: CONFIRM_TIMEOUT.as_secs() * 1000 }.into());
         }

@@ -105,7 +105,7 @@ impl Service {
         };
         let client_deadline = context.client_deadline.unwrap_or(end);
         if timeout_at(end.min(client_deadline), attempts).await.is_err() && client_deadline < end {
-            return Err(RequestError::Starting(NotReady::CatchingUp).into());
+            self.0.node.check_caught_up()?;
         }
 
         if self.0.node.has_caught_up() || self.handle().status().await?.has_data {

@@ -50,6 +50,7 @@ async fn after_the_wait_only_what_needs_a_quorum_fails() {
     assert!(begun.elapsed() < START_WAIT / 10);
 
     fixture.script.recover();
+    assert_eq!(fixture.service.0.node.confirm().await.unwrap_err().reason, Reason::NoLeader, "not a denial");
     fixture.service.get(&context, "k".into(), Consistency::Serializable).await.unwrap();
     let error = fixture.service.get(&context, "k".into(), Consistency::Linearizable).await.unwrap_err();
     assert_eq!((error.detail, error.outcome), (Some(Detail::Starting), Some(WriteOutcome::NotApplied)));
