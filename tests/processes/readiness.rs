@@ -88,6 +88,12 @@ async fn a_learner_is_ready_only_once_it_votes() {
     systemd.wait_for_message("does not vote yet");
     assert_starting(&cluster, 3).await;
 
+    // Without a quorum, it may have the last copy of the data.
+    cluster.nodes[1].kill();
+    systemd.wait_for_message("no leader");
+    assert!(completes_handshake(&cluster.nodes[3]).await);
+
+    cluster.nodes[1].start();
     cluster.nodes[2].start();
     systemd.wait_for_message("READY=1");
     wait_until_ready(&cluster, 3).await;
@@ -141,8 +147,9 @@ async fn a_restarted_member_without_a_quorum_serves_its_data_and_turns_away_the_
     let dir = tempfile::tempdir().unwrap();
     let systemd = Systemd::new(dir.path());
     let mut cluster = start_some(3, 3).await;
-    cluster.heal("later", "yes").await;
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.converge().await;
+    cluster.nodes[0].terminate();
+    cluster.nodes[1..].iter_mut().for_each(Node::kill);
     // A request that waited for a quorum would outlast the test.
     cluster.nodes[0].add_flags(&[("request-timeout", "60s")]);
     systemd.start(&mut cluster.nodes[0]);

@@ -79,6 +79,9 @@ pub enum NotReady {
     /// The node has done all that it can do without the other members.
     #[error("no leader: is a majority of the cluster running?")]
     NoQuorum,
+    /// The node has its data, but neither a quorum nor a vote.
+    #[error("no leader, and this member does not vote yet")]
+    IsolatedLearner,
     /// A linearizable read has failed, as it does during an election.
     #[error("no leader confirmed a read in time")]
     Unconfirmed,
@@ -103,7 +106,7 @@ pub fn decide(facts: Facts) -> Result<(), NotReady> {
     }
     if facts.quorum == Quorum::Lost {
         // Without a quorum, a member cannot learn that its promotion was committed, and the others may need its vote.
-        return Err(if facts.vote == Vote::Awaited { NotReady::AwaitsVote } else { NotReady::NoQuorum });
+        return Err(if facts.vote == Vote::Awaited { NotReady::IsolatedLearner } else { NotReady::NoQuorum });
     }
     if facts.quorum == Quorum::Unconfirmed && facts.is_caught_up {
         return Err(NotReady::Unconfirmed);
@@ -122,10 +125,16 @@ pub fn decide(facts: Facts) -> Result<(), NotReady> {
 
 /// Whether a node has finished starting, given a result of [`decide`].
 ///
-/// A member that has its data but finds no quorum has finished too. Otherwise machines could not boot one after another,
-/// and no client could read or back up its data during an outage.
+/// A voter that has its data but finds no quorum has finished too, so that machines can boot one after another.
 pub const fn ends_start(readiness: Result<(), NotReady>) -> bool {
     matches!(readiness, Ok(()) | Err(NotReady::NoQuorum))
+}
+
+/// Whether a starting node should accept balancing clients, given a result of [`decide`].
+///
+/// It must during an outage, because those clients also read and back up what may be the last copy of the data.
+pub const fn accepts_clients(readiness: Result<(), NotReady>) -> bool {
+    matches!(readiness, Ok(()) | Err(NotReady::NoQuorum | NotReady::IsolatedLearner))
 }
 
 #[cfg(test)]

@@ -121,6 +121,6 @@ pub(crate) const fn reason(why: NotReady) -> Reason {
         NotReady::Stopping => Reason::ShuttingDown,
         NotReady::Empty | NotReady::AwaitsVote | NotReady::Bootstrapping => Reason::Bootstrapping,
         NotReady::CatchingUp => Reason::NodeLagging,
-        NotReady::NoQuorum | NotReady::Unconfirmed => Reason::NoLeader,
+        NotReady::NoQuorum | NotReady::IsolatedLearner | NotReady::Unconfirmed => Reason::NoLeader,
     }
 }

@@ -33,7 +33,7 @@ fn each_case_has_its_readiness_and_only_two_end_a_start() {
         ("a restarted voter, alone", Facts { quorum: Lost, ..RESTARTED }, Err(NoQuorum), true),
         ("a permanent learner, alone", Facts { quorum: Lost, vote: PermanentLearner, ..RESTARTED }, Err(NoQuorum), true),
         ("a promoted learner, alone", Facts { quorum: Lost, vote: BeingPromoted, ..RESTARTED }, Err(NoQuorum), true),
-        ("a learner, alone", Facts { quorum: Lost, vote: Awaited, ..RESTARTED }, Err(AwaitsVote), false),
+        ("a learner, alone", Facts { quorum: Lost, vote: Awaited, ..RESTARTED }, Err(IsolatedLearner), false),
 
         ("a new member", NEW, Err(Empty), false),
         ("a new member, alone", Facts { quorum: Lost, ..NEW }, Err(Empty), false),
@@ -44,6 +44,7 @@ fn each_case_has_its_readiness_and_only_two_end_a_start() {
     for (case, facts, readiness, has_started) in cases {
         assert_eq!(decide(facts), readiness, "{case}");
         assert_eq!(ends_start(readiness), has_started, "{case}");
+        assert_eq!(accepts_clients(readiness), has_started || readiness == Err(IsolatedLearner), "{case}");
     }
 }
 

@@ -17,7 +17,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use lograft_config::ServerConfig;
-use lograft_node::readiness::{NotReady, ends_start};
+use lograft_node::readiness::{NotReady, accepts_clients, ends_start};
 use lograft_service::Service;
 use lograft_storage::{DirectoryState, Meta};
 use tokio::sync::watch;
@@ -218,7 +218,7 @@ impl Lifecycle {
                     Err(why) => format!("not ready: {why}"),
                 };
                 info!("{status}");
-                if ends_start(readiness) {
+                if accepts_clients(readiness) {
                     handshakes.open();
                 }
                 if notifies_systemd && ends_start(readiness) {
