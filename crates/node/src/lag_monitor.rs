@@ -28,10 +28,9 @@ pub(crate) struct LagMonitor {
 }
 
 impl LagMonitor {
-    /// `commit` and `last` describe the node's own log. Its commit index may be 0 if the cluster had only just begun.
-    pub(crate) fn new(added_index: LogIndex, commit: LogIndex, last: LogIndex) -> Self {
-        let has_own_data = last > LogIndex::ZERO && commit >= added_index;
-        Self { added_index, first_commit: has_own_data.then_some(commit), ..Self::default() }
+    /// `commit` is the commit index in the node's own log, or `None` if that log has nothing from its time as a member.
+    pub(crate) fn new(added_index: LogIndex, commit: Option<LogIndex>) -> Self {
+        Self { added_index, first_commit: commit.filter(|commit| *commit >= added_index), ..Self::default() }
     }
 
     pub(crate) fn leader_committed(&mut self, term: Term, commit: LogIndex) {
@@ -93,12 +92,12 @@ mod tests {
     #[test]
     fn a_node_has_data_once_it_has_applied_its_own_log_or_what_the_leader_had() {
         let index = LogIndex::new;
-        assert!(LagMonitor::new(index(0), index(0), index(3)).has_data(index(0)), "an initial member");
-        assert!(!LagMonitor::new(index(2), index(0), index(3)).has_data(index(0)), "an added member");
+        assert!(LagMonitor::new(index(0), Some(index(0))).has_data(index(0)), "an initial member");
+        assert!(!LagMonitor::new(index(2), Some(index(0))).has_data(index(0)), "an added member");
 
         // The member's addition, its own commit index, and the least applied index at which it has data.
         for (added, own, needed) in [(0, 7, 7), (5, 7, 7), (0, 0, 20), (10, 0, 20), (10, 7, 20)] {
-            let mut monitor = LagMonitor::new(index(added), index(own), index(own));
+            let mut monitor = LagMonitor::new(index(added), (own > 0).then_some(index(own)));
             assert_eq!(monitor.has_data(index(own)), needed == own);
             monitor.leader_committed(Term::new(1), index(20));
             monitor.leader_committed(Term::new(1), index(30));

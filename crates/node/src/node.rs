@@ -139,6 +139,12 @@ impl Node {
         if config.added_index > LogIndex::ZERO && raft.hard_state() == HardState::default() {
             mark!(JoiningNodeStarted);
         }
+        // A member that has missed the bootstrap is pinned only after the entries that it has to copy.
+        let latest = memberships.latest();
+        let is_late =
+            latest.index > LogIndex::ZERO && !latest.member(config.identity.node).is_some_and(is_pinned);
+        let was_member = raft.last().index > LogIndex::ZERO && !is_late;
+
         Self {
             cache: EntryCache::new(
                 config.tuning.entry_cache_bytes.min(config.buffer_sizes.entry_cache_bytes),
@@ -164,7 +170,7 @@ impl Node {
             dismissal: None,
             detector: FailureDetector::default(),
             commit_monitor: CommitMonitor::default(),
-            lag_monitor: LagMonitor::new(config.added_index, recovered.committed, raft.last().index),
+            lag_monitor: LagMonitor::new(config.added_index, was_member.then_some(recovered.committed)),
             eligibility: Eligibility::default(),
             priorities: Priorities::default(),
             lease_clock: LeaseClock::default(),

@@ -234,3 +234,17 @@ fn another_bootstrap_with_the_same_cluster_id_is_refused() {
     assert_eq!(crate::check_cluster(&bootstrap(1), &bootstrap(1)), Ok(()));
     assert_eq!(crate::check_cluster(&bootstrap(1), &bootstrap(2)), Err(Refusal::OtherBootstrap));
 }
+
+#[test]
+fn a_restarted_member_has_no_data_if_it_was_still_copying_the_entries_before_its_pin() {
+    for (incarnation, has_data) in [(0, false), (default_config().incarnation, true)] {
+        let mut membership = pinned();
+        membership.members[0].incarnation = incarnation;
+        let entries = vec![nth(1), holding(2, &membership)];
+        let log =
+            RecoveredLog { committed: LogIndex::new(2), replay: entries.clone(), ..recovered(1, &entries) };
+        let mut bench = Bench::recovered(&[N1, N2, N3], log, default_config());
+        bench.turn([]);
+        assert_eq!(bench.node.status().has_data, has_data);
+    }
+}
