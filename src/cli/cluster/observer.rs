@@ -125,9 +125,12 @@ impl Probe {
         status
     }
 
-    async fn ready(&self) -> Result<(), Error> {
-        let (_, answer) = self.client.clone()?.ready().await.remove(0);
-        answer
+    /// Checks that the node is ready, and that its limits admit a read, with a key within any `--max-key-bytes`.
+    async fn ready(&self) -> Result<v1::GetResponse, Error> {
+        let client = self.client.clone()?;
+        let (_, readiness) = client.ready().await.remove(0);
+        readiness?;
+        client.get(v1::GetRequest { key: "?".to_owned(), ..Default::default() }).await
     }
 }
 
