@@ -34,10 +34,10 @@ async fn choose(
     let checking = stage.lifecycle.progress("checking etcd's database");
     check(config, stage.lifecycle.tls.clone(), checking).await?;
 
-    let advice = "Lograft cannot join a running etcd cluster: stop etcd on every member, and start Lograft there. \
-                  Until then, etcd can still use this data directory. If a member has lost its data, remove it in \
-                  etcd first. If the others already serve as a Lograft cluster, move this data directory away, and \
-                  restart the node";
+    let advice = "Lograft cannot join a running etcd cluster: stop etcd on every member, and start Lograft there, \
+                  at a peer URL that this node can dial. Until then, etcd can still use this data directory. If a \
+                  member has lost its data, remove it in etcd first. If the others already serve as a Lograft cluster, \
+                  move this data directory away, and restart the node";
     let mut budget = config.budget;
     loop {
         let mut settings = config.clone();

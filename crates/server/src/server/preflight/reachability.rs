@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use lograft_config::{HttpUrl, ServerConfig};
 use lograft_etcd_files::member::Survey;
 use lograft_net::Resolver;
-use lograft_types::{Member, NodeId};
+use lograft_types::Member;
 
 use super::{Finding, Grade};
 use crate::data_dir::takeover::checks::dialed_members;
@@ -38,9 +38,7 @@ pub(super) fn check(config: &ServerConfig, survey: &Survey) -> Vec<Finding> {
         return Vec::new();
     }
     match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => {
-            grade(survey.identity.node, &runtime.block_on(join_all(members.into_iter().map(dial))))
-        }
+        Ok(runtime) => grade(&runtime.block_on(join_all(members.into_iter().map(dial)))),
         Err(error) => {
             vec![Finding::new(Grade::Warning, "network", format!("cannot dial the members: {error}"))]
         }
@@ -62,15 +60,15 @@ async fn connect(url: &str) -> Result<(), String> {
     target.connect(TIMEOUT, |_| ready(Ok(())).boxed()).await.map_err(|error| error.to_string())
 }
 
-/// A member that cannot be reached is an error only while the member `own` runs. Otherwise etcd may be stopped.
-fn grade(own: NodeId, all: &[Dialed]) -> Vec<Finding> {
-    let is_running = all.iter().any(|dialed| dialed.member.id == own && dialed.is_reached());
+/// A member that cannot be reached is an error only while another one runs. Otherwise etcd may be stopped.
+fn grade(all: &[Dialed]) -> Vec<Finding> {
+    let is_running = all.iter().any(Dialed::is_reached);
     let mut findings = Vec::new();
     for dialed in all.iter().filter(|dialed| !dialed.failures.is_empty()) {
         let grade = if is_running && !dialed.is_reached() { Grade::Error } else { Grade::Warning };
         let text = format!(
-            "cannot reach {} at {}: unlike in etcd, all members must be able to dial each other. Start etcd there, \
-             open the port, or correct the URL with `etcdctl member update`",
+            "cannot reach {} at {}: unlike in etcd, all members must be able to dial each other. If etcd runs \
+             there, open the port, or correct the URL with `etcdctl member update`. If not, start it, and check again",
             dialed.member.name,
             dialed.failures.join(", ")
         );
@@ -86,16 +84,19 @@ fn grade(own: NodeId, all: &[Dialed]) -> Vec<Finding> {
 mod tests {
     use std::net::TcpListener;
 
+    use lograft_types::NodeId;
+
     use super::*;
 
     #[tokio::test]
-    async fn an_unreachable_member_is_an_error_while_this_one_runs() {
+    async fn an_unreachable_member_is_an_error_while_another_one_runs() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let open = &*format!("http://{}", listener.local_addr().unwrap());
         let closed = "http://127.0.0.1:1";
         for (urls, expected) in [
             ([vec![open], vec![open]], vec![Grade::Ok]),
             ([vec![open], vec![closed]], vec![Grade::Error]),
+            ([vec![closed], vec![open]], vec![Grade::Error]),
             ([vec![open], vec![closed, open]], vec![Grade::Warning]),
             ([vec![closed], vec![closed]], vec![Grade::Warning; 2]),
         ] {
@@ -104,7 +105,7 @@ mod tests {
                 name: format!("n{id}"),
                 peer_urls: urls.into_iter().map(str::to_owned).collect(),
             });
-            let findings = grade(NodeId::new(1), &join_all(members.map(dial)).await);
+            let findings = grade(&join_all(members.map(dial)).await);
             assert_eq!(findings.iter().map(|finding| finding.grade).collect::<Vec<_>>(), expected);
             assert!(
                 findings.iter().all(|finding| finding.grade == Grade::Ok || finding.text.contains(closed))
