@@ -74,7 +74,7 @@ pub enum NotReady {
     #[error("this member has not received the cluster's data yet")]
     Empty,
     /// The node's state is behind the leader's.
-    #[error("this member is catching up with the leader")]
+    #[error("this member has not caught up with a leader yet")]
     CatchingUp,
     /// The node has done all that it can do without the other members.
     #[error("no leader: is a majority of the cluster running?")]

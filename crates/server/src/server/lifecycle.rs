@@ -208,6 +208,7 @@ impl Lifecycle {
     pub(super) fn announce_readiness(&mut self, service: Service) -> impl Future<Output = ()> + use<> {
         let notifies_systemd = self.notifies_systemd;
         let handshakes = self.ports().handshake_gate();
+        self.report_as("not ready", "waiting for a leader");
         async move {
             let mut known = None;
             loop {
