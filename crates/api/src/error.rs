@@ -1,6 +1,7 @@
 //! How errors appear on the wire. One table maps error reasons to gRPC codes, and the HTTP status is derived from the
 //! code.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use lograft_proto::{CLUSTER_ID, FOUND_MOD_REVISION, OUTCOME, v1};
@@ -99,41 +100,25 @@ pub(crate) fn metadata(error: &Error) -> MetadataMap {
     if error.reason == Reason::UnsupportedEncoding {
         metadata.insert("grpc-accept-encoding", MetadataValue::from_static("gzip,identity"));
     }
-    match error.detail {
-        Some(Detail::ModRevision(found)) => drop(metadata.insert(FOUND_MOD_REVISION, found.get().into())),
-        Some(Detail::Cluster(own)) => drop(metadata.insert(CLUSTER_ID, own.get().into())),
-        Some(Detail::RetryAfterMs(wait_ms)) => {
-            metadata.insert("retry-after", wait_ms.div_ceil(1000).into());
-        }
-        Some(
-            Detail::OldestRevision(_)
-            | Detail::NoCredentials
-            | Detail::InsecureToken
-            | Detail::UnknownCertificate
-            | Detail::LeaderRequired
-            | Detail::Starting,
-        )
-        | None => {}
+    if let Some(found) = found_mod_revision(error) {
+        metadata.insert(FOUND_MOD_REVISION, found.into());
+    }
+    if let Some(Detail::Cluster(own)) = error.detail {
+        metadata.insert(CLUSTER_ID, own.get().into());
+    }
+    if let Some(wait_ms) = retry_after_ms(error) {
+        metadata.insert("retry-after", wait_ms.div_ceil(1000).into());
     }
     metadata
 }
 
 /// The oldest revision that the history has for a request that failed with [`Reason::Compacted`].
 pub(crate) const fn oldest_revision(error: &Error) -> Option<u64> {
-    match error.detail {
-        Some(Detail::OldestRevision(oldest)) => Some(oldest.get()),
-        Some(
-            Detail::ModRevision(_)
-            | Detail::RetryAfterMs(_)
-            | Detail::Cluster(_)
-            | Detail::NoCredentials
-            | Detail::InsecureToken
-            | Detail::UnknownCertificate
-            | Detail::LeaderRequired
-            | Detail::Starting,
-        )
-        | None => None,
-    }
+    if let Some(Detail::OldestRevision(oldest)) = error.detail { Some(oldest.get()) } else { None }
+}
+
+const fn found_mod_revision(error: &Error) -> Option<u64> {
+    if let Some(Detail::ModRevision(found)) = error.detail { Some(found.get()) } else { None }
 }
 
 const fn retry_after_ms(error: &Error) -> Option<u64> {
@@ -142,14 +127,9 @@ const fn retry_after_ms(error: &Error) -> Option<u64> {
 
 /// The gRPC status, with the reason as `google.rpc.ErrorInfo`, and any time to wait as `google.rpc.RetryInfo`.
 pub(crate) fn status(error: &Error) -> Status {
-    let reason = error.reason.as_str();
-    let mut details = match oldest_revision(error) {
-        Some(oldest) => {
-            let info = [("oldest_revision".to_owned(), oldest.to_string())];
-            ErrorDetails::with_error_info(reason, Reason::DOMAIN, info)
-        }
-        None => ErrorDetails::with_error_info(reason, Reason::DOMAIN, []),
-    };
+    let oldest = oldest_revision(error).map(|oldest| ("oldest_revision".to_owned(), oldest.to_string()));
+    let mut details =
+        ErrorDetails::with_error_info(error.reason.as_str(), Reason::DOMAIN, HashMap::from_iter(oldest));
     if let Some(wait_ms) = retry_after_ms(error) {
         details.set_retry_info(Some(Duration::from_millis(wait_ms)));
     }
@@ -163,20 +143,7 @@ pub(crate) fn pipeline_error(error: &Error) -> v1::PipelineError {
         message: error.message().to_owned(),
         reason: error.reason.as_str().to_owned(),
         outcome: error.outcome.map_or("", |outcome| outcome.as_str()).to_owned(),
-        found_mod_revision: match error.detail {
-            Some(Detail::ModRevision(found)) => Some(found.get()),
-            Some(
-                Detail::OldestRevision(_)
-                | Detail::RetryAfterMs(_)
-                | Detail::Cluster(_)
-                | Detail::NoCredentials
-                | Detail::InsecureToken
-                | Detail::UnknownCertificate
-                | Detail::LeaderRequired
-                | Detail::Starting,
-            )
-            | None => None,
-        },
+        found_mod_revision: found_mod_revision(error),
         oldest_revision: oldest_revision(error),
         retry_after_ms: retry_after_ms(error),
     }

@@ -33,7 +33,7 @@ use crate::decode_guard::max_fields;
 use crate::error::ToStatus;
 use crate::etcd::error::Failure;
 use crate::method::{Api, Handler, Kind, Method};
-use crate::output::{Encoded, Output, Piece};
+use crate::output::{Output, Piece};
 use crate::session::{Served, Session};
 use crate::{etcd, methods};
 use health::HealthService;
@@ -127,7 +127,7 @@ async fn run(
 
 fn respond(output: Output) -> Result<Response<Body>, Status> {
     Ok(transport::response(match output {
-        Output::Message(Encoded(message)) => stream::iter([Ok(message)]).boxed(),
+        Output::Message(message) => stream::iter([Ok(message)]).boxed(),
         Output::Stream(pieces) => pieces.map_ok(Piece::into_bytes).boxed(),
         Output::Large { skeleton, scans } => etcd::large::encode(skeleton, scans)?,
     }))

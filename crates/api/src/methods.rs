@@ -70,17 +70,17 @@ pub(crate) static METHODS: &[Method] = methods! {
         "Auth/WhoAmI": Unary, Users, Name, None => unary(Call::who_am_i);
         "Auth/Login": Unary, Public, Name, None => unary(Call::login);
         "Auth/Logout": Unary, Users, Name, None => unary(Call::logout);
-        "Auth/Show": Unary, Users, Request, None => unary(show_auth);
+        "Auth/Show": Unary, Users, Request, None => unary(Call::show_auth);
         "Auth/Change": Unary, Users, Request, Some(&CHANGE_AUTH) => unary(Call::change_auth);
         "Cluster/Status": Unary, Observers, Name, None => unary(Call::status);
         "Cluster/Samples": Unary, Users, Name, None => unary(Call::samples);
         "Cluster/Top": Unary, Users, Name, None => unary(Call::top);
-        "Cluster/Health": Unary, Probes, Name, None => unary(cluster_health);
+        "Cluster/Health": Unary, Probes, Name, None => unary(Call::health);
         "Cluster/MemberList": Unary, Users, Request, None => unary(Call::member_list);
         "Cluster/MemberChange": Unary, Users, Request, Some(&MEMBER_CHANGES) => unary(Call::member_change);
         "Cluster/TransferLeadership": Unary, Users, Request, None => unary(Call::transfer_leadership);
         "Cluster/FinalizeUpgrade": Unary, Users, Name, None => unary(Call::finalize_upgrade);
-        "Cluster/Snapshot": Unary, Users, Request, None => unary(snapshot);
+        "Cluster/Snapshot": Unary, Users, Request, None => unary(Call::snapshot);
         "Cluster/Verify": Unary, Users, Name, None => unary(Call::verify);
         "Cluster/Backup": ServerStream, Users, Request, None => server_stream(Call::backup_chunks);
     }
@@ -168,16 +168,4 @@ pub(crate) fn services() -> Vec<&'static str> {
 
 async fn keep_alive(call: Call, requests: Messages<v1::KeepAliveRequest>) -> Result<Output, Error> {
     call.keep_alive_stream(requests).await.map(Output::stream)
-}
-
-async fn show_auth(call: Call, _: v1::ShowAuthRequest) -> Result<v1::ShowAuthResponse, Error> {
-    call.show_auth().await
-}
-
-async fn cluster_health(call: Call, _: v1::HealthRequest) -> Result<v1::HealthResponse, Error> {
-    call.health().await
-}
-
-async fn snapshot(call: Call, _: v1::SnapshotRequest) -> Result<v1::SnapshotResponse, Error> {
-    call.snapshot().await
 }

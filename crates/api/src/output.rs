@@ -12,7 +12,8 @@ use crate::grpc::transport::{PREFIX_BYTES, frame, prefix, split_prefix};
 
 /// The response of a call.
 pub(crate) enum Output {
-    Message(Encoded),
+    /// An encoded message, with gRPC's length prefix.
+    Message(Bytes),
     Stream(BoxStream<'static, Result<Piece, Status>>),
     /// A response whose largest lists of pairs are missing. `scans` has one entry for each `RangeResponse` in it, in
     /// depth-first order, with the pairs if they are missing.
@@ -28,15 +29,12 @@ pub(crate) enum Skeleton {
     Txn(pb::TxnResponse),
 }
 
-/// An encoded message, with gRPC's length prefix.
-pub(crate) struct Encoded(pub(crate) Bytes);
-
 /// An item of a response stream.
 pub(crate) enum Piece {
     /// One or more whole messages, each with gRPC's prefix.
     Messages(Bytes),
     /// A watch response without its events, which follow. The prefix has the length of the whole message.
-    Head(Encoded),
+    Head(Bytes),
     /// The next events of that response, encoded as a `WatchResponse` that has nothing else.
     Events { events: Bytes, is_first: bool, is_last: bool },
 }
@@ -61,25 +59,19 @@ impl Piece {
         let too_large = "the revision exceeds gRPC's limit of 4 GiB: create the watch with `fragment`";
         let length = u32::try_from(response.encoded_len() + events_bytes)
             .map_err(|_| Status::resource_exhausted(too_large))?;
-        Ok(Self::Head(Encoded([&prefix(length), &response.encode_to_vec()[..]].concat().into())))
+        Ok(Self::Head([&prefix(length), &response.encode_to_vec()[..]].concat().into()))
     }
 
     /// Returns the bytes to send over gRPC.
     pub(crate) fn into_bytes(self) -> Bytes {
-        let (Self::Messages(bytes) | Self::Head(Encoded(bytes)) | Self::Events { events: bytes, .. }) = self;
+        let (Self::Messages(bytes) | Self::Head(bytes) | Self::Events { events: bytes, .. }) = self;
         bytes
-    }
-}
-
-impl Encoded {
-    fn new(message: &impl Message) -> Self {
-        Self(frame(message))
     }
 }
 
 impl Output {
     pub(crate) fn message(message: &impl Message) -> Self {
-        Self::Message(Encoded::new(message))
+        Self::Message(frame(message))
     }
 
     pub(crate) fn stream<T: Message + 'static, E: ToStatus>(

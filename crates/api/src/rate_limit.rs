@@ -1,11 +1,11 @@
 //! How the methods count against rate limits, and the delay of a refused call.
 
 use axum::body::Body;
-use futures_util::StreamExt;
 use lograft_service::{DelayedRefusal, Error, Metering, Reservation};
 use tokio::time::{sleep_until, timeout_at};
 
 use crate::call::Audience;
+use crate::http::body::drain;
 
 /// The methods that do not simply count as one request, by their gRPC path or HTTP operation id.
 const SPECIAL: &[(Metering, &[&str])] = &[
@@ -53,14 +53,7 @@ pub(crate) async fn delay(
     if refusal.reservation.is_none() {
         return (refusal.error, None);
     }
-    let discard = async move {
-        let mut frames = body.into_data_stream();
-        let mut total_bytes = 0;
-        while total_bytes <= max_bytes {
-            let Some(Ok(frame)) = frames.next().await else { break };
-            total_bytes += frame.len();
-        }
-    };
+    let discard = drain(body.into_data_stream(), max_bytes);
     if timeout_at(refusal.send_at, discard).await.is_ok() {
         sleep_until(refusal.send_at).await;
     }

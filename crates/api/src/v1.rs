@@ -91,7 +91,7 @@ fn request_id(id: String, issued_revision: u64) -> Option<RequestId> {
     (!id.is_empty() || issued.is_some()).then_some(RequestId { id, issued })
 }
 
-const fn consistency(serializable: bool) -> Consistency {
+pub(crate) const fn consistency(serializable: bool) -> Consistency {
     if serializable { Consistency::Serializable } else { Consistency::Linearizable }
 }
 

@@ -169,7 +169,8 @@ impl Error {
         Self::new(Reason::FutureRevision, message)
     }
 
-    pub(crate) fn lease_expired(lease: LeaseId) -> Self {
+    /// The error for a lease that does not exist.
+    pub fn lease_expired(lease: LeaseId) -> Self {
         let message = format!("lease {lease} not found: it has expired, was revoked, or was never granted");
         Self::new(Reason::LeaseExpired, message)
     }

@@ -29,7 +29,7 @@ use crate::http::body::{self, BodyLimit};
 use crate::http::{foreign_origin, is_foreign, protect_from_browsers, respond};
 use crate::method::{Api, Handler, Kind, Method};
 use crate::methods::METHODS;
-use crate::output::{Encoded, Output, Piece};
+use crate::output::{Output, Piece};
 use crate::session::{Served, Session, WholeFrames};
 
 const JSON: &str = "application/json";
@@ -136,7 +136,7 @@ async fn json_response(
     output: Output,
 ) -> Result<Response<Body>, Status> {
     let body = match output {
-        Output::Message(Encoded(message)) => {
+        Output::Message(message) => {
             let message = message.slice(PREFIX_BYTES..);
             Body::from(json::offload_write(&call, descriptor, message, ["", ""]).await)
         }

@@ -21,6 +21,7 @@ use super::large::{chunk, measure};
 use super::{Responses, header, key_range, key_value};
 use crate::call::Call;
 use crate::output::{Output, Skeleton};
+use crate::v1::consistency;
 
 pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Output, Failure> {
     let consistency = consistency(request.serializable);
@@ -158,10 +159,6 @@ pub(crate) async fn compact(
     let revision = positive(request.revision).ok_or(Failure::COMPACTED)?;
     let at = call.service().compact(&call.context, revision).await.map_err(Failure::for_write)?;
     Ok(pb::CompactionResponse { header: header(at) })
-}
-
-const fn consistency(is_serializable: bool) -> Consistency {
-    if is_serializable { Consistency::Serializable } else { Consistency::Linearizable }
 }
 
 fn positive(revision: i64) -> Option<Revision> {

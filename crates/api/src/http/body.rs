@@ -87,14 +87,16 @@ pub(crate) async fn read(
             // Refused requests must not keep the pool full. The connection limit bounds how many are drained.
             call.context.reservation().release_request();
         }
-        let _ = tokio::time::timeout(Duration::from_millis(limits.request_timeout_ms), drain(body)).await;
+        let _ =
+            tokio::time::timeout(Duration::from_millis(limits.request_timeout_ms), drain(body, DRAIN_BYTES))
+                .await;
     }
     Err(error)
 }
 
-async fn drain(mut body: BodyDataStream) {
+pub(crate) async fn drain(mut body: BodyDataStream, max_bytes: usize) {
     let mut bytes = 0;
-    while bytes <= DRAIN_BYTES
+    while bytes <= max_bytes
         && let Some(Ok(frame)) = body.next().await
     {
         bytes += frame.len();

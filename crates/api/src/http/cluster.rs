@@ -13,7 +13,7 @@ use super::{HandlerResult, body, respond};
 use crate::call::Call;
 
 pub(super) async fn show_auth(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
-    Ok(respond::long(&call, call.clone().show_auth().await?).await)
+    Ok(respond::long(&call, call.clone().show_auth(v1::ShowAuthRequest {}).await?).await)
 }
 
 pub(super) async fn who_am_i(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
@@ -66,7 +66,7 @@ pub(super) async fn finalize_upgrade(call: Call, _: Parts, _: Query, _: Bytes) -
 
 /// Takes a snapshot and responds once it is durable, without a timeout.
 pub(super) async fn snapshot(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
-    Ok(respond::json(StatusCode::OK, &call.snapshot().await?))
+    Ok(respond::json(StatusCode::OK, &call.snapshot(v1::SnapshotRequest {}).await?))
 }
 
 pub(super) async fn verify(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {

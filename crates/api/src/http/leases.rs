@@ -5,7 +5,8 @@ use crate::call::Call;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use bytes::Bytes;
-use lograft_service::{Error, Reason, quote};
+use lograft_service::{Error, quote};
+use lograft_types::LeaseId;
 
 use super::query::Query;
 use super::respond;
@@ -37,10 +38,7 @@ pub(super) async fn grant(call: Call, _: Parts, query: Query, _: Bytes) -> Handl
 pub(super) async fn keep_alive(call: Call, parts: Parts, _: Query, _: Bytes) -> HandlerResult {
     let kept = call.keep_alive(v1::KeepAliveRequest { id: id(&parts)? }).await?;
     if kept.ttl_ms == 0 {
-        return Err(Error::new(
-            Reason::LeaseExpired,
-            format!("lease {} not found: it has expired, was revoked, or was never granted", kept.id),
-        ));
+        return Err(Error::lease_expired(LeaseId::new(kept.id)));
     }
     Ok(respond::json(StatusCode::OK, &kept))
 }

@@ -205,7 +205,7 @@ async fn run(check: Check, mut call: Call) -> Result<(), String> {
         Check::Ready => {
             call.service().readiness(Instant::now() + READY_WITHIN).await.map_err(|error| error.to_string())
         }
-        Check::Write => call.health().await.map(drop).map_err(|error| error.to_string()),
+        Check::Write => call.health(v1::HealthRequest {}).await.map(drop).map_err(|error| error.to_string()),
         Check::Voter => check_voter(&call).await,
         Check::NoCorruption => check_no_alarm(&call).await,
     }

@@ -32,7 +32,7 @@ async fn every_event_has_its_user_in_the_audit_log() {
     root.member_change(remove_member("n3")).await.unwrap();
     root.set(set("a")).await.unwrap();
     assert_eq!(reason(api.user("ann").set(set("a")).await), Reason::PermissionDenied);
-    assert_eq!(reason(api.show_auth().await), Reason::Unauthenticated);
+    assert_eq!(reason(api.show_auth(v1::ShowAuthRequest {}).await), Reason::Unauthenticated);
     let lines = read(&log);
     let events = lines.lines().skip(setup_lines).map(|line| {
         let line: serde_json::Value = serde_json::from_str(line).unwrap();

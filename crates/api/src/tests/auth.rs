@@ -83,8 +83,8 @@ async fn only_operators_and_observers_see_and_change_the_cluster() {
         check(&["root", "eyes"], user.status(Default::default()).await.err());
         check(&["root"], user.transfer_leadership(Default::default()).await.err());
         check(&["root"], user.member_change(Default::default()).await.err());
-        check(&["root"], user.show_auth().await.err());
-        check(&["root", "saver"], user.snapshot().await.err());
+        check(&["root"], user.show_auth(v1::ShowAuthRequest {}).await.err());
+        check(&["root", "saver"], user.snapshot(v1::SnapshotRequest {}).await.err());
         check(&["root", "saver"], user.backup_chunks(Default::default()).await.err());
     }
 }
@@ -98,7 +98,7 @@ async fn a_node_that_has_not_caught_up_authorizes_against_a_confirmed_state() {
     api.handle().feed().publish(api.handle().feed().present(), None, None);
     assert_eq!(reason(api.transfer_leadership(Default::default()).await), Unauthenticated);
     assert_eq!(reason(api.member_change(remove_member("n9")).await), Unauthenticated);
-    assert_eq!(reason(api.snapshot().await), Unauthenticated);
+    assert_eq!(reason(api.snapshot(v1::SnapshotRequest {}).await), Unauthenticated);
     for serializable in [false, true] {
         let backup = v1::BackupRequest { serializable, ..Default::default() };
         assert_eq!(reason(api.backup_chunks(backup).await), Unauthenticated);
@@ -174,7 +174,7 @@ async fn a_permission_may_cover_binary_keys() {
     let get = |key: &'static [u8]| v1::GetRequest { key_bytes: key.into(), ..Default::default() };
     api.user("ann").get(get(&[0xff, 0])).await.unwrap();
     assert_eq!(reason(api.user("ann").get(get(&[0xfe])).await), PermissionDenied);
-    let shown = api.user("root").show_auth().await.unwrap();
+    let shown = api.user("root").show_auth(v1::ShowAuthRequest {}).await.unwrap();
     assert!(shown.roles.iter().any(|role| role.keys == [permission.clone()]), "{:?}", shown.roles);
 }
 
@@ -187,7 +187,7 @@ async fn a_token_authenticates_until_it_is_removed() {
     assert_eq!(reason(ann.get(get("a")).await), Unauthenticated);
     root.change(Change::AddToken(token.clone())).await.unwrap();
     ann.get(get("a")).await.unwrap();
-    let shown = root.show_auth().await.unwrap().tokens;
+    let shown = root.show_auth(v1::ShowAuthRequest {}).await.unwrap().tokens;
     assert!(shown[0].user == "ann" && shown[0].sha256 == token.sha256 && shown[0].created_s > 0, "{shown:?}");
     let by_prefix = v1::Token { sha256: token.sha256[..12].to_owned(), ..Default::default() };
     root.change(Change::RemoveToken(by_prefix.clone())).await.unwrap();
@@ -312,7 +312,7 @@ async fn watches_backups_and_member_lists_are_denied_only_by_confirmed_auth_stat
     api.script.fail_with(RequestError::ReadTimedOut { waited_ms: 1000 });
     assert_eq!(reason(unknown.watch(watch("")).await), Reason::NodeLagging);
     assert_eq!(reason(unknown.backup_chunks(Default::default()).await), Reason::NoLeader);
-    assert_eq!(reason(unknown.snapshot().await), Reason::NoLeader);
+    assert_eq!(reason(unknown.snapshot(v1::SnapshotRequest {}).await), Reason::NoLeader);
     assert_eq!(reason(unknown.member_list(Default::default()).await), Reason::NoLeader);
     let stale = v1::BackupRequest { serializable: true, ..Default::default() };
     assert_eq!(

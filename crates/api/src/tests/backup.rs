@@ -199,7 +199,7 @@ async fn the_wait_for_a_snapshot_ends_at_the_deadline_of_the_client() {
     let api = Client { timeout: Some(BRIEF), ..Client::new() };
     api.set(set("a")).await.unwrap();
     api.script.hold();
-    assert_eq!(reason(api.snapshot().await), Reason::SnapshotFailed);
+    assert_eq!(reason(api.snapshot(v1::SnapshotRequest {}).await), Reason::SnapshotFailed);
     // An abandoned backup releases its slot.
     for _ in 0..=MAX_BACKUPS {
         let backup = v1::BackupRequest { serializable: true, ..Default::default() };

@@ -53,16 +53,13 @@ pub(crate) struct Client {
 }
 
 macro_rules! calls {
-    ($($name:ident($($request:ident)?) -> $response:ty;)*) => {$(
-        calls!(@one $name($(request: $request)?) -> $response);
-    )*};
-    (@one $name:ident($($argument:ident: $request:ident)?) -> $response:ty) => {
-        fn $name(&self $(, $argument: v1::$request)?) -> impl Future<Output = Result<$response, Error>> + use<> {
+    ($($name:ident($request:ident) -> $response:ty;)*) => {$(
+        fn $name(&self, request: v1::$request) -> impl Future<Output = Result<$response, Error>> + use<> {
             let client = self.clone();
             let is_stream = matches!(stringify!($name), "watch" | "undo" | "backup_chunks");
-            async move { client.call(is_stream).await?.$name($($argument)?).await }
+            async move { client.call(is_stream).await?.$name(request).await }
         }
-    };
+    )*};
 }
 
 impl Client {
@@ -182,13 +179,13 @@ impl Client {
         keep_alive(KeepAliveRequest) -> v1::KeepAliveResponse;
         time_to_live(TimeToLiveRequest) -> v1::TimeToLiveResponse;
         leases(LeaseListRequest) -> v1::LeaseListResponse;
-        show_auth() -> v1::ShowAuthResponse;
+        show_auth(ShowAuthRequest) -> v1::ShowAuthResponse;
         change_auth(ChangeAuthRequest) -> v1::ChangeAuthResponse;
         status(StatusRequest) -> v1::StatusResponse;
         member_list(MemberListRequest) -> v1::MemberListResponse;
         member_change(MemberChangeRequest) -> v1::MemberChangeResponse;
         transfer_leadership(TransferLeadershipRequest) -> v1::TransferLeadershipResponse;
-        snapshot() -> v1::SnapshotResponse;
+        snapshot(SnapshotRequest) -> v1::SnapshotResponse;
         backup_chunks(BackupRequest) -> Stream<v1::BackupChunk>;
     }
 }

@@ -20,7 +20,7 @@ async fn a_refused_request_names_its_cause_and_changes_nothing() {
         root.run(&add_token("root", sha256)).await;
     }
     let root = root.bearer(&secret);
-    let before = root.show_auth().await.unwrap();
+    let before = root.show_auth(v1::ShowAuthRequest {}).await.unwrap();
     for (request, cause) in [
         ("Auth/Change", "the auth change is missing"),
         ("Auth/Change set_user{name:'ann' tokens:'00'}", "use add_token"),
@@ -50,7 +50,7 @@ async fn a_refused_request_names_its_cause_and_changes_nothing() {
     let txn = r#"POST /v1/txn {"request_id":"the id in the document","success":[{"delete":{"key":"a"}}]}"#;
     let refused = root.open_with(txn, &[("idempotency-key", "the-id-in-the-header")]).await.outcome().await;
     assert!(refused.unwrap_err().contains("differ: give one of them"));
-    assert_eq!(root.show_auth().await.unwrap(), before);
+    assert_eq!(root.show_auth(v1::ShowAuthRequest {}).await.unwrap(), before);
 }
 
 #[tokio::test]

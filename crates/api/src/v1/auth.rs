@@ -16,7 +16,7 @@ use super::{either, header, text_or_bytes};
 use crate::call::Call;
 
 impl Call {
-    pub(crate) async fn show_auth(self) -> Result<v1::ShowAuthResponse, Error> {
+    pub(crate) async fn show_auth(self, _: v1::ShowAuthRequest) -> Result<v1::ShowAuthResponse, Error> {
         let reply = self.service().show_auth(&self.context).await?;
         let AuthOverview { access, usage } = reply.value;
         // The built-in role is listed once a user has it.

@@ -36,7 +36,7 @@ impl Call {
         Ok(response)
     }
 
-    pub(crate) async fn health(self) -> Result<v1::HealthResponse, Error> {
+    pub(crate) async fn health(self, _: v1::HealthRequest) -> Result<v1::HealthResponse, Error> {
         let cluster_id = self.service().health(&self.context).await?.get();
         Ok(v1::HealthResponse { header: Some(v1::Header { cluster_id, ..Default::default() }) })
     }
@@ -76,7 +76,7 @@ impl Call {
         Ok(v1::TransferLeadershipResponse { header: header(reply_header), leader_id: id.get(), leader })
     }
 
-    pub(crate) async fn snapshot(self) -> Result<v1::SnapshotResponse, Error> {
+    pub(crate) async fn snapshot(self, _: v1::SnapshotRequest) -> Result<v1::SnapshotResponse, Error> {
         let Reply { header: reply_header, value: file } = self.service().snapshot(&self.context).await?;
         let index = file.last.index.get();
         Ok(v1::SnapshotResponse {

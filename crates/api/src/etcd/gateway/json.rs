@@ -19,7 +19,7 @@ use crate::error::shorten;
 use crate::etcd::large::chunk;
 use crate::grpc::transport::PREFIX_BYTES;
 use crate::method::Method;
-use crate::output::{Encoded, Piece, Skeleton};
+use crate::output::{Piece, Skeleton};
 
 static DESCRIPTORS: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(DESCRIPTOR_SET).expect("the compiled protos should be valid"));
@@ -86,7 +86,7 @@ pub(super) async fn write_piece(call: &Call, descriptor: MessageDescriptor, piec
         Piece::Messages(message) => {
             offload_write(call, descriptor, message.slice(PREFIX_BYTES..), [OPEN, "}\n"]).await
         }
-        Piece::Head(Encoded(head)) => {
+        Piece::Head(head) => {
             let text = write(descriptor, head.slice(PREFIX_BYTES..), [OPEN, ""]);
             [&text[..text.len() - "}".len()], br#","events":["#].concat().into()
         }
