@@ -262,7 +262,7 @@ impl Service {
     }
 
     /// Returns a view against which `permission` holds, and the user if auth is enabled.
-    async fn authorized_view(
+    pub(crate) async fn authorized_view(
         &self,
         context: &RequestContext,
         permission: Permission<'_>,

@@ -203,10 +203,8 @@ impl Service {
         self.deny_unauthenticated(context)?;
         let Reply { header, value: time } = self.lease_time(context, lease, false).await?;
         // A linearizable read, so that the store is at least as new as the TTL that the leader just returned.
-        let (_, store) = self.0.node.view(context, Consistency::Linearizable).await?;
-        let user =
-            self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Authenticated)?;
-        let user = user.map(str::to_owned);
+        let (_, store, user) =
+            self.authorized_view(context, Permission::Authenticated, Consistency::Linearizable).await?;
         self.deny_foreign_lease(context, &store, lease, None)?;
         let time = store.lease(lease).and(time);
         Ok(LeaseView { header, store, user, time })
@@ -235,10 +233,8 @@ impl Service {
     /// Fails if the client is not authenticated, or no leader responds in time.
     pub async fn lease_ids(&self, context: &RequestContext) -> Result<Reply<Vec<LeaseId>>, Error> {
         self.deny_unauthenticated(context)?;
-        let (header, store) = self.0.node.view(context, Consistency::Linearizable).await?;
-        let user =
-            self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Authenticated)?;
-        let user = user.map(str::to_owned);
+        let (header, store, user) =
+            self.authorized_view(context, Permission::Authenticated, Consistency::Linearizable).await?;
         let cost_bytes = KEY_BYTES * store.lease_count();
         let _work = reserve_scan(context, cost_bytes).await?;
         context.reserve_response(LEASE_ID_BYTES * store.lease_count()).await?;
@@ -274,12 +270,8 @@ impl Service {
             }
         };
         self.deny_unauthenticated(context)?;
-        let (header, store) = self.0.node.view(context, Consistency::Linearizable).await?;
-        let user = self
-            .0
-            .authorizer
-            .authorize_in(context, store.enabled_access(), Permission::Authenticated)?
-            .map(str::to_owned);
+        let (header, store, user) =
+            self.authorized_view(context, Permission::Authenticated, Consistency::Linearizable).await?;
         // The scan may visit every lease, because it skips those of other users one by one.
         let cost_bytes = KEY_BYTES * store.lease_count();
         let _work = reserve_scan(context, cost_bytes).await?;
