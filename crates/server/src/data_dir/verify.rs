@@ -58,7 +58,7 @@ pub enum VerifyError {
 }
 
 /// The result of verifying a data directory or a snapshot.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Findings {
     /// The node's metadata (`meta.json`); `None` when verifying a single file.
     pub meta: Option<Meta>,
@@ -206,14 +206,7 @@ pub fn verify_with_progress(
             result => result.map(|(_, facts)| facts),
         };
         let etcd = Some(EtcdFindings { path: source.name, result });
-        return Ok(Findings {
-            meta: None,
-            files: Vec::new(),
-            log: None,
-            corrupt_copies: Vec::new(),
-            refusal: None,
-            etcd,
-        });
+        return Ok(Findings { etcd, ..Findings::default() });
     }
     if !source.has_snapshot_prefix {
         return Err(VerifyError::Neither { path: source.name });
@@ -222,14 +215,7 @@ pub fn verify_with_progress(
     if let Err(error @ SnapshotError::TooOld { .. }) = file.result {
         return Err(error.into());
     }
-    Ok(Findings {
-        meta: None,
-        files: vec![file],
-        log: None,
-        corrupt_copies: Vec::new(),
-        refusal: None,
-        etcd: None,
-    })
+    Ok(Findings { files: vec![file], ..Findings::default() })
 }
 
 fn file(path: PathBuf, opened: Result<SnapshotFile<HostOs>, SnapshotError>) -> FileFindings {

@@ -72,12 +72,7 @@ impl PortsTls {
             if url.to_string() == config.peer_url || files.auto.is_some() {
                 return self.peers.clone();
             }
-            let verifier = Verifier::Peers {
-                member: config.name.clone(),
-                peer_url: url.to_string(),
-                cluster: OnceLock::new(),
-            };
-            Tls::open(files, verifier).ok().map(Arc::new)
+            Tls::open(files, peer_verifier(config, url.to_string())).ok().map(Arc::new)
         });
         checked.min_by_key(|tls| tls.has_defects()).or_else(|| self.peers.clone())
     }
@@ -100,11 +95,7 @@ impl PortsTls {
 /// Returns the checks for a port's own certificate, which depend on whether peers or clients connect to the port.
 fn verifier(config: &ServerConfig, audience: Audience) -> Verifier {
     match audience {
-        Audience::Peers => Verifier::Peers {
-            member: config.name.clone(),
-            peer_url: config.peer_url.clone(),
-            cluster: OnceLock::new(),
-        },
+        Audience::Peers => peer_verifier(config, config.peer_url.clone()),
         Audience::Clients | Audience::Observers => {
             let ports = [&config.client_tls, &config.peer_tls].into_iter().flatten();
             Verifier::Clients {
@@ -113,6 +104,10 @@ fn verifier(config: &ServerConfig, audience: Audience) -> Verifier {
             }
         }
     }
+}
+
+fn peer_verifier(config: &ServerConfig, peer_url: String) -> Verifier {
+    Verifier::Peers { member: config.name.clone(), peer_url, cluster: OnceLock::new() }
 }
 
 /// A bound socket.

@@ -55,16 +55,12 @@ impl ServerCertVerifier for CaVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match &self.issuers {
-            Issuers::Trusted(trust) => trust.verify_at(Purpose::Server, end_entity, intermediates, now)?,
-            Issuers::System => super::system_cas().map_err(Error::General)?.verify_at(
-                Purpose::Server,
-                end_entity,
-                intermediates,
-                now,
-            )?,
-            Issuers::Any => {}
-        }
+        let trust = match &self.issuers {
+            Issuers::Trusted(trust) => trust,
+            Issuers::System => &super::system_cas().map_err(Error::General)?,
+            Issuers::Any => return Ok(ServerCertVerified::assertion()),
+        };
+        trust.verify_at(Purpose::Server, end_entity, intermediates, now)?;
         Ok(ServerCertVerified::assertion())
     }
 
