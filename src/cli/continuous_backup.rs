@@ -16,7 +16,7 @@ use super::exit::{Code, Failure, print_stderr};
 use super::output;
 use super::render::{line, table};
 use super::serve::adopt_budget;
-use super::snapshots::bar;
+use super::snapshots::progress;
 use super::subcommands::run_to_completion;
 
 pub const BACKUPS_NOTES: &str = "\
@@ -78,15 +78,6 @@ async fn catalogs(url: &str, keys: &Keys, series: Option<&str>) -> Result<Vec<Ca
     let url = BackupUrl::parse(url).map_err(|why| Failure::new(Code::BadArguments, why))?;
     Ok(Catalog::all(&bucket::open(&url, None).map_err(Error::from)?, keys, series.unwrap_or_default())
         .await?)
-}
-
-/// Shows a progress bar until the result is dropped.
-fn progress(name: &'static str) -> impl FnMut(u64, u64) + Send {
-    let bar = bar(name);
-    move |done, total| {
-        bar.set_length(total);
-        bar.set_position(done);
-    }
 }
 
 impl PointArgs {

@@ -11,7 +11,7 @@ use super::command_line::RecoverArgs;
 use super::confirm::confirm;
 use super::exit::{Code, Failure, print_stderr};
 use super::output::{self, quoted};
-use super::snapshots::bar;
+use super::snapshots::progress;
 use super::subcommands::run_to_completion;
 
 impl From<RecoverError> for Failure {
@@ -47,12 +47,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
     if !args.yes {
         run_to_completion(confirm(&format!("Create a new one-member cluster in {target}?")))?;
     }
-    let bar = bar("recover");
-    let originals = recovery.write(args.data_dir.as_deref(), |done, total| {
-        bar.set_length(total);
-        bar.set_position(done);
-    });
-    bar.finish_and_clear();
+    let originals = recovery.write(args.data_dir.as_deref(), progress("recover"));
     let name = &recovery.meta.name;
     let cluster = recovery.meta.cluster_id;
     let originals = shown(&originals?);

@@ -43,26 +43,23 @@ impl From<BackupError> for Failure {
 
 impl From<RestoreError> for Failure {
     fn from(error: RestoreError) -> Self {
-        match error {
-            RestoreError::Config(error) => error.into(),
-            RestoreError::Source(ref source) => {
-                Self::new(source_code(source), format!("nothing was restored: {error}"))
-            }
+        let code = match error {
+            RestoreError::Config(error) => return error.into(),
+            RestoreError::Source(ref source) => source_code(source),
             RestoreError::Unreadable(_)
             | RestoreError::Etcd(EtcdError::Io(_))
             | RestoreError::Inside { .. }
             | RestoreError::Directory(
                 DirectoryError::NotEmpty { .. } | DirectoryError::NotADirectory { .. },
-            ) => Self::new(Code::InvalidInput, format!("nothing was restored: {error}")),
+            ) => Code::InvalidInput,
             RestoreError::Directory(_)
             | RestoreError::Snapshot(_)
             | RestoreError::Etcd(EtcdError::Corrupt(_) | EtcdError::TooLarge(_) | EtcdError::Memory(_))
             | RestoreError::Load(_)
             | RestoreError::Members(_)
-            | RestoreError::UnknownFormat { .. } => {
-                Self::new(Code::Error, format!("nothing was restored: {error}"))
-            }
-        }
+            | RestoreError::UnknownFormat { .. } => Code::Error,
+        };
+        Self::new(code, format!("nothing was restored: {error}"))
     }
 }
 
@@ -241,11 +238,7 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     }
     let keys = args.plaintext.apply(backup_key::load(config.backup_key_file.as_deref())?);
     let replayed = args.point.replay(&args.file, &keys, &args.settings.flags)?;
-    let bar = bar("restore");
-    let progress = |done, total| {
-        bar.set_length(total);
-        bar.set_position(done);
-    };
+    let progress = progress("restore");
     let restored = match replayed {
         Some(state) => restore::restore_replayed(&state, args.point.goal(), &config, progress),
         None => {
@@ -253,7 +246,6 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
             restore::restore(&args.file, &config, &keys, progress)
         }
     };
-    bar.finish_and_clear();
     let restored = restored.map_err(|error| restore_failure(&args.file, error))?;
     restored.etcd.iter().for_each(warn_about_import);
     if let Some(warning) = &restored.warning {
@@ -291,12 +283,7 @@ pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
     }
     refuse_terminal(path)?;
     check_symlinks(path)?;
-    let bar = bar("verify");
-    let findings = verify_with_progress(path, &keys, |done, total| {
-        bar.set_length(total);
-        bar.set_position(done);
-    });
-    bar.finish_and_clear();
+    let findings = verify_with_progress(path, &keys, progress("verify"));
     let findings = findings.map_err(|error| {
         let code = match &error {
             VerifyError::Directory(DirectoryError::InUse { .. }) => {
@@ -352,25 +339,26 @@ fn refuse_terminal(file: &Path) -> Result<(), Failure> {
 }
 
 fn corruption_message(path: &Path, parts: usize, corrupt: usize, newer_parts: usize) -> String {
-    let path = path.display();
-    match (corrupt - newer_parts, newer_parts) {
-        (0, newer) => format!(
-            "{path}: {newer} of {parts} parts were written by a newer version (each snapshot and \
-            the log count as one part)"
-        ),
-        (corrupt, 0) => format!(
-            "{path}: {corrupt} of {parts} parts are corrupt (each snapshot and the log count as one part)"
-        ),
+    let what = match (corrupt - newer_parts, newer_parts) {
+        (0, newer) => format!("{newer} of {parts} parts were written by a newer version"),
+        (corrupt, 0) => format!("{corrupt} of {parts} parts are corrupt"),
         (corrupt, newer) => {
-            format!(
-                "{path}: {corrupt} of {parts} parts are corrupt, and {newer} were written by a newer version (each \
-                 snapshot and the log count as one part)"
-            )
+            format!("{corrupt} of {parts} parts are corrupt, and {newer} were written by a newer version")
         }
-    }
+    };
+    format!("{}: {what} (each snapshot and the log count as one part)", path.display())
 }
 
 /// A progress bar in bytes.
 pub(super) fn bar(name: &'static str) -> ProgressBar {
     output::progress_bar(name, 0, "{prefix:7} [{bar:40}] {percent:>3} %  {bytes} of {total_bytes}")
+}
+
+/// Returns a callback that shows the bytes done and their total in a [`bar`], which disappears when it is dropped.
+pub(super) fn progress(name: &'static str) -> impl FnMut(u64, u64) + Send {
+    let bar = bar(name);
+    move |done, total| {
+        bar.set_length(total);
+        bar.set_position(done);
+    }
 }
