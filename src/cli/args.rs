@@ -11,7 +11,7 @@ use lograft_client::{HttpUrl, Options, TlsFiles};
 use lograft_config::parse_duration;
 use lograft_types::{file, token};
 
-use super::exit::{Code, Failure};
+use super::exit::Failure;
 use super::output::{quoted, quoted_bytes};
 
 pub const EXIT_CODES: &str = "\
@@ -94,7 +94,7 @@ impl ClientArgs {
         };
         let token = match &self.username {
             Some(user) if self.token_file.is_none() => super::login::token(user, options.clone())?,
-            Some(_) | None => self.token().map_err(|why| Failure::new(Code::InvalidInput, why))?,
+            Some(_) | None => self.token().map_err(Failure::invalid)?,
         };
         Ok(Options { endpoints, token, ..options })
     }
@@ -145,7 +145,7 @@ impl ClientArgs {
 
 /// Rejects a path argument that is, or lies below, a dangling symbolic link.
 pub fn check_symlinks(path: &Path) -> Result<(), Failure> {
-    file::check_symlinks(path).map_err(|error| Failure::new(Code::InvalidInput, error.to_string()))
+    file::check_symlinks(path).map_err(|error| Failure::invalid(error.to_string()))
 }
 
 /// Parses the path of a data directory, which may be that of a node that was started as etcd.

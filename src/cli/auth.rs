@@ -10,7 +10,7 @@ use clap::{Args, Subcommand, value_parser};
 
 use super::args::ClientArgs;
 use super::args::check_symlinks;
-use super::exit::{Code, Failure, print_stderr};
+use super::exit::{Failure, print_stderr};
 use super::output;
 use super::render;
 use super::subcommands::{INTERRUPTED_WRITE, raw_client, run};
@@ -124,7 +124,7 @@ impl KeyArgs {
                      contain a *)",
                     output::quoted(prefix)
                 );
-                return Err(Failure::new(Code::InvalidInput, why));
+                return Err(Failure::invalid(why));
             }
         }
         Ok(())
@@ -340,13 +340,10 @@ pub fn token(subcommand: &TokenCommand) -> Result<(), Failure> {
             };
             check_symlinks(path)?;
             let unwritable = |error| {
-                Failure::new(
-                    Code::InvalidInput,
-                    format!(
-                        "cannot write a token to {}: {error} (the path must name a new file)",
-                        path.display()
-                    ),
-                )
+                Failure::invalid(format!(
+                    "cannot write a token to {}: {error} (the path must name a new file)",
+                    path.display()
+                ))
             };
             // Require a new file: an existing one may be readable by others, or hold another token.
             let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);

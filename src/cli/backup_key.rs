@@ -9,7 +9,7 @@ use clap::Args;
 use lograft_continuous_backup::keys::{Keys, MAX_KEYS};
 
 use super::args::unless_empty;
-use super::exit::{Code, Failure};
+use super::exit::Failure;
 use super::output;
 
 pub(super) const BACKUP_KEY_NOTES: &str = "\
@@ -57,7 +57,7 @@ impl PlaintextArgs {
 }
 
 pub(super) fn load(path: Option<&Path>) -> Result<Keys, Failure> {
-    Keys::load(path).map_err(|why| Failure::new(Code::InvalidInput, why))
+    Keys::load(path).map_err(Failure::invalid)
 }
 
 pub(super) fn generate(args: &BackupKeyArgs) -> Result<(), Failure> {
@@ -67,16 +67,13 @@ pub(super) fn generate(args: &BackupKeyArgs) -> Result<(), Failure> {
     }
     let file = args.file.display();
     if args.add && load(Some(&args.file))?.ids().names().len() == MAX_KEYS {
-        return Err(Failure::new(
-            Code::InvalidInput,
-            format!("{file} has {MAX_KEYS} keys: remove an old one"),
-        ));
+        return Err(Failure::invalid(format!("{file} has {MAX_KEYS} keys: remove an old one")));
     }
     write(args, &text).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
-            Failure::new(Code::InvalidInput, format!("{file} exists: to add a key to it, pass --add"))
+            Failure::invalid(format!("{file} exists: to add a key to it, pass --add"))
         }
-        _ => Failure::new(Code::Error, format!("cannot write {file}: {error}")),
+        _ => Failure::error(format!("cannot write {file}: {error}")),
     })?;
     let id = Keys::parse(&text).expect("a generated key should be valid").ids();
     output::print(&format!("{file}: new key {id}. Keep a copy apart from the cluster and from the backup.\n"))

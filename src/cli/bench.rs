@@ -153,14 +153,14 @@ fn verdict(report: &Report) -> Result<(), Failure> {
         let unread = check.unread;
         let message =
             format!("the read-back check failed: {wrong} keys have wrong values, {unread} cannot be read");
-        return Err(Failure::new(Code::Error, message));
+        return Err(Failure::error(message));
     }
     if report.interrupted {
         let message = "interrupted: the results are partial";
         return Err(Failure::new(Code::Interrupted, message));
     }
     if tallies().all(|tally| tally.succeeded() == 0) {
-        return Err(Failure::new(Code::Error, format!("no operation succeeded: {first}")));
+        return Err(Failure::error(format!("no operation succeeded: {first}")));
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use lograft_server::ca::{self, ADMIN, CertificateAuthority, Folders, Pair, VALID_DAYS, days};
 
-use super::exit::{Code, Failure};
+use super::exit::Failure;
 use super::output;
 use lograft_types::check_name;
 
@@ -103,11 +103,11 @@ pub fn run(subcommand: &CertCommand) -> Result<(), Failure> {
     {
         let named = nodes.iter().try_for_each(|name| check_name(name));
         let made = named.and_then(|()| Folders::provide(&location.dir, nodes, &hosts.hosts));
-        let made = made.map_err(|why| Failure::new(Code::InvalidInput, why))?;
+        let made = made.map_err(Failure::invalid)?;
         let line = |folder: &PathBuf| format!("wrote {}\n", folder.display());
         return output::print(&made.iter().map(line).collect::<String>());
     }
-    let made = make(subcommand).map_err(|why| Failure::new(Code::InvalidInput, why))?;
+    let made = make(subcommand).map_err(Failure::invalid)?;
     let line = |Pair { cert, key }: &Pair| format!("wrote {} and {}\n", cert.display(), key.display());
     output::print(&made.iter().map(line).collect::<String>())
 }

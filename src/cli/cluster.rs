@@ -49,19 +49,18 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), Failure> {
         return temporary::run(args);
     }
     let mut plan = Plan::new(args).map_err(|message| Failure::new(Code::BadArguments, message))?;
-    let failure = |message| Failure::new(Code::Error, message);
     check_symlinks(&args.data_dir)?;
     plan.nodes.iter().try_for_each(|node| check_symlinks(&node.data_dir))?;
     // An existing directory may be in use by another cluster, so lock it before anything else. A new one cannot be.
     let lock = args.data_dir.exists().then(|| lock(&args.data_dir)).transpose()?;
-    plan.try_directories().map_err(failure)?;
-    plan.try_ports().map_err(failure)?;
-    plan.divide_memory(detect_budget(None)).map_err(failure)?;
-    Directory::make(&args.data_dir).map_err(|error| failure(error.to_string()))?;
+    plan.try_directories().map_err(Failure::error)?;
+    plan.try_ports().map_err(Failure::error)?;
+    plan.divide_memory(detect_budget(None)).map_err(Failure::error)?;
+    Directory::make(&args.data_dir).map_err(|error| Failure::error(error.to_string()))?;
     let _lock = lock.map_or_else(|| self::lock(&args.data_dir), Ok)?;
-    plan.certify().map_err(failure)?;
+    plan.certify().map_err(Failure::error)?;
     let is_new = !plan.nodes.iter().any(|node| Directory::is_begun(&node.data_dir));
-    plan.bootstrap().map_err(failure)?;
+    plan.bootstrap().map_err(Failure::error)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
     runtime.block_on(async {
         let signals = Signals::without_hangup().map_err(cannot_start)?;
@@ -71,14 +70,13 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), Failure> {
 
 /// Locks the cluster's directory until the file is dropped. Otherwise two supervisors could compete for the same nodes.
 fn lock(dir: &Path) -> Result<File, Failure> {
-    let failure = |message| Failure::new(Code::Error, message);
     let shown = dir.display();
-    let file = File::open(dir).map_err(|error| failure(format!("cannot open {shown}: {error}")))?;
+    let file = File::open(dir).map_err(|error| Failure::error(format!("cannot open {shown}: {error}")))?;
     file.try_lock().map_err(|error| match error {
-        TryLockError::WouldBlock => failure(format!(
+        TryLockError::WouldBlock => Failure::error(format!(
             "another `lograft cluster` uses {shown}: stop it, or use another --data-dir; nothing was started"
         )),
-        TryLockError::Error(error) => failure(format!("cannot lock {shown}: {error}")),
+        TryLockError::Error(error) => Failure::error(format!("cannot lock {shown}: {error}")),
     })?;
     Ok(file)
 }
@@ -158,7 +156,7 @@ async fn supervise(
                     }
                 }
                 match event {
-                    Event::TimedOut(why) => break Err(Failure::new(Code::Error, why)),
+                    Event::TimedOut(why) => break Err(Failure::error(why)),
                     Event::Waiting(line) => print_stderr(&line),
                     Event::Started { .. }
                     | Event::Died { .. }
@@ -186,8 +184,7 @@ fn failed_to_start(plan: &Plan, event: &Event) -> Option<(usize, Failure)> {
     let name = &plan.nodes[*node].name;
     let last_line = last_lines.last().map(|line| line.strip_prefix("lograft: ").unwrap_or(line));
     let why = last_line.map_or_else(|| reason.clone(), str::to_owned);
-    let failure =
-        Failure::new(Code::Error, format!("{name} could not start, so the cluster is stopped: {why}"));
+    let failure = Failure::error(format!("{name} could not start, so the cluster is stopped: {why}"));
     Some((*node, failure))
 }
 

@@ -19,7 +19,7 @@ pub(super) fn warn_irreversible(change: &str) {
 pub(super) async fn confirm(question: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         let why = "nothing was changed: stdin is not a terminal, so pass --yes to confirm";
-        return Err(Failure::new(Code::InvalidInput, why));
+        return Err(Failure::invalid(why));
     }
     drop(write!(std::io::stderr(), "{question} [y/N] "));
     // Read on another thread, so that the runtime still handles Ctrl-C.

@@ -111,7 +111,7 @@ impl PointArgs {
         };
         // A minute allows for the difference between two clocks.
         if self.at > Some(unix_time_ms() + 60_000) {
-            return Err(Failure::new(Code::InvalidInput, "--at is in the future: check its time zone"));
+            return Err(Failure::invalid("--at is in the future: check its time zone"));
         }
         let on_mismatch = if self.accept_hash_mismatch { OnMismatch::Accept } else { OnMismatch::Fail };
         let budget = adopt_budget(flags)?;
@@ -153,8 +153,7 @@ pub(super) fn verify(url: &str, keys: &Keys, series: Option<&str>, format: Forma
     })?;
     output::print(&render(format, &all))?;
     let first = all.iter().find_map(|(_, problems)| problems.as_ref()?.first());
-    first
-        .map_or(Ok(()), |problem| Err(Failure::new(Code::Error, format!("the backup is corrupt: {problem}"))))
+    first.map_or(Ok(()), |problem| Err(Failure::error(format!("the backup is corrupt: {problem}"))))
 }
 
 /// A series, with its corruption if it was verified.

@@ -8,7 +8,7 @@ use clap::Args;
 
 use super::args::{ClientArgs, Format};
 use super::confirm::{confirm, warn_irreversible};
-use super::exit::{Code, Failure, print_stderr};
+use super::exit::{Failure, print_stderr};
 use super::hint;
 use super::history::prefix_flag;
 use super::keys::{Columns, Target, bytes, print_list_with};
@@ -64,7 +64,7 @@ pub fn del(args: &DelArgs) -> Result<(), Failure> {
         Target::Prefix(prefix) if prefix.is_empty() => {
             let why = "an empty prefix would delete every key: use non-empty prefixes, or the HTTP request \
                        DELETE /v1/kv?start=%00";
-            Err(Failure::new(Code::InvalidInput, why))
+            Err(Failure::invalid(why))
         }
         Target::Prefix(prefix) if args.dry_run => run(dry_run(&client, args, prefix), "interrupted"),
         Target::Prefix(prefix) => run_to_completion(delete_prefix(&client, args, prefix)),
@@ -145,7 +145,7 @@ async fn delete_prefix(client: &Client, args: &DelArgs, prefix: &OsStr) -> Resul
         Err(failure) if was_retried => {
             let message =
                 format!("{failure}; outcome unknown: keys may have been deleted; {}", find_revisions());
-            return Err(Failure::new(Code::Error, message));
+            return Err(Failure::error(message));
         }
         result => result?,
     }

@@ -24,8 +24,7 @@ pub fn man(subcommand: &[String]) -> Result<(), Failure> {
     }
     let mut page = Vec::new();
     let rendered = Man::new(command).source(concat!("lograft ", env!("CARGO_PKG_VERSION"))).render(&mut page);
-    rendered
-        .map_err(|error| Failure::new(Code::Error, format!("cannot generate the manual page: {error}")))?;
+    rendered.map_err(|error| Failure::error(format!("cannot generate the manual page: {error}")))?;
     output::print_bytes(&page)
 }
 

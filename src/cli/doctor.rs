@@ -86,7 +86,7 @@ pub(super) fn run(args: &DoctorArgs) -> Result<(), Failure> {
     })?;
     let wrong = findings.iter().filter(|finding| finding.grade == Grade::Error).count();
     if wrong > 0 {
-        Err(Failure::new(Code::Error, format!("{wrong} of {} checks failed", findings.len())))
+        Err(Failure::error(format!("{wrong} of {} checks failed", findings.len())))
     } else {
         Ok(())
     }

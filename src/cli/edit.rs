@@ -84,7 +84,7 @@ fn editor() -> Result<OsString, Failure> {
         None if std::io::stdin().is_terminal() => Ok("vi".into()),
         None => {
             let why = "edit needs a terminal or $EDITOR: in a script, use `lograft set --if-mod-revision`";
-            Err(Failure::new(Code::InvalidInput, why))
+            Err(Failure::invalid(why))
         }
     }
 }
@@ -101,7 +101,7 @@ fn create_draft(key: &[u8], value: &[u8]) -> Result<PathBuf, Failure> {
 }
 
 fn cannot_write(draft: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(Code::Error, format!("cannot write {}: {error}", draft.display()))
+    Failure::error(format!("cannot write {}: {error}", draft.display()))
 }
 
 /// Runs the editor through the shell, because it may have arguments. Ctrl-C is left to the editor.
@@ -113,7 +113,7 @@ async fn run_editor(editor: OsString, draft: &Path) -> Result<(), Failure> {
         Ok(status) => status.to_string(),
         Err(error) => error.to_string(),
     };
-    Err(Failure::new(Code::Error, format!("not saved: the editor `{}` failed ({why})", editor.display())))
+    Err(Failure::error(format!("not saved: the editor `{}` failed ({why})", editor.display())))
 }
 
 /// Stores the value if the key is still as in `old`, and returns the revision of the write.

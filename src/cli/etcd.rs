@@ -11,7 +11,7 @@ use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use tracing::{info, warn};
 
-use super::exit::{Code, Failure};
+use super::exit::Failure;
 use super::{logging, node, output, serve};
 
 const NOT_CHECKED: &str = "
@@ -93,7 +93,7 @@ fn check(flags: &[String], env: &BTreeMap<String, String>) -> Result<(), Failure
     }
     output::print(NOT_CHECKED)?;
     if findings.iter().any(|finding| finding.grade == Grade::Error) {
-        return Err(Failure::new(Code::Error, "this member cannot be taken over: fix the errors above"));
+        return Err(Failure::error("this member cannot be taken over: fix the errors above"));
     }
     output::print("\nThis member can be taken over.\n")
 }

@@ -49,6 +49,16 @@ impl Failure {
         Self { code, message: message.into() }
     }
 
+    /// A failure with [`Code::Error`].
+    pub fn error(message: impl Into<String>) -> Self {
+        Self::new(Code::Error, message)
+    }
+
+    /// A failure with [`Code::InvalidInput`].
+    pub fn invalid(message: impl Into<String>) -> Self {
+        Self::new(Code::InvalidInput, message)
+    }
+
     /// Prints one line on stderr.
     pub fn report(&self) -> ExitCode {
         if !self.message.is_empty() {
@@ -91,7 +101,7 @@ impl std::error::Error for Failure {}
 
 /// The failure for when the async runtime or the signal handlers cannot be set up.
 pub fn cannot_start(error: std::io::Error) -> Failure {
-    Failure::new(Code::Error, format!("cannot start: {error}"))
+    Failure::error(format!("cannot start: {error}"))
 }
 
 /// Formats an error with its causes, skipping any cause that the message already includes.
@@ -238,11 +248,11 @@ mod tests {
 
     #[test]
     fn a_failure_keeps_its_code_on_the_way_through_anyhow() {
-        let failure = Failure::new(Code::InvalidInput, "no");
+        let failure = Failure::invalid("no");
         assert_eq!(Failure::from(anyhow::Error::from(failure.clone())), failure);
         let error = anyhow::anyhow!("inner").context("outer");
-        assert_eq!(Failure::from(error), Failure::new(Code::Error, "outer: inner"));
+        assert_eq!(Failure::from(error), Failure::error("outer: inner"));
         let error = anyhow::anyhow!("inner").context("inner: what to do");
-        assert_eq!(Failure::from(error), Failure::new(Code::Error, "inner: what to do"), "nothing twice");
+        assert_eq!(Failure::from(error), Failure::error("inner: what to do"), "nothing twice");
     }
 }

@@ -82,7 +82,7 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
     let mut text = match args.format {
         ExportFormat::Jsonl => String::new(),
         ExportFormat::Yaml | ExportFormat::NestedJson => {
-            check_folder(prefix).map_err(|why| Failure::new(Code::InvalidInput, why))?;
+            check_folder(prefix).map_err(Failure::invalid)?;
             String::new()
         }
         ExportFormat::Json => "{".to_owned(),
@@ -158,5 +158,5 @@ fn json_member(entry: &Entry, is_first: bool) -> Result<String, &'static str> {
 
 fn refusal(key: &[u8], why: &str) -> Failure {
     let message = format!("cannot export {} in this format: {why}; use --format jsonl", quote_key(key));
-    Failure::new(Code::InvalidInput, message)
+    Failure::invalid(message)
 }

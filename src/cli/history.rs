@@ -431,8 +431,7 @@ async fn confirm_snapshots(client: &RawClient, args: &ClientArgs) -> Result<(), 
 }
 
 async fn confirm_at_client_url(member: &v1::Member, args: &ClientArgs) -> Result<(), Failure> {
-    let endpoint =
-        client_endpoint(member).ok_or_else(|| Failure::new(Code::Error, "its client URL is unknown"))?;
+    let endpoint = client_endpoint(member).ok_or_else(|| Failure::error("its client URL is unknown"))?;
     confirm_snapshot(vec![endpoint], member, args).await
 }
 
@@ -449,7 +448,7 @@ async fn confirm_snapshot(
     let client = RawClient::new(&Options { command_timeout, ..options })?;
     let header = client.snapshot().await?.header.unwrap_or_default();
     if header.node_id != member.id {
-        return Err(Failure::new(Code::Error, "from here, its client URL leads to another node"));
+        return Err(Failure::error("from here, its client URL leads to another node"));
     }
     Ok(())
 }

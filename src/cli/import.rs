@@ -219,7 +219,7 @@ impl Job<'_> {
         if plan.is_indivisible && apply::batches(&plan.changes).len() > 1 {
             // After an interruption, a second run would delete the keys that the first has moved.
             let why = "a move with --delete must fit one transaction: use `cp --delete`, then `del --prefix`";
-            return Err(Failure::new(Code::InvalidInput, why));
+            return Err(Failure::invalid(why));
         }
         mistakes::check_prefix(contents, &plan)?;
         mistakes::check_exclusions(contents, &plan, self.yes || self.dry_run)?;

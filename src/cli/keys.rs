@@ -362,7 +362,7 @@ fn set(args: &SetArgs) -> Result<(), Failure> {
             // An empty value is most likely a mistake: a script without a terminal, a command that printed nothing.
             value if value.is_empty() => {
                 let message = "no value was given, and stdin is empty: pass '' to store an empty value";
-                return Err(Failure::new(Code::InvalidInput, message));
+                return Err(Failure::invalid(message));
             }
             value => value,
         },
@@ -395,7 +395,7 @@ async fn send_set(
             client.raw().grant(v1::GrantRequest { ttl_ms, id: 0, name: "set --ttl".to_owned() }).await;
         request.lease = match granted {
             Err(Error::UnknownOutcome(_)) => {
-                return Err(Failure::new(Code::Error, "not applied: no lease for --ttl was granted in time"));
+                return Err(Failure::error("not applied: no lease for --ttl was granted in time"));
             }
             granted => granted?.id,
         };
@@ -518,7 +518,7 @@ pub(super) async fn print_list_with(
     if incomplete {
         let message = "too many keys to sort in one response: narrow the range with a longer --prefix, --start \
                        and --end, or --min-mod-revision";
-        return Err(Failure::new(Code::Error, message));
+        return Err(Failure::error(message));
     }
     Ok(count)
 }

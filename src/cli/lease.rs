@@ -8,7 +8,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 
 use super::args::{ClientArgs, Format};
-use super::exit::{Code, Failure, print_stderr};
+use super::exit::{Failure, print_stderr};
 use super::render::lease::LeaseStatus;
 use super::subcommands::{INTERRUPTED_WRITE, client, run, sleep_or_pend};
 use super::{output, render};
@@ -145,7 +145,7 @@ fn keep_alive(client: &RawClient, id: u64, once: bool, format: Format) -> Result
                     biased;
                     () = sleep_or_pend(until.map(|until| until.saturating_duration_since(sent))) => {
                         let why = format!("lease {id} was not renewed in time and may have expired");
-                        return Err(Failure::new(Code::Error, why));
+                        return Err(Failure::error(why));
                     }
                     kept = client.keep_alive(id) => kept,
                 };
@@ -162,13 +162,10 @@ fn keep_alive(client: &RawClient, id: u64, once: bool, format: Format) -> Result
                 };
                 until = Some(sent + Duration::from_millis(kept.ttl_ms));
                 if kept.ttl_ms == 0 {
-                    return Err(Failure::new(
-                        Code::Error,
-                        format!(
-                            "lease {id} not found: it has expired, was revoked, \
+                    return Err(Failure::error(format!(
+                        "lease {id} not found: it has expired, was revoked, \
                     or was never granted"
-                        ),
-                    ));
+                    )));
                 }
                 let pause = Duration::from_millis(kept.ttl_ms / 3).saturating_sub(sent.elapsed());
                 output::print(&render::lease::kept(format, kept))?;

@@ -102,8 +102,7 @@ pub struct ElectArgs {
 
 /// Listens for Ctrl-C, SIGTERM and SIGHUP.
 fn signals() -> Result<Signals, Failure> {
-    Signals::install()
-        .map_err(|error| Failure::new(Code::Error, format!("cannot install signal handlers: {error}")))
+    Signals::install().map_err(|error| Failure::error(format!("cannot install signal handlers: {error}")))
 }
 
 /// Waits for a lock, and runs a command while it is held.
@@ -145,7 +144,7 @@ async fn run_command(
         Ok(child) => child,
         Err(error) => {
             release(lock).await;
-            return Err(Failure::new(Code::InvalidInput, format!("{}: {error}", program.display())));
+            return Err(Failure::invalid(format!("{}: {error}", program.display())));
         }
     };
     // Dropping the lock would release it. After an error or a panic the command may still run, so the lease is then
@@ -223,10 +222,7 @@ fn unanswered(why: Failure) -> Failure {
     if why.code != Code::NotAcquired {
         return why;
     }
-    Failure::new(
-        Code::Error,
-        "timed out: the cluster did not respond; run `lograft doctor` to find the cause",
-    )
+    Failure::error("timed out: the cluster did not respond; run `lograft doctor` to find the cause")
 }
 
 /// Waits for the timeout or a signal, and returns the corresponding failure.
@@ -247,7 +243,7 @@ async fn run_locked(
     lock: &Lock,
     stop: &mut Signals,
 ) -> Result<ExitStatus, Failure> {
-    let cannot = |error| Failure::new(Code::Error, format!("cannot wait for the command: {error}"));
+    let cannot = |error| Failure::error(format!("cannot wait for the command: {error}"));
     let pid = child.id().expect("the child should not have been reaped yet");
     tokio::select! {
         ended = child.wait() => {
@@ -310,7 +306,7 @@ async fn hold(lock: Lock, stop: &mut Signals) -> Result<(), Failure> {
             let why = format!("the lock or leadership is lost: {}", why_lost(&lock));
             // Exit promptly: another candidate may already lead, and the caller learns of the loss only from the exit.
             let _ = timeout(LAST_REQUEST, release(lock)).await;
-            Err(Failure::new(Code::Error, why))
+            Err(Failure::error(why))
         }
         _ = stop.any() => {
             release(lock).await;

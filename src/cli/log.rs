@@ -17,7 +17,7 @@ use lograft_types::{EntryId, EntryKind};
 
 use lograft_actor::snapshot_files;
 
-use super::exit::{Code, Failure, print_stderr};
+use super::exit::{Failure, print_stderr};
 use super::output;
 use crate::cli::args::check_symlinks;
 use crate::cli::command_line::LogArgs;
@@ -35,10 +35,10 @@ pub(super) fn run(args: &LogArgs) -> Result<(), Failure> {
     let directory = Directory::open_for_inspection(&args.dir).map_err(refused)?;
     let Some(meta) = directory.meta() else {
         let message = format!("{} is not a data directory of lograft", args.dir.display());
-        return Err(Failure::new(Code::InvalidInput, message));
+        return Err(Failure::invalid(message));
     };
     let files = snapshot_files::frames_in(&args.dir, meta.cluster_id);
-    let files = files.map_err(|error| Failure::new(Code::Error, error.to_string()))?;
+    let files = files.map_err(|error| Failure::error(error.to_string()))?;
     let snapshot = files.first().map_or(EntryId::ORIGIN, |file| file.last);
     let read = || records(HostOs, &args.dir, meta.identity(), snapshot);
     let live = live_entries(read());
@@ -58,23 +58,18 @@ pub(super) fn run(args: &LogArgs) -> Result<(), Failure> {
             print_stderr(&torn.to_string());
             Ok(())
         }
-        Some(problem @ (Problem::NoLog(_) | Problem::Corrupt(_))) => {
-            Err(Failure::new(Code::Error, problem.to_string()))
-        }
+        Some(problem @ (Problem::NoLog(_) | Problem::Corrupt(_))) => Err(Failure::error(problem.to_string())),
     }
 }
 
 fn refused(error: DirectoryError) -> Failure {
     match error {
-        DirectoryError::InUse { path } => Failure::new(
-            Code::Error,
-            format!(
-                "{} is in use: the log of a running node cannot be read; stop the node first, or use `lograft status`",
-                path.display()
-            ),
-        ),
-        error @ DirectoryError::NoMeta { .. } => Failure::new(Code::InvalidInput, error.to_string()),
-        error => Failure::new(Code::Error, error.to_string()),
+        DirectoryError::InUse { path } => Failure::error(format!(
+            "{} is in use: the log of a running node cannot be read; stop the node first, or use `lograft status`",
+            path.display()
+        )),
+        error @ DirectoryError::NoMeta { .. } => Failure::invalid(error.to_string()),
+        error => Failure::error(error.to_string()),
     }
 }
 

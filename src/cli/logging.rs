@@ -37,7 +37,7 @@ use lograft_actor::sanitize::sanitize;
 use lograft_config::etcd::LogOutput;
 use lograft_config::{LogFormat, LogLevel};
 
-use super::exit::{Code, Failure};
+use super::exit::Failure;
 
 /// The maximum number of queued log lines.
 const MAX_QUEUED_LINES: usize = 4096;
@@ -76,7 +76,7 @@ impl Tee {
                 LogOutput::File { path, creates_dirs } => {
                     let file = open_file(path, *creates_dirs).map_err(|error| {
                         let message = format!("--log-outputs: cannot open {}: {error}", path.display());
-                        Failure::new(Code::Error, message)
+                        Failure::error(message)
                     })?;
                     sinks.push(Box::new(file));
                 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use lograft_client::{Options, RawClient, v1};
 use lograft_types::Reason;
 
-use super::exit::{Code, Failure};
+use super::exit::Failure;
 use super::subcommands::run_to_completion;
 
 /// Returns the token for `user`; `None` if auth is disabled. A process logs in only once.
@@ -19,7 +19,7 @@ pub(super) fn token(user: &str, options: Options) -> Result<Option<String>, Fail
     let password = match std::env::var("LOGRAFT_PASSWORD") {
         Ok(password) if !password.is_empty() => password,
         _ => rpassword::prompt_password("Password: ").map_err(|error| {
-            invalid(format!("cannot ask for the password ({error}): set LOGRAFT_PASSWORD"))
+            Failure::invalid(format!("cannot ask for the password ({error}): set LOGRAFT_PASSWORD"))
         })?,
     };
     let login = v1::LoginRequest { user: user.to_owned(), password };
@@ -54,22 +54,18 @@ async fn stay_logged_in(
 
 /// Asks for a new password twice, or reads the first line of stdin if that is not a terminal.
 pub(super) fn new_password() -> Result<String, Failure> {
-    let unreadable = |error| invalid(format!("cannot read the password: {error}"));
+    let unreadable = |error| Failure::invalid(format!("cannot read the password: {error}"));
     let password = if std::io::stdin().is_terminal() {
         let password = rpassword::prompt_password("New password: ").map_err(unreadable)?;
         if rpassword::prompt_password("Repeat it: ").map_err(unreadable)? != password {
-            return Err(invalid("nothing was changed: the passwords differ"));
+            return Err(Failure::invalid("nothing was changed: the passwords differ"));
         }
         password
     } else {
         std::io::stdin().lines().next().transpose().map_err(unreadable)?.unwrap_or_default()
     };
     if password.is_empty() {
-        return Err(invalid("the password is empty: to remove a password, pass --remove"));
+        return Err(Failure::invalid("the password is empty: to remove a password, pass --remove"));
     }
     Ok(password)
-}
-
-fn invalid(message: impl Into<String>) -> Failure {
-    Failure::new(Code::InvalidInput, message.into())
 }

@@ -11,7 +11,7 @@ use lograft_client::v1;
 use lograft_client::v1::member_change::Change;
 
 use super::args::{ClientArgs, EXIT_CODES};
-use super::exit::{Code, Failure, print_stderr};
+use super::exit::{Failure, print_stderr};
 use super::output::quoted;
 use super::subcommands::{client_endpoint, connect_to, raw_client, run};
 use super::{output, render};
@@ -261,7 +261,7 @@ async fn find(client: &RawClient, named: &str) -> Result<v1::Member, Failure> {
     found.cloned().ok_or_else(|| {
         let names: Vec<&str> = stays().map(|member| member.name.as_str()).collect();
         let message = format!("{named} is not a member: the members are {}", names.join(", "));
-        Failure::new(Code::Error, message)
+        Failure::error(message)
     })
 }
 
@@ -346,16 +346,15 @@ pub enum AddKind {
 
 /// Builds the `serve` arguments that start member `name` of an existing cluster.
 pub fn start_command(members: &[v1::Member], name: &str, kind: AddKind) -> Result<Vec<String>, Failure> {
-    let unusable = |message: String| Failure::new(Code::Error, message);
     let stays = || members.iter().filter(|member| !member.leaving);
     let new = stays().find(|member| member.name == name);
     let new = new.ok_or_else(|| {
-        unusable(format!(
+        Failure::error(format!(
             "{name} was added, but is not in the member list: it may have been \
         removed concurrently"
         ))
     })?;
-    let peer = HttpUrl::parse(new.peer_urls.first().map_or("", String::as_str)).map_err(unusable)?;
+    let peer = HttpUrl::parse(new.peer_urls.first().map_or("", String::as_str)).map_err(Failure::error)?;
     let data_dir = match kind {
         AddKind::New => format!("{name}.lograft"),
         AddKind::Replacement { .. } => format!("{name}-{}.lograft", new.added_index),

@@ -12,7 +12,7 @@ use tokio::net::unix::pipe;
 
 use super::args::Format;
 
-use super::exit::{Code, Failure};
+use super::exit::Failure;
 
 /// Set once a write has found that stdout has no reader.
 static IS_CLOSED: AtomicBool = AtomicBool::new(false);
@@ -32,7 +32,7 @@ pub fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
             IS_CLOSED.store(true, Ordering::Relaxed);
             Ok(())
         }
-        Err(error) => Err(Failure::new(Code::Error, format!("cannot write to stdout: {error}"))),
+        Err(error) => Err(Failure::error(format!("cannot write to stdout: {error}"))),
     }
 }
 
@@ -47,7 +47,7 @@ pub fn write_file(file: &Path, bytes: &[u8]) -> Result<(), Failure> {
     if file == Path::new("-") {
         return print_bytes(bytes);
     }
-    let cannot = |error| Failure::new(Code::Error, format!("cannot write {}: {error}", file.display()));
+    let cannot = |error| Failure::error(format!("cannot write {}: {error}", file.display()));
     std::fs::write(file, bytes).or_else(|error| check_symlinks(file).and(Err(error))).map_err(cannot)
 }
 

@@ -169,7 +169,7 @@ pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
 
 /// Returns the most advanced state in the directories of stopped nodes.
 fn read_stopped(dirs: &[PathBuf]) -> Result<Recovery, Failure> {
-    let failed = |why: String| Failure::new(Code::Error, format!("no backup was made: {why}"));
+    let failed = |why: String| Failure::error(format!("no backup was made: {why}"));
     let budget = serve::adopt_budget(&[])?;
     let state = super::recover::plan(dirs, budget).map_err(|error| failed(error.to_string()))?;
     if state.has_diverged || !state.lost.is_empty() {
@@ -206,7 +206,7 @@ impl Target {
         }
         if std::io::stdout().is_terminal() {
             let message = "refusing to write a backup to a terminal: specify a file or redirect stdout";
-            return Err(Failure::new(Code::InvalidInput, message));
+            return Err(Failure::invalid(message));
         }
         Ok(Self::Stdout(PartSequence::default(), keys.seal(std::io::stdout()).map_err(stdout_failure)?))
     }
@@ -223,7 +223,7 @@ impl Target {
 }
 
 fn stdout_failure(error: impl std::fmt::Display) -> Failure {
-    Failure::new(Code::Error, format!("the backup is incomplete: cannot write to stdout: {error}"))
+    Failure::error(format!("the backup is incomplete: cannot write to stdout: {error}"))
 }
 
 /// Makes a data directory from a backup.
@@ -289,10 +289,7 @@ pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
             VerifyError::Directory(DirectoryError::InUse { .. }) => {
                 let advice =
                     "to check a running node, run `lograft verify --endpoints HOST:PORT` without a path";
-                return Failure::new(
-                    Code::Error,
-                    format!("{} is in use by another process: {advice}", path.display()),
-                );
+                return Failure::error(format!("{} is in use by another process: {advice}", path.display()));
             }
             VerifyError::Neither { .. } | VerifyError::Io { .. } => Code::InvalidInput,
             VerifyError::Directory(_) | VerifyError::Snapshot(_) => Code::Error,
@@ -302,7 +299,7 @@ pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
     })?;
     output::print(&render::findings(args.nodes.client.write_out, path, &findings))?;
     if let Some(etcd) = &findings.etcd {
-        let failed = |_| Failure::new(Code::Error, format!("{} cannot be restored", etcd.path.display()));
+        let failed = |_| Failure::error(format!("{} cannot be restored", etcd.path.display()));
         return etcd.result.as_ref().map(warn_about_import).map_err(failed);
     }
     match findings.count() {
@@ -311,7 +308,7 @@ pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
                 "{}: the files are intact, but a node would refuse to start with them",
                 path.display()
             );
-            Err(Failure::new(Code::Error, message))
+            Err(Failure::error(message))
         }
         (_, 0) => Ok(()),
         (parts, corrupt) => {
@@ -324,7 +321,7 @@ pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
                 let log = findings.log.iter().filter(|log| log.is_corrupt()).flat_map(|log| &log.problem);
                 log.for_each(|problem| message += &format!("; {problem}"));
             }
-            Err(Failure::new(Code::Error, message))
+            Err(Failure::error(message))
         }
     }
 }
@@ -333,7 +330,7 @@ pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
 fn refuse_terminal(file: &Path) -> Result<(), Failure> {
     if file.as_os_str() == STDIN && std::io::stdin().is_terminal() {
         let message = "refusing to read a backup from a terminal: specify a file or redirect stdin";
-        return Err(Failure::new(Code::InvalidInput, message));
+        return Err(Failure::invalid(message));
     }
     Ok(())
 }

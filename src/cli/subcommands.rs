@@ -157,7 +157,7 @@ pub fn check_same_cluster<A>(answers: &Answers<A>, cluster: impl Fn(&A) -> u64) 
     let why = format!(
         "{first} belongs to cluster {first_id}, but {other} to cluster {other_id}: use endpoints of one cluster"
     );
-    Err(Failure::new(Code::Error, why))
+    Err(Failure::error(why))
 }
 
 /// Queries each given endpoint or, with `--cluster`, each member of their cluster.
@@ -290,8 +290,7 @@ fn block_on(work: Pin<&mut dyn Future<Output = ()>>) -> Result<(), Failure> {
 pub fn input(file: Option<&Path>) -> Result<Vec<u8>, Failure> {
     let file = file.filter(|file| file.as_os_str() != "-");
     let name = file.map_or_else(|| "stdin".to_owned(), |file| file.display().to_string());
-    let invalid = |why: String| Failure::new(Code::InvalidInput, why);
-    let unreadable = |error: std::io::Error| invalid(format!("cannot read {name}: {error}"));
+    let unreadable = |error: std::io::Error| Failure::invalid(format!("cannot read {name}: {error}"));
 
     let reader: Box<dyn Read> = match file {
         Some(file) => {
@@ -304,7 +303,7 @@ pub fn input(file: Option<&Path>) -> Result<Vec<u8>, Failure> {
     reader.take(MAX_INPUT_BYTES + 1).read_to_end(&mut bytes).map_err(unreadable)?;
 
     if bytes.len() as u64 > MAX_INPUT_BYTES {
-        return Err(invalid(format!(
+        return Err(Failure::invalid(format!(
             "{name} exceeds {MAX_INPUT_BYTES} bytes, the largest value any server accepts"
         )));
     }

@@ -16,7 +16,7 @@ use tokio::time::{self, Instant, MissedTickBehavior};
 
 use super::args::{ClientArgs, Format};
 use super::events::EventReporter;
-use super::exit::{Code, Failure};
+use super::exit::Failure;
 use super::output;
 use super::render::term;
 use super::render::top::rankings;
@@ -53,11 +53,10 @@ pub fn run(args: &ClientArgs) -> Result<(), Failure> {
     run_to_completion(async {
         // Query once before taking over the screen, so that a bad endpoint or missing permission is a normal error.
         let first = members.ask().await?;
-        let mut terminal =
-            ratatui::try_init().map_err(|error| Failure::new(Code::Error, error.to_string()))?;
+        let mut terminal = ratatui::try_init().map_err(|error| Failure::error(error.to_string()))?;
         let shown = show(&mut terminal, members, first).await;
         ratatui::restore();
-        shown.map_err(|error| Failure::new(Code::Error, error.to_string()))
+        shown.map_err(|error| Failure::error(error.to_string()))
     })
 }
 

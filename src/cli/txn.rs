@@ -54,14 +54,13 @@ pub struct TxnArgs {
 /// Runs a transaction.
 pub fn run(args: &TxnArgs) -> Result<(), Failure> {
     let client = subcommands::client(&args.client)?;
-    let invalid = |why: String| Failure::new(Code::InvalidInput, why);
     let text = String::from_utf8(subcommands::input(args.file.as_deref())?)
-        .map_err(|_| invalid("the transaction is not UTF-8".to_owned()))?;
+        .map_err(|_| Failure::invalid("the transaction is not UTF-8".to_owned()))?;
     let is_json = text.trim_start().starts_with('{');
     let txn = if is_json { parse_txn(&text) } else { parse_lines(&text) };
-    let txn = txn.map_err(invalid)?;
+    let txn = txn.map_err(Failure::invalid)?;
     if txn == v1::TxnRequest::default() {
-        return Err(invalid(
+        return Err(Failure::invalid(
             "the transaction is empty: check the file or the command that feeds stdin".to_owned(),
         ));
     }

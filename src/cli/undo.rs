@@ -143,7 +143,7 @@ fn check_skipped(args: &UndoArgs, report: &v1::UndoResponse) -> Result<(), Failu
         };
         message += &format!("; to revert the later changes too, run: {command}");
     }
-    Err(Failure::new(Code::Error, message))
+    Err(Failure::error(message))
 }
 
 /// The request for the selected keys, with `--revision` if it was given, but without a period.

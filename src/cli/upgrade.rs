@@ -9,7 +9,7 @@ use lograft_types::level;
 use tokio::time::{sleep, timeout};
 
 use super::args::{ClientArgs, Format};
-use super::exit::{Code, Failure, print_stderr};
+use super::exit::{Failure, print_stderr};
 use super::render::{line, table};
 use super::{output, subcommands};
 
@@ -67,10 +67,7 @@ async fn finalize(client: &RawClient) -> Result<Upgrade, Failure> {
         UpgradeState::Ready => {}
         UpgradeState::Current if before.feature_level >= level::CURRENT.into() => return Ok(before),
         UpgradeState::Current | UpgradeState::Mixed | UpgradeState::Blocked | UpgradeState::Finalizing => {
-            return Err(Failure::new(
-                Code::Error,
-                format!("cannot finalize the upgrade yet: {}", before.next_step),
-            ));
+            return Err(Failure::error(format!("cannot finalize the upgrade yet: {}", before.next_step)));
         }
     }
 

@@ -14,7 +14,7 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep_until};
 
 use super::args::ClientArgs;
-use super::exit::{Code, Failure, print_stderr};
+use super::exit::{Failure, print_stderr};
 use super::keys::{Target, bytes, not_empty};
 use super::subcommands::{client, run, sleep_or_pend};
 use super::{output, render};
@@ -96,7 +96,7 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
         // On the wire, an empty key is the same as no key, which would watch all keys.
         Target::Key(key) if key.is_empty() => {
             let why = "key is 0 bytes, the minimum is 1: omit the key to watch all keys";
-            return Err(Failure::new(Code::InvalidInput, why));
+            return Err(Failure::invalid(why));
         }
         Target::Key(key) => request.key_bytes = bytes(key),
         Target::Prefix(prefix) => request.prefix_bytes = bytes(prefix),
@@ -132,7 +132,7 @@ async fn follow(args: &WatchArgs, mut watch: RawWatch) -> Result<(), Failure> {
             () = &mut reader_gone, if only_prints => return Ok(()),
             () = &mut timed_out, if due.is_none() => {
                 let why = format!("no change received within {:?}", max_wait.unwrap_or_default());
-                return Err(Failure::new(Code::Error, why));
+                return Err(Failure::error(why));
             }
             next = watch.next() => next,
         };

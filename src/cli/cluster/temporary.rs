@@ -46,19 +46,19 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), Failure> {
 }
 
 async fn run_cluster(args: &ClusterArgs) -> Result<i32, Failure> {
-    let failure = |message: String| Failure::new(Code::Error, message);
     // The handlers come first, so that an early signal does not leave the directory behind.
     let mut signals = Signals::install().map_err(cannot_start)?;
     let dir =
         tempfile::Builder::new().prefix("lograft-").permissions(Permissions::from_mode(0o700)).tempdir();
-    let dir = dir.map_err(|error| failure(format!("cannot create a directory: {error}; check TMPDIR")))?;
+    let dir =
+        dir.map_err(|error| Failure::error(format!("cannot create a directory: {error}; check TMPDIR")))?;
     let node_args =
         ClusterArgs { data_dir: dir.path().to_owned(), serve_flags: inherited_flags()?, ..args.clone() };
-    let mut plan = Plan::new(&node_args).map_err(failure)?;
+    let mut plan = Plan::new(&node_args).map_err(Failure::error)?;
     let _reserved = reserve_ports(&mut plan).map_err(cannot_start)?;
-    plan.divide_memory(detect_budget(None)).map_err(failure)?;
-    plan.certify().map_err(failure)?;
-    plan.bootstrap().map_err(failure)?;
+    plan.divide_memory(detect_budget(None)).map_err(Failure::error)?;
+    plan.certify().map_err(Failure::error)?;
+    plan.bootstrap().map_err(Failure::error)?;
     let plan = Arc::new(plan);
 
     let Some((program, arguments)) = args.serve_flags.split_first() else {
@@ -146,7 +146,7 @@ async fn run_command(
         }
         match event {
             Event::Ready => break,
-            Event::TimedOut(why) => return Err(Failure::new(Code::Error, why)),
+            Event::TimedOut(why) => return Err(Failure::error(why)),
             Event::Waiting(line) => print_stderr(&line),
             Event::Died { .. } => report_death(plan, &event),
             Event::Started { .. } | Event::PermanentlyRemoved { .. } | Event::Observed(_) => {}
@@ -167,8 +167,7 @@ async fn run_command(
             Some(event) = nodes.happened.recv() => report_death(plan, &event),
         }
     };
-    let status =
-        ended.map_err(|error| Failure::new(Code::Error, format!("cannot wait for the command: {error}")))?;
+    let status = ended.map_err(|error| Failure::error(format!("cannot wait for the command: {error}")))?;
     Ok(status.code().unwrap_or_else(|| BY_SIGNAL + status.signal().unwrap_or_default()))
 }
 

@@ -13,7 +13,7 @@ use super::file::{Contents, Record};
 use super::plan::not_written_after;
 use super::{Exclusions, Job, Operation, count_keys, quote_key};
 use crate::cli::args::ClientArgs;
-use crate::cli::exit::{Code, Failure, print_stderr};
+use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::keys::not_empty;
 use crate::cli::subcommands::{client, run, run_to_completion};
 use crate::cli::{hint, output, render};
@@ -61,7 +61,7 @@ pub fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
     let target = args.target.as_bytes();
     check_slashes(source, target, args.prefix)?;
     if source == target || args.prefix && (source.starts_with(target) || target.starts_with(source)) {
-        return Err(Failure::new(Code::InvalidInput, "the source and the target overlap"));
+        return Err(Failure::invalid("the source and the target overlap"));
     }
     let client = client(&args.client)?;
     run_to_completion(async {
@@ -93,10 +93,7 @@ pub fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
             if !hint::wildcard(source) && !args.prefix {
                 hint::keys_below(client.raw(), source).await;
             }
-            return Err(Failure::new(
-                Code::InvalidInput,
-                format!("nothing was changed: {} selects no key", contents.name),
-            ));
+            return Err(Failure::invalid(format!("nothing was changed: {} selects no key", contents.name)));
         }
         contents.remove_excluded()?;
         let shared = &source[..source.iter().zip(target).take_while(|(one, other)| one == other).count()];
@@ -153,8 +150,7 @@ pub fn diff(
             }
         }
         if pairs.is_empty() {
-            return Err(Failure::new(
-                Code::InvalidInput,
+            return Err(Failure::invalid(
                 "nothing to compare; prefixes end with a slash: `lograft diff prod/ staging/`",
             ));
         }
@@ -190,7 +186,7 @@ fn check_slashes(one: &[u8], other: &[u8], is_prefix: bool) -> Result<(), Failur
         }
         _ => return Ok(()),
     };
-    Err(Failure::new(Code::InvalidInput, why))
+    Err(Failure::invalid(why))
 }
 
 async fn read(client: &Client, name: &[u8], is_prefix: bool, revision: u64) -> Result<Vec<Entry>, Error> {

@@ -22,7 +22,7 @@ use lograft_types::LeaseId;
 use lograft_types::file::check_symlinks;
 
 use super::{Exclusions, ImportArgs, env, json, nested, quote_key, yaml};
-use crate::cli::exit::{Code, Failure, print_stderr};
+use crate::cli::exit::{Failure, print_stderr};
 
 /// The values of `--format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -147,7 +147,7 @@ impl Contents {
     /// The failure for a problem with this file.
     pub(super) fn failure(&self, Invalid { line, why }: Invalid) -> Failure {
         let line = line.map_or(String::new(), |line| format!(", line {line}"));
-        Failure::new(Code::InvalidInput, format!("nothing was imported: {}{line}: {why}", self.name))
+        Failure::invalid(format!("nothing was imported: {}{line}: {why}", self.name))
     }
 
     /// Whether a key must be neither written nor pruned.
@@ -165,7 +165,7 @@ impl Contents {
         }
         self.excluded = excluded;
         if !self.excluded.is_empty() && self.records.is_empty() {
-            return Err(Failure::new(Code::InvalidInput, "nothing was changed: --exclude leaves no key"));
+            return Err(Failure::invalid("nothing was changed: --exclude leaves no key"));
         }
         Ok(())
     }
@@ -237,7 +237,7 @@ impl Contents {
     fn read_backup(&mut self, path: &Path) -> Result<(), Failure> {
         let store = SnapshotFile::open_as(&HostOs, path, Path::new(&self.name), None)
             .and_then(|file| lograft_node::load(&file, load_threads()))
-            .map_err(|error| Failure::new(Code::InvalidInput, format!("nothing was imported: {error}")))?;
+            .map_err(|error| Failure::invalid(format!("nothing was imported: {error}")))?;
         print_stderr(&format!(
             "using the state of {} (revision {})",
             format_time(store.time_ms()),

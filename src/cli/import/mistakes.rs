@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::file::Contents;
 use super::plan::{Action, Plan};
 use super::quote_key;
-use crate::cli::exit::{Code, Failure, print_stderr};
+use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::hint;
 use crate::cli::output::quoted_bytes;
 
@@ -74,7 +74,7 @@ pub(super) fn check_exclusions(
 }
 
 fn refusal(why: &str) -> Failure {
-    Failure::new(Code::InvalidInput, format!("nothing was changed: {why}"))
+    Failure::invalid(format!("nothing was changed: {why}"))
 }
 
 /// The keys of the records and of the changes, without the prefix. A key may occur twice.

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{bar, render};
 use crate::cli::args::StatusArgs;
-use crate::cli::exit::{Code, Failure};
+use crate::cli::exit::Failure;
 use crate::cli::output;
 use crate::cli::subcommands::{connect_to, query_each, run};
 
@@ -37,9 +37,9 @@ pub(super) fn verify_nodes(args: &StatusArgs) -> Result<(), Failure> {
     for (endpoint, answer) in answers {
         let v1::VerifyResponse { incidents, error, .. } = answer?;
         if !incidents.is_empty() {
-            return Err(Failure::new(Code::Error, "corruption was found: run `lograft doctor`"));
+            return Err(Failure::error("corruption was found: run `lograft doctor`"));
         } else if !error.is_empty() {
-            return Err(Failure::new(Code::Error, format!("{endpoint} was not checked completely")));
+            return Err(Failure::error(format!("{endpoint} was not checked completely")));
         }
     }
     Ok(())
