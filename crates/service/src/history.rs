@@ -7,8 +7,8 @@ use std::fmt;
 
 use bytes::Bytes;
 use lograft_kv::{
-    ChangePosition, Command, Compacted, CompareTarget, HistoryStatus, KeyDiff, KeyRange, KeyValue, Page,
-    PastChange, Selection, Store, Usage,
+    ChangePosition, Command, Compacted, HistoryStatus, KeyDiff, KeyRange, KeyValue, Page, PastChange,
+    Selection, Store, Usage,
 };
 use lograft_node::limits::{MAX_LIST_BYTES, MIN_HISTORY_BYTES};
 use lograft_node::{Consistency, Header, WriteBlocker};
@@ -442,10 +442,7 @@ impl Service {
         consistency: Consistency,
     ) -> Result<View, Error> {
         self.deny_unauthenticated(context)?;
-        self.0.traffic.read(context, || range.clone());
-        let (header, store) =
-            self.0.node.view_for(context, consistency, Some(CompareTarget::Range(range.clone()))).await?;
-        self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Read(&range))?;
+        let (header, store, _) = self.authorized_view(context, Permission::Read(&range), consistency).await?;
         Ok(View { header, store, range })
     }
 

@@ -15,7 +15,7 @@ use crate::admission::Work;
 use crate::authorizer::Permission;
 use crate::lease::reserve_scan;
 use crate::offload::{KEY_BYTES, offload};
-use crate::principal::Denial;
+
 use crate::stream::StreamPermission;
 use crate::{Error, Reply, RequestContext, Service, validate};
 
@@ -95,10 +95,9 @@ impl Service {
         // The leader does not authorize renewals, so this node must do it, and must not use a stale auth state.
         let is_current = node.confirm().await.is_ok();
         let consistency = if is_current { Consistency::Serializable } else { Consistency::Linearizable };
-        let (header, store) = node.view(context, consistency).await?;
-        let user =
-            self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Authenticated)?;
-        let Some(user) = user.map(str::to_owned) else { return Ok(None) };
+        let (header, store, user) =
+            self.authorized_view(context, Permission::Authenticated, consistency).await?;
+        let Some(user) = user else { return Ok(None) };
         self.deny_foreign_lease(context, &store, lease, None)?;
         if store.lease(lease).is_none() {
             return Ok(Some(header));
@@ -107,11 +106,7 @@ impl Service {
         let _work = reserve_scan(context, cost_bytes).await?;
         match offload(context, cost_bytes, move || store.may_keep_alive(&user, lease)).await {
             true => Ok(None),
-            false => Err(self.0.audit.denied(
-                context,
-                Denial::LeaseKeys(context.admitted_user.clone()).into(),
-                None,
-            )),
+            false => Err(self.deny_lease_keys(context)),
         }
     }
 }

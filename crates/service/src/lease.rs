@@ -121,11 +121,7 @@ impl Service {
                 return Err(Error::lease_expired(lease).not_applied());
             }
             if may_not_grant(store.enabled_access()) && store.count_attached(lease) > 0 {
-                return Err(self
-                    .0
-                    .audit
-                    .denied(context, Denial::LeaseKeys(context.admitted_user.clone()).into(), None)
-                    .not_applied());
+                return Err(self.deny_lease_keys(context).not_applied());
             }
         }
         match self.write(context, Command::Revoke { lease, granted: None }).await? {
@@ -160,10 +156,7 @@ impl Service {
                 let is_allowed = user.is_none_or(|user| store.can_list_lease_keys(&user, lease));
                 is_allowed.then(|| attached_keys(&store, lease, &after))
             };
-            let denied = || {
-                self.0.audit.denied(context, Denial::LeaseKeys(context.admitted_user.clone()).into(), None)
-            };
-            keys = offload(context, cost_bytes, list).await.ok_or_else(denied)?;
+            keys = offload(context, cost_bytes, list).await.ok_or_else(|| self.deny_lease_keys(context))?;
         }
         Ok(Reply { header, value: LeaseStatus { time, keys } })
     }
@@ -189,8 +182,7 @@ impl Service {
             let key_bytes = store.attached_keys(lease).map(<[u8]>::len).sum::<usize>();
             is_allowed.then_some((cost_bytes + key_bytes, store))
         };
-        let denied =
-            || self.0.audit.denied(context, Denial::LeaseKeys(context.admitted_user.clone()).into(), None);
+        let denied = || self.deny_lease_keys(context);
         let (bytes, store) = offload(context, cost_bytes, measure).await.ok_or_else(denied)?;
         // The keys may exceed the most that a response can reserve, so they also count as request memory.
         context.reservation.cover_body(bytes)?;
@@ -208,6 +200,11 @@ impl Service {
         self.deny_foreign_lease(context, &store, lease, None)?;
         let time = store.lease(lease).and(time);
         Ok(LeaseView { header, store, user, time })
+    }
+
+    /// Denies a request because the user lacks a permission for a key of a lease.
+    pub(crate) fn deny_lease_keys(&self, context: &RequestContext) -> Error {
+        self.0.audit.denied(context, Denial::LeaseKeys(context.admitted_user.clone()).into(), None)
     }
 
     /// Denies the use of a lease that belongs to another user. The state machine reports such a lease as missing, from
@@ -243,8 +240,7 @@ impl Service {
             move || store.leases_for(user.as_deref(), LeaseId::NONE).map(|(id, _)| id).collect::<Vec<_>>();
         let value = offload(context, cost_bytes, list).await;
         if value.len() < required {
-            let denial = Denial::LeaseKeys(context.admitted_user.clone());
-            return Err(self.0.audit.denied(context, denial.into(), None));
+            return Err(self.deny_lease_keys(context));
         }
         Ok(Reply { header, value })
     }

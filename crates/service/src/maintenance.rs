@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lograft_kv::KeyRange;
-use lograft_node::{Consistency, Header, Status, WriteBlocker};
+use lograft_node::{Consistency, Header, WriteBlocker};
 use lograft_types::{LogIndex, NodeId, Revision};
 
 use crate::admission::Work;
@@ -53,28 +53,17 @@ impl Service {
     /// Fails if the client is not authenticated, or the node has stopped.
     pub async fn summary(&self, context: &RequestContext) -> Result<NodeSummary, Error> {
         self.0.authorizer.authorize(context, Permission::Authenticated, Freshness::Local).await?;
-        let Status {
-            header,
-            leader,
-            commit_index,
-            applied_index,
-            used_bytes,
-            write_blockers,
-            members,
-            memory,
-            ..
-        } = self.status_with_blockers().await?;
+        let status = self.status_with_blockers().await?;
+        let own = status.members.iter().find(|member| member.id == status.header.node);
         Ok(NodeSummary {
-            header,
-            leader,
-            commit_index,
-            applied_index,
-            is_learner: members
-                .iter()
-                .any(|member| member.id == header.node && member.learner && member.no_auto_promote),
-            used_bytes,
-            quota_bytes: memory.effective_quota_bytes(self.limits().quota_bytes, used_bytes),
-            write_blockers,
+            header: status.header,
+            leader: status.leader,
+            commit_index: status.commit_index,
+            applied_index: status.applied_index,
+            is_learner: own.is_some_and(|own| own.learner && own.no_auto_promote),
+            used_bytes: status.used_bytes,
+            quota_bytes: status.memory.effective_quota_bytes(self.limits().quota_bytes, status.used_bytes),
+            write_blockers: status.write_blockers,
         })
     }
 

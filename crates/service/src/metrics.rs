@@ -91,14 +91,9 @@ impl Service {
         {
             for ((resource, quota), (_, used)) in quota.parts().into_iter().zip(used.parts()) {
                 if quota > 0 {
-                    gauges
-                        .used
-                        .with_label_values(&[&role.replace(char::is_control, "?"), resource])
-                        .set(used as f64);
-                    gauges
-                        .quota
-                        .with_label_values(&[&role.replace(char::is_control, "?"), resource])
-                        .set(quota as f64);
+                    let labels = [&role.replace(char::is_control, "?"), resource];
+                    gauges.used.with_label_values(&labels).set(used as f64);
+                    gauges.quota.with_label_values(&labels).set(quota as f64);
                 }
             }
         }
