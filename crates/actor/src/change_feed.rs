@@ -12,13 +12,14 @@ mod interval_tree;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 pub use delivery_queue::DeliveryQueue;
 use interval_tree::IntervalTree;
 use lograft_kv::{Access, HistoryRead, HistoryStatus, Store, Watcher};
 use lograft_node::{Header, Node};
+use lograft_os::sync::lock;
 use lograft_types::Revision;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -103,7 +104,7 @@ struct Alarm {
 impl Alarm {
     fn ring(&self) {
         let Some((group, id)) = &self.group else { return self.wake.notify_one() };
-        group.ids().push(*id);
+        lock(&group.ids).push(*id);
         group.wake.notify_one();
     }
 }
@@ -116,20 +117,16 @@ pub struct WakeGroup {
 }
 
 impl WakeGroup {
-    fn ids(&self) -> MutexGuard<'_, Vec<u64>> {
-        self.ids.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits until [`Self::take`] has something to return. Cancel safe.
     pub async fn woken(&self) {
-        while self.ids().is_empty() {
+        while lock(&self.ids).is_empty() {
             self.wake.notified().await;
         }
     }
 
     /// Removes and returns the [ids](Subscription::id) of the watches that were woken.
     pub fn take(&self) -> Vec<u64> {
-        std::mem::take(&mut self.ids())
+        std::mem::take(&mut lock(&self.ids))
     }
 }
 
@@ -203,10 +200,6 @@ impl ChangeFeed {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Makes newly applied changes available to watches, and updates the feed's copy of the response header and the
     /// auth state. `store` is `None` while a snapshot is being loaded.
     ///
@@ -217,7 +210,7 @@ impl ChangeFeed {
         auth_state: Option<&Arc<Access>>,
         store: Option<&Store>,
     ) -> Option<Store> {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let known = std::mem::replace(&mut state.present, present).revision;
         if state.auth_state.as_ref().map(Arc::as_ptr) != auth_state.map(Arc::as_ptr) {
             let is_same = state
@@ -266,7 +259,7 @@ impl ChangeFeed {
 
     /// Runs `work` while the feed has no clone of the node's store. The state must be as published, and stay so.
     pub(crate) fn without_store<T>(&self, node: &mut Node, work: impl FnOnce(&mut Node) -> T) -> T {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let was_published = state.store.take().is_some();
         let result = work(node);
         if was_published {
@@ -278,7 +271,7 @@ impl ChangeFeed {
     /// Terminates all watches and rejects new ones, because the node is shutting down.
     pub fn close(&self) {
         self.closing.cancel();
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let known = state.present.revision;
         state.wake_affected(known, None);
         state.early.values().for_each(|alarm| alarm.ring());
@@ -356,12 +349,12 @@ impl ChangeFeed {
 
     /// Returns the node's term and revision at the time when changes were last published to the feed.
     pub fn present(&self) -> Header {
-        self.state().present
+        lock(&self.state).present
     }
 
     /// Returns the users and roles that the actor last published to the feed; `None` if auth is disabled.
     pub fn auth_state(&self) -> Option<Arc<Access>> {
-        if self.is_auth_enabled.load(Ordering::Acquire) { self.state().auth_state.clone() } else { None }
+        if self.is_auth_enabled.load(Ordering::Acquire) { lock(&self.state).auth_state.clone() } else { None }
     }
 
     /// The buckets for the rate limits that the actor last published.
@@ -376,12 +369,12 @@ impl ChangeFeed {
 
     /// Returns the number of open watches.
     pub fn watches(&self) -> usize {
-        self.state().watches
+        lock(&self.state).watches
     }
 
     /// Returns the size and extent of the history, as last published.
     pub fn history(&self) -> HistoryStatus {
-        self.state().history
+        lock(&self.state).history
     }
 
     /// Returns the number of watches that `tenant` (a user or client address) has open on this node.
@@ -400,7 +393,7 @@ impl ChangeFeed {
         group: Option<&Arc<WakeGroup>>,
     ) -> Result<Subscription, FeedError> {
         let slot = self.slots.take(tenant, 1).ok_or(FeedError::Full)?;
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         if self.closing.is_cancelled() {
             return Err(FeedError::Closed);
         }
@@ -450,7 +443,7 @@ impl Subscription {
     /// # Errors
     /// [`FeedError::Closed`] if the node is shutting down.
     pub fn read(&mut self, max_bytes: usize) -> Result<HistoryRead, FeedError> {
-        let mut state = self.feed.state();
+        let mut state = lock(&self.feed.state);
         let State { present, store, before_compaction, sleeping, asleep, early, .. } = &mut *state;
         if self.feed.closing.is_cancelled() {
             return Err(FeedError::Closed);
@@ -510,7 +503,7 @@ impl Drop for Subscription {
     fn drop(&mut self) {
         let range = self.watcher.range();
         let newest = self.watcher.position().newest;
-        let mut state = self.feed.state();
+        let mut state = lock(&self.feed.state);
         state.watches -= 1;
         state.early.remove(&(newest, self.id));
         if let Some(sleepers) = state.asleep.get_mut(range) {

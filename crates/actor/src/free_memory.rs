@@ -20,11 +20,12 @@ mod tests;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use lograft_node::RequestError;
 use lograft_node::budget::Budget;
 use lograft_node::limits::{KIB, MIB};
+use lograft_os::sync::lock;
 pub use shedding::Sheddable;
 use shedding::Shedder;
 
@@ -104,7 +105,7 @@ impl FreeMemory {
     /// Creates a pool of which one tenant can take `max_bytes` at most, and `floor_bytes` if nothing is free.
     pub fn pool(self: &Arc<Self>, tenure: Tenure, max_bytes: usize, floor_bytes: usize) -> Arc<Pool> {
         let pool = Pool::backed(max_bytes, Backing { memory: Arc::clone(self), tenure, floor_bytes });
-        let mut pools = self.pools();
+        let mut pools = lock(&self.pools);
         pools.retain(|pool| pool.strong_count() > 0);
         pools.push(Arc::downgrade(&pool));
         pool
@@ -134,7 +135,7 @@ impl FreeMemory {
 
         self.was_asked.store(false, Relaxed);
         if self.has_refused.swap(false, Relaxed) {
-            let pools: Vec<_> = self.pools().iter().filter_map(Weak::upgrade).collect();
+            let pools: Vec<_> = lock(&self.pools).iter().filter_map(Weak::upgrade).collect();
             pools.iter().for_each(Pool::hand_out);
         }
     }
@@ -166,10 +167,6 @@ impl FreeMemory {
         {
             known = current;
         }
-    }
-
-    fn pools(&self) -> MutexGuard<'_, Vec<Weak<Pool>>> {
-        self.pools.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

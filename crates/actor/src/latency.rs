@@ -3,10 +3,11 @@
 //! Prometheus histograms are cumulative and have few buckets, because each bucket is a time series. These have a
 //! resolution of about 6 %.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use lograft_os::sync::lock;
 
 /// Longer latencies are recorded as this one: an hour.
 const MAX_US: u64 = 3_600_000_000;
@@ -52,12 +53,12 @@ impl Default for Latencies {
 
 impl Latencies {
     pub(crate) fn record(&self, time: Duration) {
-        self.periods().current.saturating_record(u64::try_from(time.as_micros()).unwrap_or(MAX_US));
+        lock(&self.0).current.saturating_record(u64::try_from(time.as_micros()).unwrap_or(MAX_US));
     }
 
     /// Summarizes the current interval, and begins the next one.
     pub(crate) fn end_interval(&self) -> Summary {
-        let Periods { current, window, ended_intervals } = &mut *self.periods();
+        let Periods { current, window, ended_intervals } = &mut *lock(&self.0);
         let summary = Summary {
             count: current.len(),
             mean: Duration::from_micros(current.mean() as u64),
@@ -76,12 +77,8 @@ impl Latencies {
 
     /// Returns the p99 of the last one to two times [`WINDOW_INTERVALS`] intervals.
     pub(crate) fn recent_p99(&self) -> Duration {
-        let Periods { current, window: [older, newer], .. } = &*self.periods();
+        let Periods { current, window: [older, newer], .. } = &*lock(&self.0);
         quantile(&(current.clone() + older + newer), 0.99)
-    }
-
-    fn periods(&self) -> MutexGuard<'_, Periods> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

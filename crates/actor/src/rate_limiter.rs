@@ -4,11 +4,12 @@
 //! size can be written. A refused request takes nothing.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use lograft_kv::{LimitedClient, RateLimit};
+use lograft_os::sync::lock;
 use tokio::time::Instant;
 
 /// How many tokens a [`Charge::Release`] may borrow beyond those of queued requests.
@@ -84,7 +85,7 @@ impl RateLimiter {
 
     /// Replaces the limits. One that is new or has changed starts with full buckets and no refusals.
     pub(crate) fn configure(&self, limits: &[RateLimit]) {
-        let mut meters = self.meters();
+        let mut meters = lock(&self.meters);
         let mut previous = std::mem::take(&mut *meters);
         for limit in limits {
             let unchanged = previous.remove(&limit.client).filter(|meter| meter.limit == *limit);
@@ -98,7 +99,7 @@ impl RateLimiter {
     /// # Errors
     /// Names the client that has to wait longest, and counts a refusal for it.
     pub fn charge(&self, clients: &[LimitedClient], charge: Charge) -> Result<(), Excess> {
-        let mut meters = self.meters();
+        let mut meters = lock(&self.meters);
         let now = Instant::now();
 
         let waits =
@@ -124,18 +125,14 @@ impl RateLimiter {
 
     /// How long it takes until `charge` would be accepted; `None` if it would be now.
     pub fn wait(&self, clients: &[LimitedClient], charge: Charge) -> Option<Duration> {
-        let meters = self.meters();
+        let meters = lock(&self.meters);
         let now = Instant::now();
         clients.iter().filter_map(|client| meters.get(client)?.wait(charge, now)).map(|(wait, _)| wait).max()
     }
 
     /// Returns each limit with the number of its refusals on this node.
     pub fn refusals(&self) -> Vec<(RateLimit, u64)> {
-        self.meters().values().map(|meter| (meter.limit.clone(), meter.refusals)).collect()
-    }
-
-    fn meters(&self) -> MutexGuard<'_, BTreeMap<LimitedClient, Meter>> {
-        self.meters.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.meters).values().map(|meter| (meter.limit.clone(), meter.refusals)).collect()
     }
 }
 

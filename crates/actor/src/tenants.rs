@@ -12,8 +12,9 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use lograft_os::sync::lock;
 use lograft_types::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -146,7 +147,7 @@ impl Pool {
 
     /// Returns how many units of the pool `tenant` holds.
     pub fn taken_by(&self, tenant: Tenant) -> usize {
-        self.taken().by_tenant.get(&tenant).copied().unwrap_or(0)
+        lock(&self.taken).by_tenant.get(&tenant).copied().unwrap_or(0)
     }
 
     /// Acquires a permit without waiting. Returns `None` if `amount` exceeds the free capacity or `tenant`'s quota.
@@ -170,7 +171,7 @@ impl Pool {
         amount: usize,
         more: usize,
     ) -> Result<PoolPermit, Shortfall> {
-        let mut taken = self.taken();
+        let mut taken = lock(&self.taken);
         taken.check(self.size, tenant, amount, more)?;
         taken.add(tenant, amount);
         drop(taken);
@@ -179,25 +180,25 @@ impl Pool {
 
     /// Returns what keeps `tenant` from taking `amount` now.
     pub fn shortfall(&self, tenant: Tenant, amount: usize) -> Option<Shortfall> {
-        self.taken().check(self.size, tenant, amount, 0).err()
+        lock(&self.taken).check(self.size, tenant, amount, 0).err()
     }
 
     /// Returns how many units of the pool are in use.
     pub fn used(&self) -> usize {
-        self.taken().total
+        lock(&self.taken).total
     }
 
     /// Acquires a permit without waiting, and without overtaking queued callers that have priority. Returns `None`
     /// whenever [`Self::wait`] would have to wait.
     pub fn take_in_turn(self: &Arc<Self>, tenant: Tenant, amount: usize) -> Option<PoolPermit> {
-        let is_taken = self.taken().take_in_turn(self.size, tenant, amount);
+        let is_taken = lock(&self.taken).take_in_turn(self.size, tenant, amount);
         is_taken.then(|| PoolPermit { pool: Arc::clone(self), tenant, amount })
     }
 
     /// Waits for a permit. Returns `None` if the deadline `until` passes first.
     pub async fn wait(self: &Arc<Self>, tenant: Tenant, amount: usize, until: Instant) -> Option<PoolPermit> {
         let given = {
-            let mut taken = self.taken();
+            let mut taken = lock(&self.taken);
             if taken.take_in_turn(self.size, tenant, amount) {
                 return Some(PoolPermit { pool: Arc::clone(self), tenant, amount });
             }
@@ -218,7 +219,7 @@ impl Pool {
     /// round stops there, so that smaller requests of other tenants cannot starve it.
     pub(crate) fn hand_out(self: &Arc<Self>) {
         let mut given = Vec::new();
-        let mut taken = self.taken();
+        let mut taken = lock(&self.taken);
         loop {
             let before = given.len();
             for Claim { holds_permits, tenant, amount, .. } in taken.first_claims() {
@@ -238,10 +239,6 @@ impl Pool {
             // If the waiter was cancelled, dropping the permit returns it to the pool.
             drop(give.send(permit));
         }
-    }
-
-    fn taken(&self) -> MutexGuard<'_, Occupancy> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -372,7 +369,7 @@ impl Drop for HandOut<'_> {
 
 impl Drop for PoolPermit {
     fn drop(&mut self) {
-        let mut taken = self.pool.taken();
+        let mut taken = lock(&self.pool.taken);
         taken.total -= self.amount;
         if let Some(backing) = &taken.backing {
             backing.release(self.tenant, self.amount);
@@ -415,7 +412,7 @@ mod tests {
             assert!(for_one < 40 || !others[1].is_empty(), "of {for_one}");
             drop((first, others));
             assert_eq!(fill(&pool, Tenant::user("5")).len(), for_one, "everything was given back");
-            assert!(pool.taken().by_tenant.is_empty());
+            assert!(lock(&pool.taken).by_tenant.is_empty());
         }
     }
 

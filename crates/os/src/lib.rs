@@ -38,6 +38,7 @@ mod mmap;
 mod platform;
 pub mod process;
 mod real;
+pub mod sync;
 pub mod threads;
 
 pub use host::HostOs;

@@ -15,13 +15,13 @@ use lograft_actor::tasks::blocking;
 use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
 use lograft_kv::{Access, AccessChange, Command, Effect, Outcome, User};
 use lograft_node::{Header, ResponseBody};
+use lograft_os::sync::lock;
 use lograft_types::{Reason, token};
 use ring::hmac;
 
 use crate::authorizer::{Freshness, Permission};
 use crate::principal::{Denial, Principal, now_s};
 use crate::session::Session;
-use crate::stream::lock;
 use crate::{Error, Reply, RequestContext, Service};
 
 /// bcrypt ignores the rest of a longer password.

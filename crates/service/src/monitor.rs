@@ -4,7 +4,7 @@
 //! derived from the status once a second. A condition that lasts for less than that may be missed.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use lograft_actor::metrics::{Interval, SlowRequest};
@@ -13,6 +13,7 @@ use lograft_kv::KeyRange;
 use lograft_node::cluster_events::{ClusterEvent, EventTracker, Observation};
 use lograft_node::{MemberStatus, Status, WriteBlocker};
 use lograft_os::clock::unix_time_ms;
+use lograft_os::sync::lock;
 use lograft_os::{file_system, process};
 use lograft_storage::incidents::Incident;
 use tokio::time::{Instant, sleep};
@@ -84,11 +85,7 @@ struct Records {
 impl Monitor {
     pub(crate) fn record(&self, ClusterEvent { is_problem, text }: ClusterEvent) {
         let event = Event { time_ms: unix_time_ms(), is_problem, text };
-        push(&mut self.records().events, event, MAX_EVENTS);
-    }
-
-    fn records(&self) -> MutexGuard<'_, Records> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        push(&mut lock(&self.0).events, event, MAX_EVENTS);
     }
 }
 
@@ -147,7 +144,7 @@ impl Service {
     /// Like [`Self::recording`] without a permission check, for a peer that the peer port has authenticated.
     pub fn recording_for_peer(&self, since_ms: u64) -> Recording {
         let since_ms = since_ms.max(unix_time_ms().saturating_sub(RETENTION_MS));
-        let records = self.0.monitor.records();
+        let records = lock(&self.0.monitor.0);
         Recording {
             samples: records.samples.iter().filter(|sample| sample.time_ms > since_ms).cloned().collect(),
             events: records.events.iter().filter(|event| event.time_ms > since_ms).cloned().collect(),
@@ -169,7 +166,7 @@ impl Service {
             let free_disk_bytes = blocking(move || file_system::free_bytes(files.dir())).await;
             let sample =
                 Sample { time_ms, duration, load, free_disk_bytes, memory_bytes: process::resident_bytes() };
-            push(&mut self.0.monitor.records().samples, sample, MAX_SAMPLES);
+            push(&mut lock(&self.0.monitor.0).samples, sample, MAX_SAMPLES);
         }
     }
 

@@ -4,13 +4,14 @@
 //! when the token is revoked. A stream whose client stops reading is never polled, so a separate task drops it.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use lograft_actor::change_feed::LeaderState;
 use lograft_actor::tasks::spawn;
 use lograft_kv::KeyRange;
+use lograft_os::sync::lock;
 use lograft_types::Reason;
 use tokio::task::AbortHandle;
 
@@ -143,8 +144,4 @@ impl<T> Drop for MonitoredStream<T> {
     fn drop(&mut self) {
         self.monitor.abort();
     }
-}
-
-pub(crate) fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -13,11 +13,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use lograft_kv::{Change, Command, KeyRange, Txn};
 use lograft_node::Status;
+use lograft_os::sync::lock;
 use tokio::time::sleep;
 use twox_hash::XxHash3_64;
 
 use crate::authorizer::{Freshness, Permission};
-use crate::stream::lock;
 use crate::{Error, RequestContext, Service};
 
 const PERIOD: Duration = Duration::from_secs(60);

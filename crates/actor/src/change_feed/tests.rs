@@ -43,7 +43,7 @@ impl Bench {
     }
 
     fn holds_store(&self) -> bool {
-        self.feed.state().store.is_some()
+        lock(&self.feed.state).store.is_some()
     }
 
     fn publish(&mut self) {
@@ -161,7 +161,7 @@ fn a_compaction_reaches_new_watches_at_once_and_older_ones_after_the_grace_perio
     assert_eq!(new.read(1000), Ok(HistoryRead::Behind));
     assert!(matches!(prompt.read(1000), Ok(HistoryRead::ChangeBatch(batch)) if batch.changes.len() == 3));
 
-    bench.feed.state().before_compaction.as_mut().unwrap().2 -= COMPACTION_GRACE;
+    lock(&bench.feed.state).before_compaction.as_mut().unwrap().2 -= COMPACTION_GRACE;
     bench.publish();
     assert_eq!(slow.read(1000), Ok(HistoryRead::Behind));
 }
@@ -232,6 +232,6 @@ fn one_more_watch_than_allowed_is_refused_until_another_ends() {
     assert_eq!(bench.feed.watches(), MAX_WATCHES - 1);
     drop(watches);
     let mut ranges = 0;
-    bench.feed.state().asleep.take_all(&mut |_| ranges += 1);
+    lock(&bench.feed.state).asleep.take_all(&mut |_| ranges += 1);
     assert_eq!((bench.feed.watches(), ranges), (0, 0));
 }

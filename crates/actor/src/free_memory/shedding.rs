@@ -5,10 +5,11 @@
 //! addresses are ranked by their connections alone.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, MutexGuard, PoisonError};
 
 use lograft_node::budget::{Budget, Pressure};
+use lograft_os::sync::lock;
 use tokio::sync::oneshot;
 use tracing::warn;
 
@@ -87,7 +88,7 @@ impl Sheddable {
 
 impl Drop for Sheddable {
     fn drop(&mut self) {
-        self.memory.shedder().open.remove(&self.id);
+        lock(&self.memory.shedder).open.remove(&self.id);
     }
 }
 
@@ -95,7 +96,7 @@ impl FreeMemory {
     /// Registers a client connection of `tenant`.
     pub fn sheddable(self: &Arc<Self>, tenant: Tenant) -> Sheddable {
         let (keep, shed) = oneshot::channel();
-        let mut shedder = self.shedder();
+        let mut shedder = lock(&self.shedder);
         shedder.last_id += 1;
         let id = shedder.last_id;
         shedder.open.insert(id, (tenant, keep));
@@ -105,7 +106,7 @@ impl FreeMemory {
     /// Records `passed_ms` under `pressure`. If a round is due, closes the newest connections of the tenants
     /// that hold most.
     pub(super) fn shed(&self, pressure: Pressure, passed_ms: u64) {
-        let mut shedder = self.shedder();
+        let mut shedder = lock(&self.shedder);
         let is_due = shedder.advance(pressure, passed_ms);
         if !is_due || !self.exceeds_floors() {
             return;
@@ -152,16 +153,12 @@ impl FreeMemory {
         if spare_bytes > 0 || !self.exceeds_floors() {
             return true;
         }
-        self.shedder().log_closed(1);
+        lock(&self.shedder).log_closed(1);
         false
     }
 
     /// What is within the floors of connections and streams is not shed, because it would be admitted again at once.
     fn exceeds_floors(&self) -> bool {
         self.lasting_bytes.load(Relaxed) > 2 * Pool::size(self.floor_bytes(LASTING_FLOOR_BYTES))
-    }
-
-    fn shedder(&self) -> MutexGuard<'_, Shedder> {
-        self.shedder.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,13 +1,14 @@
 //! Asks the other members for their status, so that one node can show the whole cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use lograft_actor::NodeHandle;
 use lograft_node::{Header, MemberStatus};
+use lograft_os::sync::lock;
 use lograft_service::{MAX_SAMPLES, SAMPLE_INTERVAL_MS};
 use lograft_types::NodeId;
 use prost::Message;
@@ -60,7 +61,7 @@ impl Neighbours {
     ) -> Result<M, String> {
         let answer = self.ask(own, &member, wanted).await;
         if answer.is_err() {
-            self.channels().retain(|url, _| !member.peer_urls.contains(url));
+            lock(&self.channels).retain(|url, _| !member.peer_urls.contains(url));
         }
         M::decode(answer?).map_err(|error| error.to_string())
     }
@@ -73,7 +74,7 @@ impl Neighbours {
         let fetched = self.clone().fetch(own, member, wanted).await;
         let fetched = fetched.unwrap_or_else(|error| v1::NodeSamples { error, ..Default::default() });
 
-        let mut all = self.copies();
+        let mut all = lock(&self.samples);
         let copies = all.entry(id).or_default();
         copies.extend(fetched.samples.into_iter().map(|sample| (sample.time_ms, sample)));
         while copies.len() > MAX_SAMPLES {
@@ -88,21 +89,17 @@ impl Neighbours {
         loop {
             sleep(COPY_INTERVAL).await;
             let Ok(status) = node.status().await else { return };
-            self.copies().retain(|id, _| status.members.iter().any(|member| member.id == *id));
+            lock(&self.samples).retain(|id, _| status.members.iter().any(|member| member.id == *id));
             self.retain_channels(status.members.iter().flat_map(|member| &member.peer_urls));
 
             let mut fetches = Vec::new();
             for member in status.members.into_iter().filter(|member| member.id != status.header.node) {
                 let newest_ms =
-                    self.copies().get(&member.id).and_then(|copies| copies.keys().next_back().copied());
+                    lock(&self.samples).get(&member.id).and_then(|copies| copies.keys().next_back().copied());
                 fetches.push(self.clone().recording(status.header, member, newest_ms.unwrap_or(0)));
             }
             join_all(fetches).await;
         }
-    }
-
-    fn copies(&self) -> std::sync::MutexGuard<'_, Samples> {
-        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn ask(
@@ -112,7 +109,7 @@ impl Neighbours {
         wanted: v1::MemberStatusRequest,
     ) -> Result<Bytes, String> {
         let url = member.peer_urls.first().ok_or("the member has no known peer URL")?;
-        let known = self.channels().get(url).cloned();
+        let known = lock(&self.channels).get(url).cloned();
         let channel = match known {
             Some(channel) => channel,
             None => {
@@ -121,7 +118,7 @@ impl Neighbours {
                     .await
                     .map_err(|_| format!("no connection within {CONNECT_TIMEOUT:?}"))?;
                 let channel = channel.map_err(|error| wording::root_cause(&error))?;
-                self.channels().entry(url.clone()).or_insert(channel).clone()
+                lock(&self.channels).entry(url.clone()).or_insert(channel).clone()
             }
         };
         let request = v1::MemberStatusRequest {
@@ -138,11 +135,7 @@ impl Neighbours {
     /// Closes the connections to all URLs except `urls`. A removed member gets no request whose failure would do that.
     fn retain_channels<'a>(&self, urls: impl IntoIterator<Item = &'a String>) {
         let urls: BTreeSet<_> = urls.into_iter().collect();
-        self.channels().retain(|url, _| urls.contains(url));
-    }
-
-    fn channels(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Channel>> {
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.channels).retain(|url, _| urls.contains(url));
     }
 }
 
@@ -154,12 +147,12 @@ mod tests {
     async fn only_connections_to_current_urls_stay_cached() {
         let neighbours = Neighbours::default();
         for url in ["http://n2:2380", "http://n3:2380"] {
-            neighbours.channels().insert(url.to_owned(), Channel::from_static(url).connect_lazy());
+            lock(&neighbours.channels).insert(url.to_owned(), Channel::from_static(url).connect_lazy());
         }
 
         let current = ["http://n2:2380".to_owned()];
         neighbours.retain_channels(&current);
-        let cached: Vec<_> = neighbours.channels().keys().cloned().collect();
+        let cached: Vec<_> = lock(&neighbours.channels).keys().cloned().collect();
         assert_eq!(cached, current);
     }
 }

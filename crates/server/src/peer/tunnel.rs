@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -24,6 +24,7 @@ use axum::routing::put;
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use lograft_net::{Duplex, wording};
 use lograft_node::HandshakeInfo;
+use lograft_os::sync::lock;
 use lograft_types::MAX_MEMBERS;
 use tokio::io::{AsyncBufReadExt, BufReader, DuplexStream, duplex};
 use tokio::sync::{Notify, watch};
@@ -89,7 +90,7 @@ impl Tunnels {
         let member = String::from_utf8_lossy(member.as_bytes()).into_owned();
 
         let (writer, outgoing) = duplex(BUFFER_BYTES);
-        let mut unused = self.unused();
+        let mut unused = lock(&self.unused);
         if unused.len() >= MAX_MEMBERS && !unused.contains_key(&member) {
             // Some names must be those of former members. The current ones open their tunnels again.
             unused.clear();
@@ -108,7 +109,7 @@ impl Tunnels {
         let next = async {
             loop {
                 let opened = self.opened.notified();
-                let tunnel = self.unused().get_mut(member)?.take();
+                let tunnel = lock(&self.unused).get_mut(member)?.take();
                 if tunnel.is_some() {
                     return tunnel;
                 }
@@ -116,10 +117,6 @@ impl Tunnels {
             }
         };
         timeout(REPLACEMENT_TIMEOUT, next).await.ok().flatten()
-    }
-
-    fn unused(&self) -> MutexGuard<'_, Unused> {
-        self.unused.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use lograft_os::sync::lock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -92,7 +93,7 @@ pub(super) struct ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let mut addresses = self.slots.addresses();
+        let mut addresses = lock(&self.slots.addresses);
         if let Entry::Occupied(mut count) = addresses.entry(self.from) {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
@@ -133,14 +134,10 @@ impl ConnectionSlots {
         self.refused.load(Ordering::Relaxed)
     }
 
-    fn addresses(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Admits a connection from `from`. Returns `None` if the connection limit allows no more from that address.
     fn try_take(self: Arc<Self>, from: IpAddr) -> Option<ConnectionSlot> {
         let from = network(from);
-        let mut addresses = self.addresses();
+        let mut addresses = lock(&self.addresses);
         let has = addresses.get(&from).copied().unwrap_or_default();
         if has >= FEW_CONNECTIONS && self.free.available_permits() <= self.limit / RESERVED_SLOTS_DIVISOR {
             return None;
@@ -202,12 +199,12 @@ struct Shortage(Mutex<Option<Instant>>);
 impl Shortage {
     /// Records that the resource is exhausted. Returns whether this starts a new shortage.
     fn record(&self) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).replace(Instant::now()).is_none()
+        lock(&self.0).replace(Instant::now()).is_none()
     }
 
     /// Called when the resource is available. Returns whether that ends a shortage.
     fn is_over(&self) -> bool {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.0);
         last.take_if(|last| last.elapsed() >= SHORTAGE_COOLDOWN).is_some()
     }
 }
@@ -256,7 +253,7 @@ mod tests {
         taken.truncate(1);
         assert!(take(greedy).is_some());
         drop(taken);
-        assert_eq!(*slots.addresses(), BTreeMap::new());
+        assert_eq!(*lock(&slots.addresses), BTreeMap::new());
     }
 
     #[test]

@@ -29,12 +29,13 @@ use std::future::poll_fn;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use axum::http;
 use lograft_net::tls::{self, EXPIRED, Purpose, Trust};
 use lograft_os::clock::system_time;
+use lograft_os::sync::lock;
 use lograft_types::{ClusterId, HttpUrl};
 use ring::digest;
 use tokio::io::ReadBuf;
@@ -206,13 +207,13 @@ impl Tls {
 
     /// Writes a generated certificate to its files. The caller must hold the lock on the data directory.
     pub(crate) fn save_generated(&self) {
-        let Some(generated) = self.current().unsaved.take() else { return };
+        let Some(generated) = lock(&self.current).unsaved.take() else { return };
         let cert = self.files.cert.display();
         if let Err(error) = generated.save(&self.files) {
             warn!(%cert, %error, "cannot save the generated certificate");
             return;
         }
-        self.current().versions = versions(&self.files);
+        lock(&self.current).versions = versions(&self.files);
         warn!(%cert, "generated a self-signed certificate; clients that verify it need this new file");
     }
 
@@ -381,7 +382,7 @@ impl Tls {
         let loaded = self.loaded();
         let cert = self.files.cert.display();
         let key = self.files.key.display();
-        let mut warnings: Vec<_> = self.current().rejection.iter().cloned().collect();
+        let mut warnings: Vec<_> = lock(&self.current).rejection.iter().cloned().collect();
         warnings.extend(expiry_warning(&format!("{cert}: the"), earliest_expiry(&loaded.parsed)));
         warnings.extend(loaded.revoked.check(&loaded.chain).err().map(|why| format!("{cert}: {why}")));
         if let Some((cert, _)) = &self.files.outbound {
@@ -392,7 +393,7 @@ impl Tls {
             );
         }
         warnings.extend(
-            self.current()
+            lock(&self.current)
                 .defects
                 .iter()
                 .map(|defect| format!("the certificate {cert} will be refused: {defect}")),
@@ -413,12 +414,12 @@ impl Tls {
             return;
         }
         let defects = self.verifier.certain_defects(&self.loaded());
-        self.current().defects = defects;
+        lock(&self.current).defects = defects;
     }
 
     /// Whether the other side will refuse the port's certificate, for a reason other than its expiry.
     pub(crate) fn has_defects(&self) -> bool {
-        !self.current().defects.is_empty()
+        !lock(&self.current).defects.is_empty()
     }
 
     fn log_warnings(&self) {
@@ -427,12 +428,8 @@ impl Tls {
         }
     }
 
-    fn current(&self) -> MutexGuard<'_, Current> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn loaded(&self) -> Arc<Credentials> {
-        Arc::clone(&self.current().loaded)
+        Arc::clone(&lock(&self.current).loaded)
     }
 
     /// Reloads the TLS files if they have changed or were rejected before, or unconditionally if `in_any_case`.
@@ -442,7 +439,7 @@ impl Tls {
         // Record the versions before reading, so that a file that changes meanwhile is read again.
         let versions = versions(&self.files);
         let are_new = {
-            let mut current = self.current();
+            let mut current = lock(&self.current);
             std::mem::replace(&mut current.versions, versions) != current.versions
                 || current.rejection.is_some()
         };
@@ -457,7 +454,7 @@ impl Tls {
             });
         match checked {
             Ok(loaded) => {
-                let mut current = self.current();
+                let mut current = lock(&self.current);
                 current.loaded = Arc::new(loaded);
                 current.rejection = None;
                 drop(current);
@@ -473,7 +470,7 @@ impl Tls {
                     "the new TLS files cannot be used, so the old ones stay in use; fix them before the node \
                      restarts: {error}"
                 );
-                if self.current().rejection.replace(rejection.clone()).as_ref() != Some(&rejection)
+                if lock(&self.current).rejection.replace(rejection.clone()).as_ref() != Some(&rejection)
                     || in_any_case
                 {
                     warn!("{rejection}");

@@ -16,13 +16,14 @@ use std::net::IpAddr;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lograft_actor::rate_limited_log::{RateLimitedLog, RecentLines};
 use lograft_actor::tasks::spawn;
 use lograft_node::WriteBlocker;
 use lograft_os::clock::system_time;
+use lograft_os::sync::lock;
 use lograft_types::Revision;
 use serde::Serialize;
 use tracing::error;
@@ -142,7 +143,7 @@ impl AuditLog {
 
     /// Records a denied request, subject to a per-user rate limit.
     pub(crate) fn record_denial(self: &Arc<Self>, from: Option<IpAddr>, event: AuditEvent) {
-        let mut refusals = self.refusals();
+        let mut refusals = lock(&self.refusals);
         let own = refusals.entry(event.user.clone()).or_default();
         if !own.lines.should_log(format!(
             "{from:?} {} {:?} {:?} {:?}",
@@ -171,7 +172,7 @@ impl AuditLog {
 
     /// Records how many of a user's denials were omitted by rate limiting, if any.
     fn record_omitted(&self, user: Option<String>) {
-        let mut refusals = self.refusals();
+        let mut refusals = lock(&self.refusals);
         let own = refusals.entry(user.clone()).or_default();
         own.is_timed = false;
         let omitted = std::mem::take(&mut own.omitted);
@@ -185,13 +186,9 @@ impl AuditLog {
         }
     }
 
-    fn refusals(&self) -> MutexGuard<'_, BTreeMap<Option<String>, Refusals>> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records the first use of a client certificate, given its unique `id` and its subject's common name.
     pub fn login(&self, from: Option<IpAddr>, id: &str, common_name: Option<&str>) {
-        let mut known = self.certificates.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.certificates);
         if known.len() >= MAX_CERTIFICATES {
             known.clear();
         }
@@ -229,15 +226,11 @@ impl AuditLog {
         let time = humantime::format_rfc3339_millis(system_time()).to_string();
         let line = Line { time, from, change, revision, begins };
         let line = serde_json::to_string(&line).expect("an audit line should serialize to JSON");
-        let mut file = self.file();
+        let mut file = lock(&self.file);
         self.follow(&mut file);
         let written = file.write(&line);
         self.is_failing.store(written.is_err(), Ordering::Relaxed);
         written
-    }
-
-    fn file(&self) -> MutexGuard<'_, LogFile> {
-        self.file.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reopens the audit log if its path now refers to another file, as after log rotation.
@@ -258,7 +251,7 @@ impl AuditLog {
 
 impl Drop for AuditLog {
     fn drop(&mut self) {
-        let users: Vec<_> = self.refusals().keys().cloned().collect();
+        let users: Vec<_> = lock(&self.refusals).keys().cloned().collect();
         users.into_iter().for_each(|user| self.record_omitted(user));
     }
 }

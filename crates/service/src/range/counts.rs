@@ -5,11 +5,12 @@
 //! whatever has changed, and needs no index that writes would have to maintain.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use lograft_kv::{Compacted, KeyRange, RangeCount, Selection, Store};
 use lograft_node::limits::KIB;
+use lograft_os::sync::lock;
 use lograft_types::Revision;
 
 /// How many counts are cached, and so about how many concurrent lists benefit.
@@ -46,7 +47,7 @@ impl RecentCounts {
 
     /// Returns the smallest count at a revision whose range encloses `range`.
     fn closest(&self, range: &KeyRange, revision: Revision) -> Option<RangeCount> {
-        let counts = self.lock();
+        let counts = lock(&self.0);
         let enclosing =
             counts.iter().filter(|known| known.revision == revision && known.range.encloses(range));
         enclosing.min_by_key(|known| known.keys).cloned()
@@ -57,15 +58,11 @@ impl RecentCounts {
         let start = Bytes::copy_from_slice(&range.start);
         let end = range.end.as_deref().map(Bytes::copy_from_slice);
 
-        let mut counts = self.lock();
+        let mut counts = lock(&self.0);
         if counts.len() == MAX_COUNTS {
             counts.pop_front();
         }
         counts.push_back(RangeCount { range: KeyRange { start, end }, revision, keys });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<RangeCount>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -147,11 +144,11 @@ mod tests {
         let count = |start: Bytes| counts.count(&store, &page(start), store.revision()).unwrap();
         assert_eq!(count(key(980)), 10);
         assert_eq!(count(vec![0_u8; MAX_RANGE_BYTES + 1].into()), 500);
-        assert!(counts.lock().is_empty());
+        assert!(lock(&counts.0).is_empty());
 
         for number in 0..=MAX_COUNTS as u64 {
             count(key(number));
         }
-        assert_eq!(counts.lock().len(), MAX_COUNTS);
+        assert_eq!(lock(&counts.0).len(), MAX_COUNTS);
     }
 }

@@ -131,7 +131,7 @@ fn signing_with(files: PortTls, key_file: &Path) -> Tls {
     Arc::make_mut(&mut loaded.server).cert_resolver = Arc::<SingleCertAndKey>::clone(&resolver);
     Arc::make_mut(&mut loaded.client).client_auth_cert_resolver = resolver;
     let port = load_port(files).unwrap();
-    port.current().loaded = Arc::new(loaded);
+    lock(&port.current).loaded = Arc::new(loaded);
     port
 }
 
