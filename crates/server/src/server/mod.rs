@@ -63,7 +63,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// itself corrupt starts again, and repairs itself. One that was replaced sets its files aside, and joins again.
 ///
 /// # Errors
-/// Fails like [`Server::start`].
+/// Fails if the data directory, a TLS file, the audit log or a listen address is unusable. Nothing is left running.
 pub fn serve(config: ServerConfig, stop: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<ActorEnd, StartError>> {
     serve_observed(config, stop, KeptLock::default(), Box::new(|_| {}))
 }
@@ -83,7 +83,7 @@ impl KeptLock {
 /// or rejoin.
 ///
 /// # Errors
-/// Fails like [`Server::start`].
+/// Fails like [`serve`].
 pub fn serve_observed(
     config: ServerConfig,
     stop: BoxFuture<'_, ()>,
@@ -97,7 +97,7 @@ pub fn serve_observed(
                 systemd::stopping();
             }
         });
-        let mut starting = Server::start_with_lock(config, lock);
+        let mut starting = Server::start(config, lock);
         loop {
             let mut server = tokio::select! {
                 biased;
@@ -174,14 +174,7 @@ impl Server {
     ///
     /// # Errors
     /// Fails if the data directory, a TLS file, the audit log or a listen address is unusable. Nothing is left running.
-    pub fn start(config: ServerConfig) -> BoxFuture<'static, Result<Self, StartError>> {
-        Self::start_with_lock(config, KeptLock::default())
-    }
-
-    fn start_with_lock(
-        mut config: ServerConfig,
-        lock: KeptLock,
-    ) -> BoxFuture<'static, Result<Self, StartError>> {
+    fn start(mut config: ServerConfig, lock: KeptLock) -> BoxFuture<'static, Result<Self, StartError>> {
         // Box the future, so that the node's async code is compiled in this crate and not in the calling crate, which
         // is built with less optimisation.
         Box::pin(async {
@@ -203,14 +196,8 @@ impl Server {
         &self.client_addresses
     }
 
-    /// Runs until `stop` completes, then answers pending requests for a short grace period, flushes the log and
-    /// returns. Returns earlier if the node halts or is removed from the cluster.
-    pub async fn run(mut self, stop: impl Future<Output = ()>) -> ActorEnd {
-        let end = self.run_actor(stop).await;
-        self.close(end).await
-    }
-
-    /// Runs until the actor has ended, and records in the data directory what the next start must know.
+    /// Runs until `stop` completes, then answers pending requests for a short grace period and flushes the log. Returns
+    /// earlier if the node halts or is removed. Records in the data directory what the next start must know.
     async fn run_actor(&mut self, stop: impl Future<Output = ()>) -> ActorEnd {
         let mut stop = pin!(stop);
         let end = tokio::select! {
