@@ -1,13 +1,9 @@
 //! The conditions under which a node rejects all writes or cannot store them.
 //!
-//! The node's status, the health checks and `lograft doctor` report these conditions. [`RequestError::write_blocker`]
-//! maps every request error to a condition or to `None`. Its match is exhaustive, so a new error cannot be added
-//! without deciding how it is reported. Errors that depend on the client or the request, such as overload,
-//! map to `None`.
+//! The node's status, the health checks and `lograft doctor` report these conditions. Errors that
+//! depend on the client or the request, such as overload, are not among them.
 //!
 //! `Node::write_blockers` detects the conditions within the node. The server adds `ShuttingDown` and `AuditLog`.
-
-use crate::request::RequestError;
 
 /// A condition that blocks writes. Its error messages omit member names and file paths, because health checks return
 /// these messages to unauthenticated clients.
@@ -49,36 +45,4 @@ pub enum WriteBlocker {
         /// The error of the operating system.
         error: String,
     },
-}
-
-impl RequestError {
-    /// The condition that health checks report while writes fail with this error. `None` if the error is specific to
-    /// one request, so that other writes may succeed.
-    pub const fn write_blocker(&self) -> Option<WriteBlocker> {
-        match self {
-            Self::NoLeader { .. } => Some(WriteBlocker::NoLeader),
-            Self::ShuttingDown => Some(WriteBlocker::ShuttingDown),
-            Self::Corrupt => Some(WriteBlocker::Corrupt),
-            Self::QuotaExceeded => Some(WriteBlocker::QuotaExceeded),
-            // The cause may also be `QuorumDiskFull`: the error does not distinguish a full local disk from full peers.
-            Self::DiskFull { .. } => Some(WriteBlocker::DiskFull),
-            // These errors depend on the load, the request or the timing, so they indicate no lasting condition. No
-            // error maps to `DiskStuck` or `CommitStalled`, because under those conditions writes simply time out.
-            Self::Overloaded { .. }
-            | Self::LeaderOverloaded(_)
-            | Self::Starting(_)
-            | Self::NotLeader { .. }
-            | Self::NotUnderstood { .. }
-            | Self::Replaced
-            | Self::Refused(_)
-            | Self::UnknownOutcome { .. } => None,
-            // Writes never fail with these errors.
-            Self::NotHandedOver(_)
-            | Self::NotChanged(_)
-            | Self::NothingApplied
-            | Self::SnapshotFailed { .. }
-            | Self::ReadTimedOut { .. }
-            | Self::ReadBehind { .. } => None,
-        }
-    }
 }

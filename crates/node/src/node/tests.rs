@@ -114,7 +114,7 @@ fn without_a_leader_a_write_waits_and_then_was_not_applied() {
     assert_eq!(bench.response_to(token), None);
     bench.ticks(1);
     assert_eq!(bench.error(token), Some(&RequestError::NoLeader { waited_ms: 200 }));
-    assert_eq!(bench.node.status().write_blockers, [bench.error(token).unwrap().write_blocker().unwrap()]);
+    assert_eq!(bench.node.status().write_blockers, [WriteBlocker::NoLeader]);
     assert!(bench.node.unfinished().is_none());
 }
 

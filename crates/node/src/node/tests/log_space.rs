@@ -8,8 +8,7 @@ fn a_full_disk_rejects_only_writes_and_reports_why() {
     bench.report_credit(0, true);
     let write = bench.ask(set("a", "1"));
     assert_eq!(bench.error(write), Some(&RequestError::DiskFull { node: "n1".to_owned() }));
-    let blocker = bench.error(write).unwrap().write_blocker().unwrap();
-    assert!(bench.node.status().write_blockers.contains(&blocker));
+    assert!(bench.node.status().write_blockers.contains(&WriteBlocker::DiskFull));
     let read = bench.ask(get("a", Consistency::Linearizable));
     assert!(bench.response_to(read).is_some(), "reads continue");
     bench.report_credit(PLENTY, false);
