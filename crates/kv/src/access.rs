@@ -67,13 +67,13 @@ pub struct Access {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub logins: BTreeMap<String, Login>,
     /// The rules by which permissions are checked.
-    #[serde(rename = "etcd_rules", default, skip_serializing_if = "rules::is_default")]
+    #[serde(rename = "etcd_rules", default, skip_serializing_if = "lograft_types::is_default")]
     pub rules: PermissionRules,
     /// How often logins were ended, by user; see [`Self::login_epoch`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub logouts: BTreeMap<String, u64>,
     /// The part of [`Self::login_epoch`] that all users share.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "lograft_types::is_default")]
     pub base_epoch: u64,
     #[serde(skip)]
     pub(crate) cache: GrantCache,
@@ -118,16 +118,16 @@ pub struct Role {
 #[serde(deny_unknown_fields, default)]
 pub struct Resources {
     /// The number of keys that the role may write.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "lograft_types::is_default")]
     pub keys: u64,
     /// The bytes of keys and values that the role may write.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "lograft_types::is_default")]
     pub bytes: u64,
     /// The number of leases owned by the role's users.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "lograft_types::is_default")]
     pub leases: u64,
     /// The number of watches of the role's users. Each node counts its own.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "lograft_types::is_default")]
     pub watches: u64,
 }
 
@@ -304,12 +304,6 @@ impl Role {
     }
 }
 
-/// For `skip_serializing_if`.
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes the field by reference")]
-pub(crate) const fn is_zero(number: &u64) -> bool {
-    *number == 0
-}
-
 /// Tokens as a list in the order of their SHA-256s. A token without dates is stored as its SHA-256 alone.
 mod stored_tokens {
     use std::collections::BTreeMap;
@@ -319,18 +313,10 @@ mod stored_tokens {
     use super::Token;
 
     #[derive(Serialize, Deserialize)]
-    #[serde(untagged)]
+    #[serde(untagged, deny_unknown_fields)]
     enum RawToken {
         Plain(String),
-        Dated(DatedToken),
-    }
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct DatedToken {
-        sha256: String,
-        created_s: u64,
-        expires_s: u64,
+        Dated { sha256: String, created_s: u64, expires_s: u64 },
     }
 
     pub(crate) fn serialize<S: Serializer>(
@@ -339,9 +325,7 @@ mod stored_tokens {
     ) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(tokens.iter().map(|(sha256, token)| match (sha256.clone(), *token) {
             (sha256, Token { created_s: 0, expires_s: 0 }) => RawToken::Plain(sha256),
-            (sha256, Token { created_s, expires_s }) => {
-                RawToken::Dated(DatedToken { sha256, created_s, expires_s })
-            }
+            (sha256, Token { created_s, expires_s }) => RawToken::Dated { sha256, created_s, expires_s },
         }))
     }
 
@@ -350,9 +334,7 @@ mod stored_tokens {
     ) -> Result<BTreeMap<String, Token>, D::Error> {
         let stored = Vec::<RawToken>::deserialize(deserializer)?.into_iter().map(|stored| match stored {
             RawToken::Plain(sha256) => (sha256, Token::default()),
-            RawToken::Dated(DatedToken { sha256, created_s, expires_s }) => {
-                (sha256, Token { created_s, expires_s })
-            }
+            RawToken::Dated { sha256, created_s, expires_s } => (sha256, Token { created_s, expires_s }),
         });
         Ok(stored.collect())
     }

@@ -48,7 +48,7 @@ pub struct Label {
 pub struct Checkpoint {
     /// The [lease clock](crate::Store::lease_clock_ms) at which `leases` were measured. The store's clock advances to
     /// this value, but never decreases.
-    #[serde(default, skip_serializing_if = "crate::access::is_zero")]
+    #[serde(default, skip_serializing_if = "lograft_types::is_default")]
     pub clock_ms: u64,
     /// The leases to update. Others keep their deadlines.
     pub leases: Vec<RemainingTtl>,

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use lograft_raft::Configuration;
-use lograft_types::{Entry, EntryKind, LogIndex, Member, Membership, NodeId};
+use lograft_types::{ConfiguredMember, Entry, EntryKind, LogIndex, Member, Membership, NodeId};
 
 /// The memberships in the log, ordered by the index of their configuration entries.
 ///
@@ -95,12 +95,7 @@ impl Memberships {
     }
 
     fn list_members(&mut self) {
-        let member = |member: &lograft_types::ConfiguredMember| Member {
-            id: member.id,
-            name: member.name.clone(),
-            peer_urls: member.peer_urls.clone(),
-        };
-        self.members = self.latest().members.iter().map(member).collect();
+        self.members = self.latest().members.iter().map(ConfiguredMember::contact).collect();
         // Sort by name, for display.
         self.members.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
     }

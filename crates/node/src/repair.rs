@@ -315,9 +315,7 @@ impl<O: Os> Repair<O> {
         let mut members = BTreeMap::new();
         for membership in deciding.iter().chain([&self.newest]) {
             for listed in &membership.members {
-                let member =
-                    Member { id: listed.id, name: listed.name.clone(), peer_urls: listed.peer_urls.clone() };
-                members.insert(member.id, member);
+                members.insert(listed.id, listed.contact());
             }
         }
         members.into_values().collect()

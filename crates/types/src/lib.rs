@@ -145,6 +145,11 @@ counts_up!(Term, LogIndex, WriteSeq, Revision);
 /// No node ever counts that far.
 pub const MAX_COUNTER: u64 = 1 << 62;
 
+/// Whether `value` is its type's default. Serde's `skip_serializing_if` uses this to omit a field.
+pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 impl Term {
     /// The term before the first election.
     pub const ZERO: Self = Self(0);
@@ -156,11 +161,8 @@ impl LogIndex {
 
     /// The previous index, or `None` at 0.
     #[inline]
-    pub const fn prev(self) -> Option<Self> {
-        match self.0.checked_sub(1) {
-            Some(index) => Some(Self(index)),
-            None => None,
-        }
+    pub fn prev(self) -> Option<Self> {
+        self.0.checked_sub(1).map(Self)
     }
 
     /// Returns this index plus `count`, or `None` on overflow.

@@ -53,7 +53,7 @@ pub struct Membership {
     /// Tells apart clusters that have the same id, because they were bootstrapped or restored with the same flags: the
     /// incarnation of the leader that appended the first configuration, or a number from a [`MemberChange::Fork`]. 0
     /// until the first configuration.
-    #[serde(default, skip_serializing_if = "is_unset")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub lineage: u64,
 }
 
@@ -164,11 +164,6 @@ pub enum MemberChange {
 #[error("invalid membership: {0}")]
 pub struct MembershipError(String);
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes the field by reference")]
-const fn is_unset(number: &u64) -> bool {
-    *number == 0
-}
-
 const fn default_priority() -> u32 {
     DEFAULT_PRIORITY
 }
@@ -181,21 +176,8 @@ const fn is_default_priority(priority: &u32) -> bool {
 impl Membership {
     /// Creates the bootstrap membership, in which all `members` are voters.
     pub fn first(members: &[Member]) -> Self {
-        let mut members: Vec<ConfiguredMember> = members
-            .iter()
-            .map(|member| ConfiguredMember {
-                id: member.id,
-                name: member.name.clone(),
-                peer_urls: member.peer_urls.clone(),
-                client_urls: Vec::new(),
-                incarnation: 0,
-                added_index: LogIndex::ZERO,
-                feature_level: 0,
-                no_auto_promote: false,
-                priority: DEFAULT_PRIORITY,
-                rejoin_times_ms: Vec::new(),
-            })
-            .collect();
+        let configured = |member: &Member| ConfiguredMember::new(member.id, &member.name, &member.peer_urls);
+        let mut members: Vec<_> = members.iter().map(configured).collect();
         members.sort_by_key(|member| member.id);
         Self {
             index: LogIndex::ZERO,
@@ -345,6 +327,27 @@ impl Membership {
 }
 
 impl ConfiguredMember {
+    /// A member with the default settings, whose data directory and feature level are not known yet.
+    pub fn new(id: NodeId, name: &str, peer_urls: &[String]) -> Self {
+        Self {
+            id,
+            name: name.to_owned(),
+            peer_urls: peer_urls.to_vec(),
+            client_urls: Vec::new(),
+            incarnation: 0,
+            added_index: LogIndex::ZERO,
+            feature_level: 0,
+            no_auto_promote: false,
+            priority: DEFAULT_PRIORITY,
+            rejoin_times_ms: Vec::new(),
+        }
+    }
+
+    /// The member's id, name and peer URLs.
+    pub fn contact(&self) -> Member {
+        Member { id: self.id, name: self.name.clone(), peer_urls: self.peer_urls.clone() }
+    }
+
     /// Whether the member is an initial one, or has joined.
     pub fn has_started(&self) -> bool {
         self.incarnation != 0 || self.added_index == LogIndex::ZERO

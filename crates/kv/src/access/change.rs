@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Access, KeyPermission, LimitedClient, Login, PermissionRules, ROOT, RateLimit, Role, Token, User, is_zero,
+    Access, KeyPermission, LimitedClient, Login, PermissionRules, ROOT, RateLimit, Role, Token, User,
 };
 use crate::effect::Refusal;
 use crate::selection::KeyRange;
@@ -53,10 +53,10 @@ pub enum AccessChange {
         /// The token's SHA-256, in hexadecimal.
         sha256: String,
         /// The creation time in Unix seconds; 0 if unknown.
-        #[serde(default, skip_serializing_if = "is_zero")]
+        #[serde(default, skip_serializing_if = "lograft_types::is_default")]
         created_s: u64,
         /// The expiry time in Unix seconds; 0 if the token never expires.
-        #[serde(default, skip_serializing_if = "is_zero")]
+        #[serde(default, skip_serializing_if = "lograft_types::is_default")]
         expires_s: u64,
     },
     /// Removes a token.
@@ -122,7 +122,7 @@ pub enum AccessChange {
         /// The current time in Unix seconds.
         now_s: u64,
         /// The latest [`Access::login_epoch`] in which the login is known to have been valid.
-        #[serde(default, skip_serializing_if = "is_zero")]
+        #[serde(default, skip_serializing_if = "lograft_types::is_default")]
         epoch: u64,
     },
     /// Ends a login for good. Its user may propose this.

@@ -40,8 +40,3 @@ impl From<PermissionRules> for bool {
         rules == PermissionRules::Etcd
     }
 }
-
-/// For `skip_serializing_if`.
-pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
-}

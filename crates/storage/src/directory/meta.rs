@@ -28,7 +28,7 @@ pub struct Meta {
     #[serde(flatten)]
     pub state: DirectoryState,
     /// The index of the configuration entry that added the node; 0 for an initial member.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "lograft_types::is_default")]
     pub added_index: LogIndex,
     /// The members as configured at the first start. For a joined node: the other members, as reported when it joined.
     pub members: Vec<Member>,
@@ -55,11 +55,6 @@ pub struct Meta {
     /// The member's earlier id, if its files were [set aside](super::Directory::set_aside) in this directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_node_id: Option<NodeId>,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's `skip_serializing_if` passes a reference")]
-fn is_zero(index: &LogIndex) -> bool {
-    *index == LogIndex::ZERO
 }
 
 impl Meta {

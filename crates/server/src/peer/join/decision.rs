@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use lograft_node::{InitialMemberInfo, JoinedMember};
-use lograft_types::{ClusterId, ConfiguredMember, Member, level};
+use lograft_types::{ClusterId, ConfiguredMember, level};
 
 use super::{Caller, JoinAnswer, JoinRefusal, JoiningNode, RejoinWait};
 use crate::peer::dialer::NoAnswer;
@@ -90,7 +90,7 @@ pub(super) fn interpret(node: &JoiningNode, from: &str, answer: Result<JoinAnswe
             Finding::Conclusive(Conclusion::Joined(JoinedMember {
                 identity: member,
                 added_index,
-                members: voters.map(contact).collect(),
+                members: voters.map(ConfiguredMember::contact).collect(),
                 initial_members: membership.initial_members(),
                 ancestors: origin.ancestors,
             }))
@@ -98,7 +98,7 @@ pub(super) fn interpret(node: &JoiningNode, from: &str, answer: Result<JoinAnswe
         JoinAnswer::AwaitReplacement { member, membership, has_quorum, reason } if node.rejoin.is_some() => {
             Finding::Conclusive(Conclusion::AwaitReplacement(RejoinWait {
                 replaces: member,
-                members: membership.members.iter().map(contact).collect(),
+                members: membership.members.iter().map(ConfiguredMember::contact).collect(),
                 is_dialed: false,
                 has_quorum,
                 leaders_reason: reason,
@@ -188,10 +188,6 @@ pub(super) fn interpret_caller(
 
 fn refusal(from: &str, reason: String) -> Conclusion {
     Conclusion::Refused(JoinRefusal { member: from.to_owned(), reason, may_be_known: false })
-}
-
-fn contact(member: &ConfiguredMember) -> Member {
-    Member { id: member.id, name: member.name.clone(), peer_urls: member.peer_urls.clone() }
 }
 
 /// The findings of one round of join requests.
