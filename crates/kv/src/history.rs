@@ -72,7 +72,7 @@ pub struct HistoryStatus {
 /// - `skipped` is ascending, and each of its spans follows a changeset.
 /// - A changeset retains all of its values or none.
 /// - `hash_sum` and `line_bytes` are the sums over the changesets' snapshot lines.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct History {
     pub(crate) settings: HistoryLine,
     floor: Revision,
@@ -96,20 +96,7 @@ pub(crate) struct History {
 impl History {
     /// Returns an empty history for a store at revision `present`.
     pub(crate) fn new(settings: HistoryLine, present: Revision) -> Self {
-        Self {
-            settings,
-            floor: present,
-            present,
-            skipped: Arc::default(),
-            log: Deque::default(),
-            archive: Archive::default(),
-            accounts: Arc::default(),
-            last_dropped: present,
-            index: OrderedMap::default(),
-            index_bytes: 0,
-            hash_sum: 0,
-            line_bytes: 0,
-        }
+        Self { settings, floor: present, present, last_dropped: present, ..Self::default() }
     }
 
     /// Returns a history without changesets that reports this hash and snapshot size.

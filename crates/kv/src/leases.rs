@@ -224,11 +224,7 @@ fn attachment_key(id: LeaseId, key: &[u8]) -> Vec<u8> {
 }
 
 fn first_number(attachment_key: &[u8]) -> u64 {
-    u64::from_be_bytes(
-        attachment_key[..size_of::<u64>()]
-            .try_into()
-            .expect("a lease index key should begin with a lease id"),
-    )
+    u64::from_be_bytes(*attachment_key.first_chunk().expect("a lease index key should begin with a lease id"))
 }
 
 #[cfg(test)]

@@ -186,51 +186,40 @@ impl<'a> BorrowedLine<'a> {
                 let level = StoredLevel::new(cluster.feature_level());
                 serde_json::to_writer(&mut *out, &level).expect("writing to a Vec cannot fail");
                 out.pop();
-                out.extend_from_slice(b",\"members\":");
-                serde_json::to_writer(&mut *out, cluster.members()).expect("writing to a Vec cannot fail");
+                append_json(",\"members\":", cluster.members(), out);
                 if !cluster.capacity().is_unlimited() {
-                    out.extend_from_slice(b",\"capacity\":");
-                    serde_json::to_writer(&mut *out, &cluster.capacity())
-                        .expect("writing to a Vec cannot fail");
+                    append_json(",\"capacity\":", &cluster.capacity(), out);
                 }
                 if let Some(end_bytes) = cluster.reserve_end_bytes() {
-                    append_number(",\"reserve_end_bytes\":", end_bytes, out);
+                    append_json(",\"reserve_end_bytes\":", end_bytes, out);
                 }
             }
             Self::Access(access) => {
-                out.extend_from_slice(b"{\"access\":");
-                serde_json::to_writer(&mut *out, access).expect("writing to a Vec cannot fail");
+                append_json("{\"access\":", access, out);
             }
-            Self::CompactedThrough(revision) => append_number("{\"forgotten\":", revision.get(), out),
+            Self::CompactedThrough(revision) => append_json("{\"forgotten\":", revision.get(), out),
             Self::Tombstone(key, revision) => {
                 out.push(b'{');
                 Field::new("deleted", key).append_to(out);
-                append_number(",\"revision\":", revision.get(), out);
+                append_json(",\"revision\":", revision.get(), out);
             }
-            Self::LeaseClock(clock_ms) => append_number("{\"lease_clock_ms\":", *clock_ms, out),
+            Self::LeaseClock(clock_ms) => append_json("{\"lease_clock_ms\":", *clock_ms, out),
             Self::Lease(id, lease) => {
-                append_number("{\"lease\":", id.get(), out);
-                append_number(",\"granted\":", lease.granted.get(), out);
-                if lease.granted_revision.get() != 0 {
-                    append_number(",\"granted_revision\":", lease.granted_revision.get(), out);
-                }
-                append_number(",\"ttl_ms\":", lease.ttl_ms, out);
-                append_number(",\"left_ms\":", lease.left_ms, out);
-                if lease.measured_at_ms != 0 {
-                    append_number(",\"measured_at_ms\":", lease.measured_at_ms, out);
-                }
-                if lease.owner != 0 {
-                    append_number(",\"owner\":", lease.owner, out);
-                }
+                append_json("{\"lease\":", id.get(), out);
+                append_json(",\"granted\":", lease.granted.get(), out);
+                append_nonzero(",\"granted_revision\":", lease.granted_revision.get(), out);
+                append_json(",\"ttl_ms\":", lease.ttl_ms, out);
+                append_json(",\"left_ms\":", lease.left_ms, out);
+                append_nonzero(",\"measured_at_ms\":", lease.measured_at_ms, out);
+                append_nonzero(",\"owner\":", lease.owner, out);
                 if let Some(label) = &lease.label {
-                    out.extend_from_slice(b",\"label\":");
-                    serde_json::to_writer(&mut *out, &**label).expect("writing to a Vec cannot fail");
+                    append_json(",\"label\":", &**label, out);
                 }
             }
             Self::ExpiredRequests(user, revision) => {
-                append_number("{\"forgotten_requests\":", revision.get(), out);
+                append_json("{\"forgotten_requests\":", revision.get(), out);
                 if *user != ANY_USER {
-                    append_number(",\"user\":", *user, out);
+                    append_json(",\"user\":", *user, out);
                 }
             }
             Self::Request(record) => {
@@ -259,12 +248,10 @@ fn append_pair(key: &[u8], stored: &StoredValue, out: &mut Vec<u8>) {
 }
 
 fn append_metadata(metadata: Metadata, out: &mut Vec<u8>) {
-    append_number(",\"create_revision\":", metadata.create_revision.get(), out);
-    append_number(",\"mod_revision\":", metadata.mod_revision.get(), out);
-    append_number(",\"version\":", metadata.version, out);
-    if metadata.lease != LeaseId::NONE {
-        append_number(",\"lease\":", metadata.lease.get(), out);
-    }
+    append_json(",\"create_revision\":", metadata.create_revision.get(), out);
+    append_json(",\"mod_revision\":", metadata.mod_revision.get(), out);
+    append_json(",\"version\":", metadata.version, out);
+    append_nonzero(",\"lease\":", metadata.lease.get(), out);
 }
 
 /// Returns the length of a key's snapshot line in bytes, including the newline but not the value's field.
@@ -281,10 +268,7 @@ pub(crate) fn value_field_bytes(value: &[u8]) -> u64 {
 fn metadata_bytes(metadata: Metadata) -> u64 {
     let names = r#","create_revision":,"mod_revision":,"version":"#.len();
     let numbers = [metadata.create_revision.get(), metadata.mod_revision.get(), metadata.version];
-    let lease = match metadata.lease {
-        LeaseId::NONE => 0,
-        lease => r#","lease":"#.len() as u64 + digits(lease.get()),
-    };
+    let lease = nonzero_bytes(",\"lease\":", metadata.lease.get());
     names as u64 + numbers.into_iter().map(digits).sum::<u64>() + lease
 }
 
@@ -292,18 +276,9 @@ fn metadata_bytes(metadata: Metadata) -> u64 {
 pub(crate) fn lease_line_bytes(id: LeaseId, lease: &Lease) -> u64 {
     let names = r#"{"lease":,"granted":,"ttl_ms":,"left_ms":}"#.len() + "\n".len();
     let numbers = [id.get(), lease.granted.get(), lease.ttl_ms, lease.left_ms];
-    let granted_revision = match lease.granted_revision.get() {
-        0 => 0,
-        revision => r#","granted_revision":"#.len() as u64 + digits(revision),
-    };
-    let measured_at = match lease.measured_at_ms {
-        0 => 0,
-        at_ms => r#","measured_at_ms":"#.len() as u64 + digits(at_ms),
-    };
-    let owner = match lease.owner {
-        0 => 0,
-        owner => r#","owner":"#.len() as u64 + digits(owner),
-    };
+    let granted_revision = nonzero_bytes(",\"granted_revision\":", lease.granted_revision.get());
+    let measured_at = nonzero_bytes(",\"measured_at_ms\":", lease.measured_at_ms);
+    let owner = nonzero_bytes(",\"owner\":", lease.owner);
     let label = lease.label.as_ref().map_or(0, |label| {
         let label = serde_json::to_vec(&**label).expect("writing to a Vec cannot fail");
         (r#","label":"#.len() + label.len()) as u64
@@ -327,21 +302,23 @@ pub(crate) fn compacted_through_line_bytes(revision: Revision) -> u64 {
     (r#"{"forgotten":}"#.len() + "\n".len()) as u64 + digits(revision.get())
 }
 
-fn digits(number: u64) -> u64 {
-    u64::from(number.checked_ilog10().unwrap_or(0) + 1)
+fn append_json(name: &str, value: impl Serialize, out: &mut Vec<u8>) {
+    out.extend_from_slice(name.as_bytes());
+    serde_json::to_writer(out, &value).expect("writing to a Vec cannot fail");
 }
 
-fn append_number(name: &str, mut number: u64, out: &mut Vec<u8>) {
-    out.extend_from_slice(name.as_bytes());
-    let mut digits = [0; 20];
-    let mut start = digits.len();
-    loop {
-        start -= 1;
-        digits[start] = b'0' + (number % 10) as u8;
-        number /= 10;
-        if number == 0 {
-            break;
-        }
+/// Appends a field that is omitted if it is 0.
+fn append_nonzero(name: &str, number: u64, out: &mut Vec<u8>) {
+    if number != 0 {
+        append_json(name, number, out);
     }
-    out.extend_from_slice(&digits[start..]);
+}
+
+/// The number of bytes that [`append_nonzero`] appends.
+fn nonzero_bytes(name: &str, number: u64) -> u64 {
+    if number == 0 { 0 } else { name.len() as u64 + digits(number) }
+}
+
+fn digits(number: u64) -> u64 {
+    u64::from(number.checked_ilog10().unwrap_or(0) + 1)
 }

@@ -144,10 +144,8 @@ impl Requests {
     /// Returns the recorded outcome for this id, or an error if the id was used for a different request.
     pub(crate) fn get(&mut self, id: &str, digest: u64) -> Option<Result<Outcome, OtherRequest>> {
         let index = *self.by_id().get(&id_hash(id))?;
-        let record = self
-            .after(LogIndex::new(index.get() - 1))
-            .next()
-            .expect("a request id in the deduplication index should have a record");
+        let record =
+            self.record_at(index).expect("a request id in the deduplication index should have a record");
         Some(if record.digest == digest { Ok(record.outcome()) } else { Err(OtherRequest) })
     }
 
@@ -161,7 +159,7 @@ impl Requests {
         let hash = XxHash3_64::oneshot(id.as_bytes());
         let found: Vec<LogIndex> =
             self.by_id().range((hash, 1)..=(hash, u64::MAX)).map(|(_, index)| *index).collect();
-        let record = found.into_iter().filter_map(|index| self.after(LogIndex::new(index.get() - 1)).next());
+        let record = found.into_iter().filter_map(|index| self.record_at(index));
         let record = record.filter(|record| record.digest == digest);
         let record = record.filter_map(|record| Some((record.id.split_once('\0')?.0, record)));
         let (_, first) = record.filter(|(user, _)| is_user(user)).min_by_key(|(user, _)| *user)?;
@@ -172,9 +170,7 @@ impl Requests {
     pub(crate) fn may_have_applied(&self, mark: &RequestMark) -> bool {
         let is_done = |id: &String| {
             let found = match &self.by_id.0 {
-                Some(by_id) => by_id
-                    .get(&id_hash(id))
-                    .and_then(|index| self.after(LogIndex::new(index.get() - 1)).next()),
+                Some(by_id) => by_id.get(&id_hash(id)).and_then(|index| self.record_at(*index)),
                 None => self.after(LogIndex::ZERO).find(|record| *record.id == **id),
             };
             found.is_some_and(|record| *record.id == **id)
@@ -217,6 +213,11 @@ impl Requests {
         blocks.chain(&*self.newest).skip_while(move |record| record.index <= index)
     }
 
+    /// The record at `index`, which must come from the index of the ids.
+    fn record_at(&self, index: LogIndex) -> Option<&RequestRecord> {
+        self.after(LogIndex::new(index.get() - 1)).next()
+    }
+
     /// Returns the table's snapshot lines.
     #[cfg(any(test, fuzzing))]
     pub(crate) fn lines(&self) -> impl Iterator<Item = Vec<u8>> {
@@ -235,15 +236,9 @@ impl Requests {
         let effect = match &outcome.effect {
             // Most requests are Sets, so their effect is implied and not stored.
             Effect::Set { .. } => None,
-            effect => Some(effect.clone().without_prev_value()),
+            effect => Some(Box::new(effect.clone().without_prev_value())),
         };
-        self.add(RequestRecord {
-            id: id.into(),
-            index,
-            digest,
-            revision: outcome.revision,
-            effect: effect.map(Box::new),
-        });
+        self.add(RequestRecord { id: id.into(), index, digest, revision: outcome.revision, effect });
         self.trim();
     }
 

@@ -151,12 +151,8 @@ pub enum Operand {
 
 /// A transaction changes a key twice.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the transaction changes {} twice: each key may change once", show(.0))]
+#[error("the transaction changes {:?} twice: each key may change once", String::from_utf8_lossy(.0))]
 pub struct ChangedTwice(pub Bytes);
-
-fn show(key: &Bytes) -> String {
-    format!("{:?}", String::from_utf8_lossy(key))
-}
 
 impl Op {
     /// Whether the operation may change a key.

@@ -80,10 +80,6 @@ struct Period {
 }
 
 impl RevisionAges {
-    pub(crate) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// Returns the fields in the order of their encoding.
     pub(crate) fn numbers(&self) -> impl Iterator<Item = u64> {
         let periods = self.periods.iter();

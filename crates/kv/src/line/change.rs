@@ -12,11 +12,11 @@
 
 use std::borrow::Cow;
 
-use lograft_types::{LeaseId, Revision};
+use lograft_types::{LeaseId, Revision, is_default};
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
-use super::{append_metadata, append_number, append_pair, digits, metadata_bytes};
+use super::{append_json, append_metadata, append_pair, digits, metadata_bytes};
 use crate::history::changeset::{Author, Before, Changeset, Record};
 use crate::history::retention::RevisionAges;
 use crate::json::Field;
@@ -40,7 +40,7 @@ pub(crate) struct HistoryLine {
     /// The time of the last revision that has left the log.
     pub(crate) floor_time_ms: u64,
     /// Which revisions are recent. Omitted if all its fields are 0 or empty.
-    #[serde(default, skip_serializing_if = "RevisionAges::is_default")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) retention: RevisionAges,
 }
 
@@ -49,7 +49,7 @@ impl HistoryLine {
     fn numbers(&self) -> Option<impl Iterator<Item = u64>> {
         let Self { limit_bytes, compacted, restored, archived, time_ms, floor_time_ms, retention } = self;
         let fixed = [*limit_bytes, compacted.get(), restored.get(), archived.get(), *time_ms, *floor_time_ms];
-        let retention = retention.numbers().take(if retention.is_default() { 0 } else { usize::MAX });
+        let retention = retention.numbers().take(if is_default(retention) { 0 } else { usize::MAX });
         (*self != Self::default()).then(|| fixed.into_iter().chain(retention))
     }
 
@@ -63,7 +63,7 @@ impl HistoryLine {
             r#"{"history_limit_bytes":,"compacted":,"restored":,"archived":,"time_ms":,"floor_time_ms":}"#
                 .len()
                 + "\n".len();
-        if !self.retention.is_default() {
+        if !is_default(&self.retention) {
             names += r#","retention":"#.len() + self.retention.syntax_bytes();
         }
         self.numbers().map_or(0, |numbers| names as u64 + numbers.map(digits).sum::<u64>())
@@ -160,10 +160,10 @@ impl<'a> ChangeLine<'a> {
 
     /// Appends the line without its closing brace.
     pub(super) fn append_to(&self, out: &mut Vec<u8>) {
-        append_number("{\"change\":", self.revision.get(), out);
+        append_json("{\"change\":", self.revision.get(), out);
         match &self.author {
-            Some(author) => append_number(",\"time_ms\":", author.time_ms, out),
-            None => append_number(",\"op\":", self.op.into(), out),
+            Some(author) => append_json(",\"time_ms\":", author.time_ms, out),
+            None => append_json(",\"op\":", self.op, out),
         }
         if let Some(user) = self.user() {
             out.push(b',');
@@ -178,11 +178,11 @@ impl<'a> ChangeLine<'a> {
             Before::Retained { stored, .. } => append_pair(key, stored, out),
             Before::Absent { since } => {
                 Field::new("key", key).append_to(out);
-                append_number(",\"absent_since\":", since.get(), out);
+                append_json(",\"absent_since\":", since.get(), out);
             }
             Before::Dropped(metadata) => {
                 Field::new("key", key).append_to(out);
-                append_number(",\"size\":", metadata.size_bytes.into(), out);
+                append_json(",\"size\":", metadata.size_bytes, out);
                 append_metadata(*metadata, out);
             }
         }

@@ -356,18 +356,9 @@ fn parse_lease(line: &[u8]) -> Result<OwnedLine, String> {
     if lease == LeaseId::NONE || left_ms > ttl_ms {
         return Err("invalid lease: the id is 0, or left_ms exceeds ttl_ms".to_owned());
     }
-    Ok(Line::Lease(
-        lease,
-        Lease {
-            granted,
-            granted_revision,
-            ttl_ms,
-            left_ms,
-            measured_at_ms,
-            owner,
-            label: label.map(Arc::new),
-        },
-    ))
+    let label = label.map(Arc::new);
+    let details = Lease { granted, granted_revision, ttl_ms, left_ms, measured_at_ms, owner, label };
+    Ok(Line::Lease(lease, details))
 }
 
 fn parse_pair(line: &[u8]) -> Result<OwnedLine, String> {

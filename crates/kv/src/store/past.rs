@@ -9,6 +9,7 @@ use std::iter;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use itertools::Itertools;
 use lograft_types::Revision;
 
 use super::Store;
@@ -252,13 +253,16 @@ impl Store {
         if selection.is_plain_count() {
             return Ok(Page { count: Some(self.count_at(range, revision)?), ..Page::default() });
         }
-        let is_reversed = selection.scans_in_reverse();
-        let keys: Box<dyn Iterator<Item = Latest<'_>>> = if is_reversed {
+        let keys: Box<dyn Iterator<Item = Latest<'_>>> = if selection.scans_in_reverse() {
             let deleted = self.tombstones.reversed_after(revision, range).map(Latest::deleted);
-            Box::new(merge(self.range_reversed(range).map(Latest::set), deleted, is_reversed))
+            Box::new(
+                self.range_reversed(range)
+                    .map(Latest::set)
+                    .merge_by(deleted, |one, other| one.key > other.key),
+            )
         } else {
             let deleted = self.tombstones.after(revision, range).map(Latest::deleted);
-            Box::new(merge(self.range(range).map(Latest::set), deleted, is_reversed))
+            Box::new(self.range(range).map(Latest::set).merge_by(deleted, |one, other| one.key <= other.key))
         };
         // A dropped value fails the read only if its key ends up in the page, so it is first listed as empty.
         let mut result = Ok(());
@@ -431,7 +435,7 @@ impl Store {
             newer.take_while(move |(key, _)| end.as_ref().is_none_or(|end: &Bytes| *key < &end[..]));
         let set = in_range.map(Latest::set);
         let deleted = self.tombstones.after(known, range).map(Latest::deleted);
-        merge(set.filter(move |latest| latest.revision > known), deleted, false)
+        set.filter(move |latest| latest.revision > known).merge_by(deleted, |one, other| one.key <= other.key)
     }
 
     fn latest<'a>(&'a self, key: &'a [u8]) -> Option<Latest<'a>> {
@@ -480,19 +484,4 @@ impl Store {
             Err(Compacted)
         }
     }
-}
-
-/// Merges two lists of distinct keys that are both ascending, or both descending.
-fn merge<'a>(
-    one: impl Iterator<Item = Latest<'a>>,
-    other: impl Iterator<Item = Latest<'a>>,
-    is_reversed: bool,
-) -> impl Iterator<Item = Latest<'a>> {
-    let mut one = one.peekable();
-    let mut other = other.peekable();
-    iter::from_fn(move || match (one.peek(), other.peek()) {
-        (Some(first), Some(second)) if (second.key < first.key) != is_reversed => other.next(),
-        (Some(_), _) => one.next(),
-        (None, _) => other.next(),
-    })
 }
