@@ -334,7 +334,8 @@ mod tests {
             Ok(())
         });
         let believe = Box::new(|_: &SnapshotFile<HostOs>, _| Ok(()));
-        let writer = SnapshotWriter::new(HostOs, dir, file.header().clone(), lines, believe);
+        let contents = snapshot::SnapshotStream::new(file.header().clone(), lines);
+        let writer = SnapshotWriter::new(HostOs, dir, contents, believe);
         drive(writer, |_, _| Ok(())).unwrap();
     }
 

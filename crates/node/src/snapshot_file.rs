@@ -8,7 +8,8 @@ use std::sync::mpsc;
 use lograft_kv::{BlockCheck, LineError, Rebuild, StateMemory, Store, StoreBlock, StoreCheck, StoreLines};
 use lograft_storage::Os;
 use lograft_storage::snapshot::{
-    CheckLines, Lines, SnapshotBlock, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId, SnapshotWriter,
+    CheckLines, Lines, SnapshotBlock, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId,
+    SnapshotStream, SnapshotWriter,
 };
 use lograft_types::EntryId;
 
@@ -211,7 +212,7 @@ pub fn snapshot_writer<O: Os>(os: O, dir: &Path, header: SnapshotHeader, lines: 
         // The checksums have passed, so the disk holds what it was given.
         checked.map_err(|error| SnapshotError::WrongState(Box::new(error)))
     });
-    SnapshotWriter::new(os, dir, header, lines, check)
+    SnapshotWriter::new(os, dir, SnapshotStream::new(header, lines), check)
 }
 
 /// Hashes every byte of a store again, with the checks that its snapshot would get. Returns false if the store is

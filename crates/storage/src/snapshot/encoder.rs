@@ -8,7 +8,7 @@ use super::error::SnapshotError;
 use super::format::{BlockEnd, End, SnapshotHeader, SnapshotId, Trailer};
 
 /// A block ends with the line that brings it to this many bytes.
-pub(super) const BLOCK_BYTES: u64 = 1 << 20;
+const BLOCK_BYTES: u64 = 1 << 20;
 
 /// A source of state lines: each call appends about 64 KiB, or nothing at the end. The lines always come from a store,
 /// even when a snapshot is rewritten from another one, so that external input is validated before it is written.
@@ -17,55 +17,7 @@ pub type Lines = Box<dyn FnMut(&mut Vec<u8>) -> Result<(), SnapshotError> + Send
 /// Produces a snapshot's bytes incrementally. The same state always yields the same bytes.
 pub struct SnapshotStream {
     lines: Lines,
-    encoder: Encoder,
-}
-
-impl fmt::Debug for SnapshotStream {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SnapshotStream").field("encoder", &self.encoder).finish_non_exhaustive()
-    }
-}
-
-impl SnapshotStream {
-    /// Creates a stream that encodes this header and these state lines.
-    pub fn new(header: SnapshotHeader, lines: Lines) -> Self {
-        Self::with_blocks(header, lines, BLOCK_BYTES)
-    }
-
-    pub(super) fn with_blocks(header: SnapshotHeader, lines: Lines, block_bytes: u64) -> Self {
-        Self { lines, encoder: Encoder::new(header, block_bytes) }
-    }
-
-    /// The number of bytes produced so far.
-    pub const fn bytes(&self) -> u64 {
-        self.encoder.bytes()
-    }
-
-    /// Appends the next bytes, about 64 KiB. Returns the snapshot's id together with the last bytes.
-    ///
-    /// # Errors
-    /// Fails if the state cannot be read.
-    ///
-    /// # Panics
-    /// Panics if the number of keys differs from the header's, or if the header is invalid.
-    pub fn next(&mut self, out: &mut Vec<u8>) -> Result<Option<SnapshotId>, SnapshotError> {
-        if self.encoder.bytes() == 0 {
-            self.encoder.begin(out);
-        }
-        let mut lines = Vec::new();
-        (self.lines)(&mut lines)?;
-        if lines.is_empty() {
-            return Ok(Some(self.encoder.end(out)));
-        }
-        self.encoder.add_lines(&lines, out);
-        Ok(None)
-    }
-}
-
-/// Encodes a snapshot, and tracks the totals for its trailer.
-#[derive(Debug)]
-pub(super) struct Encoder {
-    header: SnapshotHeader,
+    pub(super) header: SnapshotHeader,
     block_bytes: u64,
     /// The number of bytes encoded so far.
     bytes: u64,
@@ -77,9 +29,21 @@ pub(super) struct Encoder {
     block_crc32c: u32,
 }
 
-impl Encoder {
-    pub(super) fn new(header: SnapshotHeader, block_bytes: u64) -> Self {
+impl fmt::Debug for SnapshotStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SnapshotStream").field("bytes", &self.bytes).finish_non_exhaustive()
+    }
+}
+
+impl SnapshotStream {
+    /// Creates a stream that encodes this header and these state lines.
+    pub fn new(header: SnapshotHeader, lines: Lines) -> Self {
+        Self::with_blocks(header, lines, BLOCK_BYTES)
+    }
+
+    pub(super) fn with_blocks(header: SnapshotHeader, lines: Lines, block_bytes: u64) -> Self {
         Self {
+            lines,
             header,
             block_bytes,
             bytes: 0,
@@ -91,9 +55,29 @@ impl Encoder {
         }
     }
 
-    /// How many bytes were encoded.
-    pub(super) const fn bytes(&self) -> u64 {
+    /// The number of bytes produced so far.
+    pub const fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Appends the next bytes, about 64 KiB. Returns the snapshot's id together with the last bytes.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read.
+    ///
+    /// # Panics
+    /// Panics if the number of keys differs from the header's, or if the header is invalid.
+    pub fn next(&mut self, out: &mut Vec<u8>) -> Result<Option<SnapshotId>, SnapshotError> {
+        if self.bytes == 0 {
+            self.begin(out);
+        }
+        let mut lines = Vec::new();
+        (self.lines)(&mut lines)?;
+        if lines.is_empty() {
+            return Ok(Some(self.end(out)));
+        }
+        self.add_lines(&lines, out);
+        Ok(None)
     }
 
     /// Encodes the header.

@@ -104,14 +104,7 @@ impl SnapshotError {
 
     /// Whether the disk has no space left.
     pub fn is_disk_full(&self) -> bool {
-        match self {
-            Self::Io { source, .. } => is_disk_full(source),
-            Self::Corrupt { .. }
-            | Self::Newer { .. }
-            | Self::TooOld { .. }
-            | Self::Foreign { .. }
-            | Self::WrongState(_) => false,
-        }
+        matches!(self, Self::Io { source, .. } if is_disk_full(source))
     }
 }
 

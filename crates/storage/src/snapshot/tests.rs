@@ -6,7 +6,6 @@ use lograft_mem_os::MemOs;
 use lograft_os::Os;
 use lograft_types::{ClusterId, EntryId, LogIndex, Member, Membership, NodeId, Revision, Term};
 
-use super::encoder::Encoder;
 use super::format::{BlockEnd, End, Trailer};
 use super::*;
 
@@ -70,7 +69,12 @@ fn accept_all() -> CheckLines<MemOs> {
 
 fn writer(os: &MemOs, number: u64, keys: u64) -> SnapshotWriter<MemOs> {
     let lines = lines(state_lines(number, keys), 7);
-    SnapshotWriter::with_blocks(os.clone(), dir(), header(number, keys), lines, accept_all(), BLOCK_BYTES)
+    SnapshotWriter::new(
+        os.clone(),
+        dir(),
+        SnapshotStream::with_blocks(header(number, keys), lines, BLOCK_BYTES),
+        accept_all(),
+    )
 }
 
 fn finish(mut writer: SnapshotWriter<MemOs>) -> Result<SnapshotFile<MemOs>, SnapshotError> {

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 
 use lograft_os::{Os, Output};
 
-use super::encoder::{BLOCK_BYTES, Lines, SnapshotStream};
+use super::encoder::SnapshotStream;
 use super::error::SnapshotError;
 use super::file::SnapshotFile;
 use super::files::{snapshot_path, temporary_path};
-use super::format::{SnapshotHeader, SnapshotId};
+use super::format::SnapshotId;
 use super::read_back::{CheckLines, ReadBack};
 
 /// The number of bytes written between syncs. Kept small because the log shares the disk, and its flushes wait for all
@@ -74,21 +74,9 @@ impl<O: Os> SnapshotWriter<O> {
     ///
     /// # Panics
     /// A later step panics if the number of keys differs from the header's, or if the header is invalid.
-    pub fn new(os: O, dir: &Path, header: SnapshotHeader, lines: Lines, check: CheckLines<O>) -> Self {
-        Self::with_blocks(os, dir, header, lines, check, BLOCK_BYTES)
-    }
-
-    pub(super) fn with_blocks(
-        os: O,
-        dir: &Path,
-        header: SnapshotHeader,
-        lines: Lines,
-        check: CheckLines<O>,
-        block_bytes: u64,
-    ) -> Self {
-        let path = snapshot_path(dir, header.last.index);
+    pub fn new(os: O, dir: &Path, contents: SnapshotStream, check: CheckLines<O>) -> Self {
+        let path = snapshot_path(dir, contents.header.last.index);
         let temporary = temporary_path(&path);
-        let contents = SnapshotStream::with_blocks(header, lines, block_bytes);
         Self {
             os,
             dir: dir.to_owned(),

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use lograft_mem_os::MemOs;
 use lograft_storage::snapshot::{
-    self, Lines, Progress, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId, SnapshotWriter,
+    self, Lines, Progress, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId, SnapshotStream,
+    SnapshotWriter,
 };
 use lograft_types::{ClusterId, EntryId, Identity, Member, Membership, Revision};
 
@@ -45,7 +46,12 @@ pub(crate) fn writer(os: &MemOs, dir: &Path, identity: Identity, last: EntryId) 
         Ok(())
     });
     // Skip the writer's verification: no store produced these lines. `newest` compares them on recovery.
-    SnapshotWriter::new(os.clone(), dir, header(identity, last), lines, Box::new(|_, _| Ok(())))
+    SnapshotWriter::new(
+        os.clone(),
+        dir,
+        SnapshotStream::new(header(identity, last), lines),
+        Box::new(|_, _| Ok(())),
+    )
 }
 
 /// Writes the snapshot up to `last`. Panics on any disk error.

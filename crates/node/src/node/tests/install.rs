@@ -8,7 +8,8 @@ use lograft_kv::{AccessChange, Attachment, Command, Op, RequestId, Role, Selecti
 use lograft_mem_os::MemOs;
 use lograft_raft::{InstallSnapshotResponse, Response};
 use lograft_storage::snapshot::{
-    Lines, Progress, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotWriter, list as snapshot_indexes,
+    Lines, Progress, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotStream, SnapshotWriter,
+    list as snapshot_indexes,
 };
 use lograft_types::{EntryId, LeaseId, Member, Revision, Term};
 
@@ -468,7 +469,8 @@ fn lines(store: &Store) -> Lines {
 fn write(header: SnapshotHeader, lines: Lines) -> SnapshotFile<MemOs> {
     // Some of these snapshots are deliberately invalid, so skip the writer's verification.
     let skip_check = Box::new(|_: &SnapshotFile<MemOs>, _| Ok(()));
-    let mut writer = SnapshotWriter::new(MemOs::new(), Path::new(DIR), header, lines, skip_check);
+    let mut writer =
+        SnapshotWriter::new(MemOs::new(), Path::new(DIR), SnapshotStream::new(header, lines), skip_check);
     loop {
         match writer.step().expect("memory does not fail") {
             Progress::More { .. } => {}

@@ -299,7 +299,7 @@ fn an_open_file_stays_readable_after_removal() {
 #[test]
 fn an_encoder_does_not_care_how_lines_are_grouped() {
     let encode = |groups: &[&str]| {
-        let mut encoder = Encoder::new(header(20, 3), 1);
+        let mut encoder = SnapshotStream::with_blocks(header(20, 3), Box::new(|_| Ok(())), 1);
         let mut out = Vec::new();
         encoder.begin(&mut out);
         groups.iter().for_each(|lines| encoder.add_lines(lines.as_bytes(), &mut out));

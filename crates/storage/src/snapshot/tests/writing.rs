@@ -47,8 +47,12 @@ fn the_file_does_not_depend_on_how_lines_are_chunked() {
     for portion in [1, 2, 13, 100] {
         let os = MemOs::new();
         let lines = lines(state_lines(20, 40), portion);
-        let writer =
-            SnapshotWriter::with_blocks(os.clone(), dir(), header(20, 40), lines, accept_all(), BLOCK_BYTES);
+        let writer = SnapshotWriter::new(
+            os.clone(),
+            dir(),
+            SnapshotStream::with_blocks(header(20, 40), lines, BLOCK_BYTES),
+            accept_all(),
+        );
         finish(writer).unwrap();
         assert_eq!(os.contents(&path(20)).unwrap(), expected, "{portion} lines at a time");
     }
@@ -70,7 +74,12 @@ fn a_large_file_goes_to_the_disk_as_it_grows_and_has_blocks_of_a_mebibyte() {
         .map(|key| format!("{{\"key\":\"{key:04}\",\"value\":\"{}\"}}\n", "v".repeat(1000)))
         .collect();
     let total = all.concat().len() as u64;
-    let mut writer = SnapshotWriter::new(os.clone(), dir(), header(20, 9000), lines(all, 64), accept_all());
+    let mut writer = SnapshotWriter::new(
+        os.clone(),
+        dir(),
+        SnapshotStream::new(header(20, 9000), lines(all, 64)),
+        accept_all(),
+    );
     let mut steps = 0;
     let file = loop {
         let before = os.counts();
@@ -132,8 +141,12 @@ fn a_file_that_does_not_match_the_state_is_never_renamed() {
             if seen > refused { Err(file.corrupt("a line is missing")) } else { Ok(()) }
         });
         let lines = lines(state_lines(20, 30), 7);
-        let mut writer =
-            SnapshotWriter::with_blocks(os.clone(), dir(), header(20, 30), lines, check, BLOCK_BYTES);
+        let mut writer = SnapshotWriter::new(
+            os.clone(),
+            dir(),
+            SnapshotStream::with_blocks(header(20, 30), lines, BLOCK_BYTES),
+            check,
+        );
         let error = loop {
             match writer.step() {
                 Ok(Progress::More { .. }) => {}
@@ -154,7 +167,12 @@ fn a_file_of_many_blocks_is_read_like_any_other() {
     let keys = 2500;
     let writer = |lines, portion| {
         let lines = self::lines(lines, portion);
-        SnapshotWriter::with_blocks(os.clone(), dir(), header(20, keys), lines, accept_all(), 100)
+        SnapshotWriter::new(
+            os.clone(),
+            dir(),
+            SnapshotStream::with_blocks(header(20, keys), lines, 100),
+            accept_all(),
+        )
     };
     let all = state_lines(20, keys);
     let file = finish(writer(all.clone(), 7)).unwrap();
@@ -227,7 +245,12 @@ fn a_file_of_the_same_index_is_replaced() {
 #[should_panic(expected = "the header's key count must match the state")]
 fn a_wrong_key_count_in_the_header_panics() {
     let lines = lines(state_lines(20, 9), 4);
-    let _ = finish(SnapshotWriter::new(MemOs::new(), dir(), header(20, 8), lines, accept_all()));
+    let _ = finish(SnapshotWriter::new(
+        MemOs::new(),
+        dir(),
+        SnapshotStream::new(header(20, 8), lines),
+        accept_all(),
+    ));
 }
 
 #[test]
@@ -236,7 +259,8 @@ fn an_error_reading_the_state_fails_the_writer() {
     let lines: Lines = Box::new(|_| {
         Err(SnapshotError::Corrupt { path: PathBuf::from("backup"), reason: "gone".to_owned() })
     });
-    let mut writer = SnapshotWriter::new(os.clone(), dir(), header(20, 8), lines, accept_all());
+    let mut writer =
+        SnapshotWriter::new(os.clone(), dir(), SnapshotStream::new(header(20, 8), lines), accept_all());
     writer.step().unwrap();
     assert_eq!(writer.step().unwrap_err().to_string(), "backup is corrupt: gone");
     writer.abort().unwrap();
