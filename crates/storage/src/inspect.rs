@@ -108,7 +108,7 @@ impl<O: Os> Records<O> {
                     return None;
                 }
                 // If a segment cannot be loaded, `problem` already holds the error.
-                self.image = Some(recovery::load(&self.os, &self.dir, self.next_segment, None).ok()?);
+                self.image = Some(recovery::load(&self.os, &self.dir, self.next_segment).ok()?);
                 self.next_segment += 1;
                 self.offset = FIRST_RECORD;
             }
@@ -141,11 +141,8 @@ impl<O: Os> Records<O> {
                     }
                     return Some(inspected);
                 }
-                RecordRead::UnknownKind { .. } | RecordRead::Broken => {
-                    // The log continues in the next segment only after a segment-end record.
-                    self.next_segment = self.last_segment + 1;
-                    self.image = None;
-                }
+                // The log continues in the next segment only after a segment-end record.
+                RecordRead::UnknownKind { .. } | RecordRead::Broken => return None,
             }
         }
     }

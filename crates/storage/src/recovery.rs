@@ -250,14 +250,9 @@ pub(super) fn segments_in<O: Os>(os: &O, dir: &Path) -> Result<RangeInclusive<u6
     }
 }
 
-/// Reads a segment and validates its header and size. With an `identity`, also checks that it belongs to that node.
-pub(super) fn load<O: Os>(
-    os: &O,
-    dir: &Path,
-    id: u64,
-    identity: Option<Identity>,
-) -> Result<Image<O::File>, LogError> {
-    load_as(os, dir, id, identity, Reading::Copy)
+/// Reads a segment and validates its header and size.
+pub(super) fn load<O: Os>(os: &O, dir: &Path, id: u64) -> Result<Image<O::File>, LogError> {
+    load_as(os, dir, id, None, Reading::Copy)
 }
 
 /// How to read a segment.
@@ -270,6 +265,7 @@ enum Reading {
     View,
 }
 
+/// With an `identity`, also checks that the segment belongs to that node.
 fn load_as<O: Os>(
     os: &O,
     dir: &Path,

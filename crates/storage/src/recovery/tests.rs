@@ -24,7 +24,7 @@ fn two_segments(letter: u8) -> MemOs {
 }
 
 fn offsets(os: &MemOs, id: u64) -> Vec<u64> {
-    let image = load(os, dir(), id, Some(IDENTITY)).unwrap();
+    let image = load_as(os, dir(), id, Some(IDENTITY), Reading::Copy).unwrap();
     let mut offsets = vec![FIRST_RECORD];
     while let RecordRead::Record { record, .. } = image.decode(*offsets.last().unwrap()) {
         offsets.push(offsets.last().unwrap() + record.size_bytes());
@@ -222,7 +222,7 @@ fn a_record_of_an_unknown_kind_refuses_the_start() {
     let (log, _) = open(&os);
     drop(log);
     let end = *offsets(&os, 1).last().unwrap();
-    let image = load(&os, dir(), 1, Some(IDENTITY)).unwrap();
+    let image = load_as(&os, dir(), 1, Some(IDENTITY), Reading::Copy).unwrap();
     let record = Record {
         kind: RecordKind::SyncMarker,
         prev_crc: 0,
@@ -289,7 +289,7 @@ fn a_refusal_changes_nothing() {
 fn a_payload_is_never_mistaken_for_a_record() {
     // A value that holds the bytes of a record of another log, in a torn tail.
     let os = two_segments(b'a');
-    let image = load(&os, dir(), 1, Some(IDENTITY)).unwrap();
+    let image = load_as(&os, dir(), 1, Some(IDENTITY), Reading::Copy).unwrap();
     let second = usize::try_from(offsets(&os, 1)[2]).unwrap();
     let forged = image.bytes[second..second + 540].to_vec();
     let other = lograft_types::Identity { node: lograft_types::NodeId::new(1), ..IDENTITY };
@@ -299,7 +299,7 @@ fn a_payload_is_never_mistaken_for_a_record() {
     log.flush().unwrap();
     log.append(&entry(2, 1, &forged)).unwrap();
     // The header of the second entry is torn, its payload is there.
-    let at = load(&disk, dir(), 1, None).unwrap();
+    let at = load(&disk, dir(), 1).unwrap();
     let position = at.bytes.windows(540).position(|bytes| bytes == forged).unwrap() as u64;
     disk.overwrite(&path(1), position - 40, &[0; 8]);
     drop(log);
@@ -319,7 +319,7 @@ fn a_valid_record_with_an_implausible_term_or_index_is_corrupt() {
     ] {
         let os = two_segments(b'a');
         let last = offsets(&os, 2).into_iter().rev().nth(1).unwrap();
-        let image = load(&os, dir(), 2, Some(IDENTITY)).unwrap();
+        let image = load_as(&os, dir(), 2, Some(IDENTITY), Reading::Copy).unwrap();
         let RecordRead::Record { record, crc } = image.decode(last) else { panic!("a record") };
         let payload: &[u8] = if kind == RecordKind::HardState { &[0; 8] } else { b"" };
         let behind = last + record.size_bytes();
