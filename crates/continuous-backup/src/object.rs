@@ -172,7 +172,7 @@ impl Object {
 }
 
 /// The first line of an object.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Head {
     format: u32,
     /// The term of the last entry.
@@ -191,15 +191,8 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    pub(crate) const fn new(term: Term) -> Self {
-        Self {
-            format: FORMAT,
-            term: term.get(),
-            state_hash: None,
-            feature_level: None,
-            link: None,
-            entry_hash: None,
-        }
+    pub(crate) fn new(term: Term) -> Self {
+        Self { format: FORMAT, term: term.get(), ..Self::default() }
     }
 
     /// The head of an object that ends with the state `store`.

@@ -19,7 +19,7 @@ use lograft_types::{Entry, EntryMeta, LogIndex};
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// A contiguous range of recent log entries.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct EntryCache {
     entries: VecDeque<Entry>,
     /// The checksums of the first entries.
@@ -31,13 +31,7 @@ pub(crate) struct EntryCache {
 
 impl EntryCache {
     pub(crate) fn new(capacity_bytes: usize) -> Self {
-        Self {
-            entries: VecDeque::new(),
-            checksums: VecDeque::new(),
-            is_corrupt: false,
-            size_bytes: 0,
-            capacity_bytes,
-        }
+        Self { capacity_bytes, ..Self::default() }
     }
 
     /// Inserts `entries`, replacing all cached entries at or after their first index. Then evicts the oldest durable

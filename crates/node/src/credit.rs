@@ -22,21 +22,18 @@ const OPERATORS_BYTES: u64 = 64 << 10;
 /// - A write's size is subtracted from the free space in the log's latest report (the credit) until the log reports the
 ///   write as durable. The report may already account for the write, so the result can be too low, but never too high.
 /// - An entry that is larger than the whole credit waits for a larger segment, without holding up other entries.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct LogCredit {
-    credit_bytes: u64,
+    /// The log's latest report.
+    report: LogReport,
     unreported: VecDeque<(WriteSeq, u64)>,
     unreported_bytes: u64,
     /// The latest log write that contains a configuration entry, until that write is durable. The entry may occupy the
     /// space that the log reserves for configuration entries.
     reserve_used_by: Option<WriteSeq>,
-    disk_full: bool,
     /// Whether the remaining disk space is reserved for the next snapshot and log segments.
     space_is_short: bool,
-    denials: u64,
     wanted: Option<CreditRequest>,
-    log_size_bytes: u64,
-    segment_bytes: u64,
 }
 
 /// A request that the log preallocate more space for entries.
@@ -66,31 +63,16 @@ pub(crate) enum Admission {
 
 impl LogCredit {
     pub(crate) fn new(report: &LogReport) -> Self {
-        Self {
-            credit_bytes: report.credit_bytes,
-            unreported: VecDeque::new(),
-            unreported_bytes: 0,
-            reserve_used_by: None,
-            disk_full: report.disk_full,
-            space_is_short: false,
-            denials: report.denials,
-            wanted: None,
-            log_size_bytes: report.log_size_bytes,
-            segment_bytes: report.segment_bytes,
-        }
+        Self { report: report.clone(), ..Self::default() }
     }
 
     pub(crate) fn reported(&mut self, report: &LogReport) {
-        self.credit_bytes = report.credit_bytes;
-        self.disk_full = report.disk_full;
-        self.denials = report.denials;
-        self.log_size_bytes = report.log_size_bytes;
-        self.segment_bytes = report.segment_bytes;
+        self.report = report.clone();
         while let Some((_, bytes)) = self.unreported.pop_front_if(|(seq, _)| *seq <= report.persisted) {
             self.unreported_bytes -= bytes;
         }
         self.reserve_used_by = self.reserve_used_by.filter(|seq| *seq > report.persisted);
-        if self.wanted.is_some_and(|wanted| wanted.bytes <= self.credit_bytes) {
+        if self.wanted.is_some_and(|wanted| wanted.bytes <= self.report.credit_bytes) {
             self.wanted = None;
         }
     }
@@ -108,16 +90,16 @@ impl LogCredit {
 
     /// The total size of the log's files, from the log's latest report.
     pub(crate) const fn log_size_bytes(&self) -> u64 {
-        self.log_size_bytes
+        self.report.log_size_bytes
     }
 
     /// The size of a log segment, from the log's latest report.
     pub(crate) const fn segment_bytes(&self) -> u64 {
-        self.segment_bytes
+        self.report.segment_bytes
     }
 
     pub(crate) fn available_bytes(&self) -> u64 {
-        self.credit_bytes.saturating_sub(self.unreported_bytes)
+        self.report.credit_bytes.saturating_sub(self.unreported_bytes)
     }
 
     /// Decides when the log can accept an entry of `cost` bytes, and requests a larger segment if the entry needs one.
@@ -129,18 +111,18 @@ impl LogCredit {
         if self.disk_full() {
             return Admission::Never;
         }
-        if cost <= self.credit_bytes {
+        if cost <= self.report.credit_bytes {
             return Admission::Soon;
         }
         match self.wanted {
-            Some(wanted) if self.denials > wanted.denials => {
+            Some(wanted) if self.report.denials > wanted.denials => {
                 mark!(CreditDenied);
                 Admission::Never
             }
             Some(wanted) if cost <= wanted.bytes => Admission::Later,
             _ => {
                 mark!(LargerSegmentRequested);
-                self.wanted = Some(CreditRequest { bytes: cost, denials: self.denials, is_new: true });
+                self.wanted = Some(CreditRequest { bytes: cost, denials: self.report.denials, is_new: true });
                 Admission::Later
             }
         }
@@ -185,7 +167,7 @@ impl LogCredit {
     /// the entries that waited for the denied space have been rejected.
     pub(crate) fn take_request(&mut self) -> Option<u64> {
         let wanted = self.wanted.as_mut()?;
-        if self.denials > wanted.denials {
+        if self.report.denials > wanted.denials {
             self.wanted = None;
             return None;
         }
@@ -195,7 +177,7 @@ impl LogCredit {
     /// Whether the disk counts as full: the next log segment could not be allocated, or the remaining space is reserved
     /// for the next snapshot.
     pub(crate) fn disk_full(&self) -> bool {
-        self.disk_full || self.space_is_short
+        self.report.disk_full || self.space_is_short
     }
 
     /// Whether the leader accepts commands other than deletes. False while the remaining disk space is reserved for
@@ -206,21 +188,21 @@ impl LogCredit {
 
     /// Whether an entry of `cost` bytes fits without using the log space that is reserved for deletes on a full disk.
     pub(crate) fn leaves_the_reserve(&self, cost: u64, left_bytes: u64) -> bool {
-        !self.disk_full || left_bytes.saturating_sub(cost) >= DELETES_BYTES
+        !self.report.disk_full || left_bytes.saturating_sub(cost) >= DELETES_BYTES
     }
 
     /// Whether an entry of `cost` bytes fits without using the end of a full log, which is reserved for operators.
     pub(crate) fn leaves_the_end(&self, cost: u64, left_bytes: u64) -> bool {
-        !self.disk_full || left_bytes.saturating_sub(cost) >= self.end_bytes()
+        !self.report.disk_full || left_bytes.saturating_sub(cost) >= self.end_bytes()
     }
 
     /// Like [`Self::leaves_the_end`], for the last half of that space.
     pub(crate) fn leaves_half_the_end(&self, cost: u64, left_bytes: u64) -> bool {
-        !self.disk_full || left_bytes.saturating_sub(cost) >= self.end_bytes() / 2
+        !self.report.disk_full || left_bytes.saturating_sub(cost) >= self.end_bytes() / 2
     }
 
     fn end_bytes(&self) -> u64 {
-        OPERATORS_BYTES.min(self.segment_bytes / 4)
+        OPERATORS_BYTES.min(self.report.segment_bytes / 4)
     }
 
     /// Sets whether the remaining space is reserved for the next snapshot. Returns whether the flag changed.

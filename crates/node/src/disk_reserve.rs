@@ -42,9 +42,9 @@ const HASHED_KEY_BYTES: usize = 256;
 const MAX_CLAIMS: usize = 4096;
 
 /// What was spent since the disk became full, in one term.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct DiskReserve {
-    term: Term,
+    pub(crate) term: Term,
     /// The size of the state without its history, at the start.
     data_bytes: u64,
     budget_bytes: u64,
@@ -91,18 +91,7 @@ impl DiskReserve {
     /// less than two of them beyond its next snapshot.
     pub(crate) fn new(term: Term, store: &Store, segment_bytes: u64) -> Self {
         let budget_bytes = MIN_BUDGET_BYTES.max(segment_bytes / 2);
-        Self {
-            term,
-            data_bytes: data_bytes(store),
-            budget_bytes,
-            spent_bytes: 0,
-            rate_limits_bytes: 0,
-            accounts: BTreeMap::new(),
-        }
-    }
-
-    pub(crate) const fn term(&self) -> Term {
-        self.term
+        Self { term, data_bytes: data_bytes(store), budget_bytes, ..Self::default() }
     }
 
     /// Accounts for a write that [adds no data](Command::only_deletes). Returns false if it must be rejected.

@@ -40,32 +40,25 @@ pub(crate) fn timed_out(waiter: &Waiter, applied: LogIndex, commit: LogIndex) ->
 
 fn write_timed_out(waiter: &Waiter, applied: LogIndex, commit: LogIndex) -> RequestError {
     let waited_ms = waiter.timeout_ms;
-    match waiter.stage {
-        Stage::Proposed(entry) if entry.index <= commit => {
-            let reason = format!(
-                "entry {} is committed, but this node is still applying earlier entries (applied index {applied} \
-                 after {waited_ms} ms)",
-                entry.index
-            );
-            RequestError::UnknownOutcome { reason }
-        }
+    let reason = match waiter.stage {
+        Stage::Proposed(entry) if entry.index <= commit => format!(
+            "entry {} is committed, but this node is still applying earlier entries (applied index {applied} \
+             after {waited_ms} ms)",
+            entry.index
+        ),
         Stage::Proposed(_) => {
             mark!(WriteExpired);
-            let reason = format!(
-                "the entry is in the leader's log, but no majority confirmed it within {waited_ms} ms"
-            );
-            RequestError::UnknownOutcome { reason }
+            format!("the entry is in the leader's log, but no majority confirmed it within {waited_ms} ms")
         }
-        Stage::Forwarded(_) => RequestError::UnknownOutcome {
-            reason: format!("the leader did not respond within {waited_ms} ms"),
-        },
+        Stage::Forwarded(_) => format!("the leader did not respond within {waited_ms} ms"),
         Stage::Parked
         | Stage::Delayed
         | Stage::Confirming(_)
         | Stage::Applying(_)
         | Stage::HandingOver(_)
-        | Stage::Changing(_) => RequestError::NoLeader { waited_ms },
-    }
+        | Stage::Changing(_) => return RequestError::NoLeader { waited_ms },
+    };
+    RequestError::UnknownOutcome { reason }
 }
 
 /// Whether the request is a write or membership change that was already proposed or forwarded.

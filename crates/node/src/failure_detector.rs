@@ -34,7 +34,7 @@ pub(crate) struct FailureDetector {
     failed: Option<NodeId>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Monitored {
     id: NodeId,
     term: Term,
@@ -85,14 +85,7 @@ impl FailureDetector {
             self.failed = former.is_failing.then_some(former.id);
         }
         let id = raft.term_leader().filter(|&leader| leader != raft.id())?;
-        let leader = self.leader.get_or_insert(Monitored {
-            id,
-            term: raft.term(),
-            silent_ticks: 0,
-            unreachable_ticks: 0,
-            is_suspected: false,
-            is_failing: false,
-        });
+        let leader = self.leader.get_or_insert(Monitored { id, term: raft.term(), ..Monitored::default() });
         let timeout_ticks = config.leader_timeout_ticks();
         leader.is_failing = raft.leader().is_none() || leader.silent_ticks >= timeout_ticks / 2;
         let is_suspected = leader.silent_ticks >= timeout_ticks

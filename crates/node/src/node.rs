@@ -425,7 +425,7 @@ impl Node {
 
     /// On the leader: the name of the member whose acknowledgement most recently advanced the commit index.
     pub fn last_of_majority(&self) -> &str {
-        view!(self).name_of(self.peers.last_of_majority())
+        view!(self).name_of(self.peers.last_of_majority)
     }
 
     /// Whether this node has been unable to apply committed entries for several seconds.

@@ -121,7 +121,7 @@ struct RefusedProcess {
 }
 
 /// The peers' handshakes and links. See the [module](self).
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Peers {
     records: BTreeMap<NodeId, PeerRecord>,
     /// For each peer that this node has connected to, the process at the other end of the connection.
@@ -146,7 +146,7 @@ pub(crate) struct Peers {
     /// For each member, how often it was found to have lost acknowledged entries.
     losses: BTreeMap<NodeId, u64>,
     /// The member whose acknowledgement most recently advanced the commit index.
-    last_of_majority: NodeId,
+    pub(crate) last_of_majority: NodeId,
 }
 
 /// What this node knows about a peer: the peer's latest handshake, and the term and log entry that the peer's messages
@@ -162,20 +162,7 @@ struct PeerRecord {
 
 impl Peers {
     pub(crate) fn new(this: NodeId) -> Self {
-        Self {
-            records: BTreeMap::new(),
-            links: BTreeMap::new(),
-            copies: BTreeMap::new(),
-            handshakes: 0,
-            leader: None,
-            candidates: BTreeSet::new(),
-            was_dialed: false,
-            reported: None,
-            is_due: true,
-            refused_messages: 0,
-            losses: BTreeMap::new(),
-            last_of_majority: this,
-        }
+        Self { is_due: true, last_of_majority: this, ..Self::default() }
     }
 
     /// The latest handshake of node `id`, if any.
@@ -340,15 +327,6 @@ impl Peers {
 
     pub(crate) fn losses(&self, id: NodeId) -> u64 {
         self.losses.get(&id).copied().unwrap_or(0)
-    }
-
-    /// Records that the acknowledgement of member `id` advanced the commit index.
-    pub(crate) fn completed_majority(&mut self, id: NodeId) {
-        self.last_of_majority = id;
-    }
-
-    pub(crate) const fn last_of_majority(&self) -> NodeId {
-        self.last_of_majority
     }
 
     /// Schedules a recomputation of which peers to connect to, after a membership has changed or was committed. All

@@ -19,7 +19,7 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 use crate::cluster_view::ClusterView;
-use crate::disk_probe::{self, ChangeCause, DiskProbe, DiskProbes, ProbeResult};
+use crate::disk_probe::{self, DiskProbes};
 use crate::memberships::configuration;
 use crate::peer::Refusal;
 use crate::upgrade;
@@ -66,7 +66,7 @@ pub(crate) struct Reconfiguration {
     raised_in: Option<Term>,
     /// When the role, the term or the leader last changed.
     role_since_ms: u64,
-    probes: DiskProbes,
+    pub(crate) probes: DiskProbes,
 }
 
 impl Reconfiguration {
@@ -183,32 +183,6 @@ impl Reconfiguration {
         Ok(Plan::Change(next))
     }
 
-    /// Reports whether the voters that the joint configuration `next` depends on have shown that their disks work, by
-    /// flushing a no-op entry (the disk probe).
-    pub(crate) fn probe_result(
-        &mut self,
-        cause: ChangeCause,
-        view: ClusterView<'_>,
-        next: &Membership,
-    ) -> ProbeResult {
-        self.probes.result(cause, view, next)
-    }
-
-    /// Records that a no-op entry was appended to test the voters' disks.
-    pub(crate) const fn probed(&mut self, cause: ChangeCause, probe: DiskProbe) {
-        self.probes.appended(cause, probe);
-    }
-
-    /// Ends an attempt to replace a member that has lost its directory, if there is one.
-    pub(crate) const fn end_rejoin(&mut self) {
-        self.probes.end_rejoin();
-    }
-
-    /// Ends an attempt to finalize the upgrade automatically, if there is one.
-    pub(crate) const fn end_finalization(&mut self) {
-        self.probes.end_finalization();
-    }
-
     /// Applies one requested change to the planned membership `next`. Returns whether `next` was modified.
     fn apply_change(
         &mut self,
@@ -220,16 +194,10 @@ impl Reconfiguration {
             MemberChange::Add { name, peer_urls, no_auto_promote } => {
                 let replaced = view.latest().members.iter().find(|known| known.name == *name);
                 let member = ConfiguredMember {
-                    id: NodeId::new(0),
-                    name: name.clone(),
-                    peer_urls: peer_urls.clone(),
-                    client_urls: Vec::new(),
-                    incarnation: 0,
                     added_index: next.index,
-                    feature_level: 0,
                     no_auto_promote: *no_auto_promote,
                     priority: replaced.map_or(DEFAULT_PRIORITY, |replaced| replaced.priority),
-                    rejoin_times_ms: Vec::new(),
+                    ..ConfiguredMember::new(NodeId::new(0), name, peer_urls)
                 };
                 self.add(view, next, member)
             }

@@ -206,7 +206,7 @@ impl Replacement {
 }
 
 /// What the leader has observed since an empty node first claimed a member's name.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Claim {
     first_ms: u64,
     last_ms: u64,
@@ -245,13 +245,7 @@ impl Rejoins {
     }
 
     fn renew_claim(&mut self, id: NodeId, now_ms: u64) -> &mut Claim {
-        let new = Claim {
-            first_ms: now_ms,
-            last_ms: now_ms,
-            silent_since_ms: now_ms,
-            evidence: None,
-            failure: None,
-        };
+        let new = Claim { first_ms: now_ms, silent_since_ms: now_ms, ..Claim::default() };
         let claim = self.claims.entry(id).or_insert(new);
         claim.last_ms = now_ms;
         claim

@@ -39,7 +39,7 @@ impl Node {
         effects: &mut Effects,
     ) {
         let origin = RequestSource::Client(token);
-        let (read, consistency) = match request {
+        let operation = match request {
             ClientRequest::Write(command) => {
                 // A member with the previous release would halt at such an entry.
                 if let Some(feature) = command.feature()
@@ -49,20 +49,10 @@ impl Node {
                     effects.client_responses.push((token, Err(error)));
                     return;
                 }
-                self.pending.park(Operation::Write { payload: command.encode(), origin }, timeout_ms);
-                return;
+                Operation::Write { payload: command.encode(), origin }
             }
-            ClientRequest::Get { key, consistency } => (Read::Get(key), consistency),
-            ClientRequest::List { selection, consistency } => (Read::List(selection), consistency),
-            ClientRequest::View { consistency } => (Read::View, consistency),
-            ClientRequest::Lease { lease, keeps_alive } => {
-                self.pending.park(Operation::Lease { lease, keeps_alive, origin }, timeout_ms);
-                return;
-            }
-            ClientRequest::HandOver { to } => {
-                self.pending.park(Operation::HandOver { to, origin }, timeout_ms);
-                return;
-            }
+            ClientRequest::Lease { lease, keeps_alive } => Operation::Lease { lease, keeps_alive, origin },
+            ClientRequest::HandOver { to } => Operation::HandOver { to, origin },
             ClientRequest::ChangeMembers(changes) => {
                 // A leader with the previous release would find nothing to finalize.
                 if changes.contains(&MemberChange::FinalizeUpgrade)
@@ -71,31 +61,27 @@ impl Node {
                     effects.client_responses.push((token, Err(RequestError::NotChanged(why))));
                     return;
                 }
-                self.pending.park(Operation::Change { changes, origin }, timeout_ms);
-                return;
+                Operation::Change { changes, origin }
             }
-            ClientRequest::Members => {
-                let membership = self.committed_members().clone();
-                self.answer_members(token, membership, effects);
-                return;
+            ClientRequest::Barrier => Operation::Read { read: Read::Barrier, token },
+            ClientRequest::WasDone(request) => Operation::Read { read: Read::WasDone(request), token },
+            ClientRequest::Get { key, consistency } => {
+                return self.on_read(token, Read::Get(key), consistency, timeout_ms, effects);
             }
+            ClientRequest::List { selection, consistency } => {
+                return self.on_read(token, Read::List(selection), consistency, timeout_ms, effects);
+            }
+            ClientRequest::View { consistency } => {
+                return self.on_read(token, Read::View, consistency, timeout_ms, effects);
+            }
+            ClientRequest::Members => return self.answer_members(token, self.committed_members(), effects),
             ClientRequest::NewestMembers => {
-                let membership = self.memberships.latest().clone();
-                self.answer_members(token, membership, effects);
-                return;
+                return self.answer_members(token, self.memberships.latest(), effects);
             }
-            ClientRequest::Barrier => (Read::Barrier, Consistency::Linearizable),
-            ClientRequest::WasDone(request) => (Read::WasDone(request), Consistency::Linearizable),
-            ClientRequest::Snapshot => {
-                self.on_snapshot_request(token, effects);
-                return;
-            }
-            ClientRequest::Export => {
-                self.on_export_request(token, effects);
-                return;
-            }
+            ClientRequest::Snapshot => return self.on_snapshot_request(token, effects),
+            ClientRequest::Export => return self.on_export_request(token, effects),
         };
-        self.on_read(token, read, consistency, timeout_ms, effects);
+        self.pending.park(operation, timeout_ms);
     }
 
     fn on_read(
@@ -128,8 +114,8 @@ impl Node {
         }
     }
 
-    fn answer_members(&self, token: ClientToken, membership: Membership, effects: &mut Effects) {
-        let response = self.response(self.store().revision(), ResponseBody::Members(membership));
+    fn answer_members(&self, token: ClientToken, membership: &Membership, effects: &mut Effects) {
+        let response = self.response(self.store().revision(), ResponseBody::Members(membership.clone()));
         effects.client_responses.push((token, Ok(response)));
     }
 
@@ -260,7 +246,7 @@ impl Node {
         let takes_commands = blocker.is_none();
         let term = self.raft.term();
         let has_space = takes_commands && !self.credit.disk_full();
-        self.disk_reserve.take_if(|reserve| has_space || reserve.term() != term);
+        self.disk_reserve.take_if(|reserve| has_space || reserve.term != term);
 
         let mut waiters = Vec::new();
         let mut payloads = Vec::new();

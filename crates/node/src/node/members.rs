@@ -89,7 +89,7 @@ impl Node {
                 }
             }
         }
-        self.reconfiguration.end_rejoin();
+        self.reconfiguration.probes.end_rejoin();
     }
 
     /// Returns the joint configuration for `replacement`, if it can be appended now.
@@ -132,7 +132,7 @@ impl Node {
                 }
             }
         }
-        self.reconfiguration.end_finalization();
+        self.reconfiguration.probes.end_finalization();
     }
 
     fn plan(&mut self, changes: &[MemberChange]) -> Result<Plan, String> {
@@ -278,10 +278,10 @@ impl Node {
     /// Checks that the members that the joint configuration `next` depends on have working disks. If a new test is
     /// needed, appends a no-op entry that those members must flush.
     fn probe_disks(&mut self, cause: ChangeCause, next: &Membership, effects: &mut Effects) -> ProbeResult {
-        let result = self.reconfiguration.probe_result(cause, view!(self), next);
+        let result = self.reconfiguration.probes.result(cause, view!(self), next);
         if result == ProbeResult::Due && self.propose_own([Command::NOOP], effects) == 1 {
             let probe = DiskProbe { entry: self.raft.last(), appended_ms: self.pending.now_ms() };
-            self.reconfiguration.probed(cause, probe);
+            self.reconfiguration.probes.appended(cause, probe);
         }
         result
     }

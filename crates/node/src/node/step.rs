@@ -163,7 +163,7 @@ impl Node {
         let commit = self.raft.commit();
         self.step(input, StepPayloads::Nothing, effects);
         if self.raft.commit() > commit {
-            self.peers.completed_majority(by);
+            self.peers.last_of_majority = by;
         }
     }
 
