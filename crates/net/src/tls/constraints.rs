@@ -1,6 +1,5 @@
 //! What a certificate may be used for, by the rules of Go's `crypto/x509`, and so of etcd.
 
-use std::fmt;
 use std::sync::Arc;
 
 use tokio_rustls::rustls::pki_types::UnixTime;
@@ -49,19 +48,31 @@ impl ExtendedKeyUsageValidator for Purpose {
 }
 
 /// A constraint that a chain violates. Go and OpenSSL refuse such a chain too.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
     /// An issuer's basic constraints or key usage forbid it to sign certificates.
+    #[error(
+        "the certificate has an issuer that may not sign: a CA needs basicConstraints CA:TRUE, and \
+         keyCertSign if it has a keyUsage"
+    )]
     MayNotSign,
     /// An issuer has expired.
+    #[error("the CA {EXPIRED}: renew the CA, and replace the CA file")]
     CaExpired,
     /// An issuer is not valid yet.
+    #[error("the certificate's CA is not valid yet: check the clocks")]
     CaNotValidYet,
     /// An issuer has a critical extension whose meaning is unknown.
+    #[error("the certificate's CA has a critical extension that is not supported")]
     UnknownExtension,
     /// There are more intermediates than an issuer allows.
+    #[error("the certificate chain has more intermediates than its CA allows")]
     PathTooLong,
     /// A certificate's extended key usage excludes this purpose.
+    #[error(
+        "the certificate or its CA lacks the extended key usage {}",
+        if *.0 == Purpose::Server { "serverAuth" } else { "clientAuth" }
+    )]
     Usage(Purpose),
 }
 
@@ -76,29 +87,6 @@ impl Violation {
         CertificateError::Other(OtherError(Arc::new(self))).into()
     }
 }
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::MayNotSign => {
-                "the certificate has an issuer that may not sign: a CA needs basicConstraints CA:TRUE, and \
-                 keyCertSign if it has a keyUsage"
-            }
-            Self::CaExpired => return write!(f, "the CA {EXPIRED}: renew the CA, and replace the CA file"),
-            Self::CaNotValidYet => "the certificate's CA is not valid yet: check the clocks",
-            Self::UnknownExtension => "the certificate's CA has a critical extension that is not supported",
-            Self::PathTooLong => "the certificate chain has more intermediates than its CA allows",
-            Self::Usage(Purpose::Server) => {
-                "the certificate or its CA lacks the extended key usage serverAuth"
-            }
-            Self::Usage(Purpose::Client) => {
-                "the certificate or its CA lacks the extended key usage clientAuth"
-            }
-        })
-    }
-}
-
-impl std::error::Error for Violation {}
 
 /// The limits that a certificate states for itself. A malformed extension allows nothing.
 #[derive(Debug)]
