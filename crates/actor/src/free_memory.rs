@@ -161,12 +161,7 @@ impl FreeMemory {
     }
 
     fn forget_recent(&self, bytes: usize) {
-        let mut known = self.recent_bytes.load(Relaxed);
-        while let Err(current) =
-            self.recent_bytes.compare_exchange_weak(known, known.saturating_sub(bytes), Relaxed, Relaxed)
-        {
-            known = current;
-        }
+        self.recent_bytes.update(Relaxed, Relaxed, |known| known.saturating_sub(bytes));
     }
 }
 

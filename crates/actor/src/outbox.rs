@@ -16,13 +16,14 @@
 //!   requests.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::tenants::Pool;
 use lograft_node::buffer_sizes::BufferSizes;
 use lograft_node::limits::Limits;
 use lograft_node::{DiskWatermark, Forward, ForwardId, Payloads, PeerMessage};
+use lograft_os::sync::lock;
 use lograft_raft::{
     AppendEntries, DEFAULT_MAX_APPEND_BYTES, DEFAULT_MAX_INFLIGHT_MESSAGES, RequestVote, TimeoutNow,
 };
@@ -33,6 +34,7 @@ use tokio::time::Instant;
 /// The outbox of one peer.
 #[derive(Debug)]
 pub struct Outbox {
+    /// Lock poisoning is ignored: the queue is consistent between any two statements.
     queue: Mutex<Queue>,
     urgent: Notify,
     forwards: Notify,
@@ -110,7 +112,7 @@ impl Outbox {
     /// If the queued log entries would exceed the outbox's limit, they are dropped. This is safe: the limit is higher
     /// than the Raft core's limit on entries in flight, so the core already treats the dropped entries as lost.
     pub fn push(&self, message: PeerMessage) {
-        let mut queue = self.lock();
+        let mut queue = lock(&self.queue);
         let notify = match message {
             PeerMessage::Vote(vote) => {
                 queue.vote = Some(vote);
@@ -152,25 +154,25 @@ impl Outbox {
 
     /// Queues this node's state hashes, in place of any earlier ones.
     pub(crate) fn push_hashes(&self, hashes: Vec<IndexedHash>, capacity_bytes: u64) {
-        self.lock().hashes = Some((hashes, capacity_bytes));
+        lock(&self.queue).hashes = Some((hashes, capacity_bytes));
         self.urgent.notify_one();
     }
 
     /// Advances by one tick, and queues any commit index notification that was deferred.
     pub fn tick(&self) {
-        let mut queue = self.lock();
+        let mut queue = lock(&self.queue);
         queue.has_sent_notice = false;
         self.release_notice(&mut queue);
     }
 
     /// Whether a commit index notification is deferred until the next tick.
     pub(crate) fn awaits_tick(&self) -> bool {
-        self.lock().held_notice.is_some()
+        lock(&self.queue).held_notice.is_some()
     }
 
     /// Records whether the peer has clients waiting for commits. If so, it is notified of each commit without delay.
     pub fn peer_has_clients(&self, has_clients: bool) {
-        let mut queue = self.lock();
+        let mut queue = lock(&self.queue);
         queue.has_no_clients = !has_clients;
         if has_clients {
             self.release_notice(&mut queue);
@@ -189,7 +191,7 @@ impl Outbox {
     /// # Errors
     /// Returns the request, unsent, if the link is down or the queue is full.
     pub fn push_forward(&self, forward: Forward) -> Result<(), Forward> {
-        let mut queue = self.lock();
+        let mut queue = lock(&self.queue);
         let weight = Weight::for_forward(&forward);
         if !queue.linked || !queue.forwards_weight.fits(weight, self.forward_bounds) {
             return Err(forward);
@@ -213,12 +215,12 @@ impl Outbox {
 
     /// Marks the peer as connected. The outbox starts empty, except for a pending vote request.
     pub fn link_up(&self) {
-        self.lock().linked = true;
+        lock(&self.queue).linked = true;
     }
 
     /// Marks the peer as disconnected. Empties the outbox and returns the unsent forwarded requests.
     pub fn link_down(&self) -> Vec<Forward> {
-        let mut queue = self.lock();
+        let mut queue = lock(&self.queue);
         let forwards = queue.forwards.drain(..).map(|(_, forward)| forward).collect();
         *queue = Queue { watermark: queue.watermark, ..Queue::default() };
         forwards
@@ -227,13 +229,13 @@ impl Outbox {
     /// Stores the term and log entry that the peer is known to have persisted. The next handshake sends them to the
     /// peer, so that it can detect whether its disk has lost data.
     pub fn set_watermark(&self, watermark: DiskWatermark) {
-        self.lock().watermark = watermark;
+        lock(&self.queue).watermark = watermark;
     }
 
     /// Returns the term and log entry that the peer is known to have persisted. The value is updated when the peer
     /// disconnects or the set of peers changes.
     pub fn watermark(&self) -> DiskWatermark {
-        self.lock().watermark
+        lock(&self.queue).watermark
     }
 
     /// Waits for the next vote request, `TimeoutNow` or heartbeat. Cancel safe; one caller at a time.
@@ -257,17 +259,12 @@ impl Outbox {
 
     async fn next<T>(&self, notify: &Notify, pop: impl Fn(&mut Queue) -> Option<T>) -> T {
         loop {
-            if let Some(next) = pop(&mut self.lock()) {
+            if let Some(next) = pop(&mut lock(&self.queue)) {
                 return next;
             }
             // No wakeup is lost: `Notify` remembers a notification that arrived after the queue was checked.
             notify.notified().await;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        // Ignore lock poisoning: the queue is consistent between any two statements.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,9 +1,10 @@
 //! The series that etcd's standard alerts and dashboard use. Each help text says what is measured here.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use lograft_node::Status;
+use lograft_os::sync::lock;
 use lograft_types::NodeId;
 use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 
@@ -165,10 +166,7 @@ impl EtcdMetrics {
     /// Creates the series of a peer.
     pub fn link(&self, peer: NodeId) -> LinkMetrics {
         let labels = peer_labels(peer);
-        self.received
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(peer, self.peer_received.with_label_values(&labels));
+        lock(&self.received).insert(peer, self.peer_received.with_label_values(&labels));
         LinkMetrics {
             round_trips: self.peer_round_trips.with_label_values(&labels),
             failures: self.peer_failures.with_label_values(&labels),
@@ -178,7 +176,7 @@ impl EtcdMetrics {
 
     /// Removes the series of all nodes except `peers`. Each replacement of a member has a new id.
     pub(crate) fn retain_peers(&self, peers: &[NodeId]) {
-        let mut received = self.received.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut received = lock(&self.received);
         for (removed, _) in received.extract_if(.., |id, _| !peers.contains(id)) {
             let labels = peer_labels(removed);
             // Ignore the errors: they only report that a series does not exist.
@@ -191,7 +189,7 @@ impl EtcdMetrics {
 
     /// Counts an AppendEntries request, if it is from a known peer.
     pub fn received(&self, peer: NodeId, bytes: usize) {
-        if let Some(received) = self.received.lock().unwrap_or_else(PoisonError::into_inner).get(&peer) {
+        if let Some(received) = lock(&self.received).get(&peer) {
             received.inc_by(bytes as u64);
         }
     }

@@ -49,12 +49,12 @@ fn the_queue_to_a_stalled_peer_stays_bounded() {
     for request_id in 1..=10_000 {
         outbox.push(entries(request_id, 64 * KIB));
         outbox.push(PeerMessage::Heartbeat(append(request_id, 0)));
-        let weight = outbox.lock().appends_weight;
+        let weight = lock(&outbox.queue).appends_weight;
         assert!(weight.count <= 2 * DEFAULT_MAX_INFLIGHT_MESSAGES, "{weight:?}");
         assert!(weight.bytes <= 2 * (DEFAULT_MAX_INFLIGHT_BYTES + DEFAULT_MAX_APPEND_BYTES), "{weight:?}");
-        assert_eq!(weight.count, outbox.lock().appends.len());
+        assert_eq!(weight.count, lock(&outbox.queue).appends.len());
     }
-    let newest = outbox.lock().appends.back().map(|(request, _)| request.request_id);
+    let newest = lock(&outbox.queue).appends.back().map(|(request, _)| request.request_id);
     assert_eq!(newest, Some(10_000), "the newest entries are not the ones dropped");
     let OutboundMessage::Heartbeat(heartbeat) = outbox.next_urgent().now_or_never().unwrap() else {
         panic!()
@@ -72,7 +72,7 @@ fn a_full_inflight_window_is_delivered_in_order() {
         .map(|_| outbox.next_append().now_or_never().expect("entries wait").0.request_id)
         .collect();
     assert_eq!(delivered, (1..=count).collect::<Vec<_>>());
-    assert_eq!(outbox.lock().appends_weight, Weight::default());
+    assert_eq!(lock(&outbox.queue).appends_weight, Weight::default());
 }
 
 #[test]
@@ -118,7 +118,11 @@ async fn an_expired_forward_is_not_sent_and_others_carry_their_remaining_timeout
     assert_eq!(outbox.next_forward().await, Err(ForwardId(1)));
     let Ok(Forward { id: ForwardId(2), timeout_ms, .. }) = outbox.next_forward().await else { panic!() };
     assert!((1..=59_990).contains(&timeout_ms), "{timeout_ms}");
-    assert_eq!(outbox.lock().forwards_weight, Weight::default(), "both requests released their capacity");
+    assert_eq!(
+        lock(&outbox.queue).forwards_weight,
+        Weight::default(),
+        "both requests released their capacity"
+    );
 }
 
 #[test]
