@@ -75,6 +75,28 @@ const BACKUP: &str = "Continuous backup (the same on every member)";
 const LIMITS: &str = "Limits";
 const ETCD_API: &str = "etcd's API";
 
+type Text = &'static str;
+
+const fn file(group: Text, name: Text, help: Text) -> Setting {
+    Setting { group, name, value_name: "FILE", kind: Kind::Text, default: None, help }
+}
+
+const fn urls(group: Text, name: Text, default: Option<Text>, help: Text) -> Setting {
+    Setting { group, name, value_name: "URLS", kind: Kind::List, default, help }
+}
+
+const fn switch(group: Text, name: Text, default: Option<Text>, help: Text) -> Setting {
+    Setting { group, name, value_name: "BOOL", kind: Kind::Switch, default, help }
+}
+
+const fn size(group: Text, name: Text, default: Text, help: Text) -> Setting {
+    Setting { group, name, value_name: "BYTES", kind: Kind::Number, default: Some(default), help }
+}
+
+const fn duration(group: Text, name: Text, default: Text, help: Text) -> Setting {
+    Setting { group, name, value_name: "DURATION", kind: Kind::Duration, default: Some(default), help }
+}
+
 /// All settings, in the order of the help.
 pub const SETTINGS: &[Setting] = &[
     Setting {
@@ -93,22 +115,18 @@ pub const SETTINGS: &[Setting] = &[
         default: None,
         help: "Directory for the node's log and snapshots [default: ./NAME.lograft]",
     },
-    Setting {
-        group: NODE,
-        name: "listen-client-urls",
-        value_name: "URLS",
-        kind: Kind::List,
-        default: Some("http://127.0.0.1:2379"),
-        help: "URLs to listen on for client traffic (gRPC and HTTP); http://0.0.0.0:2379 listens on every address, and port 0 on a free port",
-    },
-    Setting {
-        group: NODE,
-        name: "advertise-client-urls",
-        value_name: "URLS",
-        kind: Kind::List,
-        default: None,
-        help: "Client URLs to advertise; must not be 0.0.0.0 [default: --listen-client-urls]",
-    },
+    urls(
+        NODE,
+        "listen-client-urls",
+        Some("http://127.0.0.1:2379"),
+        "URLs to listen on for client traffic (gRPC and HTTP); http://0.0.0.0:2379 listens on every address, and port 0 on a free port",
+    ),
+    urls(
+        NODE,
+        "advertise-client-urls",
+        None,
+        "Client URLs to advertise; must not be 0.0.0.0 [default: --listen-client-urls]",
+    ),
     Setting {
         group: NODE,
         name: "allowed-host",
@@ -117,22 +135,18 @@ pub const SETTINGS: &[Setting] = &[
         default: None,
         help: "Additional names accepted in the HTTP Host header; .example.com matches all subdomains, and * every name. IP addresses, names without a dot and the hosts in --advertise-client-urls are always allowed",
     },
-    Setting {
-        group: NODE,
-        name: "listen-peer-urls",
-        value_name: "URLS",
-        kind: Kind::List,
-        default: Some("http://127.0.0.1:2380"),
-        help: "URLs to listen on for peer traffic; a single node can use port 0 for a free port",
-    },
-    Setting {
-        group: NODE,
-        name: "listen-metrics-urls",
-        value_name: "URLS",
-        kind: Kind::List,
-        default: None,
-        help: "Extra listener for /metrics, /livez, /readyz, /health and the status (unauthenticated, no client certificate)",
-    },
+    urls(
+        NODE,
+        "listen-peer-urls",
+        Some("http://127.0.0.1:2380"),
+        "URLs to listen on for peer traffic; a single node can use port 0 for a free port",
+    ),
+    urls(
+        NODE,
+        "listen-metrics-urls",
+        None,
+        "Extra listener for /metrics, /livez, /readyz, /health and the status (unauthenticated, no client certificate)",
+    ),
     Setting {
         group: NODE,
         name: "client-threads",
@@ -141,22 +155,18 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("auto"),
         help: "Threads that serve client connections, up to 256. With 0, they share the thread that runs Raft. auto is 0 below four cores, and otherwise half the cores, at most 4",
     },
-    Setting {
-        group: NODE,
-        name: "auto-finalize-after",
-        value_name: "DURATION",
-        kind: Kind::Duration,
-        default: Some("24h"),
-        help: "Finalize an upgrade once all members have run the new release for this long (1s to 1year), or off. A finalized upgrade cannot be rolled back. The longest setting of any member applies",
-    },
-    Setting {
-        group: NODE,
-        name: "auto-rejoin",
-        value_name: "BOOL",
-        kind: Kind::Switch,
-        default: Some("true"),
-        help: "Let a member that starts with an empty data directory replace its old identity, without `lograft member replace`. If false, this node neither rejoins that way nor, as the leader, replaces others",
-    },
+    duration(
+        NODE,
+        "auto-finalize-after",
+        "24h",
+        "Finalize an upgrade once all members have run the new release for this long (1s to 1year), or off. A finalized upgrade cannot be rolled back. The longest setting of any member applies",
+    ),
+    switch(
+        NODE,
+        "auto-rejoin",
+        Some("true"),
+        "Let a member that starts with an empty data directory replace its old identity, without `lograft member replace`. If false, this node neither rejoins that way nor, as the leader, replaces others",
+    ),
     Setting {
         group: NODE,
         name: "auth-token-ttl",
@@ -173,22 +183,18 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("10"),
         help: "Cost of new password hashes, from 4 to 31; each step doubles the time of a login",
     },
-    Setting {
-        group: NODE,
-        name: "allow-plaintext-auth",
-        value_name: "BOOL",
-        kind: Kind::Switch,
-        default: None,
-        help: "Accept passwords and tokens from other machines without TLS, where anyone on the network can read them",
-    },
-    Setting {
-        group: NODE,
-        name: "disable-auth",
-        value_name: "BOOL",
-        kind: Kind::Switch,
-        default: None,
-        help: "Disable authentication for the whole cluster at startup, to regain access when all operator tokens are lost. Remove this flag afterwards",
-    },
+    switch(
+        NODE,
+        "allow-plaintext-auth",
+        None,
+        "Accept passwords and tokens from other machines without TLS, where anyone on the network can read them",
+    ),
+    switch(
+        NODE,
+        "disable-auth",
+        None,
+        "Disable authentication for the whole cluster at startup, to regain access when all operator tokens are lost. Remove this flag afterwards",
+    ),
     Setting {
         group: NODE,
         name: "etcd-version",
@@ -197,14 +203,12 @@ pub const SETTINGS: &[Setting] = &[
         default: Some(lograft_types::ETCD_VERSION),
         help: "Version reported to etcd's clients, some of which require a minimum version. It does not change the node's behavior",
     },
-    Setting {
-        group: CLUSTER,
-        name: "initial-advertise-peer-urls",
-        value_name: "URLS",
-        kind: Kind::List,
-        default: None,
-        help: "Peer URL to advertise; must not be 0.0.0.0. Changing it on a later start updates the member's peer URL [default: this node's URL in --initial-cluster, else --listen-peer-urls]",
-    },
+    urls(
+        CLUSTER,
+        "initial-advertise-peer-urls",
+        None,
+        "Peer URL to advertise; must not be 0.0.0.0. Changing it on a later start updates the member's peer URL [default: this node's URL in --initial-cluster, else --listen-peer-urls]",
+    ),
     Setting {
         group: CLUSTER,
         name: "initial-cluster",
@@ -229,46 +233,20 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("new"),
         help: "Startup mode for a new data directory. new: bootstrap a cluster once all initial members (under `lograft etcd`, a majority) confirm that it does not exist yet, or join it if it does. existing: never bootstrap, and only join a cluster to which this node was added (`lograft member add`)",
     },
-    Setting {
-        group: TLS,
-        name: "cert-file",
-        value_name: "FILE",
-        kind: Kind::Text,
-        default: None,
-        help: "Server certificate chain (PEM). The TLS files can be replaced without a restart",
-    },
-    Setting {
-        group: TLS,
-        name: "key-file",
-        value_name: "FILE",
-        kind: Kind::Text,
-        default: None,
-        help: "Private key of the certificate (PEM)",
-    },
-    Setting {
-        group: TLS,
-        name: "trusted-ca-file",
-        value_name: "FILE",
-        kind: Kind::Text,
-        default: None,
-        help: "Require client certificates signed by one of these CAs (PEM)",
-    },
-    Setting {
-        group: TLS,
-        name: "client-cert-auth",
-        value_name: "BOOL",
-        kind: Kind::Switch,
-        default: None,
-        help: "Require client certificates. Needs --trusted-ca-file, which makes them required even without this flag",
-    },
-    Setting {
-        group: TLS,
-        name: "client-crl-file",
-        value_name: "FILE",
-        kind: Kind::Text,
-        default: None,
-        help: "Refuse the client certificates in this revocation list (PEM or DER), and close their connections",
-    },
+    file(TLS, "cert-file", "Server certificate chain (PEM). The TLS files can be replaced without a restart"),
+    file(TLS, "key-file", "Private key of the certificate (PEM)"),
+    file(TLS, "trusted-ca-file", "Require client certificates signed by one of these CAs (PEM)"),
+    switch(
+        TLS,
+        "client-cert-auth",
+        None,
+        "Require client certificates. Needs --trusted-ca-file, which makes them required even without this flag",
+    ),
+    file(
+        TLS,
+        "client-crl-file",
+        "Refuse the client certificates in this revocation list (PEM or DER), and close their connections",
+    ),
     Setting {
         group: TLS,
         name: "client-cert-allowed-hostname",
@@ -277,46 +255,24 @@ pub const SETTINGS: &[Setting] = &[
         default: None,
         help: "Accept only client certificates that are valid for one of these host names or addresses",
     },
-    Setting {
-        group: PEER_TLS,
-        name: "peer-cert-file",
-        value_name: "FILE",
-        kind: Kind::Text,
-        default: None,
-        help: "Peer certificate chain (PEM); it must be valid for --name, or for the host of the peer URL. The TLS files can be replaced without a restart",
-    },
-    Setting {
-        group: PEER_TLS,
-        name: "peer-key-file",
-        value_name: "FILE",
-        kind: Kind::Text,
-        default: None,
-        help: "Private key of the certificate (PEM)",
-    },
-    Setting {
-        group: PEER_TLS,
-        name: "peer-trusted-ca-file",
-        value_name: "FILE",
-        kind: Kind::Text,
-        default: None,
-        help: "Require peer certificates signed by one of these CAs (PEM)",
-    },
-    Setting {
-        group: PEER_TLS,
-        name: "peer-client-cert-auth",
-        value_name: "BOOL",
-        kind: Kind::Switch,
-        default: None,
-        help: "Require peer certificates; always on when peers use TLS",
-    },
-    Setting {
-        group: PEER_TLS,
-        name: "peer-crl-file",
-        value_name: "FILE",
-        kind: Kind::Text,
-        default: None,
-        help: "Refuse the peer certificates in this revocation list (PEM or DER), and close their connections",
-    },
+    file(
+        PEER_TLS,
+        "peer-cert-file",
+        "Peer certificate chain (PEM); it must be valid for --name, or for the host of the peer URL. The TLS files can be replaced without a restart",
+    ),
+    file(PEER_TLS, "peer-key-file", "Private key of the certificate (PEM)"),
+    file(PEER_TLS, "peer-trusted-ca-file", "Require peer certificates signed by one of these CAs (PEM)"),
+    switch(
+        PEER_TLS,
+        "peer-client-cert-auth",
+        None,
+        "Require peer certificates; always on when peers use TLS",
+    ),
+    file(
+        PEER_TLS,
+        "peer-crl-file",
+        "Refuse the peer certificates in this revocation list (PEM or DER), and close their connections",
+    ),
     Setting {
         group: PEER_TLS,
         name: "peer-cert-allowed-cn",
@@ -389,14 +345,12 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("console"),
         help: "Log format: console (human-readable) or json (one object per line); the log goes to stderr",
     },
-    Setting {
-        group: LOGGING,
-        name: "slow-request",
-        value_name: "DURATION",
-        kind: Kind::Duration,
-        default: Some("100ms"),
-        help: "Log requests slower than this, with a breakdown of their latency (1ms to 1h)",
-    },
+    duration(
+        LOGGING,
+        "slow-request",
+        "100ms",
+        "Log requests slower than this, with a breakdown of their latency (1ms to 1h)",
+    ),
     Setting {
         group: LOGGING,
         name: "otlp-endpoint",
@@ -405,22 +359,17 @@ pub const SETTINGS: &[Setting] = &[
         default: None,
         help: "Send traces to this OpenTelemetry collector over gRPC, for example http://127.0.0.1:4317. Requests are traced if their traceparent header has the sampled flag; a small fraction of other requests is traced too",
     },
-    Setting {
-        group: LOGGING,
-        name: "audit-log",
-        value_name: "FILE",
-        kind: Kind::Text,
-        default: None,
-        help: "Audit log file. Records the changes, backups, logins and denied requests that this node handles, each with user, operation, keys, time and client address. The file can be rotated by renaming it",
-    },
-    Setting {
-        group: LOGGING,
-        name: "audit-log-required",
-        value_name: "BOOL",
-        kind: Kind::Switch,
-        default: None,
-        help: "Reject changes and backups that cannot be recorded in --audit-log. With this flag, each such request is also recorded before it is executed",
-    },
+    file(
+        LOGGING,
+        "audit-log",
+        "Audit log file. Records the changes, backups, logins and denied requests that this node handles, each with user, operation, keys, time and client address. The file can be rotated by renaming it",
+    ),
+    switch(
+        LOGGING,
+        "audit-log-required",
+        None,
+        "Reject changes and backups that cannot be recorded in --audit-log. With this flag, each such request is also recorded before it is executed",
+    ),
     Setting {
         group: BACKUP,
         name: "backup-url",
@@ -429,54 +378,31 @@ pub const SETTINGS: &[Setting] = &[
         default: None,
         help: "Back up every write within seconds to s3://BUCKET/PREFIX, with the AWS_* variables, or to file:///PATH, which all members share",
     },
-    Setting {
-        group: BACKUP,
-        name: "backup-key-file",
-        value_name: "FILE",
-        kind: Kind::Text,
-        default: None,
-        help: "Keys that encrypt and decrypt the backup, from `lograft backup-key` or `age-keygen`. A running node rereads the file",
-    },
-    Setting {
-        group: BACKUP,
-        name: "backup-retention",
-        value_name: "DURATION",
-        kind: Kind::Duration,
-        default: Some("7d"),
-        help: "For how long every point in time stays restorable. The longest setting of any member applies",
-    },
-    Setting {
-        group: BACKUP,
-        name: "backup-log-bytes",
-        value_name: "BYTES",
-        kind: Kind::Number,
-        default: Some("256MiB"),
-        help: "How much of its log a node keeps for an outage of the backup. After more writes than this, the backup has a gap",
-    },
-    Setting {
-        group: LIMITS,
-        name: "max-key-bytes",
-        value_name: "BYTES",
-        kind: Kind::Number,
-        default: Some("4KiB"),
-        help: "Maximum key size",
-    },
-    Setting {
-        group: LIMITS,
-        name: "max-value-bytes",
-        value_name: "BYTES",
-        kind: Kind::Number,
-        default: Some("1536KiB"),
-        help: "Maximum value size",
-    },
-    Setting {
-        group: LIMITS,
-        name: "max-request-bytes",
-        value_name: "BYTES",
-        kind: Kind::Number,
-        default: Some("2MiB"),
-        help: "Maximum encoded size of a client request. If given, it also sets --max-value-bytes, unless that is given too",
-    },
+    file(
+        BACKUP,
+        "backup-key-file",
+        "Keys that encrypt and decrypt the backup, from `lograft backup-key` or `age-keygen`. A running node rereads the file",
+    ),
+    duration(
+        BACKUP,
+        "backup-retention",
+        "7d",
+        "For how long every point in time stays restorable. The longest setting of any member applies",
+    ),
+    size(
+        BACKUP,
+        "backup-log-bytes",
+        "256MiB",
+        "How much of its log a node keeps for an outage of the backup. After more writes than this, the backup has a gap",
+    ),
+    size(LIMITS, "max-key-bytes", "4KiB", "Maximum key size"),
+    size(LIMITS, "max-value-bytes", "1536KiB", "Maximum value size"),
+    size(
+        LIMITS,
+        "max-request-bytes",
+        "2MiB",
+        "Maximum encoded size of a client request. If given, it also sets --max-value-bytes, unless that is given too",
+    ),
     Setting {
         group: LIMITS,
         name: "max-txn-ops",
@@ -485,14 +411,12 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("128"),
         help: "Maximum number of comparisons in a transaction, and of operations in each of its branches",
     },
-    Setting {
-        group: LIMITS,
-        name: "large-transactions",
-        value_name: "BOOL",
-        kind: Kind::Switch,
-        default: Some("false"),
-        help: "As in etcd, let a transaction or range deletion touch any number of keys, and a lease have any number. All other writes wait for such a write",
-    },
+    switch(
+        LIMITS,
+        "large-transactions",
+        Some("false"),
+        "As in etcd, let a transaction or range deletion touch any number of keys, and a lease have any number. All other writes wait for such a write",
+    ),
     Setting {
         group: LIMITS,
         name: "max-pending-requests",
@@ -501,14 +425,7 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("4096"),
         help: "Maximum number of pending client requests; further requests are rejected immediately",
     },
-    Setting {
-        group: LIMITS,
-        name: "max-pending-bytes",
-        value_name: "BYTES",
-        kind: Kind::Number,
-        default: Some("64MiB"),
-        help: "Maximum total size of pending client requests",
-    },
+    size(LIMITS, "max-pending-bytes", "64MiB", "Maximum total size of pending client requests"),
     Setting {
         group: LIMITS,
         name: "max-connections",
@@ -533,46 +450,31 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("200000"),
         help: "Maximum number of leases of a user. More leases make a new leader slower to start",
     },
-    Setting {
-        group: LIMITS,
-        name: "request-timeout",
-        value_name: "DURATION",
-        kind: Kind::Duration,
-        default: Some("5s"),
-        help: "Server-side timeout for client requests (1ms to 1h)",
-    },
-    Setting {
-        group: LIMITS,
-        name: "max-lease-ttl",
-        value_name: "DURATION",
-        kind: Kind::Duration,
-        default: Some("9000000000s"),
-        help: "Maximum lease TTL, which bounds how long a lock stays held after its holder dies. The default is etcd's limit, about 285 years",
-    },
-    Setting {
-        group: LIMITS,
-        name: "enable-lease-checkpoint",
-        value_name: "BOOL",
-        kind: Kind::Switch,
-        default: Some("true"),
-        help: "As a new leader, keep the remaining TTL of each lease. If false, restart it at its full TTL, so that frequent elections can keep an abandoned lease alive",
-    },
-    Setting {
-        group: LIMITS,
-        name: "memory-limit",
-        value_name: "BYTES",
-        kind: Kind::Number,
-        default: Some("0"),
-        help: "Memory that the process may use; 0 for the limit of its cgroup, or else the machine's memory. Buffers, history and data stay within it. At least 96MiB",
-    },
-    Setting {
-        group: LIMITS,
-        name: "quota-backend-bytes",
-        value_name: "BYTES",
-        kind: Kind::Number,
-        default: Some("0"),
-        help: "Space quota; 0 for none. While the keys and values exceed it, only deletions are accepted. The history lasts until it is compacted, within the rest of the quota. Use the same value on all members",
-    },
+    duration(LIMITS, "request-timeout", "5s", "Server-side timeout for client requests (1ms to 1h)"),
+    duration(
+        LIMITS,
+        "max-lease-ttl",
+        "9000000000s",
+        "Maximum lease TTL, which bounds how long a lock stays held after its holder dies. The default is etcd's limit, about 285 years",
+    ),
+    switch(
+        LIMITS,
+        "enable-lease-checkpoint",
+        Some("true"),
+        "As a new leader, keep the remaining TTL of each lease. If false, restart it at its full TTL, so that frequent elections can keep an abandoned lease alive",
+    ),
+    size(
+        LIMITS,
+        "memory-limit",
+        "0",
+        "Memory that the process may use; 0 for the limit of its cgroup, or else the machine's memory. Buffers, history and data stay within it. At least 96MiB",
+    ),
+    size(
+        LIMITS,
+        "quota-backend-bytes",
+        "0",
+        "Space quota; 0 for none. While the keys and values exceed it, only deletions are accepted. The history lasts until it is compacted, within the rest of the quota. Use the same value on all members",
+    ),
     Setting {
         group: LIMITS,
         name: "auto-compaction-mode",
@@ -597,22 +499,18 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("100000"),
         help: "Take a snapshot after this many log entries, provided that the log has grown by 16MiB or a quarter of the state size, whichever is larger. Regardless of the entry count, a snapshot is taken once the log has grown by 64MiB or a quarter of the state size, whichever is larger. In both cases, the log must also have grown by two to five times the history in the last snapshot",
     },
-    Setting {
-        group: LIMITS,
-        name: "max-segment-bytes",
-        value_name: "BYTES",
-        kind: Kind::Number,
-        default: Some("64MiB"),
-        help: "Maximum size of a log segment, a power of two (128KiB to 1GiB). Each new segment is twice as large as the previous one, up to this size. The disk needs space for three segments. An entry that exceeds this size gets a larger segment",
-    },
-    Setting {
-        group: ETCD_API,
-        name: "watch-progress-notify-interval",
-        value_name: "DURATION",
-        kind: Kind::Duration,
-        default: Some("10s"),
-        help: "How often an idle watch with progress_notify receives the current revision",
-    },
+    size(
+        LIMITS,
+        "max-segment-bytes",
+        "64MiB",
+        "Maximum size of a log segment, a power of two (128KiB to 1GiB). Each new segment is twice as large as the previous one, up to this size. The disk needs space for three segments. An entry that exceeds this size gets a larger segment",
+    ),
+    duration(
+        ETCD_API,
+        "watch-progress-notify-interval",
+        "10s",
+        "How often an idle watch with progress_notify receives the current revision",
+    ),
     Setting {
         group: ETCD_API,
         name: "max-learners",
@@ -621,12 +519,10 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("1"),
         help: "Maximum number of learners that MemberAdd accepts",
     },
-    Setting {
-        group: ETCD_API,
-        name: "strict-reconfig-check",
-        value_name: "BOOL",
-        kind: Kind::Switch,
-        default: Some("true"),
-        help: "Refuse MemberAdd and MemberRemove where etcd would. A change that would lose the quorum is refused in any case",
-    },
+    switch(
+        ETCD_API,
+        "strict-reconfig-check",
+        Some("true"),
+        "Refuse MemberAdd and MemberRemove where etcd would. A change that would lose the quorum is refused in any case",
+    ),
 ];
