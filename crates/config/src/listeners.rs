@@ -19,6 +19,13 @@ pub struct Listen {
     pub accepts_plaintext: bool,
 }
 
+impl Listen {
+    /// A socket that accepts either TLS or plaintext.
+    pub(crate) fn new(purpose: Purpose, address: ListenAddress, is_tls: bool) -> Self {
+        Self { purpose, address, accepts_tls: is_tls, accepts_plaintext: !is_tls }
+    }
+}
+
 /// The address of a socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ListenAddress {
@@ -99,12 +106,7 @@ impl ServerConfig {
                 } else {
                     ListenAddress::Tcp(address)
                 };
-                listed.push(Listen {
-                    purpose,
-                    address,
-                    accepts_tls: url.is_tls(),
-                    accepts_plaintext: !url.is_tls(),
-                });
+                listed.push(Listen::new(purpose, address, url.is_tls()));
             }
         }
 

@@ -4,6 +4,7 @@ use lograft_types::parse_advertised_url;
 
 use crate::cluster::{ADVERTISE_PEER, InitialCluster, initial_cluster, peer_url};
 use crate::server::file;
+use crate::tls_policy::{CLIENTS, PEERS};
 use crate::{ConfigError, HttpUrl, Layers, PortOptions, PortTls, TlsPolicy};
 
 /// The fields of [`ServerConfig`](crate::ServerConfig) that each command derives by its own rules.
@@ -149,7 +150,7 @@ fn client_tls<'a>(
 ) -> Result<Option<PortTls>, ConfigError> {
     let trusted_ca = file(layers, "trusted-ca-file");
     let requires_client_cert = layers.is_on("client-cert-auth")?;
-    let policy = TlsPolicy::for_clients(layers)?;
+    let policy = TlsPolicy::for_port(layers, &CLIENTS)?;
     let crl = file(layers, "client-crl-file");
     let uses_tls = listen.any(HttpUrl::is_tls);
     let wrong = match (file(layers, "cert-file"), file(layers, "key-file")) {
@@ -183,7 +184,7 @@ fn peer_tls<'a>(
 ) -> Result<Option<PortTls>, ConfigError> {
     let needed = urls.any(HttpUrl::is_tls) || layers.is_on("peer-client-cert-auth")?;
     let files = ["peer-cert-file", "peer-key-file", "peer-trusted-ca-file"].map(|name| file(layers, name));
-    let policy = TlsPolicy::for_peers(layers)?;
+    let policy = TlsPolicy::for_port(layers, &PEERS)?;
     let crl = file(layers, "peer-crl-file");
     match files {
         [Some(cert), Some(key), trusted_ca @ Some(_)] => {

@@ -18,6 +18,49 @@ const TLS12_SUITES: [&str; 6] = [
 /// 1.3, which always are.
 const OTHER_SUITES: [&str; 5] = ["TLS_RSA_WITH_", "_CBC_SHA", "_RC4_128_SHA", "TLS_AES_", "TLS_CHACHA20_"];
 
+pub(super) const SKIP_SOURCE: &str = "peer-skip-client-san-verification";
+
+/// The names of one port's settings.
+pub(super) struct Names {
+    /// The subdirectory of `fixtures` for a generated certificate.
+    pub(super) folder: &'static str,
+    pub(super) auto: &'static str,
+    pub(super) cert: &'static str,
+    pub(super) key: &'static str,
+    pub(super) ca: &'static str,
+    pub(super) cert_auth: &'static str,
+    pub(super) crl: &'static str,
+    pub(super) allowed_cn: &'static str,
+    pub(super) allowed_host: &'static str,
+    pub(super) others: &'static [&'static str],
+}
+
+pub(super) const CLIENTS: Names = Names {
+    folder: "client",
+    auto: "auto-tls",
+    cert: "cert-file",
+    key: "key-file",
+    ca: "trusted-ca-file",
+    cert_auth: "client-cert-auth",
+    crl: "client-crl-file",
+    allowed_cn: "client-cert-allowed-cn",
+    allowed_host: "client-cert-allowed-hostname",
+    others: &[],
+};
+
+pub(super) const PEERS: Names = Names {
+    folder: "peer",
+    auto: "peer-auto-tls",
+    cert: "peer-cert-file",
+    key: "peer-key-file",
+    ca: "peer-trusted-ca-file",
+    cert_auth: "peer-client-cert-auth",
+    crl: "peer-crl-file",
+    allowed_cn: "peer-cert-allowed-cn",
+    allowed_host: "peer-cert-allowed-hostname",
+    others: &["peer-client-cert-file", "peer-client-key-file", SKIP_SOURCE],
+};
+
 /// What a TLS port accepts. At least one version of TLS is allowed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsPolicy {
@@ -52,22 +95,17 @@ impl Default for TlsPolicy {
 }
 
 impl TlsPolicy {
-    pub(super) fn for_clients(layers: &Layers) -> Result<Self, ConfigError> {
-        let checks = ["client-cert-allowed-cn", "client-cert-allowed-hostname", "client-crl-file"];
-        require_certificates(layers, &checks, "trusted-ca-file", "client-cert-auth")?;
+    /// Reads the policy of one port of `lograft serve`.
+    pub(super) fn for_port(layers: &Layers, port: &Names) -> Result<Self, ConfigError> {
+        require_certificates(
+            layers,
+            &[port.allowed_cn, port.allowed_host, port.crl],
+            port.ca,
+            port.cert_auth,
+        )?;
         Ok(Self {
-            allowed_common_names: layers.list("client-cert-allowed-cn"),
-            allowed_hosts: layers.list("client-cert-allowed-hostname"),
-            ..Self::read(layers)?
-        })
-    }
-
-    pub(super) fn for_peers(layers: &Layers) -> Result<Self, ConfigError> {
-        let checks = ["peer-cert-allowed-cn", "peer-cert-allowed-hostname", "peer-crl-file"];
-        require_certificates(layers, &checks, "peer-trusted-ca-file", "peer-client-cert-auth")?;
-        Ok(Self {
-            allowed_common_names: layers.list("peer-cert-allowed-cn"),
-            allowed_hosts: layers.list("peer-cert-allowed-hostname"),
+            allowed_common_names: layers.list(port.allowed_cn),
+            allowed_hosts: layers.list(port.allowed_host),
             ..Self::read(layers)?
         })
     }

@@ -97,13 +97,7 @@ impl Translator<'_> {
         {
             for url in urls {
                 if let Address::Unix { path, is_tls } = url.address.clone() {
-                    let address = ListenAddress::Unix(path);
-                    unix_sockets.push(Listen {
-                        purpose,
-                        address,
-                        accepts_tls: is_tls,
-                        accepts_plaintext: !is_tls,
-                    });
+                    unix_sockets.push(Listen::new(purpose, ListenAddress::Unix(path), is_tls));
                 }
             }
         }

@@ -9,55 +9,13 @@ use super::Translator;
 use super::members::Members;
 use super::url::{Url, tcp_urls};
 use crate::server::file;
-use crate::tls_policy::require_certificates;
+use crate::tls_policy::{CLIENTS, Names, PEERS, SKIP_SOURCE, require_certificates};
 use crate::{AutoTls, ConfigError, HttpUrl, PortTls, TlsPolicy};
 
 const VALIDITY: &str = "self-signed-cert-validity";
-const SKIP_SOURCE: &str = "peer-skip-client-san-verification";
 
 /// Keeps the year of expiry within the four digits of X.509.
 const MAX_VALIDITY_YEARS: u64 = 5000;
-
-/// The names of one port's settings.
-struct Names {
-    /// The subdirectory of `fixtures` for a generated certificate.
-    folder: &'static str,
-    auto: &'static str,
-    cert: &'static str,
-    key: &'static str,
-    ca: &'static str,
-    cert_auth: &'static str,
-    crl: &'static str,
-    allowed_cn: &'static str,
-    allowed_host: &'static str,
-    others: &'static [&'static str],
-}
-
-const CLIENTS: Names = Names {
-    folder: "client",
-    auto: "auto-tls",
-    cert: "cert-file",
-    key: "key-file",
-    ca: "trusted-ca-file",
-    cert_auth: "client-cert-auth",
-    crl: "client-crl-file",
-    allowed_cn: "client-cert-allowed-cn",
-    allowed_host: "client-cert-allowed-hostname",
-    others: &[],
-};
-
-const PEERS: Names = Names {
-    folder: "peer",
-    auto: "peer-auto-tls",
-    cert: "peer-cert-file",
-    key: "peer-key-file",
-    ca: "peer-trusted-ca-file",
-    cert_auth: "peer-client-cert-auth",
-    crl: "peer-crl-file",
-    allowed_cn: "peer-cert-allowed-cn",
-    allowed_host: "peer-cert-allowed-hostname",
-    others: &["peer-client-cert-file", "peer-client-key-file", SKIP_SOURCE],
-};
 
 impl Translator<'_> {
     /// Reads the settings of the client port. A generated certificate names the hosts of `urls`.
