@@ -45,13 +45,12 @@ pub(super) fn run(args: &LogArgs) -> Result<(), Failure> {
     if let Some(line) = beginning(&files, &live) {
         print_stderr(&line);
     }
-    let mut out = Printer::default();
-    let problem = if args.records {
-        print_records(read(), args, &mut |line| out.line(&line))?
-    } else {
-        print_entries(read(), &live, args, &mut |line| out.line(&line))?
-    };
-    out.finish()?;
+    let mut waiting = String::new();
+    let problem = print_log(read(), &live, args, &mut |line| {
+        waiting.extend([&line, "\n"]);
+        if waiting.len() < PIECE_BYTES { Ok(()) } else { output::print(&std::mem::take(&mut waiting)) }
+    })?;
+    output::print(&waiting)?;
     match problem {
         None => Ok(()),
         Some(torn @ Problem::Torn(_)) => {
@@ -111,50 +110,35 @@ fn live_entries(records: impl Iterator<Item = Result<InspectedRecord, Problem>>)
 
 type Print<'a> = &'a mut dyn FnMut(String) -> Result<(), Failure>;
 
-fn print_entries(
+/// Prints the live entries, or with `--records` every record. Returns the problem that has ended the log early.
+fn print_log(
     records: impl Iterator<Item = Result<InspectedRecord, Problem>>,
     live: &Live,
     args: &LogArgs,
     print: Print<'_>,
 ) -> Result<Option<Problem>, Failure> {
     let mut printed = 0;
+    let mut begun = args.from == 0;
     for (number, record) in records.enumerate() {
         let record = match record {
             Ok(record) => record,
             Err(problem) => return Ok(Some(problem)),
         };
-        let RecordKind::Entry(kind) = record.kind else { continue };
-        let counts = live.get(&record.index.get()) == Some(&number);
-        if !counts || record.index.get() < args.from {
-            continue;
+        let index = record.index.get();
+        if args.records {
+            // Start at the first entry at or after `--from`. Records other than entries are not ordered by index.
+            begun |= matches!(record.kind, RecordKind::Entry(_)) && index >= args.from;
+            if !begun {
+                continue;
+            }
+            print(record_line(&record))?;
+        } else {
+            let RecordKind::Entry(kind) = record.kind else { continue };
+            if live.get(&index) != Some(&number) || index < args.from {
+                continue;
+            }
+            print(entry_line(kind, &record))?;
         }
-        print(entry_line(kind, &record))?;
-        printed += 1;
-        if printed == args.limit {
-            break;
-        }
-    }
-    Ok(None)
-}
-
-fn print_records(
-    records: impl Iterator<Item = Result<InspectedRecord, Problem>>,
-    args: &LogArgs,
-    print: Print<'_>,
-) -> Result<Option<Problem>, Failure> {
-    let mut printed = 0;
-    let mut begun = args.from == 0;
-    for record in records {
-        let record = match record {
-            Ok(record) => record,
-            Err(problem) => return Ok(Some(problem)),
-        };
-        // Start at the first entry at or after `--from`. Records other than entries are not ordered by index.
-        begun |= matches!(record.kind, RecordKind::Entry(_)) && record.index.get() >= args.from;
-        if !begun {
-            continue;
-        }
-        print(record_line(&record))?;
         printed += 1;
         if printed == args.limit {
             break;
@@ -223,25 +207,4 @@ fn object_text(payload: &[u8]) -> Option<&str> {
 
 fn payload64(payload: &[u8]) -> String {
     format!(r#""payload64":"{}""#, BASE64.encode(payload))
-}
-
-/// Buffers lines and prints them in chunks.
-#[derive(Default)]
-struct Printer {
-    waiting: String,
-}
-
-impl Printer {
-    fn line(&mut self, line: &str) -> Result<(), Failure> {
-        self.waiting.push_str(line);
-        self.waiting.push('\n');
-        if self.waiting.len() < PIECE_BYTES {
-            return Ok(());
-        }
-        output::print(&std::mem::take(&mut self.waiting))
-    }
-
-    fn finish(self) -> Result<(), Failure> {
-        output::print(&self.waiting)
-    }
 }

@@ -35,7 +35,7 @@ fn entries(records: &[InspectedRecord], args: &LogArgs) -> Vec<String> {
         lines.push(line);
         Ok(())
     };
-    let problem = print_entries(read(), &live, args, &mut print).unwrap();
+    let problem = print_log(read(), &live, args, &mut print).unwrap();
     assert!(problem.is_none());
     lines
 }
@@ -101,7 +101,8 @@ fn records_show_terms_votes_and_offsets() {
         lines.push(serde_json::from_str::<serde_json::Value>(&line).unwrap());
         Ok(())
     };
-    print_records(records.into_iter().map(Ok), &args(0, 0), &mut print).unwrap();
+    let args = LogArgs { records: true, ..args(0, 0) };
+    print_log(records.into_iter().map(Ok), &Live::new(), &args, &mut print).unwrap();
     assert_eq!(lines[0]["hard_state"], json!({"term": 4, "vote": "10"}));
     assert_eq!(lines[0]["record"], "hard-state");
     assert_eq!(lines[1]["record"], "sync-marker");
