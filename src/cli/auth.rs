@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, value_parser};
 
-use super::args::ClientArgs;
-use super::args::check_symlinks;
+use super::args::{ClientArgs, Format, check_symlinks};
 use super::exit::{Failure, print_stderr};
 use super::output;
 use super::render;
@@ -270,10 +269,8 @@ pub fn auth(subcommand: &AuthCommand) -> Result<(), Failure> {
         }
         AuthCommand::Disable(args) => change(args, Change::Enabled(false)),
         AuthCommand::Rules { rules: Some(rules), client } => change(client, Change::SetRules(rules.clone())),
-        AuthCommand::Rules { rules: None, client } => {
-            output::print(&render::auth::rules(client.write_out, show(client)?))
-        }
-        AuthCommand::Show(args) => output::print(&render::auth::shown(args.write_out, show(args)?)),
+        AuthCommand::Rules { rules: None, client } => print_state(client, render::auth::rules),
+        AuthCommand::Show(args) => print_state(args, render::auth::shown),
     }
 }
 
@@ -296,7 +293,7 @@ pub fn role(subcommand: &RoleCommand) -> Result<(), Failure> {
             let role = v1::Role { name, keys, ranges, operator, observer, backup, lease, quota, used: None };
             change(client, Change::SetRole(role))
         }
-        RoleCommand::List(args) => output::print(&render::auth::roles(args.write_out, show(args)?)),
+        RoleCommand::List(args) => print_state(args, render::auth::role_table),
         RoleCommand::Remove(args) => change(&args.client, Change::RemoveRole(args.name.clone())),
     }
 }
@@ -314,7 +311,7 @@ pub fn user(subcommand: &UserCommand) -> Result<(), Failure> {
             let password = if *remove { String::new() } else { super::login::new_password()? };
             change(&user.client, Change::SetPassword(v1::Password { user: user.name.clone(), password }))
         }
-        UserCommand::List(args) => output::print(&render::auth::users(args.write_out, show(args)?)),
+        UserCommand::List(args) => print_state(args, render::auth::user_table),
         UserCommand::Remove(args) => change(&args.client, Change::RemoveUser(args.name.clone())),
     }
 }
@@ -361,6 +358,12 @@ pub fn token(subcommand: &TokenCommand) -> Result<(), Failure> {
             change(client, Change::RemoveToken(token))
         }
     }
+}
+
+/// Prints the auth state: all of it as JSON, or else the part that `text` renders.
+fn print_state(args: &ClientArgs, text: fn(&v1::ShowAuthResponse) -> String) -> Result<(), Failure> {
+    let auth = show(args)?;
+    output::print(&if args.write_out == Format::Json { render::line(&auth) } else { text(&auth) })
 }
 
 pub(super) fn show(args: &ClientArgs) -> Result<v1::ShowAuthResponse, Failure> {

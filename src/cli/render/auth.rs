@@ -67,45 +67,24 @@ fn token_table(auth: &v1::ShowAuthResponse) -> String {
 }
 
 /// Renders the auth state with all roles, users and tokens.
-pub(in super::super) fn shown(format: Format, auth: v1::ShowAuthResponse) -> String {
-    if format == Format::Json {
-        return line(&auth);
-    }
+pub(in super::super) fn shown(auth: &v1::ShowAuthResponse) -> String {
     let state = if auth.enabled { "authentication is enabled" } else { "authentication is disabled" };
     let rules = name(&auth.rules);
     format!(
         "{state}\npermission rules: {rules}\n{}{}{}",
-        role_table(&auth),
-        user_table(&auth),
-        token_table(&auth)
+        role_table(auth),
+        user_table(auth),
+        token_table(auth)
     )
 }
 
 /// Renders the permission rules.
-pub(in super::super) fn rules(format: Format, auth: v1::ShowAuthResponse) -> String {
-    match format {
-        Format::Json => line(&auth),
-        Format::Simple | Format::Table => format!("{}\n", name(&auth.rules)),
-    }
-}
-
-/// Renders the role list.
-pub(in super::super) fn roles(format: Format, auth: v1::ShowAuthResponse) -> String {
-    match format {
-        Format::Json => line(&auth),
-        Format::Simple | Format::Table => role_table(&auth),
-    }
+pub(in super::super) fn rules(auth: &v1::ShowAuthResponse) -> String {
+    format!("{}\n", name(&auth.rules))
 }
 
 /// Renders the user list.
-pub(in super::super) fn users(format: Format, auth: v1::ShowAuthResponse) -> String {
-    match format {
-        Format::Json => line(&auth),
-        Format::Simple | Format::Table => user_table(&auth),
-    }
-}
-
-fn user_table(auth: &v1::ShowAuthResponse) -> String {
+pub(in super::super) fn user_table(auth: &v1::ShowAuthResponse) -> String {
     let rows = auth.users.iter().map(|user| {
         let roles = auth.roles.iter().filter(|role| user.roles.contains(&role.name));
         let quotas = roles.map(|role| (&role.name, used(role))).filter(|(_, used)| !used.is_empty());
@@ -116,7 +95,8 @@ fn user_table(auth: &v1::ShowAuthResponse) -> String {
     table(&["USER", "ROLES", "PASSWORD", "QUOTA USAGE"], rows)
 }
 
-fn role_table(auth: &v1::ShowAuthResponse) -> String {
+/// Renders the role list.
+pub(in super::super) fn role_table(auth: &v1::ShowAuthResponse) -> String {
     let rows = auth.roles.iter().map(|role| {
         let prefixes = role.keys.iter().map(|keys| (prefix(keys), [keys.read, keys.write]));
         let all: Vec<_> =
