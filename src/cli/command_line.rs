@@ -15,10 +15,7 @@ use std::path::PathBuf;
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
-use clap::{
-    Arg, ArgAction, ArgMatches, Args, ColorChoice, Command, CommandFactory, FromArgMatches, Parser,
-    Subcommand,
-};
+use clap::{Arg, ArgMatches, Args, ColorChoice, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
 use bench::BENCH_NOTES;
@@ -297,9 +294,15 @@ pub enum CliCommand {
     },
     /// Print completions for a shell
     #[command(after_help = COMPLETION_EXAMPLES)]
-    Completions(CompletionArgs),
+    Completions {
+        /// Shell to generate completions for
+        shell: Shell,
+    },
     /// Print a manual page
-    Man(ManArgs),
+    Man {
+        /// Subcommand to document, such as "serve" or "member add" [default: lograft itself]
+        subcommand: Vec<String>,
+    },
     /// Print the version
     Version,
 }
@@ -326,18 +329,6 @@ Examples:
   source <(lograft completions bash)
   lograft completions zsh > ~/.zfunc/_lograft
   lograft completions fish > ~/.config/fish/completions/lograft.fish";
-
-#[derive(Debug, Args)]
-pub struct CompletionArgs {
-    /// Shell to generate completions for
-    pub shell: Shell,
-}
-
-#[derive(Debug, Args)]
-pub struct ManArgs {
-    /// Subcommand to document, such as "serve" or "member add" [default: lograft itself]
-    pub subcommand: Vec<String>,
-}
 
 #[derive(Debug, Args)]
 pub struct LogArgs {
@@ -394,19 +385,29 @@ pub struct ClusterArgs {
     pub serve_flags: Vec<String>,
 }
 
-/// The flags of `serve` and `config`, as (setting, value) pairs.
-#[derive(Clone, Debug, Default)]
+/// The flags of `serve` and `config`.
+#[derive(Clone, Debug, Args)]
 pub struct ServeArgs {
-    pub flags: Vec<(String, String)>,
+    #[command(flatten)]
+    pub settings: SettingFlags,
     /// Whether to shut down when stdin is closed, which means that the parent process has exited.
+    #[arg(long, hide = true, help = "Shut down when stdin is closed")]
     pub exit_on_stdin_eof: bool,
 }
 
-const EXIT_ON_STDIN_EOF: &str = "exit-on-stdin-eof";
+/// The settings on the command line.
+#[derive(Clone, Debug)]
+pub struct SettingFlags {
+    /// The flags that were given, as (setting, value) pairs.
+    pub flags: Vec<(String, String)>,
+}
 
-impl FromArgMatches for ServeArgs {
+impl FromArgMatches for SettingFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        Ok(Self { flags: given_settings(matches), exit_on_stdin_eof: matches.get_flag(EXIT_ON_STDIN_EOF) })
+        let names = SETTINGS.iter().map(|setting| setting.name).chain([CONFIG_FILE_SETTING]);
+        let given =
+            names.filter_map(|name| Some((name.to_owned(), matches.get_one::<String>(name)?.clone())));
+        Ok(Self { flags: given.collect() })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -415,34 +416,18 @@ impl FromArgMatches for ServeArgs {
     }
 }
 
-impl Args for ServeArgs {
+impl Args for SettingFlags {
     fn augment_args(command: Command) -> Command {
-        let file = config_file_flag();
-        let parent = Arg::new(EXIT_ON_STDIN_EOF)
-            .long(EXIT_ON_STDIN_EOF)
-            .action(ArgAction::SetTrue)
-            .hide(true)
-            .help("Shut down when stdin is closed");
-        SETTINGS.iter().fold(command.arg(file).arg(parent), |command, setting| command.arg(flag(setting)))
+        let file = Arg::new(CONFIG_FILE_SETTING)
+            .long(CONFIG_FILE_SETTING)
+            .value_name("FILE")
+            .help("TOML configuration file, with the flag names as keys [env: LOGRAFT_CONFIG_FILE]");
+        command.arg(file).args(SETTINGS.iter().map(flag))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
         Self::augment_args(command)
     }
-}
-
-/// Returns the settings given on the command line, as (setting, value) pairs.
-fn given_settings(matches: &ArgMatches) -> Vec<(String, String)> {
-    let names = SETTINGS.iter().map(|setting| setting.name).chain([CONFIG_FILE_SETTING]);
-    names.filter_map(|name| Some((name.to_owned(), matches.get_one::<String>(name)?.clone()))).collect()
-}
-
-/// The flag that names the configuration file.
-fn config_file_flag() -> Arg {
-    Arg::new(CONFIG_FILE_SETTING)
-        .long(CONFIG_FILE_SETTING)
-        .value_name("FILE")
-        .help("TOML configuration file, with the flag names as keys [env: LOGRAFT_CONFIG_FILE]")
 }
 
 /// Builds the flag for a setting. The value stays a string and is parsed by `lograft_config`, because it may also come
@@ -583,7 +568,7 @@ mod tests {
     fn serve_keeps_only_explicit_flags() {
         let cli = Cli::try_parse_from(["lograft", "serve", "--max-key-bytes", "7"]).unwrap();
         let CliCommand::Serve(args) = cli.subcommand else { panic!("a serve") };
-        assert_eq!(args.flags, [("max-key-bytes".to_owned(), "7".to_owned())]);
+        assert_eq!(args.settings.flags, [("max-key-bytes".to_owned(), "7".to_owned())]);
         assert!(!args.exit_on_stdin_eof);
     }
 }

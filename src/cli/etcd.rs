@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use tracing::{info, warn};
 
 use super::exit::Failure;
-use super::{logging, node, output, serve};
+use super::{logging, output, serve};
 
 const NOT_CHECKED: &str = "
 This check cannot see:
@@ -62,7 +62,7 @@ pub(super) fn run(flags: &[String], colored: bool) -> Result<(), Failure> {
     }
     warnings.iter().for_each(|warning| warn!("{warning}"));
 
-    serve::log_failure(config.log_format, || Ok(node::run_node(config)?))
+    serve::run_logged(config)
 }
 
 fn is_switch(flag: &str, name: &str) -> bool {
@@ -75,11 +75,8 @@ fn check(flags: &[String], env: &BTreeMap<String, String>) -> Result<(), Failure
     let findings = match translate(&flags, env) {
         Ok(translation) => [check_settings(&translation), preflight::check(&translation.config)].concat(),
         Err(error) => {
-            vec![Finding::new(
-                Grade::Error,
-                "settings",
-                format!("{error}. The other checks need valid settings"),
-            )]
+            let text = format!("{error}. The other checks need valid settings");
+            vec![Finding::new(Grade::Error, "settings", text)]
         }
     };
 

@@ -73,15 +73,16 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         | CliCommand::Recover(_)
         | CliCommand::Cert(_)
         | CliCommand::Doctor(_) => "log",
-        CliCommand::Completions(_) | CliCommand::Man(_) | CliCommand::Version | CliCommand::Etcd { .. } => {
-            "help"
-        }
+        CliCommand::Completions { .. }
+        | CliCommand::Man { .. }
+        | CliCommand::Version
+        | CliCommand::Etcd { .. } => "help",
     }
 }
 
 /// Validates the flags as `lograft config` does, but without opening any file.
 fn serve(args: &ServeArgs) -> &'static str {
-    settings(&args.flags)
+    settings(&args.settings.flags)
 }
 
 fn settings(flags: &[(String, String)]) -> &'static str {

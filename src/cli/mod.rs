@@ -142,8 +142,8 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Limit(subcommand) => limit::run(&subcommand),
         CliCommand::Cert(subcommand) => cert::run(&subcommand),
         CliCommand::Log(args) => log::run(&args),
-        CliCommand::Completions(args) => docs::completions(args.shell),
-        CliCommand::Man(args) => docs::man(&args.subcommand),
+        CliCommand::Completions { shell } => docs::completions(shell),
+        CliCommand::Man { subcommand } => docs::man(&subcommand),
         CliCommand::Version => output::print(&format!("lograft {}\n", env!("CARGO_PKG_VERSION"))),
     }
 }

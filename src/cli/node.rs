@@ -75,7 +75,10 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
             warn!(error = REMOVED, "{error}");
             return Ok(());
         }
-        Err(error) => return Err(start_failure(error)),
+        Err(StartError::DataDir(error)) if error.is_permanent() => {
+            return Err(permanently_removed(&error).into());
+        }
+        Err(error) => return Err(error.into()),
     };
     match end {
         ActorEnd::ShutDown | ActorEnd::Corrupt(_) | ActorEnd::Replaced => Ok(()),
@@ -116,13 +119,6 @@ fn new_runtime() -> std::io::Result<Runtime> {
         }
     });
     Ok(runtime)
-}
-
-fn start_failure(error: StartError) -> anyhow::Error {
-    match error {
-        StartError::DataDir(error) if error.is_permanent() => permanently_removed(&error).into(),
-        error => error.into(),
-    }
 }
 
 /// A failure whose exit code means that the service manager must not restart the node.

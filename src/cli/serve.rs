@@ -19,12 +19,12 @@ pub(super) fn run(args: &ServeArgs, colored: bool) -> Result<(), Failure> {
         );
         return Err(ConfigError::Contradiction(message).into());
     }
-    let config = ServerConfig::from_layers(&layers(&args.flags)?)?;
+    let config = ServerConfig::from_layers(&layers(&args.settings.flags)?)?;
     let _log = logging::start(std::io::stderr(), config.log_level, config.log_format, colored);
     if args.exit_on_stdin_eof {
         parent::stop_on_stdin_eof();
     }
-    log_failure(config.log_format, || Ok(node::run_node(config)?))
+    run_logged(config)
 }
 
 /// The variables of this process.
@@ -34,26 +34,22 @@ pub(super) fn environment() -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Runs `node`, and reports its failure in the format of the log.
-pub(super) fn log_failure(
-    format: LogFormat,
-    node: impl FnOnce() -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    node().map_err(|failure| {
-        match format {
-            LogFormat::Console => failure,
-            // With JSON logging, the final error must be JSON too.
-            LogFormat::Json => {
-                tracing::error!("{failure}");
-                Failure::new(failure.code, "")
-            }
+/// Runs a node, and reports its failure in the format of the log.
+pub(super) fn run_logged(config: ServerConfig) -> Result<(), Failure> {
+    let format = config.log_format;
+    node::run_node(config).map_err(Failure::from).map_err(|failure| match format {
+        LogFormat::Console => failure,
+        // With JSON logging, the final error must be JSON too.
+        LogFormat::Json => {
+            tracing::error!("{failure}");
+            Failure::new(failure.code, "")
         }
     })
 }
 
 /// Prints the merged configuration, and the error if it has one.
 pub(super) fn print_config(args: &ServeArgs) -> Result<(), Failure> {
-    let layers = layers(&args.flags)?;
+    let layers = layers(&args.settings.flags)?;
     let config = ServerConfig::from_layers(&layers);
     output::print(&render(&layers, config.as_ref().ok()))?;
     config.map(drop).map_err(Failure::from)

@@ -176,7 +176,7 @@ impl Plan {
             let is_withheld = self.withheld_variables.iter().any(|withheld| withheld == name);
             if is_withheld { None } else { std::env::var_os(name) }
         };
-        let layers = Layers::load(&args.flags, &env).map_err(|error| error.to_string())?;
+        let layers = Layers::load(&args.settings.flags, &env).map_err(|error| error.to_string())?;
         ServerConfig::from_layers(&layers).map_err(|error| error.to_string())
     }
 
@@ -349,7 +349,7 @@ mod tests {
             let arguments = [vec!["lograft".to_owned()], plan.arguments(node)].concat();
             let cli = Cli::try_parse_from(arguments).unwrap();
             let CliCommand::Serve(serve) = cli.subcommand else { panic!("a serve") };
-            let layers = lograft_config::Layers::load(&serve.flags, &|_| None).unwrap();
+            let layers = lograft_config::Layers::load(&serve.settings.flags, &|_| None).unwrap();
             let config = ServerConfig::from_layers(&layers).unwrap();
             assert_eq!(config.name, plan.nodes[node].name);
             assert!(!config.may_bootstrap(), "an empty directory must not bootstrap a cluster");

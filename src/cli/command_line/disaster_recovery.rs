@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use clap::{ArgMatches, Args, Command, FromArgMatches};
+use clap::{Arg, Args};
 
-use super::{ClientArgs, Format, config_file_flag, flag, given_settings};
+use super::{ClientArgs, Format, SettingFlags};
 use crate::cli::args::{StatusArgs, unless_empty};
 use crate::cli::backup_key::{KeyFileArgs, PlaintextArgs};
-use lograft_config::{SETTINGS, Setting};
+use lograft_config::SETTINGS;
 
 pub(super) const BACKUP_NOTES: &str = "\
 Examples:
@@ -90,6 +90,7 @@ pub enum BackupFormat {
 }
 
 #[derive(Debug, Args)]
+#[command(mut_args(hide_unused_setting))]
 pub struct RestoreArgs {
     /// Backup file or etcd snapshot, plain or gzip ("-" for stdin), or the URL of a continuous backup
     #[arg(value_name = "FILE|URL")]
@@ -103,7 +104,7 @@ pub struct RestoreArgs {
     #[arg(env = unless_empty("LOGRAFT_WRITE_OUT"))]
     pub write_out: Format,
     #[command(flatten)]
-    pub settings: RestoreSettings,
+    pub settings: SettingFlags,
 }
 
 #[derive(Debug, Args)]
@@ -136,33 +137,11 @@ pub struct VerifyArgs {
     pub nodes: StatusArgs,
 }
 
-/// The `serve` flags given to `restore`, as (setting, value) pairs. A restore uses only a few of them.
-#[derive(Clone, Debug, Default)]
-pub struct RestoreSettings {
-    pub flags: Vec<(String, String)>,
-}
-
 /// The settings listed in the help of `restore`. The others are accepted too, so a node's flags can be reused as is.
 const SHOWN: [&str; 5] = ["name", "data-dir", "initial-cluster", "initial-cluster-token", "backup-key-file"];
 
-impl FromArgMatches for RestoreSettings {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        Ok(Self { flags: given_settings(matches) })
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        *self = Self::from_arg_matches(matches)?;
-        Ok(())
-    }
-}
-
-impl Args for RestoreSettings {
-    fn augment_args(command: Command) -> Command {
-        let flag = |setting: &Setting| flag(setting).hide(!SHOWN.contains(&setting.name));
-        SETTINGS.iter().fold(command.arg(config_file_flag()), |command, setting| command.arg(flag(setting)))
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        Self::augment_args(command)
-    }
+fn hide_unused_setting(flag: Arg) -> Arg {
+    let name = flag.get_id().as_str();
+    let is_unused = SETTINGS.iter().any(|setting| setting.name == name) && !SHOWN.contains(&name);
+    if is_unused { flag.hide(true) } else { flag }
 }

@@ -17,7 +17,7 @@ fn command(members: &[v1::Member], name: &str) -> Vec<String> {
     let words = start_command(members, name, AddKind::New).unwrap();
     let cli = Cli::try_parse_from(&words).unwrap();
     let CliCommand::Serve(args) = cli.subcommand else { panic!("it does not serve: {words:?}") };
-    let layers = Layers::merge(&args.flags, &|_| None, None).unwrap();
+    let layers = Layers::merge(&args.settings.flags, &|_| None, None).unwrap();
     let config = ServerConfig::from_layers(&layers).unwrap();
     assert!(!config.may_bootstrap(), "it only joins: {words:?}");
     words
