@@ -101,7 +101,9 @@ impl ClientArgs {
 
     /// The flags, quoted for a shell, that make another command in the same environment reach the same cluster as the
     /// same user.
-    pub fn connection_flags(&self) -> Vec<String> {
+    ///
+    /// Each flag is preceded by a space, so that the result can be appended to a command.
+    pub fn connection_flags(&self) -> String {
         let mut flags = Vec::new();
         let implied = Endpoints::parse(&std::env::var("LOGRAFT_ENDPOINTS").unwrap_or_default());
         if implied.map(|endpoints| endpoints.urls()) != Ok(self.endpoints.urls()) {
@@ -121,7 +123,7 @@ impl ClientArgs {
         }
         flags.extend(self.username.iter().map(|user| format!("--username {}", quoted(user))));
         flags.extend(self.insecure_token.then(|| "--insecure-token".to_owned()));
-        flags
+        flags.iter().map(|flag| format!(" {flag}")).collect()
     }
 
     /// Reads the token, if any. There is no `--token` flag, because all users of a machine can see command lines.

@@ -11,7 +11,7 @@ use super::confirm::{confirm, warn_irreversible};
 use super::exit::{Failure, print_stderr};
 use super::hint;
 use super::history::prefix_flag;
-use super::keys::{Columns, Target, bytes, print_list_with};
+use super::keys::{Columns, Target, bytes, print_list};
 use super::output::{self, quoted_bytes};
 use super::render::{self, undo::count_keys};
 use super::subcommands::{CtrlC, INTERRUPTED_WRITE, client, run, run_to_completion};
@@ -101,7 +101,7 @@ async fn dry_run(client: &Client, args: &DelArgs, prefix: &OsStr) -> Result<(), 
     let format = args.client.write_out;
     let irreversible = is_irreversible(client, prefix).await?;
     let render = |list| render::deletion_plan(format, list, !args.prev_kv, irreversible);
-    let count = print_list_with(client, request, 0, columns, format, render).await?;
+    let count = print_list(client, request, 0, columns, format, render).await?;
     if irreversible {
         warn_irreversible("deletion");
     }
@@ -129,12 +129,8 @@ async fn delete_prefix(client: &Client, args: &DelArgs, prefix: &OsStr) -> Resul
     let result = ctrl_c.interruptible(deletion.execute(client, args, prefix), INTERRUPTED_WRITE).await;
     let Deletion { report, revisions, was_retried } = deletion;
     let find_revisions = || {
-        let connection: String =
-            args.client.connection_flags().iter().map(|flag| format!(" {flag}")).collect();
-        format!(
-            "to find the revisions to undo, run: lograft history {}{connection}",
-            prefix_flag(prefix.as_bytes())
-        )
+        let flags = prefix_flag(prefix.as_bytes()) + &args.client.connection_flags();
+        format!("to find the revisions to undo, run: lograft history {flags}")
     };
     match result {
         Err(failure) if report.deleted > 0 => {

@@ -347,7 +347,9 @@ async fn get_prefix(client: &Client, args: &GetArgs, prefix: &OsStr) -> Result<b
         (false, true) => Columns::Values,
         (false, false) => Columns::Both,
     };
-    Ok(print_list(client, request, args.limit.unwrap_or(0), columns, args.client.write_out).await? > 0)
+    let format = args.client.write_out;
+    let render = |list| render::list(format, list, args.keys_only);
+    Ok(print_list(client, request, args.limit.unwrap_or(0), columns, format, render).await? > 0)
 }
 
 /// Stores a value.
@@ -447,24 +449,16 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
     let (Target::Key(prefix) | Target::Prefix(prefix)) = Target::parse(&args.argument, &args.prefix)?;
     let client = client(&args.client)?;
     let columns = if args.keys_only { Columns::Keys } else { Columns::Both };
-    let printed = print_list(&client, first_page(args, prefix), args.limit, columns, args.client.write_out);
+    let format = args.client.write_out;
+    let render = |list| render::list(format, list, args.keys_only);
+    let printed = print_list(&client, first_page(args, prefix), args.limit, columns, format, render);
     run(printed, "interrupted").map(drop)
 }
 
 /// Prints at most `limit` keys (0 for no limit), page by page, all at one revision. Returns how many it printed.
-async fn print_list(
-    client: &Client,
-    request: v1::ListRequest,
-    limit: u64,
-    columns: Columns,
-    format: Format,
-) -> Result<usize, Failure> {
-    let render = |list| render::list(format, list, columns == Columns::Keys);
-    print_list_with(client, request, limit, columns, format, render).await
-}
-
-/// Like [`print_list`]. `render` gets the whole list, without the keys that were already printed page by page.
-pub(super) async fn print_list_with(
+///
+/// `render` gets the whole list, without the keys that were already printed page by page.
+pub(super) async fn print_list(
     client: &Client,
     mut request: v1::ListRequest,
     limit: u64,

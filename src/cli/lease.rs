@@ -77,10 +77,7 @@ pub enum LeaseCommand {
     },
     /// List leases, oldest first, with their time left, key count, owner, name and grant time
     #[command(visible_alias = "ls")]
-    List {
-        #[command(flatten)]
-        client: ClientArgs,
-    },
+    List(ClientArgs),
 }
 
 impl LeaseCommand {
@@ -90,7 +87,7 @@ impl LeaseCommand {
             | Self::Revoke { client, .. }
             | Self::KeepAlive { client, .. }
             | Self::Ttl { client, .. }
-            | Self::List { client } => client,
+            | Self::List(client) => client,
         }
     }
 }
@@ -114,12 +111,14 @@ pub fn run_subcommand(subcommand: &LeaseCommand) -> Result<(), Failure> {
             let revoked = run(async { Ok(client.raw().revoke(*id).await?) }, INTERRUPTED_WRITE)?;
             output::print(&render::lease::revoked(args.write_out, revoked))
         }
-        LeaseCommand::KeepAlive { id, once, .. } => keep_alive(client.raw(), *id, *once, args.write_out),
+        LeaseCommand::KeepAlive { id, once, .. } => {
+            run(keep_alive(client.raw(), *id, *once, args.write_out), "")
+        }
         LeaseCommand::Ttl { id, keys, .. } => {
             let time = run(time_to_live(&client, *id, *keys), "interrupted")?;
             output::print_stored(args.write_out, &render::lease::time_to_live(args.write_out, time))
         }
-        LeaseCommand::List { .. } => list(&client, args.write_out),
+        LeaseCommand::List(_) => list(&client, args.write_out),
     }
 }
 
@@ -135,51 +134,43 @@ async fn time_to_live(client: &Client, id: u64, keys: bool) -> Result<v1::TimeTo
     Ok(whole)
 }
 
-fn keep_alive(client: &RawClient, id: u64, once: bool, format: Format) -> Result<(), Failure> {
-    run(
-        async {
-            let mut until: Option<Instant> = None;
-            loop {
-                let sent = Instant::now();
-                let kept = tokio::select! {
-                    biased;
-                    () = sleep_or_pend(until.map(|until| until.saturating_duration_since(sent))) => {
-                        let why = format!("lease {id} was not renewed in time and may have expired");
-                        return Err(Failure::error(why));
-                    }
-                    kept = client.keep_alive(id) => kept,
-                };
-                let kept = match kept {
-                    Err(error)
-                        if error.is_transient()
-                            && until.is_some_and(|until| Instant::now() + RETRY < until) =>
-                    {
-                        print_stderr(&format!("{error}; trying again"));
-                        sleep(RETRY).await;
-                        continue;
-                    }
-                    kept => kept?,
-                };
-                until = Some(sent + Duration::from_millis(kept.ttl_ms));
-                if kept.ttl_ms == 0 {
-                    return Err(Failure::error(format!(
-                        "lease {id} not found: it has expired, was revoked, \
-                    or was never granted"
-                    )));
-                }
-                let pause = Duration::from_millis(kept.ttl_ms / 3).saturating_sub(sent.elapsed());
-                output::print(&render::lease::kept(format, kept))?;
-                if once || output::is_closed() {
-                    return Ok(());
-                }
-                tokio::select! {
-                    () = sleep(pause) => {}
-                    () = output::reader_gone() => return Ok(()),
-                }
+async fn keep_alive(client: &RawClient, id: u64, once: bool, format: Format) -> Result<(), Failure> {
+    let mut until: Option<Instant> = None;
+    loop {
+        let sent = Instant::now();
+        let kept = tokio::select! {
+            biased;
+            () = sleep_or_pend(until.map(|until| until.saturating_duration_since(sent))) => {
+                let why = format!("lease {id} was not renewed in time and may have expired");
+                return Err(Failure::error(why));
             }
-        },
-        "",
-    )
+            kept = client.keep_alive(id) => kept,
+        };
+        let kept = match kept {
+            Err(error)
+                if error.is_transient() && until.is_some_and(|until| Instant::now() + RETRY < until) =>
+            {
+                print_stderr(&format!("{error}; trying again"));
+                sleep(RETRY).await;
+                continue;
+            }
+            kept => kept?,
+        };
+        until = Some(sent + Duration::from_millis(kept.ttl_ms));
+        if kept.ttl_ms == 0 {
+            let why = format!("lease {id} not found: it has expired, was revoked, or was never granted");
+            return Err(Failure::error(why));
+        }
+        let pause = Duration::from_millis(kept.ttl_ms / 3).saturating_sub(sent.elapsed());
+        output::print(&render::lease::kept(format, kept))?;
+        if once || output::is_closed() {
+            return Ok(());
+        }
+        tokio::select! {
+            () = sleep(pause) => {}
+            () = output::reader_gone() => return Ok(()),
+        }
+    }
 }
 
 /// Fetches all pages of the lease list, ordered by ID.

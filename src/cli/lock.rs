@@ -339,7 +339,7 @@ async fn release(lock: Lock) {
 /// Campaigns in an election or, without a value, observes it.
 pub fn elect(args: &ElectArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
-    let Some(value) = &args.value else { return observe(&client, args) };
+    let Some(value) = &args.value else { return run(observe(&client, args), "") };
     run_to_completion(async {
         let mut stop = signals()?;
         let queue = || client.campaign(&args.name, bytes(value)).ttl(args.ttl).join();
@@ -361,49 +361,43 @@ pub fn elect(args: &ElectArgs) -> Result<(), Failure> {
 }
 
 /// Prints each new leader until Ctrl-C or `--command-timeout`.
-fn observe(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
-    run(
-        async {
-            let max_wait = args.client.command_timeout;
-            let mut timed_out = pin!(sleep_or_pend(max_wait));
-            let mut watch = client
-                .raw()
-                .watch(v1::WatchRequest { prefix: format!("{}/", args.name), ..Default::default() });
-            let mut printed = None;
-            loop {
-                let next = tokio::select! {
-                    next = watch.next() => next,
-                    () = output::reader_gone(), if max_wait.is_none() && printed.is_some() => return Ok(()),
-                    () = &mut timed_out => {
-                        let why = format!("timed out after {:?}: the election has no leader", max_wait.unwrap_or_default());
-                        let is_led = matches!(printed, Some(Some(_)));
-                        return if is_led { Ok(()) } else { Err(Failure::new(Code::NotAcquired, why)) };
-                    }
-                };
-                let leader = match next {
-                    Ok(_) => client.raw().leader(&args.name).await,
-                    Err(error) => Err(error),
-                };
-                let leader = match leader {
-                    Err(error) if error.is_transient() && printed.is_some() => {
-                        print_stderr(&format!("{error}; trying again"));
-                        sleep(RETRY).await;
-                        continue;
-                    }
-                    leader => leader?,
-                };
-                if printed.as_ref() != Some(&leader.kv) {
-                    printed = Some(leader.kv.clone());
-                    print_leader(args.client.write_out, leader)?;
-                }
-                // With a timeout, the exit code reports whether there is a leader by then.
-                if max_wait.is_none() && output::is_closed() {
-                    return Ok(());
-                }
+async fn observe(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
+    let max_wait = args.client.command_timeout;
+    let mut timed_out = pin!(sleep_or_pend(max_wait));
+    let mut watch =
+        client.raw().watch(v1::WatchRequest { prefix: format!("{}/", args.name), ..Default::default() });
+    let mut printed = None;
+    loop {
+        let next = tokio::select! {
+            next = watch.next() => next,
+            () = output::reader_gone(), if max_wait.is_none() && printed.is_some() => return Ok(()),
+            () = &mut timed_out => {
+                let why = format!("timed out after {:?}: the election has no leader", max_wait.unwrap_or_default());
+                let is_led = matches!(printed, Some(Some(_)));
+                return if is_led { Ok(()) } else { Err(Failure::new(Code::NotAcquired, why)) };
             }
-        },
-        "",
-    )
+        };
+        let leader = match next {
+            Ok(_) => client.raw().leader(&args.name).await,
+            Err(error) => Err(error),
+        };
+        let leader = match leader {
+            Err(error) if error.is_transient() && printed.is_some() => {
+                print_stderr(&format!("{error}; trying again"));
+                sleep(RETRY).await;
+                continue;
+            }
+            leader => leader?,
+        };
+        if printed.as_ref() != Some(&leader.kv) {
+            printed = Some(leader.kv.clone());
+            print_leader(args.client.write_out, leader)?;
+        }
+        // With a timeout, the exit code reports whether there is a leader by then.
+        if max_wait.is_none() && output::is_closed() {
+            return Ok(());
+        }
+    }
 }
 
 fn print_leader(format: Format, leader: v1::GetResponse) -> Result<(), Failure> {

@@ -26,7 +26,6 @@ use tracing::level_filters::LevelFilter;
 use tracing_subscriber::Layer;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::Targets;
-use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 use tracing_subscriber::layer::SubscriberExt;
@@ -142,7 +141,7 @@ fn layer<S>(queue: LogQueue, format: LogFormat, colored: bool) -> Box<dyn Layer<
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
 {
-    let layer = tracing_subscriber::fmt::layer().with_writer(queue);
+    let layer = tracing_subscriber::fmt::layer().with_writer(Arc::new(queue));
     match format {
         LogFormat::Console => {
             layer.with_ansi(colored).fmt_fields(debug_fn(write_field).delimited(" ")).boxed()
@@ -276,22 +275,12 @@ fn write_lines(
     }
 }
 
-impl<'a> MakeWriter<'a> for LogQueue {
-    type Writer = Line<'a>;
-
-    fn make_writer(&'a self) -> Self::Writer {
-        Line(self)
-    }
-}
-
-/// A writer that queues one log event. The formatter passes each event in a single `write` call.
-struct Line<'a>(&'a LogQueue);
-
-impl Write for Line<'_> {
+/// Queues one log event per `write` call, which is how the formatter passes them.
+impl Write for &LogQueue {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
-        let is_long_json = self.0.format == LogFormat::Json && line.len() > MAX_FIELD_BYTES;
+        let is_long_json = self.format == LogFormat::Json && line.len() > MAX_FIELD_BYTES;
         let truncated = is_long_json.then(|| truncate_json(line)).flatten();
-        self.0.push(truncated.as_deref().unwrap_or(line));
+        self.push(truncated.as_deref().unwrap_or(line));
         Ok(line.len())
     }
 

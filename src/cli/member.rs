@@ -196,15 +196,12 @@ fn change(args: &ClientArgs, change: Change) -> Result<(), Failure> {
 
 fn list(args: &ListArgs) -> Result<(), Failure> {
     let client = raw_client(&args.client)?;
-    let list = run(
-        async {
-            let mut list = client.member_list(args.serializable).await?;
-            add_leader_progress(&mut list, &args.client).await;
-            Ok(list)
-        },
-        "interrupted",
-    )?;
-    output::print(&render::members(args.client.write_out, list))
+    let list = async {
+        let mut list = client.member_list(args.serializable).await?;
+        add_leader_progress(&mut list, &args.client).await;
+        Ok(list)
+    };
+    output::print(&render::members(args.client.write_out, run(list, "interrupted")?))
 }
 
 /// Adds each member's replication progress, which only the leader tracks. Omitted if the leader does not respond.

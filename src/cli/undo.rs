@@ -259,7 +259,7 @@ fn command(args: &UndoArgs, flags: &str) -> String {
 
 /// The `undo` command with these flags for a key or a prefix; for all keys if both are empty.
 fn command_for(key: &[u8], prefix: &[u8], client: &ClientArgs, flags: &str) -> String {
-    let connection: String = client.connection_flags().iter().map(|flag| format!(" {flag}")).collect();
+    let connection = client.connection_flags();
     match (key, prefix) {
         ([], []) => format!("lograft undo {flags}{connection}"),
         ([], _) => format!("lograft undo {} {flags}{connection}", prefix_flag(prefix)),

@@ -13,12 +13,7 @@ use crate::{Cause, Error, FOUND_MOD_REVISION, OUTCOME, Reason};
 impl From<&Status> for Cause {
     fn from(status: &Status) -> Self {
         let message = wording::status_message(status);
-        Self {
-            reason: reason(status),
-            message,
-            oldest_revision: oldest_revision(status),
-            is_lock_lost: false,
-        }
+        Self { reason: reason(status), oldest_revision: oldest_revision(status), ..message.into() }
     }
 }
 
