@@ -138,12 +138,11 @@ fn io_error(dir: &Path) -> impl Fn(io::Error) -> DirectoryError {
     move |source| DirectoryError::Io { action: "take over", path: dir.to_owned(), source }
 }
 
-/// Keeps etcd from starting with a member's directory.
-pub(crate) fn block_etcd(directory: &Directory) {
-    if let Err(error) = etcd_layout::update(directory) {
-        // A full disk must not keep a member from starting. The running node tries again.
-        warn!(%error, "cannot write the stubs of etcd's files");
-    }
+/// Keeps etcd from starting with a member's directory. Returns whether that has succeeded.
+pub(crate) fn block_etcd(directory: &Directory) -> bool {
+    // A full disk must not keep a member from starting. The running node tries again.
+    let updated = etcd_layout::update(directory);
+    updated.inspect_err(|error| warn!(%error, "cannot write the stubs of etcd's files")).is_ok()
 }
 
 fn retire_logs(config: &ServerConfig) -> Result<(), DirectoryError> {
@@ -195,6 +194,7 @@ pub(crate) fn convert(
     writing: impl FnMut(u64, u64),
 ) -> Result<(Meta, Contents), String> {
     let read = member::read(
+        &HostOs,
         &config.data_dir.join(ETCD_SNAP_DIR),
         &wal_dir(config),
         &config.limits,

@@ -243,16 +243,13 @@ impl PeerAuth {
 
     /// Checks that the certificate belongs to a member in this node's configuration.
     pub(super) async fn check_known(&self) -> Result<(), Refusal> {
-        self.names_one_of(&self.actor.members().await)
-            .then_some(())
-            .ok_or_else(|| self.unknown_peer_refusal())
+        if self.names_one_of(&self.actor.members().await) { Ok(()) } else { Err(self.unknown_peer_refusal()) }
     }
 
     /// Whether the certificate belongs to one of `members`.
     fn names_one_of(&self, members: &[Member]) -> bool {
-        members
-            .iter()
-            .any(|member| self.may_be(&member.name, &member.peer_urls, self.actor.identity().cluster))
+        let cluster = self.actor.identity().cluster;
+        members.iter().any(|member| self.may_be(&member.name, &member.peer_urls, cluster))
     }
 
     /// Whether the certificate belongs to a member that is not yet in this node's configuration.

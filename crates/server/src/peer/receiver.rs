@@ -92,7 +92,7 @@ struct Turn {
 struct Stream<'a> {
     receiver: &'a Receiver,
     requests: Streaming<v1::InstallSnapshotRequest>,
-    answers: mpsc::Sender<Result<v1::InstallSnapshotResponse, Status>>,
+    answers: Answers,
     auth: PeerAuth,
     envelope: Envelope,
     install: InstallRequest,
@@ -100,6 +100,9 @@ struct Stream<'a> {
 }
 
 type IncomingGuard = OwnedMutexGuard<IncomingFile>;
+
+/// The responses to the sender of a snapshot.
+type Answers = mpsc::Sender<Result<v1::InstallSnapshotResponse, Status>>;
 
 impl Receiver {
     /// Creates a node's snapshot receiver. Streams end when `stopping` becomes true.
@@ -136,7 +139,7 @@ impl Receiver {
         &self,
         mut auth: PeerAuth,
         mut requests: Streaming<v1::InstallSnapshotRequest>,
-        answers: mpsc::Sender<Result<v1::InstallSnapshotResponse, Status>>,
+        answers: Answers,
     ) -> Result<(), Status> {
         let Some(first) = next_message(&mut requests).await? else { return Ok(()) };
         let (envelope, install) = self.read(&first).await?;
@@ -413,11 +416,7 @@ impl Stream<'_> {
 }
 
 /// Waits until a stream must end: it is preempted, its sender disconnects, or the node shuts down.
-async fn over(
-    receiver: &Receiver,
-    answers: &mpsc::Sender<Result<v1::InstallSnapshotResponse, Status>>,
-    turn: u64,
-) -> Status {
+async fn over(receiver: &Receiver, answers: &Answers, turn: u64) -> Status {
     let mut turns = receiver.turns.subscribe();
     let mut stopping = receiver.stopping.clone();
     tokio::select! {
@@ -483,10 +482,7 @@ fn drop_part(incoming: &mut IncomingFile) {
     }
 }
 
-async fn answer_last(
-    answers: &mpsc::Sender<Result<v1::InstallSnapshotResponse, Status>>,
-    last: v1::InstallSnapshotResponse,
-) -> Result<(), Status> {
+async fn answer_last(answers: &Answers, last: v1::InstallSnapshotResponse) -> Result<(), Status> {
     // Ignore the error: the sender may have disconnected.
     let _ = timeout(IDLE_TIMEOUT, answers.send(Ok(last))).await;
     Ok(())

@@ -71,9 +71,6 @@ pub(crate) fn peer_router(
     raft: Gate,
     repair: Option<RepairServer<RepairService>>,
 ) -> Routes {
-    for_peers(
-        repair
-            .into_iter()
-            .fold(peer_port_services(handle).add_service(raft), tonic::service::Routes::add_service),
-    )
+    let services = peer_port_services(handle).add_service(raft);
+    for_peers(repair.into_iter().fold(services, tonic::service::Routes::add_service))
 }

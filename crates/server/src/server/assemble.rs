@@ -60,8 +60,7 @@ impl Server {
         let raft = parts.peer_service(&process, meta, stopping.clone());
 
         let ports = process.lifecycle.enter_serving();
-        let peers = member_peer_router(&service, raft.clone(), parts.reader.clone(), parts.files.clone());
-        let peers = parts.dialer.accept_tunnels(peers, stopping);
+        let peers = parts.peer_routes(&service, raft.clone(), stopping);
         let links = parts.links(&process.config, peer_queues, &peers);
         let client_ports = serve_peers(
             ports,
@@ -77,7 +76,7 @@ impl Server {
 
         background.spawn(links.run().boxed());
         let meta_writer = parts.start_maintenance(&process.config, &service, &mut background);
-        let committed = parts.peer_handle.committed_members().subscribe();
+        let committed = parts.peer_handle.committed_members.subscribe();
         background.spawn(service.clone().report_replacements(committed, meta.added_index).boxed());
         let mut saving = JoinSet::new();
         saving.spawn(repair::save_changes(actor.incidents(), directory.path().to_owned()).boxed());
@@ -211,7 +210,24 @@ impl Parts {
             stopping,
         );
         let raft = raft.with_cluster_tokens(meta.cluster_token.as_deref(), process.config.cluster_token());
-        with_registry(raft, &process.config, meta, &self.dialer, &process.lifecycle.tls)
+        // The service asks the other members whether an unknown sender belongs to the cluster.
+        let listed = process.config.others().into_iter().map(|(name, url)| {
+            let member_at = meta.members.iter().any(|member| member.name == name).then_some(meta.added_index);
+            Listed { name, peer_urls: vec![url], member_at }
+        });
+        let raft = raft.with_registry(self.dialer.clone(), listed.collect());
+        let raft = raft.with_election_timeout(election_timeout(&process.config));
+        match probation_left(meta) {
+            Some(lasts) => raft.on_probation(Dialer::new(process.lifecycle.tls.peers.clone(), None), lasts),
+            None => raft,
+        }
+    }
+
+    fn peer_routes(&self, service: &Service, raft: RaftService, stopping: watch::Receiver<bool>) -> Routes {
+        let source = Source::Node(Arc::new(raft.clone()), self.reader.clone());
+        let repair = RepairService::server(source, self.files.clone());
+        let raft = Gate::new(raft.with_status_source(Arc::new(service.clone())));
+        self.dialer.accept_tunnels(peer_router(self.handle.clone(), raft, Some(repair)), stopping)
     }
 
     fn links(&self, config: &ServerConfig, peer_queues: PeerQueues, routes: &Routes) -> Supervisor {
@@ -256,7 +272,7 @@ impl Parts {
             moving,
             reached_at: self.handshake_info.reached_at(),
             rewrites,
-            committed: self.peer_handle.committed_members().subscribe(),
+            committed: self.peer_handle.committed_members.subscribe(),
             known_peers: self.peer_handle.watch_members(),
             keeps_stubs: config.policies.replaces_etcd_files,
         }
@@ -301,37 +317,6 @@ fn exposure(config: &ServerConfig, tls: &PortsTls) -> Exposure {
         warn!("{warning}");
     }
     exposure
-}
-
-/// Configures the peer service to ask the other members whether an unknown sender belongs to the cluster.
-fn with_registry(
-    raft: RaftService,
-    config: &ServerConfig,
-    meta: &Meta,
-    dialer: &Dialer,
-    tls: &PortsTls,
-) -> RaftService {
-    let listed = config.others().into_iter().map(|(name, url)| {
-        let member_at = meta.members.iter().any(|member| member.name == name).then_some(meta.added_index);
-        Listed { name, peer_urls: vec![url], member_at }
-    });
-    let raft = raft.with_registry(dialer.clone(), listed.collect());
-    let raft = raft.with_election_timeout(election_timeout(config));
-    match probation_left(meta) {
-        Some(lasts) => raft.on_probation(Dialer::new(tls.peers.clone(), None), lasts),
-        None => raft,
-    }
-}
-
-fn member_peer_router(
-    service: &Service,
-    raft: RaftService,
-    reader: LogReader<HostOs>,
-    files: SnapshotFiles,
-) -> Routes {
-    let repair = RepairService::server(Source::Node(Arc::new(raft.clone()), reader), files);
-    let raft = Gate::new(raft.with_status_source(Arc::new(service.clone())));
-    peer_router(service.handle().clone(), raft, Some(repair))
 }
 
 /// Serves the peer port of a running member. Returns its client and metrics ports, which the caller must serve.

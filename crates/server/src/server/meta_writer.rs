@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lograft_service::RewriteMeta;
-use lograft_storage::{Directory, etcd_layout};
+use lograft_storage::Directory;
 use lograft_types::{Member, Membership};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -14,6 +14,7 @@ use tracing::{info, warn};
 
 use super::address;
 use super::repair::rewrite_meta;
+use crate::data_dir::takeover::block_etcd;
 
 /// The pause after a failure to record the feature level or the peers, for example on a full disk.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
@@ -89,16 +90,7 @@ impl MetaWriter {
 
     /// Brings the directory to the cluster's feature level. Returns whether that succeeded.
     pub(super) fn record_level(&self, directory: &mut Directory) -> bool {
-        if !self.raise_format(directory) {
-            return false;
-        }
-        if self.keeps_stubs
-            && let Err(error) = etcd_layout::update(directory)
-        {
-            warn!(%error, "cannot write the stubs of etcd's files");
-            return false;
-        }
-        true
+        self.raise_format(directory) && (!self.keeps_stubs || block_etcd(directory))
     }
 
     /// Makes older releases refuse the directory before they change it. Returns whether that succeeded. Safety does not

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use lograft_actor::NodeHandle;
+use lograft_api::PeerStatus;
 use lograft_config::ServerConfig;
 use lograft_continuous_backup::bucket::{self, Bucket};
 use lograft_continuous_backup::keys::Keys;
@@ -96,11 +97,7 @@ impl Voters {
         let mut requests = Vec::new();
         for member in own.members {
             if member.id != own.header.node && !member.learner {
-                requests.push(self.neighbours.clone().fetch(
-                    own.header,
-                    member,
-                    v1::MemberStatusRequest::default(),
-                ));
+                requests.push(self.neighbours.status(own.header, member));
             }
         }
         join_all(requests).await.into_iter().map(Result::ok).collect()

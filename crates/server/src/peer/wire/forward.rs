@@ -149,25 +149,20 @@ fn applied_from_wire(applied: v1::Applied) -> Result<ForwardResponse, ForwardFai
 
 fn forward_failure(error: &v1::ForwardError, leader: &str) -> ForwardFailure {
     use v1::forward_error::Reason;
-    match Reason::try_from(error.reason) {
+    let refusal = match Reason::try_from(error.reason) {
         // The request was not accepted, so it can be retried with the next leader.
-        Ok(Reason::NotLeader | Reason::ShuttingDown) => ForwardFailure::NotTaken,
-        Ok(Reason::DiskFull) => ForwardFailure::Refused(RequestError::DiskFull { node: leader.to_owned() }),
-        Ok(Reason::Corrupt) => ForwardFailure::Refused(RequestError::Corrupt),
-        Ok(Reason::QuotaExceeded) => ForwardFailure::Refused(RequestError::QuotaExceeded),
-        Ok(Reason::Replaced) => ForwardFailure::Refused(RequestError::Replaced),
-        Ok(Reason::NotHandedOver) => {
-            ForwardFailure::Refused(RequestError::NotHandedOver(error.message.clone()))
-        }
-        Ok(Reason::NotChanged) => ForwardFailure::Refused(RequestError::NotChanged(error.message.clone())),
-        Ok(Reason::Overloaded) => {
-            ForwardFailure::Refused(RequestError::LeaderOverloaded(error.message.clone()))
-        }
-        Ok(Reason::Invalid | Reason::Expired) => {
-            ForwardFailure::Refused(RequestError::Refused(error.message.clone()))
-        }
-        Ok(Reason::UnknownOutcome | Reason::Unspecified) | Err(_) => lost(&error.message),
-    }
+        Ok(Reason::NotLeader | Reason::ShuttingDown) => return ForwardFailure::NotTaken,
+        Ok(Reason::DiskFull) => RequestError::DiskFull { node: leader.to_owned() },
+        Ok(Reason::Corrupt) => RequestError::Corrupt,
+        Ok(Reason::QuotaExceeded) => RequestError::QuotaExceeded,
+        Ok(Reason::Replaced) => RequestError::Replaced,
+        Ok(Reason::NotHandedOver) => RequestError::NotHandedOver(error.message.clone()),
+        Ok(Reason::NotChanged) => RequestError::NotChanged(error.message.clone()),
+        Ok(Reason::Overloaded) => RequestError::LeaderOverloaded(error.message.clone()),
+        Ok(Reason::Invalid | Reason::Expired) => RequestError::Refused(error.message.clone()),
+        Ok(Reason::UnknownOutcome | Reason::Unspecified) | Err(_) => return lost(&error.message),
+    };
+    ForwardFailure::Refused(refusal)
 }
 
 fn lost(reason: &str) -> ForwardFailure {
