@@ -55,9 +55,9 @@ impl Actor {
                     pending.respond.send(Err(RequestError::ShuttingDown), None)
                 }
                 // Drop the status request without a response. Its sender then gets a "shutting down" error.
-                ClientMessage::Status(_) | ClientMessage::Repack(_) => {}
+                ClientMessage::Status(_) | ClientMessage::Repack(..) => {}
                 // Drop the report: the next startup or scrub detects the corruption again.
-                ClientMessage::Corruption(_) => {}
+                ClientMessage::Corruption(..) => {}
             }
         }
         (self.log, self.jobs, self.node.store().clone())

@@ -45,7 +45,7 @@ pub struct NodeHandle {
     barriers: Arc<Pool>,
     status_slots: Arc<Semaphore>,
     limits: Limits,
-    leaving: Arc<AtomicBool>,
+    pub(super) leaving: Arc<AtomicBool>,
     feed: Arc<ChangeFeed>,
     metrics: Arc<Metrics>,
 }
@@ -79,10 +79,10 @@ pub enum ClientMessage {
     Forward(PendingForward),
     /// Asks for the node's status.
     Status(StatusRequest),
-    /// Asks the node to repack its state in memory.
-    Repack(RepackRequest),
+    /// Asks the node to repack its state in memory, and to report when it is done.
+    Repack(oneshot::Sender<()>, OwnedSemaphorePermit),
     /// Reports corruption in this node's state or files.
-    Corruption(CorruptionReport),
+    Corruption(Box<Event>, OwnedSemaphorePermit),
 }
 
 /// A pending client request, with the channel that returns its response to a handler in this process.
@@ -157,20 +157,6 @@ pub struct StatusRequest {
     _slot: OwnedSemaphorePermit,
 }
 
-/// An operator's request to repack the state.
-#[derive(Debug)]
-pub struct RepackRequest {
-    pub(crate) done: oneshot::Sender<()>,
-    _slot: OwnedSemaphorePermit,
-}
-
-/// A report of corruption found by a scrub or a backup.
-#[derive(Debug)]
-pub struct CorruptionReport {
-    pub(crate) event: Box<Event>,
-    _slot: OwnedSemaphorePermit,
-}
-
 /// The capacity that one request occupies in the limits on pending requests and pending bytes. It is held until the
 /// request is answered.
 #[derive(Debug)]
@@ -241,10 +227,6 @@ impl NodeHandle {
     /// Returns the node's configured limits, against which the API validates requests.
     pub fn limits(&self) -> &Limits {
         &self.limits
-    }
-
-    pub(super) fn leaving(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.leaving)
     }
 
     /// Returns the node's metrics.
@@ -415,7 +397,7 @@ impl NodeHandle {
     /// [`RequestError::ShuttingDown`] once the actor has ended.
     pub async fn repack(&self, max_wait: Duration) -> Result<(), RequestError> {
         let (done, end) = oneshot::channel();
-        self.send_in_slot(|slot| ClientMessage::Repack(RepackRequest { done, _slot: slot })).await?;
+        self.send_in_slot(|slot| ClientMessage::Repack(done, slot)).await?;
         let Ok(ended) = tokio::time::timeout(max_wait, end).await else { return Ok(()) };
         ended.map_err(|_| RequestError::ShuttingDown)
     }
@@ -425,8 +407,7 @@ impl NodeHandle {
     /// # Errors
     /// [`RequestError::ShuttingDown`] once the actor has ended.
     pub async fn report_corruption(&self, event: Event) -> Result<(), RequestError> {
-        let event = Box::new(event);
-        self.send_in_slot(|slot| ClientMessage::Corruption(CorruptionReport { event, _slot: slot })).await
+        self.send_in_slot(|slot| ClientMessage::Corruption(Box::new(event), slot)).await
     }
 
     /// Waits for one of the [`STATUS_SLOTS`], and sends a message that holds it.

@@ -64,7 +64,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use clock::Clock;
-use handle::{CorruptionReport, PendingRequest, StatusRequest};
+use handle::{PendingRequest, StatusRequest};
 use jobs::Jobs;
 use log_outbox::LogOutbox;
 use lograft_node::{
@@ -222,13 +222,14 @@ impl Actor {
         let tick = Duration::from_millis(config.tick_ms);
         let (peer_handle, peers) = PeerHandle::new(identity, config.incarnation);
         let peer_handle = peer_handle.within(config.buffer_sizes.peer_lane_bytes);
-        let (peer_queues, begins) = PeerQueues::new(config.limits, config.buffer_sizes, peer_handle.known());
+        let (peer_queues, begins) =
+            PeerQueues::new(config.limits, config.buffer_sizes, peer_handle.known.clone());
         let NodeConfig { limits, budget, .. } = config;
         let election_timeout = tick * config.raft.election_timeout_ticks;
         let report = reports.borrow().clone();
         let node = Node::new(config, start_state, recovered, &report);
-        peer_handle.committed_members().send_replace(node.committed_members().clone());
-        peers::announce_log(peer_handle.announced_log(), &node);
+        peer_handle.committed_members.send_replace(node.committed_members().clone());
+        peers::announce_log(&peer_handle.announced_log, &node);
         let feed = Arc::new(ChangeFeed::new(node.current_header(), limits.max_watches));
         feed.set_leader(LeaderState::Electing);
         // Publish the auth state before any request can be served.
@@ -238,8 +239,8 @@ impl Actor {
         let actor = Self {
             identity,
             incidents: watch::Sender::new(node.incidents().clone()),
-            announced_log: peer_handle.announced_log().clone(),
-            committed_members: peer_handle.committed_members().clone(),
+            announced_log: peer_handle.announced_log.clone(),
+            committed_members: peer_handle.committed_members.clone(),
             node,
             tick,
             log: LogOutbox::new(log),
@@ -251,11 +252,11 @@ impl Actor {
             // A node that restarts on a full disk accepts all writes until the first measurement.
             space_due_in: 1,
             clients,
-            leaving: handle.leaving(),
+            leaving: Arc::clone(&handle.leaving),
             feed,
             peer_queues,
-            leads: peer_handle.leads().clone(),
-            has_clients: Arc::clone(peer_handle.has_clients()),
+            leads: peer_handle.leads.clone(),
+            has_clients: Arc::clone(&peer_handle.has_clients),
             requests: Tokens::default(),
             forwards: Tokens::default(),
             streams: BTreeMap::new(),
@@ -502,8 +503,8 @@ impl Actor {
                 turn.events.push(Event::Forwarded { token, request, timeout_ms });
             }
             ClientMessage::Status(request) => self.status_requests.push(request),
-            ClientMessage::Repack(request) => self.repacker.request(&self.node, request.done),
-            ClientMessage::Corruption(CorruptionReport { event, .. }) => turn.events.push(*event),
+            ClientMessage::Repack(done, _slot) => self.repacker.request(&self.node, done),
+            ClientMessage::Corruption(event, _slot) => turn.events.push(*event),
         }
     }
 

@@ -99,12 +99,15 @@ pub struct PeerHandle {
     streams: Arc<AtomicU64>,
     identity: Identity,
     incarnation: u64,
-    known: KnownPeers,
-    /// Whether this node is the leader.
-    leads: watch::Sender<bool>,
-    committed_members: watch::Sender<Membership>,
-    announced_log: watch::Sender<Option<Box<AnnouncedLog>>>,
-    has_clients: Arc<AtomicBool>,
+    pub(super) known: KnownPeers,
+    /// The channel on which the actor publishes whether this node is the leader.
+    pub leads: watch::Sender<bool>,
+    /// The channel on which the actor publishes the committed configuration.
+    pub committed_members: watch::Sender<Membership>,
+    /// The channel on which the actor publishes its log for handshakes.
+    pub announced_log: watch::Sender<Option<Box<AnnouncedLog>>>,
+    /// The flag that the actor sets while this node has an open request or watch.
+    pub has_clients: Arc<AtomicBool>,
 }
 
 /// Publishes the node's log for handshakes, if its term or its commit index has changed.
@@ -165,34 +168,9 @@ impl PeerHandle {
         Self { kibibytes: Arc::new(Semaphore::new(max_kibibytes)), max_kibibytes, ..self }
     }
 
-    /// Returns the channel on which the actor publishes the node's peers.
-    pub(super) fn known(&self) -> KnownPeers {
-        self.known.clone()
-    }
-
     /// Subscribes to the node's peers, which are `None` until the actor first publishes them.
     pub fn watch_members(&self) -> watch::Receiver<Option<Arc<[Member]>>> {
         self.known.subscribe()
-    }
-
-    /// Returns the channel on which the actor publishes the committed configuration.
-    pub const fn committed_members(&self) -> &watch::Sender<Membership> {
-        &self.committed_members
-    }
-
-    /// Returns the channel on which the actor publishes its log for handshakes.
-    pub const fn announced_log(&self) -> &watch::Sender<Option<Box<AnnouncedLog>>> {
-        &self.announced_log
-    }
-
-    /// Returns the channel on which the actor publishes whether this node is the leader.
-    pub const fn leads(&self) -> &watch::Sender<bool> {
-        &self.leads
-    }
-
-    /// Returns the flag that the actor sets while this node has an open request or watch.
-    pub const fn has_clients(&self) -> &Arc<AtomicBool> {
-        &self.has_clients
     }
 
     /// Sets the known peers, for tests that run without an actor.

@@ -149,10 +149,10 @@ impl Script {
                 }
             }
             ClientMessage::Forward(pending) => unreachable!("clients ask, not peers: {pending:?}"),
-            ClientMessage::Repack(request) => _ = request.done.send(()),
+            ClientMessage::Repack(done, _slot) => _ = done.send(()),
             ClientMessage::Status(request) => drop(request.respond.send(state.status())),
-            ClientMessage::Corruption(report) => {
-                if let lograft_node::Event::SnapshotCorrupt { id, .. } = *report.event {
+            ClientMessage::Corruption(event, _slot) => {
+                if let lograft_node::Event::SnapshotCorrupt { id, .. } = *event {
                     state.repair(id);
                 }
             }

@@ -284,7 +284,7 @@ async fn a_node_has_clients_while_a_watch_or_a_request_is_open() {
     let mut clock = Clock::new(actor.tick);
     let mut has_clients = async || {
         assert_eq!(actor.next_turn(&mut clock).await, None);
-        peers.has_clients().load(Ordering::Relaxed)
+        peers.has_clients.load(Ordering::Relaxed)
     };
     assert!(!has_clients().await);
     let watcher = Watcher::new(KeyRange::prefix(&Bytes::new()), EventFilter::ALL, Position::default());

@@ -51,7 +51,7 @@ impl LocalHandshakeInfo {
     pub(super) fn cluster(&self, actor: &PeerHandle) -> ClusterIdentity {
         let mut cluster = self.first_identity.clone();
         cluster.instance.id = actor.identity().cluster;
-        cluster.with_configuration(&actor.committed_members().borrow())
+        cluster.with_configuration(&actor.committed_members.borrow())
     }
 
     /// Returns the fields that are constant for the life of the process.
@@ -61,7 +61,7 @@ impl LocalHandshakeInfo {
 
     /// Returns the information for a handshake.
     pub(super) fn with_log(&self, actor: &PeerHandle) -> HandshakeInfo {
-        HandshakeInfo { log: actor.announced_log().borrow().clone(), ..self.current() }
+        HandshakeInfo { log: actor.announced_log.borrow().clone(), ..self.current() }
     }
 
     /// Returns the information to advertise, including the URL at which a peer last reached this node.
@@ -94,7 +94,7 @@ impl LocalHandshakeInfo {
             return false;
         }
 
-        let committed = actor.committed_members().borrow();
+        let committed = actor.committed_members.borrow();
         let own = committed.member(actor.identity().node);
         own.is_some_and(|own| own.peer_urls.iter().any(|configured| configured == url))
     }

@@ -48,6 +48,7 @@ use connect::BACKOFF;
 use lograft_actor::tasks::{blocking, done, spawn};
 use lograft_actor::{ActorGone, OutboundMessage, Outbox, PeerHandle, ReservedSlot};
 use lograft_net::wording;
+use lograft_os::sync::lock;
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
 
@@ -135,6 +136,8 @@ type LastHeartbeat = Mutex<(u64, Instant)>;
 /// Forwarded requests that were sent and await a response.
 type OpenForwards = Mutex<BTreeSet<ForwardId>>;
 
+type AppendSender = mpsc::Sender<v1::AppendEntriesRequest>;
+
 impl Link {
     /// Connects and sends messages until the outbox is closed, the actor stops or the task is aborted.
     pub async fn run(self) {
@@ -190,13 +193,10 @@ impl Link {
     async fn deliver(&self, session: Session) -> Result<Session, LinkError> {
         let outstanding = OpenForwards::default();
         self.outbox.link_up();
-        let dialer = self.dialer.clone();
-        let peer = self.peer.name.clone();
-        let url = session.url.clone();
         let liveness = LivenessSender {
-            dialer,
-            peer,
-            url,
+            dialer: self.dialer.clone(),
+            peer: self.peer.name.clone(),
+            url: session.url.clone(),
             urls: self.urls.clone(),
             envelope: self.envelope(),
             silence: self.silence,
@@ -204,7 +204,7 @@ impl Link {
         let tunnels = self.offer_tunnels(session.url.clone(), session.handshake_info.clone()).boxed();
         let served = async {
             tokio::select! {
-                never = liveness.while_leading(self.actor.leads().subscribe()) => match never {},
+                never = liveness.while_leading(self.actor.leads.subscribe()) => match never {},
                 never = tunnels => match never {},
                 served = self.serve(session, &outstanding) => served,
             }
@@ -308,7 +308,7 @@ impl Link {
         &self,
         client: RaftClient<Channel>,
         url: &str,
-        appends: &mpsc::Sender<v1::AppendEntriesRequest>,
+        appends: &AppendSender,
         last_heartbeat: &LastHeartbeat,
     ) -> Result<Never, LinkError> {
         loop {
@@ -331,14 +331,10 @@ impl Link {
                 }
                 OutboundMessage::Heartbeat(heartbeat) => {
                     if !heartbeat.is_notice {
-                        *last_heartbeat.lock().unwrap_or_else(PoisonError::into_inner) =
-                            (heartbeat.request_id, Instant::now());
+                        *lock(last_heartbeat) = (heartbeat.request_id, Instant::now());
                     }
                     let message = wire::append_to_wire(self.envelope(), &heartbeat, Vec::new());
-                    self.etcd_metrics
-                        .iter()
-                        .for_each(|metrics| metrics.sent_bytes.inc_by(message.encoded_len() as u64));
-                    appends.send(message).await.map_err(|_| LinkError::Ended)?;
+                    self.send_append(appends, message).await?;
                 }
             }
         }
@@ -357,7 +353,7 @@ impl Link {
             let permit = forwards.reserve().await.map_err(|_| LinkError::Ended)?;
             match self.outbox.next_forward().await {
                 Ok(forward) => {
-                    outstanding.lock().unwrap_or_else(PoisonError::into_inner).insert(forward.id);
+                    lock(outstanding).insert(forward.id);
                     permit.send(wire::forward_to_wire(self.envelope(), forward));
                 }
                 Err(id) => {
@@ -411,10 +407,7 @@ impl Link {
         });
     }
 
-    async fn deliver_entries(
-        &self,
-        appends: mpsc::Sender<v1::AppendEntriesRequest>,
-    ) -> Result<Never, LinkError> {
+    async fn deliver_entries(&self, appends: AppendSender) -> Result<Never, LinkError> {
         loop {
             let (request, payloads) = self.outbox.next_append().await;
             let entries = match payloads {
@@ -423,12 +416,18 @@ impl Link {
             };
             if let Some(entries) = entries {
                 let message = wire::append_to_wire(self.envelope(), &request, entries);
-                self.etcd_metrics
-                    .iter()
-                    .for_each(|metrics| metrics.sent_bytes.inc_by(message.encoded_len() as u64));
-                appends.send(message).await.map_err(|_| LinkError::Ended)?;
+                self.send_append(&appends, message).await?;
             }
         }
+    }
+
+    async fn send_append(
+        &self,
+        appends: &AppendSender,
+        message: v1::AppendEntriesRequest,
+    ) -> Result<(), LinkError> {
+        self.etcd_metrics.iter().for_each(|metrics| metrics.sent_bytes.inc_by(message.encoded_len() as u64));
+        appends.send(message).await.map_err(|_| LinkError::Ended)
     }
 
     /// Reads the entries of `request` from the log. Returns `None` if any of them was compacted, was overwritten or is
@@ -468,7 +467,7 @@ impl Link {
         last_heartbeat: &LastHeartbeat,
     ) -> Result<Never, LinkError> {
         while let Some(answer) = answers.message().await? {
-            let (id, left_at) = *last_heartbeat.lock().unwrap_or_else(PoisonError::into_inner);
+            let (id, left_at) = *lock(last_heartbeat);
             if id == answer.request_id {
                 self.round_trips.observe(left_at.elapsed().as_secs_f64());
             }
@@ -490,7 +489,7 @@ impl Link {
         while let Some(answer) = answers.message().await? {
             let id = ForwardId(answer.id);
             // Ignore keepalives, duplicate responses, and responses to requests that were never sent.
-            if outstanding.lock().unwrap_or_else(PoisonError::into_inner).remove(&id) {
+            if lock(outstanding).remove(&id) {
                 report_forward_response(&self.actor, report, answer, &self.peer.name).await;
                 report = self.actor.reserve().await?;
             }

@@ -36,6 +36,6 @@ pub use handshake_info::LocalHandshakeInfo;
 pub use link::Link;
 pub(crate) use neighbours::Neighbours;
 pub use service::RaftService;
-pub(crate) use service::StatusSource;
+
 pub use supervisor::Supervisor;
 pub use transfer::SnapshotSender;

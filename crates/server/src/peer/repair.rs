@@ -81,7 +81,7 @@ impl RepairService {
                         .await);
                 }
                 let (offer, unread) = raft.actor.offer(range).await.map_err(gone)?;
-                if raft.actor.announced_log().borrow().as_ref().is_some_and(|own| own.conflicts(&log)) {
+                if raft.actor.announced_log.borrow().as_ref().is_some_and(|own| own.conflicts(&log)) {
                     return Err(raft.refuse(envelope.from, &other_history(envelope, &offer)).await);
                 }
                 (offer, unread)

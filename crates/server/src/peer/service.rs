@@ -9,8 +9,10 @@ mod removal;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use lograft_api::{node_samples, rate_limit_rows, status_response, top_rows};
 use lograft_node::{ClientRequest, Dismissal, Envelope, Event, HandshakeInfo, Refusal, check_cluster};
 use lograft_raft as raft;
+use lograft_service::Service;
 use lograft_types::{ClusterId, ClusterIdentity, NodeId};
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -30,18 +32,9 @@ use crate::peer::join::{Caller, Conclusion, JoiningNode};
 use lograft_actor::rate_limited_log::RecentLines;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::tasks::{done, spawn};
-use lograft_actor::{Activity, ActorGone, ForwardResult, NodeHandle, PeerHandle, RequestOptions};
+use lograft_actor::{ActorGone, ForwardResult, NodeHandle, PeerHandle, RequestOptions};
 use lograft_proto::v1;
 use lograft_proto::v1::raft_server::Raft;
-
-/// Provides the status that this node reports to other members.
-pub(crate) trait StatusSource: std::fmt::Debug + Send + Sync {
-    fn status(&self) -> futures_util::future::BoxFuture<'_, Result<v1::StatusResponse, Status>>;
-
-    fn samples(&self, since_ms: u64) -> v1::NodeSamples;
-    /// The node's sampled accesses.
-    fn traffic(&self) -> v1::TopResponse;
-}
 
 /// The most unanswered requests on one peer stream. Further requests stay unread in the connection.
 ///
@@ -57,7 +50,7 @@ pub struct RaftService {
     /// Looks up peers that are not yet in this node's configuration; `None` disables the lookup.
     registry: Option<Arc<Registry>>,
     /// Provides this node's status to other members.
-    status_source: Option<Arc<dyn StatusSource>>,
+    status_source: Option<Arc<Service>>,
     /// The dialer for checking whether this node has taken the address of another cluster's member. The check is a join
     /// request to the node of that cluster that dialed this address. `None` if the check is disabled or is already
     /// running, so that only one runs at a time.
@@ -131,7 +124,7 @@ impl RaftService {
     }
 
     /// Enables the `Status` RPC, served from `source`.
-    pub(crate) fn with_status_source(self, source: Arc<dyn StatusSource>) -> Self {
+    pub(crate) fn with_status_source(self, source: Arc<Service>) -> Self {
         Self { status_source: Some(source), ..self }
     }
 
@@ -155,16 +148,12 @@ impl RaftService {
     /// `must_be_known`, the member must already be in this node's configuration.
     pub(super) async fn authenticate(&self, auth: &mut PeerAuth, must_be_known: bool) -> Result<(), Status> {
         let checked = if must_be_known { auth.check_known().await } else { auth.check(UNNAMED).await };
-        let Err(refusal) = checked else { return Ok(()) };
-        Err(self.refuse(UNNAMED, &refusal).await)
+        self.require(UNNAMED, checked).await
     }
 
     /// Checks that a message is addressed to this cluster and node, and counts a refused message if not.
     async fn admit(&self, envelope: Envelope) -> Result<(), Status> {
-        match envelope.check(self.actor.identity()) {
-            Ok(()) => Ok(()),
-            Err(refusal) => Err(self.refuse(envelope.from, &refusal).await),
-        }
+        self.require(envelope.from, envelope.check(self.actor.identity())).await
     }
 
     /// Checks that the caller's certificate matches the claimed sender, and counts a refused message if not.
@@ -172,6 +161,14 @@ impl RaftService {
         match auth.check(from).await {
             Ok(()) => Ok(()),
             Err(refusal) => Err(self.refuse_unauthenticated(from, None, None, refusal).await),
+        }
+    }
+
+    /// Refuses the message of `peer` unless the check has passed.
+    async fn require<T>(&self, peer: NodeId, checked: Result<T, Refusal>) -> Result<T, Status> {
+        match checked {
+            Ok(value) => Ok(value),
+            Err(refusal) => Err(self.refuse(peer, &refusal).await),
         }
     }
 
@@ -213,8 +210,7 @@ impl RaftService {
     ///
     /// A sole voter has no witness: its own disk may be from before the other members were added.
     async fn leads_a_quorum(&self) -> bool {
-        let leads =
-            || *self.actor.leads().borrow() && self.actor.committed_members().borrow().voters.len() > 1;
+        let leads = || *self.actor.leads.borrow() && self.actor.committed_members.borrow().voters.len() > 1;
         let options = RequestOptions::with_timeout(self.election_timeout / 2);
         leads() && self.handle.request(ClientRequest::Barrier, options).await.is_ok() && leads()
     }
@@ -286,15 +282,12 @@ impl Raft for RaftService {
         let url = hello.url;
         let handshake_info = wire::handshake_info!(hello);
         debug!(%peer, version, handshake_info.name, handshake_info.feature_level, "handshake");
-        match self.actor.accept_handshake(peer, handshake_info, watermark).await.map_err(gone)? {
-            Ok(watermark) => {
-                self.handshake_info.reached(url);
-                let envelope = self.actor.envelope_to(peer);
-                let handshake_info = self.handshake_info.with_log(&self.actor);
-                Ok(Response::new(wire::handshake_response_to_wire(envelope, handshake_info, watermark)))
-            }
-            Err(refusal) => Err(self.refuse(peer, &refusal).await),
-        }
+        let accepted = self.actor.accept_handshake(peer, handshake_info, watermark).await.map_err(gone)?;
+        let watermark = self.require(peer, accepted).await?;
+        self.handshake_info.reached(url);
+        let envelope = self.actor.envelope_to(peer);
+        let handshake_info = self.handshake_info.with_log(&self.actor);
+        Ok(Response::new(wire::handshake_response_to_wire(envelope, handshake_info, watermark)))
     }
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
@@ -321,16 +314,22 @@ impl Raft for RaftService {
             }));
         }
         self.admit(Envelope { cluster, from, to, incarnation: 0 }).await?;
-        if let Err(refusal) = self.auth(request.extensions()).check_member(from).await {
-            return Err(self.refuse(from, &refusal).await);
-        }
+        self.require(from, self.auth(request.extensions()).check_member(from).await).await?;
         let Some(source) = &self.status_source else {
             return Err(Status::unimplemented("this node does not serve status requests"));
         };
         let status = match samples_since_ms {
-            Some(since_ms) => source.samples(since_ms).encode_to_vec(),
-            None if traffic => source.traffic().encode_to_vec(),
-            None => source.status().await?.encode_to_vec(),
+            Some(since_ms) => node_samples(source.recording_for_peer(since_ms)).encode_to_vec(),
+            None if traffic => {
+                let keys = top_rows(source.traffic());
+                v1::TopResponse { keys, rate_limits: rate_limit_rows(source), ..Default::default() }
+                    .encode_to_vec()
+            }
+            None => {
+                let status =
+                    source.status_for_peer().await.map_err(|error| Status::unavailable(error.message()))?;
+                status_response(status).encode_to_vec()
+            }
         };
         Ok(Response::new(v1::MemberStatusResponse { status: status.into() }))
     }
@@ -341,30 +340,15 @@ impl Raft for RaftService {
         &self,
         request: Request<Streaming<v1::AppendEntriesRequest>>,
     ) -> Result<Response<Self::AppendEntriesStream>, Status> {
-        let auth = self.auth(request.extensions());
-        let max_requests = self.max_stream_requests;
-        let activity = request.extensions().get::<Activity>().cloned().unwrap_or_default();
-        Ok(Response::new(
-            appends::open(
-                self.actor.clone(),
-                auth,
-                self.handle.metrics().etcd().cloned(),
-                activity,
-                request.into_inner(),
-                max_requests,
-            )
-            .await?,
-        ))
+        appends::open(self, request).await.map(Response::new)
     }
 
     async fn liveness(
         &self,
         request: Request<Streaming<v1::LivenessRequest>>,
     ) -> Result<Response<v1::LivenessResponse>, Status> {
-        let auth = self.auth(request.extensions());
-        let activity = request.extensions().get::<Activity>().cloned().unwrap_or_default();
         // Spawn a task: this future is dropped when the connection breaks, and the actor must still be notified.
-        done(tokio::spawn(liveness::receive(self.clone(), auth, activity, request.into_inner()))).await?;
+        done(tokio::spawn(liveness::receive(self.clone(), request))).await?;
         Ok(Response::new(v1::LivenessResponse {}))
     }
 

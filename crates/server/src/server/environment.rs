@@ -1,21 +1,23 @@
-//! Adapters that give the service layer and the peer service access to TLS status, warnings and member status.
+//! Adapters that give the service layer and the front ends access to TLS status, warnings and member status.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::peer::{Neighbours, StatusSource};
+use crate::peer::Neighbours;
 use crate::port::Audience;
 use crate::tls::Tls;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
-use lograft_api::{PeerStatus, node_samples, rate_limit_rows, status_response, top_rows};
+use lograft_api::PeerStatus;
 use lograft_config::HttpUrl;
 use lograft_node::{Header, MemberStatus};
 use lograft_proto::v1;
 use lograft_proto::v1::write_blocker::Reason;
-use lograft_service::{Environment, PortStatus, Service};
+use lograft_service::{Environment, PortStatus};
 use lograft_types::uploads::BackupStatus;
 use tokio::sync::watch;
-use tonic::Status;
+
+/// A request to another member, which fails with a reason.
+type Fetch<T> = BoxFuture<'static, Result<T, String>>;
 
 /// The server's implementation of the service layer's `Environment`.
 #[derive(Debug)]
@@ -40,7 +42,7 @@ impl Environment for ServerEnvironment {
         [self.exposure.warnings(), self.startup_warnings.clone()].concat()
     }
 
-    fn probe(&self, own: Header, member: MemberStatus) -> BoxFuture<'static, Result<Vec<String>, String>> {
+    fn probe(&self, own: Header, member: MemberStatus) -> Fetch<Vec<String>> {
         let blockers = |status: v1::StatusResponse| {
             let blockers = status.write_blockers.into_iter();
             blockers
@@ -73,52 +75,18 @@ const fn rejects_forwarded_writes(reason: Reason) -> bool {
 }
 
 impl PeerStatus for Neighbours {
-    fn status(
-        &self,
-        own: Header,
-        member: MemberStatus,
-    ) -> BoxFuture<'static, Result<v1::StatusResponse, String>> {
+    fn status(&self, own: Header, member: MemberStatus) -> Fetch<v1::StatusResponse> {
         self.clone().fetch(own, member, v1::MemberStatusRequest::default()).boxed()
     }
 
-    fn samples(
-        &self,
-        own: Header,
-        member: MemberStatus,
-        since_ms: u64,
-    ) -> BoxFuture<'static, Result<v1::NodeSamples, String>> {
+    fn samples(&self, own: Header, member: MemberStatus, since_ms: u64) -> Fetch<v1::NodeSamples> {
         self.clone().recording(own, member, since_ms).map(Ok).boxed()
     }
 
-    fn traffic(
-        &self,
-        own: Header,
-        member: MemberStatus,
-    ) -> BoxFuture<'static, Result<v1::TopResponse, String>> {
+    fn traffic(&self, own: Header, member: MemberStatus) -> Fetch<v1::TopResponse> {
         self.clone()
             .fetch(own, member, v1::MemberStatusRequest { traffic: true, ..Default::default() })
             .boxed()
-    }
-}
-
-impl StatusSource for Service {
-    fn status(&self) -> BoxFuture<'_, Result<v1::StatusResponse, Status>> {
-        self.status_for_peer()
-            .map_ok(status_response)
-            .map_err(|error| Status::unavailable(error.message()))
-            .boxed()
-    }
-
-    fn samples(&self, since_ms: u64) -> v1::NodeSamples {
-        node_samples(self.recording_for_peer(since_ms))
-    }
-
-    fn traffic(&self) -> v1::TopResponse {
-        v1::TopResponse {
-            keys: top_rows(self.traffic()),
-            rate_limits: rate_limit_rows(self),
-            ..Default::default()
-        }
     }
 }
 

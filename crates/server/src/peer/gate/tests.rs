@@ -502,7 +502,7 @@ async fn a_callers_response_counts_only_for_the_cluster_that_both_certificates_f
 #[tokio::test]
 async fn a_handshake_for_a_former_id_reports_only_a_replacement_within_the_lineage() {
     let mut node = Node::start().await;
-    node.actor.committed_members().send_modify(|members| members.lineage = 5);
+    node.actor.committed_members.send_modify(|members| members.lineage = 5);
     for (lineage, is_replaced, is_reported) in
         [(5, true, true), (5, false, false), (0, true, false), (6, true, false)]
     {

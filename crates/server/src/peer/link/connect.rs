@@ -149,7 +149,7 @@ impl Link {
             self.actor.refused().await?;
             return Err(LinkError::OtherIncarnation);
         }
-        let needed = self.actor.committed_members().borrow().feature_level;
+        let needed = self.actor.committed_members.borrow().feature_level;
         if let Err(refusal) = Refusal::check_level(&self.peer.name, answer.feature_level, needed) {
             self.actor.refused().await?;
             return Err(Status::failed_precondition(refusal.to_string()).into());

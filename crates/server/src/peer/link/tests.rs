@@ -591,7 +591,7 @@ async fn a_peer_below_the_clusters_feature_level_gets_no_link() {
     let mut bench = Bench::new().await;
     bench
         .actor
-        .committed_members()
+        .committed_members
         .send_modify(|members| members.feature_level = lograft_types::level::CURRENT + 1);
     let event = bench.next_event().await;
     assert!(matches!(event, Event::Refused), "{event:?}");

@@ -1,28 +1,29 @@
 //! The follower's side of an `AppendEntries` stream.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use lograft_actor::metrics::etcd::EtcdMetrics;
 use lograft_net::wording;
 use lograft_node::{Envelope, PeerRequest, PeerResult, Refusal};
+use lograft_os::sync::lock;
 use lograft_raft::{self as raft, AppendResult};
 use lograft_types::NodeId;
 use prost::Message as _;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::{Request, Status, Streaming};
 use tracing::debug;
 
-use super::{BoxStream, gone, refused, use_slot};
+use super::{BoxStream, RaftService, gone, refused, use_slot};
 use crate::peer::auth::PeerAuth;
 use crate::peer::wire;
 use lograft_actor::tasks::spawn;
 use lograft_actor::{Activity, PeerHandle};
 use lograft_proto::v1;
 
-/// Starts passing `requests` to the actor, with at most `max_requests` in flight. Returns the response stream.
+/// Starts passing the requests of `call` to the actor, with a limited number in flight. Returns the response stream.
 ///
 /// A request that only announces a new commit index (a commit notice) gets no response if it succeeds. Each response
 /// also reports to the leader whether this follower has clients that are waiting for entries to commit.
@@ -30,13 +31,12 @@ use lograft_proto::v1;
 /// # Errors
 /// Fails with `UNAVAILABLE` if the node has stopped.
 pub(super) async fn open(
-    actor: PeerHandle,
-    auth: PeerAuth,
-    metrics: Option<Arc<EtcdMetrics>>,
-    activity: Activity,
-    requests: Streaming<v1::AppendEntriesRequest>,
-    max_requests: usize,
+    service: &RaftService,
+    call: Request<Streaming<v1::AppendEntriesRequest>>,
 ) -> Result<BoxStream<v1::AppendEntriesResponse>, Status> {
+    let actor = service.actor.clone();
+    let max_requests = service.max_stream_requests;
+    let activity = call.extensions().get::<Activity>().cloned().unwrap_or_default();
     // Capacity for one response per request in flight, plus the refusal of an invalid message.
     let (answers, answered) = mpsc::channel(max_requests + 1);
     let reply_to = actor.stream_opened(&answers, activity).await.map_err(gone)?;
@@ -44,26 +44,25 @@ pub(super) async fn open(
     let notice = Arc::default();
     let receiver = AppendReceiver {
         actor: actor.clone(),
-        auth,
-        metrics,
+        auth: service.auth(call.extensions()),
+        metrics: service.handle.metrics().etcd().cloned(),
         reply_to,
         answers,
         slots: Arc::clone(&slots),
         max_requests,
         notice: Arc::clone(&notice),
     };
-    spawn(receiver.run(requests));
+    spawn(receiver.run(call.into_inner()));
     Ok(Box::pin(ReceiverStream::new(answered).filter_map(move |answer: PeerResult| {
         slots.add_permits(1);
         match answer {
             Ok((to, raft::Response::AppendEntries(response))) => {
-                let mut notice = notice.lock().unwrap_or_else(PoisonError::into_inner);
-                let is_notice_response = notice.take_if(|id| *id == response.request_id).is_some();
+                let is_notice_response = lock(&notice).take_if(|id| *id == response.request_id).is_some();
                 let is_wanted =
                     !is_notice_response || !matches!(response.result, AppendResult::Matched { .. });
                 is_wanted.then(|| {
                     let response = wire::append_response_to_wire(actor.envelope_to(to), &response);
-                    let has_no_clients = !actor.has_clients().load(Ordering::Relaxed);
+                    let has_no_clients = !actor.has_clients.load(Ordering::Relaxed);
                     Ok(v1::AppendEntriesResponse { has_no_clients, ..response })
                 })
             }
@@ -131,7 +130,7 @@ impl AppendReceiver {
             metrics.received(NodeId::new(message.from), message.encoded_len());
         }
         if message.is_notice {
-            *self.notice.lock().unwrap_or_else(PoisonError::into_inner) = Some(message.request_id);
+            *lock(&self.notice) = Some(message.request_id);
         }
         let (envelope, request) = wire::append_from_wire(message)?;
         self.auth.check(envelope.from).await?;

@@ -30,16 +30,12 @@ impl RaftService {
         let auth = self.auth(request.extensions());
         let request = request.into_inner();
         let v1::JoinRequest { name, url, peer_urls, .. } = &request;
-        if let Err(refusal) = wire::check_protocol(request.protocol) {
-            return Err(self.refuse(UNNAMED, &refusal).await);
-        }
+        self.require(UNNAMED, wire::check_protocol(request.protocol)).await?;
         // This node may not know the member yet. The URL that it claims then earns it an answer, but no admission.
         let known = self.actor.members().await.iter().find(|member| member.name == *name).cloned();
         let mut urls = known.map(|member| member.peer_urls).unwrap_or_default();
         urls.push(url.clone());
-        if let Err(refusal) = auth.check_name(name, &urls) {
-            return Err(self.refuse(UNNAMED, &refusal).await);
-        }
+        self.require(UNNAMED, auth.check_name(name, &urls)).await?;
 
         let mut facts = self.gather(&request, Freshness::Unconfirmed).await?;
         if needs_barrier(&facts) {
@@ -47,10 +43,8 @@ impl RaftService {
             facts = self.gather(&request, freshness).await?;
         }
         // Any node can choose the name in its own certificate, so an unnamed member must prove its host.
-        if let Some(member) = facts.membership.find_joining(name, url)
-            && let Err(refusal) = auth.check_name(&member.name, &member.peer_urls)
-        {
-            return Err(self.refuse(UNNAMED, &refusal).await);
+        if let Some(member) = facts.membership.find_joining(name, url) {
+            self.require(UNNAMED, auth.check_name(&member.name, &member.peer_urls)).await?;
         }
 
         let decision = decide(&facts);

@@ -1,25 +1,25 @@
 //! The follower's side of a stream of [liveness heartbeats](crate::peer::liveness).
 
 use lograft_node::Envelope;
-use tonic::{Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
 use super::{RaftService, gone};
-use crate::peer::auth::PeerAuth;
 use crate::peer::wire;
 use lograft_actor::Activity;
 use lograft_proto::v1;
 
-/// Registers the stream with the actor, whose failure detector monitors the connection's `activity`. Then reads the
+/// Registers the stream with the actor, whose failure detector monitors the connection's activity. Then reads the
 /// stream until it ends or the node stops.
 ///
 /// # Errors
 /// Fails if the sender is refused or the node has stopped.
 pub(super) async fn receive(
     service: RaftService,
-    auth: PeerAuth,
-    activity: Activity,
-    mut stream: Streaming<v1::LivenessRequest>,
+    call: Request<Streaming<v1::LivenessRequest>>,
 ) -> Result<(), Status> {
+    let auth = service.auth(call.extensions());
+    let activity = call.extensions().get::<Activity>().cloned().unwrap_or_default();
+    let mut stream = call.into_inner();
     let Some(first) = stream.message().await? else { return Ok(()) };
     let envelope: Envelope = wire::envelope!(first);
     service.admit(envelope).await?;

@@ -137,7 +137,7 @@ async fn a_notice_gets_a_response_only_if_it_does_not_match() {
 async fn a_response_reports_whether_the_node_has_clients() {
     for has_clients in [false, true] {
         let (actor, mut lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
-        actor.has_clients().store(has_clients, std::sync::atomic::Ordering::Relaxed);
+        actor.has_clients.store(has_clients, std::sync::atomic::Ordering::Relaxed);
         let (handle, _script) = scripted_node::node(Limits::default());
         let (mut client, _stop, _server) = serve_for(actor, handle, MAX_STREAM_REQUESTS).await;
         let answers =
@@ -351,9 +351,9 @@ async fn only_a_leader_with_a_quorum_dismisses_a_peer_with_another_history() {
     {
         let (actor, mut lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
         actor
-            .committed_members()
+            .committed_members
             .send_modify(|members| members.voters = (1..=voters).map(NodeId::new).collect());
-        actor.leads().send_replace(leads);
+        actor.leads.send_replace(leads);
         let (answering, _script) = scripted_node::node(Limits::default());
         let handle = if has_quorum { answering } else { scripted_node::handle(Limits::default()).0 };
         let (mut client, _stop, _server) = serve_for(actor, handle, MAX_STREAM_REQUESTS).await;
@@ -385,7 +385,7 @@ async fn a_successor_dismisses_only_a_caller_that_has_dialed_its_own_url() {
     ] {
         let (actor, _lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
         let own = Member { id: IDENTITY.node, name: "n1".to_owned(), peer_urls: vec![configured.to_owned()] };
-        actor.committed_members().send_replace(Membership::first(&[own]));
+        actor.committed_members.send_replace(Membership::first(&[own]));
         let handshake_info = testing::local_handshake_info();
         handshake_info.reached(dialed.to_owned());
         if is_confirmed {
