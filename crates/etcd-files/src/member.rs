@@ -112,16 +112,6 @@ pub fn survey(
 ///
 /// The caller must keep etcd from running, by locking the file `db` in `snap_dir`.
 pub fn read(
-    snap_dir: &Path,
-    wal_dir: &Path,
-    limits: &Limits,
-    budget: Budget,
-    progress: &mut dyn FnMut(u64, u64),
-) -> Result<MemberData, EtcdError> {
-    read_from(&HostOs, snap_dir, wal_dir, limits, budget, progress)
-}
-
-pub(super) fn read_from(
     os: &impl Os,
     snap_dir: &Path,
     wal_dir: &Path,

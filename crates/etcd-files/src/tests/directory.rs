@@ -24,7 +24,7 @@ fn unpack(member: &str) -> MemOs {
 }
 
 fn read_member(os: &MemOs) -> Result<MemberData, EtcdError> {
-    member::read_from(
+    member::read(
         os,
         Path::new("/member/snap"),
         Path::new("/member/wal"),
