@@ -118,9 +118,13 @@ async fn an_empty_node_that_may_only_join_or_has_found_its_cluster_is_not_ready(
     of_joining.start(&mut joining.nodes[0]);
 
     let mut cluster = Cluster::start(3).await;
-    cluster.nodes[1].kill();
+    cluster.heal("k", "v").await;
+    cluster.nodes[1..].iter_mut().for_each(Node::kill);
     wipe(&mut cluster.nodes[0]);
     of_wiped.start(&mut cluster.nodes[0]);
+    // The node finds its cluster only after some attempts, as on a machine whose network is late.
+    cluster.nodes[0].eventually_logs("waiting for the other members").await;
+    cluster.nodes[2].start();
     let wiped = &cluster.nodes[0];
     until("the node has found its cluster", async || !wiped.logged("rejoining").is_empty()).await;
 

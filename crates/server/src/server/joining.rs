@@ -7,6 +7,7 @@ use lograft_config::{ConfigError, HttpUrl, ServerConfig, node_id};
 use lograft_storage::{Directory, Meta};
 use lograft_types::{ClusterId, Instance};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tracing::warn;
 
 use super::StartError;
@@ -19,6 +20,10 @@ use crate::peer::routes::bootstrap_peer_router;
 
 /// How often a waiting node checks whether a volume was mounted over its data directory.
 const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long an initial member looks for its cluster before systemd hears that there is none. A reinstalled machine's
+/// network may come up a few seconds after the node, and a rollout would then erase the next member.
+const SEARCH_PERIOD: Duration = Duration::from_secs(7);
 
 /// Asks the other members whether this new node should bootstrap or join, and answers the same question from them.
 /// Meanwhile, clients get an error that names the members still awaited.
@@ -78,20 +83,25 @@ pub(super) async fn become_member(
     let (progress, mut waiting) = watch::channel(Waiting { missing: names, found_no_cluster: false });
     let mut asking = pin!(joining_node.ask(&mut called, &progress));
     let mut checks = tokio::time::interval(DIRECTORY_CHECK_INTERVAL);
+    let begun = Instant::now();
+    let mut is_searching = true;
     let outcome = loop {
         tokio::select! {
             biased;
             outcome = &mut asking => break outcome,
-            _ = checks.tick() => directory.check_identity()?,
-            Ok(()) = waiting.changed() => {
-                let Waiting { missing, found_no_cluster } = waiting.borrow().clone();
-                lifecycle.report(&waiting_for(&missing));
-                if found_no_cluster {
+            _ = checks.tick() => {
+                directory.check_identity()?;
+                if is_searching && begun.elapsed() >= SEARCH_PERIOD && waiting.borrow().found_no_cluster {
+                    is_searching = false;
                     lifecycle.wait_for_members();
                 }
             }
+            Ok(()) = waiting.changed() => {
+                lifecycle.report(&waiting_for(&waiting.borrow().missing));
+            }
             Ok(()) = waits.changed() => {
                 let Some(wait) = waits.borrow().clone() else { continue };
+                is_searching = false;
                 if wait.is_dialed {
                     record_members(directory, &wait.members)?;
                 }
