@@ -166,6 +166,18 @@ async fn a_restarted_member_without_a_quorum_serves_its_data_and_turns_away_the_
     let begun = Instant::now();
     assert_fails(cluster.etcd(0).put("a", "b", 0).await, Code::Unavailable, NOT_SENT);
     assert_fails(cluster.etcd(0).grant(0, 10).await, Code::Unavailable, NOT_SENT);
+    let strict = cluster.etcd(0).with("hasleader", "true");
+    for method in ["KV/Put", "Watch/Watch", "Auth/Authenticate"] {
+        assert_fails(strict.call::<()>(method, ()).await, Code::Unavailable, NOT_SENT);
+    }
+    assert_fails(
+        strict.call::<()>("Lease/LeaseKeepAlive", ()).await,
+        Code::Unavailable,
+        "etcdserver: no leader",
+    );
+    assert_fails(cluster.etcd(0).call::<()>("Auth/Authenticate", ()).await, Code::Unavailable, NOT_SENT);
+    let (status, text) = node.http("POST", "/v3/watch", r#"{"create_request":{"key":"YQ=="}}"#).await;
+    assert!(text.contains(NOT_SENT) && !text.contains("created"), "{status}: {text}");
     assert!(node.get("kept").await.unwrap_err().message().contains("no leader"));
     assert!(begun.elapsed() < TIMEOUT - Duration::from_secs(10));
 

@@ -76,7 +76,14 @@ pub(crate) fn serve(session: Session, api: Api, request: Request<Body>) -> BoxFu
         Api::Etcd => etcd::not_offered(path),
     });
     let admit = api.admit(method, request.headers());
-    let render = move |error: &Error| status(api, method, error).into_http();
+    // Even on a starting node, only "no leader" makes etcd's clients report that their leases are not renewed.
+    let renews_strictly = admit.requires_leader && path.ends_with("/LeaseKeepAlive");
+    let render = move |error: &Error| {
+        if renews_strictly && error.reason == Reason::NoLeader {
+            return status(api, method, &Error::leader_required()).into_http();
+        }
+        status(api, method, error).into_http()
+    };
     let metrics = session.front_end.service.handle().metrics().etcd().filter(|_| api == Api::Etcd).cloned();
     let serve = |request| {
         session.exchange(admit, request, render, |call, parts, body| run(found, call, parts, body)).boxed()

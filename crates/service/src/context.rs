@@ -93,6 +93,8 @@ impl Service {
         if head.requires_leader {
             let elected = self.handle().feed().await_leader(|state| *state != LeaderState::Electing);
             if Box::pin(timeout_at(context.deadline, elected)).await != Ok(LeaderState::Known) {
+                // That error is final for a client, which a starting node must send to another member instead.
+                self.0.node.check_caught_up()?;
                 return Err(Error::leader_required());
             }
         }

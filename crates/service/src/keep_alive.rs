@@ -86,9 +86,6 @@ impl Service {
         lease: LeaseId,
     ) -> Result<Option<Header>, Error> {
         let node = &self.0.node;
-        if !node.has_caught_up() {
-            node.barrier(context).await?;
-        }
         if node.auth().is_none() {
             return Ok(None);
         }

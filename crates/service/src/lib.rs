@@ -58,7 +58,7 @@ mod watch;
 mod write;
 
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use lograft_actor::NodeHandle;
@@ -117,8 +117,8 @@ impl std::fmt::Debug for Service {
 
 struct Parts {
     node: Arc<NodeClient>,
-    /// Until when requests wait for the node to catch up. The first request sets it.
-    start_deadline: OnceLock<Instant>,
+    /// Until when requests wait for the node to catch up.
+    start_deadline: Instant,
     /// See [`lograft_node::readiness::ends_start`].
     has_started: AtomicBool,
     authorizer: Authorizer,
@@ -215,7 +215,7 @@ impl Service {
         let service = Self(Arc::new(Parts {
             authorizer: Authorizer::new(Arc::clone(&node), Arc::clone(&audit)),
             node,
-            start_deadline: OnceLock::new(),
+            start_deadline: Instant::now() + START_WAIT,
             has_started: AtomicBool::new(false),
             audit,
             files,

@@ -1,6 +1,6 @@
 //! Gathers the facts for [`lograft_node::readiness`], and holds requests back while the node starts.
 //!
-//! | Until the node has caught up | a request that needs a quorum | any other request |
+//! | Until the node has caught up | a watch, or a request that needs a quorum | any other request |
 //! |---|---|---|
 //! | in the first [`START_WAIT`], unless no quorum is found | waits | waits |
 //! | later, with its own data | fails at once | is served |
@@ -63,12 +63,17 @@ impl Service {
         }
     }
 
-    /// Why the node has not [finished starting](ends_start); `None` once it has. This does not wait for a quorum.
+    /// Why the node has not [finished starting](ends_start); `None` once it has. To be prompt, it trusts a known
+    /// leader instead of attempting a read.
     pub(crate) fn unfinished_start(&self, status: &Status) -> Option<NotReady> {
         if self.0.has_started.load(Ordering::Relaxed) {
             return None;
         }
-        let quorum = if self.0.node.has_caught_up() { Quorum::Confirmed } else { Quorum::Unconfirmed };
+        let quorum = match self.handle().feed().leader_state() {
+            LeaderState::Known => Quorum::Confirmed,
+            LeaderState::Electing | LeaderState::Missing => Quorum::Unconfirmed,
+            LeaderState::Lost => Quorum::Lost,
+        };
         decide(self.facts(status, quorum)).err()
     }
 
@@ -92,10 +97,9 @@ impl Service {
     /// # Errors
     /// Fails if the node still has no data, or the client's deadline has come first.
     pub(crate) async fn await_start(&self, context: &RequestContext) -> Result<(), Error> {
-        let now = Instant::now();
-        let mut end = *self.0.start_deadline.get_or_init(|| now + START_WAIT);
+        let mut end = self.0.start_deadline;
         if self.handle().feed().leader_state() == LeaderState::Known {
-            end = end.max(now + LATE_WAIT);
+            end = end.max(Instant::now() + LATE_WAIT);
         }
 
         let attempts = async {

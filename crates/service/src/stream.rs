@@ -11,6 +11,8 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use lograft_actor::change_feed::LeaderState;
 use lograft_actor::tasks::spawn;
 use lograft_kv::KeyRange;
+use lograft_node::RequestError;
+use lograft_node::readiness::NotReady;
 use lograft_os::sync::lock;
 use lograft_types::Reason;
 use tokio::task::AbortHandle;
@@ -85,12 +87,15 @@ impl Service {
         })
     }
 
-    /// Refuses a watch, keep-alive, lock or observer while the node is lagging.
+    /// Refuses a watch, keep-alive, lock or observer while the node is lagging, or has not caught up since it started.
     pub(crate) fn check_current(&self) -> Result<(), Error> {
+        if !self.0.node.has_caught_up() {
+            return Err(RequestError::Starting(NotReady::CatchingUp).into());
+        }
         if self.handle().feed().is_lagging() { Err(behind()) } else { Ok(()) }
     }
 
-    /// Waits until [`Self::check_current`] fails, and returns its error.
+    /// Waits until the node is lagging, and returns the error of [`Self::check_current`].
     pub(crate) async fn fallen_behind(&self) -> Error {
         self.handle().feed().lagging().await;
         behind()

@@ -35,9 +35,9 @@ pub(crate) async fn authenticate(
         {
             Err(Failure::invalid("etcdserver: authentication failed, invalid user ID or password"))
         }
-        // Any of etcd's own errors would end the watch for which the client logs in.
+        // Clients repeat a login only after this text. Any of etcd's own errors would also end the watch that needs it.
         Err(error) if crate::error::code(&error) == Code::Unavailable => {
-            Err(Failure::Protocol(Code::Unavailable, "a login needs a majority of the members: try again"))
+            Err(Failure::Protocol(Code::Unavailable, super::error::NOT_SENT))
         }
         Err(error) => Err(error.into()),
     }

@@ -86,7 +86,7 @@ const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
 pub(super) const INVALID_MANAGEMENT: &str = "etcdserver: invalid auth management";
 const PERMISSION_DENIED: &str = "etcdserver: permission denied";
 /// The only kind of error after which etcd's Go client repeats every call, including a write.
-const NOT_SENT: &str = "there is no connection available";
+pub(super) const NOT_SENT: &str = "there is no connection available";
 const TIMED_OUT: &str = "etcdserver: request timed out";
 
 /// Returns etcd's status for an error. An error that etcd does not have keeps Lograft's code and message.

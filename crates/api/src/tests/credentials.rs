@@ -271,5 +271,5 @@ async fn a_node_without_a_majority_does_not_deny_a_token_that_may_be_new() {
         }
     }
     let authenticate = format!("Auth/Authenticate name:'ann' password:'{}'", token::new());
-    api.expect_error(&authenticate, "Unavailable a login needs a majority").await;
+    api.expect_error(&authenticate, "Unavailable there is no connection available").await;
 }
