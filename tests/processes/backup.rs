@@ -143,8 +143,9 @@ async fn an_unwiped_node_cannot_join_the_restored_cluster() {
     // Every initial member must take part in the bootstrap, so that no other data directory can later claim its
     // identity.
     cluster.nodes[0].eventually_logs("n3 (that member belongs to cluster").await;
+    cluster.nodes[2].eventually_logs("restore the backup there, too").await;
     let asked = cluster.nodes[2].logged("restore the backup there, too");
-    assert!((1..=2).contains(&asked.len()), "once for each node: {asked:?}");
+    assert!(asked.len() <= 2, "once for each node: {asked:?}");
     cluster.nodes[2].terminate();
     fs::remove_dir_all(&cluster.nodes[2].data_dir).expect("removed");
     // An empty data directory is refused too. Errors to clients name the members that are still awaited.
