@@ -1,7 +1,6 @@
 //! How errors appear on the wire. One table maps error reasons to gRPC codes, and the HTTP status is derived from the
 //! code.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use lograft_proto::{CLUSTER_ID, FOUND_MOD_REVISION, OUTCOME, v1};
@@ -127,9 +126,14 @@ const fn retry_after_ms(error: &Error) -> Option<u64> {
 
 /// The gRPC status, with the reason as `google.rpc.ErrorInfo`, and any time to wait as `google.rpc.RetryInfo`.
 pub(crate) fn status(error: &Error) -> Status {
-    let oldest = oldest_revision(error).map(|oldest| ("oldest_revision".to_owned(), oldest.to_string()));
-    let mut details =
-        ErrorDetails::with_error_info(error.reason.as_str(), Reason::DOMAIN, HashMap::from_iter(oldest));
+    let reason = error.reason.as_str();
+    let mut details = match oldest_revision(error) {
+        Some(oldest) => {
+            let info = [("oldest_revision".to_owned(), oldest.to_string())];
+            ErrorDetails::with_error_info(reason, Reason::DOMAIN, info)
+        }
+        None => ErrorDetails::with_error_info(reason, Reason::DOMAIN, []),
+    };
     if let Some(wait_ms) = retry_after_ms(error) {
         details.set_retry_info(Some(Duration::from_millis(wait_ms)));
     }

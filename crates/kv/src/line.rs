@@ -188,7 +188,7 @@ impl<'a> BorrowedLine<'a> {
                 out.pop();
                 append_json(",\"members\":", cluster.members(), out);
                 if !cluster.capacity().is_unlimited() {
-                    append_json(",\"capacity\":", &cluster.capacity(), out);
+                    append_json(",\"capacity\":", cluster.capacity(), out);
                 }
                 if let Some(end_bytes) = cluster.reserve_end_bytes() {
                     append_json(",\"reserve_end_bytes\":", end_bytes, out);

@@ -102,48 +102,46 @@ pub fn unchecked_records<O: Os>(os: O, dir: &Path) -> Records<O> {
 impl<O: Os> Records<O> {
     /// Reads the next valid record.
     fn read(&mut self) -> Option<InspectedRecord> {
-        loop {
-            if self.image.is_none() {
-                if self.next_segment > self.last_segment {
-                    return None;
-                }
-                // If a segment cannot be loaded, `problem` already holds the error.
-                self.image = Some(recovery::load(&self.os, &self.dir, self.next_segment).ok()?);
-                self.next_segment += 1;
-                self.offset = FIRST_RECORD;
+        if self.image.is_none() {
+            if self.next_segment > self.last_segment {
+                return None;
             }
-            let image = self.image.as_ref()?;
-            match image.decode(self.offset) {
-                RecordRead::Record { record, .. } => {
-                    let hard_state = match record.kind {
-                        RecordKind::HardState => decode_hard_state(&record),
-                        RecordKind::SegmentStart => {
-                            SegmentStart::decode(record.payload).map(|start| start.hard_state)
-                        }
-                        RecordKind::Entry(_)
-                        | RecordKind::Reset
-                        | RecordKind::SyncMarker
-                        | RecordKind::SegmentEnd => None,
-                    };
-                    let inspected = InspectedRecord {
-                        segment: image.header.id,
-                        offset: self.offset,
-                        kind: record.kind,
-                        index: record.index,
-                        term: record.term,
-                        durable: record.durable,
-                        hard_state,
-                        payload: Bytes::copy_from_slice(record.payload),
-                    };
-                    self.offset += record.size_bytes();
-                    if record.kind == RecordKind::SegmentEnd {
-                        self.image = None;
+            // If a segment cannot be loaded, `problem` already holds the error.
+            self.image = Some(recovery::load(&self.os, &self.dir, self.next_segment).ok()?);
+            self.next_segment += 1;
+            self.offset = FIRST_RECORD;
+        }
+        let image = self.image.as_ref()?;
+        match image.decode(self.offset) {
+            RecordRead::Record { record, .. } => {
+                let hard_state = match record.kind {
+                    RecordKind::HardState => decode_hard_state(&record),
+                    RecordKind::SegmentStart => {
+                        SegmentStart::decode(record.payload).map(|start| start.hard_state)
                     }
-                    return Some(inspected);
+                    RecordKind::Entry(_)
+                    | RecordKind::Reset
+                    | RecordKind::SyncMarker
+                    | RecordKind::SegmentEnd => None,
+                };
+                let inspected = InspectedRecord {
+                    segment: image.header.id,
+                    offset: self.offset,
+                    kind: record.kind,
+                    index: record.index,
+                    term: record.term,
+                    durable: record.durable,
+                    hard_state,
+                    payload: Bytes::copy_from_slice(record.payload),
+                };
+                self.offset += record.size_bytes();
+                if record.kind == RecordKind::SegmentEnd {
+                    self.image = None;
                 }
-                // The log continues in the next segment only after a segment-end record.
-                RecordRead::UnknownKind { .. } | RecordRead::Broken => return None,
+                Some(inspected)
             }
+            // The log continues in the next segment only after a segment-end record.
+            RecordRead::UnknownKind { .. } | RecordRead::Broken => None,
         }
     }
 }

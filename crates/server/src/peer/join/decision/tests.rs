@@ -57,7 +57,7 @@ fn refused(member: Identity) -> JoinAnswer {
 
 #[test]
 fn each_answer_has_its_finding() {
-    let stranger = Identity { cluster: OTHER, ..N3 };
+    let foreign = Identity { cluster: OTHER, ..N3 };
     let cases = [
         (empty(), new(Some(CLUSTER), None), "Agrees", "98"),
         (empty(), new_with("n1", level::PREVIOUS), "Agrees", "98"),
@@ -82,7 +82,7 @@ fn each_answer_has_its_finding() {
         (restored(), bootstrapped(None), "Agrees", ""),
         (restored(), bootstrapped(Some(2)), "Occupied", "other data"),
         (restored(), late(N3), "Conclusive(Late", ""),
-        (restored(), late(stranger), "Occupied", "why"),
+        (restored(), late(foreign), "Occupied", "why"),
         (restored(), refused(N3), "Occupied", "why"),
     ];
     for (node, answer, kind, phrase) in cases {
