@@ -126,8 +126,10 @@ impl NodeClient {
     /// that.
     pub(crate) async fn barrier(&self, context: &RequestContext) -> Result<Option<Arc<Access>>, Error> {
         let response = self.request(context, ClientRequest::Barrier).await.map_err(|error| match error {
-            RequestError::ReadTimedOut { waited_ms } => RequestError::NoLeader { waited_ms },
-            error => error,
+            RequestError::ReadTimedOut { waited_ms } => RequestError::NoLeader { waited_ms }.into(),
+            // The request that needs the barrier has not begun, so its client may repeat it elsewhere.
+            RequestError::ReadBehind { .. } => Error::from(error).not_applied(),
+            error => error.into(),
         })?;
         Ok(response.auth_state)
     }
@@ -140,6 +142,12 @@ impl NodeClient {
             let mut error = Error::from(error);
             error.reason = Reason::NoLeader;
             return Err(error);
+        }
+        if self.handle.feed().is_lagging() {
+            return Err(Error::rejected(
+                Reason::NoLeader,
+                "not applied: the node is lagging: use another node",
+            ));
         }
         if !self.shared_barrier(&self.confirmation, CONFIRM_TIMEOUT).await {
             return Err(RequestError::NoLeader { waited_ms: CONFIRM_TIMEOUT.as_secs() * 1000 }.into());

@@ -55,3 +55,18 @@ async fn after_the_wait_only_what_needs_a_quorum_fails() {
     let error = fixture.service.get(&context, "k".into(), Consistency::Linearizable).await.unwrap_err();
     assert_eq!((error.detail, error.outcome), (Some(Detail::Starting), Some(WriteOutcome::NotApplied)));
 }
+
+#[tokio::test]
+async fn a_lagging_node_lets_a_client_with_a_newer_user_try_another_node() {
+    let fixture = Fixture::with_auth().await;
+    fixture.service.handle().feed().set_lagging(true);
+    fixture.script.fail_with(RequestError::ReadBehind { waited_ms: 1, applied: Default::default() });
+    fixture.script.clear_seen();
+    let context = fixture.context("newer").await;
+    assert_eq!(fixture.script.seen(), [], "the node does not wait for a confirmation");
+
+    let write =
+        fixture.service.set(&context, "k".into(), None, Attachment::default(), WriteOptions::default());
+    let error = write.await.unwrap_err();
+    assert_eq!((error.reason, error.outcome), (Reason::NodeLagging, Some(WriteOutcome::NotApplied)));
+}
