@@ -155,15 +155,8 @@ fn the_servers_modules_import_in_one_direction() {
 #[test]
 fn the_library_needs_none_of_the_command_lines_dependencies() {
     let mut needed = dependencies("lograft");
-    for name in [
-        "clap",
-        "comfy-table",
-        "indicatif",
-        "libmimalloc-sys",
-        "lograft-bench",
-        "ratatui",
-        "tracing-subscriber",
-    ] {
+    for name in ["clap", "comfy-table", "indicatif", "libmimalloc-sys", "lograft-bench", "tracing-subscriber"]
+    {
         assert!(!needed.contains(name), "the library depends on {name}");
     }
     needed.remove("lograft");

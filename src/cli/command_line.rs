@@ -44,7 +44,7 @@ use super::limit::{LIMIT_NOTES, LimitCommand};
 use super::lock::{ELECT_NOTES, ElectArgs, GIVE_UP, LOCK_NOTES, LockArgs};
 use super::locks::{LOCKS_NOTES, LocksArgs};
 use super::member::{MEMBER_NOTES, MemberCommand};
-use super::top::TOP_NOTES;
+use super::top::{TOP_NOTES, TopArgs};
 use super::txn::{TXN_NOTES, TxnArgs};
 use super::undo::{UNDO_NOTES, UndoArgs};
 use super::watch::{WATCH_NOTES, WatchArgs};
@@ -219,9 +219,9 @@ pub enum CliCommand {
     /// Show whether every endpoint is ready and accepts writes
     #[command(after_help = EXIT_CODES)]
     Health(HealthArgs),
-    /// Show the busiest keys and clients, with members, latencies and events
+    /// Show the busiest keys, prefixes, users and clients
     #[command(after_help = format!("{TOP_NOTES}\n\n{EXIT_CODES}"))]
-    Top(ClientArgs),
+    Top(TopArgs),
     /// Show the largest prefixes and keys
     #[command(after_help = format!("{DU_NOTES}\n\n{EXIT_CODES}"))]
     Du(DuArgs),

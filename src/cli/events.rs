@@ -19,10 +19,6 @@ impl EventReporter {
         Self { is_up: vec![false; names.len()], names, tracker: EventTracker::default() }
     }
 
-    pub fn names(&self) -> &[String] {
-        &self.names
-    }
-
     pub fn has_leader(&self) -> bool {
         self.tracker.has_leader()
     }

@@ -36,7 +36,8 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         CliCommand::Key(subcommand) => client(subcommand.client()),
         CliCommand::Status(args) => client(&args.client),
         CliCommand::Health(args) => client(&args.targets.client),
-        CliCommand::Top(args) | CliCommand::Snapshot(args) => client(&args),
+        CliCommand::Top(args) => client(&args.client),
+        CliCommand::Snapshot(args) => client(&args),
         CliCommand::Bench(args) => {
             super::bench::check_plan(&args);
             client(&args.client)

@@ -122,7 +122,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Elect(args) => lock::elect(&args),
         CliCommand::Status(args) => subcommands::status(&args),
         CliCommand::Health(args) => subcommands::health(&args),
-        CliCommand::Top(args) => top::run(&args),
+        CliCommand::Top(args) => top::top(&args),
         CliCommand::Doctor(args) => doctor::run(&args),
         CliCommand::MoveLeader(args) => subcommands::move_leader(&args),
         CliCommand::Member(subcommand) => member::member(&subcommand),

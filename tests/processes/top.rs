@@ -1,33 +1,88 @@
 //! `lograft top` and `lograft du`.
 
-use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use lograft_harness::http::Request;
-use lograft_harness::process::{Cluster, program, run};
-use lograft_harness::until;
+use lograft_harness::process::{Cluster, Node, program, run};
+use lograft_harness::{TIMEOUT, until};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+/// Starts `lograft top` with these flags.
+fn start_top(node: &Node, flags: &[&str]) -> Child {
+    let mut top = Command::new(program());
+    top.args(["top", "--endpoints", &node.endpoint()]).args(flags);
+    top.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap()
+}
+
+/// Reads up to the next line that contains `text`, and returns that line.
+async fn line_with(output: &mut BufReader<impl AsyncRead + Unpin>, text: &str) -> String {
+    let search = async {
+        let mut lines = output.lines();
+        loop {
+            let line = lines.next_line().await.unwrap().expect("top still runs");
+            if line.contains(text) {
+                return line;
+            }
+        }
+    };
+    timeout(TIMEOUT, search).await.unwrap_or_else(|_| panic!("no line contains {text:?}"))
+}
+
+async fn exit_code(top: &mut Child) -> Option<i32> {
+    timeout(TIMEOUT, top.wait()).await.expect("top exits").unwrap().code()
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs util-linux")]
-async fn top_shows_the_cluster_until_q_is_pressed() {
-    let cluster = Cluster::start(1).await;
-    cluster.leader().await;
-    let endpoint = cluster.nodes[0].endpoint();
-    assert!(run(&["top", "--endpoints", &endpoint]).1.starts_with("READS"), "a pipe gets the rankings");
+async fn top_repeats_through_an_outage_until_ctrl_c() {
+    let mut cluster = Cluster::start(1).await;
+    let node = &mut cluster.nodes[0];
+    let mut top = start_top(node, &["--interval", "1s"]);
+    let mut tables = BufReader::new(top.stdout.take().unwrap());
+    let mut errors = BufReader::new(top.stderr.take().unwrap());
+    humantime::parse_rfc3339(&line_with(&mut tables, "").await).expect("each table begins with its time");
 
-    // `script` runs the command in a pseudo-terminal, and copies its output to stdout.
-    let command = format!("stty cols 110 rows 30; {} top --endpoints {endpoint}", program());
-    let terminal = Command::new("script")
-        .args(["--quiet", "--return", "--command", &command, "/dev/null"])
-        .env("TERM", "xterm")
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("`script` is installed");
-    terminal.stdin.as_ref().expect("stdin is piped").write_all(b"q").expect("top reads stdin");
-    let ended = terminal.wait_with_output().expect("the process exits");
-    let shown = String::from_utf8_lossy(&ended.stdout);
-    assert!(ended.status.success() && shown.contains("leads;") && shown.contains("n1"), "{shown}");
+    node.kill();
+    line_with(&mut errors, "lograft: cannot connect").await;
+    node.start();
+    node.eventually_sets("after-the-outage", "v").await;
+    line_with(&mut tables, "after-the-outage").await;
+
+    kill_process(Pid::from_raw(top.id().unwrap().cast_signed()).unwrap(), Signal::INT).unwrap();
+    assert_eq!(exit_code(&mut top).await, Some(5));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn top_repeats_one_json_document_per_line_until_it_is_denied() {
+    let cluster = Cluster::start(1).await;
+    let mut top = start_top(&cluster.nodes[0], &["--interval", "1s", "-w", "json"]);
+    let mut documents = BufReader::new(top.stdout.take().unwrap());
+    for _ in 0..2 {
+        let document: serde_json::Value = serde_json::from_str(&line_with(&mut documents, "").await).unwrap();
+        assert!(document["keys"].is_array(), "{document}");
+    }
+
+    cluster.enable_auth().await;
+    assert_eq!(exit_code(&mut top).await, Some(1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn top_stops_repeating_when_its_reader_has_gone() {
+    let cluster = Cluster::start(1).await;
+    let mut top = start_top(&cluster.nodes[0], &["--interval", "1h"]);
+    line_with(&mut BufReader::new(top.stdout.take().unwrap()), "READS").await;
+    assert_eq!(exit_code(&mut top).await, Some(0));
+}
+
+#[test]
+fn top_does_not_repeat_with_a_wrong_endpoint_or_interval() {
+    let nobody = Cluster::new(1).nodes[0].endpoint();
+    assert_eq!(run(&["top", "--endpoints", &nobody, "--interval", "1s"]).0, 2);
+    for interval in ["0s", "2h", "often"] {
+        assert_eq!(run(&["top", "--endpoints", &nobody, "--interval", interval]).0, 128, "{interval}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

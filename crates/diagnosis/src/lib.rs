@@ -1,6 +1,6 @@
 //! Diagnoses cluster problems from the statuses of the nodes.
 //!
-//! `lograft doctor`, `status`, `top`, `/readyz?verbose` and the web console all use this crate. They differ only in
+//! `lograft doctor`, `status`, `/readyz?verbose` and the web console all use this crate. They differ only in
 //! which nodes they query: `doctor` queries every member, and a node's status can also include the results of its own
 //! peer queries. Members that were not queried are not reported on.
 //!

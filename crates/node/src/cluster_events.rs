@@ -1,7 +1,6 @@
 //! Derives events for operators from successive statuses: changes of the leader, and of what blocks writes.
 //!
-//! A node feeds the tracker its own status, for the web console. `lograft cluster` and `lograft top` feed it the
-//! statuses of all nodes.
+//! A node feeds the tracker its own status, for the web console. `lograft cluster` feeds it the statuses of all nodes.
 
 use std::collections::BTreeMap;
 

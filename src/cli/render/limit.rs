@@ -13,13 +13,13 @@ pub fn list(format: Format, auth: &v1::ShowAuthResponse) -> String {
     columns(format, ["REQUESTS/S", "BYTES/S", "LIMITED"], auth.rate_limits.iter().map(cells))
 }
 
-/// Renders at most `rows` limits with their refusals.
-pub(super) fn refusals(format: Format, limits: &[v1::RateLimit], rows: usize) -> String {
+/// Renders the limits with their refusals.
+pub(super) fn refusals(format: Format, limits: &[v1::RateLimit]) -> String {
     let row = |limit: &v1::RateLimit| {
         let [requests, bytes, client] = cells(limit);
         [limit.refusals.to_string(), requests, bytes, client]
     };
-    columns(format, ["REFUSED", "REQUESTS/S", "BYTES/S", "LIMITED"], limits.iter().take(rows).map(row))
+    columns(format, ["REFUSED", "REQUESTS/S", "BYTES/S", "LIMITED"], limits.iter().map(row))
 }
 
 fn cells(limit: &v1::RateLimit) -> [String; 3] {
