@@ -1,20 +1,27 @@
-# Runs the quick soak and some checks of the release build nightly, and the full soak when started by hand. Besides the
-# requirements of ci.yml, the runner needs conda-forge. For the full soak it also needs /dev/loop* and a kernel with
-# ext4 and XFS: power cut tests shut down file systems on loop devices.
+# Runs scripts/soak: the parts whose subject a pull request changes, the release gate every night or when started by
+# hand, and all other parts every week. Besides the requirements of ci.yml, the runner needs conda-forge, /dev/loop* and
+# a kernel with ext4 and XFS: power cut tests shut down file systems on loop devices.
 name: soak
 
 on:
+  pull_request:
   schedule:
     - cron: "17 1 * * *"
+    - cron: "17 3 * * 6"
   workflow_dispatch:
 
 permissions:
   contents: read
 
+# A new push to a pull request ends its previous run.
+concurrency:
+  group: soak-${{ github.head_ref || github.run_id }}
+  cancel-in-progress: true
+
 jobs:
   soak:
     runs-on: ubuntu-latest
-    timeout-minutes: ${{ github.event_name == 'schedule' && 120 || 360 }}
+    timeout-minutes: 360
     container:
       image: rust:1.95-bookworm
       volumes:
@@ -24,8 +31,8 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The simulator derives its seeds from the commit count, and the upgrade test builds the previous release
-          # from git, so fetch the full history.
+          # The simulators derive their seeds from the commit count, and the upgrade test builds the previous
+          # release from git, so fetch the full history.
           fetch-depth: 0
       # For kube-apiserver.
       - uses: mamba-org/setup-micromamba@v2
@@ -33,13 +40,23 @@ jobs:
           init-shell: none
       # The runner owns the checkout, the container's root reads it.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: scripts/install-tools packages
-      - run: scripts/soak --quick
-        if: github.event_name == 'schedule'
-      - run: scripts/soak --minutes 9 --only instructions --only clusters --only programs --only page --only static_image
-        if: github.event_name == 'schedule' && !cancelled()
-      - run: scripts/install-tools && scripts/soak --minutes 90
-        if: github.event_name == 'workflow_dispatch'
+      - run: |
+          parts="$(scripts/soak --changed "origin/$GITHUB_BASE_REF" --list)"
+          if [ -n "$parts" ]; then
+            scripts/install-tools
+            scripts/soak --changed "origin/$GITHUB_BASE_REF"
+          fi
+        if: github.event_name == 'pull_request'
+      - run: scripts/install-tools
+        if: github.event_name != 'pull_request'
+      - run: scripts/soak
+        if: github.event_name == 'workflow_dispatch' || github.event.schedule == '17 1 * * *'
+      - run: scripts/instructions
+        if: github.event.schedule == '17 1 * * *' && !cancelled()
+      - run: scripts/soak --scheduled
+        if: github.event.schedule == '17 3 * * 6'
+      - run: scripts/bench sites
+        if: github.event.schedule == '17 3 * * 6' && !cancelled()
       - uses: actions/upload-artifact@v4
         if: always()
         with:

@@ -3,7 +3,7 @@
 //! The run prints the figures of `docs/guide/multiple-sites.md`. It takes two minutes:
 //!
 //! ```text
-//! scripts/soak --only sites                                                      the release build
+//! scripts/bench sites                                                            the release build
 //! LOGRAFT=PATH cargo test --test integration sites:: -- --ignored --nocapture    any binary
 //! ```
 
@@ -69,7 +69,7 @@ struct Times {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes two minutes: scripts/soak --only sites"]
+#[ignore = "takes two minutes: scripts/bench sites"]
 async fn the_leader_settles_in_the_best_connected_site() {
     let mut bench = start_sites().await;
     let stop = Arc::new(AtomicBool::new(false));

@@ -283,7 +283,7 @@ async fn without_a_majority_writes_are_refused_and_with_one_the_diverged_node_ta
 }
 
 /// Each round corrupts the files of one node four times, while it runs or after it has stopped, and restarts it. The
-/// soak test sets `LOGRAFT_CORRUPTIONS` to 200, and `LOGRAFT_FAULT_SEED` selects other positions.
+/// soak test sets `LOGRAFT_CORRUPTIONS` to 50, and `LOGRAFT_FAULT_SEED` selects other positions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_bit_flips_and_zeroed_blocks_lose_nothing() {
     let setting = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));

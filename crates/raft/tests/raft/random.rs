@@ -382,7 +382,7 @@ fn clusters_stay_safe_and_recover_from_faults() {
 }
 
 #[test]
-#[ignore = "many seeds: scripts/soak --quick"]
+#[ignore = "many seeds: scripts/soak --only coverage"]
 fn three_nodes_stay_safe_and_recover_from_any_mix_of_faults() {
     marks::take();
     for seed in 0..1000 {
@@ -408,7 +408,7 @@ fn three_nodes_stay_safe_and_recover_from_any_mix_of_faults() {
 }
 
 #[test]
-#[ignore = "many seeds: scripts/soak --quick"]
+#[ignore = "many seeds: scripts/soak --only coverage"]
 fn five_nodes_stay_safe_and_recover_from_any_mix_of_faults() {
     for seed in 1000..1300 {
         round(seed, 5);

@@ -8,7 +8,7 @@ use lograft_fuzzing::sized;
 use lograft_sim::{Scenario, Summary, Trace, attempt, run};
 use lograft_types::marks::Mark;
 
-/// The number of seeds in `scripts/soak --quick`.
+/// The number of seeds in `scripts/soak --only coverage`.
 const SOAK_SEEDS: u64 = 800;
 
 /// Runs a seed. If it fails, replays it with a readable trace.
@@ -66,7 +66,7 @@ fn clusters_stay_safe_and_recover_from_faults() {
 }
 
 #[test]
-#[ignore = "many seeds: scripts/soak --quick"]
+#[ignore = "many seeds: scripts/soak --only coverage"]
 fn a_cluster_stays_safe_and_recovers_from_all_faults_together() {
     let runs = play_all((0..SOAK_SEEDS).step_by(2));
     assert_lively(&runs);
@@ -75,7 +75,7 @@ fn a_cluster_stays_safe_and_recovers_from_all_faults_together() {
 }
 
 #[test]
-#[ignore = "many seeds: scripts/soak --quick"]
+#[ignore = "many seeds: scripts/soak --only coverage"]
 fn clusters_of_all_sizes_stay_safe_and_recover_each_from_its_own_faults() {
     let runs = play_all((1..SOAK_SEEDS).step_by(2));
     assert_lively(&runs);

@@ -8,7 +8,7 @@ use lograft_sim::{bits, images};
 use lograft_types::marks::Mark;
 
 const JOBS: usize = 2;
-/// The number of recoveries under `cargo test`, and in `scripts/soak --quick`.
+/// The number of recoveries under `scripts/check`, and in `scripts/soak --only coverage`.
 const EVERYDAY_RECOVERIES: u64 = 5_000;
 const SOAK_RECOVERIES: u64 = 50_000;
 const EVERYDAY_KIB: u64 = 4;
@@ -23,7 +23,7 @@ fn durable_writes_survive_power_cuts() {
 }
 
 #[test]
-#[ignore = "many seeds: scripts/soak --quick"]
+#[ignore = "many seeds: scripts/soak --only coverage"]
 fn durable_writes_survive_power_cuts_in_every_rare_state_of_the_log() {
     let (counts, failure) = images::run(0, SOAK_RECOVERIES, JOBS);
     if let Some(failure) = failure {
@@ -71,7 +71,7 @@ fn bit_flips_are_detected_or_lose_nothing_durable_if_the_last_write_spans_two_se
 }
 
 #[test]
-#[ignore = "many seeds: scripts/soak --quick"]
+#[ignore = "many seeds: scripts/soak --only coverage"]
 fn bit_flips_are_detected_or_lose_nothing_durable_if_the_last_write_is_within_one_segment() {
     check_bit_flips(0);
 }

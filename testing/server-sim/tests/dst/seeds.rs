@@ -1,4 +1,4 @@
-//! The first seed of each workload. `scripts/soak --only clusters` runs hundreds, on the release build.
+//! The first seed of each workload. `scripts/soak` runs new ones, on the release build.
 
 #![expect(clippy::disallowed_types, reason = "a test starts the program")]
 
@@ -96,7 +96,7 @@ fn a_minor_disturbance_causes_no_election() {
 }
 
 #[test]
-#[ignore = "slow without optimization: scripts/soak"]
+#[ignore = "slow without optimization: scripts/soak --only coverage"]
 fn further_seeds_pass_with_overflow_checks() {
     let printed = run(&["--seed", "1", "--seeds", "3", "--plain"]);
     assert_eq!(printed.matches(": 3 seeds, ").count(), Workload::ALL.len(), "{printed}");
