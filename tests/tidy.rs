@@ -178,7 +178,7 @@ fn every_suite_is_a_module_of_the_integration_tests() {
     });
     let names = suites.map(|path| path.file_stem().expect("a name").display().to_string());
     let undeclared = names.filter(|name| !include_str!("main.rs").contains(&format!("\nmod {name};")));
-    assert_eq!(undeclared.collect::<Vec<_>>(), ["main"]);
+    assert_eq!(undeclared.collect::<BTreeSet<_>>(), ["main", "tour"].map(str::to_owned).into());
 }
 
 #[test]
