@@ -181,6 +181,32 @@ fn every_suite_is_a_module_of_the_integration_tests() {
     assert_eq!(undeclared.collect::<BTreeSet<_>>(), ["main", "tour"].map(str::to_owned).into());
 }
 
+/// A new suite must neither slow down `cargo test`, nor be left out of CI.
+#[test]
+fn every_suite_but_the_tour_runs_only_in_scripts_check() {
+    let output = Command::new(env!("CARGO"))
+        .args(["metadata", "--frozen", "--no-deps", "--format-version", "1"])
+        .output()
+        .expect("cargo runs");
+    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).expect("cargo prints JSON");
+    let packages = metadata["packages"].as_array().expect("a list");
+    let targets = packages.iter().flat_map(|package| package["targets"].as_array().expect("a list"));
+    let suites: Vec<_> = targets.filter(|target| target["kind"][0] == "test").collect();
+    assert!(suites.len() > 1, "{suites:?}");
+
+    let check: Vec<_> = include_str!("../scripts/check").split_whitespace().collect();
+    for suite in suites {
+        let name = suite["name"].as_str().expect("a name");
+        if name != "tour" {
+            assert_eq!(
+                suite["test"], false,
+                "{name} needs `test = false` and `bench = true` in its Cargo.toml"
+            );
+            assert!(check.windows(2).any(|words| words == ["--test", name]), "add {name} to scripts/check");
+        }
+    }
+}
+
 #[test]
 fn no_file_contains_a_machine_specific_path() {
     assert_eq!(violations(&texts(), names_a_machine), Vec::<String>::new());

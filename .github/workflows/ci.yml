@@ -45,7 +45,9 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - run: ulimit -Sn 10240 && cargo test --locked --workspace --no-fail-fast
+      - run: ulimit -Sn 10240 && cargo test --locked --workspace --lib --test '*' --no-fail-fast
+      - run: cargo test --locked --doc
+        if: ${{ !cancelled() }}
 
   advisories:
     if: github.event_name == 'schedule'

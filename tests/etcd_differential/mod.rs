@@ -1,7 +1,7 @@
 //! Differential tests: etcd 3.5.30 and Lograft get the same generated requests, and must return the same responses.
 //!
 //! A seed stands for a batch of sequences on a fresh pair of servers, because starting etcd takes longer than many
-//! sequences. `cargo test` compares Lograft with etcd's recorded responses. The ignored tests need etcd itself: run
+//! sequences. `scripts/check` compares Lograft with etcd's recorded responses. The ignored tests need etcd itself: run
 //! them with `scripts/soak-parts/etcd-differential`. What may differ is listed in [`differences`].
 
 mod client;

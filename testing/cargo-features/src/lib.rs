@@ -1,4 +1,4 @@
-//! Makes `cargo run` and `cargo test --workspace` compile each dependency once.
+//! Makes `cargo run` and `cargo test` compile each dependency once.
 //!
 //! Cargo compiles a crate again for each set of features: that of the program, of the tests, and of build scripts and
 //! macros. It also unites the features that all default members ask for, even if it builds only one of them. So this

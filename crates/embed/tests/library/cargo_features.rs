@@ -1,5 +1,5 @@
-//! What works without the Cargo features, and what is refused. `cargo test --workspace` enables all features, and
-//! `cargo test -p lograft-embed` none.
+//! What works without the Cargo features, and what is refused. `scripts/check` enables all features, and
+//! `cargo test -p lograft-embed --test library` none.
 
 use std::fs;
 use std::path::Path;
