@@ -98,7 +98,7 @@ impl Port {
 
     /// Opens this node's metrics port, with the connection limit that results from 1024 file descriptors.
     pub(crate) async fn open_for_observers(&self) -> Self {
-        let connections = ConnectionLimits::new(1024, None, true).clients;
+        let connections = ConnectionLimits::new(1024, None, true).peers;
         let routes = Routes::Api(self.front_end.clone().expect("must be a client port"));
         let port = port::Port::new(Audience::Observers, routes, connections, GRACE);
         Self::serve(self.handle.clone(), self.script.clone(), self.front_end.clone(), port, ANY_ADDRESS).await

@@ -151,7 +151,7 @@ async fn two_addresses_cannot_keep_probes_out() {
     let port = port().await.0.open_for_observers().await;
     let mut held = Vec::new();
     for from in ["127.0.0.2:0", "127.0.0.3:0"] {
-        for _ in 0..300 {
+        for _ in 0..100 {
             let socket = TcpSocket::new_v4().unwrap();
             socket.bind(from.parse().unwrap()).unwrap();
             held.push(socket.connect(port.address).await.unwrap());
