@@ -13,7 +13,7 @@ on:
 permissions:
   contents: read
 
-# A new push to a pull request ends its previous run.
+# A new push to a pull request cancels its previous run.
 concurrency:
   group: soak-${{ github.head_ref || github.run_id }}
   cancel-in-progress: true

@@ -7,7 +7,7 @@ pub(super) fn command(arguments: &str) -> String {
     let called = std::env::args().next().unwrap_or_default();
     match Path::new(&called).file_name().and_then(|name| name.to_str()) {
         Some("lograft-sim") => format!("{called} {arguments}"),
-        _ => format!("cargo run -p lograft-sim -- {arguments}"),
+        _ => format!("cargo run --bin lograft-sim -- {arguments}"),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Simulates whole clusters for fixed seeds: production nodes on disks that lose unflushed data, and on a
 //! network that drops, delays, duplicates and reorders messages and partitions nodes.
 //!
-//! A failing seed prints how to replay it: `LOGRAFT_SIM_SEED=7 cargo test -p lograft-sim --test simulation one_seed`.
+//! A failing seed prints how to replay it: `LOGRAFT_SIM_SEED=7 cargo test --test simulation one_seed`.
 //! The `lograft-sim` binary runs more seeds, and shrinks failures.
 
 use lograft_fuzzing::sized;
@@ -24,7 +24,7 @@ fn play(seed: u64) -> Summary {
             }
             println!("{scenario:?}");
             panic!(
-                "seed {seed}, step {}: {}\nto reproduce: LOGRAFT_SIM_SEED={seed} cargo test -p lograft-sim --test simulation one_seed",
+                "seed {seed}, step {}: {}\nto reproduce: LOGRAFT_SIM_SEED={seed} cargo test --test simulation one_seed",
                 trace.step(),
                 outcome.err().unwrap_or_else(|| "it succeeded when replayed".to_owned()),
             );
