@@ -23,7 +23,7 @@ estimates. A * marks a prefix. Only keys that you may read are named.
 
 #[derive(Debug, Args)]
 pub struct TopArgs {
-    /// Print the rankings again after this time, until Ctrl-C (1s to 1h)
+    /// Print the rankings again after this time, until Ctrl-C (100ms to 1h)
     #[arg(short = 'n', long, value_name = "DURATION", value_parser = parse_interval)]
     interval: Option<Duration>,
     #[command(flatten)]
@@ -31,20 +31,23 @@ pub struct TopArgs {
 }
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
-    parse_duration(text, Duration::from_secs(1)..=Duration::from_secs(3600))
+    parse_duration(text, Duration::from_millis(100)..=Duration::from_secs(3600))
 }
 
 pub(super) fn top(args: &TopArgs) -> Result<(), Failure> {
     let client = raw_client(&args.client)?;
     let format = args.client.write_out;
-    let first = run(async { Ok(client.top().await?) }, "interrupted")?;
-    match args.interval {
-        None => output::print_stored(format, rankings(format, &first).as_bytes()),
-        Some(interval) => {
-            print_with_time(format, &first)?;
-            run(repeat(&client, format, interval), "")
+    let print = async {
+        let first = client.top().await?;
+        match args.interval {
+            None => output::print_stored(format, rankings(format, &first).as_bytes()),
+            Some(interval) => {
+                print_with_time(format, &first)?;
+                repeat(&client, format, interval).await
+            }
         }
-    }
+    };
+    run(print, "")
 }
 
 /// Prints the rankings until stdout has no reader. It outlasts an outage, which is when an operator watches them.
