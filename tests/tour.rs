@@ -1,19 +1,19 @@
-//! What Lograft promises, each shown on real processes. Read it from top to bottom.
+//! Lograft's main guarantees, each shown on real processes. Read it from top to bottom.
 //!
 //! Every test starts its own nodes, on free ports and in a temporary directory. A busy machine can cause an election at
 //! any moment. So the tests use Lograft's client, which retries, or repeat a request [`until`] it succeeds.
 //!
-//! `cargo test` runs this file. The suites of `main.rs` try the same promises much harder.
+//! `cargo test` runs this file. The suites of `main.rs` test the same guarantees more thoroughly.
 
 use std::fs;
 use std::net::TcpStream;
-use std::process::Command;
+use std::process::Stdio;
 use std::time::Duration;
 
 use lograft::client::{Change, Client, ClientBuilder, Error, key};
 use lograft::proto::v1;
 use lograft::proto::v1::raft_client::RaftClient;
-use lograft_harness::process::{Cluster, Node, program, run};
+use lograft_harness::process::{Cluster, Node, command, run};
 use lograft_harness::{TIMEOUT, etcd, free_row, in_time, until};
 
 // Three nodes, and three APIs.
@@ -77,12 +77,12 @@ async fn etcds_api_serves_the_same_keys() {
 }
 
 #[tokio::test]
-async fn one_command_runs_a_cluster_for_the_command_line() {
+async fn lograft_cluster_starts_three_nodes_for_the_command_line() {
     let dir = tempfile::tempdir().unwrap();
     let ports = free_row(6);
-    let mut command = tokio::process::Command::new(program());
+    let mut command = tokio::process::Command::from(command());
     command.args(["cluster", "--base-client-port", &ports.to_string(), "--data-dir"]);
-    command.arg(dir.path().join("data")).stdin(std::process::Stdio::null()).kill_on_drop(true);
+    command.arg(dir.path().join("data")).stdin(Stdio::null()).kill_on_drop(true);
     let output = fs::File::create(dir.path().join("output")).unwrap();
     command.stdout(output.try_clone().unwrap()).stderr(output);
     let mut cluster = command.spawn().unwrap();
@@ -322,11 +322,11 @@ async fn a_user_over_tls_writes_only_the_keys_of_their_role() {
     let node = &mut cluster.nodes[0];
     node.add_flags(&[("cert-file", &file("n1.crt")), ("key-file", &file("n1.key"))]);
     node.add_flags(&[("trusted-ca-file", &file("ca.crt"))]);
-    let mut serve = Command::new(program());
+    let mut serve = command();
     serve.args(node.arguments().iter().map(|flag| flag.replace("client-urls=http:", "client-urls=https:")));
     node.start_as(serve);
 
-    // A certificate names its user.
+    // The client certificate authenticates the user.
     let url = format!("https://{}", node.endpoint());
     let anonymous = builder(&url).ca_certificate(file("ca.crt"));
     let web = anonymous.clone().identity(file("web.crt"), file("web.key")).build().unwrap();
@@ -355,7 +355,7 @@ async fn a_mistake_can_be_undone() {
 }
 
 #[tokio::test]
-async fn a_backup_restores_a_cluster_that_is_gone() {
+async fn a_backup_restores_a_destroyed_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let backup = dir.path().join("backup.db").display().to_string();
     let old = Cluster::start(1).await;
@@ -438,7 +438,7 @@ fn lograft_at(endpoints: &str, arguments: &[&str]) -> String {
     lograft(&[arguments, &["--endpoints", endpoints, "--command-timeout", "60s"]].concat())
 }
 
-/// Waits until the cluster knows the data directory of a member, and the member votes. Returns its id.
+/// Waits until a member is pinned to its data directory, and votes. Returns its id.
 async fn voter_id(client: &Client, name: &str) -> u64 {
     let mut voter = None;
     until("the member votes", async || {

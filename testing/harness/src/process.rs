@@ -87,14 +87,14 @@ impl Node {
 
     /// Starts the node's process.
     pub fn start(&mut self) {
-        let mut command = Command::new(program());
+        let mut command = command();
         command.args(self.arguments());
         self.start_as(command);
     }
 
     /// Starts the node's process with `lograft etcd`.
     pub fn start_as_etcd(&mut self) {
-        let mut command = Command::new(program());
+        let mut command = command();
         command.arg("etcd").args(self.etcd_arguments());
         self.start_as(command);
     }
@@ -252,9 +252,20 @@ pub fn program() -> &'static str {
     &PROGRAM
 }
 
+/// Returns a command for the program. It does not inherit the settings that the user has exported for a real cluster.
+pub fn command() -> Command {
+    let mut command = Command::new(program());
+    for (name, _) in env::vars_os() {
+        if ["LOGRAFT_", "ETCD_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
 /// Runs the program with these arguments. Returns its exit code, stdout and stderr.
 pub fn run(arguments: &[&str]) -> (i32, String, String) {
-    let output = Command::new(program()).args(arguments).output().expect("the program runs");
+    let output = command().args(arguments).output().expect("the program runs");
     let text = |bytes| String::from_utf8(bytes).expect("text");
     (output.status.code().expect("the program exits"), text(output.stdout), text(output.stderr))
 }
