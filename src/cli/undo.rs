@@ -276,12 +276,15 @@ mod tests {
     use crate::cli::command_line::{CliCommand, parse};
 
     fn reverse(arguments: &[&str], revisions: &[u64], was_resumed: bool) -> Option<String> {
-        let arguments = [&["lograft", "undo", "--endpoints=a:1", "--revision=3"], arguments].concat();
+        let arguments = [&["lograft", "undo", "--endpoints=undo:1", "--revision=3"], arguments].concat();
         let CliCommand::Undo(args) = parse(arguments, ColorChoice::Never).unwrap().subcommand else {
             panic!("an undo")
         };
         let progress = Progress { revisions: revisions.to_vec(), was_resumed, ..Progress::default() };
-        progress.reverse_command(&args).map(|command| command.replace(" --endpoints a:1", " …"))
+        // The user's environment may add flags.
+        let connection = args.client.connection_flags();
+        assert!(connection.starts_with(" --endpoints undo:1"), "{connection}");
+        progress.reverse_command(&args).map(|command| command.replace(&connection, " …"))
     }
 
     #[test]
