@@ -154,7 +154,7 @@ async fn a_holder_that_was_stopped_for_too_long_writes_nothing_more() {
         changes += holder.await.expect("no late write");
     }
     println!(
-        "summary: stopped holders: {} paused past their lease's expiry, {changes} writes, 0 late writes in {:.0} s",
+        "\nsummary: stopped holders: {} paused past their lease's expiry, {changes} writes, 0 late writes in {:.0} s",
         stopped.div_ceil(LOCKS) * LOCKS,
         begun.elapsed().as_secs_f64()
     );

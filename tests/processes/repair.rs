@@ -324,7 +324,10 @@ async fn random_bit_flips_and_zeroed_blocks_lose_nothing() {
     cluster.converge().await;
     let repairs: usize = cluster.nodes.iter().map(|node| node.logged("repaired corruption").len()).sum();
     assert!(2 * repairs as u64 >= rounds, "only {repairs} repairs");
-    println!("summary: corruption: {} flips and zeroed blocks, {repairs} repairs, nothing lost", 4 * rounds);
+    println!(
+        "\nsummary: corruption: {} flips and zeroed blocks, {repairs} repairs, nothing lost",
+        4 * rounds
+    );
 }
 
 /// Corrupts the used part of a random file. Returns `None` if there is none, or the node has just removed it.
