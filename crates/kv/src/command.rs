@@ -156,6 +156,7 @@ impl Command {
     pub fn feature(&self) -> Option<Feature> {
         match self {
             Self::Idempotent(_, command) | Self::Authenticated(_, command) => command.feature(),
+            Self::Txn(txn) if txn.has_ttl() => Some(Feature::KeyTtl),
             Self::Set { .. }
             | Self::Delete { .. }
             | Self::Txn(_)

@@ -74,6 +74,8 @@ pub enum Refusal {
     LeaseExists(LeaseId),
     /// No more keys can be attached to the lease. See [`MAX_LEASE_KEYS`](crate::MAX_LEASE_KEYS).
     LeaseFull(LeaseId),
+    /// The lease is the [TTL lease](crate::Lease::is_key_ttl) of another key.
+    LeaseOfOtherKey(LeaseId),
     /// `keep_value` or `keep_lease` was set, but the key does not exist.
     NoKey(#[serde(with = "base64_bytes")] Bytes),
     /// The history was already compacted at this revision or a later one, or the cluster was restored at a later one.

@@ -22,6 +22,9 @@ pub struct Lease {
     pub owner: u64,
     /// An optional human-readable description.
     pub label: Option<Arc<Label>>,
+    /// Whether this is a *TTL lease*, which [`Attachment::Ttl`] has created. It has exactly one key, and ends when
+    /// that key leaves it.
+    pub is_key_ttl: bool,
 }
 
 impl Lease {
@@ -88,4 +91,9 @@ pub enum Attachment {
     Kept,
     /// Attaches the key to this lease, replacing any other.
     To(LeaseId),
+    /// Attaches the key to a new [TTL lease](Lease::is_key_ttl), replacing any other lease.
+    Ttl {
+        /// The time after which the key is deleted, in milliseconds.
+        ttl_ms: u64,
+    },
 }

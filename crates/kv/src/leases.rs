@@ -26,6 +26,7 @@ pub const MAX_LEASE_KEYS: usize = 100_000;
 ///
 /// # Invariants
 /// - `attached` lists each key under exactly the lease that its value refers to, and that lease exists.
+/// - Between commands, a [TTL lease](Lease::is_key_ttl) has exactly one key.
 /// - `hash_sum` and `size_bytes` are the sums over the snapshot lines of the leases and of the clock.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leases {
@@ -39,6 +40,8 @@ pub(crate) struct Leases {
     owners: Arc<BTreeMap<u64, u64>>,
     /// See [`Store::lease_clock_ms`](crate::Store::lease_clock_ms).
     clock_ms: u64,
+    /// The TTL leases that the last command has created, or taken the key from. Not part of the replicated state.
+    ttl_changes: Vec<LeaseId>,
     hash_sum: u128,
     size_bytes: u64,
 }
@@ -165,6 +168,32 @@ impl Leases {
         self.by_id.insert(&id.get().to_be_bytes(), LeaseRecord { lease, keys });
     }
 
+    /// Inserts a TTL lease that the current command creates.
+    pub(crate) fn start_ttl(&mut self, id: LeaseId, lease: Lease) {
+        self.put(id, Lease { is_key_ttl: true, ..lease });
+        self.ttl_changes.push(id);
+    }
+
+    /// Removes the TTL leases whose keys have left them. This is the last step of a command, so every lease that its
+    /// plan has found exists throughout its operations.
+    pub(crate) fn end_vacated(&mut self) {
+        for position in 0..self.ttl_changes.len() {
+            let id = self.ttl_changes[position];
+            if self.count_keys(id) == 0 {
+                self.remove(id);
+            }
+        }
+    }
+
+    /// See [`Store::take_ttl_changes`](crate::Store::take_ttl_changes).
+    pub(crate) fn take_ttl_changes(&mut self) -> Vec<LeaseId> {
+        std::mem::take(&mut self.ttl_changes)
+    }
+
+    pub(crate) fn is_key_ttl(&self, id: LeaseId) -> bool {
+        self.get(id).is_some_and(|lease| lease.is_key_ttl)
+    }
+
     /// Removes a lease to which no key is attached.
     pub(crate) fn remove(&mut self, id: LeaseId) {
         let keys = self.unlink(id);
@@ -194,6 +223,9 @@ impl Leases {
             self.attached.remove(&attachment_key(from, key));
             self.attached_bytes -= key.len() as u64;
             self.count(from, |keys| keys - 1);
+            if self.is_key_ttl(from) {
+                self.ttl_changes.push(from);
+            }
         }
         if to != LeaseId::NONE {
             self.attached.insert(&attachment_key(to, key), ());

@@ -215,6 +215,9 @@ impl<'a> BorrowedLine<'a> {
                 if let Some(label) = &lease.label {
                     append_json(",\"label\":", &**label, out);
                 }
+                if lease.is_key_ttl {
+                    out.extend_from_slice(KEY_TTL_FIELD);
+                }
             }
             Self::ExpiredRequests(user, revision) => {
                 append_json("{\"forgotten_requests\":", revision.get(), out);
@@ -272,6 +275,9 @@ fn metadata_bytes(metadata: Metadata) -> u64 {
     names as u64 + numbers.into_iter().map(digits).sum::<u64>() + lease
 }
 
+/// Marks the line of a TTL lease.
+const KEY_TTL_FIELD: &[u8] = br#","key_ttl":true"#;
+
 /// Returns the length of a lease's snapshot line in bytes, including the newline.
 pub(crate) fn lease_line_bytes(id: LeaseId, lease: &Lease) -> u64 {
     let names = r#"{"lease":,"granted":,"ttl_ms":,"left_ms":}"#.len() + "\n".len();
@@ -279,6 +285,7 @@ pub(crate) fn lease_line_bytes(id: LeaseId, lease: &Lease) -> u64 {
     let granted_revision = nonzero_bytes(",\"granted_revision\":", lease.granted_revision.get());
     let measured_at = nonzero_bytes(",\"measured_at_ms\":", lease.measured_at_ms);
     let owner = nonzero_bytes(",\"owner\":", lease.owner);
+    let key_ttl = if lease.is_key_ttl { KEY_TTL_FIELD.len() as u64 } else { 0 };
     let label = lease.label.as_ref().map_or(0, |label| {
         let label = serde_json::to_vec(&**label).expect("writing to a Vec cannot fail");
         (r#","label":"#.len() + label.len()) as u64
@@ -288,6 +295,7 @@ pub(crate) fn lease_line_bytes(id: LeaseId, lease: &Lease) -> u64 {
         + granted_revision
         + measured_at
         + owner
+        + key_ttl
         + label
 }
 

@@ -51,16 +51,17 @@ pub(crate) fn pair_hash(key: &[u8], stored: &StoredValue) -> u128 {
 /// The hash of a lease.
 pub(crate) fn lease_hash(id: LeaseId, lease: &Lease) -> u128 {
     let hash = lease_base_hash(id, lease);
-    match (lease.measured_at_ms, lease.granted_revision.get()) {
+    let hash = match (lease.measured_at_ms, lease.granted_revision.get()) {
         (0, 0) => hash,
         (measured_at_ms, 0) => with_number(hash, measured_at_ms),
         (measured_at_ms, granted_revision) => {
             with_number(with_number(hash, measured_at_ms), granted_revision)
         }
-    }
+    };
+    if lease.is_key_ttl { with_number(hash, 1) } else { hash }
 }
 
-/// The hash of a lease without its `measured_at_ms` and `granted_revision`.
+/// The hash of a lease without its `measured_at_ms`, `granted_revision` and `is_key_ttl`.
 fn lease_base_hash(id: LeaseId, lease: &Lease) -> u128 {
     let mut bytes = [0; 64];
     let since_s = lease.label.as_ref().map_or(0, |label| label.since_s);

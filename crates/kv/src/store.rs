@@ -19,6 +19,7 @@ mod plan;
 mod quota;
 mod reads;
 pub(crate) mod rebuild;
+mod ttl;
 mod work;
 
 use lograft_types::level::Feature;

@@ -82,6 +82,7 @@ pub(crate) fn transactions(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = T
         6 => Just(Attachment::None),
         1 => Just(Attachment::Kept),
         2 => leases().prop_map(Attachment::To),
+        2 => (0..20_000_u64).prop_map(|ttl_ms| Attachment::Ttl { ttl_ms }),
     ];
     let kept_or_new = prop::option::weighted(0.9, value());
     let op = prop_oneof![
@@ -253,7 +254,13 @@ pub(crate) fn history() -> impl Strategy<Value = Vec<Command>> {
             }
             _ => command,
         });
-    prop::collection::vec(command, 0..60)
+    (first_upgrade(), prop::collection::vec(command, 0..60))
+        .prop_map(|(upgrade, commands)| upgrade.into_iter().chain(commands).collect())
+}
+
+/// Generates the entry that enables all features, with which most logs begin.
+fn first_upgrade() -> impl Strategy<Value = Option<Command>> {
+    prop::option::weighted(0.8, Just(Command::Upgrade { feature_level: level::CURRENT }))
 }
 
 /// A log entry: a command, and perhaps the leader's time.
@@ -299,33 +306,36 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
     ];
     let user = prop::option::of(prop::sample::select(vec!["ann", "bob", "é\"\n", "\0\0\0"]));
     let step = (command, user, prop::option::of(0..200_u64));
-    (history_limits(), prop::collection::vec(step, 0..100)).prop_map(|(limit, steps)| {
-        let steps = steps.into_iter().zip(0..).map(|((command, user, jitter_ms), number)| {
-            // Restores and compactions keep pace with the store's revision, so that they fall on both sides of it.
-            let command = match command {
-                Command::Bump { revision } => {
-                    Command::Bump { revision: Revision::new(number + revision.get()) }
-                }
-                Command::Compact { revision } if number % 2 == 0 => {
-                    Command::Compact { revision: Revision::new(number.saturating_sub(revision.get() / 4)) }
-                }
-                command => command,
-            };
-            let has_user = !matches!(
-                command,
-                Command::CompactTombstones { .. }
-                    | Command::Checkpoint(_)
-                    | Command::Bump { .. }
-                    | Command::Upgrade { .. }
-                    | Command::Publish(_)
-            );
-            let command = match user.filter(|_| has_user) {
-                Some(user) => Command::Authenticated(UserRef::User(user.to_owned()), Box::new(command)),
-                None => command,
-            };
-            // The clock advances on average, but often goes backwards.
-            Step { command, time_ms: jitter_ms.map(|jitter_ms| 10 * number + jitter_ms) }
-        });
-        [Step { command: limit, time_ms: None }].into_iter().chain(steps).collect()
-    })
+    (first_upgrade(), history_limits(), prop::collection::vec(step, 0..100)).prop_map(
+        |(upgrade, limit, steps)| {
+            let steps = steps.into_iter().zip(0..).map(|((command, user, jitter_ms), number)| {
+                // Restores and compactions keep pace with the store's revision, so that they fall on both sides of it.
+                let command = match command {
+                    Command::Bump { revision } => {
+                        Command::Bump { revision: Revision::new(number + revision.get()) }
+                    }
+                    Command::Compact { revision } if number % 2 == 0 => Command::Compact {
+                        revision: Revision::new(number.saturating_sub(revision.get() / 4)),
+                    },
+                    command => command,
+                };
+                let has_user = !matches!(
+                    command,
+                    Command::CompactTombstones { .. }
+                        | Command::Checkpoint(_)
+                        | Command::Bump { .. }
+                        | Command::Upgrade { .. }
+                        | Command::Publish(_)
+                );
+                let command = match user.filter(|_| has_user) {
+                    Some(user) => Command::Authenticated(UserRef::User(user.to_owned()), Box::new(command)),
+                    None => command,
+                };
+                // The clock advances on average, but often goes backwards.
+                Step { command, time_ms: jitter_ms.map(|jitter_ms| 10 * number + jitter_ms) }
+            });
+            let first = upgrade.into_iter().chain([limit]).map(|command| Step { command, time_ms: None });
+            first.chain(steps).collect()
+        },
+    )
 }

@@ -215,6 +215,15 @@ impl Txn {
         self.operations().any(Op::is_write)
     }
 
+    /// Whether any branch gives a key a TTL.
+    pub fn has_ttl(&self) -> bool {
+        self.operations().any(|operation| match operation {
+            Op::Set { lease, .. } => matches!(lease, Attachment::Ttl { .. }),
+            Op::Txn(txn) => txn.has_ttl(),
+            Op::Delete { .. } | Op::DeleteRange { .. } | Op::Get { .. } | Op::List(_) => false,
+        })
+    }
+
     /// Whether neither branch of the transaction sets a key.
     pub fn only_deletes(&self) -> bool {
         self.operations().all(|operation| match operation {

@@ -13,7 +13,7 @@ use lograft_kv::{DecodedEntry, Outcome, RepackCursor, RepackPause, RequestMark, 
 use lograft_raft::Raft;
 use lograft_storage::LogOutline;
 use lograft_storage::snapshot::SnapshotId;
-use lograft_types::{Entry, EntryId, EntryKind, LogIndex, mark};
+use lograft_types::{Entry, EntryId, EntryKind, LeaseId, LogIndex, mark};
 
 use crate::cache::EntryCache;
 use crate::halt::HaltReason;
@@ -87,6 +87,8 @@ pub(crate) struct AppliedCommand {
     pub(crate) outcome: Outcome,
     /// The number of keys that the command changed or compared.
     pub(crate) keys: usize,
+    /// See [`Store::take_ttl_changes`].
+    pub(crate) ttl_changes: Vec<LeaseId>,
 }
 
 /// The store, the commit index, and the apply work in progress. See the [module](self).
@@ -339,8 +341,8 @@ impl Applier {
         Ok((self.applied_command(outcome), old))
     }
 
-    const fn applied_command(&self, outcome: Outcome) -> AppliedCommand {
-        AppliedCommand { outcome, keys: self.store.work() }
+    fn applied_command(&mut self, outcome: Outcome) -> AppliedCommand {
+        AppliedCommand { outcome, keys: self.store.work(), ttl_changes: self.store.take_ttl_changes() }
     }
 
     /// Cancels all apply work because snapshot `id` was installed. Returns the old store.

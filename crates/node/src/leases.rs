@@ -28,7 +28,7 @@ use lograft_kv::{Checkpoint, Command, Effect, RemainingTtl, Store};
 use lograft_raft::Raft;
 use lograft_types::{LeaseId, LogIndex, Term, mark};
 
-use crate::applier::Applier;
+use crate::applier::{AppliedCommand, Applier};
 use crate::config::NodeConfig;
 use crate::pending::Pending;
 use crate::request::LeaseTime;
@@ -224,10 +224,20 @@ impl LeaseClock {
         true
     }
 
-    /// Starts or removes a timer after a lease grant or revocation was applied to `store`.
-    pub(crate) fn applied(&mut self, effect: &Effect, store: &Store, config: &NodeConfig) {
+    /// Starts and removes the timers of the leases that a command has just created and ended in `store`.
+    pub(crate) fn applied(&mut self, command: &AppliedCommand, store: &Store, config: &NodeConfig) {
         let Some(tenure) = &mut self.tenure else { return };
-        match *effect {
+        for &id in &command.ttl_changes {
+            match store.lease(id) {
+                Some(lease) if lease.granted == store.applied() => {
+                    tenure.restart(id, lease.granted, lease.ttl_ms, lease.granted, config);
+                }
+                // The key has returned to its lease.
+                Some(_) => {}
+                None => tenure.remove(id),
+            }
+        }
+        match command.outcome.effect {
             Effect::Granted { lease: id } => {
                 let lease = store.lease(id).expect("a lease that was just granted must be in the store");
                 tenure.restart(id, lease.granted, lease.ttl_ms, lease.granted, config);

@@ -250,6 +250,10 @@ impl From<&Refusal> for Error {
                 Reason::LeaseFull,
                 format!("lease {lease} is at its limit of {MAX_LEASE_KEYS} keys: grant another lease"),
             ),
+            Refusal::LeaseOfOtherKey(lease) => Self::new(
+                Reason::LeaseFull,
+                format!("lease {lease} is the TTL of another key: grant a lease to share it between keys"),
+            ),
             Refusal::NoKey(key) => Self::new(
                 Reason::KeyNotFound,
                 format!("key {} not found: keep_value and keep_lease need an existing key", quote(key)),

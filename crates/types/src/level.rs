@@ -77,13 +77,15 @@ pub fn new_cluster_warning(feature_level: u32) -> Option<String> {
 pub enum Feature {
     /// The history takes at most half of the capacity.
     HistoryLeavesHalf,
+    /// A Set can give its key a TTL.
+    KeyTtl,
 }
 
 impl Feature {
     /// The level that enables the feature.
     pub const fn level(self) -> u32 {
         match self {
-            Self::HistoryLeavesHalf => 4,
+            Self::HistoryLeavesHalf | Self::KeyTtl => 4,
         }
     }
 

@@ -511,6 +511,7 @@ impl<'m> Trial<'m> {
                 Attachment::None => LeaseId::NONE,
                 Attachment::Kept => prev.as_ref().map_or(LeaseId::NONE, |prev| prev.lease),
                 Attachment::To(lease) => lease,
+                Attachment::Ttl { .. } => unreachable!("the simulated clients grant their leases"),
             },
         };
         self.left.insert(key.clone(), Some(versioned));

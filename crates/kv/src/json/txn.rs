@@ -8,7 +8,8 @@
 //! ```
 //!
 //! The JSON is written without whitespace. Bytes are text or base64, as in other commands: `end64` is `end` in base64.
-//! A SET in a transaction may have a `lease`; `keep_lease` and `keep_value` keep the key's current lease or value.
+//! A SET in a transaction may have a `lease` or a `ttl_ms`; `keep_lease` and `keep_value` keep the key's current lease
+//! or value.
 
 use std::io::Write as _;
 
@@ -111,6 +112,7 @@ fn append_op<'a>(op: &'a Op, json: &mut Vec<u8>, raw: &mut RawValues<'a>) {
             }
             match lease {
                 Attachment::None => {}
+                Attachment::Ttl { ttl_ms } => append_more(json, format_args!(r#""ttl_ms":{ttl_ms}"#)),
                 Attachment::Kept => append_flag(json, "keep_lease", true),
                 Attachment::To(lease) => append_more(json, format_args!(r#""lease":{lease}"#)),
             }
@@ -237,6 +239,7 @@ struct RawOp<'a> {
     prev_kv: Option<bool>,
     lease: Option<LeaseId>,
     keep_lease: Option<bool>,
+    ttl_ms: Option<u64>,
     keep_value: Option<bool>,
     if_lease: Option<LeaseId>,
     large: Option<usize>,
@@ -315,11 +318,15 @@ fn decode_op(raw: RawOp<'_>, rest: &mut &[u8]) -> Result<Op, CommandError> {
                 (None, false) => return Err(missing("value")),
                 (value, _) => value,
             };
-            let lease = match (raw.lease, raw.keep_lease.unwrap_or_default()) {
-                (Some(_), true) => return Err(CommandError::Unexpected { command, field: "keep_lease" }),
-                (None, true) => Attachment::Kept,
-                (Some(LeaseId::NONE) | None, false) => Attachment::None,
-                (Some(lease), false) => Attachment::To(lease),
+            let lease = match (raw.lease, raw.keep_lease.unwrap_or_default(), raw.ttl_ms) {
+                (None, false, Some(ttl_ms)) => Attachment::Ttl { ttl_ms },
+                (_, _, Some(_)) => return Err(CommandError::Unexpected { command, field: "ttl_ms" }),
+                (Some(_), true, None) => {
+                    return Err(CommandError::Unexpected { command, field: "keep_lease" });
+                }
+                (None, true, None) => Attachment::Kept,
+                (Some(LeaseId::NONE) | None, false, None) => Attachment::None,
+                (Some(lease), false, None) => Attachment::To(lease),
             };
             Op::Set { key: key()?, value, lease, prev_kv }
         }
@@ -376,6 +383,7 @@ fn stray_field(raw: &RawOp<'_>, command: &'static str) -> Option<&'static str> {
         ("prev_kv", raw.prev_kv.is_some(), &[SET, DELETE, DELETE_RANGE]),
         ("lease", raw.lease.is_some(), &[SET]),
         ("keep_lease", raw.keep_lease.is_some(), &[SET]),
+        ("ttl_ms", raw.ttl_ms.is_some(), &[SET]),
         ("keep_value", raw.keep_value.is_some(), &[SET]),
         ("if_lease", raw.if_lease.is_some(), &[TXN]),
         ("compare", raw.compare.is_some(), &[TXN]),

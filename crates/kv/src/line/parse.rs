@@ -241,6 +241,8 @@ struct RawLease {
     #[serde(default)]
     owner: u64,
     label: Option<Label>,
+    #[serde(default, rename = "key_ttl")]
+    is_key_ttl: bool,
 }
 
 #[derive(Deserialize)]
@@ -351,13 +353,23 @@ fn parse_lease_clock(line: &[u8]) -> Result<OwnedLine, String> {
 }
 
 fn parse_lease(line: &[u8]) -> Result<OwnedLine, String> {
-    let RawLease { lease, granted, granted_revision, ttl_ms, left_ms, measured_at_ms, owner, label } =
-        parse_json(line)?;
+    let RawLease {
+        lease,
+        granted,
+        granted_revision,
+        ttl_ms,
+        left_ms,
+        measured_at_ms,
+        owner,
+        label,
+        is_key_ttl,
+    } = parse_json(line)?;
     if lease == LeaseId::NONE || left_ms > ttl_ms {
         return Err("invalid lease: the id is 0, or left_ms exceeds ttl_ms".to_owned());
     }
     let label = label.map(Arc::new);
-    let details = Lease { granted, granted_revision, ttl_ms, left_ms, measured_at_ms, owner, label };
+    let details =
+        Lease { granted, granted_revision, ttl_ms, left_ms, measured_at_ms, owner, label, is_key_ttl };
     Ok(Line::Lease(lease, details))
 }
 

@@ -88,6 +88,7 @@ impl StoredValue {
             Attachment::None => LeaseId::NONE,
             Attachment::Kept => prev.map_or(LeaseId::NONE, |prev| prev.lease()),
             Attachment::To(lease) => lease,
+            Attachment::Ttl { .. } => unreachable!("the lease for a TTL is created before its key is set"),
         };
         let versioned = |value| VersionedValue { value, create_revision, mod_revision: next, version, lease };
         match (value, prev) {
@@ -220,7 +221,7 @@ impl Store {
                 } else if let Some(refusal) = self.quota_refusal(user, |_| Growth::for_lease()) {
                     Effect::Refused(refusal)
                 } else {
-                    let owner = user.filter(|_| self.enabled_access().is_some()).map_or(0, owner_id);
+                    let owner = self.lease_owner(user);
                     let label = label.map(Arc::new);
                     let granted = Lease {
                         granted: index,
@@ -230,6 +231,7 @@ impl Store {
                         measured_at_ms: 0,
                         owner,
                         label,
+                        is_key_ttl: false,
                     };
                     self.leases.put(lease, granted);
                     Effect::Granted { lease }
@@ -262,8 +264,14 @@ impl Store {
                 unreachable!("an Authenticated or Idempotent command was not unwrapped before execution")
             }
         };
+        self.leases.end_vacated();
         self.record_changes(user, before, max_trimmed);
         Outcome { revision: self.revision, effect }
+    }
+
+    /// The [`Lease::owner`] of a lease that `user` creates.
+    pub(super) fn lease_owner(&self, user: Option<&str>) -> u64 {
+        if self.enabled_access().is_some() { user.map_or(0, owner_id) } else { 0 }
     }
 
     fn publish(&mut self, publication: Publication) {
@@ -406,12 +414,13 @@ impl Store {
         }
         let mut decisions = plan.decisions.into_iter();
         let mut past_pages = plan.past_pages.into_iter();
-        Effect::Txn(self.execute_txn(txn, next, &mut decisions, &mut past_pages, &mut 0))
+        Effect::Txn(self.execute_txn(user, txn, next, &mut decisions, &mut past_pages, &mut 0))
     }
 
     /// Runs the operations of a planned transaction. `listed_bytes` is the total size returned by Lists so far.
     fn execute_txn(
         &mut self,
+        user: Option<&str>,
         txn: &Txn,
         next: Revision,
         decisions: &mut impl Iterator<Item = bool>,
@@ -425,7 +434,11 @@ impl Store {
         for operation in operations {
             effects.push(match operation {
                 Op::Set { key, value, lease, prev_kv } => {
-                    let prev = self.set(key, value.clone(), *lease, next);
+                    let lease = match *lease {
+                        Attachment::Ttl { ttl_ms } => Attachment::To(self.start_ttl(user, key, ttl_ms, next)),
+                        Attachment::None | Attachment::Kept | Attachment::To(_) => *lease,
+                    };
+                    let prev = self.set(key, value.clone(), lease, next);
                     OpEffect::Set {
                         prev: prev.filter(|_| *prev_kv).map(|prev| prev.to_versioned().with_key(key)),
                     }
@@ -461,7 +474,7 @@ impl Store {
                     OpEffect::Listed(page)
                 }
                 Op::Txn(inner) => {
-                    OpEffect::Txn(self.execute_txn(inner, next, decisions, past_pages, listed_bytes))
+                    OpEffect::Txn(self.execute_txn(user, inner, next, decisions, past_pages, listed_bytes))
                 }
             });
         }
@@ -479,6 +492,7 @@ impl Store {
     fn advance(&mut self, index: LogIndex) {
         assert_eq!(index, self.applied.next(), "entries must be applied in order, exactly once");
         self.applied = index;
+        self.leases.take_ttl_changes();
     }
 
     /// Returns the key's mod_revision (0 if the key does not exist) if it differs from `wanted`.

@@ -105,6 +105,9 @@ impl Model {
             Command::Idempotent(request_id, command) => (Some(request_id), &**command),
             command => (None, command),
         };
+        if plain.feature().is_some_and(|feature| !store.is_enabled(feature)) {
+            return Outcome { revision: self.revision(), effect: Effect::Refused(Refusal::UpgradeRequired) };
+        }
         if let Some(refusal) = self.auth_refusal(user_ref, plain) {
             return Outcome { revision: self.revision(), effect: Effect::Refused(refusal) };
         }
@@ -194,12 +197,12 @@ impl Model {
                 Effect::ConditionFailed { found: found(key) }
             }
             Command::Set { key, value, .. } => {
-                Effect::Set { prev: self.set(key, Some(value), Attachment::None).map(Into::into) }
+                Effect::Set { prev: self.set(user, key, Some(value), Attachment::None).map(Into::into) }
             }
             Command::Delete { key, .. } => Effect::Deleted { prev: self.delete(key) },
             Command::Txn(txn) => match before.refusal(user, txn).or_else(|| before.unreadable(store, txn)) {
                 Some(refusal) => Effect::Refused(refusal),
-                None => Effect::Txn(self.run_txn(txn, &before)),
+                None => Effect::Txn(self.run_txn(user, txn, &before)),
             },
             Command::CompactTombstones { .. } => Effect::Noted,
             &Command::Compact { revision }
@@ -253,6 +256,7 @@ impl Model {
                         measured_at_ms: 0,
                         owner,
                         label,
+                        is_key_ttl: false,
                     },
                 );
                 Effect::Granted { lease }
@@ -291,6 +295,8 @@ impl Model {
                 unreachable!("the caller should have unwrapped the user and request id")
             }
         };
+        self.leases
+            .retain(|id, lease| !lease.is_key_ttl || self.map.values().any(|stored| stored.lease == *id));
         if !self.changed.is_empty() {
             self.changes += 1;
             self.past.record(self.revision(), user, &std::mem::take(&mut self.changed), &self.map);
@@ -410,6 +416,12 @@ impl Model {
                 }
                 Attachment::To(lease) if is_gone(lease) => Some(Refusal::NoLease(*lease)),
                 Attachment::To(lease) if !self.may_attach(user, *lease) => Some(Refusal::Forbidden),
+                Attachment::To(lease)
+                    if self.leases[lease].is_key_ttl
+                        && self.map.get(key).is_none_or(|stored| stored.lease != *lease) =>
+                {
+                    Some(Refusal::LeaseOfOtherKey(*lease))
+                }
                 _ => None,
             },
             Op::Txn(inner) => self.refusal(user, inner),
@@ -427,12 +439,12 @@ impl Model {
             && self.leases.keys().all(|id| store.attached_keys(*id).eq(keys(*id)))
     }
 
-    fn run_txn(&mut self, txn: &Txn, before: &Self) -> TxnEffect {
+    fn run_txn(&mut self, user: Option<&str>, txn: &Txn, before: &Self) -> TxnEffect {
         let succeeded = txn.compare.iter().all(|compare| before.holds(compare));
         let operations = if succeeded { &txn.success } else { &txn.failure };
         let effects = operations.iter().map(|operation| match operation {
             Op::Set { key, value, lease, prev_kv } => {
-                let prev = self.set(key, value.as_ref(), *lease).filter(|_| *prev_kv);
+                let prev = self.set(user, key, value.as_ref(), *lease).filter(|_| *prev_kv);
                 OpEffect::Set { prev: prev.map(|prev| prev.with_key(key)) }
             }
             Op::Delete { key, prev_kv } => {
@@ -449,12 +461,18 @@ impl Model {
             }
             Op::Get { key } => OpEffect::Got(self.map.get(key).map(|stored| stored.clone().with_key(key))),
             Op::List(selection) => OpEffect::Listed(self.listed(selection)),
-            Op::Txn(inner) => OpEffect::Txn(self.run_txn(inner, before)),
+            Op::Txn(inner) => OpEffect::Txn(self.run_txn(user, inner, before)),
         });
         TxnEffect { succeeded, effects: effects.collect() }
     }
 
-    fn set(&mut self, key: &Bytes, value: Option<&Bytes>, lease: Attachment) -> Option<VersionedValue> {
+    fn set(
+        &mut self,
+        user: Option<&str>,
+        key: &Bytes,
+        value: Option<&Bytes>,
+        lease: Attachment,
+    ) -> Option<VersionedValue> {
         let prev = self.map.get(key).cloned();
         let now = Revision::new(2 + self.changes);
         let stored = VersionedValue {
@@ -466,11 +484,28 @@ impl Model {
                 Attachment::None => LeaseId::NONE,
                 Attachment::Kept => prev.as_ref().map_or(LeaseId::NONE, |prev| prev.lease),
                 Attachment::To(lease) => lease,
+                Attachment::Ttl { ttl_ms } => self.start_ttl(user, key, ttl_ms),
             },
         };
         self.map.insert(key.clone(), stored);
         self.changed.push(key.clone());
         prev
+    }
+
+    fn start_ttl(&mut self, user: Option<&str>, key: &Bytes, ttl_ms: u64) -> LeaseId {
+        let granted = LogIndex::new(self.commands);
+        let id = super::ttl::ttl_lease_id(granted, key, |id| self.leases.contains_key(&id));
+        let lease = Lease {
+            granted,
+            granted_revision: self.revision(),
+            ttl_ms,
+            left_ms: ttl_ms,
+            owner: if self.auth.access().enabled { user.map_or(0, owner_id) } else { 0 },
+            is_key_ttl: true,
+            ..Lease::default()
+        };
+        self.leases.insert(id, lease);
+        id
     }
 
     fn delete(&mut self, key: &Bytes) -> Option<VersionedValue> {

@@ -169,6 +169,9 @@ impl Store {
             Some(_) => {}
         }
         let is_attached = stored.is_some_and(|stored| stored.lease() == lease);
+        if !is_attached && self.leases.is_key_ttl(lease) {
+            return Some(Refusal::LeaseOfOtherKey(lease));
+        }
         (!is_attached && !plan.is_large && self.leases.is_full(lease)).then_some(Refusal::LeaseFull(lease))
     }
 

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use lograft_types::LeaseId;
 
 use super::Store;
+use super::ttl::Turnover;
 use crate::access::Resources;
 use crate::auth_state::Quota;
 use crate::capacity::MAX_SMALL_GROWTH_BYTES;
@@ -28,7 +29,10 @@ pub(super) struct Growth<'c> {
     keys: BTreeMap<&'c Bytes, Option<usize>>,
     /// The ranges that the command deletes.
     removed: Vec<KeyRange>,
+    /// The number of leases that the command creates.
     leases: u64,
+    /// The number of TTL leases that it ends, by owner. Counted only if it can create any.
+    ended_leases: BTreeMap<u64, u64>,
     /// The memory for attaching keys that have no lease yet.
     attached_bytes: u64,
 }
@@ -110,12 +114,34 @@ impl Quota {
         totals: &OnceCell<RunningTotals<'g>>,
         work: &mut usize,
     ) -> Option<(&'static str, u64)> {
-        let Self { limit, writable, owners } = self;
-        if growth.leases > 0 {
-            *work += if limit.leases > 0 { owners.len() } else { 0 };
-            let is_exceeded = limit.leases > 0 && self.leases(store) + growth.leases > limit.leases;
-            return is_exceeded.then_some(("leases", limit.leases));
+        self.exceeded_by_data(store, growth, totals, work)
+            .or_else(|| self.exceeded_by_leases(store, growth, work))
+    }
+
+    fn exceeded_by_leases(
+        &self,
+        store: &Store,
+        growth: &Growth<'_>,
+        work: &mut usize,
+    ) -> Option<(&'static str, u64)> {
+        let Self { limit, owners, .. } = self;
+        if growth.leases == 0 || limit.leases == 0 {
+            return None;
         }
+        *work += owners.len();
+        let ended = owners.iter().filter_map(|owner| growth.ended_leases.get(owner)).sum();
+        let added = growth.leases.saturating_sub(ended);
+        (added > 0 && self.leases(store) + added > limit.leases).then_some(("leases", limit.leases))
+    }
+
+    fn exceeded_by_data<'g>(
+        &self,
+        store: &Store,
+        growth: &'g Growth<'_>,
+        totals: &OnceCell<RunningTotals<'g>>,
+        work: &mut usize,
+    ) -> Option<(&'static str, u64)> {
+        let Self { limit, writable, .. } = self;
         if limit.keys == 0 && limit.bytes == 0 {
             return None;
         }
@@ -161,6 +187,15 @@ impl<'c> Growth<'c> {
         let mut growth = Self::default();
         growth.add(txn, &mut decisions.iter().copied(), store);
         growth.removed = joined(growth.removed);
+
+        if txn.has_ttl() {
+            let mut turnover = Turnover::default();
+            turnover.add(txn, &mut decisions.iter().copied(), store);
+            growth.leases = turnover.created.len() as u64;
+            for lease in turnover.ended.iter().filter_map(|id| store.lease(*id)) {
+                *growth.ended_leases.entry(lease.owner).or_default() += 1;
+            }
+        }
         growth
     }
 
@@ -170,7 +205,7 @@ impl<'c> Growth<'c> {
         for operation in if succeeds { &txn.success } else { &txn.failure } {
             match operation {
                 Op::Set { key, value, lease, .. } => {
-                    if matches!(lease, Attachment::To(_))
+                    if matches!(lease, Attachment::To(_) | Attachment::Ttl { .. })
                         && store.get(key).is_none_or(|stored| stored.lease() == LeaseId::NONE)
                     {
                         self.attached_bytes += Leases::ATTACHMENT_BYTES + key.len() as u64;
@@ -196,9 +231,14 @@ impl<'c> Growth<'c> {
         }
     }
 
-    /// Whether the command creates a key or a lease, or attaches a key that had no lease.
+    /// Whether the command creates more leases than it ends.
+    fn adds_leases(&self) -> bool {
+        self.leases > self.ended_leases.values().sum::<u64>()
+    }
+
+    /// Whether the command adds a key or a lease, or attaches a key that had no lease.
     fn creates_anything(&self, store: &Store) -> bool {
-        self.leases > 0
+        self.adds_leases()
             || self.attached_bytes > 0
             || self.keys.iter().any(|(key, value_bytes)| value_bytes.is_some() && store.get(key).is_none())
     }
@@ -258,7 +298,7 @@ impl Store {
         // The estimate is not additive, so only totals can be compared.
         let before = self.total_usage();
         let after_bytes = (before + added - removed).memory_bytes() + growth.attached_bytes;
-        if growth.leases == 0 && after_bytes <= before.memory_bytes() {
+        if !growth.adds_leases() && after_bytes <= before.memory_bytes() {
             return None;
         }
 

@@ -1,6 +1,7 @@
 mod capacity;
 mod eviction;
 mod history;
+mod ttl;
 
 use bytes::Bytes;
 use proptest::prelude::*;

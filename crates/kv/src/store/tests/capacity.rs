@@ -237,3 +237,18 @@ fn the_operators_limit_holds_within_a_quota() {
         assert_eq!(store.history_status().limit_bytes, expected);
     }
 }
+
+#[test]
+fn a_full_store_replaces_a_ttl_but_adds_none() {
+    let with_ttl = |key| {
+        let set =
+            Op::Set { key: bytes(key), value: None, lease: Attachment::Ttl { ttl_ms: 1000 }, prev_kv: false };
+        Command::Txn(Txn { success: vec![set], ..Txn::default() })
+    };
+    let mut store = small_store();
+    apply(&mut store, &set("hot", ""));
+    apply(&mut store, &with_ttl("hot"));
+    fill(&mut store, &"v".repeat(50_000));
+    assert!(apply(&mut store, &with_ttl("hot")).is_change());
+    assert!(matches!(apply(&mut store, &with_ttl("k/0")), Effect::Refused(Refusal::MemoryFull { .. })));
+}

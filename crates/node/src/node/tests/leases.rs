@@ -507,3 +507,38 @@ fn a_leader_that_skips_its_idle_ticks_logs_a_deadline_at_the_same_time() {
     };
     assert_eq!(checkpoint(|bench| bench.node.idle_ticks().unwrap()), checkpoint(|_| 1));
 }
+
+fn set_with(lease: Attachment) -> ClientRequest {
+    let set = Op::Set { key: "k".into(), value: Some(Bytes::new()), lease, prev_kv: false };
+    ClientRequest::Write(Command::Txn(Txn { success: vec![set], ..Txn::default() }))
+}
+
+#[test]
+fn a_ttl_does_not_reach_the_log_below_its_feature_level() {
+    let mut bench = alone();
+    let last = bench.node.raft().last();
+    let token = bench.ask(set_with(Attachment::Ttl { ttl_ms: 1000 }));
+    assert!(matches!(bench.response_to(token), Some(Err(RequestError::NotUnderstood { needed: 4 }))));
+    assert_eq!(bench.node.raft().last(), last);
+}
+
+#[test]
+fn a_key_has_the_timer_of_its_last_ttl_and_no_other() {
+    let mut bench = Bench::new(&[N1]);
+    bench.node.config.feature_level = lograft_types::level::CURRENT;
+    pass(&mut bench, 200);
+    for lease in [
+        Attachment::Ttl { ttl_ms: 60_000 },
+        Attachment::Ttl { ttl_ms: 600 },
+        Attachment::Ttl { ttl_ms: 1000 },
+        Attachment::Kept,
+    ] {
+        bench.ask(set_with(lease));
+        bench.persist();
+        pass(&mut bench, 50);
+        assert!(bench.node.store().get(b"k").is_some());
+    }
+    pass(&mut bench, 3);
+    assert!(bench.node.store().get(b"k").is_none());
+    assert_eq!(bench.node.lease_clock.next_due_in_ms(), None);
+}

@@ -1,0 +1,131 @@
+//! Tests of keys with a TTL.
+
+use lograft_types::{LeaseId, level};
+
+use super::*;
+use crate::{AccessChange, Attachment, KeyPermission, Op, Refusal, Resources, Role, Txn, UserRef};
+
+const TTL: Attachment = Attachment::Ttl { ttl_ms: 1000 };
+
+fn apply(store: &mut Store, command: &Command) -> Effect {
+    store.apply_command(store.applied().next(), command).effect
+}
+
+fn put(key: &str, lease: Attachment) -> Op {
+    Op::Set { key: bytes(key), value: Some(bytes("v")), lease, prev_kv: false }
+}
+
+fn remove(prefix: &str) -> Op {
+    Op::DeleteRange { range: KeyRange::prefix(&bytes(prefix)), prev_kv: false }
+}
+
+fn txn(success: impl Into<Vec<Op>>) -> Command {
+    Command::Txn(Txn { success: success.into(), ..Txn::default() })
+}
+
+fn grant(lease: LeaseId) -> Command {
+    Command::Grant { lease, ttl_ms: 5000, label: None }
+}
+
+/// A store in which the key `a` has a TTL, and that key's lease.
+fn with_ttl() -> (Store, LeaseId) {
+    let mut store = Store::new();
+    apply(&mut store, &Command::Upgrade { feature_level: level::CURRENT });
+    apply(&mut store, &txn([put("a", TTL)]));
+    let lease = store.get(b"a").unwrap().lease();
+    (store, lease)
+}
+
+#[test]
+fn a_ttl_in_any_branch_needs_its_feature_level() {
+    let mut store = Store::new();
+    apply(&mut store, &Command::Upgrade { feature_level: level::OLDEST });
+    let nested = Op::Txn(Txn { failure: vec![put("a", TTL)], ..Txn::default() });
+    assert_eq!(apply(&mut store, &txn([nested])), Effect::Refused(Refusal::UpgradeRequired));
+}
+
+#[test]
+fn the_lease_ends_when_its_key_leaves_and_a_late_expiry_does_nothing() {
+    let other = LeaseId::new(7);
+    for command in [
+        set("a", ""),
+        delete("a"),
+        txn([remove("a")]),
+        txn([put("a", TTL)]),
+        txn([put("a", Attachment::To(other))]),
+    ] {
+        let (mut store, lease) = with_ttl();
+        let granted = Some(store.applied());
+        apply(&mut store, &grant(other));
+        apply(&mut store, &command);
+        assert!(store.take_ttl_changes().contains(&lease), "{command:?}");
+        let expiry = Command::Revoke { lease, granted };
+        assert_eq!(apply(&mut store, &expiry), Effect::Refused(Refusal::NoLease(lease)), "{command:?}");
+
+        apply(&mut store, &delete("a"));
+        assert!(store.lease_count() == 1 && store.lease(other).is_some(), "{command:?}");
+    }
+}
+
+#[test]
+fn only_its_own_key_can_use_the_lease() {
+    let (mut store, lease) = with_ttl();
+    let same = Attachment::To(lease);
+    let before = store.lease(lease).cloned();
+    for command in [txn([put("b", same)]), txn([remove("a"), put("b", same)])] {
+        assert_eq!(apply(&mut store, &command), Effect::Refused(Refusal::LeaseOfOtherKey(lease)));
+    }
+    for command in [
+        txn([put("a", Attachment::Kept)]),
+        txn([remove("a"), put("a", same)]),
+        txn([put("a", TTL), put("a", same)]),
+    ] {
+        assert!(apply(&mut store, &command).is_change());
+        assert_eq!((store.lease(lease), store.lease_count()), (before.as_ref(), 1));
+    }
+}
+
+#[test]
+fn an_id_that_a_client_has_taken_is_skipped() {
+    let (mut store, _) = with_ttl();
+    let taken = crate::store::ttl::ttl_lease_id(store.applied().next().next(), b"b", |_| false);
+    apply(&mut store, &grant(taken));
+    apply(&mut store, &txn([put("b", TTL)]));
+    assert_eq!((store.count_attached(taken), store.lease_count()), (0, 3));
+}
+
+#[test]
+fn a_quota_counts_the_leases_that_its_role_gains() {
+    let (mut store, _) = with_ttl();
+    let quota = Resources { keys: 3, leases: 1, ..Resources::default() };
+    let role = Role {
+        keys: vec![KeyPermission::for_prefix("", true, true)],
+        operator: true,
+        quota,
+        ..Role::default()
+    };
+    for name in ["ann", "bob"].map(str::to_owned) {
+        apply(&mut store, &Command::Access(AccessChange::SetRole { name: name.clone(), role: role.clone() }));
+        apply(&mut store, &Command::Access(AccessChange::SetUser { roles: [name.clone()].into(), name }));
+    }
+    apply(&mut store, &Command::Access(AccessChange::Enable));
+
+    for (user, command, exceeded) in [
+        ("ann", txn([put("b", TTL), put("c", TTL)]), Some("leases")),
+        ("ann", txn([put("b", TTL)]), None),
+        ("ann", txn([put("b", TTL)]), None),
+        ("ann", txn([put("a", TTL)]), Some("leases")),
+        ("ann", txn([remove("b"), put("c", TTL)]), None),
+        ("bob", txn([put("c", Attachment::Kept)]), None),
+        ("ann", txn([put("b", TTL)]), Some("leases")),
+        ("bob", txn([put("c", TTL)]), None),
+        ("ann", txn([put("b", TTL), put("d", Attachment::None)]), Some("keys")),
+        ("ann", txn([put("b", TTL)]), None),
+    ] {
+        let command = Command::Authenticated(UserRef::User(user.to_owned()), Box::new(command));
+        match apply(&mut store, &command) {
+            Effect::Refused(Refusal::OverQuota { resource, .. }) => assert_eq!(Some(&*resource), exceeded),
+            effect => assert!(effect.is_change() && exceeded.is_none(), "{command:?}: {effect:?}"),
+        }
+    }
+}

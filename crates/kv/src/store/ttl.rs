@@ -1,0 +1,116 @@
+//! Keys with a TTL. Each has a [lease of its own](Lease::is_key_ttl), which expires like any other.
+//!
+//! Every write with a TTL creates a new lease, so an expiry or a checkpoint that was proposed for the previous write
+//! cannot affect it. The previous lease ends in the same command, and limits count only the difference.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use lograft_types::{LeaseId, LogIndex, Revision};
+use twox_hash::XxHash3_128;
+
+use super::Store;
+use crate::lease::{Attachment, Lease};
+use crate::txn::{Op, Txn};
+
+/// The TTL leases that a transaction would create and end.
+#[derive(Debug, Default)]
+pub(super) struct Turnover<'t> {
+    /// The keys that get a new lease.
+    pub(super) created: BTreeSet<&'t Bytes>,
+    pub(super) ended: BTreeSet<LeaseId>,
+}
+
+impl<'t> Turnover<'t> {
+    /// Adds a transaction. `decisions` holds the branch taken by it and each nested one, in order.
+    pub(super) fn add(&mut self, txn: &'t Txn, decisions: &mut impl Iterator<Item = bool>, store: &Store) {
+        let succeeds =
+            decisions.next().expect("the plan should have a decision for each executed transaction");
+        for operation in if succeeds { &txn.success } else { &txn.failure } {
+            match operation {
+                Op::Set { key, lease: Attachment::None, .. } | Op::Delete { key, .. } => {
+                    self.detach(key, store)
+                }
+                Op::Set { key, lease: Attachment::To(lease), .. } => {
+                    self.detach(key, store);
+                    self.ended.remove(lease);
+                }
+                Op::Set { key, lease: Attachment::Ttl { .. }, .. } => {
+                    self.detach(key, store);
+                    self.created.insert(key);
+                }
+                Op::DeleteRange { range, .. } => {
+                    self.created.retain(|key| !range.contains(key));
+                    let leases = store.range(range).map(|(_, stored)| stored.lease());
+                    self.ended.extend(leases.filter(|id| store.leases.is_key_ttl(*id)));
+                }
+                Op::Txn(inner) => self.add(inner, decisions, store),
+                Op::Set { lease: Attachment::Kept, .. } | Op::Get { .. } | Op::List(_) => {}
+            }
+        }
+    }
+
+    fn detach(&mut self, key: &Bytes, store: &Store) {
+        self.created.remove(key);
+        self.ended.extend(store.ttl_lease(key));
+    }
+}
+
+/// Returns the id of the TTL lease that the entry at `index` creates for `key`. Must never change.
+///
+/// A hash avoids the small ids that people choose. It fits into an `i64`, for languages without unsigned integers.
+pub(super) fn ttl_lease_id(index: LogIndex, key: &[u8], is_taken: impl Fn(LeaseId) -> bool) -> LeaseId {
+    let mut number = XxHash3_128::oneshot(&[&index.get().to_le_bytes(), key].concat()) as u64;
+    loop {
+        let id = LeaseId::new(number & i64::MAX as u64);
+        if id != LeaseId::NONE && !is_taken(id) {
+            return id;
+        }
+        number = number.wrapping_add(1);
+    }
+}
+
+impl Store {
+    /// Returns the TTL leases that the last command may have created or ended, for the leader's timers. A second call
+    /// returns none.
+    pub fn take_ttl_changes(&mut self) -> Vec<LeaseId> {
+        self.leases.take_ttl_changes()
+    }
+
+    /// An upper bound on how much a transaction raises the number of leases, whichever comparisons hold.
+    pub fn max_added_leases(&self, txn: &Txn) -> usize {
+        let added = |operation: &Op| match operation {
+            Op::Set { key, lease: Attachment::Ttl { .. }, .. } => usize::from(self.ttl_lease(key).is_none()),
+            Op::Txn(inner) => self.max_added_leases(inner),
+            Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } | Op::Get { .. } | Op::List(_) => 0,
+        };
+        usize::max(txn.success.iter().map(added).sum(), txn.failure.iter().map(added).sum())
+    }
+
+    fn ttl_lease(&self, key: &[u8]) -> Option<LeaseId> {
+        let id = self.get(key)?.lease();
+        self.leases.is_key_ttl(id).then_some(id)
+    }
+
+    /// Creates the TTL lease for a key that `user` is about to write at revision `next`.
+    pub(super) fn start_ttl(
+        &mut self,
+        user: Option<&str>,
+        key: &[u8],
+        ttl_ms: u64,
+        next: Revision,
+    ) -> LeaseId {
+        let id = ttl_lease_id(self.applied, key, |id| self.lease(id).is_some());
+        let lease = Lease {
+            granted: self.applied,
+            // An earlier operation of the transaction may have raised the store's revision already.
+            granted_revision: Revision::new(next.get() - 1),
+            ttl_ms,
+            left_ms: ttl_ms,
+            owner: self.lease_owner(user),
+            ..Lease::default()
+        };
+        self.leases.start_ttl(id, lease);
+        id
+    }
+}
