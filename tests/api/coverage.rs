@@ -108,8 +108,10 @@ fn the_write_table_covers_all_writes_of_keys() {
         "ListRequest.",
     ];
     let other_services = ["History.", "Lease.", "Cluster.", "Auth."];
+    // The model cannot predict the id of the lease: see `in_process::ttl`.
+    let ttl = "SetRequest.ttl_ms";
     let calls = writes::cases().into_iter().map(|case| case.call(1, Some("id")));
-    assert_covers(methods(), calls, &[&reads[..], &other_services, &[PIPELINE]].concat());
+    assert_covers(methods(), calls, &[&reads[..], &other_services, &[PIPELINE, ttl]].concat());
 }
 
 #[test]

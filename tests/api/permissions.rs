@@ -174,7 +174,7 @@ fn operations() -> Vec<(&'static str, &'static str, String, Needs)> {
         add("Kv/Delete", "delete", &[key, &[prev_kv]], needs);
         add("Kv/DeleteRange", "delete_range", &[&RANGES[..2], &[prev_kv]], needs);
     }
-    add("Kv/Set", "set", &[key, &["value:'v' lease:7"]], WRITES);
+    add("Kv/Set", "set", &[key, &["value:'v' lease:7", "value:'v' ttl_ms:3600000"]], WRITES);
     all
 }
 

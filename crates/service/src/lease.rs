@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lograft_actor::tenants::{Pool, PoolPermit, is_fair};
-use lograft_kv::{Command, Effect, KeyValue, Label, Lease, PermissionRules, Store, owner_id};
+use lograft_kv::{Command, Effect, KeyValue, Label, Lease, PermissionRules, Store, Txn, owner_id};
 use lograft_node::limits::MAX_LIST_BYTES;
 use lograft_node::{ClientRequest, Consistency, Header, LeaseTime, ResponseBody};
+use lograft_types::level::Feature;
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Reason};
 
 use crate::admission::Work;
@@ -25,6 +26,9 @@ const LEASE_INFO_BYTES: usize = MAX_LEASE_NAME_BYTES + 128;
 
 /// The maximum size of one entry in a list of lease ids, as JSON.
 const LEASE_ID_BYTES: usize = 32;
+
+/// The name under which a [TTL lease](Lease::is_key_ttl) is listed.
+const KEY_TTL_NAME: &str = "key TTL";
 
 /// One page of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,11 +85,7 @@ impl Service {
         ttl_ms: u64,
         name: String,
     ) -> Result<Reply<LeaseId>, Error> {
-        let max_ttl_ms = self.limits().max_lease_ttl_ms;
-        if ttl_ms == 0 || ttl_ms > max_ttl_ms {
-            let message = format!("ttl_ms is {ttl_ms}, but must be 1 to {max_ttl_ms} (--max-lease-ttl)");
-            return Err(Error::invalid(message));
-        }
+        validate::ttl(ttl_ms, self.limits())?;
         if name.len() > MAX_LEASE_NAME_BYTES {
             let message = format!("name is {} bytes, the limit is {MAX_LEASE_NAME_BYTES}", name.len());
             return Err(Error::invalid(message));
@@ -93,7 +93,7 @@ impl Service {
         // A random id fits into an `i64`, for client languages without unsigned integers.
         let lease = id.unwrap_or_else(|| LeaseId::new(rand::random_range(1..=i64::MAX as u64)));
         validate::lease(lease)?;
-        self.check_lease_count(context, lease).await?;
+        self.admit_grant(context, lease).await?;
         let command = Command::Grant { lease, ttl_ms, label: Some(Label { name, since_s: now_s() }) };
         Ok(Reply { header: self.write(context, command).await?.header, value: lease })
     }
@@ -294,22 +294,39 @@ impl Service {
         Ok(Reply { header: response.header, value })
     }
 
-    /// Checks that the user stays within a fair share of the lease limit. Grants that are in flight do not count.
-    async fn check_lease_count(&self, context: &RequestContext, lease: LeaseId) -> Result<(), Error> {
+    /// Checks the lease limit for a transaction that gives keys a TTL.
+    pub(crate) async fn admit_ttls(&self, context: &RequestContext, txn: &Txn) -> Result<(), Error> {
+        let mut view = self.0.node.view(context, Consistency::Serializable).await;
+        // A node that is starting or lagging catches up first, or it would ask for an upgrade that is already complete.
+        if !view.as_ref().is_ok_and(|(_, store)| store.is_enabled(Feature::KeyTtl)) {
+            view = self.0.node.view(context, Consistency::Linearizable).await;
+        }
+        let (_, store) = view.map_err(Error::not_applied)?;
+        self.check_lease_count(context, &store, store.max_added_leases(txn))
+    }
+
+    /// Checks the lease limit for a grant.
+    async fn admit_grant(&self, context: &RequestContext, lease: LeaseId) -> Result<(), Error> {
         let view = ClientRequest::View { consistency: Consistency::Serializable };
         // Skip the check if the local store cannot be read, for example while a snapshot is loading. The leader can
         // still grant the lease.
         let response = self.0.node.request(context, view).await.map(|response| response.body);
         let Ok(ResponseBody::Viewed(store)) = response else { return Ok(()) };
+        // Do not enforce the limit if the lease already exists. The request is then probably a retry, and the client
+        // must learn that its lease exists.
+        self.check_lease_count(context, &store, usize::from(store.lease(lease).is_none()))
+    }
+
+    /// Checks that `added` more leases keep the user within a fair share of the lease limit. Writes that are in flight
+    /// do not count.
+    fn check_lease_count(&self, context: &RequestContext, store: &Store, added: usize) -> Result<(), Error> {
         let limit = self.limits().max_leases;
         let all = store.lease_count();
         let own = context
             .principal
             .known_user(store.enabled_access())
             .map_or(all, |user| store.lease_count_of(user));
-        // Do not enforce the limit if the lease already exists. The request is then probably a retry, and the client
-        // must learn that its lease exists.
-        if store.lease(lease).is_some() || is_fair(Pool::size(limit), all + 1, own + 1) {
+        if added == 0 || is_fair(Pool::size(limit), all + added, own + added) {
             return Ok(());
         }
         Err(Error::overloaded("the quota of leases per user", limit))
@@ -344,11 +361,18 @@ pub(crate) fn describe_leases<'a>(
     let own = user.map(owner_id);
     move |id, lease| {
         let is_open = sees_all || lease.owner == 0 || Some(lease.owner) == own;
+        let label = if lease.is_key_ttl {
+            Some(Label { name: KEY_TTL_NAME.to_owned(), since_s: 0 })
+        } else if is_open {
+            lease.label.as_deref().cloned()
+        } else {
+            None
+        };
         LeaseInfo {
             id,
             ttl_ms: lease.ttl_ms,
             owner: owners.get(&lease.owner).filter(|_| is_open).map(ToString::to_string),
-            label: lease.label.as_ref().filter(|_| is_open).map(|label| Label::clone(label)),
+            label,
             keys: (sees_all || Some(lease.owner) == own).then(|| store.count_attached(id)),
         }
     }

@@ -3,7 +3,7 @@
 //! Every operation validates its own arguments. A front end calls these functions directly in two cases: to get an
 //! error that uses the field names of its wire format, and to check a size before the data has arrived.
 
-use lograft_kv::{CompareTarget, KeyRange, Op, Operand, RequestId, Selection, Txn};
+use lograft_kv::{Attachment, CompareTarget, KeyRange, Op, Operand, RequestId, Selection, Txn};
 use lograft_node::limits::{LARGEST_VALUE_BYTES, Limits, MAX_LIST_BYTES, MAX_LIST_KEYS};
 use lograft_types::{LeaseId, MAX_PRIORITY, MemberChange, Reason, check_name, check_peer_urls};
 
@@ -76,6 +76,15 @@ pub(crate) fn range(range: &KeyRange, limits: &Limits) -> Result<(), Error> {
 /// [`Reason::InvalidRequest`] for the id 0.
 pub fn lease(lease: LeaseId) -> Result<(), Error> {
     if lease.get() == 0 { Err(Error::invalid("lease id must not be 0")) } else { Ok(()) }
+}
+
+/// Checks the TTL of a lease or a key.
+pub(crate) fn ttl(ttl_ms: u64, limits: &Limits) -> Result<(), Error> {
+    let max_ttl_ms = limits.max_lease_ttl_ms;
+    if (1..=max_ttl_ms).contains(&ttl_ms) {
+        return Ok(());
+    }
+    Err(Error::invalid(format!("ttl_ms is {ttl_ms}, but must be 1 to {max_ttl_ms} (--max-lease-ttl)")))
 }
 
 pub(crate) fn request_id(request_id: &RequestId) -> Result<(), Error> {
@@ -210,8 +219,11 @@ pub(crate) fn txn(txn: &mut Txn, limits: &Limits) -> Result<usize, Error> {
 /// the response size limit for each List.
 pub(crate) fn operation(operation: &mut Op, list_bytes: usize, limits: &Limits) -> Result<(), Error> {
     match operation {
-        Op::Set { key: set, value: new, .. } => {
+        Op::Set { key: set, value: new, lease, .. } => {
             key(set, limits)?;
+            if let Attachment::Ttl { ttl_ms } = *lease {
+                ttl(ttl_ms, limits)?;
+            }
             new.as_ref().map_or(Ok(()), |new| value(new.len(), limits))
         }
         Op::Delete { key: named, .. } | Op::Get { key: named } => key(named, limits),

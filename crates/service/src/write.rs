@@ -41,6 +41,11 @@ impl Service {
         let command = self.0.authorizer.authorize_write(context, command).await?;
         self.charge_write(context, &command)?;
         self.0.traffic.write(context, &command);
+        if let Command::Txn(txn) = command.inner()
+            && txn.has_ttl()
+        {
+            Box::pin(self.admit_ttls(context, txn)).await?;
+        }
         let reply = self.attempt(context, &command).await?;
         match reply.value {
             Effect::Refused(refusal) => Box::pin(self.refused(context, command, refusal)).await,

@@ -13,7 +13,7 @@ use prost::Message;
 use tokio_stream::StreamExt;
 
 use super::HandlerResult;
-use super::query::{Query, invalid_value};
+use super::query::Query;
 use super::respond::{self, EVENT_STREAM};
 use crate::call::Call;
 
@@ -124,15 +124,5 @@ pub(super) async fn compact(call: Call, _: Parts, query: Query, _: Bytes) -> Han
 
 /// Returns `since_ms`, which `since` may also give as a duration such as `10m`; 0 if both are absent.
 fn since_ms(query: &Query) -> Result<u64, Error> {
-    match (query.text("since")?, query.number("since_ms")?) {
-        (None, since_ms) => Ok(since_ms.unwrap_or_default()),
-        (Some(_), Some(_)) => Err(Error::invalid("since and since_ms are both given: give one of them")),
-        (Some(text), None) => humantime::parse_duration(text)
-            .ok()
-            .and_then(|duration| u64::try_from(duration.as_millis()).ok())
-            .filter(|since_ms| *since_ms > 0)
-            .ok_or_else(|| {
-                invalid_value("since", text, "a duration of at least 1ms, such as 90s, 10m or 2h")
-            }),
-    }
+    Ok(query.duration_ms("since", "since_ms")?.unwrap_or_default())
 }

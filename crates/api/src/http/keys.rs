@@ -85,6 +85,7 @@ pub(super) async fn put(call: Call, parts: Parts, query: Query, value_bytes: Byt
         lease: query.number("lease")?.unwrap_or_default(),
         if_lease: query.number("if_lease")?,
         keep_lease: query.flag("keep_lease")?,
+        ttl_ms: query.duration_ms("ttl", "ttl_ms")?,
         keep_value: query.flag("keep_value")?,
         request_id: request_id(&parts.headers)?,
         issued_revision: query.number("issued_revision")?.unwrap_or_default(),

@@ -76,7 +76,17 @@ pub(super) const GET: Operation =
 
 pub(super) const SET: Operation = json("set", "Store the body as a key's value", "SetResponse").request(
     "SetRequest",
-    &["if_mod_revision", "prev_kv", "lease", "if_lease", "keep_lease", "keep_value", "issued_revision"],
+    &[
+        "if_mod_revision",
+        "prev_kv",
+        "lease",
+        "if_lease",
+        "keep_lease",
+        "keep_value",
+        "ttl",
+        "ttl_ms",
+        "issued_revision",
+    ],
 );
 
 pub(super) const DELETE: Operation = json("delete", "Delete a key, if it exists", "DeleteResponse")

@@ -118,6 +118,24 @@ impl Query {
             .transpose()
     }
 
+    /// Returns the milliseconds that `name` gives as a duration such as `10m`, or `name_ms` as a number, if present.
+    #[inline(never)]
+    pub(super) fn duration_ms(&self, name: &str, name_ms: &'static str) -> Result<Option<u64>, Error> {
+        let wanted = "a duration of at least 1ms, such as 90s, 10m or 2h";
+        match (self.text(name)?, self.number(name_ms)?) {
+            (None, duration_ms) => Ok(duration_ms),
+            (Some(_), Some(_)) => {
+                Err(Error::invalid(format!("{name} and {name_ms} are both given: give one of them")))
+            }
+            (Some(text), None) => humantime::parse_duration(text)
+                .ok()
+                .and_then(|duration| u64::try_from(duration.as_millis()).ok())
+                .filter(|duration_ms| *duration_ms > 0)
+                .map(Some)
+                .ok_or_else(|| invalid_value(name, text, wanted)),
+        }
+    }
+
     /// Parses a boolean parameter. A name without a value means true.
     #[inline(never)]
     pub(super) fn flag(&self, name: &'static str) -> Result<bool, Error> {

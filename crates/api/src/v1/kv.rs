@@ -4,7 +4,7 @@ use bytes::Bytes;
 use lograft_kv::{Attachment, KeyRange, KeyValue, Page, Revisions, Selection, Sort};
 use lograft_node::Limits;
 use lograft_node::limits::MAX_LIST_BYTES;
-use lograft_proto::v1;
+use lograft_proto::{TTL_GUARD_LEASE, v1};
 use lograft_service::{DeleteRange, Error, Reply, WriteOptions};
 use lograft_types::{LeaseId, Revision};
 
@@ -92,11 +92,17 @@ impl Call {
 
 /// Extracts the key, the value (`None` with `keep_value`) and the lease of a Set.
 pub(super) fn set_arguments(set: v1::SetRequest) -> Result<(Bytes, Option<Bytes>, Attachment), Error> {
-    let lease = match (set.lease, set.keep_lease) {
-        (0, false) => Attachment::None,
-        (0, true) => Attachment::Kept,
-        (lease, false) => Attachment::To(LeaseId::new(lease)),
-        (_, true) => return Err(Error::invalid("lease and keep_lease are both given: give one of them")),
+    let lease = match (set.lease, set.keep_lease, set.ttl_ms) {
+        (0, false, None) => Attachment::None,
+        (0, true, None) => Attachment::Kept,
+        (lease, false, None) => Attachment::To(LeaseId::new(lease)),
+        (_, true, None) => {
+            return Err(Error::invalid("lease and keep_lease are both given: give one of them"));
+        }
+        (0, false, Some(ttl_ms)) | (TTL_GUARD_LEASE, true, Some(ttl_ms)) => Attachment::Ttl { ttl_ms },
+        (_, _, Some(_)) => {
+            return Err(Error::invalid("a TTL is given with lease or keep_lease: give one of them"));
+        }
     };
     let key = either("key", (set.key, set.key_bytes))?;
     let value = either("value", (set.value, set.value_bytes))?;

@@ -51,6 +51,7 @@ fn query(operation: &Operation, name: &str, schemas: &Schemas) -> (Value, String
             );
         }
         ("since", None) => (non_empty(), "Like `since_ms`, as a duration such as `90s`, `10m` or `2h`."),
+        ("ttl", None) => (non_empty(), "Like `ttl_ms`, as a duration such as `90s`, `10m` or `2h`."),
         ("serializable", None) => (json!({ "type": "boolean" }), "For /health: check only what /livez does."),
         ("verbose", None) => (json!({ "type": "boolean" }), "For /readyz: list each check."),
         ("exclude", None) => (
