@@ -19,7 +19,7 @@ use super::{lease, output, render};
 use lograft_client::v1::list_request::Sort;
 use lograft_client::v1::op::Op;
 use lograft_client::v1::op_result::Result as OpResult;
-use lograft_client::{Client, Error, Outcome, v1};
+use lograft_client::{Client, Error, v1};
 
 /// The key-value subcommands, flattened into the top level of the command line.
 #[derive(Debug, Subcommand)]
@@ -155,9 +155,9 @@ pub struct SetArgs {
     /// Attach the key to this lease; the key is deleted when the lease expires or is revoked
     #[arg(long, value_name = "LEASE", default_value_t = 0, hide_default_value = true)]
     pub lease: u64,
-    /// Delete the key after this time, such as 10m; each use grants a lease, so prefer --lease for frequent writes
+    /// Delete the key after this time, such as 10m
     #[arg(long, value_name = "DURATION", value_parser = lease::ttl)]
-    #[arg(conflicts_with_all = ["lease", "keep_lease", "request_id"])]
+    #[arg(conflicts_with_all = ["lease", "keep_lease"])]
     pub ttl: Option<Duration>,
     /// Keep the key's current lease
     #[arg(long, conflicts_with = "lease")]
@@ -376,6 +376,7 @@ fn set(args: &SetArgs) -> Result<(), Failure> {
         if_lease: args.if_lease,
         lease: args.lease,
         keep_lease: args.keep_lease,
+        ttl_ms: args.ttl.map(|ttl| ttl.as_millis().try_into().unwrap_or(u64::MAX)),
         keep_value: args.keep_value,
         request_id: args.request_id.clone().unwrap_or_default(),
         prev_kv: args.prev_kv,
@@ -385,33 +386,16 @@ fn set(args: &SetArgs) -> Result<(), Failure> {
     output::print_stored(args.client.write_out, &render::set(args.client.write_out, answer))
 }
 
-/// Sends a Set with `--ttl` and `--if-value`. Unlike [`Client::set`], it combines them with every field of the request.
+/// Sends a Set with `--if-value`. Unlike [`Client::set`], it combines that with every field of the request.
 async fn send_set(
     client: &Client,
     args: &SetArgs,
-    mut request: v1::SetRequest,
+    request: v1::SetRequest,
 ) -> Result<v1::SetResponse, Failure> {
-    if let Some(ttl) = args.ttl {
-        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        let granted =
-            client.raw().grant(v1::GrantRequest { ttl_ms, id: 0, name: "set --ttl".to_owned() }).await;
-        request.lease = match granted {
-            Err(Error::UnknownOutcome(_)) => {
-                return Err(Failure::error("not applied: no lease for --ttl was granted in time"));
-            }
-            granted => granted?.id,
-        };
-    }
-    let lease = request.lease;
     let written = match &args.if_value {
         Some(expected) => set_if_value(client, request, expected).await,
         None => client.raw().set(request).await,
     };
-    let is_rejected = |error: &Error| error.outcome() == Outcome::NotApplied && !error.is_transient();
-    if args.ttl.is_some() && written.as_ref().is_err_and(is_rejected) {
-        // If revoking the unused lease fails, it expires on its own.
-        let _ = client.raw().revoke(lease).await;
-    }
     written.map_err(|error| write_failure(error, args.if_lease.is_some()))
 }
 

@@ -19,7 +19,7 @@ use clap::Args;
 use super::args::ClientArgs;
 use super::exit::{Code, Failure, print_stderr};
 use super::subcommands::{self, INTERRUPTED_WRITE, write_failure};
-use super::{output, render};
+use super::{lease, output, render};
 use lograft_client::v1;
 use lograft_proto::json::parse_txn;
 
@@ -40,7 +40,7 @@ Examples:
 The input has three sections, separated by an empty line: the comparisons, the operations to run if all
 comparisons succeed, and the operations to run otherwise.
 Comparisons: value, version, create, mod or lease of a key, then =, !=, < or >. Operations: put KEY VALUE, get KEY and del KEY;
-get and del take --prefix.
+put takes --ttl DURATION, and get and del take --prefix.
 If a comparison fails, the output begins with FAILURE and the exit code is 8.";
 
 #[derive(Debug, Args)]
@@ -156,6 +156,10 @@ fn operation(words: &[String]) -> Result<v1::Op, String> {
         ["put" | "set", name, value] => {
             Op::Set(v1::SetRequest { key: key(name), value: key(value), ..Default::default() })
         }
+        ["put" | "set", name, value, "--ttl", ttl] | ["put" | "set", "--ttl", ttl, name, value] => {
+            let ttl_ms = Some(lease::ttl(ttl)?.as_millis().try_into().unwrap_or(u64::MAX));
+            Op::Set(v1::SetRequest { key: key(name), value: key(value), ttl_ms, ..Default::default() })
+        }
         ["get", name] => Op::Get(v1::GetRequest { key: key(name), ..Default::default() }),
         ["get", "--prefix", prefix] | ["get", prefix, "--prefix"] => {
             Op::List(v1::ListRequest { prefix: key(prefix), ..Default::default() })
@@ -197,6 +201,7 @@ mod tests {
             ("size(a) = 7", "line 1: \"size\" cannot be compared"),
             ("mod(a) = b", "line 1: \"b\" is not a number"),
             ("\nput a", "line 2: \"put a\" is not an operation"),
+            ("\nput a b --ttl 5", "line 2: \"5\" is not a duration"),
             ("\nput a 'b", "line 2: a quote is not closed"),
             ("\n\n\nget a", "line 4: too many sections: expected comparisons, success and failure"),
         ] {

@@ -13,5 +13,6 @@ mod requests;
 mod snapshots;
 mod stopping;
 mod traces;
+mod ttl;
 mod txn;
 mod watch;

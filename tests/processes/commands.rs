@@ -162,10 +162,12 @@ async fn every_failed_condition_has_the_same_exit_code() {
 async fn a_key_with_a_ttl_expires() {
     let shell = Shell::start().await;
     let mut changes = shell.client.watch("k").start().await.expect("a watch");
-    shell.ok("lograft set k v --ttl 2s").await;
-    for expected in ["Set", "Delete"] {
-        let change = timeout(TIMEOUT, changes.next()).await.expect("the key expires");
-        assert_contains(&format!("{change:?}"), &[expected]);
+    for line in ["lograft set k v --ttl 1s", r"printf '\nput k v --ttl 1s' | lograft txn"] {
+        shell.ok(line).await;
+        for expected in ["Set", "Delete"] {
+            let change = timeout(TIMEOUT, changes.next()).await.expect("the key expires");
+            assert_contains(&format!("{change:?}"), &[expected]);
+        }
     }
 }
 

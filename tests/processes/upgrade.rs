@@ -65,6 +65,21 @@ async fn the_files_keep_their_format_until_the_operator_finalizes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_ttl_uses_a_granted_lease_until_the_upgrade_is_finalized() {
+    let cluster = start_upgraded("off").await;
+    let node = &cluster.nodes[0];
+    admin(node, &["set", "short", "v", "--ttl=100ms"]).unwrap();
+    until("the key expires", async || admin(node, &["get", "short", "--fail"]).is_err()).await;
+    let with_id = ["set", "long", "v", "--ttl=1h", "--request-id=once"];
+    assert!(admin(node, &with_id).unwrap_err().contains("needs feature level 4"));
+
+    admin(node, &["upgrade", "--finalize"]).unwrap();
+    admin(node, &with_id).unwrap();
+    admin(node, &["set", "long", "v", "--ttl=2h"]).unwrap();
+    assert_eq!(admin(node, &["lease", "list"]).unwrap().matches("key TTL").count(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgrade_is_finalized_automatically() {
     let cluster = start_upgraded("1s").await;
     until("the format rises", async || directory_format(&cluster.nodes[0]) == FORMAT_VERSION + 1).await;

@@ -23,9 +23,10 @@ mod watchers;
 mod writers;
 
 use std::ops::Range;
+use std::time::Duration;
 
-use lograft_client::{Reason, v1};
-use lograft_harness::TIMEOUT;
+use lograft_client::{Client, Reason, v1};
+use lograft_harness::{TIMEOUT, until};
 use tokio::time::{Instant, timeout};
 
 use backups::BackupFile;
@@ -98,6 +99,23 @@ async fn the_previous_release_is_upgraded_rolled_back_and_finalized_under_load()
         scenario.load.longest_pause(&scenario.restarts),
         scenario.load.longest_pause(&[finalization]),
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs the previous release: scripts/soak --only upgrade"]
+async fn the_previous_release_loses_no_ttl_in_a_mixed_cluster() {
+    let mut members = Members::bootstrap().await;
+    members.stop(0);
+    members.start(0, New).await;
+    let ttl = Duration::from_secs(2);
+    for member in 0..MEMBERS {
+        let client = Client::from(members.client(member));
+        client.set("alone", "").ttl(ttl).await.expect("a write");
+        client.txn().set_with_ttl("in-txn", "", ttl).await.expect("a transaction");
+        for key in ["alone", "in-txn"] {
+            until("the key expires", async || client.get(key).await.expect("a read").is_none()).await;
+        }
+    }
 }
 
 /// The cluster, its clients, and what the test has done so far.

@@ -79,6 +79,15 @@ def test_a_key_expires_after_its_ttl(client):
     assert time.monotonic() - started > 0.9
 
 
+def test_a_transaction_sets_keys_with_a_ttl(client):
+    assert client.txn().set("then", "v", ttl=0.2).set("kept", "v", ttl=3600).commit()
+    assert not client.txn().when(key("kept").is_absent()).or_set("else", "v", ttl=0.2).commit()
+    eventually(lambda: client.get("then") is None and client.get("else") is None)
+    assert client.get("kept") is not None
+    with pytest.raises(lograft.Error, match="lease and ttl"):
+        client.txn().set("k", "v", lease=7, ttl=1).commit()
+
+
 def test_a_prefix_is_listed_counted_and_deleted(client):
     for name in ("a/2", "a/1", "a/3", "b"):
         revision = client.set(name, "v")

@@ -10,6 +10,7 @@ mod known_cluster;
 mod lease;
 mod pipeline;
 mod probe;
+mod ttl;
 mod watch;
 mod write;
 

@@ -1,10 +1,13 @@
 //! Transactions, their conditions, and the fencing of writes by a lock.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use crate::entry::{owned, revision_of};
+use crate::write::Expiry;
 use crate::{Client, Entry, Error, Lock, RawClient, v1};
 use v1::compare::{Operand, Result as Relation};
 use v1::op::Op;
@@ -110,7 +113,7 @@ impl Txn {
 
     /// Stores a value if the conditions hold.
     pub fn set(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
-        self.then(set(key, value, 0))
+        self.then(set(key, value, Expiry::Never))
     }
 
     /// Stores a value and attaches the key to a [`Lease`](crate::Lease) if the conditions hold.
@@ -120,7 +123,12 @@ impl Txn {
         value: impl AsRef<[u8]>,
         lease: impl Into<u64>,
     ) -> Self {
-        self.then(set(key, value, lease.into()))
+        self.then(set(key, value, Expiry::Lease(lease.into())))
+    }
+
+    /// Stores a value with a [TTL](crate::Set::ttl) if the conditions hold.
+    pub fn set_with_ttl(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Self {
+        self.then(set(key, value, Expiry::Ttl(ttl)))
     }
 
     /// Deletes a key if the conditions hold.
@@ -143,7 +151,12 @@ impl Txn {
 
     /// Stores a value if a condition fails.
     pub fn or_set(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
-        self.otherwise(set(key, value, 0))
+        self.otherwise(set(key, value, Expiry::Never))
+    }
+
+    /// Stores a value with a [TTL](crate::Set::ttl) if a condition fails.
+    pub fn or_set_with_ttl(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Self {
+        self.otherwise(set(key, value, Expiry::Ttl(ttl)))
     }
 
     /// Deletes a key if a condition fails.
@@ -172,8 +185,8 @@ impl Txn {
     }
 }
 
-fn set(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: u64) -> Op {
-    Op::Set(v1::SetRequest { key_bytes: owned(key), value_bytes: owned(value), lease, ..Default::default() })
+fn set(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, expiry: Expiry) -> Op {
+    Op::Set(expiry.request(owned(key), owned(value)))
 }
 
 fn delete(key: impl AsRef<[u8]>) -> Op {

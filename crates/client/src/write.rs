@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use crate::entry::{owned, revision_of};
 use crate::txn::{Fence, key};
-use crate::{Client, Entry, Error, Lock, Outcome, RawClient, v1};
+use crate::{Client, Entry, Error, Lock, RawClient, v1};
 use v1::op::Op;
 use v1::op_result::Result as OpResult;
 
@@ -192,11 +192,25 @@ impl Write {
 
 /// When a key is deleted automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Expiry {
+pub(crate) enum Expiry {
     Never,
     Unchanged,
     Lease(u64),
     Ttl(Duration),
+}
+
+impl Expiry {
+    /// Returns an unconditional Set with this expiry.
+    pub(crate) fn request(self, key_bytes: Bytes, value_bytes: Bytes) -> v1::SetRequest {
+        let mut set = v1::SetRequest { key_bytes, value_bytes, ..Default::default() };
+        match self {
+            Self::Never => {}
+            Self::Unchanged => set.keep_lease = true,
+            Self::Lease(lease) => set.lease = lease,
+            Self::Ttl(ttl) => set.ttl_ms = Some(ttl.as_millis().try_into().unwrap_or(u64::MAX)),
+        }
+        set
+    }
 }
 
 /// A write of one key; see [`Client::set`]. If a condition does not hold, it fails with [`Error::ConditionFailed`].
@@ -240,7 +254,7 @@ impl Set {
         Self { expiry: Expiry::Lease(lease.into()), ..self }
     }
 
-    /// Deletes the key after this time, by attaching it to a new lease that is never renewed.
+    /// Deletes the key after this time. A later write replaces or removes the TTL, unless it has [`Self::keep_lease`].
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { expiry: Expiry::Ttl(ttl), ..self }
     }
@@ -251,34 +265,8 @@ impl Set {
     }
 
     async fn send(self) -> Result<u64, Error> {
-        let ttl = match self.expiry {
-            Expiry::Never | Expiry::Unchanged => return self.send_with(0).await,
-            Expiry::Lease(lease) => return self.send_with(lease).await,
-            Expiry::Ttl(ttl) => ttl,
-        };
-        let grant =
-            v1::GrantRequest { ttl_ms: ttl.as_millis().try_into().unwrap_or(u64::MAX), ..Default::default() };
-        let lease = self.write.raw.grant(grant).await.map_err(Error::before_write)?.id;
-        let written = self.send_with(lease).await;
-        if written
-            .as_ref()
-            .is_err_and(|error| error.outcome() == Outcome::NotApplied && !error.is_transient())
-        {
-            // An unused lease counts against quotas. If revoking fails, it expires on its own.
-            let _ = self.write.raw.revoke_drawn(lease).await;
-        }
-        written
-    }
-
-    async fn send_with(&self, lease: u64) -> Result<u64, Error> {
         let Self { write, value, expiry } = self;
-        let request = v1::SetRequest {
-            key_bytes: write.key.clone(),
-            value_bytes: value.clone(),
-            lease,
-            keep_lease: *expiry == Expiry::Unchanged,
-            ..Default::default()
-        };
+        let request = expiry.request(write.key.clone(), value);
         if write.needs_txn() {
             return Ok(write.in_txn(Op::Set(request)).await?.0);
         }

@@ -24,7 +24,7 @@ _Change: TypeAlias = tuple[bytes, Literal["set", "delete", "reset"], int, _Entry
 _PastValue: TypeAlias = tuple[_Entry | None, bool]
 _PastChange: TypeAlias = tuple[bytes, int, int, str | None, _PastValue, _PastValue]
 _Lock: TypeAlias = tuple[Hold, str, int]
-_Operation: TypeAlias = tuple[str, bytes, bytes, int | None]
+_Operation: TypeAlias = tuple[str, bytes, bytes, int | None, float | None]
 _Step: TypeAlias = int | tuple[_Entry | None, Update]
 
 def encode(data: _Data) -> bytes: ...

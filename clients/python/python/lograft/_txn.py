@@ -104,9 +104,16 @@ class _BaseTxn:
             self._conditions.append(condition._native)
         return self
 
-    def set(self, key: Data, value: Data, *, lease: Lease | AsyncLease | int | None = None) -> Self:
-        """Store a value if the conditions hold."""
-        return self._add("set", key, value, lease_id(lease))
+    def set(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        lease: Lease | AsyncLease | int | None = None,
+        ttl: float | None = None,
+    ) -> Self:
+        """Store a value if the conditions hold. It is deleted with `lease`, or after `ttl` seconds."""
+        return self._add("set", key, value, lease_id(lease), ttl)
 
     def delete(self, key: Data) -> Self:
         """Delete a key if the conditions hold."""
@@ -120,9 +127,9 @@ class _BaseTxn:
         """Read a key if the conditions hold. The read sees the preceding operations."""
         return self._add("get", key)
 
-    def or_set(self, key: Data, value: Data) -> Self:
-        """Store a value if a condition fails."""
-        return self._add("or_set", key, value)
+    def or_set(self, key: Data, value: Data, *, ttl: float | None = None) -> Self:
+        """Store a value if a condition fails. It is deleted after `ttl` seconds."""
+        return self._add("or_set", key, value, ttl=ttl)
 
     def or_delete(self, key: Data) -> Self:
         """Delete a key if a condition fails."""
@@ -137,8 +144,10 @@ class _BaseTxn:
         self._fence = fence(lock)
         return self
 
-    def _add(self, name: str, key: Data, value: Data = b"", lease: int | None = None) -> Self:
-        self._operations.append((name, encode(key), encode(value), lease))
+    def _add(
+        self, name: str, key: Data, value: Data = b"", lease: int | None = None, ttl: float | None = None
+    ) -> Self:
+        self._operations.append((name, encode(key), encode(value), lease, ttl))
         return self
 
     def _send(self) -> _native.Call[tuple[bool, int, list[_native._Entry]]]:

@@ -70,6 +70,7 @@ impl Failure {
             Self::Status(_) if self.is_rate_limited() => false,
             // All nodes have the same data limit.
             Self::Status(status) if reason(status) == Some(Reason::MemoryFull) => false,
+            Self::Status(_) if self.needs_upgrade() => false,
             // If one node is overloaded or at its watch limit, another node may still have capacity.
             Self::Status(status) => {
                 is_local(status) || matches!(status.code(), Code::Unavailable | Code::ResourceExhausted)
@@ -86,6 +87,11 @@ impl Failure {
 
     pub(super) fn is_rate_limited(&self) -> bool {
         self.status().and_then(reason) == Some(Reason::RateLimited)
+    }
+
+    /// Whether the cluster's feature level is too low, which can last for days.
+    pub(super) fn needs_upgrade(&self) -> bool {
+        self.status().and_then(reason) == Some(Reason::UpgradeRequired)
     }
 
     /// How long the node has asked to wait before a retry.

@@ -142,7 +142,7 @@ impl RawClient {
     /// # Errors
     /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not be stored.
     pub async fn set(&self, set: v1::SetRequest) -> Result<v1::SetResponse, Error> {
-        self.write("/lograft.v1.Kv/Set", set).await
+        self.write_with_ttls("/lograft.v1.Kv/Set", set).await
     }
 
     /// Raises the cluster's feature level to that of the release which all members run. This cannot be undone.
@@ -177,7 +177,7 @@ impl RawClient {
     /// # Errors
     /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not have taken effect.
     pub async fn txn(&self, txn: v1::TxnRequest) -> Result<v1::TxnResponse, Error> {
-        self.write("/lograft.v1.Kv/Txn", txn).await
+        self.write_with_ttls("/lograft.v1.Kv/Txn", txn).await
     }
 
     /// Sends a write, and retries after a lost response if it has a request id. See [`super::Options::request_ids`].
@@ -311,7 +311,9 @@ impl<'a> Attempts<'a> {
         let has_time = self.backoff.has_time();
         match Error::from_write(address, failure) {
             // The attempt was not applied, and never will be.
-            _ if failure.is_transient_rejection() && has_time => self.was_rejected = true,
+            _ if failure.is_transient_rejection() && !failure.needs_upgrade() && has_time => {
+                self.was_rejected = true;
+            }
             // The retry joins the end of the queue, so it needs more time.
             _ if matches!(failure, Failure::Queued(_)) && has_time => {
                 self.was_rejected = true;

@@ -114,8 +114,10 @@ async fn a_set_attaches_keeps_or_detaches_a_lease() {
 
 #[tokio::test]
 async fn a_set_with_a_ttl_has_its_own_lease_and_leaks_none() {
-    let (_port, client) = node().await;
+    let (port, client) = node().await;
     client.set("k", "1").ttl(LONG).await.unwrap();
+    let ids = super::ids(&port);
+    assert_ne!(ids[0], ids[1], "a write that needs a higher feature level is not retried");
     let ask = v1::TimeToLiveRequest { id: lease_of(&client, "k").await.unwrap(), ..Default::default() };
     assert_eq!(u128::from(client.raw().time_to_live(ask).await.unwrap().ttl_ms), LONG.as_millis());
     found(client.set("k", "2").ttl(LONG).if_absent().await);
@@ -123,6 +125,21 @@ async fn a_set_with_a_ttl_has_its_own_lease_and_leaks_none() {
         assert!(matches!(client.set("k", "2").ttl(ttl).await, Err(Error::Invalid(_))), "{ttl:?}");
     }
     assert_eq!(lease_count(&client).await, 1);
+}
+
+#[tokio::test]
+async fn below_the_feature_level_a_transaction_keeps_only_the_leases_that_it_uses() {
+    let (_port, client) = node().await;
+    let lock = client.lock("job").ttl(LONG).await.unwrap();
+    for (ttl, leases) in [(LONG, 2), (2 * LONG, 3)] {
+        let txn = client.txn().when(key("k").is_absent()).fenced_by(&lock);
+        txn.set_with_ttl("k", "", LONG).or_set_with_ttl("k", "", 2 * LONG).await.unwrap();
+        let ask = v1::TimeToLiveRequest { id: lease_of(&client, "k").await.unwrap(), ..Default::default() };
+        assert_eq!(u128::from(client.raw().time_to_live(ask).await.unwrap().ttl_ms), ttl.as_millis());
+        assert_eq!(lease_count(&client).await, leases);
+    }
+    let both = v1::SetRequest { ttl_ms: Some(1000), keep_lease: true, ..super::set() };
+    assert!(matches!(client.raw().set(both).await, Err(Error::Invalid(_))));
 }
 
 #[tokio::test]
@@ -230,9 +247,7 @@ async fn each_write_error_has_an_outcome() {
     let set = set.unwrap_err();
     let with_ttl = with_ttl.unwrap_err();
     assert_eq!((set.outcome(), set.is_transient()), (Outcome::Unknown, false));
-    // Only the grant of the lease was sent.
-    assert_eq!(with_ttl.outcome(), Outcome::NotApplied);
-    assert!(!with_ttl.to_string().contains("may or may not"), "{with_ttl}");
+    assert_eq!(with_ttl.outcome(), Outcome::Unknown);
 }
 
 #[tokio::test]
