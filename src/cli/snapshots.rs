@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
 
-use lograft_client::v1;
+use lograft_client::{RawClient, v1};
 use lograft_config::ServerConfig;
 use lograft_continuous_backup::keys::{KeyError, Keys, Sealed};
 use lograft_etcd_files::{EtcdError, EtcdFacts};
@@ -108,18 +108,13 @@ pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
         target.add(offset, data, size_bytes)
     };
     let revision = if args.data_dir.is_empty() {
-        let client = raw_client(&args.client)?;
-        let download = async {
-            let request = v1::BackupRequest { serializable: args.serializable, stamped: true, etcd_format };
-            let mut chunks = client.backup_with(request).await?;
-            let mut revision = 0;
-            while let Some(chunk) = chunks.next().await? {
-                add(chunk.offset, &chunk.data, chunk.size_bytes)?;
-                revision = chunk.header.unwrap_or_default().revision;
-            }
-            Ok(revision)
-        };
-        run(download, "interrupted: no backup was made")?
+        let request = v1::BackupRequest { serializable: args.serializable, stamped: true, etcd_format };
+        let mut revision = 0;
+        download(&raw_client(&args.client)?, request, |chunk| {
+            revision = chunk.header.unwrap_or_default().revision;
+            add(chunk.offset, &chunk.data, chunk.size_bytes)
+        })?;
+        revision
     } else {
         let state = read_stopped(&args.data_dir)?;
         let has_password = state.store.access().operators().any(|(_, user)| user.password.is_some());
@@ -165,6 +160,32 @@ pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
         );
     }
     output::print(&report)
+}
+
+/// Passes the chunks of a backup to `write`. That may block on a slow pipe, so the connection runs on another thread,
+/// where it keeps exchanging pings.
+fn download(
+    client: &RawClient,
+    request: v1::BackupRequest,
+    mut write: impl FnMut(v1::BackupChunk) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
+    let receive = async move {
+        let mut chunks = client.backup_with(request).await?;
+        while let Some(chunk) = chunks.next().await? {
+            if sender.send(chunk).await.is_err() {
+                break;
+            }
+        }
+        Ok(())
+    };
+    std::thread::scope(move |scope| {
+        let receiving = scope.spawn(|| run(receive, "interrupted: no backup was made"));
+        while let Some(chunk) = receiver.blocking_recv() {
+            write(chunk)?;
+        }
+        receiving.join().expect("the download should not panic")
+    })
 }
 
 /// Returns the most advanced state in the directories of stopped nodes.

@@ -67,6 +67,21 @@ async fn a_mirror_follows_failovers_and_a_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pings_move_an_idle_watch_away_from_a_hung_node() {
+    let cluster = Cluster::start(3).await;
+    let request = lograft::proto::v1::WatchRequest::default();
+    let mut watch = connect(&cluster.endpoints().join(",")).raw().watch(request).with_silence(10 * TIMEOUT);
+    let serving = watch.next().await.expect("a watch").header.expect("a header").node_id;
+    for node in &cluster.nodes {
+        if node.eventually_status().await.header.expect("a header").node_id == serving {
+            node.freeze();
+        }
+    }
+    let resumed = timeout(TIMEOUT, watch.next()).await.expect("the watch moves").expect("a response");
+    assert_ne!(resumed.header.expect("a header").node_id, serving);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_fails_when_the_leader_behind_a_load_balancer_dies() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;

@@ -2,7 +2,8 @@
 //!
 //! The kernel accepts connections even for a hung process. A connection therefore counts as established only once the
 //! node has sent its first bytes, which an HTTP/2 server does unprompted. Transparent reconnection is disabled, because
-//! it would send a request on the new connection before that check.
+//! it would send a request on the new connection before that check. From then on, HTTP/2 pings decide whether the node
+//! lives.
 //!
 //! A starting node stays silent until it gets a request. It is therefore prompted with a liveness probe, but only after
 //! the other endpoints have had their chance.
@@ -40,6 +41,11 @@ const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
 /// How long a node may stay silent on a new connection before it is prompted. It exceeds [`super::SLOW_AFTER`].
 const PROMPT_AFTER: Duration = Duration::from_millis(500);
+
+/// A connection with open streams is pinged after this time without incoming data.
+const PING_AFTER: Duration = Duration::from_secs(3);
+/// If a ping is not answered within this time, the connection is closed, and all its streams end.
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An address to connect to, and the connection in use.
 #[derive(Debug)]
@@ -94,6 +100,8 @@ impl Endpoint {
         let transport = transport::Endpoint::from_shared(format!("http://{}", url.authority()))
             .map_err(|error| named(error.to_string()))?
             .origin(url.to_string().parse().map_err(|error: InvalidUri| named(error.to_string()))?)
+            .http2_keep_alive_interval(PING_AFTER)
+            .keep_alive_timeout(PING_TIMEOUT)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let address = address.to_owned();

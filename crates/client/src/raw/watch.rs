@@ -9,8 +9,10 @@ use tonic::Streaming;
 use super::call::{Call, next_message};
 use super::{Error, RawClient, v1};
 
-/// A node that sends nothing for this long is considered failed. Nodes send progress notifications every 10 seconds.
-const SILENCE: Duration = Duration::from_secs(30);
+/// A stream that carries nothing for this long is reopened. Nodes send progress notifications every 10 seconds.
+///
+/// Pings detect a hung node sooner, unless an HTTP/2 proxy answers them in its place.
+const SILENCE: Duration = Duration::from_secs(14);
 
 /// A watch that resumes on the next endpoint if its node fails, is partitioned or shuts down. No change is duplicated
 /// or skipped, except that after a long disconnection the watch receives a coalesced diff. If the cluster was replaced
@@ -38,7 +40,7 @@ impl RawClient {
 }
 
 impl RawWatch {
-    /// Sets how long a node may be silent before the watch fails over. The default is 30 seconds; nodes send progress
+    /// Sets how long a node may be silent before the watch fails over. The default is 14 seconds; nodes send progress
     /// notifications every 10 seconds.
     #[must_use]
     pub fn with_silence(self, silence: Duration) -> Self {
