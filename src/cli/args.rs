@@ -3,13 +3,14 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clap::builder::{BoolishValueParser, OsStringValueParser, PathBufValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
-use lograft_client::{HttpUrl, Options, TlsFiles};
+use lograft_client::{Credentials, HttpUrl, Options, TlsFiles};
 use lograft_config::parse_duration;
-use lograft_types::{file, token};
+use lograft_types::file;
 
 use super::exit::Failure;
 use super::output::{quoted, quoted_bytes};
@@ -69,6 +70,9 @@ pub struct ClientArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout, default_value = "2s")]
     #[arg(env = unless_empty("LOGRAFT_DIAL_TIMEOUT"))]
     pub dial_timeout: Duration,
+    /// The credentials that all clients of the command share, so that it asks for a password and logs in only once.
+    #[arg(skip)]
+    authenticated: Arc<OnceLock<Result<Options, Failure>>>,
 }
 
 /// Returns the name of a flag's environment variable, unless that is empty: clap would parse the empty value.
@@ -84,19 +88,15 @@ impl ClientArgs {
 
     /// Builds the client options for `endpoints`.
     pub fn options(&self, endpoints: Vec<String>) -> Result<Options, Failure> {
-        let options = Options {
-            endpoints: self.endpoints.urls().iter().map(HttpUrl::endpoint).collect(),
+        let authenticated = self.authenticated.get_or_init(|| Ok(self.credentials()?.into_options()?));
+        Ok(Options {
+            endpoints,
             insecure_token: self.insecure_token,
             tls: self.tls(),
             dial_timeout: self.dial_timeout,
             command_timeout: self.timeout(),
-            ..Options::default()
-        };
-        let token = match &self.username {
-            Some(user) if self.token_file.is_none() => super::login::token(user, options.clone())?,
-            Some(_) | None => self.token().map_err(Failure::invalid)?,
-        };
-        Ok(Options { endpoints, token, ..options })
+            ..authenticated.clone()?
+        })
     }
 
     /// The flags, quoted for a shell, that make another command in the same environment reach the same cluster as the
@@ -126,14 +126,14 @@ impl ClientArgs {
         flags.iter().map(|flag| format!(" {flag}")).collect()
     }
 
-    /// Reads the token, if any. There is no `--token` flag, because all users of a machine can see command lines.
-    fn token(&self) -> Result<Option<String>, String> {
-        match &self.token_file {
-            Some(path) => token::read(path).map(Some),
-            None => token::from_variables(
-                std::env::var_os("LOGRAFT_TOKEN"),
-                std::env::var_os("LOGRAFT_TOKEN_FILE"),
-            ),
+    /// There is no `--token` flag, because all users of a machine can see command lines.
+    fn credentials(&self) -> Result<Credentials, Failure> {
+        match (&self.token_file, &self.username) {
+            (Some(path), _) => Ok(Credentials::TokenFile(path.clone())),
+            (None, Some(user)) => {
+                Ok(Credentials::Password { user: user.clone(), password: super::login::password()? })
+            }
+            (None, None) => Ok(Credentials::from_env()?),
         }
     }
 

@@ -91,6 +91,8 @@ impl Client {
         endpoints: &str,
         token: Option<&str>,
         token_file: Option<PathBuf>,
+        username: Option<&str>,
+        password: Option<&str>,
         insecure_token: bool,
         ca_file: Option<PathBuf>,
         cert_file: Option<PathBuf>,
@@ -98,13 +100,21 @@ impl Client {
         timeout: Option<Seconds>,
         connect_timeout: Option<Seconds>,
     ) -> PyResult<Self> {
-        at_most_one("token and token_file", &[token.is_some(), token_file.is_some()])?;
+        at_most_one(
+            "token, token_file and username",
+            &[token.is_some(), token_file.is_some(), username.is_some()],
+        )?;
         let mut builder = ClientBuilder::default().env().endpoints(endpoints);
         if let Some(token) = token {
             builder = builder.token(token);
         }
         if let Some(path) = token_file {
-            builder = builder.token(lograft_client::token::read(&path).map_err(invalid)?);
+            builder = builder.token_file(path);
+        }
+        match (username, password) {
+            (Some(user), Some(password)) => builder = builder.password(user, password),
+            (None, None) => {}
+            _ => return Err(invalid("a login needs both username and password")),
         }
         if insecure_token {
             builder = builder.insecure_token();

@@ -4,9 +4,7 @@ use std::env;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use lograft_types::token;
-
-use crate::{Error, Options, RawClient, TlsFiles};
+use crate::{Credentials, Error, Options, RawClient, TlsFiles};
 
 /// A client of a Lograft cluster.
 ///
@@ -45,7 +43,7 @@ impl Client {
     /// let client = lograft_client::Client::builder()
     ///     .endpoints("https://n1:2379,https://n2:2379")
     ///     .ca_certificate("ca.pem")
-    ///     .token(std::fs::read_to_string("app.token")?)
+    ///     .token_file("app.token")
     ///     .build()?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
@@ -71,8 +69,9 @@ impl From<RawClient> for Client {
 #[must_use]
 pub struct ClientBuilder {
     options: Options,
-    /// Why the token in the environment cannot be used.
-    token_error: Option<String>,
+    credentials: Credentials,
+    /// Why the credentials in the environment cannot be used.
+    credentials_error: Option<Error>,
 }
 
 impl ClientBuilder {
@@ -84,10 +83,22 @@ impl ClientBuilder {
     }
 
     /// Sets the bearer token, without any whitespace around it. It is sent only over TLS or loopback.
-    pub fn token(mut self, token: impl AsRef<str>) -> Self {
-        self.options.token = Some(token.as_ref().trim().to_owned());
-        self.token_error = None;
-        self
+    pub fn token(self, token: impl AsRef<str>) -> Self {
+        self.credentials(Credentials::Token(token.as_ref().to_owned()))
+    }
+
+    /// Reads the token from a file, and again when the file changes.
+    pub fn token_file(self, path: impl Into<PathBuf>) -> Self {
+        self.credentials(Credentials::TokenFile(path.into()))
+    }
+
+    /// Logs in with a password, and again whenever the login has ended. It is sent only over TLS or loopback.
+    pub fn password(self, user: impl Into<String>, password: impl Into<String>) -> Self {
+        self.credentials(Credentials::Password { user: user.into(), password: password.into() })
+    }
+
+    fn credentials(self, credentials: Credentials) -> Self {
+        Self { credentials, credentials_error: None, ..self }
     }
 
     /// Allows sending the token to remote `http://` endpoints. Use this only if the network is otherwise encrypted.
@@ -121,17 +132,17 @@ impl ClientBuilder {
         self
     }
 
-    /// Applies `LOGRAFT_ENDPOINTS`, `LOGRAFT_TOKEN` or `LOGRAFT_TOKEN_FILE`, `LOGRAFT_CACERT`, `LOGRAFT_CERT` and
-    /// `LOGRAFT_KEY`. A variable that is unset or empty leaves its setting unchanged.
+    /// Applies `LOGRAFT_ENDPOINTS`, `LOGRAFT_CACERT`, `LOGRAFT_CERT`, `LOGRAFT_KEY` and [`Credentials::from_env`]. A
+    /// variable that is unset or empty leaves its setting unchanged.
     pub fn env(mut self) -> Self {
         let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
         if let Some(endpoints) = variable("LOGRAFT_ENDPOINTS") {
             self = self.endpoints(&endpoints.to_string_lossy());
         }
-        match token::from_variables(variable("LOGRAFT_TOKEN"), variable("LOGRAFT_TOKEN_FILE")) {
-            Ok(Some(token)) => self = self.token(token),
-            Ok(None) => {}
-            Err(why) => self.token_error = Some(why),
+        match Credentials::from_env() {
+            Ok(Credentials::None) => {}
+            Ok(credentials) => self = self.credentials(credentials),
+            Err(error) => self.credentials_error = Some(error),
         }
         let TlsFiles { cacert, cert, key } = &mut self.options.tls;
         for (name, path) in [("LOGRAFT_CACERT", cacert), ("LOGRAFT_CERT", cert), ("LOGRAFT_KEY", key)] {
@@ -145,9 +156,10 @@ impl ClientBuilder {
     /// # Errors
     /// [`Error::Invalid`] if an endpoint, a TLS file or the token is invalid, or the token would be sent unencrypted.
     pub fn build(self) -> Result<Client, Error> {
-        if let Some(why) = self.token_error {
-            return Err(Error::Invalid(why.into()));
+        if let Some(error) = self.credentials_error {
+            return Err(error);
         }
-        RawClient::new(&self.options).map(Client::from)
+        let Options { token, token_source, .. } = self.credentials.into_options()?;
+        RawClient::new(&Options { token, token_source, ..self.options }).map(Client::from)
     }
 }

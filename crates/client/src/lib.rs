@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod client;
+mod credentials;
 mod deadline;
 mod entry;
 mod error;
@@ -16,6 +17,7 @@ mod watch;
 mod write;
 
 pub use client::{Client, ClientBuilder};
+pub use credentials::Credentials;
 pub use entry::Entry;
 pub use error::{Cause, Error, Outcome};
 pub use history::{History, PastChange, PastValue};
@@ -26,7 +28,7 @@ pub use lograft_net::{HttpUrl, tls};
 pub use lograft_proto::{CLUSTER_ID, FOUND_MOD_REVISION, OUTCOME, v1};
 pub use lograft_types::{Reason, token};
 pub use mirror::{Mirror, Snapshot};
-pub use raw::{Answers, CHUNK_WITHIN, Chunks, Options, RawClient, RawWatch, Undo};
+pub use raw::{Answers, CHUNK_WITHIN, Chunks, Options, RawClient, RawWatch, TokenSource, Undo};
 pub use read::{Get, List};
 pub use txn::{Condition, Key, Txn, TxnResult, key};
 pub use watch::{Change, Position, Watch};

@@ -1,5 +1,6 @@
 //! The client for the messages of the gRPC API, with failover and retries.
 
+mod attempt;
 mod backoff;
 mod call;
 mod endpoint;
@@ -10,12 +11,12 @@ mod known_cluster;
 mod lease;
 mod pipeline;
 mod probe;
+mod token_source;
 mod ttl;
 mod watch;
 mod write;
 
 use std::fmt;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -26,19 +27,19 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use lograft_net::wording;
 use prost::Message;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
-use tonic::metadata::AsciiMetadataValue;
-use tonic::{Request, Streaming};
+use tokio::time::{Instant, sleep_until, timeout};
+use tonic::Streaming;
 
 use backoff::Backoff;
 use call::{Call, decode, next_message};
-use endpoint::{Connection, Endpoint};
+use endpoint::Endpoint;
 use failure::Failure;
 pub use history::Undo;
-use pipeline::Timeout;
+use token_source::Authorization;
+pub use token_source::TokenSource;
 pub use watch::RawWatch;
 
-use crate::{CLUSTER_ID, Cause, Error, Reason, TlsFiles, v1};
+use crate::{Cause, Error, Reason, TlsFiles, v1};
 
 /// After this delay, an attempt is also started on the next endpoint. A healthy endpoint responds in a tenth of this
 /// time, and an election takes several times as long.
@@ -60,6 +61,8 @@ pub struct Options {
     /// The bearer token, needed if auth is enabled and no client certificate identifies the user. It is sent only over
     /// TLS or loopback.
     pub token: Option<String>,
+    /// A token file or a password, instead of a fixed [`Self::token`].
+    pub token_source: Option<TokenSource>,
     /// Allows sending the token to remote `http://` endpoints in plain text. Use this only if the connection is
     /// encrypted by other means.
     pub insecure_token: bool,
@@ -79,6 +82,7 @@ impl Default for Options {
             endpoints: vec!["127.0.0.1:2379".to_owned()],
             tls: TlsFiles::default(),
             token: None,
+            token_source: None,
             insecure_token: false,
             dial_timeout: Duration::from_secs(2),
             command_timeout: Duration::from_secs(5),
@@ -112,8 +116,9 @@ pub struct RawClient {
     keepers: Arc<[Endpoint]>,
     command_timeout: Duration,
     request_ids: bool,
-    /// The `authorization` metadata sent with every request.
-    authorization: Option<AsciiMetadataValue>,
+    /// The fixed token, if there is no `token_source`.
+    authorization: Authorization,
+    token_source: Option<TokenSource>,
     /// The index of the endpoint that a call tries first.
     in_use: Arc<AtomicUsize>,
     /// The highest revision seen in any write response.
@@ -144,20 +149,22 @@ impl RawClient {
                        https://: use https://HOST:PORT, or unset the TLS files";
             return Err(Error::Invalid(why.into()));
         }
-        if options.token.is_some() && !options.insecure_token {
+        let has_secret = options.token.is_some() || options.token_source.is_some();
+        if has_secret && !options.insecure_token {
             endpoints.iter().try_for_each(Endpoint::check_token_allowed)?;
         }
-        let authorization = options.token.as_ref().map(|token| {
-            let value = AsciiMetadataValue::try_from(format!("Bearer {token}"));
-            let mut value = value
-                .map_err(|_| Error::Invalid("invalid token: it must be one line of printable text".into()))?;
-            value.set_sensitive(true);
-            Ok(value)
-        });
+        let authorization = match (&options.token, &options.token_source) {
+            (Some(_), Some(_)) => {
+                return Err(Error::Invalid("both a token and a token source are set".into()));
+            }
+            (Some(token), None) => token_source::bearer(token)?,
+            (None, _) => None,
+        };
         Ok(Self {
             endpoints,
             keepers,
-            authorization: authorization.transpose()?,
+            authorization,
+            token_source: options.token_source.clone(),
             command_timeout: options.command_timeout.min(MAX_TIMEOUT),
             request_ids: options.request_ids,
             in_use: Arc::default(),
@@ -202,19 +209,6 @@ impl RawClient {
     /// See [`Error`].
     pub async fn show_auth(&self) -> Result<v1::ShowAuthResponse, Error> {
         self.read("/lograft.v1.Auth/Show", &v1::ShowAuthRequest {}).await
-    }
-
-    /// Exchanges a password for a token, to be used as [`Options::token`]. The password is sent only where a token
-    /// would be.
-    ///
-    /// # Errors
-    /// See [`Error`].
-    pub async fn login(options: &Options, login: v1::LoginRequest) -> Result<v1::LoginResponse, Error> {
-        let client = Self::new(options)?;
-        if !options.insecure_token {
-            client.endpoints.iter().try_for_each(Endpoint::check_token_allowed)?;
-        }
-        client.read("/lograft.v1.Auth/Login", &login).await
     }
 
     /// Returns the caller's user and permissions.
@@ -432,93 +426,6 @@ impl RawClient {
         }
     }
 
-    /// Connects to an endpoint if necessary, and calls it.
-    async fn ask<A>(
-        &self,
-        at: usize,
-        call: Call<A>,
-        message: Bytes,
-        deadline: Instant,
-    ) -> Result<A, Failure> {
-        let connect = || self.endpoints[at].connection(deadline);
-        match self.call(at, &*connect().await?, call, message.clone(), deadline, deadline).await {
-            // The node was closing the connection (an idle one, for example) and did not process the request.
-            Err(Failure::NotConnected { .. }) => {}
-            answer => return answer,
-        }
-        self.call(at, &*connect().await?, call, message, deadline, deadline).await
-    }
-
-    /// Makes one attempt on `connection`, as an operation of its pipeline or as a call of its own. After a timeout or
-    /// transport error, the request may still have reached the node.
-    ///
-    /// The attempt ends at `deadline`. An operation on a busy pipeline may take until `latest`.
-    async fn call<A>(
-        &self,
-        at: usize,
-        connection: &Connection,
-        call: Call<A>,
-        message: Bytes,
-        mut deadline: Instant,
-        latest: Instant,
-    ) -> Result<A, Failure> {
-        let attempt_timeout = deadline.saturating_duration_since(Instant::now());
-        let timeout = Timeout { attempt: attempt_timeout, latest };
-        let cluster = self.cluster.id();
-        let connect = || (connection.channel.clone(), self.request(cluster));
-        let mut pipelined = call.pipelined.map(|(payload, response)| {
-            (connection.pipeline.begin(payload(message.clone()), timeout, cluster, connect), response)
-        });
-        let is_operation = pipelined.as_ref().is_some_and(|(attempt, _)| attempt.is_operation());
-        let sending = async {
-            if let Some((attempt, response)) = &mut pipelined
-                && let Some(result) = attempt.reply().await
-            {
-                return result.map(*response);
-            }
-            let called = {
-                let (channel, mut request) = connect();
-                request.set_timeout(timeout.counted_from(Instant::now()));
-                call.send(channel, request.map(|()| message))
-            };
-            called.await
-        };
-        let called = {
-            let mut sending = pin!(sending);
-            loop {
-                match timeout_at(deadline, &mut sending).await {
-                    Err(_) if is_operation && let Some(later) = connection.pipeline.extension(timeout) => {
-                        deadline = later
-                    }
-                    called => break called,
-                }
-            }
-        };
-        let was_queued = pipelined.is_some_and(|(attempt, _)| attempt.withdraw());
-        let failure = match called {
-            Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(status)) if !failure::is_local(&status) => {
-                if status.metadata().contains_key(CLUSTER_ID) {
-                    self.cluster.refused(at, self.endpoints.len());
-                    // Behind a load balancer, the next connection may reach the right cluster.
-                    self.endpoints[at].disconnect();
-                }
-                return Err(Failure::Status(status));
-            }
-            Ok(Err(status)) => Failure::from_status(status, attempt_timeout),
-            // If the node hangs, the operations that were sent time out too.
-            Err(_) if was_queued && connection.pipeline.has_sent() => {
-                return Err(Failure::Queued(attempt_timeout));
-            }
-            Err(_) if was_queued => Failure::Queued(attempt_timeout),
-            Err(_) => Failure::Silent(attempt_timeout),
-        };
-        // The next call must not wait for this connection again.
-        self.endpoints[at].disconnect();
-        self.fail_over(at);
-        Err(failure)
-    }
-
     /// Tries endpoints until one succeeds, starting with the current one and skipping those in `except`. The next
     /// attempt starts when one fails or is slow, because an endpoint may hang. Returns the index of the first endpoint
     /// that succeeds, which becomes the current one.
@@ -573,18 +480,6 @@ impl RawClient {
             Some((self.endpoints[at].address(), failure.or_else(|| timeout_failure.clone())?))
         };
         Err(tried.into_iter().filter_map(named).collect())
-    }
-
-    /// Builds a request with the bearer token and the id of `cluster` in its metadata.
-    fn request(&self, cluster: Option<u64>) -> Request<()> {
-        let mut request = Request::new(());
-        if let Some(cluster) = cluster {
-            request.metadata_mut().insert(CLUSTER_ID, cluster.into());
-        }
-        if let Some(authorization) = &self.authorization {
-            request.metadata_mut().insert("authorization", authorization.clone());
-        }
-        request
     }
 
     fn deadline(&self) -> Instant {

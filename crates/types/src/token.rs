@@ -3,7 +3,6 @@
 //! The client that generates a token keeps it; the cluster stores only its SHA-256. A token has 256 random bits, so it
 //! cannot be recovered from that hash.
 
-use std::ffi::OsString;
 use std::path::Path;
 
 use base64::Engine as _;
@@ -58,24 +57,6 @@ pub fn read(path: &Path) -> Result<String, String> {
     match text.trim() {
         "" => Err(format!("the token file {} is empty", path.display())),
         token => Ok(token.to_owned()),
-    }
-}
-
-/// Returns the token that the values of `LOGRAFT_TOKEN` and `LOGRAFT_TOKEN_FILE` give. An empty value counts as unset.
-///
-/// # Errors
-/// Fails if both are set, because they may belong to different users, or if [`read`] fails.
-pub fn from_variables(token: Option<OsString>, file: Option<OsString>) -> Result<Option<String>, String> {
-    let token =
-        token.map(|token| token.to_string_lossy().trim().to_owned()).filter(|token| !token.is_empty());
-    match (token, file.filter(|file| !file.is_empty())) {
-        (token, None) => Ok(token),
-        (None, Some(file)) => {
-            read(file.as_ref()).map(Some).map_err(|why| format!("LOGRAFT_TOKEN_FILE: {why}"))
-        }
-        (Some(_), Some(_)) => {
-            Err("LOGRAFT_TOKEN and LOGRAFT_TOKEN_FILE are both set: unset one of them".to_owned())
-        }
     }
 }
 

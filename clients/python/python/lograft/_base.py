@@ -28,6 +28,8 @@ class BaseClient:
         *,
         token: str | None = None,
         token_file: Path | None = None,
+        username: str | None = None,
+        password: str | None = None,
         insecure_token: bool = False,
         ca_file: Path | None = None,
         cert_file: Path | None = None,
@@ -41,8 +43,10 @@ class BaseClient:
             endpoints: `HOST:PORT` or `https://HOST:PORT` of each node, as a list or separated by commas.
                 The default is `LOGRAFT_ENDPOINTS`, or else `127.0.0.1:2379`.
             token: The bearer token, which is sent only over TLS or loopback. The default is `LOGRAFT_TOKEN`.
-            token_file: A file with the token. The default is `LOGRAFT_TOKEN_FILE`.
-            insecure_token: Allow sending the token unencrypted to remote nodes.
+            token_file: A file with the token, which may be replaced. The default is `LOGRAFT_TOKEN_FILE`.
+            username: Log in as this user, and again when needed. The default is `LOGRAFT_USERNAME`.
+            password: The user's password. The default is `LOGRAFT_PASSWORD`.
+            insecure_token: Allow sending the token or password unencrypted to remote nodes.
             ca_file: The CA certificates (PEM). The default is `LOGRAFT_CACERT`, or else the system's.
             cert_file: The client certificate (PEM). The default is `LOGRAFT_CERT`.
             key_file: The key of the client certificate (PEM). The default is `LOGRAFT_KEY`.
@@ -51,11 +55,17 @@ class BaseClient:
         """
         if endpoints is None:
             endpoints = os.environ.get("LOGRAFT_ENDPOINTS") or "127.0.0.1:2379"
+        if username is not None and password is None:
+            password = os.environ.get("LOGRAFT_PASSWORD") or None
+        if password is not None and username is None:
+            username = os.environ.get("LOGRAFT_USERNAME") or None
         self.__setstate__(
             {
                 "endpoints": endpoints if isinstance(endpoints, str) else ",".join(endpoints),
                 "token": token,
                 "token_file": None if token_file is None else os.path.abspath(token_file),
+                "username": username,
+                "password": password,
                 "insecure_token": insecure_token,
                 "ca_file": _resolve(ca_file, "LOGRAFT_CACERT"),
                 "cert_file": _resolve(cert_file, "LOGRAFT_CERT"),

@@ -49,6 +49,8 @@ class Client:
         endpoints: str,
         token: str | None,
         token_file: str | PathLike[str] | None,
+        username: str | None,
+        password: str | None,
         insecure_token: bool,
         ca_file: str | None,
         cert_file: str | None,

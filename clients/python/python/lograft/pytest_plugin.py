@@ -7,7 +7,7 @@ import pytest
 from lograft import Client
 from lograft.testing import TemporaryCluster
 
-_CREDENTIALS = ("LOGRAFT_TOKEN", "LOGRAFT_TOKEN_FILE", "LOGRAFT_CACERT", "LOGRAFT_CERT", "LOGRAFT_KEY")
+_CREDENTIALS = ("TOKEN", "TOKEN_FILE", "USERNAME", "PASSWORD", "CACERT", "CERT", "KEY")
 
 
 @pytest.fixture
@@ -18,7 +18,7 @@ def lograft_cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[TemporaryCluste
     """
     # Inherited credentials belong to another cluster.
     for name in _CREDENTIALS:
-        monkeypatch.delenv(name, raising=False)
+        monkeypatch.delenv(f"LOGRAFT_{name}", raising=False)
     with TemporaryCluster() as cluster:
         for name, value in cluster.environment.items():
             monkeypatch.setenv(name, value)

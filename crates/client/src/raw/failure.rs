@@ -32,6 +32,8 @@ pub(super) enum Failure {
     Silent(Duration),
     /// The request was not sent within this time, because it was queued behind others of this client.
     Queued(Duration),
+    /// The request was not executed, because the login failed.
+    NoToken(Error),
 }
 
 impl Failure {
@@ -47,7 +49,7 @@ impl Failure {
             Self::Status(status) => {
                 is_local(status) || status.code() == Code::Unavailable && reason(status).is_none()
             }
-            Self::Silent(_) | Self::Queued(_) => false,
+            Self::Silent(_) | Self::Queued(_) | Self::NoToken(_) => false,
         }
     }
 
@@ -65,7 +67,7 @@ impl Failure {
     pub(super) fn another_may_serve(&self) -> bool {
         match self {
             Self::NotConnected { .. } | Self::Silent(_) => true,
-            Self::Queued(_) => false,
+            Self::Queued(_) | Self::NoToken(_) => false,
             // Each node counts by itself, so trying the others would multiply the limit.
             Self::Status(_) if self.is_rate_limited() => false,
             // All nodes have the same data limit.
@@ -126,6 +128,7 @@ impl fmt::Display for Failure {
                     format_rounded(*waited)
                 )
             }
+            Self::NoToken(error) => error.fmt(f),
             Self::Status(status) => f.write_str(&wording::status_message(status)),
         }
     }
@@ -134,6 +137,11 @@ impl fmt::Display for Failure {
 impl Error {
     /// The error of a read that these endpoints, in this order, failed to serve.
     pub(super) fn from_read(failures: &[(&str, Failure)]) -> Self {
+        for (_, failure) in failures {
+            if let Failure::NoToken(error) = failure {
+                return error.clone();
+            }
+        }
         let statuses = || failures.iter().filter_map(|(_, failure)| failure.status());
         if let Some(rejection) = statuses().find_map(Self::from_rejection) {
             return rejection;
@@ -177,6 +185,7 @@ impl Error {
     pub(super) fn from_write(address: &str, failure: &Failure) -> Self {
         let status = match failure {
             Failure::Status(status) => status,
+            Failure::NoToken(error) => return error.clone(),
             Failure::Queued(_) => return Self::Failed(format!("not applied: {address}: {failure}").into()),
             Failure::NotConnected { .. } | Failure::Silent(_) => return Self::unknown(address, failure),
         };

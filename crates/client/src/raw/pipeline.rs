@@ -26,6 +26,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 use tonic_types::{ErrorDetails, StatusExt};
 
+use super::attempt::Metadata;
 use super::call::bidirectional;
 use super::failure::is_not_applied;
 use crate::{FOUND_MOD_REVISION, OUTCOME, Reason, v1};
@@ -85,15 +86,14 @@ struct State {
     sent: BTreeMap<u64, oneshot::Sender<Reply>>,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 enum Phase {
     #[default]
     Closed,
     Opening,
-    /// The node has checked that it belongs to this cluster.
-    Open {
-        cluster: u64,
-    },
+    /// The node has accepted this metadata. Calls with another token or for another cluster stay unary, so the stream
+    /// becomes idle and is replaced.
+    Open(Metadata),
     /// The stream could not be opened.
     Unavailable {
         until: Instant,
@@ -140,23 +140,24 @@ impl Pipeline {
         Self { shared: Arc::default(), runtime }
     }
 
-    /// Begins a call to `cluster`. If other calls are in flight, queues it on the stream, or opens the stream for later
-    /// calls. `connect` returns the channel and the metadata for that.
+    /// Begins a call. If other calls are in flight, queues it on the stream, or opens the stream for later calls.
     pub(super) fn begin(
         &self,
         request: Payload,
         timeout: Timeout,
-        cluster: Option<u64>,
-        connect: impl FnOnce() -> (Channel, Request<()>),
+        channel: &Channel,
+        metadata: &Metadata,
     ) -> Attempt<'_> {
         let mut attempt = Attempt { shared: &self.shared, operation: None };
         let mut state = self.shared.state();
         state.attempts += 1;
         let is_suitable = state.attempts > 1 && request.bytes().len() <= MAX_PIPELINED_BYTES;
         // The node checks the cluster id only when the stream opens, so the id must be known by then.
-        let Some(cluster) = cluster.filter(|_| is_suitable) else { return attempt };
-        match state.phase {
-            Phase::Open { cluster: checked } if checked == cluster => {
+        if !is_suitable || metadata.cluster.is_none() {
+            return attempt;
+        }
+        match &state.phase {
+            Phase::Open(accepted) if accepted == metadata => {
                 let (reply, replied) = oneshot::channel();
                 state.last_id += 1;
                 let id = state.last_id;
@@ -168,14 +169,13 @@ impl Pipeline {
                     self.shared.sendable.notify_one();
                 }
             }
-            Phase::Open { .. } | Phase::Opening => {}
-            Phase::Unavailable { until } if Instant::now() < until => {}
+            Phase::Open(_) | Phase::Opening => {}
+            Phase::Unavailable { until } if Instant::now() < *until => {}
             Phase::Closed | Phase::Unavailable { .. } => {
                 state.phase = Phase::Opening;
                 drop(state);
-                let (channel, metadata) = connect();
                 let driver = Driver { shared: Arc::clone(&self.shared), end: None };
-                self.runtime.spawn(driver.run(channel, metadata, cluster));
+                self.runtime.spawn(driver.run(channel.clone(), metadata.clone()));
             }
         }
         attempt
@@ -241,11 +241,12 @@ struct Driver {
 }
 
 impl Driver {
-    async fn run(mut self, channel: Channel, metadata: Request<()>, cluster: u64) {
+    async fn run(mut self, channel: Channel, metadata: Metadata) {
         let shared = &self.shared;
         let stream = async {
-            let (requests, responses) = timeout(OPEN_TIMEOUT, open(channel, metadata)).await.ok()??;
-            shared.state().phase = Phase::Open { cluster };
+            let (requests, responses) =
+                timeout(OPEN_TIMEOUT, open(channel, metadata.to_request())).await.ok()??;
+            shared.state().phase = Phase::Open(metadata);
             tokio::select! {
                 biased;
                 end = shared.receive(responses) => end.err(),
@@ -268,7 +269,7 @@ impl Drop for Driver {
         let mut state = self.shared.state();
         state.phase = match state.phase {
             Phase::Opening => Phase::Unavailable { until: Instant::now() + REOPEN_AFTER },
-            Phase::Open { .. } | Phase::Closed | Phase::Unavailable { .. } => Phase::Closed,
+            Phase::Open(_) | Phase::Closed | Phase::Unavailable { .. } => Phase::Closed,
         };
         let queued = std::mem::take(&mut state.queued);
         let sent = std::mem::take(&mut state.sent);

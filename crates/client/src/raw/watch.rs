@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::timeout;
-use tonic::Streaming;
+use tonic::{Code, Streaming};
 
 use super::call::{Call, next_message};
 use super::{Error, RawClient, v1};
@@ -79,6 +79,9 @@ impl RawWatch {
                 // The connection may be dead, or blocked by unread data of other watches.
                 Err(_) => self.client.endpoints[at].disconnect(),
                 Ok(Ok(None)) => {}
+                // Opening the next stream fetches a new token, or reports the denial.
+                Ok(Err(status))
+                    if status.code() == Code::Unauthenticated && self.client.token_source.is_some() => {}
                 Ok(Err(status)) => {
                     if let Some(error) = Error::from_watch(&status) {
                         return Err(error);

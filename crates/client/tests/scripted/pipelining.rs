@@ -25,7 +25,7 @@ async fn node() -> (Port, Client) {
 
 /// Sends concurrent reads until some are pipelined. An idle pipeline closes, so call this right before the calls that
 /// must use it.
-async fn open_pipeline(port: &Port, client: &RawClient) {
+pub(super) async fn open_pipeline(port: &Port, client: &RawClient) {
     let before = port.pipelined_operations();
     soon(async {
         while port.pipelined_operations() == before {
