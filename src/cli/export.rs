@@ -6,12 +6,13 @@ use std::os::unix::ffi::OsStrExt;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, ValueEnum};
+use lograft_client::nested::Document;
 use lograft_client::{Client, Entry};
 use serde_json::Value;
 
 use super::args::{ClientArgs, Format, parse_revision};
 use super::exit::{Code, Failure, print_stderr};
-use super::import::nested::{Document, check_folder, may_be_misread};
+use super::import::nested::{add_to_export, check_folder, may_be_misread, to_yaml};
 use super::import::{env, quote_key};
 use super::keys::Target;
 use super::output;
@@ -105,7 +106,8 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
                     let key = quote_key(entry.key());
                     print_stderr(&format!("warning: {key} has a number that a reader may round or respell"));
                 }
-                document.add(&entry.key()[prefix.len()..], entry.value()).map(|()| String::new())
+                add_to_export(&mut document, &entry.key()[prefix.len()..], entry.value())
+                    .map(|()| String::new())
             }
             ExportFormat::Env => env::line(&entry.key()[prefix.len()..], entry.value()),
         };
@@ -125,8 +127,8 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
     }
     match args.format {
         ExportFormat::Json => text += "\n}\n",
-        ExportFormat::Yaml => text = document.to_yaml(""),
-        ExportFormat::NestedJson => text = document.to_json("") + "\n",
+        ExportFormat::Yaml => text = to_yaml(&document, ""),
+        ExportFormat::NestedJson => text = document.to_json() + "\n",
         ExportFormat::Jsonl | ExportFormat::Env => {}
     }
     output::print_stored(escaping, text.as_bytes())?;

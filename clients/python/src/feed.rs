@@ -209,6 +209,14 @@ impl Snapshot {
         self.0.iter().map(lograft_client::Entry::key).collect()
     }
 
+    fn nested_json(&self, py: Python<'_>, indexed_lists: bool) -> PyResult<String> {
+        let mut document = self.0.document().map_err(|error| raise(py, &error))?;
+        if indexed_lists {
+            document.restore_lists();
+        }
+        Ok(document.to_json())
+    }
+
     fn count(&self) -> usize {
         self.0.len()
     }

@@ -2,11 +2,14 @@
 
 import gc
 import http.client
+import json
 from contextlib import closing
 from itertools import islice
 
 import pytest
-from support import TIMEOUT, eventually, in_thread
+from support import TIMEOUT, cli, eventually, in_thread
+
+import lograft
 
 
 def take(watch, count):
@@ -113,3 +116,16 @@ def test_an_unread_mirror_stays_current_and_skips_to_the_latest_state(client):
         revision = client.set_json("k", number)
     eventually(lambda: mirror.current.revision == revision)
     assert next(mirror)["k"].json() == 4
+
+
+@pytest.mark.parametrize("flags", [[], ["--indexed-lists"]])
+def test_a_snapshot_is_nested_like_the_imported_file(client, tmp_path, flags):
+    settings = {"db": {"port": 5432, "hosts": ["a", {"name": "b"}], "ratio": 0.5}, "on": True, "zip": "01234"}
+    file = tmp_path / "app.yaml"
+    file.write_text(json.dumps(settings))
+    cli("import", file, "--prefix", "app/", "--yes", *flags)
+    assert client.mirror("app/").current.nested(indexed_lists=bool(flags)) == settings
+
+    client.set("app/db", "")
+    with pytest.raises(lograft.InvalidArgumentError, match="also a key"):
+        client.mirror("app/").current.nested()

@@ -10,6 +10,7 @@ mod history;
 mod lease;
 mod lock;
 mod mirror;
+pub mod nested;
 mod raw;
 mod read;
 mod txn;

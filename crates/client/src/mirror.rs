@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::entry::owned;
 use crate::lease::Task;
+use crate::nested::Document;
 use crate::{Change, Client, Entry, Error, RawWatch, v1};
 
 /// The pause before a mirror tries again to reach a node.
@@ -34,10 +36,11 @@ impl Client {
     /// # Errors
     /// See [`Error`]. Fails if the keys cannot be loaded.
     pub async fn mirror(&self, prefix: impl AsRef<[u8]>) -> Result<Mirror, Error> {
-        let request = v1::WatchRequest { prefix_bytes: owned(prefix), initial: true, ..Default::default() };
+        let prefix = owned(prefix);
+        let request = v1::WatchRequest { prefix_bytes: prefix.clone(), initial: true, ..Default::default() };
         let mut follower =
             Follower { watch: self.raw.watch(request), is_reset: false, pending: BTreeMap::new() };
-        let mut snapshot = Snapshot::default();
+        let mut snapshot = Snapshot { prefix, ..Snapshot::default() };
         let revision = follower.receive().await?;
         follower.apply(revision, &mut snapshot);
         let (sender, state) = watch::channel(State { snapshot, error: None });
@@ -97,6 +100,7 @@ impl Mirror {
 /// The keys of a [`Mirror`] at one revision. It never changes, and cloning is cheap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
+    prefix: Bytes,
     revision: u64,
     entries: Arc<BTreeMap<Bytes, Entry>>,
 }
@@ -125,6 +129,38 @@ impl Snapshot {
     /// Whether there are no keys.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    /// Deserializes the keys as the document that `lograft import` has flattened; see [`nested`](crate::nested). In a
+    /// mirror of `app/`, the key `app/db/port` becomes the field `db.port`.
+    ///
+    /// # Errors
+    /// As for [`Self::document`], and [`Error::Decode`] if the keys do not form a `T`.
+    pub fn nested<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        serde_path_to_error::deserialize(&self.document()?).map_err(|error| {
+            Error::Decode(format!(
+                "the keys below \"{}\" have another shape: {error}",
+                self.prefix.escape_ascii()
+            ))
+        })
+    }
+
+    /// Returns the keys without the mirror's prefix, nested at their slashes.
+    ///
+    /// # Errors
+    /// [`Error::Decode`] if the prefix does not end with a slash, a key is also a folder, or a key or value is not UTF-8.
+    pub fn document(&self) -> Result<Document, Error> {
+        if !self.prefix.is_empty() && !self.prefix.ends_with(b"/") {
+            return Err(Error::Decode("the prefix of nested keys must end with a slash".to_owned()));
+        }
+        let mut document = Document::default();
+        for entry in self.iter() {
+            let path = entry.key().strip_prefix(&*self.prefix).unwrap_or(entry.key());
+            document.add(path, entry.value()).map_err(|why| {
+                Error::Decode(format!("key \"{}\" cannot be nested: {why}", entry.key().escape_ascii()))
+            })?;
+        }
+        Ok(document)
     }
 }
 

@@ -3,8 +3,10 @@
 //! Stored values have no types. An export writes a value without quotes if it [is typed](is_typed), so an import
 //! refuses the scalars for which that guess would be wrong.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+pub(super) use lograft_client::nested::MAX_DEPTH;
+use lograft_client::nested::{Document, is_exact, is_index, is_typed};
 use serde_json::Value;
 
 use super::file::{Contents, Invalid};
@@ -12,7 +14,6 @@ use super::{json, quote_key, yaml};
 use crate::cli::exit::print_stderr;
 use crate::cli::history::prefix_flag;
 
-pub(super) const MAX_DEPTH: usize = 64;
 const MAX_LISTED_LOSSES: usize = 20;
 
 /// A part of a document.
@@ -57,31 +58,6 @@ impl Node {
             Self::Map(members) => format!("{{{}}}", members.iter().map(member).collect::<Vec<_>>().join(",")),
         }
     }
-}
-
-/// Whether a literal keeps its spelling in a reader that holds every number as a 64-bit float.
-fn is_exact(literal: &str) -> bool {
-    const MAX_EXACT_INTEGER: f64 = ((1_u64 << 53) - 1) as f64;
-    match literal {
-        "true" | "false" => true,
-        "-0" => false,
-        _ => literal
-            .parse::<f64>()
-            .is_ok_and(|number| number.abs() <= MAX_EXACT_INTEGER && number.to_string() == literal),
-    }
-}
-
-/// Whether an export writes a value as a number, a boolean, a list or an empty mapping.
-fn is_typed(value: &str) -> bool {
-    let Ok(node) = json::parse_nested(value) else { return false };
-    let has_type = match &node {
-        Node::Null | Node::Text(_) => false,
-        // `1.0` is the usual spelling of a whole float, so quotes would break more files than they protect.
-        Node::Literal(text) => is_exact(text.strip_suffix(".0").unwrap_or(text)),
-        Node::List(_) => true,
-        Node::Map(members) => members.is_empty(),
-    };
-    has_type && node.to_json() == value
 }
 
 /// Whether an export leaves a number unquoted that a reader may change. Within a list, quotes would become part of the
@@ -190,93 +166,40 @@ fn add_folder(
     Ok(())
 }
 
-/// Whether `name` is what an import calls an item of a list of this length.
-fn is_index(name: &str, length: usize) -> bool {
-    name.parse::<usize>().is_ok_and(|index| index < length && index.to_string() == name)
+/// Adds a key, without the export's prefix, if an import can read it back.
+pub(in crate::cli) fn add_to_export(
+    document: &mut Document,
+    path: &[u8],
+    value: &[u8],
+) -> Result<(), &'static str> {
+    /// YAML allows 1,024 characters.
+    const MAX_NAME_BYTES: usize = 1000;
+    if String::from_utf8_lossy(path).split('/').any(|name| yaml::scalar(name).len() > MAX_NAME_BYTES) {
+        return Err("it is too long");
+    }
+    document.add(path, value)
 }
 
-/// Collects keys for an export.
-#[derive(Debug, Default)]
-pub(in crate::cli) struct Document {
-    value: Option<String>,
-    members: BTreeMap<String, Document>,
-    /// The items of a list, which has no `members`.
-    items: Vec<Document>,
-}
-
-impl Document {
-    /// Adds a key without the export's prefix. Keys must be added in order.
-    pub(in crate::cli) fn add(&mut self, path: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        /// YAML allows 1,024 characters.
-        const MAX_NAME_BYTES: usize = 1000;
-        let mut place = self;
-        for (depth, name) in str::from_utf8(path).map_err(|_| "it is not UTF-8")?.split('/').enumerate() {
-            if name.is_empty() {
-                return Err("it has an empty name before or after a slash");
-            }
-            if depth >= MAX_DEPTH / 2 || yaml::scalar(name).len() > MAX_NAME_BYTES {
-                return Err("it is too long or too deep");
-            }
-            if place.value.is_some() {
-                return Err("one of its folders is also a key");
-            }
-            place = place.members.entry(name.to_owned()).or_default();
-        }
-        place.value = Some(str::from_utf8(value).map_err(|_| "its value is not UTF-8")?.to_owned());
-        Ok(())
-    }
-
-    /// Turns each folder whose names count from 0 without a gap into a list. The top stays a mapping, as an import
-    /// needs.
-    pub(in crate::cli) fn restore_lists(&mut self) {
-        for folder in self.members.values_mut() {
-            folder.restore_lists();
-            let length = folder.members.len();
-            if folder.members.keys().all(|name| is_index(name, length)) {
-                for index in 0..length {
-                    folder.items.extend(folder.members.remove(&index.to_string()));
-                }
-            }
-        }
-    }
-
-    pub(in crate::cli) fn to_yaml(&self, indent: &str) -> String {
-        let inner = format!("{indent}  ");
-        let item = |item: &Self| format!("{indent}- {}", item.to_yaml(&inner).trim_start());
-        let member = |(name, member): (&String, &Self)| {
-            let separator = if member.value.is_some() { ' ' } else { '\n' };
-            format!("{indent}{}:{separator}{}", yaml::scalar(name), member.to_yaml(&inner))
-        };
-        match &self.value {
-            Some(value) if is_typed(value) => yaml::printable(value) + "\n",
-            Some(value) => yaml::scalar(value) + "\n",
-            None if !self.items.is_empty() => self.items.iter().map(item).collect(),
-            None if self.members.is_empty() => "{}\n".to_owned(),
-            None => self.members.iter().map(member).collect(),
-        }
-    }
-
-    pub(in crate::cli) fn to_json(&self, indent: &str) -> String {
-        let inner = format!("{indent}  ");
-        let member = |(name, member): (&String, &Self)| {
-            format!("\n{inner}{}: {}", Value::from(&**name), member.to_json(&inner))
-        };
-        match &self.value {
-            Some(value) if is_typed(value) => value.clone(),
-            Some(value) => Value::from(&**value).to_string(),
-            None if !self.items.is_empty() => {
-                let items = self.items.iter().map(|item| format!("\n{inner}{}", item.to_json(&inner)));
-                format!("[{}\n{indent}]", items.collect::<Vec<_>>().join(","))
-            }
-            None => {
-                format!("{{{}\n{indent}}}", self.members.iter().map(member).collect::<Vec<_>>().join(","))
-            }
-        }
+pub(in crate::cli) fn to_yaml(document: &Document, indent: &str) -> String {
+    let inner = format!("{indent}  ");
+    let item = |item: &Document| format!("{indent}- {}", to_yaml(item, &inner).trim_start());
+    let member = |(name, member): (&String, &Document)| {
+        let separator = if matches!(member, Document::Value(_)) { ' ' } else { '\n' };
+        format!("{indent}{}:{separator}{}", yaml::scalar(name), to_yaml(member, &inner))
+    };
+    match document {
+        Document::Value(value) if is_typed(value) => yaml::printable(value) + "\n",
+        Document::Value(value) => yaml::scalar(value) + "\n",
+        Document::List(items) => items.iter().map(item).collect(),
+        Document::Folder(members) if members.is_empty() => "{}\n".to_owned(),
+        Document::Folder(members) => members.iter().map(member).collect(),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use proptest::collection::btree_map;
     use proptest::test_runner::TestRunner;
 
@@ -290,7 +213,7 @@ mod tests {
             pairs.retain(|key, value| {
                 !key.split('/').any(str::is_empty) && document.add(key.as_bytes(), value.as_bytes()).is_ok()
             });
-            for node in [yaml::parse(&document.to_yaml(""), None), json::parse_nested(&document.to_json(""))]
+            for node in [yaml::parse(&to_yaml(&document, ""), None), json::parse_nested(&document.to_json())]
             {
                 let mut contents = Contents::default();
                 node.and_then(|node| flatten(node, &mut contents)).map_err(|invalid| invalid.why).unwrap();

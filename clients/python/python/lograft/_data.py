@@ -117,6 +117,19 @@ class Snapshot(Mapping[str, Entry]):
         """The revision at which the keys had this state."""
         return self._native.revision()
 
+    def nested(self, *, indexed_lists: bool = False) -> dict[str, Any]:
+        """Return the keys as the dictionary that `lograft import` has flattened.
+
+        In a mirror of `app/`, the key `app/db/port` becomes `{"db": {"port": 5432}}`. A value that is spelled
+        like a number, a boolean or a list gets that type, as in `lograft export`. Raises
+        `InvalidArgumentError` if a key is also a folder, or a key or value is not UTF-8.
+
+        Args:
+            indexed_lists: Return the keys `NAME/0`, `NAME/1` and so on as a list.
+        """
+        document: dict[str, Any] = json.loads(self._native.nested_json(indexed_lists))
+        return document
+
     def __getitem__(self, key: Data) -> Entry:
         row = self._native.get(key) if isinstance(key, Data) else None
         if row is None:

@@ -111,3 +111,40 @@ async fn a_mirror_stops_when_its_user_loses_the_permission() {
     assert_eq!(mirror.snapshot().get("m/a").unwrap().text(), Ok("public"));
     assert!(matches!(users.ann.mirror("m/").await, Err(Error::Denied(_))));
 }
+
+#[tokio::test]
+async fn a_snapshot_is_deserialized_with_the_types_that_its_reader_asks_for() {
+    #[derive(Debug, PartialEq, serde::Deserialize)]
+    struct Database {
+        port: u16,
+        password: String,
+        ratio: f64,
+        hosts: Vec<String>,
+        weights: Vec<u8>,
+        limit: Option<u32>,
+    }
+    type Settings = std::collections::BTreeMap<String, Database>;
+
+    let (_port, client) = node().await;
+    let snapshot = async |prefix| client.mirror(prefix).await.unwrap().snapshot();
+    for pair in ["port=5432", "password=1234", "ratio=0.50", r#"hosts=["a b"]"#, "weights/0=7", "limit="] {
+        let (name, value) = pair.split_once('=').unwrap();
+        client.set(format!("m/db/{name}"), value).await.unwrap();
+    }
+    let hosts = vec!["a b".to_owned()];
+    let expected =
+        Database { port: 5432, password: "1234".into(), ratio: 0.5, hosts, weights: vec![7], limit: None };
+    assert_eq!(snapshot("m/").await.nested::<Settings>().unwrap()["db"], expected);
+    let guessed = serde_json::json!(
+        {"port": 5432, "password": 1234, "ratio": "0.50", "hosts": ["a b"], "weights": {"0": 7}, "limit": ""}
+    );
+    assert_eq!(snapshot("m/db/").await.nested(), Ok(guessed));
+
+    for (key, prefix, problem) in
+        [("m/db/port", "m/", "db.port: invalid type"), ("m/db", "m/", "also a key"), ("m", "m", "a slash")]
+    {
+        client.set(key, "text").await.unwrap();
+        let error = snapshot(prefix).await.nested::<Settings>().unwrap_err();
+        assert!(matches!(&error, Error::Decode(why) if why.contains(problem)), "{error}");
+    }
+}
