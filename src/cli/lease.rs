@@ -5,12 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Subcommand;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use tokio::time::{Instant, sleep};
 
 use super::args::{ClientArgs, Format};
-use super::exit::{Failure, print_stderr};
+use super::exit::Failure;
 use super::render::lease::LeaseStatus;
-use super::subcommands::{INTERRUPTED_WRITE, client, run, sleep_or_pend};
+use super::subcommands::{INTERRUPTED_WRITE, client, run};
 use super::{output, render};
 use lograft_client::{Client, Error, RawClient, v1};
 use lograft_config::parse_duration;
@@ -25,9 +24,6 @@ Examples:
   lograft lease list                        find a leaked lease: list all, oldest first
 
 Leases survive leader changes. `keep-alive` fails as soon as the lease may have expired.";
-
-/// The delay before retrying a failed keep-alive.
-const RETRY: Duration = Duration::from_millis(100);
 
 /// How many requests are in flight while every lease or lock is inspected.
 const CONCURRENT_REQUESTS: usize = 16;
@@ -135,41 +131,17 @@ async fn time_to_live(client: &Client, id: u64, keys: bool) -> Result<v1::TimeTo
 }
 
 async fn keep_alive(client: &RawClient, id: u64, once: bool, format: Format) -> Result<(), Failure> {
-    let mut until: Option<Instant> = None;
+    let mut renewals = client.renewals(id);
+    let mut kept = renewals.next().await?;
     loop {
-        let sent = Instant::now();
-        let kept = tokio::select! {
-            biased;
-            () = sleep_or_pend(until.map(|until| until.saturating_duration_since(sent))) => {
-                let why = format!("lease {id} was not renewed in time and may have expired");
-                return Err(Failure::error(why));
-            }
-            kept = client.keep_alive(id) => kept,
-        };
-        let kept = match kept {
-            Err(error)
-                if error.is_transient() && until.is_some_and(|until| Instant::now() + RETRY < until) =>
-            {
-                print_stderr(&format!("{error}; trying again"));
-                sleep(RETRY).await;
-                continue;
-            }
-            kept => kept?,
-        };
-        until = Some(sent + Duration::from_millis(kept.ttl_ms));
-        if kept.ttl_ms == 0 {
-            let why = format!("lease {id} not found: it has expired, was revoked, or was never granted");
-            return Err(Failure::error(why));
-        }
-        let pause = Duration::from_millis(kept.ttl_ms / 3).saturating_sub(sent.elapsed());
         output::print(&render::lease::kept(format, kept))?;
         if once || output::is_closed() {
             return Ok(());
         }
-        tokio::select! {
-            () = sleep(pause) => {}
+        kept = tokio::select! {
+            kept = renewals.next() => kept?,
             () = output::reader_gone() => return Ok(()),
-        }
+        };
     }
 }
 

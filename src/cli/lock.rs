@@ -1,7 +1,6 @@
 //! `lograft lock` and `lograft elect`.
 
 use std::ffi::OsString;
-use std::future::Future;
 use std::mem::ManuallyDrop;
 use std::os::unix::process::ExitStatusExt;
 use std::pin::pin;
@@ -10,7 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use lograft_client::{Client, Error, Lock};
+use lograft_client::{Client, Error, Lock, LockRequest};
 use lograft_os::IS_LINUX;
 use lograft_os::process::{has_group, kill_group, terminate, terminate_group, terminate_on_parent_exit};
 use tokio::io::AsyncWriteExt;
@@ -41,8 +40,8 @@ The group also gets SIGTERM if `lograft lock` or the command is killed.
 A command may keep running briefly after losing the lock. To fence its writes, use
 `lograft set … --if-lease \"$LOGRAFT_LOCK_LEASE\"`, which fails once the lease has expired or been revoked.
 `lograft locks` lists the lease of each holder. To break a lock, use `lograft lease revoke`: deleting only the
-key leaves the lease valid until the holder notices. Each waiting client also has a key, and gives up with an
-error if that key is deleted.
+key leaves the lease valid until the holder notices. A waiting client outlasts any outage, and joins the
+queue again if it has lost its place.
 
 The exit code is that of the command, or 128 plus the signal number.";
 
@@ -54,7 +53,7 @@ Examples:
   lograft elect jobs                 print the leader whenever it changes
 
 The leader is the oldest candidate. If it dies or is partitioned, the next candidate takes over after the TTL.
-Deleting a candidate's key removes it from the election; delete the leader's key to force a new leader.";
+Delete the leader's key to force a new leader.";
 
 /// The help of `--command-timeout` for `lock` and `elect`, where it limits the total wait as well as each request.
 pub const GIVE_UP: &str = "Maximum time to wait [default: no limit]";
@@ -62,8 +61,8 @@ pub const GIVE_UP: &str = "Maximum time to wait [default: no limit]";
 /// How long to wait for an in-flight request before exiting.
 const LAST_REQUEST: Duration = Duration::from_secs(1);
 
-/// The delay before retrying, for example before rejoining the lock queue.
-const RETRY: Duration = Duration::from_millis(100);
+/// How often a process group is checked for remaining processes.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long the command has to exit after SIGTERM before it gets SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
@@ -110,8 +109,8 @@ pub fn lock(args: &LockArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
     run_to_completion(async {
         let mut stop = signals()?;
-        let queue = || client.lock(&args.name).ttl(args.ttl).join();
-        let lock = take(queue, args.client.command_timeout, &mut stop).await?;
+        let request = client.lock(&args.name).ttl(args.ttl);
+        let lock = take(&client, request, args.client.command_timeout, &mut stop).await?;
         if let Some(command) = args.command.split_first() {
             return run_command(lock, command, &mut stop).await;
         }
@@ -165,75 +164,28 @@ async fn run_command(
     }
 }
 
-/// Joins the lock queue and waits for the lock, forever if `max_wait` is `None`. Rejoins the queue if the lease expires
-/// while waiting, for example during a loss of quorum.
-async fn take<Q: Future<Output = Result<Lock, Error>>>(
-    queue: impl Fn() -> Q,
+/// Waits for the lock, until `max_wait` has passed or a signal arrives.
+async fn take(
+    client: &Client,
+    request: LockRequest,
     max_wait: Option<Duration>,
     stop: &mut Signals,
 ) -> Result<Lock, Failure> {
-    let mut given_up = pin!(give_up(max_wait, stop));
-    let mut was_in_line = false;
-    loop {
-        let mut queue = pin!(queue());
-        let lock = tokio::select! {
-            lock = &mut queue => match lock {
-                Err(error) if was_in_line && (error.is_transient() || matches!(error, Error::UnknownOutcome(_))) => {
-                    sleep(RETRY).await;
-                    continue;
-                }
-                lock => lock?,
-            },
-            why = &mut given_up => {
-                // The in-flight request may already have joined the queue, so wait for it and leave again.
-                return Err(match timeout(LAST_REQUEST, queue).await {
-                    Ok(Ok(lock)) => leave(lock, why).await,
-                    _ => unanswered(why),
-                });
+    let max_wait = max_wait.unwrap_or(Duration::MAX);
+    let failure = tokio::select! {
+        lock = request.timeout(max_wait) => match lock {
+            Ok(lock) => return Ok(lock),
+            Err(Error::LockHeld(_)) => {
+                let why = format!("timed out after {max_wait:?}: the lock or leadership is held by another client");
+                Failure::new(Code::NotAcquired, why)
             }
-        };
-        was_in_line = true;
-        let error = tokio::select! {
-            turn = lock.turn() => match turn {
-                Ok(()) => return Ok(lock),
-                Err(error) => error,
-            },
-            why = &mut given_up => return Err(leave(lock, why).await),
-        };
-        let is_expired = !lock.lease().is_held();
-        release(lock).await;
-        if !is_expired {
-            return Err(error.into());
-        }
-        print_stderr(&format!("{error}; rejoining the queue"));
-    }
-}
-
-/// Leaves the lock queue and returns the failure to report. Contention is reported only if the cluster still responds.
-async fn leave(lock: Lock, why: Failure) -> Failure {
-    match timeout(LAST_REQUEST, lock.unlock()).await {
-        Ok(Ok(())) => why,
-        _ => unanswered(why),
-    }
-}
-
-/// Replaces a "not acquired" failure with one that reports an unresponsive cluster.
-fn unanswered(why: Failure) -> Failure {
-    if why.code != Code::NotAcquired {
-        return why;
-    }
-    Failure::error("timed out: the cluster did not respond; run `lograft doctor` to find the cause")
-}
-
-/// Waits for the timeout or a signal, and returns the corresponding failure.
-async fn give_up(max_wait: Option<Duration>, stop: &mut Signals) -> Failure {
-    tokio::select! {
-        () = sleep_or_pend(max_wait) => {
-            let waited = max_wait.unwrap_or_default();
-            Failure::new(Code::NotAcquired, format!("timed out after {waited:?}: the lock or leadership is held by another client"))
-        }
+            Err(error) => error.into(),
+        },
         _ = stop.any() => Failure::new(Code::Interrupted, ""),
-    }
+    };
+    // If leaving the queue fails, the lease expires on its own.
+    let _ = timeout(LAST_REQUEST, client.close()).await;
+    Err(failure)
 }
 
 /// Waits for the command to exit. Terminates the command if the lock is lost or this process receives a signal.
@@ -262,7 +214,7 @@ async fn run_locked(
         let ended = child.wait().await;
         // Keep the lock until every process in the command's group has exited.
         while is_alone && has_group(pid) {
-            sleep(RETRY).await;
+            sleep(POLL_INTERVAL).await;
         }
         ended
     };
@@ -342,8 +294,8 @@ pub fn elect(args: &ElectArgs) -> Result<(), Failure> {
     let Some(value) = &args.value else { return run(observe(&client, args), "") };
     run_to_completion(async {
         let mut stop = signals()?;
-        let queue = || client.campaign(&args.name, bytes(value)).ttl(args.ttl).join();
-        let lock = take(queue, args.client.command_timeout, &mut stop).await?;
+        let request = client.campaign(&args.name, bytes(value)).ttl(args.ttl);
+        let lock = take(&client, request, args.client.command_timeout, &mut stop).await?;
         if let Some(command) = args.command.split_first() {
             return run_command(lock, command, &mut stop).await;
         }
@@ -364,35 +316,19 @@ pub fn elect(args: &ElectArgs) -> Result<(), Failure> {
 async fn observe(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
     let max_wait = args.client.command_timeout;
     let mut timed_out = pin!(sleep_or_pend(max_wait));
-    let mut watch =
-        client.raw().watch(v1::WatchRequest { prefix: format!("{}/", args.name), ..Default::default() });
-    let mut printed = None;
+    let mut observer = client.raw().observe(&args.name);
+    let mut is_led = None;
     loop {
-        let next = tokio::select! {
-            next = watch.next() => next,
-            () = output::reader_gone(), if max_wait.is_none() && printed.is_some() => return Ok(()),
+        let leader = tokio::select! {
+            leader = observer.next() => leader?,
+            () = output::reader_gone(), if max_wait.is_none() && is_led.is_some() => return Ok(()),
             () = &mut timed_out => {
                 let why = format!("timed out after {:?}: the election has no leader", max_wait.unwrap_or_default());
-                let is_led = matches!(printed, Some(Some(_)));
-                return if is_led { Ok(()) } else { Err(Failure::new(Code::NotAcquired, why)) };
+                return if is_led == Some(true) { Ok(()) } else { Err(Failure::new(Code::NotAcquired, why)) };
             }
         };
-        let leader = match next {
-            Ok(_) => client.raw().leader(&args.name).await,
-            Err(error) => Err(error),
-        };
-        let leader = match leader {
-            Err(error) if error.is_transient() && printed.is_some() => {
-                print_stderr(&format!("{error}; trying again"));
-                sleep(RETRY).await;
-                continue;
-            }
-            leader => leader?,
-        };
-        if printed.as_ref() != Some(&leader.kv) {
-            printed = Some(leader.kv.clone());
-            print_leader(args.client.write_out, leader)?;
-        }
+        is_led = Some(leader.kv.is_some());
+        print_leader(args.client.write_out, leader)?;
         // With a timeout, the exit code reports whether there is a leader by then.
         if max_wait.is_none() && output::is_closed() {
             return Ok(());

@@ -217,7 +217,7 @@ pub fn raw_client(args: &ClientArgs) -> Result<RawClient, Failure> {
 }
 
 pub fn connect_to(endpoints: Vec<String>, args: &ClientArgs) -> Result<RawClient, Failure> {
-    Ok(RawClient::new(&args.options(endpoints)?)?.with_retry_logger(print_stderr))
+    Ok(RawClient::new(&args.options(endpoints)?)?.with_logger(|_, message| print_stderr(message)))
 }
 
 /// Runs a subcommand until it completes or the user presses Ctrl-C.

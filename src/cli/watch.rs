@@ -119,7 +119,7 @@ async fn follow(args: &WatchArgs, mut watch: RawWatch) -> Result<(), Failure> {
     let mut timed_out = pin!(sleep_or_pend(max_wait));
     loop {
         let due = burst.as_ref().and_then(Burst::due);
-        let next = tokio::select! {
+        let response = tokio::select! {
             biased;
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
                 run_debounced(args, burst.take().expect("only a burst should be due")).await;
@@ -134,15 +134,7 @@ async fn follow(args: &WatchArgs, mut watch: RawWatch) -> Result<(), Failure> {
                 let why = format!("no change received within {:?}", max_wait.unwrap_or_default());
                 return Err(Failure::error(why));
             }
-            next = watch.next() => next,
-        };
-        let response = match next {
-            Ok(response) => response,
-            Err(error) if has_begun && error.is_transient() => {
-                print_stderr(&format!("{error}; trying again"));
-                continue;
-            }
-            Err(error) => return Err(error.into()),
+            response = watch.follow() => response?,
         };
         if let Some(gap) = gap(&response, has_begun || !args.initial, is_diff) {
             print_stderr(gap);

@@ -15,6 +15,7 @@ use pyo3::prelude::*;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+use crate::convert::NONE;
 use crate::error::Failure;
 use crate::runtime::{Local, Runtime, lock};
 
@@ -97,6 +98,18 @@ impl Call {
         });
         let running = Running { slot, _task: Task::spawn(runtime, future.boxed()) };
         Self(Local::new(runtime, Mutex::new(Some(running))))
+    }
+
+    /// Starts a future that continues if the call is dropped.
+    pub fn detached(
+        runtime: &'static Runtime,
+        future: impl Future<Output = Result<(), lograft_client::Error>> + Send + 'static,
+    ) -> Self {
+        let task = runtime.handle.spawn(future);
+        Self::start(runtime, async move {
+            task.await.map_err(|_| Failure::Panicked)??;
+            Ok(NONE)
+        })
     }
 
     fn slot(&self) -> PyResult<Arc<Slot>> {

@@ -1,10 +1,11 @@
 //! The requests of a client. `python/lograft/_client.py` documents their arguments.
 
 use std::future::pending;
+use std::mem;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use lograft_client::{ClientBuilder, Error};
+use lograft_client::ClientBuilder;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 use tokio::sync::watch;
@@ -17,8 +18,6 @@ use crate::hold::{Held, Hold};
 use crate::runtime::{Local, Runtime, lock};
 use crate::txn::{Condition, Operation, add_operation};
 use crate::update::Update;
-
-const CLOSED: &str = "the client is closed";
 
 /// The part of a client that each process has for itself.
 struct Session {
@@ -35,17 +34,6 @@ impl Session {
             if is_closed.wait_for(|is_closed| *is_closed).await.is_err() {
                 pending::<()>().await;
             }
-        }
-    }
-
-    async fn unless_closed<T>(
-        &self,
-        request: impl IntoFuture<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
-        tokio::select! {
-            biased;
-            () = self.closed() => Err(Error::Invalid(CLOSED.into())),
-            result = request => result,
         }
     }
 }
@@ -72,13 +60,15 @@ impl Client {
     fn session(&self, py: Python<'_>) -> PyResult<Arc<Session>> {
         let mut state = lock(&self.state);
         match &*state {
-            State::Closed => return Err(invalid(CLOSED)),
+            State::Closed => return Err(invalid("the client is closed")),
             State::Open(session) if let Ok(session) = session.get() => return Ok(Arc::clone(session)),
             State::Open(_) | State::Unused => {}
         }
         let runtime = Runtime::current(py)?;
+        let client =
+            self.build()?.raw().clone().with_logger(|level, message| runtime.log.push(level, message));
         let session =
-            Arc::new(Session { runtime, client: self.build()?, is_closed: watch::Sender::new(false) });
+            Arc::new(Session { runtime, client: client.into(), is_closed: watch::Sender::new(false) });
         *state = State::Open(Local::new(runtime, Arc::clone(&session)));
         Ok(session)
     }
@@ -368,7 +358,7 @@ impl Client {
     fn lease(&self, py: Python<'_>, ttl: Seconds) -> PyResult<Call> {
         let session = self.session(py)?;
         Ok(Call::start(session.runtime, async move {
-            let lease = session.unless_closed(session.client.lease(ttl.0)).await?;
+            let lease = session.client.lease(ttl.0).await?;
             Ok(Hold::new(session.runtime, Held::Lease(lease)))
         }))
     }
@@ -387,7 +377,7 @@ impl Client {
             request = request.timeout(timeout);
         }
         Ok(Call::start(session.runtime, async move {
-            let lock = session.unless_closed(request).await?;
+            let lock = request.await?;
             let key = lock.key().to_owned();
             let revision = lock.revision();
             Ok((Hold::new(session.runtime, Held::Lock(lock)), key, revision))
@@ -399,14 +389,13 @@ impl Client {
         Ok(Call::start(session.runtime, async move { Ok(session.client.leader(&name).await?.map(Row)) }))
     }
 
-    /// Ends the feeds and the waits for locks. Other requests in flight continue, so that their outcome is known.
-    fn close(&self) {
-        let mut state = lock(&self.state);
-        if let State::Open(session) = &*state
-            && let Ok(session) = session.get()
-        {
-            session.is_closed.send_replace(true);
-        }
-        *state = State::Closed;
+    /// Ends every wait, and revokes the leases, also if the call is cancelled. Other requests in flight continue, so
+    /// that their outcome is known. Returns `None` if this process has nothing to close.
+    fn close(&self) -> Option<Call> {
+        let State::Open(session) = mem::replace(&mut *lock(&self.state), State::Closed) else { return None };
+        let session = session.get().ok()?;
+        session.is_closed.send_replace(true);
+        let client = session.client.clone();
+        Some(Call::detached(session.runtime, async move { client.close().await }))
     }
 }

@@ -1,6 +1,8 @@
 //! The conversion of errors to the exceptions in `lograft._errors`.
 
-use lograft_client::Error;
+use std::time::UNIX_EPOCH;
+
+use lograft_client::{Error, Stale};
 use pyo3::exceptions::{PyRuntimeError, PyTimeoutError};
 use pyo3::import_exception;
 use pyo3::prelude::*;
@@ -76,6 +78,11 @@ pub fn raise(py: Python<'_>, error: &Error) -> PyErr {
         Ok(exception) => PyErr::from_value(exception),
         Err(failure) => failure,
     }
+}
+
+/// Returns the fields of `lograft.Stale`.
+pub fn stale_row(py: Python<'_>, stale: Stale) -> (PyErr, f64) {
+    (raise(py, &stale.error), stale.since.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64())
 }
 
 fn instantiate<'py>(class: &Bound<'py, PyType>, error: &Error) -> PyResult<Bound<'py, PyAny>> {

@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::future::pending;
-use std::mem;
 
 use futures_util::FutureExt;
 use lograft_client::{Change, Error, Mirror, Watch};
@@ -10,12 +9,14 @@ use pyo3::prelude::*;
 use tokio::sync::watch;
 
 use crate::call::{Call, Task};
-use crate::convert::{Data, Row, Seconds, within};
-use crate::error::{Failure, invalid, raise};
+use crate::convert::{Data, Number, Row, Seconds, within};
+use crate::error::{Failure, invalid, raise, stale_row};
 use crate::runtime::{Local, Runtime};
 
 /// How many bytes a watch reads ahead, so that a busy reader need not wait for the background thread.
 const READ_AHEAD_BYTES: usize = 256 << 10;
+
+const MIRROR_CLOSED: &str = "the mirror is closed";
 
 #[derive(IntoPyObject)]
 enum Item {
@@ -47,7 +48,7 @@ impl Item {
 
 enum State {
     Watch(VecDeque<Result<Item, Error>>),
-    Mirror { mirror: Mirror, is_unread: bool },
+    Mirror(Mirror),
     Closed,
 }
 
@@ -55,12 +56,10 @@ impl State {
     fn pop(&mut self) -> Option<Result<Item, Error>> {
         match self {
             Self::Watch(items) => items.pop_front(),
-            Self::Mirror { mirror, is_unread } => {
-                let mut changed = mirror.changed().now_or_never();
-                if mem::take(is_unread) && changed.is_none() {
-                    changed = Some(Ok(mirror.snapshot()));
-                }
-                Some(changed?.map(Snapshot).map(Item::Snapshot))
+            Self::Mirror(mirror) => {
+                // It fails only if the client is closed, which ends the iteration.
+                let snapshot = mirror.changed().now_or_never()?.ok()?;
+                Some(Ok(Item::Snapshot(Snapshot(snapshot))))
             }
             Self::Closed => None,
         }
@@ -75,7 +74,7 @@ impl State {
     }
 
     fn mirror(&self) -> Option<Mirror> {
-        if let Self::Mirror { mirror, .. } = self { Some(mirror.clone()) } else { None }
+        if let Self::Mirror(mirror) = self { Some(mirror.clone()) } else { None }
     }
 }
 
@@ -117,15 +116,15 @@ impl Feed {
 
     pub fn mirror(
         runtime: &'static Runtime,
-        mirror: Mirror,
+        mut mirror: Mirror,
         client_closed: impl Future + Send + 'static,
     ) -> Self {
-        Self::new(
-            runtime,
-            watch::Sender::new(State::Mirror { mirror, is_unread: true }),
-            pending(),
-            client_closed,
-        )
+        mirror.mark_changed();
+        Self::new(runtime, watch::Sender::new(State::Mirror(mirror)), pending(), client_closed)
+    }
+
+    fn open_mirror(&self) -> PyResult<Mirror> {
+        self.state.get()?.borrow().mirror().ok_or_else(|| invalid(MIRROR_CLOSED))
     }
 
     fn new(
@@ -167,7 +166,7 @@ impl Feed {
             // Waiting on a clone leaves the change unread for `pop`.
             let mirror = state.borrow().mirror();
             tokio::select! {
-                Some(_) = async { Some(mirror?.changed().await) } => true,
+                Some(changed) = async { Some(mirror?.changed().await) } => changed.is_ok(),
                 state = state.wait_for(|state| state.has_changes() || state.is_closed()) => {
                     state.is_ok_and(|state| !state.is_closed())
                 }
@@ -177,11 +176,29 @@ impl Feed {
     }
 
     fn current(&self, py: Python<'_>) -> PyResult<Snapshot> {
-        let mirror = self.state.get()?.borrow().mirror().ok_or_else(|| invalid("the mirror is closed"))?;
-        match mirror.error() {
-            Some(error) => Err(raise(py, &error)),
-            None => Ok(Snapshot(mirror.snapshot())),
-        }
+        self.open_mirror()?.current().map(Snapshot).map_err(|error| raise(py, &error))
+    }
+
+    fn last_known(&self) -> PyResult<Snapshot> {
+        Ok(Snapshot(self.open_mirror()?.snapshot()))
+    }
+
+    fn stale(&self, py: Python<'_>) -> PyResult<Option<(PyErr, f64)>> {
+        Ok(self.open_mirror()?.stale().map(|stale| stale_row(py, stale)))
+    }
+
+    fn wait_for(&self, revision: Number, timeout: Option<Seconds>) -> PyResult<Call> {
+        let mirror = self.open_mirror()?;
+        let mut state = self.state.get()?.subscribe();
+        let reached = async move {
+            tokio::select! {
+                snapshot = mirror.wait_for(revision.0) => snapshot,
+                _ = state.wait_for(State::is_closed) => Err(Error::Invalid(MIRROR_CLOSED.into())),
+            }
+        };
+        Ok(Call::start(self.state.runtime, async {
+            Ok(Snapshot(within(timeout, reached).await.ok_or(Failure::TimedOut)??))
+        }))
     }
 
     fn close(&self) {

@@ -10,6 +10,7 @@ mod convert;
 mod error;
 mod feed;
 mod hold;
+mod log;
 mod runtime;
 mod txn;
 mod update;
@@ -32,5 +33,6 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<update::Update>()?;
     module.add_function(wrap_pyfunction!(call::shut_down, module)?)?;
     module.add_function(wrap_pyfunction!(convert::encode, module)?)?;
+    module.add_function(wrap_pyfunction!(log::log_messages, module)?)?;
     module.add("__version__", env!("CARGO_PKG_VERSION").replace("-dev", ".dev0"))
 }

@@ -15,6 +15,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::Notify;
 
 use crate::error::invalid;
+use crate::log::Log;
 
 /// Locked only under the GIL.
 static CURRENT: Mutex<Option<&'static Runtime>> = Mutex::new(None);
@@ -25,6 +26,7 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 pub struct Runtime {
     pub handle: Handle,
+    pub log: Log,
     process: u32,
     is_stopping: AtomicBool,
     stop: Notify,
@@ -41,6 +43,7 @@ impl Runtime {
         let tokio = Builder::new_current_thread().enable_all().build()?;
         let runtime: &'static Self = Box::leak(Box::new(Self {
             handle: tokio.handle().clone(),
+            log: Log::default(),
             process: process::id(),
             is_stopping: AtomicBool::new(false),
             stop: Notify::new(),

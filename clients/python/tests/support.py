@@ -41,9 +41,9 @@ def in_thread(function, *arguments, **options):
     return future
 
 
-def cli(*arguments, env=None):
+def cli(*arguments, **options):
     command = [os.environ.get("LOGRAFT") or "lograft", *map(str, arguments)]
-    return subprocess.check_output(command, env=env, text=True, timeout=TIMEOUT)
+    return subprocess.check_output(command, text=True, timeout=TIMEOUT, **options)
 
 
 def node_pid(endpoint):

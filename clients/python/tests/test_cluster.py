@@ -2,6 +2,7 @@
 
 import json
 import os
+from datetime import datetime, timezone
 
 import pytest
 from support import LONG_TTL, SHORT_TTL, TIMEOUT, cli, eventually, frozen, in_thread, killed
@@ -54,11 +55,15 @@ def wait_for_all_nodes(cluster):
     eventually(lambda: all(map(serves, cluster.endpoints)))
 
 
-def raft_leader(cluster):
+def as_admin(*arguments, **options):
     environment = dict(os.environ)
     del environment["LOGRAFT_TOKEN_FILE"]
+    return cli(*arguments, env=environment, **options)
+
+
+def raft_leader(cluster):
     for endpoint in cluster.endpoints:
-        [node] = json.loads(cli("status", "-w", "json", "--endpoints", endpoint, env=environment))
+        [node] = json.loads(as_admin("status", "-w", "json", "--endpoints", endpoint))
         if node["status"]["leader_id"] == node["status"]["header"]["node_id"]:
             return endpoint
     return None
@@ -92,6 +97,28 @@ def test_a_missing_permission_is_refused(client):
 def test_an_unknown_token_is_refused(connect):
     with pytest.raises(lograft.PermissionDeniedError):
         connect(token="lograft_unknown").get("app/k")
+
+
+def test_a_mirror_recovers_from_a_denial(connect, other, caplog):
+    caplog.set_level("INFO", "lograft")
+    as_admin("user", "passwd", "web", input="sesame")
+    other.set("app/k", "old")
+    mirror = connect(username="web", password="sesame").mirror("app/")
+    assert mirror.stale is None
+
+    as_admin("user", "passwd", "web", input="changed")
+    eventually(lambda: "wrong user name or password" in caplog.text)
+    other.set("app/k", "new")
+    assert isinstance(mirror.stale.error, lograft.PermissionDeniedError)
+    assert mirror.stale.since < datetime.now(timezone.utc)
+    assert mirror.last_known["app/k"].text == "old"
+    with pytest.raises(lograft.PermissionDeniedError):
+        mirror.current["app/k"]
+
+    as_admin("user", "passwd", "web", input="sesame")
+    assert next(mirror)["app/k"].text == "new"
+    assert mirror.stale is None
+    eventually(lambda: "current again" in caplog.text)
 
 
 def test_an_untrusted_server_is_refused(connect):

@@ -3,7 +3,7 @@
 import gc
 
 import pytest
-from support import LONG_TTL, SHORT_TTL, TIMEOUT, cli, eventually, in_thread
+from support import LONG_TTL, SHORT_TTL, TIMEOUT, cli, eventually, frozen, in_thread
 
 import lograft
 
@@ -90,8 +90,19 @@ def test_closing_a_client_removes_its_waiter(client, other):
     waiter = in_thread(client.lock, "job", ttl=LONG_TTL)
     eventually(lambda: other.count() == 2)
     client.close()
+    assert other.count() == 1
     assert isinstance(waiter.exception(TIMEOUT), lograft.Error)
-    eventually(lambda: other.count() == 1)
+
+
+def test_a_waiter_outlasts_an_outage(connect, other, endpoint, caplog):
+    client = connect(timeout=SHORT_TTL)
+    leader = other.campaign("job", "first", ttl=LONG_TTL)
+    standby = in_thread(client.campaign, "job", "second", ttl=SHORT_TTL)
+    eventually(lambda: other.count() == 2)
+    with frozen(endpoint):
+        eventually(lambda: "not in the queue" in caplog.text)
+    leader.release()
+    assert standby.result(TIMEOUT).key == other.leader("job").key
 
 
 def test_a_fenced_write_applies_only_while_the_lock_is_held(client, other):

@@ -129,3 +129,16 @@ def test_a_snapshot_is_nested_like_the_imported_file(client, tmp_path, flags):
     client.set("app/db", "")
     with pytest.raises(lograft.InvalidArgumentError, match="also a key"):
         client.mirror("app/").current.nested()
+
+
+def test_a_mirror_waits_for_a_revision(client):
+    mirror = client.mirror("a/")
+    assert mirror.wait_for(client.set("a/1", "v"))["a/1"].text == "v"
+    revision = client.set("elsewhere", "")
+    assert mirror.wait_for(revision).revision == revision
+    with pytest.raises(TimeoutError):
+        mirror.wait_for(revision + 1, timeout=0.2)
+
+    waiter = in_thread(mirror.wait_for, revision + 1)
+    mirror.close()
+    assert isinstance(waiter.exception(TIMEOUT), lograft.InvalidArgumentError)

@@ -101,6 +101,15 @@ impl Error {
         matches!(self, Self::BadConnection(_) | Self::Failed(_))
     }
 
+    /// Whether the request itself is refused, so that only a change to the request or by an operator can help.
+    pub(crate) const fn is_refusal(&self) -> bool {
+        matches!(self, Self::Invalid(_) | Self::Denied(_) | Self::Rejected(_))
+    }
+
+    pub(crate) fn closed() -> Self {
+        Self::Invalid("the client is closed".into())
+    }
+
     /// After [`Self::Compacted`], the revision from which on the request can be served.
     pub const fn oldest_revision(&self) -> Option<u64> {
         if let Self::Compacted(cause) = self { cause.oldest_revision } else { None }

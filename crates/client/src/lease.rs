@@ -1,15 +1,18 @@
 //! Leases with automatic keep-alives.
 
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use lograft_types::MAX_LEASE_NAME_BYTES;
 use tokio::runtime::{self, Handle};
-use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinHandle};
+use tokio::sync::{oneshot, watch};
+use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::deadline::Deadline;
+use crate::lifetime::{CloseGuard, Task};
+use crate::retry::Pauses;
 use crate::{Client, Error, RawClient, v1};
 
 /// The number of keep-alives per TTL. With 3, the lease survives one lost response.
@@ -20,6 +23,10 @@ const RETRY: Duration = Duration::from_millis(100);
 
 /// How long the shutdown of a runtime waits, at most, for the revocation of a lease that was just dropped.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a revocation is retried. A lease does not expire while the cluster is down, so it would otherwise hold up
+/// its lock for another TTL after an outage.
+const REVOKE_FOR: Duration = Duration::from_secs(600);
 
 /// A lease that is kept alive in the background. Dropping it revokes it, which deletes its keys.
 ///
@@ -34,16 +41,6 @@ pub struct Lease {
     until: watch::Receiver<Deadline>,
     keeper: Task,
     revokes_on_drop: bool,
-}
-
-/// A background task that is aborted on drop.
-#[derive(Debug)]
-pub(crate) struct Task(pub(crate) JoinHandle<()>);
-
-impl Drop for Task {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
 }
 
 impl Client {
@@ -65,45 +62,116 @@ impl Client {
 
     /// Grants a lease and keeps it alive. The lease's name in the lease list shows `purpose` and this process.
     pub(crate) async fn lease_for(&self, purpose: &str, ttl: Duration) -> Result<Lease, Error> {
+        let granting = self.clone().grant(name_for(purpose), ttl);
+        let guard = self.raw.lifetime.guard();
+        let granted = async {
+            let (reply, replied) = oneshot::channel();
+            // The grant outlives a caller that stops waiting, so that its lease is revoked.
+            tokio::spawn(async move {
+                drop(reply.send(granting.await));
+                drop(guard);
+            });
+            replied.await.map_err(|_| Error::closed())?
+        };
+        self.raw.lifetime.unless_closed(granted).await
+    }
+
+    async fn grant(self, name: String, ttl: Duration) -> Result<Lease, Error> {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         // Grant on the keep-alive connection: a short lease could expire while a second connection is opened.
         let keeper = self.raw.keeper();
-        let mut sent = Deadline::now();
-        let id = keeper.grant(v1::GrantRequest { ttl_ms, id: 0, name: name_for(purpose) }).await?.id;
-        if sent.plus(ttl / KEEP_ALIVES).has_passed() {
-            // The grant was slow and may have been applied at any point, so renew the lease to get a known deadline.
-            sent = Deadline::now();
-            if keeper.keep_alive(id).await?.ttl_ms == 0 {
-                return Err(Error::Failed("the lease expired before its grant was acknowledged".into()));
-            }
+        let sent = Deadline::now();
+        let id = keeper.grant(v1::GrantRequest { ttl_ms, id: 0, name }).await?.id;
+        let (until, keeper) = keep_alive(keeper, id, sent.plus(ttl));
+        let mut lease = Lease { raw: self.raw, id, until, keeper, revokes_on_drop: true };
+        // A slow grant may have been applied at any point, so renew the lease to get a known deadline.
+        if sent.plus(ttl / KEEP_ALIVES).has_passed() && !lease.resume().await? {
+            return Err(Error::Failed("the lease expired before its grant was acknowledged".into()));
         }
-        let (until_sender, until) = watch::channel(sent.plus(ttl));
-        let keeper = Task(tokio::spawn(keep_alive(keeper, id, until_sender)));
-        Ok(Lease { raw: self.raw.clone(), id, until, keeper, revokes_on_drop: true })
+        Ok(lease)
     }
 }
 
-/// Renews a lease and extends `until`, until the lease is lost.
-async fn keep_alive(keeper: RawClient, id: u64, until: watch::Sender<Deadline>) {
-    loop {
-        let known = *until.borrow();
-        Deadline::now().plus(known.remaining() / KEEP_ALIVES).reached().await;
-        let (sent, ttl_ms) = loop {
-            let sent = Deadline::now();
-            if known.has_passed() {
-                return;
-            }
-            match keeper.keep_alive_until(id, known.instant()).await {
-                Ok(response) => break (sent, response.ttl_ms),
-                Err(_) => sleep(RETRY).await,
-            }
-        };
-        // The loss may have been reported already, so a late response must not undo it.
-        if known.has_passed() {
-            return;
+/// Starts the task that renews a lease until it is lost, and revokes it when the client is closed. Also returns the
+/// time until which the lease is valid, which begins as `until`.
+fn keep_alive(raw: RawClient, id: u64, until: Deadline) -> (watch::Receiver<Deadline>, Task) {
+    let (sender, receiver) = watch::channel(until);
+    let mut renewals = Renewals { raw: raw.clone(), id, until: Some(until) };
+    let guard = raw.lifetime.guard();
+    let task = tokio::spawn(async move {
+        while raw.lifetime.unless_closed(renewals.next()).await.is_ok()
+            && let Some(until) = renewals.until
+        {
+            sender.send_replace(until);
         }
-        // A TTL of 0 means that the lease has expired or was revoked.
-        until.send_replace(sent.plus(Duration::from_millis(ttl_ms)));
+        sender.send_replace(Deadline::now());
+
+        raw.lifetime.closed().await;
+        raw.revoke_in_background(id);
+        drop(guard);
+    });
+    (receiver, Task(task))
+}
+
+/// The keep-alives of a lease; see [`RawClient::renewals`].
+#[derive(Debug)]
+pub struct Renewals {
+    raw: RawClient,
+    id: u64,
+    /// The time until which the lease is valid; `None` before the first renewal.
+    until: Option<Deadline>,
+}
+
+impl RawClient {
+    /// Keeps any lease alive, for as long as [`Renewals::next`] is awaited. Nothing revokes it.
+    pub fn renewals(&self, id: u64) -> Renewals {
+        Renewals { raw: self.keeper(), id, until: None }
+    }
+
+    /// Revokes a lease whose id this library has generated, without waiting for the result.
+    pub(crate) fn revoke_in_background(&self, id: u64) {
+        Revocation::new(self, id).spawn();
+    }
+}
+
+impl Renewals {
+    /// Renews the lease: at once on the first call, and then whenever that is due.
+    ///
+    /// # Errors
+    /// [`Error::LeaseExpired`] as soon as the lease may have expired. Until then, failures are retried, except on the
+    /// first call.
+    pub async fn next(&mut self) -> Result<v1::KeepAliveResponse, Error> {
+        let (sent, response) = match self.until {
+            Some(until) => self.renew_before(until).await?,
+            None => (Deadline::now(), self.raw.keep_alive(self.id).await?),
+        };
+        if response.ttl_ms == 0 {
+            let why =
+                format!("lease {} not found: it has expired, was revoked, or was never granted", self.id);
+            return Err(Error::LeaseExpired(why.into()));
+        }
+        self.until = Some(sent.plus(Duration::from_millis(response.ttl_ms)));
+        Ok(response)
+    }
+
+    /// Returns the response to a keep-alive, and when that was sent.
+    async fn renew_before(&self, until: Deadline) -> Result<(Deadline, v1::KeepAliveResponse), Error> {
+        Deadline::now().plus(until.remaining() / KEEP_ALIVES).reached().await;
+        let mut last_error = String::new();
+        while !until.has_passed() {
+            let sent = Deadline::now();
+            match self.raw.keep_alive_until(self.id, until.instant()).await {
+                // The loss may have been reported already, so a late response must not undo it.
+                Ok(_) if until.has_passed() => {}
+                Ok(response) => return Ok((sent, response)),
+                Err(error) => {
+                    last_error = format!(": {error}");
+                    sleep(RETRY.min(until.remaining())).await;
+                }
+            }
+        }
+        let why = format!("lease {} was not renewed in time and may have expired{last_error}", self.id);
+        Err(Error::LeaseExpired(why.into()))
     }
 }
 
@@ -133,6 +201,15 @@ impl Lease {
 
     pub(crate) const fn raw(&self) -> &RawClient {
         &self.raw
+    }
+
+    /// Renews the lease now, even if it counts as lost, and keeps it alive again. Returns whether it still exists.
+    pub(crate) async fn resume(&mut self) -> Result<bool, Error> {
+        let keeper = self.raw.keeper();
+        let sent = Deadline::now();
+        let ttl = Duration::from_millis(keeper.keep_alive(self.id).await?.ttl_ms);
+        (self.until, self.keeper) = keep_alive(keeper, self.id, sent.plus(ttl));
+        Ok(!ttl.is_zero())
     }
 
     /// Returns a handle that aborts the keep-alive task.
@@ -170,12 +247,11 @@ impl Lease {
     /// Revokes the lease and deletes its keys. Unlike dropping the lease, this waits for the result.
     ///
     /// # Errors
-    /// See [`Error`]. If revoking fails, the lease expires at the end of its TTL.
+    /// See [`Error`]. If revoking fails, it is retried in the background, or the lease expires at the end of its TTL.
     pub async fn revoke(mut self) -> Result<(), Error> {
+        let _guard = self.raw.lifetime.guard();
         self.keeper.0.abort();
-        let revoked = self.raw.revoke_drawn(self.id).await;
-        self.revokes_on_drop = false;
-        match revoked {
+        let revoked = match self.raw.revoke_drawn(self.id).await {
             Err(Error::LeaseExpired(_)) => Ok(()),
             // If the lease no longer exists, the revocation succeeded and only its response was lost.
             Err(error @ Error::UnknownOutcome(_)) => match self.raw.keep_alive(self.id).await {
@@ -183,7 +259,12 @@ impl Lease {
                 _ => Err(error),
             },
             revoked => revoked.map(drop),
+        };
+        self.revokes_on_drop = false;
+        if revoked.is_err() {
+            self.raw.revoke_in_background(self.id);
         }
+        revoked
     }
 
     /// Stops the keep-alives without revoking the lease, so that its keys stay until the end of its TTL.
@@ -200,38 +281,64 @@ impl From<&Lease> for u64 {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        if !self.revokes_on_drop || !self.is_held() {
-            return;
-        }
-        let revocation = Revocation { raw: self.raw.keeper(), id: self.id, is_done: false };
-        if let Ok(runtime) = Handle::try_current() {
-            runtime.spawn(revocation.run());
+        if self.revokes_on_drop {
+            let mut revocation = Revocation::new(&self.raw, self.id);
+            revocation.delays_shutdown = self.is_held();
+            revocation.spawn();
         }
     }
 }
 
-/// The revocation of a dropped lease.
-///
-/// A program often exits right after the drop, as with a `?` in `main`, and its runtime then drops the task unfinished.
-/// In that case, or if there is no runtime, the revocation blocks until it has finished on another thread.
+/// The revocation of a lease that its holder no longer needs.
 struct Revocation {
     raw: RawClient,
     id: u64,
-    is_done: bool,
+    /// A program often exits right after it has dropped a lease, as with a `?` in `main`, and its runtime then drops the
+    /// task unfinished. In that case, or if there is no runtime, the revocation blocks until it has finished on another
+    /// thread. That is pointless once the cluster has proved unreachable.
+    delays_shutdown: bool,
+    _guard: CloseGuard,
 }
 
 impl Revocation {
-    async fn run(mut self) {
-        // If revoking fails, the lease expires on its own.
-        let _ = self.raw.revoke_drawn(self.id).await;
-        self.is_done = true;
+    fn new(raw: &RawClient, id: u64) -> Self {
+        Self { raw: raw.keeper(), id, delays_shutdown: false, _guard: raw.lifetime.guard() }
+    }
+
+    fn spawn(mut self) {
+        let Ok(runtime) = Handle::try_current() else { return };
+        runtime.spawn(async move {
+            let lifetime = Arc::clone(&self.raw.lifetime);
+            let is_revoked = tokio::select! {
+                is_revoked = self.keep_trying() => is_revoked,
+                () = sleep(REVOKE_FOR) => false,
+                () = lifetime.ended() => false,
+            };
+            self.delays_shutdown = false;
+            if !is_revoked {
+                lifetime.revocation_failed();
+            }
+        });
+    }
+
+    /// Returns whether the lease has ended.
+    async fn keep_trying(&mut self) -> bool {
+        let mut pauses = Pauses::default();
+        loop {
+            match self.raw.revoke_drawn(self.id).await {
+                Ok(_) | Err(Error::LeaseExpired(_)) => return true,
+                Err(error) if error.is_refusal() => return false,
+                Err(_) => self.delays_shutdown = false,
+            }
+            pauses.next().await;
+        }
     }
 }
 
 impl Drop for Revocation {
     fn drop(&mut self) {
         // A simulated network exists only on this thread.
-        if self.is_done || lograft_net::simulated().is_some() {
+        if !self.delays_shutdown || lograft_net::simulated().is_some() {
             return;
         }
         let raw = self.raw.reconnected();

@@ -18,9 +18,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::entry::{owned, revision_of};
-use crate::lease::Task;
+use crate::lifetime::Task;
+use crate::retry::Retry;
 use crate::txn::Fence;
-use crate::{Client, Entry, Error, Lease, RawClient, Reason, v1};
+use crate::{Cause, Client, Entry, Error, Lease, RawClient, RawWatch, Reason, v1};
 use v1::list_request::Sort;
 
 /// How long a crashed holder keeps a lock, unless the request sets another TTL.
@@ -33,6 +34,9 @@ const RETRY: Duration = Duration::from_millis(100);
 /// because the node that serves the watch may be hung.
 const MAX_SILENCE: Duration = Duration::from_secs(5);
 
+/// How long a wait may overrun its timeout, to find out whether the lock is held and to leave the queue.
+const LAST_REQUESTS: Duration = Duration::from_secs(2);
+
 /// A lock or a leadership. A leadership is a lock whose key holds a value that other clients can read.
 ///
 /// Dropping the lock releases it at once, in the background. If the runtime shuts down first, it waits up to a second
@@ -40,7 +44,7 @@ const MAX_SILENCE: Duration = Duration::from_secs(5);
 ///
 /// A holder can lose the lock at any time, for example in a network partition. It should stop its work when
 /// [`Self::lost`] returns, and guard its writes with [`Set::fenced_by`](crate::Set::fenced_by). Any client with write
-/// permission on the key can also break the lock, or remove a waiter, by deleting or overwriting the key.
+/// permission on the key can also break the lock, by deleting or overwriting the key.
 #[derive(Debug)]
 #[must_use = "dropping a lock releases it"]
 pub struct Lock {
@@ -106,7 +110,8 @@ impl Client {
 
 /// A request for a lock or leadership; see [`Client::lock`].
 ///
-/// It fails with [`Error::LeaseExpired`] if the waiter loses its lease or key, as during a long loss of quorum.
+/// The wait ends with the lock, at its timeout, when the cluster refuses the request, or when the client is closed. It
+/// outlasts any outage. A waiter that has lost its lease or key logs a warning, and joins the end of the queue again.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct LockRequest {
@@ -124,14 +129,14 @@ impl LockRequest {
         self
     }
 
-    /// Fails with [`Error::LockHeld`] if another client still holds the lock after this time. The default is to wait
-    /// forever.
+    /// Gives up after this time: with [`Error::LockHeld`] if another client still holds the lock, and with a
+    /// [transient](Error::is_transient) error if the cluster is unavailable. The default is to wait forever.
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
     }
 
-    /// Only joins the queue, and ignores the timeout. The lock is not held until [`Lock::turn`] returns.
+    /// Only joins the queue, once, and ignores the timeout. The lock is not held until [`Lock::turn`] returns.
     ///
     /// # Errors
     /// See [`Error`]. On failure, the lease and key are removed, unless no node is reachable.
@@ -144,11 +149,12 @@ impl LockRequest {
         let key = lock_key::candidate(&name, LeaseId::new(lease.id()));
         let revision = match client.set(&key, value).lease(&lease).if_absent().await {
             Ok(revision) => revision,
-            Err(error) => {
+            Err(error) if error.is_refusal() => {
                 // If revoking fails, the lease expires on its own.
                 let _ = lease.revoke().await;
                 return Err(error);
             }
+            Err(error) => return Err(error),
         };
         let (deleted_tx, is_deleted) = watch::channel(false);
         let keeper = client.raw.keeper();
@@ -156,16 +162,21 @@ impl LockRequest {
         let id = lease.id();
         let keep_alives = lease.keep_alives();
         let watching = Task(tokio::spawn(async move {
-            let taken = keeper.wait_until_taken(&its_key, revision, id, ttl.min(MAX_SILENCE)).await;
-            keep_alives.abort();
+            let taken = keeper.wait_until_taken(&its_key, revision, id, ttl.min(MAX_SILENCE));
+            let taken = tokio::select! {
+                taken = taken => taken,
+                () = keeper.lifetime.closed() => {
+                    deleted_tx.send_replace(true);
+                    return;
+                }
+            };
             deleted_tx.send_replace(true);
-            // On error the key may still exist. Leave the lease to expire, so that the holder has time to stop its
-            // work.
+            // After a denial the key may still exist. Leave the lease to expire, so that the holder has time to stop
+            // its work.
             if taken.is_ok() {
-                // Revoke in a separate task, because the holder is about to drop the lock. On failure, the lease
-                // expires.
-                tokio::spawn(async move { drop(keeper.revoke_drawn(id).await) });
+                keeper.revoke_in_background(id);
             }
+            keep_alives.abort();
         }));
         Ok(Lock {
             watching,
@@ -181,14 +192,51 @@ impl LockRequest {
 
     async fn acquire(self) -> Result<Lock, Error> {
         let give_up = self.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        let lock = self.join().await?;
+        let waiting = self.client.raw.lifetime.unless_closed(self.keep_trying(give_up));
+        // Without any time to wait, there is one attempt, which the client's timeout limits.
+        let Some(limit) = self.timeout.filter(|limit| !limit.is_zero()) else { return waiting.await };
+        match timeout(limit.saturating_add(LAST_REQUESTS), waiting).await {
+            Ok(result) => result,
+            Err(_) => {
+                Err(Error::Failed(format!("{}: timed out: the cluster did not respond", self.name).into()))
+            }
+        }
+    }
+
+    async fn keep_trying(&self, give_up: Option<Instant>) -> Result<Lock, Error> {
+        let mut retry = Retry::new(&self.client.raw, "lock", self.name.as_bytes());
+        loop {
+            let error = match self.join_and_wait(give_up, &mut retry).await {
+                Err(error) if !error.is_refusal() && !matches!(error, Error::LockHeld(_)) => error,
+                result => return result,
+            };
+            if give_up.is_some_and(|give_up| give_up <= Instant::now()) {
+                if error.is_transient() {
+                    return Err(error);
+                }
+                let why = format!("the lock was not acquired in time: {error}");
+                return Err(Error::Failed(Cause { reason: error.reason(), ..why.into() }));
+            }
+
+            retry.failed("not in the queue", &error);
+            match give_up {
+                Some(give_up) => timeout_at(give_up, retry.pause()).await.unwrap_or_default(),
+                None => retry.pause().await,
+            }
+        }
+    }
+
+    async fn join_and_wait(&self, give_up: Option<Instant>, retry: &mut Retry) -> Result<Lock, Error> {
+        let lock = self.clone().join().await?;
+        retry.succeeded("joined the queue");
         match lock.turn_until(give_up).await {
             Ok(()) => Ok(lock),
-            Err(error) => {
+            Err(held @ Error::LockHeld(_)) => {
                 // If unlocking fails, the lease expires on its own.
                 let _ = lock.unlock().await;
-                Err(error)
+                Err(held)
             }
+            Err(error) => Err(error),
         }
     }
 }
@@ -215,15 +263,7 @@ impl RawClient {
         lease: u64,
         silence: Duration,
     ) -> Result<(), Error> {
-        let watch_after = |known: u64| {
-            self.watch(v1::WatchRequest {
-                key: key.to_owned(),
-                from_revision: known + 1,
-                position: known.to_string(),
-                ..Default::default()
-            })
-        };
-        let mut watch = watch_after(created);
+        let mut watch = self.watch_key_after(key.as_bytes(), created);
         loop {
             match timeout(silence, watch.next()).await {
                 Ok(Ok(response)) if !response.restart => {
@@ -248,7 +288,8 @@ impl RawClient {
             if found.kv.is_none_or(|kv| kv.create_revision != created || kv.lease != lease) {
                 return Ok(());
             }
-            watch = watch_after(found.header.map_or(created, |header| header.revision));
+            watch =
+                self.watch_key_after(key.as_bytes(), found.header.map_or(created, |header| header.revision));
         }
     }
 
@@ -260,6 +301,16 @@ impl RawClient {
         let (header, line) =
             self.candidates(name, v1::ListRequest { limit: 1, ..Default::default() }).await?;
         Ok(v1::GetResponse { header, kv: line.into_iter().next() })
+    }
+
+    /// Follows the leader of the election `name`.
+    pub fn observe(&self, name: &str) -> Observer {
+        Observer {
+            raw: self.clone(),
+            name: name.to_owned(),
+            watch: self.watch(v1::WatchRequest { prefix: format!("{name}/"), ..Default::default() }),
+            reported: None,
+        }
     }
 
     /// Returns up to `request.limit` candidates, in queue order or, with `request.reverse`, newest first.
@@ -311,6 +362,44 @@ impl RawClient {
                 request.max_create_revision = last;
             } else {
                 request.min_create_revision = last;
+            }
+        }
+    }
+}
+
+/// The leaders of an election; see [`RawClient::observe`].
+#[derive(Debug)]
+pub struct Observer {
+    raw: RawClient,
+    name: String,
+    watch: RawWatch,
+    reported: Option<v1::GetResponse>,
+}
+
+impl Observer {
+    /// Returns the current leader on the first call. Later calls wait, through any outage, until the leader or its value
+    /// has changed.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn next(&mut self) -> Result<v1::GetResponse, Error> {
+        let mut retry = Retry::new(&self.raw, "election", self.name.as_bytes());
+        loop {
+            self.watch.follow().await?;
+            let leader = loop {
+                match self.raw.lifetime.unless_closed(self.raw.leader(&self.name)).await {
+                    Err(error) if error.is_transient() && self.reported.is_some() => {
+                        retry.failed("not current", &error)
+                    }
+                    leader => break leader?,
+                }
+                retry.pause().await;
+            };
+            retry.succeeded("current again");
+
+            if self.reported.as_ref().is_none_or(|reported| reported.kv != leader.kv) {
+                self.reported = Some(leader.clone());
+                return Ok(leader);
             }
         }
     }
@@ -380,14 +469,7 @@ impl Lock {
             if is_over() {
                 return Err(Error::LockHeld(self.name.clone()));
             }
-            let known = revision_of(header);
-            let mut watch = client.watch(v1::WatchRequest {
-                key: before.key.clone(),
-                key_bytes: before.key_bytes.clone(),
-                from_revision: known + 1,
-                position: known.to_string(),
-                ..Default::default()
-            });
+            let mut watch = client.watch_key_after(before.raw_key(), revision_of(header));
             // The node that serves the watch may be hung, so list the candidates again after a timeout.
             let look_again = Instant::now() + self.ttl.min(MAX_SILENCE);
             let look_again = give_up.map_or(look_again, |give_up| give_up.min(look_again));

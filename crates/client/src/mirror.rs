@@ -2,21 +2,28 @@
 
 use std::collections::BTreeMap;
 use std::mem::take;
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
 
-use crate::entry::owned;
-use crate::lease::Task;
+use crate::entry::{owned, revision_of};
+use crate::lifetime::Task;
 use crate::nested::Document;
-use crate::{Change, Client, Entry, Error, RawWatch, v1};
+use crate::raw::Received;
+use crate::retry::{Pauses, Retry, wall_clock};
+use crate::{Change, Client, Entry, Error, RawClient, RawWatch, Stale, v1};
 
-/// The pause before a mirror tries again to reach a node.
-const RETRY: Duration = Duration::from_millis(100);
+/// A mirror that catches up within this time after its stream has ended stays current, as in a rolling restart.
+const FAILOVER_TIME: Duration = Duration::from_secs(2);
+
+/// A mirror that is catching up reopens a stream that is silent for this long, because a node does not send the
+/// revisions of other keys.
+const QUIET_TIME: Duration = Duration::from_millis(200);
 
 impl Client {
     /// Loads all keys with a prefix, and keeps them up to date in the background.
@@ -38,61 +45,143 @@ impl Client {
     pub async fn mirror(&self, prefix: impl AsRef<[u8]>) -> Result<Mirror, Error> {
         let prefix = owned(prefix);
         let request = v1::WatchRequest { prefix_bytes: prefix.clone(), initial: true, ..Default::default() };
-        let mut follower =
-            Follower { watch: self.raw.watch(request), is_reset: false, pending: BTreeMap::new() };
-        let mut snapshot = Snapshot { prefix, ..Snapshot::default() };
-        let revision = follower.receive().await?;
-        follower.apply(revision, &mut snapshot);
-        let (sender, state) = watch::channel(State { snapshot, error: None });
-        Ok(Mirror { state, _task: Arc::new(Task(tokio::spawn(follower.run(sender)))) })
+        let snapshot = Snapshot { prefix: prefix.clone(), ..Snapshot::default() };
+        let (sender, state) =
+            watch::channel(State { snapshot, version: 1, error: None, current_at: wall_clock() });
+        let behind = Arc::new(Notify::new());
+        let mut follower = Follower {
+            raw: self.raw.clone(),
+            prefix,
+            watch: self.raw.watch(request),
+            state: sender,
+            behind: Arc::clone(&behind),
+            is_reset: false,
+            pending: BTreeMap::new(),
+        };
+        follower.load().await?;
+
+        let seen_version = state.borrow().version;
+        let lifetime = Arc::clone(&self.raw.lifetime);
+        let task = tokio::spawn(async move {
+            tokio::select! {
+                () = lifetime.closed() => {}
+                () = follower.run() => {}
+            }
+        });
+        Ok(Mirror { state, seen_version, behind, _task: Arc::new(Task(task)) })
     }
 }
 
 /// A local copy of the keys with a prefix; see [`Client::mirror`].
 ///
 /// The copy always equals the keys at one revision, so it never shows part of a transaction. It follows the cluster
-/// across failovers and restores. While no node is reachable, it keeps its last state and tries again. If it
-/// cannot continue, [`Self::changed`] and [`Self::error`] report why.
+/// across failovers and restores. After any error it keeps its last state and tries again. Meanwhile it is
+/// [stale](Self::stale), and it logs when that begins and ends.
 ///
-/// Clones share one copy and one watch, which ends when the last clone is dropped.
+/// Clones share one copy and one watch, which ends when the last clone is dropped or the client is closed.
 #[derive(Clone, Debug)]
 pub struct Mirror {
     state: watch::Receiver<State>,
+    seen_version: u64,
+    /// Notified when a caller waits for a revision that does not arrive.
+    behind: Arc<Notify>,
     _task: Arc<Task>,
 }
 
 #[derive(Debug)]
 struct State {
     snapshot: Snapshot,
-    /// The error that has ended the watch.
+    /// Counts the changes of the keys, from 1.
+    version: u64,
+    /// Why the mirror is not current.
     error: Option<Error>,
+    /// When the mirror was last known to be current.
+    current_at: SystemTime,
+}
+
+impl State {
+    fn denial(&self) -> Option<&Error> {
+        self.error.as_ref().filter(|error| matches!(error, Error::Denied(_)))
+    }
 }
 
 impl Mirror {
-    /// Returns the current keys, without a request. The next change copies the map if a snapshot is still in use, so
-    /// do not hold one needlessly if there are many keys.
+    /// Returns the last known keys, without a request, even if they are [stale](Self::stale). The next change copies the
+    /// map if a snapshot is still in use, so do not hold one needlessly if there are many keys.
     pub fn snapshot(&self) -> Snapshot {
         self.state.borrow().snapshot.clone()
     }
 
-    /// Returns the error that has stopped the mirror for good, such as a revoked token. Its keys are stale from then
-    /// on.
+    /// Like [`Self::snapshot`], for a caller that accepts stale keys only during an outage.
+    ///
+    /// # Errors
+    /// [`Error::Denied`] while the cluster denies access to the keys, and [`Error::Invalid`] if the client is closed.
+    pub fn current(&self) -> Result<Snapshot, Error> {
+        self.state.has_changed().map_err(|_| Error::closed())?;
+        let state = self.state.borrow();
+        match state.denial() {
+            Some(denial) => Err(denial.clone()),
+            None => Ok(state.snapshot.clone()),
+        }
+    }
+
+    /// Says why the mirror is not current, and since when; `None` if it is current. A hung node or a lost quorum shows
+    /// within about 15 seconds.
+    pub fn stale(&self) -> Option<Stale> {
+        let is_running = self.state.has_changed().is_ok();
+        let state = self.state.borrow();
+        let error = if is_running { state.error.clone()? } else { Error::closed() };
+        Some(Stale { error, since: state.current_at })
+    }
+
+    /// Returns the error of [`Self::stale`].
     pub fn error(&self) -> Option<Error> {
-        self.state.borrow().error.clone()
+        self.stale().map(|stale| stale.error)
     }
 
     /// Waits until the keys have changed since this mirror was created or this method last returned. Returns the latest
-    /// state, so a slow caller skips states. This method is cancel safe.
+    /// state, so a slow caller skips states. The wait outlasts outages and denials. This method is cancel safe.
     ///
     /// # Errors
-    /// Fails if the mirror has stopped for good, for example because the user has lost the permission to read the keys.
+    /// [`Error::Invalid`] if the client is closed.
     pub async fn changed(&mut self) -> Result<Snapshot, Error> {
-        let is_running = self.state.changed().await.is_ok();
-        let State { snapshot, error } = &*self.state.borrow_and_update();
-        match error {
-            Some(error) => Err(error.clone()),
-            None if is_running => Ok(snapshot.clone()),
-            None => Err(Error::Invalid("the mirror has stopped: its runtime was shut down".into())),
+        let is_new = |state: &State| state.version != self.seen_version && state.denial().is_none();
+        let state = self.state.wait_for(is_new).await.map_err(|_| Error::closed())?;
+        self.seen_version = state.version;
+        Ok(state.snapshot.clone())
+    }
+
+    /// Makes the next [`Self::changed`] return without waiting for a change.
+    pub const fn mark_changed(&mut self) {
+        self.seen_version = 0;
+    }
+
+    /// Waits until the mirror reflects all changes up to a revision, so that a program can read its own write. The write
+    /// need not concern the mirror's keys. The wait outlasts outages. This method is cancel safe.
+    ///
+    /// ```no_run
+    /// # async fn example(client: lograft_client::Client) -> Result<(), lograft_client::Error> {
+    /// let config = client.mirror("app/").await?;
+    /// let revision = client.set("app/limit", "20").await?;
+    /// assert!(config.wait_for(revision).await?.revision() >= revision);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Self::current`].
+    pub async fn wait_for(&self, revision: u64) -> Result<Snapshot, Error> {
+        let mut state = self.state.clone();
+        let mut pauses = Pauses::default();
+        loop {
+            tokio::select! {
+                biased;
+                _ = state.wait_for(|state| state.snapshot.revision >= revision || state.denial().is_some()) => {}
+                () = pauses.next() => self.behind.notify_waiters(),
+            }
+            let snapshot = self.current()?;
+            if snapshot.revision >= revision {
+                return Ok(snapshot);
+            }
         }
     }
 }
@@ -166,7 +255,11 @@ impl Snapshot {
 
 /// Reads a watch, and holds back its changes until they lead to the state of one revision.
 struct Follower {
+    raw: RawClient,
+    prefix: Bytes,
     watch: RawWatch,
+    state: watch::Sender<State>,
+    behind: Arc<Notify>,
     /// Whether `pending` replaces all keys.
     is_reset: bool,
     /// The latest change of each key; `None` for a deletion.
@@ -174,52 +267,142 @@ struct Follower {
 }
 
 impl Follower {
-    async fn run(mut self, state: watch::Sender<State>) {
-        loop {
-            match self.receive().await {
-                Ok(revision) => {
-                    state.send_if_modified(|state| self.apply(revision, &mut state.snapshot));
-                }
-                Err(error) if error.is_transient() => sleep(RETRY).await,
-                Err(error) => return state.send_modify(|state| state.error = Some(error)),
-            }
-        }
-    }
-
-    /// Collects changes until they complete a revision, and returns that revision.
-    async fn receive(&mut self) -> Result<u64, Error> {
+    async fn load(&mut self) -> Result<(), Error> {
         loop {
             let response = self.watch.next().await?;
-            if response.restart {
-                self.is_reset = true;
-                self.pending = BTreeMap::new();
-            }
-            self.pending.extend(response.events.into_iter().filter_map(|event| match Change::from(event) {
-                Change::Set(entry) => Some((entry.key.clone(), Some(entry))),
-                Change::Delete { key, .. } => Some((key, None)),
-                Change::Reset => None,
-            }));
-            // In the middle of a revision, a diff or a snapshot, the position is more than a revision.
-            if response.complete_revision > 0 && response.position.parse() == Ok(response.complete_revision) {
-                return Ok(response.complete_revision);
+            if self.collect(response).is_some() {
+                return Ok(());
             }
         }
     }
 
-    /// Moves the collected changes into a snapshot. Returns whether there were any.
-    fn apply(&mut self, revision: u64, snapshot: &mut Snapshot) -> bool {
-        let has_changes = self.is_reset || !self.pending.is_empty();
-        snapshot.revision = revision;
-        if take(&mut self.is_reset) {
-            snapshot.entries = Arc::default();
-        }
-        for (key, entry) in take(&mut self.pending) {
-            let entries = Arc::make_mut(&mut snapshot.entries);
-            match entry {
-                Some(entry) => entries.insert(key, entry),
-                None => entries.remove(&key),
+    async fn run(mut self) {
+        let mut retry = Retry::new(&self.raw, "mirror of", &self.prefix);
+        let state = self.state.clone();
+        loop {
+            let interruption = self.follow().await;
+
+            let tolerated = if interruption.is_transient() { FAILOVER_TIME } else { Duration::ZERO };
+            let mut result = {
+                let mut catching_up = pin!(self.catch_up());
+                match timeout(tolerated, &mut catching_up).await {
+                    Ok(result) => result,
+                    Err(_) => {
+                        mark_stale(&state, &mut retry, interruption);
+                        catching_up.await
+                    }
+                }
             };
+            while let Err(error) = result {
+                mark_stale(&state, &mut retry, error);
+                retry.pause().await;
+                result = self.catch_up().await;
+            }
+
+            state.send_modify(|state| state.error = None);
+            retry.succeeded("current again");
         }
-        has_changes
     }
+
+    /// Applies changes while the mirror is current. Returns why it must catch up.
+    async fn follow(&mut self) -> Error {
+        let behind = Arc::clone(&self.behind);
+        let mut is_behind = pin!(behind.notified());
+        loop {
+            self.state.send_modify(|state| state.current_at = wall_clock());
+            let received = tokio::select! {
+                received = self.receive() => received,
+                () = &mut is_behind => Err(Error::Failed("the cluster is slow to respond".into())),
+            };
+            if let Err(error) = received {
+                return error;
+            }
+        }
+    }
+
+    /// Resumes the watch, and applies changes up to a revision that a quorum has confirmed. A resumed watch alone proves
+    /// nothing, because a node without a leader accepts it too.
+    async fn catch_up(&mut self) -> Result<(), Error> {
+        // Any key will do that the user may read.
+        let key_bytes = if self.prefix.is_empty() { Bytes::from_static(b"\0") } else { self.prefix.clone() };
+        let get = v1::GetRequest { key_bytes, ..Default::default() };
+        let mut confirmed = u64::MAX;
+        loop {
+            self.watch.disconnect();
+            // The revision falls if the cluster is replaced.
+            confirmed = confirmed.min(revision_of(self.raw.get(get.clone()).await?.header));
+
+            let mut revision = self.receive().await?;
+            while revision < confirmed
+                && let Ok(received) = timeout(QUIET_TIME, self.receive()).await
+            {
+                revision = received?;
+            }
+            if revision >= confirmed {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Reads the stream until the mirror has reached a revision, and returns that. This method is cancel safe.
+    async fn receive(&mut self) -> Result<u64, Error> {
+        loop {
+            let response = match self.watch.receive().await? {
+                Received::Response(response) => response,
+                Received::Interrupted(error) => return Err(error),
+            };
+            if let Some(revision) = self.collect(response) {
+                return Ok(revision);
+            }
+        }
+    }
+
+    /// Collects the changes of a response. If they complete a revision, publishes them and returns that revision.
+    fn collect(&mut self, response: v1::WatchResponse) -> Option<u64> {
+        if response.restart {
+            self.is_reset = true;
+            self.pending = BTreeMap::new();
+        }
+        self.pending.extend(response.events.into_iter().filter_map(|event| match Change::from(event) {
+            Change::Set(entry) => Some((entry.key.clone(), Some(entry))),
+            Change::Delete { key, .. } => Some((key, None)),
+            Change::Reset => None,
+        }));
+
+        // In the middle of a revision, a diff or a snapshot, the position is more than a revision.
+        let revision = response.complete_revision;
+        if revision == 0 || response.position.parse() != Ok(revision) {
+            return None;
+        }
+        self.publish(revision);
+        Some(revision)
+    }
+
+    fn publish(&mut self, revision: u64) {
+        self.state.send_modify(|State { snapshot, version, .. }| {
+            if self.is_reset || !self.pending.is_empty() {
+                *version += 1;
+            }
+            snapshot.revision = revision;
+            if take(&mut self.is_reset) {
+                snapshot.entries = Arc::default();
+            }
+            for (key, entry) in take(&mut self.pending) {
+                let entries = Arc::make_mut(&mut snapshot.entries);
+                match entry {
+                    Some(entry) => entries.insert(key, entry),
+                    None => entries.remove(&key),
+                };
+            }
+        });
+    }
+}
+
+fn mark_stale(state: &watch::Sender<State>, retry: &mut Retry, error: Error) {
+    // An outage does not lift a denial.
+    if state.borrow().denial().is_some() && !matches!(error, Error::Denied(_)) {
+        return;
+    }
+    state.send_modify(|state| state.error = Some(error.clone()));
+    retry.failed("not current", &error);
 }

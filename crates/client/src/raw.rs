@@ -38,8 +38,11 @@ pub use history::Undo;
 use token_source::Authorization;
 pub use token_source::TokenSource;
 pub use watch::RawWatch;
+pub(crate) use watch::Received;
 
-use crate::{Cause, Error, Reason, TlsFiles, v1};
+use crate::lifetime::Lifetime;
+use crate::retry::Logger;
+use crate::{Cause, Error, Level, Reason, TlsFiles, v1};
 
 /// After this delay, an attempt is also started on the next endpoint. A healthy endpoint responds in a tenth of this
 /// time, and an election takes several times as long.
@@ -125,8 +128,8 @@ pub struct RawClient {
     seen_revision: Arc<AtomicU64>,
     /// The cluster that requests are meant for.
     cluster: Arc<known_cluster::KnownCluster>,
-    /// Called with a message whenever a write is retried after a lost response.
-    log_retry: fn(&str),
+    pub(crate) logger: Logger,
+    pub(crate) lifetime: Arc<Lifetime>,
 }
 
 impl RawClient {
@@ -170,7 +173,8 @@ impl RawClient {
             in_use: Arc::default(),
             seen_revision: Arc::default(),
             cluster: Arc::default(),
-            log_retry: |_| {},
+            logger: Logger::default(),
+            lifetime: Arc::default(),
         })
     }
 
@@ -181,10 +185,11 @@ impl RawClient {
         Self { endpoints: endpoints(), keepers: endpoints(), ..self.clone() }
     }
 
-    /// Sets a callback that receives a log message whenever a write is retried after a lost response.
+    /// Passes log messages to a callback instead of `tracing`. A warning reports that something is no longer current,
+    /// an informational message that it has recovered, and a debug message that a write is retried.
     #[must_use]
-    pub fn with_retry_logger(self, log_retry: fn(&str)) -> Self {
-        Self { log_retry, ..self }
+    pub fn with_logger(self, log: impl Fn(Level, &str) + Send + Sync + 'static) -> Self {
+        Self { logger: Logger(Some(Arc::new(log))), ..self }
     }
 
     /// Reads one key, as of `get.revision` if that is set.

@@ -123,8 +123,9 @@ type Received = (Option<Box<RawWatch>>, Result<v1::WatchResponse, Error>);
 /// A watch starts when it is first read. To be sure of changes made before that, use [`Self::start`], [`Self::initial`]
 /// or [`Self::resume`].
 ///
-/// If no node is reachable, the stream yields a [transient](Error::is_transient) error, and reading on resumes the
-/// watch. After any other error, the stream ends.
+/// Once it has started, the watch logs an outage and waits for its end. Before that, it yields a
+/// [transient](Error::is_transient) error, and reading on tries again. The stream ends after any other error, such as a
+/// denial, and when the client is closed.
 #[must_use = "a watch does nothing until it is read"]
 pub struct Watch {
     raw: RawClient,
@@ -196,7 +197,7 @@ impl Watch {
             let mut watch =
                 self.idle.take().unwrap_or_else(|| Box::new(self.raw.watch(self.request.clone())));
             async move {
-                let response = watch.next().await;
+                let response = watch.follow().await;
                 (Some(watch), response)
             }
             .boxed()
@@ -229,7 +230,10 @@ impl Stream for Watch {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let watch = self.get_mut();
         while watch.changes.is_empty() && !watch.has_ended {
-            ready!(watch.poll_response(context))?;
+            let received = ready!(watch.poll_response(context));
+            if !watch.raw.lifetime.is_closed() {
+                received?;
+            }
         }
         Poll::Ready(watch.changes.pop_front().map(|(change, position)| {
             watch.position = position.or(watch.position.take());

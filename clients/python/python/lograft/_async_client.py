@@ -6,6 +6,7 @@ import builtins
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
+from . import _monitor
 from ._base import BaseClient
 from ._calls import AsyncOnly, Opening, finish
 from ._data import (
@@ -215,6 +216,7 @@ class AsyncClient(AsyncOnly, BaseClient):
         """Wait to be elected. This is `lock` with a value that other clients read with `leader`."""
 
         async def start() -> AsyncLock:
+            _monitor.start()
             call = self._native.campaign(name, value, ttl, timeout)
             return AsyncLock(self, name, await finish(call))
 
@@ -225,10 +227,13 @@ class AsyncClient(AsyncOnly, BaseClient):
         return to_entry(await finish(self._native.leader(name)))
 
     async def close(self) -> None:
-        """Release this client's locks and leases, end its watches and mirrors, and disconnect."""
-        for hold, release in self._start_closing():
-            with hold._releasing():
-                await finish(release)
+        """End every wait of this client, and release all that it holds.
+
+        It returns once the client's leases are revoked, or logs a warning after 3 seconds.
+        """
+        if closing := self._start_closing():
+            with _monitor.logging_errors("while closing the client"):
+                await finish(closing)
 
     async def __aenter__(self) -> Self:
         return self

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from typing import Any, TypeAlias
 
 from . import _monitor, _native
-from ._holds import Hold
 
 Path: TypeAlias = str | os.PathLike[str]
 
@@ -75,10 +74,12 @@ class BaseClient:
             }
         )
 
-    def _start_closing(self) -> list[tuple[Hold, _native.Call[None]]]:
+    def _start_closing(self) -> _native.Call[None] | None:
         self._is_closed = True
-        self._native.close()
-        return [(hold, hold._release_for_close()) for hold in _monitor.holds() if hold._client is self]
+        for hold in _monitor.holds():
+            if hold._client is self:
+                hold._release_for_close()
+        return self._native.close()
 
     def __getstate__(self) -> dict[str, Any]:
         return self._settings

@@ -6,6 +6,7 @@ import builtins
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from . import _monitor
 from ._base import BaseClient
 from ._data import (
     Data,
@@ -218,10 +219,7 @@ class Client(BaseClient):
         return Watch(prefix, *call.wait())
 
     def mirror(self, prefix: Data) -> Mirror:
-        """Load all keys with a prefix, and keep them up to date in the background.
-
-        If its node hangs, the mirror is stale for up to 30 seconds before it moves to another node.
-        """
+        """Load all keys with a prefix, and keep them up to date in the background."""
         return Mirror(prefix, self._native.mirror(prefix).wait())
 
     def lease(self, ttl: float) -> Lease:
@@ -231,9 +229,12 @@ class Client(BaseClient):
     def lock(self, name: str, *, ttl: float = 10, timeout: float | None = None) -> Lock:
         """Acquire a lock, which is not reentrant. Waiters get it in the order of their arrival.
 
+        The wait outlasts any outage. It ends with the lock, at its timeout, or when the cluster refuses it.
+
         Args:
             ttl: The seconds that other clients must wait if this process crashes.
-            timeout: Raise `LockHeldError` after this many seconds. The default is to wait forever.
+            timeout: After this many seconds, raise `LockHeldError`, or `UnavailableError` during an outage.
+                The default is to wait forever.
         """
         return self.campaign(name, b"", ttl=ttl, timeout=timeout)
 
@@ -246,6 +247,7 @@ class Client(BaseClient):
 
     def campaign(self, name: str, value: Data, *, ttl: float = 10, timeout: float | None = None) -> Lock:
         """Wait to be elected. This is `lock` with a value that other clients read with `leader`."""
+        _monitor.start()
         call = self._native.campaign(name, value, ttl, timeout)
         return Lock(self, name, call.wait())
 
@@ -254,10 +256,13 @@ class Client(BaseClient):
         return to_entry(self._native.leader(name).wait())
 
     def close(self) -> None:
-        """Release this client's locks and leases, end its watches and mirrors, and disconnect."""
-        for hold, release in self._start_closing():
-            with hold._releasing():
-                release.wait()
+        """End every wait of this client, and release all that it holds.
+
+        It returns once the client's leases are revoked, or logs a warning after 3 seconds.
+        """
+        if closing := self._start_closing():
+            with _monitor.logging_errors("while closing the client"):
+                closing.wait()
 
     def __enter__(self) -> Self:
         return self

@@ -9,6 +9,7 @@ from datetime import datetime, timezone
 from typing import Any, Literal, TypeAlias
 
 from . import _native
+from ._errors import Error
 
 Data: TypeAlias = str | bytes
 
@@ -106,6 +107,16 @@ class PastChange(_Keyed):
     """Whether the key existed after the change, but the history no longer has that value."""
 
 
+@dataclass(frozen=True, slots=True)
+class Stale:
+    """Why something that the client maintains in the background is not current, and since when."""
+
+    error: Error
+    """What keeps it from being current."""
+    since: datetime
+    """When it was last known to be current, in UTC."""
+
+
 class Snapshot(Mapping[str, Entry]):
     """The keys of a mirror at one revision, in key order. It never changes."""
 
@@ -148,6 +159,13 @@ class Snapshot(Mapping[str, Entry]):
 
 def to_entry(row: _native._Entry | None) -> Entry | None:
     return None if row is None else Entry(*row)
+
+
+def to_stale(row: _native._Stale | None) -> Stale | None:
+    if row is None:
+        return None
+    error, since = row
+    return Stale(error, datetime.fromtimestamp(since, timezone.utc))
 
 
 def to_entries(rows: list[_native._Entry], revision: int) -> Entries:

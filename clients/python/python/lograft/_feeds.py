@@ -10,9 +10,9 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from . import _native
+from . import _monitor, _native
 from ._calls import AsyncOnly, Opening, finish
-from ._data import Change, Data, Snapshot, to_entry
+from ._data import Change, Data, Snapshot, Stale, to_entry, to_stale
 from ._errors import InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -37,6 +37,7 @@ class _Feed(ABC, Generic[T]):
     def __init__(self, key: Data, native: _native.Feed) -> None:
         self._key = key
         self._native = native
+        _monitor.start()
 
     @abstractmethod
     def _accept(self, item: Any) -> T: ...
@@ -118,8 +119,21 @@ class _BaseWatch(_Feed[Change]):
 class _BaseMirror(_Feed[Snapshot]):
     @property
     def current(self) -> Snapshot:
-        """The latest keys, without a request. Raises if the mirror is closed or has stopped for good."""
+        """The latest keys, without a request. During an outage they are `stale`.
+
+        Raises `PermissionDeniedError` for as long as the cluster denies access to them.
+        """
         return Snapshot(self._native.current())
+
+    @property
+    def last_known(self) -> Snapshot:
+        """Like `current`, but it returns the old keys after a denial too."""
+        return Snapshot(self._native.last_known())
+
+    @property
+    def stale(self) -> Stale | None:
+        """Why the mirror is not current, and since when, or `None` if it is current."""
+        return to_stale(self._native.stale())
 
     def _accept(self, item: _native.Snapshot) -> Snapshot:
         return Snapshot(item)
@@ -128,7 +142,7 @@ class _BaseMirror(_Feed[Snapshot]):
 class Watch(_BaseWatch, _SyncFeed[Change]):
     """An iterator over changes, in order. It moves to another node without losing or repeating one.
 
-    If no node is reachable, it raises `UnavailableError`, and reading on resumes it. Other errors end it.
+    It logs an outage, and waits for its end. A refusal, such as a denial, raises and ends it.
     """
 
 
@@ -140,12 +154,23 @@ class Mirror(_BaseMirror, _SyncFeed[Snapshot]):
     """A local copy of the keys with a prefix, which never shows part of a transaction.
 
     It yields the current state, and then the latest state after each change, so a slow reader skips states.
-    While no node is reachable, it keeps its last state and tries again.
+    After any error it keeps its last state and tries again. It logs when it becomes `stale`, and recovers.
     """
+
+    def wait_for(self, revision: int, timeout: float | None = None) -> Snapshot:
+        """Wait until the mirror reflects the write with this revision, and return `current`.
+
+        Raises `TimeoutError` after `timeout` seconds.
+        """
+        return Snapshot(self._native.wait_for(revision, timeout).wait())
 
 
 class AsyncMirror(_BaseMirror, _AsyncFeed[Snapshot]):
     """A `Mirror` for asyncio."""
+
+    async def wait_for(self, revision: int, timeout: float | None = None) -> Snapshot:
+        """Wait until the mirror reflects the write with this revision, and return `current`."""
+        return Snapshot(await finish(self._native.wait_for(revision, timeout)))
 
 
 Feed = TypeVar("Feed", bound=_AsyncFeed[Any])

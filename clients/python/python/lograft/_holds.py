@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import enum
-import logging
 import sys
 import threading
 from collections.abc import Iterator
@@ -15,14 +14,12 @@ from typing import TYPE_CHECKING
 from . import _monitor, _native
 from ._calls import AsyncOnly, dispatcher_for, finish
 from ._data import Data
-from ._errors import Error, InvalidArgumentError, LeaseExpiredError, LockLostError
+from ._errors import InvalidArgumentError, LeaseExpiredError, LockLostError
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
     from ._base import BaseClient
-
-_logger = logging.getLogger("lograft")
 
 
 class Hold:
@@ -51,25 +48,22 @@ class Hold:
 
     def _log_if_lost(self) -> None:
         if self._native.is_lost() and self._logged.acquire(blocking=False):
-            _logger.warning("%s was lost", self._description)
+            _monitor.logger.warning("%s was lost", self._description)
 
     def _raise_if_lost(self) -> None:
         if self._native.is_lost():
             raise self._loss_error(f"{self._description} was lost")
 
-    def _release_for_close(self) -> _native.Call[None]:
+    def _release_for_close(self) -> None:
         """A block that is still running treats this as a loss. It is intended, so it is not logged."""
         self._log_if_lost()
         self._logged.acquire(blocking=False)
-        return self._native.release(as_lost=True)
+        self._native.release(as_lost=True)
 
     @contextmanager
     def _releasing(self) -> Iterator[None]:
-        """Only log a failure to release, because it does not affect the work that was done."""
-        try:
+        with _monitor.logging_errors(f"cannot release {self._description}, so it expires after its TTL"):
             yield
-        except Error as error:
-            _logger.warning("cannot release %s, so it expires after its TTL: %s", self._description, error)
         self._log_if_lost()
 
 

@@ -2,6 +2,8 @@ import builtins
 from os import PathLike
 from typing import Any, Generic, Literal, TypeAlias, TypeVar, final
 
+from ._errors import Error
+
 __all__ = [
     "Call",
     "Client",
@@ -13,6 +15,7 @@ __all__ = [
     "Update",
     "__version__",
     "encode",
+    "log_messages",
     "shut_down",
 ]
 __version__: str
@@ -23,11 +26,13 @@ _Entry: TypeAlias = tuple[bytes, bytes, int, int, int, int | None]
 _Change: TypeAlias = tuple[bytes, Literal["set", "delete", "reset"], int, _Entry | None, str | None]
 _PastValue: TypeAlias = tuple[_Entry | None, bool]
 _PastChange: TypeAlias = tuple[bytes, int, int, str | None, _PastValue, _PastValue]
+_Stale: TypeAlias = tuple[Error, float]
 _Lock: TypeAlias = tuple[Hold, str, int]
 _Operation: TypeAlias = tuple[str, bytes, bytes, int | None, float | None]
 _Step: TypeAlias = int | tuple[_Entry | None, Update]
 
 def encode(data: _Data) -> bytes: ...
+def log_messages() -> Call[list[tuple[int, str]]]: ...
 def shut_down(releases: list[Call[None]]) -> None: ...
 
 @final
@@ -109,7 +114,7 @@ class Client:
     def lease(self, ttl: float) -> Call[Hold]: ...
     def campaign(self, name: str, value: _Data, ttl: float, timeout: float | None) -> Call[_Lock]: ...
     def leader(self, name: str) -> Call[_Entry | None]: ...
-    def close(self) -> None: ...
+    def close(self) -> Call[None] | None: ...
 
 @final
 class Condition:
@@ -124,6 +129,9 @@ class Feed:
     def pop(self) -> Any: ...
     def fill(self, timeout: float | None) -> Call[bool]: ...
     def current(self) -> Snapshot: ...
+    def last_known(self) -> Snapshot: ...
+    def stale(self) -> _Stale | None: ...
+    def wait_for(self, revision: int, timeout: float | None) -> Call[Snapshot]: ...
     def close(self) -> None: ...
 
 @final

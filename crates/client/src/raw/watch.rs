@@ -1,13 +1,17 @@
 //! Watches that resume on another node after a failure.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use lograft_net::wording::{format_rounded, status_message};
 use tokio::time::timeout;
 use tonic::{Code, Streaming};
 
 use super::call::{Call, next_message};
 use super::{Error, RawClient, v1};
+use crate::entry::owned;
+use crate::retry::Retry;
 
 /// A stream that carries nothing for this long is reopened. Nodes send progress notifications every 10 seconds.
 ///
@@ -27,6 +31,15 @@ pub struct RawWatch {
     silence: Duration,
     /// The id of the cluster that the request's revision and position refer to.
     cluster: Option<u64>,
+    /// Set once [`Self::follow`] has received a response.
+    retry: Option<Retry>,
+}
+
+/// What a watch's stream yields.
+pub(crate) enum Received {
+    Response(v1::WatchResponse),
+    /// The stream has ended for this reason, and the next one can resume it.
+    Interrupted(Error),
 }
 
 impl RawClient {
@@ -35,7 +48,17 @@ impl RawClient {
     pub fn watch(&self, request: v1::WatchRequest) -> RawWatch {
         let request = v1::WatchRequest { progress: true, ..request };
         let cluster = self.cluster.id().filter(|_| request.from_revision > 0 || !request.position.is_empty());
-        RawWatch { client: self.clone(), request, stream: None, silence: SILENCE, cluster }
+        RawWatch { client: self.clone(), request, stream: None, silence: SILENCE, cluster, retry: None }
+    }
+
+    /// Watches the changes of a key after a revision.
+    pub(crate) fn watch_key_after(&self, key: &[u8], revision: u64) -> RawWatch {
+        self.watch(v1::WatchRequest {
+            key_bytes: owned(key),
+            from_revision: revision + 1,
+            position: revision.to_string(),
+            ..Default::default()
+        })
     }
 }
 
@@ -55,6 +78,44 @@ impl RawWatch {
     /// [`Options::command_timeout`](super::Options::command_timeout); the next call retries. [`Error::Compacted`] is
     /// returned if `no_coalesce` is set and the required changes were compacted.
     pub async fn next(&mut self) -> Result<v1::WatchResponse, Error> {
+        let lifetime = Arc::clone(&self.client.lifetime);
+        loop {
+            if let Received::Response(response) = lifetime.unless_closed(self.receive()).await? {
+                return Ok(response);
+            }
+        }
+    }
+
+    /// Like [`Self::next`], but once the watch has started, it logs an outage and waits for its end.
+    ///
+    /// # Errors
+    /// See [`Error`]. Only the first response can fail with a [transient](Error::is_transient) error.
+    pub async fn follow(&mut self) -> Result<v1::WatchResponse, Error> {
+        let response = loop {
+            match (self.next().await, &mut self.retry) {
+                (Err(error), Some(retry)) if error.is_transient() => {
+                    retry.failed("disconnected", &error);
+                    retry.pause().await;
+                }
+                (response, _) => break response?,
+            }
+        };
+        let retry = self.retry.get_or_insert_with(|| {
+            let v1::WatchRequest { key, key_bytes, prefix, prefix_bytes, .. } = &self.request;
+            let watched = [key.as_bytes(), key_bytes, prefix.as_bytes(), prefix_bytes].concat();
+            Retry::new(&self.client, "watch of", &watched)
+        });
+        retry.succeeded("connected again");
+        Ok(response)
+    }
+
+    /// Closes the stream. The first response of the next one arrives at once, even if no key has changed.
+    pub(crate) fn disconnect(&mut self) {
+        self.stream = None;
+    }
+
+    /// Opens a stream if there is none, and waits for its next response or its end.
+    pub(crate) async fn receive(&mut self) -> Result<Received, Error> {
         loop {
             let (at, stream) = match &mut self.stream {
                 Some(connected) => connected,
@@ -64,7 +125,7 @@ impl RawWatch {
                 }
             };
             let at = *at;
-            match timeout(self.silence, next_message::<v1::WatchResponse>(stream)).await {
+            let why = match timeout(self.silence, next_message::<v1::WatchResponse>(stream)).await {
                 Ok(Ok(Some(response))) => {
                     let cluster = response.header.as_ref().map(|header| header.cluster_id);
                     self.client.cluster.responded(cluster);
@@ -74,23 +135,29 @@ impl RawWatch {
                     }
                     self.cluster = cluster;
                     self.request.position.clone_from(&response.position);
-                    return Ok(response);
+                    return Ok(Received::Response(response));
                 }
                 // The connection may be dead, or blocked by unread data of other watches.
-                Err(_) => self.client.endpoints[at].disconnect(),
-                Ok(Ok(None)) => {}
-                // Opening the next stream fetches a new token, or reports the denial.
-                Ok(Err(status))
-                    if status.code() == Code::Unauthenticated && self.client.token_source.is_some() => {}
+                Err(_) => {
+                    self.client.endpoints[at].disconnect();
+                    format!("no response within {}", format_rounded(self.silence))
+                }
+                Ok(Ok(None)) => "the node closed the stream".to_owned(),
                 Ok(Err(status)) => {
-                    if let Some(error) = Error::from_watch(&status) {
-                        return Err(error);
+                    // Opening the next stream fetches a new token, or reports the denial.
+                    let needs_token =
+                        status.code() == Code::Unauthenticated && self.client.token_source.is_some();
+                    match Error::from_watch(&status) {
+                        Some(error) if !needs_token => return Err(error),
+                        Some(_) | None => status_message(&status),
                     }
                 }
-            }
+            };
             // Resume on the next endpoint.
             self.stream = None;
             self.client.fail_over(at);
+            let address = self.client.endpoints[at].address();
+            return Ok(Received::Interrupted(Error::Failed(format!("{address}: {why}").into())));
         }
     }
 

@@ -12,7 +12,8 @@ use tokio::time::Instant;
 use super::call::{Call, cluster_of, decode, header_of};
 use super::failure::Failure;
 use super::{Backoff, Cause, Error, RawClient, v1};
-use crate::Outcome;
+use crate::retry::Logger;
+use crate::{Level, Outcome};
 use lograft_net::wording::format_rounded;
 
 /// The timeout for the first attempt of a retryable write. It doubles with each retry.
@@ -68,9 +69,7 @@ impl Write for DrawnGrant {
         // Keep the id positive as an i64, for languages without unsigned integers.
         let before = std::mem::replace(&mut self.request.id, rand::random_range(1..=i64::MAX as u64));
         if before != 0 {
-            let client = self.client.clone();
-            // If revoking fails, the lease expires on its own.
-            tokio::spawn(async move { drop(client.revoke_drawn(before).await) });
+            self.client.revoke_in_background(before);
         }
     }
 }
@@ -262,12 +261,12 @@ struct Attempts<'a> {
     was_rejected: bool,
     /// The error of the last attempt that may have been applied.
     unknown: Option<Cause>,
-    log_retry: fn(&str),
+    logger: &'a Logger,
 }
 
 impl<'a> Attempts<'a> {
     /// Assigns a request id to the write, if it supports one and has none.
-    fn new(client: &RawClient, message: &'a mut dyn Write, deadline: Instant) -> Self {
+    fn new(client: &'a RawClient, message: &'a mut dyn Write, deadline: Instant) -> Self {
         let mut is_repeatable = message.is_repeatable();
         let mut is_marked_here = false;
         if let Some((id, _)) = message.mark() {
@@ -287,7 +286,7 @@ impl<'a> Attempts<'a> {
             attempt_timeout: FIRST_ATTEMPT_TIMEOUT,
             was_rejected: false,
             unknown: None,
-            log_retry: client.log_retry,
+            logger: &client.logger,
         }
     }
 
@@ -325,7 +324,7 @@ impl<'a> Attempts<'a> {
                 if let Some((_, issued)) = self.message.mark().filter(|_| self.is_marked_here) {
                     *issued = self.seen_revision;
                 }
-                (self.log_retry)(&format!("{why}; retrying"));
+                self.logger.log(Level::DEBUG, &format!("{why}; retrying"));
                 self.unknown = Some(why);
                 self.message.renew();
                 self.attempt_timeout *= 2;

@@ -16,7 +16,7 @@ fn assert_fenced<T: std::fmt::Debug>(result: Result<T, Error>) {
 }
 
 /// Waits until the lock `job` has this many candidates.
-async fn until_candidates(client: &Client, count: u64) {
+pub(super) async fn until_candidates(client: &Client, count: u64) {
     let mut mirror = client.mirror("job/").await.unwrap();
     while mirror.snapshot().len() as u64 != count {
         soon(mirror.changed()).await.unwrap();

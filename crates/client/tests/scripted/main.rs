@@ -23,6 +23,7 @@ mod keys;
 mod locks;
 mod mirrors;
 mod mute_port;
+mod outages;
 mod pipelining;
 mod proxies;
 mod resuming;

@@ -3,7 +3,7 @@
 use lograft_client::{Client, Error, Snapshot};
 use lograft_harness::balancer::Balancer;
 
-use super::setup::{Users, connect, node, soon};
+use super::setup::{connect, node, soon};
 
 /// Sets keys under `m/` whose values fill many watch responses. Returns the last revision.
 async fn fill(client: &Client, byte: u8) -> u64 {
@@ -98,18 +98,22 @@ async fn a_coalesced_diff_appears_at_once() {
 }
 
 #[tokio::test]
-async fn a_mirror_stops_when_its_user_loses_the_permission() {
-    let (port, _) = node().await;
-    let users = Users::enable(&port).await;
-    users.root.set("m/a", "public").await.unwrap();
-    let mut mirror = users.ann.mirror("m/").await.unwrap();
-    users.restrict("other/").await;
-    users.root.set("m/a", "secret").await.unwrap();
-    for _ in 0..2 {
-        assert!(matches!(soon(mirror.changed()).await, Err(Error::Denied(_))));
-    }
-    assert_eq!(mirror.snapshot().get("m/a").unwrap().text(), Ok("public"));
-    assert!(matches!(users.ann.mirror("m/").await, Err(Error::Denied(_))));
+async fn a_mirror_waits_for_any_revision() {
+    let (_port, client) = node().await;
+    let mirror = client.mirror("m/").await.unwrap();
+    let own = client.set("m/a", "1").await.unwrap();
+    assert!(soon(mirror.wait_for(own)).await.unwrap().get("m/a").is_some());
+    // With one progress notification for each, these would time out.
+    soon(async {
+        for _ in 0..10 {
+            let elsewhere = client.set("other", "").await.unwrap();
+            assert_eq!(mirror.wait_for(elsewhere).await.unwrap().revision(), elsewhere);
+        }
+    })
+    .await;
+    let next = mirror.snapshot().revision() + 1;
+    let (reached, _) = tokio::join!(soon(mirror.wait_for(next)), client.delete("m/a"));
+    assert!(reached.unwrap().is_empty());
 }
 
 #[tokio::test]

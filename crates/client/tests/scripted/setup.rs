@@ -4,9 +4,11 @@ use std::env;
 use std::time::Duration;
 
 use lograft_client::v1::change_auth_request::Change;
-use lograft_client::{Client, Error, token, v1};
+use lograft_client::{Client, Error, Level, token, v1};
+use lograft_harness::balancer::Balancer;
 use lograft_node::limits::Limits;
 use lograft_server::scripted_node::Port;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 /// After this time a test fails instead of hanging.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,6 +37,39 @@ pub(super) async fn text(client: &Client, key: &str) -> Option<String> {
 
 pub(super) async fn lease_count(client: &Client) -> usize {
     client.raw().leases(v1::LeaseListRequest::default()).await.unwrap().leases.len()
+}
+
+/// The warnings and informational messages of a client.
+pub(super) struct Log(UnboundedReceiver<String>);
+
+impl Log {
+    pub(super) fn attach(client: &Client) -> (Client, Self) {
+        let (sender, receiver) = unbounded_channel();
+        let raw = client.raw().clone().with_logger(move |level, message| {
+            if level != Level::DEBUG {
+                let _ = sender.send(format!("{level} {message}"));
+            }
+        });
+        (raw.into(), Self(receiver))
+    }
+
+    /// Waits for a message that contains `text`.
+    pub(super) async fn expect(&mut self, text: &str) {
+        loop {
+            let message = soon(self.0.recv()).await.unwrap();
+            println!("{message}");
+            if message.contains(text) {
+                return;
+            }
+        }
+    }
+}
+
+/// Returns a client that reaches the node through a proxy, with that proxy and the client's log.
+pub(super) async fn behind_proxy(port: &Port) -> (Client, Balancer, Log) {
+    let proxy = Balancer::start(&[port.address]).await;
+    let (client, log) = Log::attach(&Client::connect(&proxy.address).unwrap());
+    (client, proxy, log)
 }
 
 /// The clients of a node with auth enabled. Both users may read and write all keys.

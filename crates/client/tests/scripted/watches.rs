@@ -1,9 +1,6 @@
 //! Tests watches as streams of changes.
 
-use std::time::Duration;
-
-use lograft_client::{Change, Client, Error, Watch};
-use lograft_harness::balancer::Balancer;
+use lograft_client::{Change, Error, Watch};
 
 use super::setup::{Users, node, soon};
 
@@ -87,18 +84,4 @@ async fn a_watch_ends_after_a_permanent_error() {
     users.restrict("other/").await;
     assert!(matches!(soon(watch.next()).await, Some(Err(Error::Denied(_)))));
     assert_eq!(watch.next().await, None);
-}
-
-#[tokio::test]
-async fn a_watch_continues_after_a_transient_error() {
-    let (port, client) = node().await;
-    let proxy = Balancer::start(&[port.address]).await;
-    let watcher =
-        Client::builder().endpoints(&proxy.address).timeout(Duration::from_secs(3)).build().unwrap();
-    let mut watch = watcher.watch("k").start().await.unwrap();
-    proxy.set_up(0, false);
-    assert!(soon(watch.next()).await.unwrap().unwrap_err().is_transient());
-    client.set("k", "missed").await.unwrap();
-    proxy.set_up(0, true);
-    assert_eq!(read(&mut watch, 1).await, ["k=missed"]);
 }

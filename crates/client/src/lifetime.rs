@@ -1,0 +1,92 @@
+//! Closing a client, and the background tasks that end with it.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::{Client, Error};
+
+/// How long [`Client::close`] waits. That is enough to fail over from a hung node.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A background task that is aborted on drop.
+#[derive(Debug)]
+pub(crate) struct Task<T = ()>(pub(crate) JoinHandle<T>);
+
+impl<T> Drop for Task<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// What the clones of a client share in order to be closed together.
+#[derive(Debug, Default)]
+pub(crate) struct Lifetime {
+    closed: CancellationToken,
+    /// Each receiver is a [`CloseGuard`].
+    guards: watch::Sender<()>,
+    has_failed_revocation: AtomicBool,
+}
+
+/// Makes [`Client::close`] wait. One exists for each lease, from before its grant until after its revocation.
+pub(crate) type CloseGuard = watch::Receiver<()>;
+
+impl Lifetime {
+    pub(crate) fn guard(&self) -> CloseGuard {
+        self.guards.subscribe()
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.is_cancelled()
+    }
+
+    pub(crate) async fn closed(&self) {
+        self.closed.cancelled().await;
+    }
+
+    /// Waits until the client is closed, and the time for its revocations is over.
+    pub(crate) async fn ended(&self) {
+        self.closed().await;
+        sleep(CLOSE_TIMEOUT).await;
+    }
+
+    pub(crate) async fn unless_closed<T>(
+        &self,
+        wait: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        tokio::select! {
+            biased;
+            () = self.closed() => Err(Error::closed()),
+            result = wait => result,
+        }
+    }
+
+    pub(crate) fn revocation_failed(&self) {
+        if self.is_closed() {
+            self.has_failed_revocation.store(true, Ordering::SeqCst);
+        }
+    }
+}
+
+impl Client {
+    /// Ends everything that this client and its clones wait for or maintain, and revokes their leases. Holders see their
+    /// locks as lost before those are released. Single reads and writes are not affected.
+    ///
+    /// # Errors
+    /// [`Error::Failed`] if a lease was not revoked within 3 seconds. It then expires after its TTL.
+    pub async fn close(&self) -> Result<(), Error> {
+        let lifetime = &self.raw.lifetime;
+        lifetime.closed.cancel();
+        let waited = timeout(CLOSE_TIMEOUT, lifetime.guards.closed()).await;
+        if waited.is_err() || lifetime.has_failed_revocation.load(Ordering::SeqCst) {
+            return Err(Error::Failed(
+                "a lease could not be revoked, so its keys stay until its TTL ends".into(),
+            ));
+        }
+        Ok(())
+    }
+}
