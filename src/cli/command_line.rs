@@ -44,6 +44,7 @@ use super::limit::{LIMIT_NOTES, LimitCommand};
 use super::lock::{ELECT_NOTES, ElectArgs, GIVE_UP, LOCK_NOTES, LockArgs};
 use super::locks::{LOCKS_NOTES, LocksArgs};
 use super::member::{MEMBER_NOTES, MemberCommand};
+use super::register::{REGISTER_NOTES, RegisterArgs};
 use super::top::{TOP_NOTES, TopArgs};
 use super::txn::{TXN_NOTES, TxnArgs};
 use super::undo::{UNDO_NOTES, UndoArgs};
@@ -213,6 +214,9 @@ pub enum CliCommand {
     #[command(after_help = format!("{ELECT_NOTES}\n\n{EXIT_CODES}"))]
     #[command(mut_arg("command_timeout", |flag| flag.help(GIVE_UP)))]
     Elect(ElectArgs),
+    /// Keep a key in the store while a command runs, for service discovery
+    #[command(after_help = format!("{REGISTER_NOTES}\n\n{EXIT_CODES}"))]
+    Register(RegisterArgs),
     /// Show a one-line verdict, then the status of every endpoint
     #[command(after_help = EXIT_CODES)]
     Status(StatusArgs),

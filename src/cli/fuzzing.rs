@@ -59,6 +59,7 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         CliCommand::Lease(subcommand) => client(subcommand.client()),
         CliCommand::Lock(args) => client(&args.client),
         CliCommand::Locks(args) => client(&args.client),
+        CliCommand::Register(args) => client(&args.client),
         CliCommand::Elect(args) => client(&args.client),
         CliCommand::Backup(args) => client(&args.client),
         CliCommand::Restore(args) => settings(&args.settings.flags),

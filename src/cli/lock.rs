@@ -2,25 +2,21 @@
 
 use std::ffi::OsString;
 use std::mem::ManuallyDrop;
-use std::os::unix::process::ExitStatusExt;
 use std::pin::pin;
-use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use lograft_client::{Client, Error, Lock, LockRequest};
-use lograft_os::IS_LINUX;
-use lograft_os::process::{has_group, kill_group, terminate, terminate_group, terminate_on_parent_exit};
-use tokio::io::AsyncWriteExt;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
 use super::args::{ClientArgs, Format};
 use super::exit::{Code, Failure, print_stderr};
 use super::keys::bytes;
-use super::signals::{Signals, has_terminal};
+use super::signals::Signals;
 use super::subcommands::{client, run, run_to_completion, sleep_or_pend};
+use super::supervised::{GRACE, Supervised, exit_like, signals};
 use super::{lease, output, render};
 use lograft_client::v1;
 
@@ -61,12 +57,6 @@ pub const GIVE_UP: &str = "Maximum time to wait [default: no limit]";
 /// How long to wait for an in-flight request before exiting.
 const LAST_REQUEST: Duration = Duration::from_secs(1);
 
-/// How often a process group is checked for remaining processes.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// How long the command has to exit after SIGTERM before it gets SIGKILL.
-const GRACE: Duration = Duration::from_secs(5);
-
 #[derive(Debug, Args)]
 pub struct LockArgs {
     /// Lock name
@@ -99,11 +89,6 @@ pub struct ElectArgs {
     command: Vec<OsString>,
 }
 
-/// Listens for Ctrl-C, SIGTERM and SIGHUP.
-fn signals() -> Result<Signals, Failure> {
-    Signals::install().map_err(|error| Failure::error(format!("cannot install signal handlers: {error}")))
-}
-
 /// Waits for a lock, and runs a command while it is held.
 pub fn lock(args: &LockArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
@@ -131,37 +116,24 @@ async fn run_command(
         .env("LOGRAFT_LOCK_KEY", lock.key())
         .env("LOGRAFT_LOCK_LEASE", lock.lease().id().to_string())
         .env("LOGRAFT_LOCK_REVISION", lock.revision().to_string());
-    terminate_on_parent_exit(command.as_std_mut());
-    // Use a new process group, so that the command's children are terminated with it. On a terminal, the command
-    // must stay in the foreground group instead, so that it can read input and Ctrl-Z stops both processes.
-    let is_alone = !has_terminal();
-    if is_alone {
-        command.process_group(0);
-    }
-    let mut sentinel = if is_alone || !IS_LINUX { Sentinel::start() } else { None };
-    let child = match command.spawn() {
+    let mut child = match Supervised::spawn(command).await {
         Ok(child) => child,
-        Err(error) => {
+        Err(failure) => {
             release(lock).await;
-            return Err(Failure::invalid(format!("{}: {error}", program.display())));
+            return Err(failure);
         }
     };
     // Dropping the lock would release it. After an error or a panic the command may still run, so the lease is then
     // left to expire.
     let lock = ManuallyDrop::new(lock);
-    if let (Some(sentinel), Some(pid)) = (&mut sentinel, child.id()) {
-        sentinel.guard(pid, is_alone).await;
+    tokio::select! {
+        () = child.exited() => {}
+        () = lock.lost() => print_stderr(&format!("the lock is lost: {}; terminating the command", why_lost(&lock))),
+        _ = stop.any() => {}
     }
-    let ended = run_locked(child, is_alone, &lock, stop).await?;
-    if !is_alone {
-        // Another process may now get the command's id.
-        drop(sentinel);
-    }
+    let ended = child.finish(sleep(GRACE)).await?;
     release(ManuallyDrop::into_inner(lock)).await;
-    match ended.code().or(ended.signal().map(|signal| 128 + signal)) {
-        None | Some(0) => Ok(()),
-        Some(code) => std::process::exit(code),
-    }
+    exit_like(ended)
 }
 
 /// Waits for the lock, until `max_wait` has passed or a signal arrives.
@@ -186,69 +158,6 @@ async fn take(
     // If leaving the queue fails, the lease expires on its own.
     let _ = timeout(LAST_REQUEST, client.close()).await;
     Err(failure)
-}
-
-/// Waits for the command to exit. Terminates the command if the lock is lost or this process receives a signal.
-async fn run_locked(
-    mut child: Child,
-    is_alone: bool,
-    lock: &Lock,
-    stop: &mut Signals,
-) -> Result<ExitStatus, Failure> {
-    let cannot = |error| Failure::error(format!("cannot wait for the command: {error}"));
-    let pid = child.id().expect("the child should not have been reaped yet");
-    tokio::select! {
-        ended = child.wait() => {
-            let ended = ended.map_err(cannot)?;
-            // A script killed by a signal leaves its children running, so its process group is terminated below.
-            if !is_alone || ended.signal().is_none() {
-                return Ok(ended);
-            }
-        }
-        () = lock.lost() => print_stderr(&format!("the lock is lost: {}; terminating the command", why_lost(lock))),
-        _ = stop.any() => {}
-    }
-    // Signaling fails harmlessly if the command has just exited.
-    let _ = if is_alone { terminate_group(pid) } else { terminate(pid) };
-    let all_end = async {
-        let ended = child.wait().await;
-        // Keep the lock until every process in the command's group has exited.
-        while is_alone && has_group(pid) {
-            sleep(POLL_INTERVAL).await;
-        }
-        ended
-    };
-    if let Ok(ended) = timeout(GRACE, all_end).await {
-        return ended.map_err(cannot);
-    }
-    if is_alone {
-        let _ = kill_group(pid);
-    }
-    // The command may have exited already.
-    let _ = child.start_kill();
-    child.wait().await.map_err(cannot)
-}
-
-/// A helper process that sends SIGTERM to the command's process group when this process is killed, which it detects by
-/// its pipe closing. The kernel's parent-death signal reaches only the command, not its children. A dropped sentinel
-/// sends no signal. Where the kernel has no such signal, the sentinel also guards a command without its own group.
-struct Sentinel(Child);
-
-impl Sentinel {
-    /// Returns `None` if `/bin/sh` cannot be started, in which case the command cannot be a shell script either.
-    fn start() -> Option<Self> {
-        let mut shell = Command::new("/bin/sh");
-        shell.args(["-c", r#"read -r target && { read -r _; kill -TERM "$target"; }"#]);
-        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        shell.process_group(0).kill_on_drop(true).spawn().ok().map(Self)
-    }
-
-    async fn guard(&mut self, pid: u32, is_group: bool) {
-        let sign = if is_group { "-" } else { "" };
-        let pipe = self.0.stdin.as_mut().expect("stdin should be piped");
-        // If the sentinel has exited, the command itself still gets the parent-death signal.
-        let _ = pipe.write_all(format!("{sign}{pid}\n").as_bytes()).await;
-    }
 }
 
 /// Holds a lock until it is lost or this process receives a signal.

@@ -52,11 +52,13 @@ mod node;
 pub mod output;
 mod parent;
 mod recover;
+pub mod register;
 pub mod render;
 mod serve;
 mod signals;
 mod snapshots;
 pub mod subcommands;
+mod supervised;
 pub mod top;
 mod topics;
 pub mod txn;
@@ -120,6 +122,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Lock(args) => lock::lock(&args),
         CliCommand::Locks(args) => locks::locks(&args),
         CliCommand::Elect(args) => lock::elect(&args),
+        CliCommand::Register(args) => register::register(&args),
         CliCommand::Status(args) => subcommands::status(&args),
         CliCommand::Health(args) => subcommands::health(&args),
         CliCommand::Top(args) => top::top(&args),

@@ -36,7 +36,7 @@ async fn write_and_compare(client: &Client, mirror: &mut Mirror, value: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mirror_follows_failovers_and_a_restore() {
+async fn a_mirror_and_a_registration_follow_failovers_and_a_restore() {
     let mut cluster = Cluster::start(3).await;
     let endpoints: Vec<_> = addresses(&cluster).iter().map(ToString::to_string).collect();
     let client = connect(&endpoints.join(","));
@@ -52,6 +52,7 @@ async fn a_mirror_follows_failovers_and_a_restore() {
     let taken = run(&["backup", &file.display().to_string(), "--endpoints", &endpoints.join(",")]);
     assert_eq!(taken.0, 0, "{taken:?}");
     client.txn().delete("m/kept").set("m/lost", "").await.expect("a transaction");
+    let _registration = client.register("service", "up").ttl(10 * TIMEOUT).await.expect("a registration");
     write_and_compare(&client, &mut mirror, "after the backup").await;
 
     cluster.nodes.iter_mut().for_each(|node| node.kill());
@@ -64,6 +65,7 @@ async fn a_mirror_follows_failovers_and_a_restore() {
     write_and_compare(&client, &mut mirror, "after the restore").await;
     let restored = mirror.snapshot();
     assert!(restored.get("m/kept").is_some() && restored.get("m/lost").is_none(), "{restored:?}");
+    cluster.nodes[0].eventually_gets("service", |value| value == Some("up")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -258,3 +258,28 @@ async fn all_keys_of_a_lease_are_shown() {
         run(&["lease", "ttl", &lease.id().to_string(), "--keys", "--endpoints", &endpoint]);
     assert_eq!((code, shown.matches("key/").count()), (0, 2100), "{errors}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_registered_key_exists_while_its_command_runs() {
+    let cluster = Cluster::start(1).await;
+    let node = &cluster.nodes[0];
+    let register = |key: &str, script: &str| {
+        let mut command = tokio::process::Command::new(program());
+        command.args(["register", key, "up", "--ttl", "1h", "--", "sh", "-c", script, program()]);
+        command.env("LOGRAFT_ENDPOINTS", node.endpoint()).stdout(Stdio::piped()).kill_on_drop(true);
+        command.spawn().expect("the process starts")
+    };
+    let exit_code = async |mut child: Child| timeout(TIMEOUT, child.wait()).await.unwrap().unwrap().code();
+
+    assert_eq!(exit_code(register("", "exit 42")).await, Some(3), "a refused key runs no command");
+    assert_eq!(exit_code(register("k", r#""$0" get k --fail && exit 42"#)).await, Some(42));
+    assert_eq!(node.get("k").await.expect("a read"), None);
+
+    let mut service =
+        register("k", r#"trap 'exec "$0" get k --fail' TERM; echo; while :; do sleep 0.1; done"#);
+    service.stdout.as_mut().expect("a pipe").read_u8().await.expect("the command runs");
+    node.delete("k").await.expect("a deletion");
+    node.eventually_gets("k", |value| value == Some("up")).await;
+    kill_process(Pid::from_raw(service.id().unwrap().cast_signed()).unwrap(), Signal::TERM).unwrap();
+    assert_eq!(exit_code(service).await, Some(4), "the key is deleted before the command is told to stop");
+}

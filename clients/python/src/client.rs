@@ -15,6 +15,7 @@ use crate::convert::{Data, Number, Row, Seconds, at_most_one, limit_or_max, past
 use crate::error::invalid;
 use crate::feed::Feed;
 use crate::hold::{Held, Hold};
+use crate::registration::Registration;
 use crate::runtime::{Local, Runtime, lock};
 use crate::txn::{Condition, Operation, add_operation};
 use crate::update::Update;
@@ -352,6 +353,14 @@ impl Client {
         Ok(Call::start(session.runtime, async move {
             let mirror = session.client.mirror(prefix).await?;
             Ok(Feed::mirror(session.runtime, mirror, session.closed()))
+        }))
+    }
+
+    fn register(&self, py: Python<'_>, key: Data, value: Data, ttl: Seconds) -> PyResult<Call> {
+        let session = self.session(py)?;
+        Ok(Call::start(session.runtime, async move {
+            let registration = session.client.register(key, value).ttl(ttl.0).await?;
+            Ok(Registration(Local::new(session.runtime, Arc::new(registration))))
         }))
     }
 

@@ -55,7 +55,7 @@ impl Failure {
         match self {
             Self::Client(error) => raise(py, &error),
             Self::LockLost(message) => LockLostError::new_err(message),
-            Self::TimedOut => PyTimeoutError::new_err("no change arrived before the timeout"),
+            Self::TimedOut => PyTimeoutError::new_err("the wait has timed out"),
             Self::Panicked => PyRuntimeError::new_err("a bug in lograft has aborted the call; see stderr"),
         }
     }

@@ -71,6 +71,8 @@ INVALID = """
     client.watch("k", resume="nonsense")
     client.watch("k").next(timeout=-1)
     client.lease(0)
+    client.register("", "v")
+    client.register("k", "v", ttl=0)
 """
 
 DURATIONS = """
@@ -78,6 +80,7 @@ DURATIONS = """
     connect(connect_timeout=number).get("k")
     client.set("k", "v", ttl=number)
     client.lease(number)
+    client.register("r", "v", ttl=number).close()
     client.lock("job", ttl=number).release()
     client.lock("job", timeout=number).release()
     released.wait_lost(number)
@@ -137,7 +140,7 @@ def test_a_huge_number_causes_no_panic(unexpected, capfd):
     assert "panicked" not in capfd.readouterr().err
 
 
-@pytest.mark.parametrize("name", ["Client", "Txn", "Watch", "Mirror", "Lease", "Lock"])
+@pytest.mark.parametrize("name", ["Client", "Txn", "Watch", "Mirror", "Lease", "Lock", "Registration"])
 def test_both_clients_have_the_same_documented_interface(name):
     def interface(kind):
         members = {name: member for name, member in inspect.getmembers(kind) if not name.startswith("_")}

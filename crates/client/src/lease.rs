@@ -49,7 +49,7 @@ impl Client {
     /// ```no_run
     /// # async fn example(client: lograft_client::Client) -> Result<(), lograft_client::Error> {
     /// let lease = client.lease(std::time::Duration::from_secs(10)).await?;
-    /// client.set("services/web/1", "10.0.0.7:8080").lease(&lease).await?;
+    /// client.set("uploads/7", "in progress").lease(&lease).await?;
     /// lease.lost().await;
     /// # Ok(()) }
     /// ```
@@ -305,20 +305,23 @@ impl Revocation {
         Self { raw: raw.keeper(), id, delays_shutdown: false, _guard: raw.lifetime.guard() }
     }
 
-    fn spawn(mut self) {
-        let Ok(runtime) = Handle::try_current() else { return };
-        runtime.spawn(async move {
-            let lifetime = Arc::clone(&self.raw.lifetime);
-            let is_revoked = tokio::select! {
-                is_revoked = self.keep_trying() => is_revoked,
-                () = sleep(REVOKE_FOR) => false,
-                () = lifetime.ended() => false,
-            };
-            self.delays_shutdown = false;
-            if !is_revoked {
-                lifetime.revocation_failed();
-            }
-        });
+    fn spawn(self) {
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(self.run());
+        }
+    }
+
+    async fn run(mut self) {
+        let lifetime = Arc::clone(&self.raw.lifetime);
+        let is_revoked = tokio::select! {
+            is_revoked = self.keep_trying() => is_revoked,
+            () = sleep(REVOKE_FOR) => false,
+            () = lifetime.ended() => false,
+        };
+        self.delays_shutdown = false;
+        if !is_revoked {
+            lifetime.revocation_failed();
+        }
     }
 
     /// Returns whether the lease has ended.

@@ -117,7 +117,7 @@ pub struct RawClient {
     endpoints: Arc<[Endpoint]>,
     /// The same endpoints, with separate connections for leases and locks, so that an unread watch cannot block them.
     keepers: Arc<[Endpoint]>,
-    command_timeout: Duration,
+    pub(crate) command_timeout: Duration,
     request_ids: bool,
     /// The fixed token, if there is no `token_source`.
     authorization: Authorization,

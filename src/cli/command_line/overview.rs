@@ -25,6 +25,7 @@ Manage configuration:
 
 Coordinate:
   lock, elect                Run a command under a lock, or as the elected leader
+  register                   Keep a key in the store while a command runs
   locks, lease               List locks; manage leases
 
 Observe:

@@ -26,6 +26,7 @@ from ._errors import (
 from ._feeds import AsyncMirror, AsyncWatch, Mirror, Watch
 from ._holds import AsyncLease, AsyncLock, Lease, Lock
 from ._native import __version__
+from ._registration import AsyncRegistration, Registration
 from ._txn import AsyncTxn, Condition, Key, Txn, TxnResult, key
 
 __all__ = [
@@ -33,6 +34,7 @@ __all__ = [
     "AsyncLease",
     "AsyncLock",
     "AsyncMirror",
+    "AsyncRegistration",
     "AsyncTxn",
     "AsyncWatch",
     "Change",
@@ -53,6 +55,7 @@ __all__ = [
     "Mirror",
     "PastChange",
     "PermissionDeniedError",
+    "Registration",
     "RejectedError",
     "Snapshot",
     "Stale",

@@ -24,6 +24,7 @@ from ._data import (
 from ._errors import LockHeldError
 from ._feeds import AsyncMirror, AsyncWatch, OpeningFeed
 from ._holds import AsyncLease, AsyncLock, Default, Lease, Lock, fence, lease_id
+from ._registration import AsyncRegistration
 from ._txn import AsyncTxn
 
 if TYPE_CHECKING:
@@ -190,6 +191,14 @@ class AsyncClient(AsyncOnly, BaseClient):
             return AsyncMirror(prefix, await finish(self._native.mirror(prefix)))
 
         return OpeningFeed(start())
+
+    def register(self, key: Data, value: Data, *, ttl: float = 10) -> Opening[AsyncRegistration]:
+        """Keep a key in the store while this process runs. It outlives a crash by `ttl` seconds."""
+
+        async def start() -> AsyncRegistration:
+            return AsyncRegistration(self, key, await finish(self._native.register(key, value, ttl)))
+
+        return Opening(start())
 
     def lease(self, ttl: float) -> Opening[AsyncLease]:
         """Grant a lease and keep it alive. Its keys outlive a crash by `ttl` seconds."""

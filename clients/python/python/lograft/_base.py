@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any, TypeAlias
 
 from . import _monitor, _native
+from ._registration import forget_registrations
 
 Path: TypeAlias = str | os.PathLike[str]
 
@@ -79,6 +80,7 @@ class BaseClient:
         for hold in _monitor.holds():
             if hold._client is self:
                 hold._release_for_close()
+        forget_registrations(self)
         return self._native.close()
 
     def __getstate__(self) -> dict[str, Any]:

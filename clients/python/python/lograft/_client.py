@@ -21,6 +21,7 @@ from ._data import (
 from ._errors import LockHeldError
 from ._feeds import Mirror, Watch
 from ._holds import AsyncLease, AsyncLock, Default, Lease, Lock, fence, lease_id
+from ._registration import Registration
 from ._txn import Txn
 
 if TYPE_CHECKING:
@@ -221,6 +222,14 @@ class Client(BaseClient):
     def mirror(self, prefix: Data) -> Mirror:
         """Load all keys with a prefix, and keep them up to date in the background."""
         return Mirror(prefix, self._native.mirror(prefix).wait())
+
+    def register(self, key: Data, value: Data, *, ttl: float = 10) -> Registration:
+        """Keep a key in the store while this process runs. It outlives a crash by `ttl` seconds.
+
+        This raises only if the cluster refuses the key. During an outage, or while another process has
+        registered the key, it returns a registration that is `stale` and keeps trying.
+        """
+        return Registration(self, key, self._native.register(key, value, ttl).wait())
 
     def lease(self, ttl: float) -> Lease:
         """Grant a lease and keep it alive. Its keys outlive a crash by `ttl` seconds."""

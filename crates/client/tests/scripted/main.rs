@@ -26,6 +26,7 @@ mod mute_port;
 mod outages;
 mod pipelining;
 mod proxies;
+mod registrations;
 mod resuming;
 mod setup;
 mod watches;
