@@ -10,7 +10,7 @@
 //! - [`cluster`]: starting and stopping nodes, and cluster-wide invariants
 //! - [`faults`]: fault injection
 //! - the workloads: [`lifecycle`], [`keys`], [`locks`], [`auth`], [`certificates`], [`liveness`], [`backup`],
-//!   [`majority`], [`takeover`], [`recovery`], [`identity`], [`rejoin`], [`rollout`]
+//!   [`majority`], [`takeover`], [`recovery`], [`identity`], [`rejoin`], [`rollout`], [`services`]
 //! - [`play`]: running one seed, and minimizing a failure
 //! - [`cost`]: a load without faults, whose instructions are counted
 //!
@@ -37,6 +37,7 @@ pub mod play;
 pub mod recovery;
 pub mod rejoin;
 pub mod rollout;
+pub mod services;
 pub mod simulation;
 pub mod takeover;
 mod threads;

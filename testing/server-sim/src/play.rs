@@ -19,7 +19,7 @@ use crate::network::Profile;
 use crate::trace::{Lines, Trace};
 use crate::{
     Violation, auth, backup, certificates, identity, keys, lifecycle, liveness, locks, majority, recovery,
-    rejoin, rollout, takeover,
+    rejoin, rollout, services, takeover,
 };
 
 /// Real time after which a seed counts as hung. A seed normally takes seconds.
@@ -58,11 +58,13 @@ pub enum Workload {
     Rejoin,
     /// Each member is wiped or restarted as soon as the previous one is ready
     Rollout,
+    /// Services keep a registration, a mirror and a wait for a lock through long outages
+    Services,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Lifecycle,
         Self::Keys,
         Self::Locks,
@@ -78,6 +80,7 @@ impl Workload {
         Self::Identity,
         Self::Rejoin,
         Self::Rollout,
+        Self::Services,
     ];
 
     /// The workload's name on the command line.
@@ -98,6 +101,7 @@ impl Workload {
             Self::Identity => "identity",
             Self::Rejoin => "rejoin",
             Self::Rollout => "rollout",
+            Self::Services => "services",
         }
     }
 
@@ -119,6 +123,7 @@ impl Workload {
             Self::Identity => identity::run(cluster, chance),
             Self::Rejoin => rejoin::run(cluster, chance),
             Self::Rollout => rollout::run(cluster, chance),
+            Self::Services => services::run(cluster, chance),
         }
     }
 }

@@ -76,6 +76,11 @@ fn a_rollout_that_waits_for_readiness_keeps_the_quorum() {
 }
 
 #[test]
+fn waiters_mirrors_and_registrations_outlast_all_faults() {
+    pass("services");
+}
+
+#[test]
 fn a_repair_survives_power_cuts() {
     pass("repair");
 }
