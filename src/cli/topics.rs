@@ -20,6 +20,7 @@ static PAGES: &[(&str, &str)] = &[
     page!("guide", "keys-and-transactions"),
     page!("guide", "watches"),
     page!("guide", "leases-and-locks"),
+    page!("guide", "service-discovery"),
     page!("guide", "history-and-undo"),
     page!("guide", "import-and-export"),
     page!("guide", "promoting-configuration"),

@@ -14,7 +14,7 @@ import lograft
 
 ROOT = Path(__file__).resolve().parents[3]
 GUIDE = ROOT / "docs/guide/python.md"
-PAGES = [GUIDE, ROOT / "clients/python/README.md"]
+PAGES = [GUIDE, ROOT / "docs/guide/service-discovery.md", ROOT / "clients/python/README.md"]
 
 
 def extract(page: Path, directory: Path) -> Path:
@@ -28,7 +28,7 @@ def extract(page: Path, directory: Path) -> Path:
         lines.append(line if is_python else "")
     assert any(lines), f"{page} has no examples"
 
-    program = directory / f"{page.stem}_md.py"
+    program = directory / f"{page.stem.replace('-', '_')}_md.py"
     program.write_text("\n".join(lines), encoding="utf-8")
     return program
 
