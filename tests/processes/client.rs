@@ -72,13 +72,16 @@ async fn a_mirror_and_a_registration_follow_failovers_and_a_restore() {
 async fn pings_move_an_idle_watch_away_from_a_hung_node() {
     let cluster = Cluster::start(3).await;
     let request = lograft::proto::v1::WatchRequest::default();
-    let mut watch = connect(&cluster.endpoints().join(",")).raw().watch(request).with_silence(10 * TIMEOUT);
+    let client = connect(&cluster.endpoints().join(","));
+    let mut watch = client.raw().watch(request).with_silence(10 * TIMEOUT);
     let serving = watch.next().await.expect("a watch").header.expect("a header").node_id;
     for node in &cluster.nodes {
         if node.eventually_status().await.header.expect("a header").node_id == serving {
             node.freeze();
         }
     }
+    // This makes the client give up the connection, which only the watch still uses.
+    client.set("k", "").await.expect("a write");
     let resumed = timeout(TIMEOUT, watch.next()).await.expect("the watch moves").expect("a response");
     assert_ne!(resumed.header.expect("a header").node_id, serving);
 }

@@ -28,10 +28,9 @@ use futures_util::{FutureExt, StreamExt};
 use lograft_net::wording;
 use prost::Message;
 use tokio::time::{Instant, sleep_until, timeout};
-use tonic::Streaming;
 
 use backoff::Backoff;
-use call::{Call, decode, next_message};
+use call::{Call, Responses, decode};
 use endpoint::Endpoint;
 use failure::Failure;
 pub use history::Undo;
@@ -419,9 +418,9 @@ impl RawClient {
     /// Tries the endpoints in turn until one accepts a streaming call or the command timeout expires.
     async fn open_stream(
         &self,
-        call: Call<Streaming<Bytes>>,
+        call: Call<Responses>,
         message: &impl Message,
-    ) -> Result<(usize, Streaming<Bytes>), Error> {
+    ) -> Result<(usize, Responses), Error> {
         let mut backoff = Backoff::new(self.deadline());
         loop {
             match self.call_once(call, message).await {
@@ -502,7 +501,7 @@ impl RawClient {
 /// The chunks of a backup, in order.
 #[derive(Debug)]
 pub struct Chunks {
-    stream: Streaming<Bytes>,
+    stream: Responses,
 }
 
 impl Chunks {
@@ -511,7 +510,7 @@ impl Chunks {
     /// # Errors
     /// Returns [`Error::Failed`] if the stream was interrupted or timed out.
     pub async fn next(&mut self) -> Result<Option<v1::BackupChunk>, Error> {
-        match timeout(CHUNK_WITHIN, next_message(&mut self.stream)).await {
+        match timeout(CHUNK_WITHIN, self.stream.next()).await {
             Ok(Ok(chunk)) => Ok(chunk),
             Ok(Err(status)) => Err(Error::Failed(wording::status_message(&status).into())),
             Err(_) => {

@@ -74,13 +74,14 @@ impl Call<Bytes> {
     }
 }
 
-impl Call<Streaming<Bytes>> {
-    /// A server-streaming call. Read the responses with [`next_message`].
+impl Call<Responses> {
+    /// A server-streaming call.
     pub(super) fn streaming(method: &'static str) -> Self {
         let send = |mut grpc: Grpc<Checked>, path, request| -> ResponseFuture<_> {
             Box::pin(async move {
                 ready(&mut grpc).await?;
-                Ok(grpc.server_streaming(request, path, RawCodec).await?.into_inner())
+                let stream = grpc.server_streaming(request, path, RawCodec).await?.into_inner();
+                Ok(Responses { stream, _channel: grpc })
             })
         };
         Self { method, send, pipelined: None }
@@ -122,6 +123,7 @@ fn grpc(channel: Channel) -> Grpc<Checked> {
 }
 
 /// A channel that fails a call whose response is not gRPC, before tonic tries to decode a proxy's error page.
+#[derive(Debug)]
 struct Checked(Channel);
 
 type HttpResult<E> = Result<http::Response<Body>, E>;
@@ -153,12 +155,20 @@ async fn ready(grpc: &mut Grpc<Checked>) -> Result<(), Status> {
     grpc.ready().await.map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))
 }
 
-/// The next message of a stream; `None` at its end.
-pub(super) async fn next_message<A: Message + Default>(
-    stream: &mut Streaming<Bytes>,
-) -> Result<Option<A>, Status> {
-    let message = stream.message().await?.map(A::decode).transpose();
-    message.map_err(|error| Status::internal(unreadable(&error)))
+/// The responses of a server-streaming call.
+#[derive(Debug)]
+pub(super) struct Responses {
+    stream: Streaming<Bytes>,
+    /// hyper stops pinging a connection that has one stream left, and no channel.
+    _channel: Grpc<Checked>,
+}
+
+impl Responses {
+    /// The next message; `None` at the end of the stream.
+    pub(super) async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, Status> {
+        let message = self.stream.message().await?.map(A::decode).transpose();
+        message.map_err(|error| Status::internal(unreadable(&error)))
+    }
 }
 
 /// Decodes a response.

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use prost::Message;
 use tokio::time::timeout;
-use tonic::{Code, Streaming};
+use tonic::Code;
 
-use super::call::{Call, next_message};
+use super::call::{Call, Responses};
 use super::failure::{self, Failure};
 use super::{Backoff, Error, RawClient, Reason, v1};
 
@@ -133,7 +133,7 @@ pub struct Undo {
     /// The request for the next connection.
     request: v1::UndoRequest,
     /// The open stream and the index of its endpoint.
-    stream: Option<(usize, Streaming<Bytes>)>,
+    stream: Option<(usize, Responses)>,
     /// How many keys the open stream has yet to report; `None` before its first response.
     keys_left: Option<u64>,
     /// The keys reported so far. A resumed stream reports skipped keys again.
@@ -160,7 +160,7 @@ impl Undo {
             };
             let at = *at;
             let waited = self.client.command_timeout;
-            let failure = match timeout(waited, next_message(stream)).await {
+            let failure = match timeout(waited, stream.next()).await {
                 // The undo waits for a rate limit.
                 Ok(Ok(Some(v1::UndoResponse { keys, .. })))
                     if keys.is_empty() && self.keys_left.is_some() =>

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use lograft_net::wording::{format_rounded, status_message};
 use tokio::time::timeout;
-use tonic::{Code, Streaming};
+use tonic::Code;
 
-use super::call::{Call, next_message};
+use super::call::{Call, Responses};
 use super::{Error, RawClient, v1};
 use crate::entry::owned;
 use crate::retry::Retry;
@@ -27,7 +26,7 @@ pub struct RawWatch {
     /// The request for the next connection, updated with the latest position.
     request: v1::WatchRequest,
     /// The open stream and the index of its endpoint, which may differ from the client's current endpoint.
-    stream: Option<(usize, Streaming<Bytes>)>,
+    stream: Option<(usize, Responses)>,
     silence: Duration,
     /// The id of the cluster that the request's revision and position refer to.
     cluster: Option<u64>,
@@ -125,7 +124,7 @@ impl RawWatch {
                 }
             };
             let at = *at;
-            let why = match timeout(self.silence, next_message::<v1::WatchResponse>(stream)).await {
+            let why = match timeout(self.silence, stream.next::<v1::WatchResponse>()).await {
                 Ok(Ok(Some(response))) => {
                     let cluster = response.header.as_ref().map(|header| header.cluster_id);
                     self.client.cluster.responded(cluster);
