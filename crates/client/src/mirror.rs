@@ -134,11 +134,6 @@ impl Mirror {
         Some(Stale { error, since: state.current_at })
     }
 
-    /// Returns the error of [`Self::stale`].
-    pub fn error(&self) -> Option<Error> {
-        self.stale().map(|stale| stale.error)
-    }
-
     /// Waits until the keys have changed since this mirror was created or this method last returned. Returns the latest
     /// state, so a slow caller skips states. The wait outlasts outages and denials. This method is cancel safe.
     ///

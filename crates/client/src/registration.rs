@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::entry::{owned, revision_of};
 use crate::lifetime::Task;
-use crate::retry::{Pauses, Retry, wall_clock};
+use crate::retry::{Retry, wall_clock};
 use crate::{Client, Entry, Error, Lease, Stale, v1};
 
 /// How long a key outlives a crash of its process, unless the request sets another TTL.
@@ -63,7 +63,7 @@ impl Register {
         let lifetime = Arc::clone(&client.raw.lifetime);
         let command_timeout = client.raw.command_timeout;
         let retry = Retry::new(&client.raw, "registration of", &key);
-        let mut keeper = Keeper { client, key, ttl, lease: None, written: 0, retry };
+        let mut keeper = Keeper { client, key, value: value.clone(), ttl, lease: None, written: 0, retry };
 
         let outcome = lifetime.unless_closed(keeper.reconcile(&value)).await;
         if let Err(error) = &outcome
@@ -75,7 +75,7 @@ impl Register {
 
         let (wanted, wanted_receiver) = watch::channel(Wanted { version: 0, value });
         let (state_sender, state) =
-            watch::channel(State { version: 0, outcome, registered_at: wall_clock() });
+            watch::channel(State { version: 0, refusal: None, outcome, registered_at: wall_clock() });
         let (ended_sender, ended) = watch::channel(None);
         let closing = CancellationToken::new();
         let closed = closing.clone().cancelled_owned();
@@ -129,10 +129,12 @@ struct Wanted {
 }
 
 /// The last attempt to register the key.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct State {
     /// The version of the value that was attempted.
     version: u64,
+    /// Why that value was given up for the previous one.
+    refusal: Option<Error>,
     outcome: Result<Found, Error>,
     /// When the key was last known to be registered, or else when the registration began.
     registered_at: SystemTime,
@@ -150,8 +152,7 @@ struct Found {
 fn registered_revision(outcome: &Result<Found, Error>) -> Result<u64, Error> {
     let Found { revision, rival } = outcome.clone()?;
     let Some(lease) = rival else { return Ok(revision) };
-    let why =
-        format!("another process has registered the key, with lease {lease} (see `lograft lease list`)");
+    let why = format!("another process has registered the key or given it a TTL, with lease {lease}");
     Err(Error::Rejected(why.into()))
 }
 
@@ -177,7 +178,7 @@ impl Registration {
         let version = self.wanted.borrow().version;
         let is_registered =
             |state: &State| state.version >= version && registered_revision(&state.outcome).is_ok();
-        registered_revision(&self.next_outcome(is_registered).await?)
+        registered_revision(&self.wait_for(is_registered).await?.outcome)
     }
 
     /// Changes the value. Returns a revision at which it is stored, or `None` if it will be stored as soon as possible.
@@ -185,34 +186,26 @@ impl Registration {
     /// # Errors
     /// Fails if the cluster refuses the value, in which case the previous one stays, or if the registration is closed.
     pub async fn update(&self, value: impl AsRef<[u8]>) -> Result<Option<u64>, Error> {
-        let mut previous = Bytes::new();
         let mut version = 0;
         self.wanted.send_modify(|wanted| {
-            previous = std::mem::replace(&mut wanted.value, owned(value));
+            wanted.value = owned(value);
             wanted.version += 1;
             version = wanted.version;
         });
 
-        let attempted = self.next_outcome(|state| state.version >= version);
-        let Ok(outcome) = timeout(self.command_timeout, attempted).await else { return Ok(None) };
-        match outcome? {
-            Err(error) if error.is_refusal() => {
-                self.wanted.send_modify(|wanted| {
-                    if wanted.version == version {
-                        *wanted = Wanted { version: version + 1, value: previous };
-                    }
-                });
-                Err(error)
-            }
-            outcome => Ok(registered_revision(&outcome).ok()),
+        let attempted = self.wait_for(|state| state.version >= version);
+        let Ok(state) = timeout(self.command_timeout, attempted).await else { return Ok(None) };
+        match state? {
+            State { refusal: Some(refusal), .. } => Err(refusal),
+            State { outcome, .. } => Ok(registered_revision(&outcome).ok()),
         }
     }
 
-    async fn next_outcome(&self, is_wanted: impl Fn(&State) -> bool) -> Result<Result<Found, Error>, Error> {
+    async fn wait_for(&self, is_wanted: impl Fn(&State) -> bool) -> Result<State, Error> {
         let mut state = self.state.clone();
         state.has_changed().map_err(|_| closed())?;
         let state = state.wait_for(is_wanted).await.map_err(|_| closed())?;
-        Ok(state.outcome.clone())
+        Ok(state.clone())
     }
 
     /// Deletes the key, unless it belongs to another process. Unlike dropping the registration, this waits for the result.
@@ -232,6 +225,8 @@ impl Registration {
 struct Keeper {
     client: Client,
     key: Bytes,
+    /// The last value that was stored, or else the first one.
+    value: Bytes,
     ttl: Duration,
     lease: Option<Lease>,
     /// The revision of this registration's last known write; 0 if the key is not expected to exist.
@@ -258,13 +253,32 @@ impl Keeper {
             }
 
             let Wanted { version, value } = wanted.borrow_and_update().clone();
-            let outcome = self.reconcile(&value).await;
-            state.send_modify(|state| {
-                state.version = version;
-                state.outcome.clone_from(&outcome);
-            });
+            let last = state.borrow().clone();
+            let (outcome, refusal) = match last.refusal {
+                Some(refusal) if last.version == version => {
+                    (self.reconcile(&self.value.clone()).await, Some(refusal))
+                }
+                Some(_) | None => self.store(value).await,
+            };
+            state.send_replace(State { version, refusal, outcome: outcome.clone(), ..last });
             self.log(&outcome);
         }
+    }
+
+    /// Registers a value. If the cluster refuses it but accepts the previous one, keeps that and also returns the refusal.
+    async fn store(&mut self, value: Bytes) -> (Result<Found, Error>, Option<Error>) {
+        let outcome = self.reconcile(&value).await;
+        match &outcome {
+            Ok(Found { rival: None, .. }) => self.value = value,
+            Err(refusal @ (Error::Invalid(_) | Error::Rejected(_))) if value != self.value => {
+                if let Ok(found) = self.reconcile(&self.value.clone()).await {
+                    self.retry.warn(&format!("keeping the previous value: {refusal}"));
+                    return (Ok(found), Some(refusal.clone()));
+                }
+            }
+            Ok(_) | Err(_) => {}
+        }
+        (outcome, None)
     }
 
     /// Pauses after a failure. Otherwise waits until the key may have changed, or the lease may have expired.
@@ -274,7 +288,7 @@ impl Keeper {
             let mut watch = self.client.raw.watch_key_after(&self.key, found.revision);
             while watch.next().await.is_ok_and(|response| !response.restart && response.events.is_empty()) {}
             // Another program may undo each write, or the watch may be refused each time.
-            Pauses::default().next().await;
+            self.retry.pause().await;
         };
         tokio::select! {
             () = changed => {}

@@ -4,13 +4,16 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::Level;
 
 use crate::{Error, RawClient, Reason};
 
 /// The first and the longest pause between two attempts.
 const PAUSE_RANGE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+
+/// The pauses start over after this time without one. A success alone does not count, because it may not last.
+const RESET_AFTER: Duration = Duration::from_secs(10);
 
 /// Why something that the client maintains in the background is not current, and since when.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,12 +55,19 @@ impl fmt::Debug for Logger {
 
 /// Growing pauses. They are random, so that clients do not all return at once after an outage.
 #[derive(Debug, Default)]
-pub(crate) struct Pauses(Duration);
+pub(crate) struct Pauses {
+    /// When the last pause began, and its upper bound.
+    last: Option<(Instant, Duration)>,
+}
 
 impl Pauses {
     pub(crate) async fn next(&mut self) {
-        self.0 = (2 * self.0).clamp(PAUSE_RANGE.0, PAUSE_RANGE.1);
-        sleep(self.0.mul_f64(rand::random_range(0.5..1.0))).await;
+        let bound = match self.last {
+            Some((begun, bound)) if begun.elapsed() < RESET_AFTER => PAUSE_RANGE.1.min(2 * bound),
+            Some(_) | None => PAUSE_RANGE.0,
+        };
+        self.last = Some((Instant::now(), bound));
+        sleep(bound.mul_f64(rand::random_range(0.5..1.0))).await;
     }
 }
 
@@ -99,7 +109,6 @@ impl Retry {
 
     /// Logs the object's `state` if the last attempt has failed.
     pub(crate) fn succeeded(&mut self, state: &str) {
-        self.pauses = Pauses::default();
         if self.logged.take().is_some() {
             self.logger.log(Level::INFO, &format!("{}: {state}", self.subject));
         }

@@ -69,7 +69,9 @@ impl Write for DrawnGrant {
         // Keep the id positive as an i64, for languages without unsigned integers.
         let before = std::mem::replace(&mut self.request.id, rand::random_range(1..=i64::MAX as u64));
         if before != 0 {
-            self.client.revoke_in_background(before);
+            let client = self.client.clone();
+            // The lease has no keys. If revoking fails, it expires on its own.
+            tokio::spawn(async move { drop(client.revoke_drawn(before).await) });
         }
     }
 }

@@ -81,11 +81,12 @@ async fn a_refusal_fails_the_call_but_does_not_end_a_registration() {
 
     let registration = ann.register("k", "valid").ttl(LONG).await.unwrap();
     assert!(matches!(registration.update(&too_large).await, Err(Error::Invalid(_))));
-    log.expect("INFO").await;
+    assert_eq!(registration.stale(), None);
 
     users.restrict("other/").await;
     assert!(matches!(ann.register("k", "").await, Err(Error::Denied(_))));
     log.expect("not registered").await;
+    assert_eq!(registration.update(&too_large).await, Ok(None));
     users.root.delete("k").await.unwrap();
     users.restrict("k").await;
     soon(registration.registered()).await.unwrap();
