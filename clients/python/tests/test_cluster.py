@@ -87,6 +87,17 @@ def test_arguments_override_the_environment(connect, secure_cluster, token_file,
         assert token_file.read_text().strip() not in repr(client)
 
 
+def test_a_token_file_may_vanish_and_outranks_a_user_name(connect, token_file, tmp_path, monkeypatch):
+    copy = tmp_path / "token"
+    copy.write_text(token_file.read_text())
+    monkeypatch.setenv("LOGRAFT_TOKEN_FILE", str(copy))
+    monkeypatch.setenv("LOGRAFT_USERNAME", "admin")
+    client = connect()
+    copy.unlink()
+    client.set("app/k", "v")
+    assert client.history("app/k")[0].user == "web"
+
+
 def test_a_missing_permission_is_refused(client):
     for call in (client.get, client.list, client.delete, client.watch, client.mirror, client.lock):
         with pytest.raises(lograft.PermissionDeniedError) as caught:

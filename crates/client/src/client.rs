@@ -4,7 +4,7 @@ use std::env;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::{Credentials, Error, Options, RawClient, TlsFiles};
+use crate::{Credentials, Error, Options, RawClient, TlsFiles, TokenSource};
 
 /// A client of a Lograft cluster.
 ///
@@ -69,8 +69,7 @@ impl From<RawClient> for Client {
 #[must_use]
 pub struct ClientBuilder {
     options: Options,
-    credentials: Credentials,
-    /// Why the credentials in the environment cannot be used.
+    /// Why the credentials cannot be used.
     credentials_error: Option<Error>,
 }
 
@@ -98,7 +97,12 @@ impl ClientBuilder {
     }
 
     fn credentials(self, credentials: Credentials) -> Self {
-        Self { credentials, credentials_error: None, ..self }
+        match credentials.into_options() {
+            Ok(Options { token, token_source, .. }) => {
+                Self { options: Options { token, token_source, ..self.options }, credentials_error: None }
+            }
+            Err(error) => Self { credentials_error: Some(error), ..self },
+        }
     }
 
     /// Allows sending the token to remote `http://` endpoints. Use this only if the network is otherwise encrypted.
@@ -159,7 +163,8 @@ impl ClientBuilder {
         if let Some(error) = self.credentials_error {
             return Err(error);
         }
-        let Options { token, token_source, .. } = self.credentials.into_options()?;
-        RawClient::new(&Options { token, token_source, ..self.options }).map(Client::from)
+        // The clients of a cloned builder share no lock, because one may run in a forked child.
+        let token_source = self.options.token_source.as_ref().map(TokenSource::unshared);
+        RawClient::new(&Options { token_source, ..self.options }).map(Client::from)
     }
 }

@@ -25,25 +25,20 @@ pub enum Credentials {
 }
 
 impl Credentials {
-    /// Reads `LOGRAFT_USERNAME` and `LOGRAFT_PASSWORD`, or else `LOGRAFT_TOKEN` or `LOGRAFT_TOKEN_FILE`. An empty
+    /// Reads `LOGRAFT_TOKEN` or `LOGRAFT_TOKEN_FILE`, or else `LOGRAFT_USERNAME` with `LOGRAFT_PASSWORD`. An empty
     /// variable counts as unset.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the password or the token file is missing, or if both tokens are set: they may belong to
-    /// different users.
+    /// [`Error::Invalid`] if the token file is missing, or if both tokens are set: they may belong to different users.
     pub fn from_env() -> Result<Self, Error> {
         let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
         let text = |name| variable(name).map(|value| value.to_string_lossy().into_owned());
-        if let Some(user) = text("LOGRAFT_USERNAME") {
-            return match text("LOGRAFT_PASSWORD") {
-                Some(password) => Ok(Self::Password { user, password }),
-                None => Err(Error::Invalid("LOGRAFT_USERNAME is set, but LOGRAFT_PASSWORD is not".into())),
-            };
-        }
-
         let token = text("LOGRAFT_TOKEN").filter(|token| !token.trim().is_empty());
         match (token, variable("LOGRAFT_TOKEN_FILE")) {
-            (None, None) => Ok(Self::None),
+            (None, None) => match (text("LOGRAFT_USERNAME"), text("LOGRAFT_PASSWORD")) {
+                (Some(user), Some(password)) => Ok(Self::Password { user, password }),
+                _ => Ok(Self::None),
+            },
             (Some(token), None) => Ok(Self::Token(token)),
             (None, Some(path)) => {
                 let path = std::path::absolute(&path).unwrap_or(path.into());

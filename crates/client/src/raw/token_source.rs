@@ -30,9 +30,9 @@ struct Shared {
     latest: Mutex<Option<Fetched>>,
 }
 
-#[derive(PartialEq)]
+#[derive(Clone, PartialEq)]
 enum Origin {
-    File(PathBuf),
+    File { path: PathBuf, first_token: Authorization },
     Login(v1::LoginRequest),
 }
 
@@ -50,15 +50,22 @@ impl TokenSource {
         let path = path.into();
         // The process may change its directory.
         let path = std::path::absolute(&path).unwrap_or(path);
-        let fetched = Fetched { result: Ok(read(&path)?), at: Instant::now() };
-        Ok(Self(Arc::new(Shared { origin: Origin::File(path), latest: Mutex::new(Some(fetched)) })))
+        Ok(Self::new(Origin::File { first_token: read(&path)?, path }))
     }
 
     /// Logs in before the first request, and again whenever the login has ended. While auth is disabled, requests have
     /// no token.
     pub fn password(user: impl Into<String>, password: impl Into<String>) -> Self {
         let login = v1::LoginRequest { user: user.into(), password: password.into() };
-        Self(Arc::new(Shared { origin: Origin::Login(login), latest: Mutex::default() }))
+        Self::new(Origin::Login(login))
+    }
+
+    pub(crate) fn unshared(&self) -> Self {
+        Self::new(self.0.origin.clone())
+    }
+
+    fn new(origin: Origin) -> Self {
+        Self(Arc::new(Shared { origin, latest: Mutex::default() }))
     }
 
     /// Returns the token to send. Looks for a new one if the current token is the one that a node has `rejected`.
@@ -77,10 +84,11 @@ impl TokenSource {
         }
 
         let result = match &self.0.origin {
-            Origin::File(path) => match (read(path), &*latest) {
-                // The file is probably being replaced.
+            Origin::File { path, first_token } => match (read(path), &*latest) {
+                (Ok(token), _) => Ok(token),
+                // The file is being replaced, or the process has dropped its privileges.
                 (Err(_), Some(previous)) => previous.result.clone(),
-                (result, _) => result,
+                (Err(_), None) => Ok(first_token.clone()),
             },
             Origin::Login(login) => {
                 let anonymous = RawClient { token_source: None, ..client.clone() };
