@@ -91,21 +91,22 @@ pub struct ElectArgs {
 
 /// Waits for a lock, and runs a command while it is held.
 pub fn lock(args: &LockArgs) -> Result<(), Failure> {
-    let client = client(&args.client)?;
+    let client = &client(&args.client)?;
     run_to_completion(async {
         let mut stop = signals()?;
         let request = client.lock(&args.name).ttl(args.ttl);
-        let lock = take(&client, request, args.client.command_timeout, &mut stop).await?;
+        let lock = take(client, request, args.client.command_timeout, &mut stop).await?;
         if let Some(command) = args.command.split_first() {
-            return run_command(lock, command, &mut stop).await;
+            return run_command(client, lock, command, &mut stop).await;
         }
         output::print(&format!("{}\n", lock.key()))?;
-        hold(lock, &mut stop).await
+        hold(client, lock, &mut stop).await
     })
 }
 
 /// Runs a command while `lock` is held, and releases it. If the command fails, exits with its code.
 async fn run_command(
+    client: &Client,
     lock: Lock,
     (program, arguments): (&OsString, &[OsString]),
     stop: &mut Signals,
@@ -119,7 +120,7 @@ async fn run_command(
     let mut child = match Supervised::spawn(command).await {
         Ok(child) => child,
         Err(failure) => {
-            release(lock).await;
+            release(client, lock).await;
             return Err(failure);
         }
     };
@@ -132,7 +133,7 @@ async fn run_command(
         _ = stop.any() => {}
     }
     let ended = child.finish(sleep(GRACE)).await?;
-    release(ManuallyDrop::into_inner(lock)).await;
+    release(client, ManuallyDrop::into_inner(lock)).await;
     exit_like(ended)
 }
 
@@ -161,16 +162,16 @@ async fn take(
 }
 
 /// Holds a lock until it is lost or this process receives a signal.
-async fn hold(lock: Lock, stop: &mut Signals) -> Result<(), Failure> {
+async fn hold(client: &Client, lock: Lock, stop: &mut Signals) -> Result<(), Failure> {
     tokio::select! {
         () = lock.lost() => {
             let why = format!("the lock or leadership is lost: {}", why_lost(&lock));
             // Exit promptly: another candidate may already lead, and the caller learns of the loss only from the exit.
-            let _ = timeout(LAST_REQUEST, release(lock)).await;
+            let _ = timeout(LAST_REQUEST, release(client, lock)).await;
             Err(Failure::error(why))
         }
         _ = stop.any() => {
-            release(lock).await;
+            release(client, lock).await;
             Ok(())
         }
     }
@@ -184,29 +185,29 @@ fn why_lost(lock: &Lock) -> &'static str {
     }
 }
 
-async fn release(lock: Lock) {
+async fn release(client: &Client, lock: Lock) {
     if !lock.lease().is_held() {
         return;
     }
     // Revoke the lease even if the lock key was deleted, because the lease would still let stale writes pass.
     let is_held = lock.is_held();
-    if let Err(error) = lock.unlock().await
+    if let Err(error) = client.close().await
         && is_held
     {
-        print_stderr(&format!("lock not released: {error}; other clients must wait until its lease expires"));
+        print_stderr(&format!("lock not released: {error}"));
     }
 }
 
 /// Campaigns in an election or, without a value, observes it.
 pub fn elect(args: &ElectArgs) -> Result<(), Failure> {
-    let client = client(&args.client)?;
-    let Some(value) = &args.value else { return run(observe(&client, args), "") };
+    let client = &client(&args.client)?;
+    let Some(value) = &args.value else { return run(observe(client, args), "") };
     run_to_completion(async {
         let mut stop = signals()?;
         let request = client.campaign(&args.name, bytes(value)).ttl(args.ttl);
-        let lock = take(&client, request, args.client.command_timeout, &mut stop).await?;
+        let lock = take(client, request, args.client.command_timeout, &mut stop).await?;
         if let Some(command) = args.command.split_first() {
-            return run_command(lock, command, &mut stop).await;
+            return run_command(client, lock, command, &mut stop).await;
         }
         let own = v1::GetRequest { key: lock.key().to_owned(), ..Default::default() };
         let printed = match client.raw().get(own).await {
@@ -214,10 +215,10 @@ pub fn elect(args: &ElectArgs) -> Result<(), Failure> {
             Err(error) => Err(error.into()),
         };
         if printed.is_err() {
-            release(lock).await;
+            release(client, lock).await;
             return printed;
         }
-        hold(lock, &mut stop).await
+        hold(client, lock, &mut stop).await
     })
 }
 

@@ -25,8 +25,10 @@ Examples:
 The key is written again after an outage, a restore or a deletion. The command starts and keeps running even
 while the cluster is unreachable, or another process has registered the key; stderr reports both.
 
-On SIGTERM or Ctrl-C, the key is deleted, and then the command gets SIGTERM. After a second signal, it has 5
-seconds to exit. The exit code is that of the command, or 128 plus the signal number.";
+On SIGTERM, SIGHUP or Ctrl-C, the key is deleted, and then the command gets SIGTERM. After a second signal, it
+has 5 seconds to exit. Send any other signal, such as for a reload, to the command itself.
+
+The exit code is that of the command, or 128 plus the signal number.";
 
 #[derive(Debug, Args)]
 pub struct RegisterArgs {

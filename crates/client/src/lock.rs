@@ -205,11 +205,15 @@ impl LockRequest {
 
     async fn keep_trying(&self, give_up: Option<Instant>) -> Result<Lock, Error> {
         let mut retry = Retry::new(&self.client.raw, "lock", self.name.as_bytes());
+        let mut has_failed = false;
         loop {
             let error = match self.join_and_wait(give_up, &mut retry).await {
                 Err(error) if !error.is_refusal() && !matches!(error, Error::LockHeld(_)) => error,
+                // The lease of an earlier attempt counts until it is revoked.
+                Err(error) if has_failed && error.reason() == Some(Reason::QuotaExceeded) => error,
                 result => return result,
             };
+            has_failed = true;
             if give_up.is_some_and(|give_up| give_up <= Instant::now()) {
                 if error.is_transient() {
                     return Err(error);

@@ -11,12 +11,12 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-use crate::entry::{owned, revision_of};
+use crate::entry::owned;
 use crate::lifetime::Task;
 use crate::nested::Document;
 use crate::raw::Received;
 use crate::retry::{Pauses, Retry, wall_clock};
-use crate::{Change, Client, Entry, Error, RawClient, RawWatch, Stale, v1};
+use crate::{Change, Client, Entry, Error, RawWatch, Stale, v1};
 
 /// A mirror that catches up within this time after its stream has ended stays current, as in a rolling restart.
 const FAILOVER_TIME: Duration = Duration::from_secs(2);
@@ -50,8 +50,6 @@ impl Client {
             watch::channel(State { snapshot, version: 1, error: None, current_at: wall_clock() });
         let behind = Arc::new(Notify::new());
         let mut follower = Follower {
-            raw: self.raw.clone(),
-            prefix,
             watch: self.raw.watch(request),
             state: sender,
             behind: Arc::clone(&behind),
@@ -61,11 +59,12 @@ impl Client {
         follower.load().await?;
 
         let seen_version = state.borrow().version;
+        let retry = Retry::new(&self.raw, "mirror of", &prefix);
         let lifetime = Arc::clone(&self.raw.lifetime);
         let task = tokio::spawn(async move {
             tokio::select! {
                 () = lifetime.closed() => {}
-                () = follower.run() => {}
+                () = follower.run(retry) => {}
             }
         });
         Ok(Mirror { state, seen_version, behind, _task: Arc::new(Task(task)) })
@@ -250,8 +249,6 @@ impl Snapshot {
 
 /// Reads a watch, and holds back its changes until they lead to the state of one revision.
 struct Follower {
-    raw: RawClient,
-    prefix: Bytes,
     watch: RawWatch,
     state: watch::Sender<State>,
     behind: Arc<Notify>,
@@ -271,8 +268,7 @@ impl Follower {
         }
     }
 
-    async fn run(mut self) {
-        let mut retry = Retry::new(&self.raw, "mirror of", &self.prefix);
+    async fn run(mut self, mut retry: Retry) {
         let state = self.state.clone();
         loop {
             let interruption = self.follow().await;
@@ -315,17 +311,13 @@ impl Follower {
         }
     }
 
-    /// Resumes the watch, and applies changes up to a revision that a quorum has confirmed. A resumed watch alone proves
-    /// nothing, because a node without a leader accepts it too.
+    /// Resumes the watch, and applies changes up to a revision that a quorum has confirmed.
     async fn catch_up(&mut self) -> Result<(), Error> {
-        // Any key will do that the user may read.
-        let key_bytes = if self.prefix.is_empty() { Bytes::from_static(b"\0") } else { self.prefix.clone() };
-        let get = v1::GetRequest { key_bytes, ..Default::default() };
         let mut confirmed = u64::MAX;
         loop {
             self.watch.disconnect();
             // The revision falls if the cluster is replaced.
-            confirmed = confirmed.min(revision_of(self.raw.get(get.clone()).await?.header));
+            confirmed = confirmed.min(self.watch.confirmed_revision().await?);
 
             let mut revision = self.receive().await?;
             while revision < confirmed

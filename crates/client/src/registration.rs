@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::entry::{owned, revision_of};
 use crate::lifetime::Task;
+use crate::raw::Received;
 use crate::retry::{Retry, wall_clock};
 use crate::{Client, Entry, Error, Lease, Stale, v1};
 
@@ -281,12 +282,16 @@ impl Keeper {
         (outcome, None)
     }
 
-    /// Pauses after a failure. Otherwise waits until the key may have changed, or the lease may have expired.
+    /// Pauses after a failure. Otherwise waits until the key changes, its watch ends, or the lease may have expired.
     async fn wait_for_next_attempt(&mut self, outcome: &Result<Found, Error>) {
         let (Ok(found), Some(lease)) = (outcome, &self.lease) else { return self.retry.pause().await };
         let changed = async {
             let mut watch = self.client.raw.watch_key_after(&self.key, found.revision);
-            while watch.next().await.is_ok_and(|response| !response.restart && response.events.is_empty()) {}
+            while let Ok(Received::Response(response)) = watch.receive().await {
+                if response.restart || !response.events.is_empty() {
+                    break;
+                }
+            }
             // Another program may undo each write, or the watch may be refused each time.
             self.retry.pause().await;
         };

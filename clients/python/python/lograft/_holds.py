@@ -47,7 +47,7 @@ class Hold:
         return self._native.remaining()
 
     def _log_if_lost(self) -> None:
-        if self._native.is_lost() and self._logged.acquire(blocking=False):
+        if self._native.is_lost() and not self._client._is_closed and self._logged.acquire(blocking=False):
             _monitor.logger.warning("%s was lost", self._description)
 
     def _raise_if_lost(self) -> None:
@@ -56,8 +56,6 @@ class Hold:
 
     def _release_for_close(self) -> None:
         """A block that is still running treats this as a loss. It is intended, so it is not logged."""
-        self._log_if_lost()
-        self._logged.acquire(blocking=False)
         self._native.release(as_lost=True)
 
     @contextmanager

@@ -9,7 +9,7 @@ use tonic::Code;
 
 use super::call::{Call, Responses};
 use super::{Error, RawClient, v1};
-use crate::entry::owned;
+use crate::entry::{owned, revision_of};
 use crate::retry::Retry;
 
 /// A stream that carries nothing for this long is reopened. Nodes send progress notifications every 10 seconds.
@@ -90,22 +90,43 @@ impl RawWatch {
     /// # Errors
     /// See [`Error`]. Only the first response can fail with a [transient](Error::is_transient) error.
     pub async fn follow(&mut self) -> Result<v1::WatchResponse, Error> {
+        let lifetime = Arc::clone(&self.client.lifetime);
         let response = loop {
-            match (self.next().await, &mut self.retry) {
+            match (lifetime.unless_closed(self.receive_confirmed()).await, &mut self.retry) {
+                (Ok(Received::Response(response)), _) => break response,
+                (Ok(Received::Interrupted(_)), _) => {}
                 (Err(error), Some(retry)) if error.is_transient() => {
                     retry.failed("disconnected", &error);
                     retry.pause().await;
                 }
-                (response, _) => break response?,
+                (Err(error), _) => return Err(error),
             }
         };
-        let retry = self.retry.get_or_insert_with(|| {
-            let v1::WatchRequest { key, key_bytes, prefix, prefix_bytes, .. } = &self.request;
-            let watched = [key.as_bytes(), key_bytes, prefix.as_bytes(), prefix_bytes].concat();
-            Retry::new(&self.client, "watch of", &watched)
-        });
+        let retry =
+            self.retry.get_or_insert_with(|| Retry::new(&self.client, "watch of", first_key(&self.request)));
         retry.succeeded("connected again");
         Ok(response)
+    }
+
+    /// Like [`Self::receive`], but a watch that has started resumes only with a quorum.
+    async fn receive_confirmed(&mut self) -> Result<Received, Error> {
+        if self.retry.is_some()
+            && self.stream.is_none()
+            && let Err(error) = self.confirmed_revision().await
+            && error.is_transient()
+        {
+            return Err(error);
+        }
+        self.receive().await
+    }
+
+    /// Returns a revision that a quorum has confirmed, and selects a node that has it. A resumed watch alone proves
+    /// nothing, because a node without a leader accepts it too.
+    pub(crate) async fn confirmed_revision(&self) -> Result<u64, Error> {
+        // Any key will do that the user may read.
+        let key_bytes = owned(first_key(&self.request).max(b"\0"));
+        let response = self.client.get(v1::GetRequest { key_bytes, ..Default::default() }).await?;
+        Ok(revision_of(response.header))
     }
 
     /// Closes the stream. The first response of the next one arrives at once, even if no key has changed.
@@ -174,4 +195,11 @@ impl RawWatch {
         self.request.from_revision = 0;
         Ok(())
     }
+}
+
+/// Returns the lower bound of the watched range.
+fn first_key(request: &v1::WatchRequest) -> &[u8] {
+    let v1::WatchRequest { key, key_bytes, prefix, prefix_bytes, start, start_bytes, .. } = request;
+    let bounds = [key.as_bytes(), key_bytes, prefix.as_bytes(), prefix_bytes, start.as_bytes(), start_bytes];
+    bounds.into_iter().max().unwrap_or_default()
 }

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lograft_client::{Client, Error};
-use lograft_harness::balancer::Balancer;
+use lograft_client::v1::change_auth_request::Change;
+use lograft_client::{Client, Error, v1};
+use lograft_harness::auth::role;
 use lograft_harness::until;
 
 use super::locks::until_candidates;
@@ -103,16 +104,44 @@ async fn a_denied_mirror_presents_nothing_as_current_until_it_is_permitted_again
 }
 
 #[tokio::test]
-async fn a_mirror_is_not_current_on_a_node_that_reaches_no_quorum() {
+async fn nothing_is_current_on_a_node_that_reaches_no_quorum() {
     let (port, _) = node().await;
-    let proxy = Balancer::start(&[port.address; 2]).await;
-    let (client, mut log) = Log::attach(&Client::connect(&proxy.address).unwrap());
-    let _mirror = client.mirror("m/").await.unwrap();
+    let [mirroring, watching, registering] =
+        [(); 3].map(|()| Log::attach(&Client::connect(&port.address.to_string()).unwrap()));
+    let _mirror = mirroring.0.mirror("m/").await.unwrap();
+    let _registration = registering.0.register("r", "").ttl(LONG).await.unwrap();
+    let mut watch = watching.0.watch("k").start().await.unwrap();
+    tokio::spawn(async move { watch.next().await });
+
+    // The node ends its watches when it fails to confirm their next progress notification.
     port.script.hold();
-    proxy.set_up(0, false);
-    log.expect("not current").await;
+    let mut logs = [mirroring.1, watching.1, registering.1];
+    for log in &mut logs {
+        log.expect("WARN").await;
+    }
     port.script.release();
-    log.expect("current again").await;
+    for log in &mut logs {
+        log.expect("INFO").await;
+    }
+}
+
+#[tokio::test]
+async fn a_quota_refuses_a_new_waiter_but_not_one_that_joins_again() {
+    let (port, _) = node().await;
+    let users = Users::enable(&port).await;
+    let (ann, mut log) = Log::attach(&users.ann);
+    let _held = users.root.lock("job").ttl(LONG).await.unwrap();
+    let other_lease = ann.lease(LONG).await.unwrap();
+    let waiter = tokio::spawn(ann.lock("job").ttl(LONG).into_future());
+    until_candidates(&users.root, 2).await;
+    let quota = Some(v1::Resources { leases: 1, ..Default::default() });
+    users.root.raw().change_auth(Change::SetRole(v1::Role { quota, ..role("ann", "") })).await.unwrap();
+    assert!(matches!(soon(ann.lock("job")).await, Err(Error::Rejected(_))));
+
+    users.root.delete_prefix("job/").await.unwrap();
+    log.expect("quota").await;
+    drop(other_lease);
+    assert!(soon(waiter).await.unwrap().unwrap().is_held());
 }
 
 #[tokio::test]
