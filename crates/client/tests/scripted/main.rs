@@ -49,8 +49,17 @@ fn get() -> v1::GetRequest {
 
 /// An address that nothing listens on.
 async fn dead() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    listener.local_addr().unwrap().to_string()
+    format!("127.0.0.1:{}", lograft_harness::free_row(1))
+}
+
+/// Opens a node of another cluster at the address of one that has ended.
+async fn another_cluster_at(address: std::net::SocketAddr) -> Port {
+    // A process that another test is spawning may still have the old listener.
+    lograft_harness::until("the port is closed", async || {
+        tokio::net::TcpStream::connect(address).await.is_err()
+    })
+    .await;
+    Port::open_in_at(ClusterId::new(8), address).await
 }
 
 /// A server that breaks each connection once a request has arrived. It exits after `connections` connections.
@@ -317,7 +326,7 @@ async fn an_endpoint_of_another_cluster_reads_and_writes_nothing() {
 
 #[tokio::test]
 async fn the_last_used_endpoint_is_skipped_once_it_belongs_to_another_cluster() {
-    let mut wiped = Port::open_in(CLUSTER).await;
+    let mut wiped = Port::open_in_at(CLUSTER, dead().await.parse().unwrap()).await;
     let home = Port::open_in(CLUSTER).await;
     let address = wiped.address;
     let client =
@@ -325,20 +334,20 @@ async fn the_last_used_endpoint_is_skipped_once_it_belongs_to_another_cluster() 
     client.set(set()).await.unwrap();
     wiped.begin_shutdown();
     wiped.ended().await;
-    let stray = Port::open_in_at(ClusterId::new(8), address).await;
+    let stray = another_cluster_at(address).await;
     client.set(set()).await.unwrap();
     assert_eq!((stray.script.seen().len(), home.script.seen().len()), (0, 1));
 }
 
 #[tokio::test]
 async fn a_client_switches_clusters_once_all_its_endpoints_belong_to_the_new_one() {
-    let mut lost = Port::open_in(CLUSTER).await;
+    let mut lost = Port::open_in_at(CLUSTER, dead().await.parse().unwrap()).await;
     let address = lost.address;
     let client = client_with_dial_timeout(&[address.to_string()], Duration::from_secs(30));
     client.set(set()).await.unwrap();
     lost.begin_shutdown();
     lost.ended().await;
-    let new = Port::open_in_at(ClusterId::new(8), address).await;
+    let new = another_cluster_at(address).await;
     client.set(set()).await.unwrap();
     assert_eq!(new.script.seen().len(), 1);
 }
