@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use lograft_types::token;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, oneshot};
 use tokio::time::Instant;
 use tonic::metadata::AsciiMetadataValue;
 
@@ -74,15 +75,51 @@ impl TokenSource {
         client: &RawClient,
         rejected: Option<&Authorization>,
     ) -> Result<Authorization, Error> {
-        let mut latest = self.0.latest.lock().await;
-        if let Some(Fetched { result, at }) = &*latest {
-            let is_rejected = result.as_ref().is_ok_and(|token| Some(token) == rejected);
-            let is_logged_in = result.is_ok() && matches!(self.0.origin, Origin::Login(_));
-            if !is_rejected && (is_logged_in || at.elapsed() < RECHECK_AFTER) {
-                return result.clone();
-            }
+        if let Ok(latest) = self.0.latest.try_lock()
+            && let Some(result) = self.reuse(latest.as_ref(), rejected)
+        {
+            return result;
         }
 
+        // A caller may stop polling this future for a long time, so it must neither hold the lock nor queue for it.
+        let (reply, replied) = oneshot::channel();
+        tokio::spawn(self.clone().refresh(client.clone(), rejected.cloned(), reply));
+        replied.await.map_err(|_| Error::closed())?
+    }
+
+    /// Returns the `latest` result, unless a new token is due.
+    fn reuse(
+        &self,
+        latest: Option<&Fetched>,
+        rejected: Option<&Authorization>,
+    ) -> Option<Result<Authorization, Error>> {
+        let Fetched { result, at } = latest?;
+        let is_rejected = result.as_ref().is_ok_and(|token| Some(token) == rejected);
+        let is_logged_in = result.is_ok() && matches!(self.0.origin, Origin::Login(_));
+        (!is_rejected && (is_logged_in || at.elapsed() < RECHECK_AFTER)).then(|| result.clone())
+    }
+
+    /// Replies with a new token, which an earlier task may have fetched meanwhile.
+    fn refresh(
+        self,
+        client: RawClient,
+        rejected: Option<Authorization>,
+        reply: oneshot::Sender<Result<Authorization, Error>>,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut latest = self.0.latest.lock().await;
+            if reply.is_closed() {
+                return;
+            }
+            let result = match self.reuse(latest.as_ref(), rejected.as_ref()) {
+                Some(result) => result,
+                None => self.fetch(client, &mut latest).await,
+            };
+            drop(reply.send(result));
+        })
+    }
+
+    async fn fetch(&self, client: RawClient, latest: &mut Option<Fetched>) -> Result<Authorization, Error> {
         let result = match &self.0.origin {
             Origin::File { path, first_token } => match (read(path), &*latest) {
                 (Ok(token), _) => Ok(token),
@@ -91,7 +128,7 @@ impl TokenSource {
                 (Err(_), None) => Ok(first_token.clone()),
             },
             Origin::Login(login) => {
-                let anonymous = RawClient { token_source: None, ..client.clone() };
+                let anonymous = RawClient { token_source: None, ..client };
                 match anonymous.read::<v1::LoginResponse>(LOGIN, login).await {
                     Ok(response) => bearer(&response.token),
                     Err(error) if error.reason() == Some(Reason::AuthDisabled) => Ok(None),

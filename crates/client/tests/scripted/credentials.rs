@@ -105,6 +105,23 @@ async fn a_client_logs_in_when_auth_is_enabled_and_when_its_login_has_ended() {
     until("the client has logged in again", async || client.get("k").await.is_ok()).await;
 }
 
+#[tokio::test]
+async fn a_request_that_is_not_polled_during_its_login_blocks_no_other() {
+    let (port, _) = node().await;
+    let users = Users::enable(&port).await;
+    set_password(&users, "sesame").await;
+    let client = builder(&port).password("ann", "sesame").build().unwrap();
+    let seen = port.script.seen().len();
+
+    let mut parked = client.get("k").into_future();
+    tokio::select! {
+        biased;
+        () = until("the login has begun", async || port.script.seen().len() > seen) => {}
+        _ = &mut parked => {}
+    }
+    client.set("k", "").await.unwrap();
+}
+
 #[test]
 fn a_password_is_never_sent_unencrypted() {
     let builder = Client::builder().endpoints("10.0.0.1:2379").password("ann", "sesame");
