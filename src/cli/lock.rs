@@ -191,6 +191,7 @@ async fn release(client: &Client, lock: Lock) {
     }
     // Revoke the lease even if the lock key was deleted, because the lease would still let stale writes pass.
     let is_held = lock.is_held();
+    drop(lock);
     if let Err(error) = client.close().await
         && is_held
     {

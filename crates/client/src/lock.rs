@@ -37,6 +37,9 @@ const MAX_SILENCE: Duration = Duration::from_secs(5);
 /// How long a wait may overrun its timeout, to find out whether the lock is held and to leave the queue.
 const LAST_REQUESTS: Duration = Duration::from_secs(2);
 
+/// How long a waiter at its quota waits, at most, for the end of its previous lease.
+const MAX_LEASE_WAIT: Duration = Duration::from_secs(60);
+
 /// A lock or a leadership. A leadership is a lock whose key holds a value that other clients can read.
 ///
 /// Dropping the lock releases it at once, in the background. If the runtime shuts down first, it waits up to a second
@@ -205,15 +208,21 @@ impl LockRequest {
 
     async fn keep_trying(&self, give_up: Option<Instant>) -> Result<Lock, Error> {
         let mut retry = Retry::new(&self.client.raw, "lock", self.name.as_bytes());
-        let mut has_failed = false;
+        // The lease of an earlier attempt counts against the quota until it is revoked or expires.
+        let mut old_lease_end = Instant::now();
         loop {
             let error = match self.join_and_wait(give_up, &mut retry).await {
-                Err(error) if !error.is_refusal() && !matches!(error, Error::LockHeld(_)) => error,
-                // The lease of an earlier attempt counts until it is revoked.
-                Err(error) if has_failed && error.reason() == Some(Reason::QuotaExceeded) => error,
+                Err(error) if !error.is_refusal() && !matches!(error, Error::LockHeld(_)) => {
+                    old_lease_end = Instant::now() + self.ttl.min(MAX_LEASE_WAIT) + LAST_REQUESTS;
+                    error
+                }
+                Err(error)
+                    if error.reason() == Some(Reason::QuotaExceeded) && Instant::now() < old_lease_end =>
+                {
+                    error
+                }
                 result => return result,
             };
-            has_failed = true;
             if give_up.is_some_and(|give_up| give_up <= Instant::now()) {
                 if error.is_transient() {
                     return Err(error);

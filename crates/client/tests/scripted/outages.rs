@@ -145,6 +145,21 @@ async fn a_quota_refuses_a_new_waiter_but_not_one_that_joins_again() {
 }
 
 #[tokio::test]
+async fn a_quota_that_stays_full_ends_the_wait_of_a_waiter_that_joins_again() {
+    let (port, _) = node().await;
+    let users = Users::enable(&port).await;
+    let _held = users.root.lock("job").ttl(LONG).await.unwrap();
+    let _other_lease = users.ann.lease(LONG).await.unwrap();
+    let waiter = tokio::spawn(users.ann.lock("job").ttl(Duration::from_secs(2)).into_future());
+    until_candidates(&users.root, 2).await;
+    let quota = Some(v1::Resources { leases: 1, ..Default::default() });
+    users.root.raw().change_auth(Change::SetRole(v1::Role { quota, ..role("ann", "") })).await.unwrap();
+
+    users.root.delete_prefix("job/").await.unwrap();
+    assert!(matches!(soon(waiter).await.unwrap(), Err(Error::Rejected(_))));
+}
+
+#[tokio::test]
 async fn a_watch_that_has_started_waits_for_the_end_of_an_outage() {
     let (port, other) = node().await;
     let (client, proxy, mut log) = behind_proxy(&port).await;
