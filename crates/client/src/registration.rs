@@ -4,6 +4,7 @@
 //! conditional on the revision that the task has read, so neither a delayed write nor a rival goes unnoticed.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -91,7 +92,8 @@ impl Register {
                 ended_sender.send_replace(Some(lease.revoke().await));
             }
         });
-        Ok(Registration { wanted, state, closing, ended, command_timeout, _task: Task(task) })
+        let withdrawn = AtomicU64::new(0);
+        Ok(Registration { wanted, withdrawn, state, closing, ended, command_timeout, _task: Task(task) })
     }
 }
 
@@ -113,6 +115,8 @@ impl IntoFuture for Register {
 #[must_use = "dropping a registration deletes its key"]
 pub struct Registration {
     wanted: watch::Sender<Wanted>,
+    /// The last version whose update has returned a refusal, so that its caller expects the previous value.
+    withdrawn: AtomicU64,
     state: watch::Receiver<State>,
     closing: CancellationToken,
     /// The result of revoking the lease.
@@ -166,7 +170,7 @@ impl Registration {
     pub fn stale(&self) -> Option<Stale> {
         let is_running = self.state.has_changed().is_ok();
         let state = self.state.borrow();
-        let error = if is_running { registered_revision(&state.outcome).err()? } else { closed() };
+        let error = if is_running { self.revision_in(&state).err()? } else { closed() };
         Some(Stale { error, since: state.registered_at })
     }
 
@@ -174,12 +178,22 @@ impl Registration {
     /// [`Mirror::wait_for`](crate::Mirror::wait_for). This method is cancel safe.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the registration or its client is closed.
+    /// [`Error::Invalid`] if the registration or its client is closed. Also fails if the cluster has refused a value that
+    /// [`Self::update`] could not store at once. The previous value then stays until the next update.
     pub async fn registered(&self) -> Result<u64, Error> {
         let version = self.wanted.borrow().version;
         let is_registered =
             |state: &State| state.version >= version && registered_revision(&state.outcome).is_ok();
-        registered_revision(&self.wait_for(is_registered).await?.outcome)
+        self.revision_in(&self.wait_for(is_registered).await?)
+    }
+
+    /// Returns the revision at which the key had the value that the program expects, or why it does not.
+    fn revision_in(&self, state: &State) -> Result<u64, Error> {
+        let revision = registered_revision(&state.outcome)?;
+        match &state.refusal {
+            Some(refusal) if state.version > self.withdrawn.load(Ordering::Relaxed) => Err(refusal.clone()),
+            Some(_) | None => Ok(revision),
+        }
     }
 
     /// Changes the value. Returns a revision at which it is stored, or `None` if it will be stored as soon as possible.
@@ -197,7 +211,10 @@ impl Registration {
         let attempted = self.wait_for(|state| state.version >= version);
         let Ok(state) = timeout(self.command_timeout, attempted).await else { return Ok(None) };
         match state? {
-            State { refusal: Some(refusal), .. } => Err(refusal),
+            State { refusal: Some(refusal), .. } => {
+                self.withdrawn.fetch_max(version, Ordering::Relaxed);
+                Err(refusal)
+            }
             State { outcome, .. } => Ok(registered_revision(&outcome).ok()),
         }
     }

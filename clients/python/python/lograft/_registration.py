@@ -55,7 +55,8 @@ class Registration(_BaseRegistration):
     def update(self, value: Data) -> int | None:
         """Change the value. Return a revision, or `None` if the value will be stored as soon as possible.
 
-        If the cluster refuses the value, this raises, and the previous value stays.
+        If the cluster refuses the value, this raises, and the previous value stays. If it refuses the value
+        later, `stale` has the error, and `wait` raises it.
         """
         return self._native.update(value).wait()
 

@@ -89,6 +89,10 @@ async fn a_refusal_fails_the_call_but_does_not_end_a_registration() {
     assert_eq!(registration.update(&too_large).await, Ok(None));
     users.root.delete("k").await.unwrap();
     users.restrict("k").await;
-    soon(registration.registered()).await.unwrap();
+    assert!(matches!(soon(registration.registered()).await, Err(Error::Invalid(_))));
+    assert!(matches!(registration.stale().unwrap().error, Error::Invalid(_)));
     assert_eq!(text(&ann, "k").await.unwrap(), "valid");
+
+    assert!(registration.update("new").await.unwrap().is_some());
+    assert_eq!(registration.stale(), None);
 }
