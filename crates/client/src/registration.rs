@@ -347,7 +347,9 @@ impl Keeper {
                 };
             if mod_revision != self.written {
                 self.retry.warn(match entry {
-                    Some(_) => "replaced a value that another client has written",
+                    Some(_) => {
+                        "replaced a value that another client has written, or that a restore has brought back"
+                    }
                     None => "the key was deleted or has expired, and was written again",
                 });
             }

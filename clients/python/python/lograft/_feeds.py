@@ -132,7 +132,10 @@ class _BaseMirror(_Feed[Snapshot]):
 
     @property
     def stale(self) -> Stale | None:
-        """Why the mirror is not current, and since when, or `None` if it is current."""
+        """Why the mirror is not current, and since when, or `None` if it is current.
+
+        Like `current`, this raises once the mirror is closed.
+        """
         return to_stale(self._native.stale())
 
     def _accept(self, item: _native.Snapshot) -> Snapshot:

@@ -56,7 +56,7 @@ class Registration(_BaseRegistration):
         """Change the value. Return a revision, or `None` if the value will be stored as soon as possible.
 
         If the cluster refuses the value, this raises, and the previous value stays. If it refuses the value
-        later, `stale` has the error, and `wait` raises it.
+        later, `stale` has the error, and `wait` raises it. A denial is retried like an outage.
         """
         return self._native.update(value).wait()
 
