@@ -186,7 +186,7 @@ impl Endpoints {
     }
 }
 
-fn parse_timeout(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_timeout(text: &str) -> Result<Duration, String> {
     // The one-day maximum is longer than any useful timeout, and far below where timers overflow.
     parse_duration(text, Duration::from_millis(1)..=Duration::from_secs(86_400))
 }
@@ -228,6 +228,9 @@ pub struct HealthArgs {
     /// Check only that the node is ready: it may get traffic, and the next member may be taken down
     #[arg(long)]
     pub ready: bool,
+    /// Repeat the check until it passes, for at most this long
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
+    pub wait: Option<Duration>,
     #[command(flatten)]
     pub targets: StatusArgs,
 }

@@ -229,6 +229,8 @@ pub enum TokenCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
+    /// Print a random token without contacting a cluster, for `serve --root-token-file`
+    Generate,
     /// List tokens by ID, without their secrets
     List(ClientArgs),
     /// Revoke a token
@@ -352,6 +354,7 @@ pub fn token(subcommand: &TokenCommand) -> Result<(), Failure> {
             }
             writeln!(created, "{secret}").map_err(unwritable)
         }
+        TokenCommand::Generate => output::print(&format!("{}\n", token::new())),
         TokenCommand::List(args) => output::print(&render::auth::tokens(args.write_out, show(args)?)),
         TokenCommand::Revoke { token, client } => {
             let token = v1::Token { sha256: token.clone(), ..Default::default() };

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use lograft_types::LARGEST_VALUE_BYTES;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::{Instant, sleep};
 
 use lograft_client::HttpUrl;
 use lograft_client::v1;
@@ -49,7 +50,7 @@ pub fn write_failure(error: Error, is_fenced: bool) -> Failure {
 /// Sleeps for `max_wait`, or forever if it is `None`.
 pub async fn sleep_or_pend(max_wait: Option<Duration>) {
     match max_wait {
-        Some(max_wait) => tokio::time::sleep(max_wait).await,
+        Some(max_wait) => sleep(max_wait).await,
         None => std::future::pending().await,
     }
 }
@@ -106,29 +107,74 @@ pub fn status(args: &StatusArgs) -> Result<(), Failure> {
 
 /// Shows whether every endpoint is healthy, or only whether it is alive or ready.
 pub fn health(args: &HealthArgs) -> Result<(), Failure> {
-    let targets = &args.targets;
-    let format = targets.client.write_out;
-    if args.alive {
-        let answers = query_each(targets, async |client| client.alive().await)?;
-        return report_check(format, ("alive", "not alive"), &answers);
-    }
-    if args.ready {
-        let answers = query_each(targets, async |client| client.ready().await)?;
-        return report_check(format, ("ready", "not ready"), &answers);
-    }
-
-    let answers = query_each(targets, async |client| client.healths().await)?;
-    report_check(format, ("healthy", "unhealthy"), &answers)?;
-    check_same_cluster(&answers, |answer| answer.header.as_ref().map_or(0, |header| header.cluster_id))
+    let deadline = Instant::now() + args.wait.unwrap_or_default();
+    let mut progress = Progress::default();
+    run(
+        async {
+            loop {
+                let (report, result) = check_health(args).await;
+                match result {
+                    Err(failure) if Instant::now() < deadline && failure.code != Code::InvalidInput => {
+                        progress.report(if report.is_empty() { &failure.message } else { report.trim_end() });
+                    }
+                    result => return output::print(&report).and(result),
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        },
+        "interrupted",
+    )
 }
 
-/// Prints the results of a health check, in the `words` for success and failure. Fails if any endpoint has failed.
-fn report_check<A>(format: Format, words: (&str, &str), answers: &Answers<A>) -> Result<(), Failure> {
-    output::print(&render::health(format, words, answers))?;
+/// Returns what to print about each endpoint, and the verdict.
+async fn check_health(args: &HealthArgs) -> (String, Result<(), Failure>) {
+    let targets = &args.targets;
+    let format = targets.client.write_out;
+    let checked = async {
+        if args.alive {
+            let answers = ask_each(targets, async |client| client.alive().await).await?;
+            return Ok(report_check(format, ("alive", "not alive"), &answers));
+        }
+        if args.ready {
+            let answers = ask_each(targets, async |client| client.ready().await).await?;
+            return Ok(report_check(format, ("ready", "not ready"), &answers));
+        }
+
+        let answers = ask_each(targets, async |client| client.healths().await).await?;
+        let (report, result) = report_check(format, ("healthy", "unhealthy"), &answers);
+        let cluster_id = |answer: &v1::HealthResponse| answer.header.map_or(0, |header| header.cluster_id);
+        Ok((report, result.and_then(|()| check_same_cluster(&answers, cluster_id))))
+    };
+    checked.await.unwrap_or_else(|failure| (String::new(), Err(failure)))
+}
+
+/// Renders the results of a health check, in the `words` for success and failure. It has failed if any endpoint has.
+fn report_check<A>(
+    format: Format,
+    words: (&str, &str),
+    answers: &Answers<A>,
+) -> (String, Result<(), Failure>) {
     let failed = answers.iter().filter(|(_, answer)| answer.is_err()).count();
-    verdict(answers).map_err(|code| {
+    let result = verdict(answers).map_err(|code| {
         Failure::new(code, format!("{failed} of {} endpoints are {}", answers.len(), words.1))
-    })
+    });
+    (render::health(format, words, answers), result)
+}
+
+/// The pause of a subcommand that waits for the cluster.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Says on stderr what a subcommand is waiting for, whenever that changes.
+#[derive(Debug, Default)]
+pub struct Progress(String);
+
+impl Progress {
+    pub fn report(&mut self, reason: &str) {
+        if self.0 != reason {
+            print_stderr(&format!("waiting: {}", reason.replace('\n', "; ")));
+            reason.clone_into(&mut self.0);
+        }
+    }
 }
 
 /// Converts the client's errors to those that the diagnosis distinguishes.
@@ -165,23 +211,27 @@ pub fn query_each<A>(
     args: &StatusArgs,
     ask: impl AsyncFn(&RawClient) -> Answers<A>,
 ) -> Result<Answers<A>, Failure> {
+    run(ask_each(args, ask), "interrupted")
+}
+
+async fn ask_each<A>(
+    args: &StatusArgs,
+    ask: impl AsyncFn(&RawClient) -> Answers<A>,
+) -> Result<Answers<A>, Failure> {
     let given = raw_client(&args.client)?;
-    let query = async {
-        if !args.cluster {
-            return Ok(ask(&given).await);
-        }
+    if !args.cluster {
+        return Ok(ask(&given).await);
+    }
 
-        let members = given.status().await?.members;
-        let endpoints: Vec<String> = members.iter().filter_map(client_endpoint).collect();
-        let mut answers = ask(&connect_to(endpoints, &args.client)?).await;
+    let members = given.status().await?.members;
+    let endpoints: Vec<String> = members.iter().filter_map(client_endpoint).collect();
+    let mut answers = ask(&connect_to(endpoints, &args.client)?).await;
 
-        for member in members.iter().filter(|member| client_endpoint(member).is_none()) {
-            let why = format!("{}: the queried node has no client URL for this member", member.name);
-            answers.push((member.name.clone(), Err(Error::BadConnection(why))));
-        }
-        Ok(answers)
-    };
-    run(query, "interrupted")
+    for member in members.iter().filter(|member| client_endpoint(member).is_none()) {
+        let why = format!("{}: the queried node has no client URL for this member", member.name);
+        answers.push((member.name.clone(), Err(Error::BadConnection(why))));
+    }
+    Ok(answers)
 }
 
 /// Returns the member's first client URL as an endpoint, if known.

@@ -133,3 +133,15 @@ async fn keys_certificates_and_tokens_may_come_from_pipes() {
     }
     assert!(succeeds(format!("health {files}")), "health needs no permission");
 }
+
+#[test]
+fn a_health_check_waits_for_a_node_until_its_time_is_over() {
+    let mut cluster = Cluster::new(1);
+    let endpoint = cluster.nodes[0].endpoint();
+    let (code, output, errors) = run(&["health", "--wait", "1s", "--endpoints", &endpoint]);
+    assert_eq!((code, output.lines().count(), errors.matches("waiting: ").count()), (2, 1, 1), "{errors}");
+
+    cluster.nodes[0].start();
+    let (code, output, errors) = run(&["health", "--wait", "1m", "--endpoints", &endpoint]);
+    assert_eq!((code, output), (0, format!("{endpoint}, healthy\n")), "{errors}");
+}

@@ -41,6 +41,7 @@ mod recover;
 mod refused;
 mod rejoin;
 mod repair;
+mod root_token;
 mod silent;
 mod start_scripts;
 mod starting;

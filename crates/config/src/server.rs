@@ -79,6 +79,8 @@ pub struct ServerConfig {
     pub backup_key_file: Option<PathBuf>,
     /// For how long every point of that backup stays restorable.
     pub backup_retention: Duration,
+    /// The file with a token that the user `root` gets at the start, before auth is enabled.
+    pub root_token_file: Option<PathBuf>,
     /// Whether to disable auth for the whole cluster, to recover from lost operator credentials.
     pub disable_auth: bool,
     /// Whether the node reports its status to systemd. A node inside another program must not speak for that program.
@@ -309,6 +311,11 @@ impl ServerConfig {
     /// Checks that the limits and the timings fit each other.
     pub(super) fn validated(mut self, layers: &Layers) -> Result<Self, ConfigError> {
         check_timings(self.timings)?;
+        if self.disable_auth && self.root_token_file.is_some() {
+            let why =
+                "--root-token-file enables authentication, and --disable-auth disables it: give one of them";
+            return Err(ConfigError::Contradiction(why.to_owned()));
+        }
         self.limits = limits::complete(self.limits, layers)?;
         Ok(self)
     }
@@ -354,6 +361,7 @@ impl ServerConfig {
                 "backup-retention",
                 Duration::from_secs(1)..=Duration::from_hours(100 * 8766),
             )?),
+            root_token_file: file(layers, "root-token-file"),
             disable_auth: layers.is_on("disable-auth")?,
             notifies_systemd: true,
             etcd_version: etcd_version(layers)?,

@@ -189,6 +189,11 @@ pub const SETTINGS: &[Setting] = &[
         None,
         "Accept passwords and tokens from other machines without TLS, where anyone on the network can read them",
     ),
+    file(
+        NODE,
+        "root-token-file",
+        "File with a token from `lograft token generate`. At each start, the node gives it to the user root unless the cluster has it, and enables authentication before it serves any request",
+    ),
     switch(
         NODE,
         "disable-auth",

@@ -45,6 +45,7 @@ mod range;
 mod rate_limit;
 mod readiness;
 mod replacements;
+mod root_token;
 mod scrub;
 mod session;
 mod snapshots;
@@ -177,6 +178,8 @@ pub struct ServiceSettings {
     pub probes: ProbeSettings,
     /// The constants that simulators change.
     pub tuning: Tuning,
+    /// Whether the node serves nothing until it has seen auth enabled; see [`Service::ensure_root_token`].
+    pub requires_auth: bool,
 }
 
 /// Intervals of the streaming operations.
@@ -210,7 +213,7 @@ impl Service {
             config;
         let quota_gauges = metrics::QuotaGauges::new(handle.metrics());
         let memory_gauges = metrics::memory_gauges(handle.metrics());
-        let node = Arc::new(NodeClient::new(handle));
+        let node = Arc::new(NodeClient::new(handle, settings.requires_auth));
         let audit = Arc::new(Audit::new(audit_log, Arc::clone(&node)));
         let service = Self(Arc::new(Parts {
             authorizer: Authorizer::new(Arc::clone(&node), Arc::clone(&audit)),

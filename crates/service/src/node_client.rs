@@ -28,13 +28,19 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct NodeClient {
     handle: NodeHandle,
+    requires_auth: bool,
     confirmation: SingleFlight<bool>,
     quorum_check: SingleFlight<bool>,
 }
 
 impl NodeClient {
-    pub(crate) fn new(handle: NodeHandle) -> Self {
-        Self { handle, confirmation: SingleFlight::default(), quorum_check: SingleFlight::default() }
+    pub(crate) fn new(handle: NodeHandle, requires_auth: bool) -> Self {
+        Self {
+            handle,
+            requires_auth,
+            confirmation: SingleFlight::default(),
+            quorum_check: SingleFlight::default(),
+        }
     }
 
     pub(crate) const fn handle(&self) -> &NodeHandle {
@@ -48,6 +54,11 @@ impl NodeClient {
 
     pub(crate) fn has_caught_up(&self) -> bool {
         self.handle.feed().has_caught_up()
+    }
+
+    /// Whether the node must behave as if it had no data, because its start has yet to enable auth.
+    pub(crate) fn awaits_auth(&self) -> bool {
+        self.requires_auth && !self.has_caught_up() && self.auth().is_none()
     }
 
     /// Fails until the node has caught up. A request would otherwise time out, while other members could serve it.
@@ -65,7 +76,7 @@ impl NodeClient {
             biased;
             _ = self.handle.feed().await_leader(|state| *state == LeaderState::Lost) => Quorum::Lost,
             is_confirmed = self.shared_barrier(&self.quorum_check, CATCH_UP_TIMEOUT) => {
-                if !is_confirmed {
+                if !is_confirmed || self.awaits_auth() {
                     return Quorum::Unconfirmed;
                 }
                 self.handle.feed().set_caught_up(true);

@@ -83,12 +83,16 @@ impl Service {
         let have_all_started = status.members.iter().all(|member| member.feature_level > 0);
         Facts {
             is_stopping: self.handle().is_leaving(),
-            has_data: status.has_data,
+            has_data: self.has_data(status),
             is_caught_up: self.0.node.has_caught_up() && !self.handle().feed().is_lagging(),
             quorum,
             vote: status.vote,
             awaits_first_configuration: status.configuration_index == LogIndex::ZERO && have_all_started,
         }
+    }
+
+    fn has_data(&self, status: &Status) -> bool {
+        status.has_data && !self.0.node.awaits_auth()
     }
 
     /// Lets a request wait for a node that has not caught up yet. Keys may have changed while it was down, and auth may
@@ -112,7 +116,7 @@ impl Service {
             self.0.node.check_caught_up()?;
         }
 
-        if self.0.node.has_caught_up() || self.handle().status().await?.has_data {
+        if self.0.node.has_caught_up() || self.has_data(&self.handle().status().await?) {
             return Ok(());
         }
         Err(RequestError::Starting(NotReady::Empty).into())

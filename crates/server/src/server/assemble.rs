@@ -27,7 +27,7 @@ use super::meta_writer::MetaWriter;
 use super::ports::{GRACE, Ports, PortsTls};
 use super::prepare::members_directory;
 use super::uploads::Uploads;
-use super::{ActorTask, Process, STOP_TIMEOUT, Server, StartError, disable_auth, joined, otlp, repair};
+use super::{ActorTask, Process, STOP_TIMEOUT, Server, StartError, auth_flags, joined, otlp, repair};
 use crate::data_dir::admission::probation_left;
 use crate::data_dir::in_memory_warning;
 use crate::data_dir::open::OpenDirectory;
@@ -75,7 +75,7 @@ impl Server {
         let peer_addresses = ports.addresses(Audience::Peers);
 
         background.spawn(links.run().boxed());
-        let meta_writer = parts.start_maintenance(&process.config, &service, &mut background);
+        let meta_writer = parts.start_maintenance(&process, &service, &mut background);
         let committed = parts.peer_handle.committed_members.subscribe();
         background.spawn(service.clone().report_replacements(committed, meta.added_index).boxed());
         let mut saving = JoinSet::new();
@@ -196,7 +196,13 @@ impl Parts {
             environment: Box::new(environment),
             version: env!("CARGO_PKG_VERSION"),
             timing: Timing::default(),
-            settings: ServiceSettings { auth, etcd_api, probes, tuning },
+            settings: ServiceSettings {
+                auth,
+                etcd_api,
+                probes,
+                tuning,
+                requires_auth: process.root_token.is_some(),
+            },
             buffer_sizes: process.config.buffer_sizes(),
         })
     }
@@ -250,18 +256,17 @@ impl Parts {
     }
 
     /// Starts the node's background jobs. Returns the writer of what they change in `meta.json`.
-    fn start_maintenance(
-        &self,
-        config: &ServerConfig,
-        service: &Service,
-        tasks: &mut JoinSet<()>,
-    ) -> MetaWriter {
+    fn start_maintenance(&self, process: &Process, service: &Service, tasks: &mut JoinSet<()>) -> MetaWriter {
+        let config = &process.config;
         let (rewrite_meta, rewrites) = mpsc::channel(1);
         tasks.spawn(service.clone().scrub(self.reader.clone(), rewrite_meta).boxed());
         tasks.spawn(service.clone().monitor().boxed());
         tasks.spawn(self.neighbours.clone().copy_samples(self.handle.clone()).boxed());
         if config.disable_auth {
-            tasks.spawn(disable_auth::disable(service.clone()).map(drop).boxed());
+            tasks.spawn(auth_flags::disable(service.clone()).map(drop).boxed());
+        }
+        if let Some(sha256) = &process.root_token {
+            tasks.spawn(auth_flags::enable(service.clone(), sha256.clone()).map(drop).boxed());
         }
 
         let mut moving = JoinSet::new();

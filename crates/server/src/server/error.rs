@@ -18,6 +18,9 @@ pub enum StartError {
     /// The file with the keys of the backup cannot be used.
     #[error("{0}")]
     BackupKey(String),
+    /// The file with the token of the user `root` cannot be used.
+    #[error("--root-token-file: {0}")]
+    RootToken(String),
     /// `--force-new-cluster` has failed.
     #[error("nothing was recovered: {0}")]
     Recovery(Box<RecoverError>),

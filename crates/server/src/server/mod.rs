@@ -6,8 +6,8 @@
 
 mod address;
 mod assemble;
+mod auth_flags;
 mod cargo_features;
-mod disable_auth;
 mod environment;
 mod error;
 mod first_state;
@@ -155,6 +155,8 @@ struct Process {
     lifecycle: Lifecycle,
     lock: KeptLock,
     audit: Option<Arc<AuditLog>>,
+    /// The SHA-256 of the token in `--root-token-file`.
+    root_token: Option<String>,
     /// Kept in memory, because a full disk records no incident. `None` at the first start.
     incidents: Option<watch::Receiver<Incidents>>,
 }
@@ -182,7 +184,9 @@ impl Server {
             config.budget = detect_budget(config.limits.max_memory_bytes);
             let lifecycle = Lifecycle::new(&config)?;
             let audit = open_audit(&config)?;
-            Self::assemble(Process { config, lifecycle, lock, audit, incidents: None }).await
+            let root_token =
+                config.root_token_file.as_deref().map(auth_flags::read_root_token).transpose()?;
+            Self::assemble(Process { config, lifecycle, lock, audit, root_token, incidents: None }).await
         })
     }
 
