@@ -433,3 +433,44 @@ async fn with_the_setting_off_a_leader_replaces_no_member_and_an_empty_node_exit
     assert_waits(node, "--auto-rejoin").await;
     assert_eq!(voter(&cluster, 2).await.id, old.id);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_member_that_is_added_again_sets_its_files_aside_and_joins() {
+    let mut cluster = three().await;
+    let url = peer_url(&cluster.nodes[2]);
+    for knows_of_removal in [true, false] {
+        let old = voter(&cluster, 2).await;
+        if !knows_of_removal {
+            cluster.nodes[2].terminate();
+        }
+        change_members(&cluster.nodes[0], &["remove", "n3"]).await;
+        if knows_of_removal {
+            assert_eq!(cluster.nodes[2].wait().code(), Some(6));
+        }
+
+        change_members(&cluster.nodes[0], &["add", "n3", &url]).await;
+        cluster.nodes[2].start();
+        rejoined(&cluster, 2, &old).await;
+        assert_has_data(&cluster.nodes[2]).await;
+        let kept = cluster.nodes[2].data_dir.join(format!("replaced-{}", old.id));
+        assert!(kept.join("meta.json").exists(), "{}", kept.display());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_member_takes_no_place_that_is_meant_for_another_node() {
+    let mut cluster = three().await;
+    voter(&cluster, 2).await;
+    let elsewhere = format!("http://127.0.0.1:{}", lograft_harness::free_row(1));
+    change_members(&cluster.nodes[0], &["replace", "n3", &elsewhere]).await;
+    assert_eq!(cluster.nodes[2].wait().code(), Some(6));
+    cluster.nodes[2].start();
+    assert_eq!(cluster.nodes[2].wait().code(), Some(6));
+
+    change_members(&cluster.nodes[0], &["update", "n3", &peer_url(&cluster.nodes[2])]).await;
+    let node = &mut cluster.nodes[2];
+    node.add_flags(&[("auto-rejoin", "false")]);
+    node.start();
+    assert_eq!(node.wait().code(), Some(6));
+    assert!(!lograft_storage::Directory::has_replaced_files(&node.data_dir));
+}

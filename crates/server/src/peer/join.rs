@@ -27,6 +27,7 @@
 pub(super) mod admission;
 mod calls;
 mod decision;
+mod probe;
 mod rejoin;
 mod request;
 mod service;
@@ -53,6 +54,7 @@ use request::ask;
 
 pub use calls::Calls;
 pub(super) use decision::Conclusion;
+pub(crate) use probe::Probe;
 pub use rejoin::{RejoinState, RejoinWait};
 pub use request::AddressChange;
 pub(super) use request::join_request;

@@ -12,9 +12,10 @@ use tracing::warn;
 
 use super::StartError;
 use super::lifecycle::{Lifecycle, Phase};
+use super::ports::PortsTls;
 use crate::data_dir::admission::{former_peers, record_members, record_result, restored_with};
 use crate::peer::Dialer;
-use crate::peer::join::{Calls, JoiningNode, JoiningNodeService, MAX_CALLERS, RejoinState, Waiting};
+use crate::peer::join::{Calls, JoiningNode, JoiningNodeService, MAX_CALLERS, Probe, RejoinState, Waiting};
 use crate::peer::repair::agreement::Agreement;
 use crate::peer::routes::bootstrap_peer_router;
 
@@ -112,6 +113,42 @@ pub(super) async fn become_member(
     // An admission deletes snapshots, and after a refusal a start script may delete the whole directory.
     directory.check_identity()?;
     Ok(record_result(config, directory, outcome?)?)
+}
+
+/// Whether the member of `directory`, which was removed, has been added again with the same name and URL. The node
+/// then sets its files aside, and joins as that new member.
+pub(super) async fn is_awaited_again(
+    config: &ServerConfig,
+    lifecycle: &Lifecycle,
+    directory: &Directory,
+) -> bool {
+    let meta = directory.meta().expect("an initialized data directory should have metadata");
+    if !config.leader.auto_rejoin || meta.name != config.name {
+        return false;
+    }
+
+    let members = meta.peers.clone().unwrap_or_else(|| meta.members.clone());
+    let others = former_peers(config, &Meta { members, ..meta.clone() });
+    let is_awaited = probe(config, &lifecycle.tls, others).is_awaited().await;
+    if is_awaited {
+        warn!(
+            "this member was removed and added again: setting its files aside, and joining as a new member"
+        );
+    }
+    is_awaited
+}
+
+/// Returns the name of an initial member that already belongs to a cluster. One that does not respond is not found.
+///
+/// # Errors
+/// Fails if the TLS files are unusable.
+pub async fn find_existing_member(config: &ServerConfig) -> Result<Option<String>, StartError> {
+    Ok(probe(config, &PortsTls::open(config)?, config.others()).find_member().await)
+}
+
+fn probe(config: &ServerConfig, tls: &PortsTls, others: Vec<(String, String)>) -> Probe {
+    let dialer = Dialer::new(tls.peers.clone(), None);
+    Probe { name: config.name.clone(), url: config.peer_url.clone(), others, dialer }
 }
 
 fn peers_to_ask(config: &ServerConfig, meta: &Meta) -> Result<Vec<(String, String)>, ConfigError> {

@@ -54,6 +54,7 @@ use lifecycle::{Lifecycle, Phase};
 use meta_writer::MetaWriter;
 
 pub use error::StartError;
+pub use joining::find_existing_member;
 
 /// If shutdown takes longer than two election timeouts plus this time, the server warns that the disk is delaying it.
 /// The leadership transfer takes at most two election timeouts, and answering the pending requests two more seconds.
@@ -119,6 +120,9 @@ pub fn serve_observed(
                     warn!(
                         "the cluster has replaced this member while its data directory was missing: rejoining"
                     );
+                    starting = server.rejoin().boxed();
+                }
+                ActorEnd::Removed(_) if !stop.is_terminated() && server.was_added_again().await => {
                     starting = server.rejoin().boxed();
                 }
                 end => return Ok(server.close(end).await),
@@ -270,6 +274,14 @@ impl Server {
         self.raft.finish_snapshot().await;
         self.end_traces().await;
         (self.process, self.directory)
+    }
+
+    /// Whether this member was removed while it was down, and has been added again. One that is removed while it serves
+    /// exits in any case, because its operator is about to start the replacement.
+    async fn was_added_again(&mut self) -> bool {
+        let Process { config, lifecycle, .. } = &self.process;
+        !self.handle.feed().has_caught_up()
+            && joining::is_awaited_again(config, lifecycle, &self.directory).await
     }
 
     /// Sets the node's files aside after the actor has ended, and starts it again as an empty node.

@@ -4,14 +4,14 @@ use lograft_actor::tasks::blocking;
 use lograft_config::ServerConfig;
 use lograft_storage::Directory;
 
-use super::joining::become_member;
+use super::joining::{become_member, is_awaited_again};
 use super::lifecycle::{Lifecycle, Phase};
 use super::{KeptLock, StartError, first_state, takeover};
 use crate::data_dir::admission::{abandon, update_stored_member_id};
 use crate::data_dir::open::{check_backup, in_background};
-use crate::data_dir::open_directory;
 use crate::data_dir::recover::force_new_cluster;
 use crate::data_dir::takeover::block_etcd;
+use crate::data_dir::{DataDirError, new_incarnation, open_directory};
 use crate::port::Audience;
 
 /// Locks the data directory. If it is new or restored, bootstraps or joins the cluster.
@@ -28,7 +28,17 @@ pub(super) async fn members_directory(
     if config.policies.replaces_etcd_files {
         takeover::take_over(config, lifecycle).await?;
     }
-    let directory = open_directory(config)?;
+    let directory = match open_directory(config) {
+        Err(removed @ DataDirError::Removed { .. }) => {
+            let mut directory = Directory::open(&config.data_dir)?;
+            if !is_awaited_again(config, lifecycle, &directory).await {
+                return Err(removed.into());
+            }
+            directory.set_aside(new_incarnation())?;
+            directory
+        }
+        opened => opened?,
+    };
     lock.set(Some(directory.share_lock()));
     // Probes need the files while the node waits for other members. Until a takeover has ended, the files are etcd's.
     lifecycle.tls.save_generated();

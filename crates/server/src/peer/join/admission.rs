@@ -49,6 +49,8 @@ pub(in crate::peer) enum Decision {
     AwaitReplacement(NodeId),
     /// Refuse this initial member, without which the cluster has started.
     Late(NodeId, String),
+    /// Refuse this probe, and report that an empty node would be admitted in its place.
+    Vacant(NodeId, String),
     /// The id is that of the member with the node's name, or 0.
     Refuse(NodeId, String),
 }
@@ -107,7 +109,19 @@ fn decide_refusal(facts: &Facts<'_>, id: NodeId, incarnation: Option<u64>, reaso
     if *freshness == Freshness::Confirmed && membership.is_late(id) {
         return Decision::Late(id, reason);
     }
+    if *freshness == Freshness::Confirmed && facts.is_committed && probes_vacancy(facts, id) {
+        return Decision::Vacant(id, reason);
+    }
     Decision::Refuse(id, reason)
+}
+
+/// Whether the request is a probe from the URL of member `id`, which has not started yet. A replacement at another URL
+/// is not meant for the prober.
+fn probes_vacancy(facts: &Facts<'_>, id: NodeId) -> bool {
+    let member = facts.membership.member(id);
+    facts.request.feature_level == 0
+        && member
+            .is_some_and(|member| member.incarnation == 0 && member.peer_urls.contains(&facts.request.url))
 }
 
 fn has_other_token(facts: &Facts<'_>) -> bool {

@@ -111,6 +111,7 @@ pub(super) fn interpret(node: &JoiningNode, from: &str, answer: Result<JoinAnswe
         }
         JoinAnswer::AwaitReplacement { reason, .. }
         | JoinAnswer::Late { reason, .. }
+        | JoinAnswer::Vacant { reason, .. }
         | JoinAnswer::Refused { reason, .. } => {
             // A restored node keeps retrying. The refusing cluster may come from an earlier restore of the same backup,
             // which gives it the same cluster id. The operator may want both clusters to keep running.
@@ -159,6 +160,7 @@ pub(super) fn interpret_caller(
         JoinAnswer::Joined { member, .. }
         | JoinAnswer::AwaitReplacement { member, .. }
         | JoinAnswer::Late { member, .. }
+        | JoinAnswer::Vacant { member, .. }
         | JoinAnswer::Refused { member, .. } => *member,
     };
     // The peer was authenticated only for the cluster in its handshake.

@@ -65,6 +65,7 @@ pub(crate) async fn members(
         JoinAnswer::New { .. } | JoinAnswer::MayBootstrap { .. } => Err(format!("{member} is bootstrapping")),
         JoinAnswer::AwaitReplacement { reason, .. }
         | JoinAnswer::Late { reason, .. }
+        | JoinAnswer::Vacant { reason, .. }
         | JoinAnswer::Refused { reason, .. } => Err(reason),
     }
 }

@@ -109,6 +109,10 @@ fn each_answer_has_its_encoding() {
             JoinAnswer::Late { member: N3, reason: "why".to_owned() },
             v1::JoinResponse { is_late: true, ..wire(Answer::Refused, 3, "why") },
         ),
+        (
+            JoinAnswer::Vacant { member: N3, reason: "why".to_owned() },
+            v1::JoinResponse { is_vacant: true, ..wire(Answer::Refused, 3, "why") },
+        ),
         (JoinAnswer::Refused { member: N3, reason: "why".to_owned() }, wire(Answer::Refused, 3, "why")),
     ];
     for (answer, response) in cases {

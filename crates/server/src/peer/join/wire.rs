@@ -30,6 +30,8 @@ pub(in crate::peer) enum JoinAnswer {
     AwaitReplacement { member: Identity, membership: Membership, has_quorum: bool, reason: String },
     /// The node is refused as an initial member without which the cluster has started.
     Late { member: Identity, reason: String },
+    /// The node has only probed, and the cluster would admit an empty node with its name and its URL.
+    Vacant { member: Identity, reason: String },
     /// The cluster does not expect the node's data directory.
     Refused { member: Identity, reason: String },
 }
@@ -80,6 +82,9 @@ impl JoinAnswer {
             Self::Late { member, reason } => {
                 v1::JoinResponse { is_late: true, reason, ..about(Answer::Refused, member) }
             }
+            Self::Vacant { member, reason } => {
+                v1::JoinResponse { is_vacant: true, reason, ..about(Answer::Refused, member) }
+            }
             Self::Refused { member, reason } => v1::JoinResponse { reason, ..about(Answer::Refused, member) },
         })
     }
@@ -113,6 +118,7 @@ impl JoinAnswer {
                 Self::AwaitReplacement { member, membership: membership()?, has_quorum, reason }
             }
             Answer::Refused if response.is_late => Self::Late { member, reason },
+            Answer::Refused if response.is_vacant => Self::Vacant { member, reason },
             Answer::Refused => Self::Refused { member, reason },
             Answer::Unspecified => return Err("invalid join response".to_owned()),
         })

@@ -110,6 +110,7 @@ impl RaftService {
                 })
             }
             Decision::Late(id, reason) => Ok(JoinAnswer::Late { member: member(id), reason }),
+            Decision::Vacant(id, reason) => Ok(JoinAnswer::Vacant { member: member(id), reason }),
             Decision::Refuse(id, reason) => Ok(JoinAnswer::Refused { member: member(id), reason }),
         }
     }

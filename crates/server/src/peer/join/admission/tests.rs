@@ -106,6 +106,27 @@ fn an_unexpected_node_is_refused_with_a_remedy_by_any_configuration() {
 }
 
 #[test]
+fn a_probe_learns_of_a_vacancy_only_at_its_own_url_and_from_a_current_member() {
+    let probe = |name, id| {
+        let url = membership().member(id).unwrap().peer_urls[0].clone();
+        v1::JoinRequest { feature_level: 0, url, ..request(name, 99) }
+    };
+    let awaited = probe("n3", N3);
+    assert!(matches!(decide(&facts(&awaited)), Decision::Vacant(N3, _)));
+
+    let elsewhere = v1::JoinRequest { url: "http://elsewhere:1".to_owned(), ..awaited.clone() };
+    let taken = probe("n2", N2);
+    for facts in [
+        facts(&elsewhere),
+        facts(&taken),
+        Facts { is_committed: false, ..facts(&awaited) },
+        Facts { freshness: Freshness::Unconfirmed, ..facts(&awaited) },
+    ] {
+        assert!(matches!(decide(&facts), Decision::Refuse(..)), "{facts:?}");
+    }
+}
+
+#[test]
 fn a_member_without_a_configuration_leaves_the_decision_to_others() {
     let cases = [
         (bootstrapping("n2", CLUSTER.get()), first(0), false),
