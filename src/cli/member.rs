@@ -3,6 +3,9 @@
 //! A new member also has to be started, with the right flags. So `add` and `replace` print the whole command. Two of
 //! its values are guesses that the user may edit: the data directory, and the port for clients.
 
+mod plan;
+mod set;
+
 use clap::{Args, Subcommand};
 
 use lograft_client::HttpUrl;
@@ -21,6 +24,7 @@ Examples:
   lograft member list -w table
   lograft member add n4 http://10.0.0.4:2380     prints the command that starts n4
   lograft member remove n4
+  lograft member set n1=URL,n2=URL,n3=URL        add, move and remove members to match a list
   lograft member replace n3                      discard n3's data: replace it with an empty node
   lograft member update n3 http://10.0.0.9:2380  n3 has moved, with its data directory
   lograft member update n3 --priority 0          n3 leads only while no other voter can
@@ -33,15 +37,15 @@ promoted to a voter automatically once it has caught up. Repeating the command w
 changes nothing and prints the start command again.";
 
 const REMOVE_NOTES: &str = "\
-The command returns once the cluster no longer depends on the member. The member exits with code 6, and its
-data directory cannot be reused. If the member is the leader, it transfers leadership first. Removal is
-rejected for the last voter, or if the remaining running members would not be a majority.";
+The command returns once the cluster no longer depends on the member. The member exits with code 6, and
+does not start again unless you add it again. If the member is the leader, it transfers leadership first.
+Removal is rejected for the last voter, or if the remaining running members would not be a majority.";
 
 const REPLACE_NOTES: &str = "\
 A member that has lost its data directory normally rejoins by itself. Use this if it does not, if it gets a new
 URL, or to discard its data. One atomic membership change removes the old member and adds a new one with the
 same name. If the old member is still running, it exits with code 6. Start the replacement with the printed
-command, or with the old flags and a new data directory.
+command, or with the old flags: it then sets the old files aside.
 The change is rejected if the other running members are not a majority.";
 
 const UPDATE_NOTES: &str = "\
@@ -75,6 +79,9 @@ pub enum MemberCommand {
     /// Replace a member with an empty node; prints the command that starts the replacement
     #[command(after_help = format!("{REPLACE_NOTES}\n\n{EXIT_CODES}"))]
     Replace(ReplaceArgs),
+    /// Make the members equal to a list; does nothing if they are
+    #[command(after_help = format!("{}\n\n{EXIT_CODES}", set::NOTES))]
+    Set(set::SetArgs),
 }
 
 #[cfg(any(test, fuzzing))]
@@ -87,6 +94,7 @@ impl MemberCommand {
             Self::Promote(args) | Self::Remove(args) => &args.client,
             Self::Update(args) => &args.client,
             Self::Replace(args) => &args.client,
+            Self::Set(args) => &args.client,
         }
     }
 }
@@ -161,6 +169,7 @@ pub fn member(subcommand: &MemberCommand) -> Result<(), Failure> {
             print_with_command(&args.client, changed, &args.name, AddKind::New, flags)
         }
         MemberCommand::Replace(args) => replace(args),
+        MemberCommand::Set(args) => set::set(args),
         MemberCommand::Promote(args) => {
             let promote = v1::PromoteMember { member: args.member.clone() };
             change(&args.client, Change::Promote(promote))

@@ -175,6 +175,23 @@ pub fn members_changed(format: Format, changed: v1::MemberChangeResponse, comman
     }
 }
 
+/// Renders the end of `member set`, which has already printed its changes unless the format is JSON.
+pub fn members_set(format: Format, list: v1::MemberListResponse, changed: bool) -> String {
+    #[derive(Serialize)]
+    struct Doc {
+        #[serde(flatten)]
+        list: v1::MemberListResponse,
+        changed: bool,
+    }
+
+    match format {
+        Format::Simple if changed => String::new(),
+        Format::Simple => "nothing to change\n".to_owned(),
+        Format::Json => line(&Doc { list, changed }),
+        Format::Table => member_table(&list),
+    }
+}
+
 fn member_table(list: &v1::MemberListResponse) -> String {
     let head = [
         "ID",

@@ -30,6 +30,7 @@ mod kill;
 mod lock;
 mod majority;
 mod member_commands;
+mod member_set;
 mod members;
 mod memory;
 mod port_zero;

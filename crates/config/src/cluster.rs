@@ -13,18 +13,24 @@ pub(super) type InitialCluster = BTreeMap<String, HttpUrl>;
 /// Parses `--initial-cluster`. `None` means a single-node cluster.
 pub(super) fn initial_cluster(layers: &Layers) -> Result<Option<InitialCluster>, ConfigError> {
     const NAME: &str = "initial-cluster";
-    let bad = |message: String| layers.invalid(NAME, message);
     let Some(given) = layers.given(NAME) else { return Ok(None) };
+    parse_members(&given.text).map(Some).map_err(|message| layers.invalid(NAME, message))
+}
+
+/// Parses a list such as `n1=http://10.0.0.1:2380,n2=…`, and returns the peer URL of each name.
+///
+/// # Errors
+/// Fails if a name or a URL is invalid, or is listed twice.
+pub fn parse_members(text: &str) -> Result<BTreeMap<String, HttpUrl>, String> {
     let mut members = InitialCluster::new();
-    for item in given.text.split(',').map(str::trim) {
+    for item in text.split(',').map(str::trim) {
         let Some((name, url)) = item.split_once('=') else {
-            return Err(bad(format!("{item:?} is not NAME=URL: write n1=http://10.0.0.1:2380,n2=…")));
+            return Err(format!("{item:?} is not NAME=URL: write n1=http://10.0.0.1:2380,n2=…"));
         };
-        check_name(name).map_err(bad)?;
-        let url = parse_advertised_url(url).map_err(bad)?;
-        add_member(&mut members, name, url).map_err(bad)?;
+        check_name(name)?;
+        add_member(&mut members, name, parse_advertised_url(url)?)?;
     }
-    Ok(Some(members))
+    Ok(members)
 }
 
 /// Adds a member, unless its name or its URL is taken.

@@ -44,6 +44,7 @@ mod size;
 mod tests;
 mod tls_policy;
 
+pub use cluster::parse_members;
 pub use duration::parse_duration;
 pub use error::ConfigError;
 pub use identity::{NewIdentity, StoredIdentity, node_id};
