@@ -6,6 +6,7 @@ mod scrub;
 use std::io::{IsTerminal, Stdout, Write};
 use std::path::{Path, PathBuf};
 
+use futures_util::TryFutureExt;
 use indicatif::ProgressBar;
 
 use lograft_client::{RawClient, v1};
@@ -18,6 +19,7 @@ use lograft_server::data_dir::recover::Recovery;
 use lograft_server::data_dir::restore::{self, RestoreError};
 use lograft_server::data_dir::source::{STDIN, SourceError};
 use lograft_server::data_dir::verify::{FileFacts, VerifyError, verify_with_progress};
+use lograft_server::server::find_existing_member;
 
 use crate::cli::args::{ClientArgs, check_symlinks};
 use crate::cli::command_line::{BackupArgs, BackupFormat, RestoreArgs, VerifyArgs};
@@ -249,10 +251,18 @@ fn stdout_failure(error: impl std::fmt::Display) -> Failure {
 
 /// Makes a data directory from a backup.
 pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
-    let config = ServerConfig::for_restore(&serve::layers(&args.settings.flags)?)?;
+    let layers = serve::layers(&args.settings.flags)?;
+    let config = ServerConfig::for_restore(&layers)?;
+    check_symlinks(&config.data_dir)?;
+    if args.if_new {
+        if let Some(reason) = why_not_new(&ServerConfig::from_layers(&layers)?)? {
+            return output::print(&render::restore_skipped(args.write_out, &reason));
+        }
+        restore::discard_waiting(&config.data_dir)?;
+    }
+
     refuse_terminal(&args.file)?;
     check_symlinks(&args.file)?;
-    check_symlinks(&config.data_dir)?;
     if continuous_backup::as_url(&args.file).is_some() {
         // Fail before the slow replay.
         Directory::check_for_restore(&config.data_dir).map_err(RestoreError::from)?;
@@ -278,6 +288,21 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         super::exit::print_stderr(&format!("warning: {warning}"));
     }
     output::print(&render::restored(args.write_out, &config.data_dir, &restored))
+}
+
+/// Explains why the node of `config` is not about to start a new cluster; `None` if it is.
+fn why_not_new(config: &ServerConfig) -> Result<Option<String>, Failure> {
+    if restore::has_data(&config.data_dir) {
+        return Ok(Some(format!("{} has data, or is in use", config.data_dir.display())));
+    }
+    if !config.may_bootstrap() {
+        return Ok(Some("--initial-cluster-state is existing".to_owned()));
+    }
+
+    let asked = find_existing_member(config)
+        .map_err(|error| Failure::error(format!("nothing was restored: {error}")));
+    let member = run(asked, "interrupted: nothing was restored")?;
+    Ok(member.map(|member| format!("the cluster exists, according to {member}")))
 }
 
 /// Converts the error of a restore, and names the file if the error does not.

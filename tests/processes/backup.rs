@@ -283,3 +283,46 @@ async fn a_stalled_client_loses_its_backup_slot_and_a_full_pipe_fails_the_backup
     assert!(reported.contains("backup is incomplete") && reported.lines().count() == 1, "{reported}");
     drop(stalled);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_before_every_start_restores_only_a_new_cluster() {
+    let mut cluster = Cluster::start(3).await;
+    load(&cluster).await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("b.db");
+    backup(&cluster.nodes[0], &file);
+    let restore_if_new = |node: &Node, flags: &[&str]| {
+        let arguments = node.arguments();
+        let own: Vec<_> = arguments[1..].iter().map(String::as_str).collect();
+        let (code, output, errors) =
+            run(&[&["restore", "--if-new", file.to_str().unwrap()], &own[..], flags].concat());
+        assert_eq!(code, 0, "{errors}");
+        output
+    };
+
+    let node = &mut cluster.nodes[0];
+    assert!(restore_if_new(node, &[]).contains("has data, or is in use"));
+    node.terminate();
+    assert!(restore_if_new(node, &[]).contains("has data"));
+    fs::remove_dir_all(&node.data_dir).expect("removed");
+    assert!(restore_if_new(node, &[]).contains("the cluster exists"));
+    assert!(!node.data_dir.exists());
+
+    for node in &mut cluster.nodes[1..] {
+        super::rejoin::wipe(node);
+    }
+    let node = &mut cluster.nodes[0];
+    assert!(restore_if_new(node, &["--initial-cluster-state=existing"]).contains("is existing"));
+    node.start();
+    node.eventually_logs("waiting for the other members").await;
+    node.terminate();
+
+    // A member that only waits for the others is no cluster yet.
+    for node in &mut cluster.nodes {
+        assert!(restore_if_new(node, &[]).contains(&format!("keys {KEYS}")));
+        assert!(restore_if_new(node, &[]).contains("has data"));
+        node.start();
+    }
+    cluster.ready().await;
+    assert_eq!(contents(&cluster.nodes[0]).await.1.len(), KEYS);
+}

@@ -36,7 +36,10 @@ Examples:
 Restore the same file for every node of the new cluster, with the same --initial-cluster and
 --initial-cluster-token, then start them with `lograft serve` and these flags. This creates a new
 cluster: nodes of the old cluster, and nodes that did not restore the file, cannot join it. Keys keep their
-values and revisions. The flags have the same meaning as for `serve`.";
+values and revisions. The flags have the same meaning as for `serve`.
+
+With --if-new, the command can run before every start of a node. The cluster exists if
+--initial-cluster-state is existing, or if a member in --initial-cluster responds that it does.";
 
 pub(super) const RECOVER_NOTES: &str = "\
 Examples:
@@ -95,6 +98,9 @@ pub struct RestoreArgs {
     /// Backup file or etcd snapshot, plain or gzip ("-" for stdin), or the URL of a continuous backup
     #[arg(value_name = "FILE|URL")]
     pub file: PathBuf,
+    /// Do nothing if the data directory has data, or if the cluster exists; give all the flags of `serve`
+    #[arg(long)]
+    pub if_new: bool,
     #[command(flatten)]
     pub point: crate::cli::continuous_backup::PointArgs,
     #[command(flatten)]

@@ -50,6 +50,14 @@ pub(super) fn etcd_backup(format: Format, path: &Path, revision: u64, size_bytes
     }
 }
 
+/// Renders why `restore --if-new` has done nothing.
+pub(super) fn restore_skipped(format: Format, reason: &str) -> String {
+    match format {
+        Format::Simple | Format::Table => format!("skipped the restore: {reason}\n"),
+        Format::Json => line(&json!({"skipped": reason})),
+    }
+}
+
 /// Renders the result of `restore`.
 pub(super) fn restored(format: Format, dir: &Path, restored: &RestoreReport) -> String {
     let meta = &restored.meta;

@@ -31,7 +31,8 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, DataDirError> 
         // Fail before creating the data directory. If the operator has only moved the real directory away, a new one
         // would be in the way of moving it back.
         return Err(ConfigError::Contradiction(
-            "--initial-cluster-state existing: no member to contact; list the cluster's members in --initial-cluster"
+            "--initial-cluster-state existing: this node has no data, and no member to contact; list the cluster's \
+             members in --initial-cluster, or see `lograft help troubleshooting`, \"All data directories are lost\""
                 .to_owned(),
         )
         .into());

@@ -176,6 +176,33 @@ pub fn restore_replayed(
     write_directory(&config.data_dir, backup, meta, progress)
 }
 
+/// Whether a node has data in `dir`, or runs there. An interrupted restore does not count, and neither does a start
+/// that has only waited for other members.
+pub fn has_data(dir: &Path) -> bool {
+    if !Directory::has_data(dir) || Directory::check_for_restore(dir).is_ok() {
+        return false;
+    }
+    !Directory::open_for_inspection(dir).is_ok_and(|directory| has_only_waited(&directory))
+}
+
+/// Removes what a start has left in `dir` that has only waited for other members.
+///
+/// # Errors
+/// Fails if the directory is in use or unreadable.
+pub fn discard_waiting(dir: &Path) -> Result<(), RestoreError> {
+    if Directory::is_initialized(dir) && Directory::check_for_restore(dir).is_err() {
+        let directory = Directory::open(dir)?;
+        if has_only_waited(&directory) {
+            directory.abandon();
+        }
+    }
+    Ok(())
+}
+
+fn has_only_waited(directory: &Directory) -> bool {
+    directory.meta().is_some_and(|meta| meta.state.is_joining() && !meta.is_late())
+}
+
 /// The budget that the restored state must fit. A lone member has none, because it can evict history when it starts.
 fn shared_budget(config: &ServerConfig) -> Budget {
     if config.others().is_empty() {
