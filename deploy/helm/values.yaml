@@ -1,35 +1,37 @@
-# Number of initial members: 3 or 5. To add a node later, raise this number and add the member:
-#     kubectl exec lograft-0 -- /lograft member add lograft-3 http://lograft-3.lograft-nodes:2380
+# `lograft help kubernetes` explains these values by task. The chart needs Kubernetes 1.30 or later.
+
+# Number of members: 3 or 5 for production. A Job adds or removes members when you change it.
 replicas: 3
 
 image:
   repository: lograft
-  tag: latest
+  # Empty means the chart's version.
+  tag: ""
   pullPolicy: IfNotPresent
 
-# Each node has its own persistent volume.
+# Each node has its own persistent volume. Kubernetes does not let an upgrade change these values.
 storage:
   size: 10Gi
   # Storage class; empty means the default class. It must honor fsync, with low latency.
   className: ""
 
-# Add `limits: {memory: ...}`, or a pod takes the whole machine for its budget. A limit of 512Mi holds 295 MiB of
-# data: see `lograft help memory`.
+# A node keeps its data in memory. A limit of 512Mi holds 295 MiB: see `lograft help memory`.
 resources:
-  requests: {cpu: 250m, memory: 512Mi}
+  requests: {cpu: 250m}
+  limits: {memory: 512Mi}
 
-# Name of a secret with ca.crt and each pod's NAME.crt and NAME.key. Enables TLS on the client and peer ports:
-#     lograft cert all lograft-0 lograft-1 lograft-2 \
-#         --host lograft,lograft.NAMESPACE.svc,lograft-0.lograft-nodes,lograft-1.lograft-nodes,lograft-2.lograft-nodes
-#     kubectl create secret generic lograft-certs --from-file=certs/{ca.crt,lograft-{0,1,2}.{crt,key}}
-# Keep ca.key and admin.key out of the secret: they grant full access. Each pod mounts only its own key, so updated
-# files take effect after a restart: kubectl rollout restart statefulset/lograft
 tls:
+  # Name of a secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. Enables TLS for clients and peers.
+  # The certificate needs the usages `server auth` and `client auth`, and the names RELEASE.NAMESPACE.svc and
+  # *.RELEASE-nodes.NAMESPACE.svc.
   secretName: ""
-  # Require client certificates, issued by a separate CA whose certificate is clients.crt in the secret:
-  #     lograft cert ca --dir clients && lograft cert client admin --dir clients
-  # Add --from-file=clients.crt=clients/ca.crt to the command that creates the secret.
-  clientCertAuth: false
+  # Name of another such secret. Clients then need a certificate from its ca.crt. The chart's jobs use its tls.crt.
+  clientSecretName: ""
+
+auth:
+  # Name of a secret whose entry `token` is from `lograft token generate`. Enables authentication, with that token
+  # for the user root.
+  secretName: ""
 
 # Continuous backup, for example to s3://bucket/prod.
 backup:
@@ -40,11 +42,37 @@ backup:
   # Name of a secret whose entry `key` is a file from `lograft backup-key`. It encrypts the backup.
   keySecretName: ""
 
-# A service account, such as one that is bound to an IAM role for the backup.
-serviceAccountName: ""
+# The continuous backup from which a new release starts, with the secrets above. It has no effect later.
+restore:
+  url: ""
+  # A point in time, such as 2026-12-30T14:05:00Z; empty means the latest.
+  at: ""
+
+# Name of the surviving pod after a quorum is lost for good. While it is set, all pods are stopped, and a Job turns
+# that pod's volume into a new cluster.
+recoverFrom: ""
 
 # Any other setting of `lograft serve`, for example `max-request-bytes: 4MiB`.
 settings: {}
+
+# Further fields of every pod, such as tolerations, affinity, imagePullSecrets or serviceAccountName.
+podSpec:
+  securityContext:
+    runAsNonRoot: true
+    runAsUser: 65532
+    runAsGroup: 65532
+    fsGroup: 65532
+    seccompProfile: {type: RuntimeDefault}
+
+# Further metadata of every pod.
+podLabels: {}
+podAnnotations: {}
+
+# A PodMonitor, for the Prometheus Operator.
+podMonitor:
+  enabled: false
+  # The labels by which your Prometheus selects it.
+  labels: {}
 
 # Restrict the peer port to the nodes, if the network plugin enforces policies.
 networkPolicy: true

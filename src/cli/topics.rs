@@ -31,6 +31,7 @@ static PAGES: &[(&str, &str)] = &[
     page!("guide", "library"),
     page!("guide", "raft-by-hand"),
     page!("guide", "deployment"),
+    page!("guide", "kubernetes"),
     page!("guide", "tls"),
     page!("guide", "authentication"),
     page!("guide", "backup-and-restore"),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use lograft_config::{CONFIG_FILE_SETTING, SETTINGS, env_name};
 use lograft_harness::process::{Cluster, run};
 
 fn read(path: &str) -> String {
@@ -38,14 +39,31 @@ async fn every_metric_of_the_alerts_and_of_the_dashboard_exists() {
 }
 
 #[test]
-fn the_settings_of_the_service_and_of_the_pods_are_valid() {
+fn the_settings_of_the_service_are_valid() {
     let (code, _, errors) = run(&["config", "--config-file", "deploy/systemd/lograft.toml"]);
     assert_eq!(code, 0, "{errors}");
-    let (_, help, _) = run(&["serve", "--help"]);
-    let text = [read("kubernetes/lograft.yaml"), read("systemd/lograft.service")].concat();
-    let names = words(&text, "LOGRAFT_");
-    assert!(names.len() > 5, "{names:?}");
-    for name in names {
-        assert!(help.contains(&format!("{name}]")), "{name} is not a setting");
+    let variables: BTreeSet<_> = SETTINGS.iter().map(|setting| env_name(setting.name)).collect();
+    for name in words(&read("systemd/lograft.service"), "LOGRAFT_") {
+        assert!(variables.contains(name), "{name} is not a setting");
     }
+}
+
+#[test]
+fn the_chart_either_makes_a_setting_or_accepts_it_as_a_value() {
+    let template = read("helm/templates/statefulset.yaml");
+    let mut own = words(&template, "LOGRAFT_");
+    // The prefix of the operator's settings, and a variable of the command line.
+    assert!(own.remove("LOGRAFT_") && own.remove("LOGRAFT_ENDPOINTS"));
+
+    let mut expected = BTreeSet::from(["allowed-host"]);
+    for setting in SETTINGS.iter().filter(|setting| setting.name != CONFIG_FILE_SETTING) {
+        if !own.remove(env_name(setting.name).as_str()) {
+            expected.insert(setting.name);
+        }
+    }
+    assert!(own.is_empty(), "these are not settings: {own:?}");
+
+    let schema: serde_json::Value = serde_json::from_str(&read("helm/values.schema.json")).expect("JSON");
+    let accepted = schema["properties"]["settings"]["propertyNames"]["enum"].as_array().expect("a list");
+    assert_eq!(accepted.iter().filter_map(|name| name.as_str()).collect::<BTreeSet<_>>(), expected);
 }

@@ -2,9 +2,9 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}
-  labels: {app: {{ .Release.Name }}}
+  {{- include "lograft.metadata" . | nindent 2 }}
 spec:
-  selector: {app: {{ .Release.Name }}}
+  selector: {app: {{ quote .Release.Name }}}
   ports:
     - {name: client, port: 2379}
 ---
@@ -13,11 +13,11 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}-nodes
-  labels: {app: {{ .Release.Name }}}
+  {{- include "lograft.metadata" . | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app: {{ .Release.Name }}}
+  selector: {app: {{ quote .Release.Name }}}
   ports:
     - {name: client, port: 2379}
     - {name: peer, port: 2380}

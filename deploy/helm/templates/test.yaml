@@ -1,0 +1,16 @@
+apiVersion: v1
+kind: Pod
+metadata:
+  name: {{ .Release.Name }}-test
+  namespace: {{ quote .Release.Namespace }}
+  # Without the label `app`, by which the Service selects the nodes.
+  labels: {{ toJson .Values.podLabels }}
+  annotations:
+    helm.sh/hook: test
+    {{- range $name, $value := .Values.podAnnotations }}
+    {{ quote $name }}: {{ quote $value }}
+    {{- end }}
+spec:
+  restartPolicy: Never
+  {{- include "lograft.taskSpec" . | nindent 2 }}
+  {{- include "lograft.client" (list . "health" "--wait=1m") | trim | nindent 2 }}
