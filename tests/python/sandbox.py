@@ -30,16 +30,16 @@ def expect(what, actual, expected):
     print(f"ok: {what}", flush=True)
 
 
-def wait_for(what, probe):
+def wait_for(what, probe, limit_s=STEP_LIMIT_S, pause_s=0.2):
     """Returns the first true result of `probe`. A refused connection or a failed command means "not yet"."""
-    deadline, last = time.monotonic() + STEP_LIMIT_S, None
+    deadline, last = time.monotonic() + limit_s, None
     while time.monotonic() < deadline:
         try:
             if last := probe():
                 return last
         except (OSError, http.client.HTTPException, subprocess.SubprocessError) as error:
             last = error
-        time.sleep(0.2)
+        time.sleep(pause_s)
     raise Failure(f"timed out waiting for {what}: {last}")
 
 
