@@ -68,6 +68,26 @@ async fn an_existing_cluster_gets_authentication_and_a_second_token_at_a_restart
     node.set("k", "open").await.expect("the flag applies only to a start");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_cannot_enable_authentication_reveals_nothing() {
+    let mut cluster = Cluster::start(2).await;
+    cluster.heal("k", "secret").await;
+    for node in &mut cluster.nodes {
+        node.kill();
+    }
+    give_token(&mut cluster, "root.token");
+    let node = &mut cluster.nodes[0];
+    node.start();
+    node.eventually_logs("the token is not confirmed yet").await;
+
+    for path in
+        ["/v1/status", "/metrics", "/v1/kv/k?serializable=true", "/v1/backup?serializable=true", "/readyz"]
+    {
+        assert_eq!(node.http("GET", path, "").await.0, 503, "{path}");
+    }
+    assert_eq!(node.http("GET", "/livez", "").await.0, 200);
+}
+
 #[test]
 fn a_node_does_not_start_without_a_usable_token() {
     let mut cluster = Cluster::new(1);

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use lograft_actor::change_feed::LeaderState;
 use lograft_actor::traces::Trace;
+use lograft_node::RequestError;
 use lograft_node::limits::KIB;
+use lograft_node::readiness::NotReady;
 use tokio::time::{Instant, timeout_at};
 
 use crate::admission::{Account, RequestKind, SMALL_REQUEST_BYTES};
@@ -105,6 +107,10 @@ impl Service {
                 started?;
             }
             context = self.admit_again(connection, &head, context)?;
+        }
+        // Status and metrics need no data, but they will need a token.
+        if !head.policy.is_public && !connection.remote.is_observer && self.0.node.awaits_auth() {
+            return Err(RequestError::Starting(NotReady::Empty).into());
         }
         if context.unauthenticated.is_none() {
             return Ok(context);
