@@ -47,6 +47,8 @@ restore:
   url: ""
   # A point in time, such as 2026-12-30T14:05:00Z; empty means the latest.
   at: ""
+  # The series in `lograft backups`, if several clusters have used the URL. A restored cluster begins a new series.
+  series: ""
 
 # Name of the surviving pod after a quorum is lost for good. While it is set, all pods are stopped, and a Job turns
 # that pod's volume into a new cluster.

@@ -26,7 +26,16 @@ spec:
       {{- if .Values.restore.url }}
       initContainers:
         - name: restore
-          args: [restore, --if-new, {{ quote .Values.restore.url }}{{ with .Values.restore.at }}, --at, {{ quote . }}{{ end }}]
+          args:
+            - restore
+            - --if-new
+            - {{ quote .Values.restore.url }}
+            {{- with .Values.restore.at }}
+            - --at={{ . }}
+            {{- end }}
+            {{- with .Values.restore.series }}
+            - --series={{ . }}
+            {{- end }}
           {{- include "lograft.node" . | nindent 10 }}
       {{- end }}
       containers:

@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from ..sandbox import run
 from .release import Release, RenderedRelease
 
 
@@ -25,7 +26,7 @@ def new_release(request, sandbox):
     for release in releases:
         (sandbox.directory / f"{release.namespace}.log").write_text(release.describe())
         release.kubectl("delete", "statefulsets,jobs,pods", "--all", "--wait=false", "--grace-period=1")
-        release.kubectl("delete", "namespace", release.namespace, "--wait=false")
+        run("kubectl", "delete", "namespace", release.namespace, "--wait=false")
 
 
 @pytest.fixture

@@ -190,14 +190,16 @@ class Release:
         return {"backup.url": url, "backup.secretName": "s3", "backup.keySecretName": "backup-key"}
 
     def wait_for_backup(self):
-        """Waits until the backup has every write so far."""
+        """Waits until the backup has every write so far, and returns the name of this cluster's series."""
         revision = int(json.loads(self.eventually("PUT", "/v1/kv/backup-marker", ""))["header"]["revision"])
 
-        def is_uploaded():
-            series = json.loads(self.exec("backups", self.values["backup.url"], "--write-out=json"))
-            return any(int(found) >= revision for found in re.findall(r'revision": "?(\d+)', json.dumps(series)))
+        def find_series():
+            for series in json.loads(self.exec("backups", self.values["backup.url"], "--write-out=json")):
+                if any(int(found) >= revision for found in re.findall(r'revision": "?(\d+)', json.dumps(series))):
+                    return series["series"]
+            return None
 
-        wait_for("the backup to catch up", is_uploaded, pause_s=1)
+        return wait_for("the backup to catch up", find_series, pause_s=1)
 
 
 class RenderedRelease(Release):

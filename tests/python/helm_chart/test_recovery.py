@@ -48,6 +48,13 @@ def test_pods_without_any_volume_wait_until_an_operator_restores_them(release):
     release.deploy()
     load.check("restore")
 
+    later = Load(release)
+    later.stop()
+    series = release.wait_for_backup()
+    release.kubectl("delete", "statefulset,pvc,configmap", "--selector=app=lograft")
+    release.deploy({"restore.series": series})
+    later.check("restore the restored cluster")
+
 
 def test_a_survivor_recovers_a_lost_quorum(release):
     load = Load(release.deploy(release.use_tls() | release.use_token()))
