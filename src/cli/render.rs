@@ -185,8 +185,8 @@ pub fn members_set(format: Format, list: v1::MemberListResponse, changed: bool) 
     }
 
     match format {
-        Format::Simple if changed => String::new(),
-        Format::Simple => "nothing to change\n".to_owned(),
+        Format::Simple if changed => "the members equal the list\n".to_owned(),
+        Format::Simple => "the members equal the list; nothing was changed\n".to_owned(),
         Format::Json => line(&Doc { list, changed }),
         Format::Table => member_table(&list),
     }

@@ -33,7 +33,7 @@ async fn grown_to_three(count: usize) -> Cluster {
     let mut cluster = Cluster::new(count);
     cluster.nodes[0].has_initial_cluster = false;
     cluster.nodes[0].start();
-    assert_eq!(converge(&cluster, 0, &[0]), "nothing to change\n");
+    assert_eq!(converge(&cluster, 0, &[0]), "the members equal the list; nothing was changed\n");
     cluster.nodes[0].eventually_sets("kept", "yes").await;
 
     let (code, output, errors) = set(&cluster, 0, &[0, 1, 2], "3s");

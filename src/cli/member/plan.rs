@@ -97,7 +97,7 @@ pub(super) fn next_step(wanted: &Wanted, members: &[v1::Member]) -> Step {
     let unstarted: Vec<_> = joining.iter().copied().filter(|member| !has_started(member)).collect();
     if !unstarted.is_empty() {
         return Step::Wait(format!(
-            "start {}, with this list as --initial-cluster and with --initial-cluster-state existing",
+            "start {}, with the old and the new members in --initial-cluster, and --initial-cluster-state existing",
             names(&unstarted)
         ));
     }

@@ -65,9 +65,8 @@ pub enum DataDirError {
     },
     /// The node was removed from its cluster.
     #[error(
-        "the node with the data directory {path} was removed from its cluster: delete the directory. If the member \
-         was replaced, start the node with an empty directory; otherwise add a new member with `lograft member \
-         add`"
+        "the node with the data directory {path} was removed from its cluster: delete the directory. Or add the \
+         member again at the same peer URL with `lograft member add`, and restart the node"
     )]
     Removed {
         /// The data directory.
