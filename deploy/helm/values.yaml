@@ -3,6 +3,9 @@
 # Number of members: 3 or 5 for production. A Job adds or removes members when you change it.
 replicas: 3
 
+# The name of the objects, and their label `app`; empty means the release's name. Set it in a subchart.
+fullnameOverride: ""
+
 image:
   repository: lograft
   # Empty means the chart's version.
@@ -59,6 +62,9 @@ settings: {}
 
 # Further fields of every pod, such as tolerations, affinity, imagePullSecrets or serviceAccountName.
 podSpec:
+  # imagePullSecrets: [{name: registry}]
+  # tolerations: [{key: dedicated, operator: Exists}]
+  # On OpenShift, set runAsUser, runAsGroup and fsGroup to null.
   securityContext:
     runAsNonRoot: true
     runAsUser: 65532

@@ -1,10 +1,14 @@
+{{- define "lograft.name" -}}
+{{ .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
+
 {{- define "lograft.scheme" -}}
 {{ if .Values.tls.secretName }}https{{ else }}http{{ end }}
 {{- end }}
 
 {{/* The domain of the pods' host names, which resolve in every namespace. */}}
 {{- define "lograft.domain" -}}
-{{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc
+{{ include "lograft.name" . }}-nodes.{{ .Release.Namespace }}.svc
 {{- end }}
 
 {{/* The members in the format of --initial-cluster. Takes the root context and a scheme. */}}
@@ -12,7 +16,7 @@
 {{- $root := first . }}
 {{- $scheme := last . }}
 {{- range until (int $root.Values.replicas) }}
-{{- $pod := printf "%s-%d" $root.Release.Name . }}
+{{- $pod := printf "%s-%d" (include "lograft.name" $root) . }}
 {{- if . }},{{ end }}{{ $pod }}={{ $scheme }}://{{ $pod }}.{{ include "lograft.domain" $root }}:2380
 {{- end }}
 {{- end }}
@@ -20,15 +24,15 @@
 {{/* The client URLs of the Service and of each pod. */}}
 {{- define "lograft.endpoints" -}}
 {{- $scheme := include "lograft.scheme" . -}}
-{{ $scheme }}://{{ .Release.Name }}.{{ .Release.Namespace }}.svc:2379
+{{ $scheme }}://{{ include "lograft.name" . }}.{{ .Release.Namespace }}.svc:2379
 {{- range until (int .Values.replicas) -}}
-,{{ $scheme }}://{{ $.Release.Name }}-{{ . }}.{{ include "lograft.domain" $ }}:2379
+,{{ $scheme }}://{{ include "lograft.name" $ }}-{{ . }}.{{ include "lograft.domain" $ }}:2379
 {{- end }}
 {{- end }}
 
 {{- define "lograft.metadata" -}}
 namespace: {{ quote .Release.Namespace }}
-labels: {app: {{ quote .Release.Name }}}
+labels: {app: {{ include "lograft.name" . | quote }}}
 {{- end }}
 
 {{/* The fields that all containers share. */}}
@@ -120,13 +124,14 @@ volumes: {{ include "lograft.volumes" $secrets | fromYamlArray | toJson }}
 {{- mustMergeOverwrite $defaults $spec | toYaml }}
 {{- end }}
 
-{{/* The spec of a Job that retries until it succeeds. Takes the root context, and its containers and volumes. */}}
+{{/* The spec of a Job that retries until it succeeds. Takes the same list as "lograft.job". */}}
 {{- define "lograft.jobSpec" -}}
-{{- $root := first . -}}
+{{- $root := first . }}
+{{- $task := printf "%s-%s" (include "lograft.name" $root) (index . 1) -}}
 backoffLimit: 1000
 template:
   metadata:
-    labels: {{ toJson $root.Values.podLabels }}
+    labels: {{ merge (dict "task" $task) $root.Values.podLabels | toJson }}
     annotations: {{ toJson $root.Values.podAnnotations }}
   spec:
     restartPolicy: OnFailure
@@ -140,11 +145,11 @@ name has a hash of its content: a change replaces it, and nothing else runs it a
 */}}
 {{- define "lograft.job" -}}
 {{- $root := first . }}
-{{- $spec := include "lograft.jobSpec" (list $root (last .)) -}}
+{{- $spec := include "lograft.jobSpec" . -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ trunc 46 $root.Release.Name }}-{{ index . 1 }}-{{ sha256sum $spec | trunc 8 }}
+  name: {{ trunc 46 (include "lograft.name" $root) }}-{{ index . 1 }}-{{ sha256sum $spec | trunc 8 }}
   {{- include "lograft.metadata" $root | nindent 2 }}
 spec:
   {{- $spec | nindent 2 }}

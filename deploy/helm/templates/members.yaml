@@ -3,7 +3,7 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}-members
+  name: {{ include "lograft.name" . }}-members
   {{- include "lograft.metadata" . | nindent 2 }}
 data:
   http: {{ include "lograft.members" (list . "http") }}

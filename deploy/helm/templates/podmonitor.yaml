@@ -2,12 +2,12 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "lograft.name" . }}
   namespace: {{ quote .Release.Namespace }}
-  labels: {{ merge (dict "app" .Release.Name) .Values.podMonitor.labels | toJson }}
+  labels: {{ merge (dict "app" (include "lograft.name" .)) .Values.podMonitor.labels | toJson }}
 spec:
   selector:
-    matchLabels: {app: {{ quote .Release.Name }}}
+    matchLabels: {app: {{ include "lograft.name" . | quote }}}
   # The job is the release's name. The alerts in deploy/prometheus expect `lograft`.
   jobLabel: app
   podMetricsEndpoints:

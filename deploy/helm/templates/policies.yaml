@@ -1,28 +1,28 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "lograft.name" . }}
   {{- include "lograft.metadata" . | nindent 2 }}
 spec:
   # Evict one pod at a time, so that the cluster keeps its quorum.
   maxUnavailable: 1
   selector:
-    matchLabels: {app: {{ quote .Release.Name }}}
+    matchLabels: {app: {{ include "lograft.name" . | quote }}}
 {{- if .Values.networkPolicy }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "lograft.name" . }}
   {{- include "lograft.metadata" . | nindent 2 }}
 spec:
   podSelector:
-    matchLabels: {app: {{ quote .Release.Name }}}
+    matchLabels: {app: {{ include "lograft.name" . | quote }}}
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: 2379}, {port: 2381}]
     - ports: [{port: 2380}]
       from:
         - podSelector:
-            matchLabels: {app: {{ quote .Release.Name }}}
+            matchLabels: {app: {{ include "lograft.name" . | quote }}}
 {{- end }}

@@ -1,10 +1,10 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "lograft.name" . }}
   {{- include "lograft.metadata" . | nindent 2 }}
 spec:
-  selector: {app: {{ quote .Release.Name }}}
+  selector: {app: {{ include "lograft.name" . | quote }}}
   ports:
     - {name: client, port: 2379}
 ---
@@ -12,12 +12,12 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-nodes
+  name: {{ include "lograft.name" . }}-nodes
   {{- include "lograft.metadata" . | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app: {{ quote .Release.Name }}}
+  selector: {app: {{ include "lograft.name" . | quote }}}
   ports:
     - {name: client, port: 2379}
     - {name: peer, port: 2380}

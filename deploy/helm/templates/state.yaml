@@ -6,19 +6,19 @@ one. The first hook waits until the cluster is healthy, and the second records t
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ .Release.Name }}-wait
+  name: {{ include "lograft.name" . }}-wait
   {{- include "lograft.metadata" . | nindent 2 }}
   annotations:
     helm.sh/hook: post-install,post-upgrade
     helm.sh/hook-weight: "0"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
-  {{- include "lograft.jobSpec" (list . (include "lograft.wait" .)) | nindent 2 }}
+  {{- include "lograft.jobSpec" (list . "wait" (include "lograft.wait" .)) | nindent 2 }}
 ---
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}-state
+  name: {{ include "lograft.name" . }}-state
   {{- include "lograft.metadata" . | nindent 2 }}
   annotations:
     helm.sh/hook: post-install,post-upgrade
@@ -37,10 +37,10 @@ containers:
     # Once the state is recorded, it overrides the first argument, and the Job succeeds at once. An upgrade therefore
     # never waits for a cluster that is down. The image has no shell that could test this.
     envFrom:
-      - configMapRef: {name: {{ .Release.Name }}-members}
-      - configMapRef: {name: {{ .Release.Name }}-state, optional: true}
+      - configMapRef: {name: {{ include "lograft.name" . }}-members}
+      - configMapRef: {name: {{ include "lograft.name" . }}-state, optional: true}
     args:
       - $(first_argument)
       - --wait=1h
-      - --endpoints=http://{{ .Release.Name }}-0.{{ include "lograft.domain" . }}:2381
+      - --endpoints=http://{{ include "lograft.name" . }}-0.{{ include "lograft.domain" . }}:2381
 {{- end }}

@@ -4,22 +4,23 @@
 {{- if and .Values.auth.secretName (not .Values.tls.secretName) (not (get .Values.settings "allow-plaintext-auth")) }}
 {{- fail "auth.secretName needs TLS: set tls.secretName or, on an encrypted network, settings.allow-plaintext-auth=true" }}
 {{- end }}
-{{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381" "prometheus.io/scheme" "http" -}}
+{{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381" "prometheus.io/scheme" "http" }}
+{{- $_ := set $annotations "kubectl.kubernetes.io/default-container" "lograft" -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "lograft.name" . }}
   {{- include "lograft.metadata" . | nindent 2 }}
 spec:
-  serviceName: {{ .Release.Name }}-nodes
+  serviceName: {{ include "lograft.name" . }}-nodes
   replicas: {{ if .Values.recoverFrom }}0{{ else }}{{ .Values.replicas }}{{ end }}
   # Start all pods at once: bootstrap needs every initial member.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {app: {{ quote .Release.Name }}}
+    matchLabels: {app: {{ include "lograft.name" . | quote }}}
   template:
     metadata:
-      labels: {{ merge (dict "app" .Release.Name) .Values.podLabels | toJson }}
+      labels: {{ merge (dict "app" (include "lograft.name" .)) .Values.podLabels | toJson }}
       annotations: {{ mustMergeOverwrite $annotations .Values.podAnnotations | toJson }}
     spec:
       {{- mustMergeOverwrite (include "lograft.nodeDefaults" . | fromYaml) .Values.podSpec | toYaml | nindent 6 }}
@@ -81,7 +82,7 @@ affinity:
         podAffinityTerm:
           topologyKey: kubernetes.io/hostname
           labelSelector:
-            matchLabels: {app: {{ quote .Release.Name }}}
+            matchLabels: {app: {{ include "lograft.name" . | quote }}}
 {{- end }}
 
 {{- define "lograft.nodeSecrets" -}}
@@ -91,7 +92,7 @@ backup: {{ quote .Values.backup.keySecretName }}
 
 {{- /* What the node's container shares with the one that restores its volume. */}}
 {{- define "lograft.node" -}}
-{{- $name := .Release.Name }}
+{{- $name := include "lograft.name" . }}
 {{- $namespace := .Release.Namespace }}
 {{- $scheme := include "lograft.scheme" . }}
 {{- $url := printf "%s://$(LOGRAFT_NAME).%s" $scheme (include "lograft.domain" .) }}

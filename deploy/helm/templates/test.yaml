@@ -1,7 +1,7 @@
 apiVersion: v1
 kind: Pod
 metadata:
-  name: {{ .Release.Name }}-test
+  name: {{ include "lograft.name" . }}-test
   namespace: {{ quote .Release.Namespace }}
   # Without the label `app`, by which the Service selects the nodes.
   labels: {{ toJson .Values.podLabels }}
