@@ -4,6 +4,7 @@
 replicas: 3
 
 # The name of the objects, and their label `app`; empty means the release's name. Set it in a subchart.
+# Never change it later, because that starts a new, empty cluster.
 fullnameOverride: ""
 
 image:
@@ -25,8 +26,8 @@ resources:
 
 tls:
   # Name of a secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. Enables TLS for clients and peers.
-  # The certificate needs the usages `server auth` and `client auth`, and the names RELEASE.NAMESPACE.svc and
-  # *.RELEASE-nodes.NAMESPACE.svc.
+  # The certificate needs the usages `server auth` and `client auth`, and the names NAME.NAMESPACE.svc and
+  # *.NAME-nodes.NAMESPACE.svc, with the name of the objects.
   secretName: ""
   # Name of another such secret. Clients then need a certificate from its ca.crt. The chart's jobs use its tls.crt.
   clientSecretName: ""

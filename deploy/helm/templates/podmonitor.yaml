@@ -8,7 +8,7 @@ metadata:
 spec:
   selector:
     matchLabels: {app: {{ include "lograft.name" . | quote }}}
-  # The job is the release's name. The alerts in deploy/prometheus expect `lograft`.
+  # The job is the name of the objects. The alerts in deploy/prometheus expect `lograft`.
   jobLabel: app
   podMetricsEndpoints:
     - port: metrics
