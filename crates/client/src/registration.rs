@@ -199,7 +199,7 @@ impl Registration {
     /// Changes the value. Returns a revision at which it is stored, or `None` if it will be stored as soon as possible.
     ///
     /// # Errors
-    /// Fails if the cluster refuses the value, in which case the previous one stays, or if the registration is closed.
+    /// Fails if the cluster refuses the value, in which case the last stored one stays, or if the registration is closed.
     pub async fn update(&self, value: impl AsRef<[u8]>) -> Result<Option<u64>, Error> {
         let mut version = 0;
         self.wanted.send_modify(|wanted| {
