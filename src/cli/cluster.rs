@@ -57,7 +57,7 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), Failure> {
     plan.try_ports().map_err(Failure::error)?;
     plan.divide_memory(detect_budget(None)).map_err(Failure::error)?;
     Directory::make(&args.data_dir).map_err(|error| Failure::error(error.to_string()))?;
-    let _lock = lock.map_or_else(|| self::lock(&args.data_dir), Ok)?;
+    let _lock = lock.map_or_else(|| crate::cli::cluster::lock(&args.data_dir), Ok)?;
     plan.certify().map_err(Failure::error)?;
     let is_new = !plan.nodes.iter().any(|node| Directory::is_begun(&node.data_dir));
     plan.bootstrap().map_err(Failure::error)?;

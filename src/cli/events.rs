@@ -1,8 +1,8 @@
-//! Reports the [cluster events](lograft_node::cluster_events) in successive status polls, and which nodes respond.
+//! Reports the [cluster events](lograft_node::health::cluster_events) in successive status polls, and which nodes respond.
 
 use lograft_client::v1;
 use lograft_client::v1::write_blocker::Reason;
-use lograft_node::cluster_events::{EventTracker, Observation};
+use lograft_node::health::cluster_events::{EventTracker, Observation};
 
 use super::render::{leader_name, term};
 

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 use lograft_server::data_dir::recover::{RecoverError, Recovery};
 use lograft_storage::{Directory, DirectoryError};
 

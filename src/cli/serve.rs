@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use lograft_actor::memory::detect_budget;
 use lograft_config::{ConfigError, Layers, LogFormat, ServerConfig, etcd, render};
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 
 use super::exit::Failure;
 use super::{logging, node, output, parent};

@@ -9,7 +9,7 @@ use lograft_harness::auth::digest;
 use lograft_harness::etcd::{Etcd, assert_fails, bytes, next};
 use lograft_harness::in_process::Cluster;
 use lograft_harness::until;
-use lograft_node::settings::PermissionRules;
+use lograft_node::config::settings::PermissionRules;
 use tonic::{Code, Status, Streaming};
 
 const DENIED: &str = "etcdserver: permission denied";

@@ -15,7 +15,7 @@ use lograft_harness::cluster::set_request;
 use lograft_harness::process::{Cluster, Node, run};
 use lograft_harness::{pause, until};
 use lograft_kv::{KeyRange, Store};
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 use lograft_types::Revision;
 use lograft_types::uploads::BackupUrl;
 use serde_json::Value;

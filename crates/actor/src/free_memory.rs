@@ -1,6 +1,6 @@
 //! The free memory of a node, on which the [pools](Pool) of all its clients draw.
 //!
-//! Memory is free up to [critical pressure](lograft_node::budget::Pressure::Critical). The gauge starts from
+//! Memory is free up to [critical pressure](lograft_node::space::budget::Pressure::Critical). The gauge starts from
 //! the last measurement, and subtracts the permits that it may not include: see [`Tenure`].
 //!
 //! | Who | may hold this many times what stays free | so that |
@@ -10,7 +10,7 @@
 //! | all tenants | 12 | clients alone cause no pressure |
 //!
 //! A full state may leave nothing free. So each pool has a floor, which comes out of the spare memory: what
-//! is left before the process is [exhausted](lograft_node::budget::Pressure::Exhausted).
+//! is left before the process is [exhausted](lograft_node::space::budget::Pressure::Exhausted).
 //!
 //! Pools do not lock each other out, so each thread may exceed these rules by one permit.
 
@@ -23,8 +23,8 @@ use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicUsize};
 use std::sync::{Arc, Mutex, Weak};
 
 use lograft_node::RequestError;
-use lograft_node::budget::Budget;
-use lograft_node::limits::{KIB, MIB};
+use lograft_node::config::limits::{KIB, MIB};
+use lograft_node::space::budget::Budget;
 use lograft_os::sync::lock;
 pub use shedding::Sheddable;
 use shedding::Shedder;

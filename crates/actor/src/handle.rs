@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lograft_node::limits::{KIB, Limits};
+use lograft_node::config::limits::{KIB, Limits};
 use lograft_node::{
     ClientRequest, ClientResponse, Event, ForwardRequest, ForwardResponse, RequestError, Status,
 };

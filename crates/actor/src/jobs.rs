@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use lograft_kv::Store;
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 use lograft_node::{Effects, Event, Load};
 use lograft_storage::snapshot::SnapshotId;
 use lograft_storage::{HostOs, LogReader};

@@ -545,7 +545,7 @@ impl Actor {
             self.jobs.discard(store);
         }
         self.feed.set_lagging(self.node.is_lagging());
-        let is_near_limit = self.node.memory_pressure() > lograft_node::budget::Pressure::None;
+        let is_near_limit = self.node.memory_pressure() > lograft_node::space::budget::Pressure::None;
         // During an install, any clone of the store is a second state.
         self.feed.set_short_of_memory(is_near_limit || self.node.loaded_store().is_none());
         self.publish_leader(now);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lograft_node::budget::{Budget, LimitSource, Pressure};
+use lograft_node::space::budget::{Budget, LimitSource, Pressure};
 use lograft_node::{Event, Limits, LoadLimit, Node};
 use lograft_os::{cgroup, process, threads};
 use lograft_types::LogIndex;

@@ -3,7 +3,7 @@
 //! A full node can be under [high](Pressure::High) pressure indefinitely, so that stops no task. Under
 //! [critical](Pressure::Critical) pressure, a task either releases its clone, or has a [`StatePin`] and the node waits.
 
-use lograft_node::budget::Pressure;
+use lograft_node::space::budget::Pressure;
 use tokio::sync::watch;
 
 use crate::tasks::blocking;

@@ -20,8 +20,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::tenants::Pool;
-use lograft_node::buffer_sizes::BufferSizes;
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
+use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_node::{DiskWatermark, Forward, ForwardId, Payloads, PeerMessage};
 use lograft_os::sync::lock;
 use lograft_raft::{

@@ -15,8 +15,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use lograft_node::buffer_sizes::BufferSizes;
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
+use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_node::{DiskWatermark, Forward, PeerMessage, Transfer};
 use lograft_storage::incidents::IndexedHash;
 use lograft_types::{Member, NodeId, UNNAMED_PREFIX};

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use lograft_node::limits::{KIB, MIB};
+use lograft_node::config::limits::{KIB, MIB};
 use lograft_node::{
     AnnouncedLog, DiskWatermark, Envelope, Event, ForwardFailure, ForwardId, ForwardResponse, HandshakeInfo,
     Node, Offer, PeerRequest, PeerResult, Refusal,

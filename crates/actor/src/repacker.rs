@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use lograft_kv::{RepackCursor, RepackPause};
 use lograft_node::Node;
-use lograft_node::budget::{Budget, Pressure};
+use lograft_node::space::budget::{Budget, Pressure};
 use lograft_os::process;
 use tokio::sync::oneshot;
 use tokio::time::Instant;

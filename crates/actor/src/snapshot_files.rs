@@ -11,7 +11,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use lograft_kv::Store;
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 use lograft_node::{Event, LoadError, RETAINED_SNAPSHOTS, SnapshotInfo, SnapshotOrder, StartState};
 use lograft_os::{Os as _, Output as _, threads};
 use lograft_storage::incidents::Incidents;

@@ -15,7 +15,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use lograft_node::Encoder;
-use lograft_node::budget::{Budget, Pressure};
+use lograft_node::space::budget::{Budget, Pressure};
 use lograft_storage::snapshot::SnapshotError;
 use tokio::time::timeout;
 use tracing::warn;

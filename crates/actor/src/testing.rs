@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use lograft_kv::{Command, Effect, Outcome, Refusal, RequestId, Store};
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
 use lograft_node::{
     ClientRequest, ClientResponse, Header, LeaseTime, RequestError, ResponseBody, RoleName, SnapshotInfo,
     Status, WriteBlocker,
@@ -269,7 +269,7 @@ impl State {
             auto_finalize_in_ms: None,
             is_finalizing: false,
             has_data: true,
-            vote: lograft_node::readiness::Vote::Voter,
+            vote: lograft_node::health::readiness::Vote::Voter,
             configuration_index: LogIndex::new(2),
             members: Vec::new(),
         }

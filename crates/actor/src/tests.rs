@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use lograft_kv::{Command, EventFilter, KeyRange, Position, Watcher};
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
 use lograft_node::{
     AppendRequest, ClientRequest, Consistency, DiskWatermark, Envelope, Event, HandshakeInfo, PeerRequest,
     PeerResult, RequestError,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use lograft_actor::testing::{Script, node};
 use lograft_kv::{AccessChange, Command};
 use lograft_node::ClientRequest;
-use lograft_node::limits::{KIB, Limits, MAX_LIST_KEYS, MIN_HISTORY_BYTES};
+use lograft_node::config::limits::{KIB, Limits, MAX_LIST_KEYS, MIN_HISTORY_BYTES};
 use lograft_os::RealOs;
 use lograft_os::host::{DynOs, Host, simulate};
 use lograft_proto::v1;

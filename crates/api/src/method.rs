@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt};
-use lograft_node::limits::KIB;
+use lograft_node::config::limits::KIB;
 use lograft_service::Error;
 use prost::Message;
 use tonic::Status;

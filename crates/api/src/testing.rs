@@ -10,8 +10,8 @@ use futures_util::future::BoxFuture;
 use lograft_actor::NodeHandle;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::testing::CLUSTER;
-use lograft_node::budget::Budget;
-use lograft_node::buffer_sizes::BufferSizes;
+use lograft_node::space::budget::Budget;
+use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_node::{Header, MemberStatus};
 use lograft_proto::v1;
 use lograft_service::{

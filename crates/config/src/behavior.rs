@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use lograft_node::limits::KIB;
-use lograft_node::settings::{AutoCompaction, LeaderSettings, LogSettings};
+use lograft_node::config::limits::KIB;
+use lograft_node::config::settings::{AutoCompaction, LeaderSettings, LogSettings};
 use lograft_types::api_settings::{AuthSettings, EtcdApiSettings};
 
 use super::error::ConfigError;

@@ -18,8 +18,8 @@ mod values;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use lograft_node::limits::MIB;
-use lograft_node::settings::PermissionRules;
+use lograft_node::config::limits::MIB;
+use lograft_node::config::settings::PermissionRules;
 use lograft_storage::etcd_layout::Database;
 use lograft_storage::{Directory, ETCD_SNAP_DIR, MEMBER_DIR};
 

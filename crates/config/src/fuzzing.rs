@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use lograft_kv::Command;
-use lograft_node::limits::{LARGEST_COMMAND_BYTES, Limits, MAX_PEER_MESSAGE_BYTES};
+use lograft_node::config::limits::{LARGEST_COMMAND_BYTES, Limits, MAX_PEER_MESSAGE_BYTES};
 
 use super::settings::Kind;
 use super::{ConfigError, HttpUrl, Layers, SETTINGS, ServerConfig, StoredIdentity, render};

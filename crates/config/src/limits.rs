@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use lograft_node::budget::MIN_MEMORY_LIMIT_BYTES;
-use lograft_node::limits::{KIB, LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES, Limits, MIB};
+use lograft_node::config::limits::{KIB, LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES, Limits, MIB};
+use lograft_node::space::budget::MIN_MEMORY_LIMIT_BYTES;
 
 use super::error::ConfigError;
 use super::layers::Layers;

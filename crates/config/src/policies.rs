@@ -1,7 +1,7 @@
 //! The behaviors that no flag selects, and in which `lograft etcd` differs from `lograft serve`.
 //!
 //! Each is named for its effect, and none implies another. Code outside this crate never asks which command has started
-//! the node. The policies of lower layers are among [`lograft_node::settings`] and [`lograft_types::api_settings`].
+//! the node. The policies of lower layers are among [`lograft_node::config::settings`] and [`lograft_types::api_settings`].
 
 /// Behaviors of a node that no flag selects. The default is that of `lograft serve`.
 #[derive(Clone, Copy, Debug, Default)]

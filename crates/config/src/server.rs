@@ -8,10 +8,10 @@ use std::time::Duration;
 use humantime::format_duration;
 
 use lograft_node::Tuning;
-use lograft_node::budget::Budget;
-use lograft_node::buffer_sizes::BufferSizes;
-use lograft_node::limits::Limits;
-use lograft_node::settings::{LeaderSettings, LogSettings};
+use lograft_node::config::limits::Limits;
+use lograft_node::config::settings::{LeaderSettings, LogSettings};
+use lograft_node::space::budget::Budget;
+use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_storage::{Directory, LogOptions};
 use lograft_types::api_settings::{AuthSettings, EtcdApiSettings, ProbeSettings};
 use lograft_types::uploads::BackupUrl;

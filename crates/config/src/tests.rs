@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use proptest::prelude::*;
 
 use super::*;
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
 use lograft_types::{ClusterId, Identity, NodeId};
 
 const FILE: &str = "/etc/lograft.toml";

@@ -13,7 +13,7 @@ use futures_util::{StreamExt, stream};
 use lograft_actor::memory::used_bytes;
 use lograft_actor::tasks::blocking;
 use lograft_kv::{BlockCheck, Rebuild, RebuildError, StateMemory, Store, StoreBlock, StoreCheck, time_of};
-use lograft_node::budget::{Budget, Pressure};
+use lograft_node::space::budget::{Budget, Pressure};
 use lograft_os::host::is_simulated;
 use lograft_types::level::{self, TooOld};
 use lograft_types::{Entry, EntryId, LogIndex, Revision, Term};

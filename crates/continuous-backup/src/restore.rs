@@ -1,7 +1,7 @@
 //! Restores a point, and verifies a series. If several series or several moments fit a request, it fails and lists them.
 
 use lograft_kv::Rebuild;
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 use lograft_types::{LogIndex, Revision};
 
 use crate::Error;

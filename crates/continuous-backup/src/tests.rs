@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, UNIX_EPOCH};
 
 use lograft_kv::{Command, Store, with_time};
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 use lograft_types::uploads::BackupUrl;
 use lograft_types::{ClusterId, Entry, EntryId, EntryKind, LogIndex, Revision, Term};
 

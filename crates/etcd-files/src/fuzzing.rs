@@ -4,7 +4,7 @@ use std::io;
 
 use lograft_kv::{KeyRange, Store, StoreBlock};
 use lograft_node::Limits;
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 use lograft_os::ReadFile;
 use prost::Message;
 

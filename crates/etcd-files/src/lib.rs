@@ -31,7 +31,7 @@ use std::path::Path;
 
 use lograft_kv::{PermissionRules, Store};
 use lograft_node::Limits;
-use lograft_node::budget::{Budget, OutOfMemory};
+use lograft_node::space::budget::{Budget, OutOfMemory};
 use lograft_os::{HostOs, Os, ReadFile};
 use lograft_types::{EntryId, LogIndex, Revision, Term};
 

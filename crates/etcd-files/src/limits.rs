@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use lograft_kv::{Import, Key, MAX_LEASE_KEYS, VersionedValue};
 use lograft_node::Limits;
-use lograft_node::limits::{LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES};
+use lograft_node::config::limits::{LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES};
 use lograft_types::{LeaseId, quote};
 
 use super::EtcdError;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use lograft_kv::{MIN_RECENT_HISTORY_BYTES, StateMemory, Store, Usage};
 use lograft_node::Limits;
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 use lograft_os::{HostOs, Os, ReadFile};
 use lograft_proto::etcd::etcdserverpb::AlarmType;
 use lograft_types::{EntryId, Identity, Revision, Term};

@@ -5,8 +5,8 @@ mod memory;
 use std::collections::{BTreeMap, BTreeSet};
 
 use lograft_kv::{Import, ImportedChange, Key, Lease, MAX_TOUCHED_KEYS, StoredValue, User, VersionedValue};
-use lograft_node::budget::Budget;
-use lograft_node::limits::{LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES};
+use lograft_node::config::limits::{LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES};
+use lograft_node::space::budget::Budget;
 use lograft_os::ReadFile;
 use lograft_proto::etcd::authpb;
 use lograft_proto::etcd::etcdserverpb::AlarmMember;

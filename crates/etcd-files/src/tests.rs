@@ -5,8 +5,8 @@
 use std::fs;
 
 use lograft_kv::MAX_LEASE_KEYS;
-use lograft_node::budget::Budget;
-use lograft_node::limits::LARGEST_KEY_BYTES;
+use lograft_node::config::limits::LARGEST_KEY_BYTES;
+use lograft_node::space::budget::Budget;
 use lograft_proto::etcd::mvccpb::KeyValue;
 use lograft_types::LeaseId;
 use prost::Message;

@@ -16,7 +16,7 @@ use lograft_storage::snapshot::SnapshotId;
 use lograft_types::{Entry, EntryId, EntryKind, LeaseId, LogIndex, mark};
 
 use crate::cache::EntryCache;
-use crate::halt::HaltReason;
+use crate::health::halt::HaltReason;
 
 /// The number of entries whose keys are prefetched together.
 ///

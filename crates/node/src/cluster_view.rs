@@ -5,8 +5,8 @@ use lograft_storage::LogOutline;
 use lograft_types::{ConfiguredMember, EntryId, LogIndex, Membership, NodeId};
 
 use crate::config::NodeConfig;
-use crate::memberships::Memberships;
-use crate::peers::Peers;
+use crate::membership::configurations::Memberships;
+use crate::peers::handshakes::Peers;
 
 /// Read-only access to the settings, the Raft core, the memberships and the peers.
 #[derive(Clone, Copy, Debug)]

@@ -1,17 +1,21 @@
 //! A node's settings, and its initial state from the newest snapshot.
 
+pub mod limits;
+pub mod settings;
+pub(crate) mod tuning;
+
 use lograft_kv::Store;
 use lograft_raft as raft;
 use lograft_storage::LogOutline;
 use lograft_storage::incidents::Incidents;
 use lograft_types::{EntryId, Identity, LogIndex, Member, Membership, level};
 
-use crate::budget::Budget;
-use crate::buffer_sizes::BufferSizes;
-use crate::limits::Limits;
-use crate::settings::{LeaderSettings, LogSettings};
-use crate::snapshot_file::SnapshotInfo;
-use crate::tuning::Tuning;
+use crate::config::limits::Limits;
+use crate::config::settings::{LeaderSettings, LogSettings};
+use crate::config::tuning::Tuning;
+use crate::snapshots::file::SnapshotInfo;
+use crate::space::budget::Budget;
+use crate::space::buffer_sizes::BufferSizes;
 
 /// The shortest timeout of the failure detector.
 ///

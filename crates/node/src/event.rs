@@ -11,14 +11,14 @@ use lograft_types::{
 };
 
 use crate::applier::{AppliedEntry, Load, LongEntry};
-use crate::budget::{Budget, OutOfMemory};
-use crate::halt::HaltReason;
-use crate::peer::{Envelope, PeerMessage, PeerRequest, PeerResponse};
-use crate::peers::{HandshakeInfo, Process};
-use crate::request::{ClientRequest, ClientResponse, ClientToken, LeaseTime, RequestError};
-use crate::snapshot_file::SnapshotInfo;
+use crate::health::halt::HaltReason;
+use crate::peers::handshakes::{HandshakeInfo, Process};
+use crate::peers::messages::{Envelope, PeerMessage, PeerRequest, PeerResponse};
+use crate::peers::stale_directory::DiskWatermark;
+use crate::requests::{ClientRequest, ClientResponse, ClientToken, LeaseTime, RequestError};
+use crate::snapshots::file::SnapshotInfo;
 use crate::snapshots::{SnapshotOrder, Transfer};
-use crate::stale_directory::DiskWatermark;
+use crate::space::budget::{Budget, OutOfMemory};
 
 /// Identifies a request that a peer has forwarded to this node. The code that drives the node assigns each token, and
 /// must never reuse one.

@@ -30,9 +30,9 @@ use lograft_types::{LeaseId, LogIndex, Term, mark};
 
 use crate::applier::{AppliedCommand, Applier};
 use crate::config::NodeConfig;
-use crate::pending::Pending;
-use crate::request::LeaseTime;
-use crate::tuning::Tuning;
+use crate::config::tuning::Tuning;
+use crate::requests::LeaseTime;
+use crate::requests::pending::Pending;
 
 /// The most leases that one tick revokes, and the most deadlines in one checkpoint. The rest wait for the next tick.
 ///

@@ -40,38 +40,39 @@ use step::StepPayloads;
 
 use crate::applier::Applier;
 use crate::cache::EntryCache;
-use crate::commit_monitor::CommitMonitor;
-use crate::comparison::Comparison;
 use crate::config::{NodeConfig, StartState};
-use crate::credit::LogCredit;
-use crate::disk_reserve::DiskReserve;
-use crate::dismissal::Dismissal;
 use crate::event::{Effects, Event, ForwardId};
-use crate::failure::refuse;
-use crate::failure_detector::{FailureDetector, MAX_COALESCED_TICKS};
-use crate::forwarding::Forwarding;
-use crate::halt::HaltReason;
-use crate::handover::Eligibility;
-use crate::history_trimmer::HistoryTrimmer;
-use crate::lag_monitor::{LagMonitor, MAX_WAIT_WHILE_LAGGING_MS};
+use crate::health::commit_monitor::CommitMonitor;
+use crate::health::halt::HaltReason;
+use crate::health::lag_monitor::{LagMonitor, MAX_WAIT_WHILE_LAGGING_MS};
+use crate::health::operator_log::OperatorLog;
+use crate::health::readiness::Vote;
+use crate::health::state_hashes::Comparison;
+use crate::health::status::{is_pinned, member_status};
+use crate::leadership::failure_detector::{FailureDetector, MAX_COALESCED_TICKS};
+use crate::leadership::handover::Eligibility;
+use crate::leadership::priorities::Priorities;
 use crate::leases::LeaseClock;
-use crate::log_history::{AnnouncedLog, Yielding};
-use crate::memberships::Memberships;
-use crate::memory_monitor::MemoryMonitor;
-use crate::operator_log::OperatorLog;
-use crate::peer::Refusal;
-use crate::peers::{HandshakeInfo, Peers};
-use crate::pending::Pending;
-use crate::priorities::Priorities;
-use crate::readiness::Vote;
-use crate::reconfiguration::Reconfiguration;
-use crate::rejoin::Rejoins;
-use crate::request::{ClientToken, Header, MemberStatus, Status};
+use crate::membership::configurations::Memberships;
+use crate::membership::reconfiguration::Reconfiguration;
+use crate::membership::rejoin::Rejoins;
+use crate::membership::upgrade::FinalizeTimer;
+use crate::peers::dismissal::Dismissal;
+use crate::peers::handshakes::{HandshakeInfo, Peers};
+use crate::peers::identity;
+use crate::peers::log_history::{AnnouncedLog, Yielding};
+use crate::peers::messages::Refusal;
+use crate::peers::stale_directory::DiskWatermark;
+use crate::requests::forwarding::Forwarding;
+use crate::requests::outcome;
+use crate::requests::outcome::refuse;
+use crate::requests::pending::Pending;
+use crate::requests::{ClientToken, Header, MemberStatus, Status};
 use crate::snapshots::Snapshots;
-use crate::stale_directory::DiskWatermark;
-use crate::status::{is_pinned, member_status};
-use crate::upgrade::FinalizeTimer;
-use crate::{failure, identity};
+use crate::space::disk_reserve::DiskReserve;
+use crate::space::history_trimmer::HistoryTrimmer;
+use crate::space::log_credit::LogCredit;
+use crate::space::memory_monitor::MemoryMonitor;
 
 /// One cluster member's Raft core, store and pending requests, without any I/O. See the [crate].
 #[derive(Debug)]
@@ -387,7 +388,7 @@ impl Node {
     pub fn shut_down(&mut self) -> Effects {
         let mut effects = Effects::default();
         for waiter in self.pending.finish_all(|_| true) {
-            refuse(&waiter, failure::shut_down(&waiter), &mut effects);
+            refuse(&waiter, outcome::shut_down(&waiter), &mut effects);
         }
         self.fail_snapshot_requests("the node is shutting down", &mut effects);
         effects

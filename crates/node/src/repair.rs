@@ -27,10 +27,10 @@ use lograft_storage::{Evidence, Log, LogError, LogOptions, LogOutline, Os, Salva
 use lograft_types::{ClusterIdentity, Entry, EntryId, Identity, LogIndex, Member, Membership, NodeId};
 use tracing::warn;
 
-use crate::budget::{OutOfMemory, grown_state};
-use crate::log_history::AnnouncedLog;
-use crate::peer::check_payload;
-use crate::snapshot_file::{LoadError, LoadLimit, SnapshotInfo, load_rebuilding, verify};
+use crate::peers::log_history::AnnouncedLog;
+use crate::peers::messages::check_payload;
+use crate::snapshots::file::{LoadError, LoadLimit, SnapshotInfo, load_rebuilding, verify};
+use crate::space::budget::{OutOfMemory, grown_state};
 
 mod offer;
 mod rounds;

@@ -20,6 +20,9 @@
 //!   of them.
 //! - Every requested transfer ends: the peer responds, or the transfer is reported as failed.
 
+pub(crate) mod encoded;
+pub(crate) mod file;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use lograft_kv::{MIN_OLD_HISTORY_BYTES, Store, StoreLines};
@@ -32,10 +35,10 @@ use tracing::{info, warn};
 use crate::applier::Applier;
 use crate::cluster_view::ClusterView;
 use crate::config::NodeConfig;
-use crate::credit::LogCredit;
-use crate::request::ClientToken;
-use crate::snapshot_file::SnapshotInfo;
-use crate::tuning::Tuning;
+use crate::config::tuning::Tuning;
+use crate::requests::ClientToken;
+use crate::snapshots::file::SnapshotInfo;
+use crate::space::log_credit::LogCredit;
 
 /// The number of snapshots kept. The older one is a fallback in case the newest is unreadable.
 pub const RETAINED_SNAPSHOTS: usize = 2;

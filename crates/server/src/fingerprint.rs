@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lograft_kv::{KeyRange, Store};
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 use lograft_storage::snapshot::SnapshotId;
 use lograft_types::{EntryId, LeaseId, LogIndex, Revision, Term};
 use ring::digest::{SHA256, digest};

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use lograft_kv::{CompareTarget, KeyRange, LockCandidate, Store, TreeEntry, Usage};
-use lograft_node::limits::{MAX_LIST_BYTES, MIB};
+use lograft_node::config::limits::{MAX_LIST_BYTES, MIB};
 use lograft_node::{Consistency, Header};
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Revision};
 

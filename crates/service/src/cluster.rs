@@ -1,6 +1,6 @@
 //! Status, health, membership and leadership.
 //!
-//! A node is healthy if it is [ready](lograft_node::readiness) and accepts writes (has no [`WriteBlocker`]).
+//! A node is healthy if it is [ready](lograft_node::health::readiness) and accepts writes (has no [`WriteBlocker`]).
 //! A node with a full disk or memory stays ready, because it must remain reachable for the reads and deletes that it
 //! still serves.
 
@@ -12,7 +12,7 @@ use lograft_actor::metrics::Stage;
 use lograft_actor::single_flight::SingleFlight;
 use lograft_actor::tasks::blocking;
 use lograft_kv::HistoryStatus;
-use lograft_node::readiness::NotReady;
+use lograft_node::health::readiness::NotReady;
 use lograft_node::{ClientRequest, Header, MemberStatus, RequestError, ResponseBody, Status, WriteBlocker};
 use lograft_os::clock::system_time;
 use lograft_os::file_system::{self, Usage};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use lograft_actor::change_feed::LeaderState;
 use lograft_actor::traces::Trace;
 use lograft_node::RequestError;
-use lograft_node::limits::KIB;
-use lograft_node::readiness::NotReady;
+use lograft_node::config::limits::KIB;
+use lograft_node::health::readiness::NotReady;
 use tokio::time::{Instant, timeout_at};
 
 use crate::admission::{Account, RequestKind, SMALL_REQUEST_BYTES};

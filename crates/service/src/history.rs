@@ -10,7 +10,7 @@ use lograft_kv::{
     ChangePosition, Command, Compacted, HistoryStatus, KeyDiff, KeyRange, KeyValue, Page, PastChange,
     Selection, Store, Usage,
 };
-use lograft_node::limits::{MAX_LIST_BYTES, MIN_HISTORY_BYTES};
+use lograft_node::config::limits::{MAX_LIST_BYTES, MIN_HISTORY_BYTES};
 use lograft_node::{Consistency, Header, WriteBlocker};
 use lograft_os::clock::unix_time_ms;
 use lograft_types::Revision;

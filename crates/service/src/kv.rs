@@ -5,7 +5,7 @@ use lograft_kv::{
     Attachment, Command, Compare, CompareTarget, Effect, KeyRange, KeyValue, MAX_RETURNED_BYTES, Op,
     OpEffect, Operand, Ordering, Page, RequestId, Selection, StoredValue, Txn, TxnEffect,
 };
-use lograft_node::limits::MAX_LIST_BYTES;
+use lograft_node::config::limits::MAX_LIST_BYTES;
 use lograft_node::{ClientRequest, Consistency, ResponseBody};
 use lograft_types::{LeaseId, Reason, Revision};
 

@@ -65,7 +65,7 @@ use std::time::Duration;
 use lograft_actor::NodeHandle;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::tenants::Pool;
-use lograft_node::buffer_sizes::BufferSizes;
+use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_node::{Header, Limits, Tuning};
 pub use lograft_storage::incidents::Incident;
 use lograft_types::api_settings::{AuthSettings, EtcdApiSettings, ProbeSettings};
@@ -120,7 +120,7 @@ struct Parts {
     node: Arc<NodeClient>,
     /// Until when requests wait for the node to catch up.
     start_deadline: Instant,
-    /// See [`lograft_node::readiness::ends_start`].
+    /// See [`lograft_node::health::readiness::ends_start`].
     has_started: AtomicBool,
     authorizer: Authorizer,
     audit: Arc<Audit>,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use lograft_actor::metrics::{Interval, SlowRequest};
 use lograft_actor::tasks::blocking;
 use lograft_kv::KeyRange;
-use lograft_node::cluster_events::{ClusterEvent, EventTracker, Observation};
+use lograft_node::health::cluster_events::{ClusterEvent, EventTracker, Observation};
 use lograft_node::{MemberStatus, Status, WriteBlocker};
 use lograft_os::clock::unix_time_ms;
 use lograft_os::sync::lock;

@@ -7,7 +7,7 @@ use lograft_actor::change_feed::LeaderState;
 use lograft_actor::single_flight::SingleFlight;
 use lograft_actor::{NodeHandle, RequestDetails, RequestOptions};
 use lograft_kv::{Access, CompareTarget, Store};
-use lograft_node::readiness::{NotReady, Quorum};
+use lograft_node::health::readiness::{NotReady, Quorum};
 use lograft_node::{
     ClientRequest, ClientResponse, Consistency, Header, MAX_LAG_MS, RequestError, ResponseBody,
 };

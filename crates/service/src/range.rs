@@ -21,7 +21,7 @@ use lograft_kv::{
     Compacted, KeyRange, KeyValue, Op, OpEffect, Operand, Page, Selection, Sort, Store, Txn, TxnEffect, Usage,
 };
 use lograft_node::Consistency;
-use lograft_node::limits::{KIB, LARGEST_KEY_BYTES, MIB};
+use lograft_node::config::limits::{KIB, LARGEST_KEY_BYTES, MIB};
 use lograft_types::{Reason, Revision};
 
 use crate::admission::Work;

@@ -1,4 +1,4 @@
-//! Gathers the facts for [`lograft_node::readiness`], and holds requests back while the node starts.
+//! Gathers the facts for [`lograft_node::health::readiness`], and holds requests back while the node starts.
 //!
 //! | Until the node has caught up | a watch, or a request that needs a quorum | any other request |
 //! |---|---|---|
@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use lograft_actor::change_feed::LeaderState;
-use lograft_node::readiness::{Facts, NotReady, Quorum, decide, ends_start};
+use lograft_node::health::readiness::{Facts, NotReady, Quorum, decide, ends_start};
 use lograft_node::{RequestError, Status};
 use lograft_types::LogIndex;
 use tokio::time::{Instant, sleep, timeout_at};

@@ -3,7 +3,7 @@
 //! Every other member reports a replacement when it learns of the commit, so the report survives a failure of the
 //! leader. A restarted node continues after its recorded commit index. Only a crash just after a report can repeat it.
 
-use lograft_node::cluster_events::ClusterEvent;
+use lograft_node::health::cluster_events::ClusterEvent;
 use lograft_types::{ConfiguredMember, LogIndex, Membership};
 use tokio::sync::watch;
 use tracing::warn;

@@ -12,7 +12,7 @@ use lograft_actor::change_feed::LeaderState;
 use lograft_actor::tasks::spawn;
 use lograft_kv::KeyRange;
 use lograft_node::RequestError;
-use lograft_node::readiness::NotReady;
+use lograft_node::health::readiness::NotReady;
 use lograft_os::sync::lock;
 use lograft_types::Reason;
 use tokio::task::AbortHandle;

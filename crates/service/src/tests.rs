@@ -21,8 +21,8 @@ use lograft_kv::{
     AccessChange, Attachment, Change, Command, EventFilter, KeyPermission, KeyRange, KeyValue, Op, Role,
     Selection, Sort, Txn, UserRef,
 };
-use lograft_node::budget::Budget;
-use lograft_node::limits::MIN_HISTORY_BYTES;
+use lograft_node::config::limits::MIN_HISTORY_BYTES;
+use lograft_node::space::budget::Budget;
 use lograft_node::{ClientRequest, Consistency, Encoded, MemberStatus, RequestError};
 use lograft_types::{LeaseId, Revision};
 use tokio::task::yield_now;

@@ -15,7 +15,7 @@ use lograft_kv::{
     Attachment, Command, Compacted, Compare, CompareTarget, Effect, KeyDiff, KeyRange, Op, OpEffect, Operand,
     Ordering, Privilege, Store, StoredValue, Txn, Usage, Version, VersionedValue,
 };
-use lograft_node::limits::MIB;
+use lograft_node::config::limits::MIB;
 use lograft_node::{Consistency, Header};
 use lograft_types::{LeaseId, Reason, Revision};
 use tokio::time::sleep;

@@ -4,7 +4,7 @@
 //! error that uses the field names of its wire format, and to check a size before the data has arrived.
 
 use lograft_kv::{Attachment, CompareTarget, KeyRange, Op, Operand, RequestId, Selection, Txn};
-use lograft_node::limits::{LARGEST_VALUE_BYTES, Limits, MAX_LIST_BYTES, MAX_LIST_KEYS};
+use lograft_node::config::limits::{LARGEST_VALUE_BYTES, Limits, MAX_LIST_BYTES, MAX_LIST_KEYS};
 use lograft_types::{LeaseId, MAX_PRIORITY, MemberChange, Reason, check_name, check_peer_urls};
 
 use crate::{Error, MAX_QUOTED_BYTES, quote};

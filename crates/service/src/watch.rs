@@ -15,7 +15,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_actor::change_feed::{ChangeFeed, FeedError, Subscription, WakeGroup};
 use lograft_kv::{Change, ChangeBatch, EventFilter, HistoryRead, KeyRange, Position, Watcher};
 use lograft_node::Header;
-use lograft_node::limits::KIB;
+use lograft_node::config::limits::KIB;
 use lograft_types::{Reason, Revision};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout_at};

@@ -13,7 +13,7 @@ use super::bootstrap::other_cluster;
 use crate::cli::command_line::{Cli, CliCommand, ClusterArgs};
 use lograft_client::TlsFiles;
 use lograft_config::{CONFIG_FILE_SETTING, Layers, SETTINGS, ServerConfig, env_name};
-use lograft_node::budget::{Budget, MIN_MEMORY_LIMIT_BYTES};
+use lograft_node::space::budget::{Budget, MIN_MEMORY_LIMIT_BYTES};
 use lograft_storage::Directory;
 use lograft_types::{LogIndex, Member};
 

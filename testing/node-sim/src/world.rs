@@ -32,9 +32,9 @@ use super::{Summary, Violation, ensure};
 use agenda::{Append, Exchange, Sender, SimEvent};
 use files::Flight;
 use lograft_fuzzing::chance::Chance;
-use lograft_node::budget::Budget;
-use lograft_node::buffer_sizes::BufferSizes;
-use lograft_node::settings::{LeaderSettings, LogSettings};
+use lograft_node::config::settings::{LeaderSettings, LogSettings};
+use lograft_node::space::budget::Budget;
+use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_node::{
     ClientRequest, ClientToken, Envelope, Event, ForwardFailure, ForwardToken, HaltReason, NodeConfig,
     RoleName,

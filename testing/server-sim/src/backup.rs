@@ -15,7 +15,7 @@ use lograft_continuous_backup::keys::Keys;
 use lograft_continuous_backup::{Catalog, Error, Gap, Goal, OnMismatch, State, restore};
 use lograft_fuzzing::chance::Chance;
 use lograft_kv::KeyRange;
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 use lograft_os::clock::unix_time_ms;
 use lograft_types::Revision;
 

@@ -13,7 +13,7 @@ use lograft_config::{Layers, ServerConfig};
 use lograft_fuzzing::chance::Chance;
 use lograft_kv::Command;
 use lograft_mem_os::MemOs;
-use lograft_node::settings::LogSettings;
+use lograft_node::config::settings::LogSettings;
 use lograft_node::{ClientRequest, HaltReason, RoleName, Status, Tuning};
 use lograft_server::server::{KeptLock, Server, StartError, serve_observed};
 use lograft_storage::{Directory, LOCK_FILE};

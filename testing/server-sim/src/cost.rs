@@ -9,7 +9,7 @@ use clap::ValueEnum;
 use futures_util::future::join_all;
 use lograft_client::RawClient;
 use lograft_node::Tuning;
-use lograft_node::settings::LogSettings;
+use lograft_node::config::settings::LogSettings;
 use tracing::Level;
 
 use crate::cluster::{Cluster, NETWORK};

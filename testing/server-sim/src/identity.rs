@@ -22,7 +22,7 @@ use lograft_client::v1::member_change::Change;
 use lograft_continuous_backup::keys::Keys;
 use lograft_fuzzing::chance::Chance;
 use lograft_kv::KeyRange;
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 use lograft_server::data_dir::recover::Recovery;
 use lograft_server::data_dir::restore::restore;
 use lograft_types::Revision;

@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use lograft_client::{Options, RawClient};
 use lograft_fuzzing::chance::Chance;
-use lograft_node::settings::LogSettings;
+use lograft_node::config::settings::LogSettings;
 use lograft_node::{RoleName, Tuning};
 use lograft_types::Term;
 

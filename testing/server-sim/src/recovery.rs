@@ -9,7 +9,7 @@ use std::time::Duration;
 use lograft_actor::snapshot_files::drive;
 use lograft_fuzzing::chance::Chance;
 use lograft_kv::{Import, KeyRange, Store};
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 use lograft_os::{HostOs, Os};
 use lograft_server::data_dir::recover::Recovery;
 use lograft_storage::Directory;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use lograft_node::budget::{Budget, Pressure};
+use lograft_node::space::budget::{Budget, Pressure};
 use lograft_os::sync::lock;
 use tokio::sync::oneshot;
 use tracing::warn;

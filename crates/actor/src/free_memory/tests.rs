@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lograft_node::budget::Pressure;
+use lograft_node::space::budget::Pressure;
 use tokio::time::Instant;
 
 use super::*;

@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{Request, StatusCode};
 use futures_util::StreamExt;
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
 use lograft_service::Reason;
 use serde_json::Value;
 use tokio::time::timeout;

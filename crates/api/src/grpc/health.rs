@@ -1,6 +1,6 @@
 //! `grpc.health.v1`: whether a node is serving.
 //!
-//! A service that needs a quorum is SERVING while the node is [ready](lograft_node::readiness).
+//! A service that needs a quorum is SERVING while the node is [ready](lograft_node::health::readiness).
 //!
 //! The others, such as the peer service, are SERVING while the node's actor responds: they are needed most when there is
 //! no leader. The empty service name stands for the port's main service (Kv or Raft), so a load balancer's default check

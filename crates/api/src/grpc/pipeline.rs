@@ -23,7 +23,7 @@ use futures_util::{FutureExt, StreamExt};
 use lograft_actor::refusals::Refused;
 use lograft_actor::tasks::spawn;
 use lograft_actor::tenants::PoolPermit;
-use lograft_node::limits::{KIB, MIB};
+use lograft_node::config::limits::{KIB, MIB};
 use lograft_proto::pipeline::{MAX_REQUEST_BYTES, Operation, Payload, Request};
 use lograft_proto::v1;
 use lograft_proto::v1::pipeline_result::Response;

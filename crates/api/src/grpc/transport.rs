@@ -14,7 +14,7 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use lograft_actor::tasks::spawn;
 use lograft_actor::tenants::PoolPermit;
-use lograft_node::limits::{KIB, Limits};
+use lograft_node::config::limits::{KIB, Limits};
 use lograft_service::{Error, Reason};
 use prost::Message;
 use tokio::sync::{mpsc, watch};

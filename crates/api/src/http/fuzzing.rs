@@ -3,7 +3,7 @@
 use axum::body::Body;
 use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri};
-use lograft_node::limits::{Limits, MIB};
+use lograft_node::config::limits::{Limits, MIB};
 use tokio_stream::StreamExt;
 
 use super::keys::PREFIX;

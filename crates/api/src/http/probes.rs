@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::query::Query;
 use super::{operations, respond};
 use lograft_diagnosis::{Finding, Grade, Health, Inquiry, diagnose, leader};
-use lograft_node::readiness::NotReady;
+use lograft_node::health::readiness::NotReady;
 use lograft_node::{Status, WriteBlocker};
 use lograft_proto::v1;
 use lograft_service::{Error, Reason, quote};
@@ -96,7 +96,7 @@ enum Check {
     Alive,
     /// The node serves from its own state.
     SerializableRead,
-    /// See [`lograft_node::readiness`].
+    /// See [`lograft_node::health::readiness`].
     Ready,
     /// The node is ready, and accepts writes.
     Write,

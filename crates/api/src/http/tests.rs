@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::http::header::{ALLOW, CONTENT_TYPE};
 use axum::http::{Request, Response};
 use lograft_actor::testing::Script;
-use lograft_node::limits::MIB;
+use lograft_node::config::limits::MIB;
 use lograft_node::{ClientRequest, Consistency, RequestError};
 use lograft_service::Reason;
 use lograft_types::{LogIndex, MemberChange, NodeId};

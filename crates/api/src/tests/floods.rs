@@ -9,7 +9,7 @@ use axum::http::{self, Request, Version};
 use bytes::Bytes;
 use flate2::write::GzEncoder;
 use futures_util::{FutureExt, stream};
-use lograft_node::limits::{KIB, MIB};
+use lograft_node::config::limits::{KIB, MIB};
 use lograft_proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request};
 use prost::Message;
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lograft_kv::{Op, Txn};
 use lograft_node::Consistency;
-use lograft_node::limits::{LARGEST_VALUE_BYTES, MAX_LIST_BYTES};
+use lograft_node::config::limits::{LARGEST_VALUE_BYTES, MAX_LIST_BYTES};
 use lograft_proto::json::parse_txn;
 
 use super::*;

@@ -5,7 +5,7 @@ use futures_util::FutureExt;
 use lograft_actor::tenants::Tenant;
 use lograft_kv::{EventFilter, KeyRange, Position, Watcher};
 use lograft_node::Tuning;
-use lograft_node::limits::MIB;
+use lograft_node::config::limits::MIB;
 
 use super::*;
 

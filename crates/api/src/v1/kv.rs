@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lograft_kv::{Attachment, KeyRange, KeyValue, Page, Revisions, Selection, Sort};
 use lograft_node::Limits;
-use lograft_node::limits::MAX_LIST_BYTES;
+use lograft_node::config::limits::MAX_LIST_BYTES;
 use lograft_proto::{TTL_GUARD_LEASE, v1};
 use lograft_service::{DeleteRange, Error, Reply, WriteOptions};
 use lograft_types::{LeaseId, Revision};

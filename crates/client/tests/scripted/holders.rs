@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout};
 use super::client;
 use lograft_client::{Client, Error, Lock, Options, RawClient};
 use lograft_kv::Command;
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
 use lograft_node::{ClientRequest, RequestError};
 use lograft_proto::v1;
 use lograft_server::scripted_node::Port;

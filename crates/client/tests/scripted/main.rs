@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use lograft_client::{Cause, Error, Options, RawClient, Reason};
 use lograft_kv::{Command, RequestId};
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
 use lograft_node::{ClientRequest, RequestError};
 use lograft_proto::v1;
 use lograft_server::scripted_node::{CLUSTER, Port};

@@ -8,7 +8,7 @@ use futures_util::future::{join_all, try_join, try_join_all};
 use lograft_client::{Client, Error, Options, Outcome, RawClient, v1};
 use lograft_harness::balancer::Balancer;
 use lograft_node::RequestError;
-use lograft_node::limits::{Limits, MIB};
+use lograft_node::config::limits::{Limits, MIB};
 use lograft_proto::pipeline::MAX_OPERATIONS;
 use lograft_server::scripted_node::Port;
 use tokio::net::{TcpListener, TcpStream};

@@ -1,7 +1,7 @@
 //! Tests of reads and undos that continue after their node has lagged or failed.
 
 use lograft_client::{Outcome, Reason, v1};
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
 use lograft_node::{ClientRequest, Consistency, RequestError};
 use lograft_server::scripted_node::Port;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use lograft_client::v1::change_auth_request::Change;
 use lograft_client::{Client, Error, Level, token, v1};
 use lograft_harness::balancer::Balancer;
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
 use lograft_server::scripted_node::Port;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 

@@ -1,6 +1,6 @@
 use std::path::Path;
 
-use lograft_node::settings::AutoCompaction;
+use lograft_node::config::settings::AutoCompaction;
 
 use super::*;
 

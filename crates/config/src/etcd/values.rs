@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
-use lograft_node::settings::AutoCompaction;
+use lograft_node::config::settings::AutoCompaction;
 use lograft_types::LARGEST_VALUE_BYTES;
 
 use crate::server::LEVELS;

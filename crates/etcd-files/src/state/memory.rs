@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use lograft_kv::{ImportedChange, StateMemory, StoredValue, Usage, VersionedValue};
-use lograft_node::budget::{Budget, OutOfMemory};
+use lograft_node::space::budget::{Budget, OutOfMemory};
 use lograft_types::LeaseId;
 
 /// What a store counts for a lease, roughly.

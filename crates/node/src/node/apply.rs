@@ -8,10 +8,10 @@ use lograft_types::{Entry, EntryId, EntryKind, mark};
 use super::Node;
 use super::step::StepPayloads;
 use crate::applier::{AppliedCommand, AppliedEntry, Progress};
-use crate::budget::OutOfMemory;
 use crate::cache;
 use crate::event::Effects;
-use crate::halt::HaltReason;
+use crate::health::halt::HaltReason;
+use crate::space::budget::OutOfMemory;
 
 /// The maximum number of keys that one pass of the event loop processes. The limit applies separately to the keys
 /// listed by reads and to the keys changed or compared by writes.

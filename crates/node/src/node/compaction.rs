@@ -7,10 +7,10 @@ use lograft_types::{LogIndex, NodeId, Term};
 use super::Node;
 use super::step::StepPayloads;
 use crate::event::Effects;
-use crate::history_trimmer::Trigger;
-use crate::request::{ClientToken, RequestError, ResponseBody};
-use crate::snapshot_file::SnapshotInfo;
+use crate::requests::{ClientToken, RequestError, ResponseBody};
+use crate::snapshots::file::SnapshotInfo;
 use crate::snapshots::snapshot_header;
+use crate::space::history_trimmer::Trigger;
 
 impl Node {
     /// Serves snapshot requests, starts writing a snapshot if one is due, compacts the log, and prunes old snapshots.

@@ -13,16 +13,16 @@ use lograft_types::{EntryId, EntryKind, MemberChange, Membership, mark};
 
 use super::Node;
 use super::step::StepPayloads;
-use crate::credit;
-use crate::credit::Admission;
-use crate::disk_reserve::{Candidate, DiskReserve};
 use crate::event::{Effects, ForwardFailure, ForwardRequest, ForwardToken};
-use crate::memberships::names;
-use crate::pending::{Kind, Operation, Read, RequestSource};
-use crate::quota::{exceeds_quota, is_quota_reached};
-use crate::request::{ClientRequest, ClientToken, Consistency, RequestError, ResponseBody};
-use crate::upgrade;
-use crate::write_blocker::WriteBlocker;
+use crate::membership::configurations::names;
+use crate::membership::upgrade;
+use crate::requests::pending::{Kind, Operation, Read, RequestSource};
+use crate::requests::write_blocker::WriteBlocker;
+use crate::requests::{ClientRequest, ClientToken, Consistency, RequestError, ResponseBody};
+use crate::space::disk_reserve::{Candidate, DiskReserve};
+use crate::space::log_credit;
+use crate::space::log_credit::Admission;
+use crate::space::quota::{exceeds_quota, is_quota_reached};
 
 /// The maximum number of ReadIndex rounds (leadership confirmations) in flight. No round completes until the leader has
 /// committed an entry of its own term, so rounds can pile up even after their reads have timed out.
@@ -257,7 +257,7 @@ impl Node {
                 continue;
             }
             let payload = self.entry_payload(payload.clone(), &payloads);
-            let cost = credit::cost(EntryKind::Normal, &payload);
+            let cost = log_credit::cost(EntryKind::Normal, &payload);
             let is_free = takes_commands && self.credit.leaves_the_reserve(cost, left_bytes);
             let delete =
                 if is_free { None } else { Command::decode(&payload).ok().filter(Command::only_deletes) };
@@ -329,7 +329,7 @@ impl Node {
         let mut payloads = Vec::new();
         for command in commands {
             let payload = self.entry_payload(command.encode(), &payloads);
-            let cost = credit::cost(EntryKind::Normal, &payload);
+            let cost = log_credit::cost(EntryKind::Normal, &payload);
             // Three kinds of commands are allowed on a full disk:
             // - Deletes and lease revocations, which free space.
             // - The commands that complete a restore or an upgrade, which occur only once.

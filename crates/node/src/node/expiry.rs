@@ -8,9 +8,9 @@ use lograft_types::LogIndex;
 
 use super::Node;
 use crate::event::{Effects, ForwardResponse};
-use crate::history_trimmer::Trigger;
 use crate::leases::LeaseAnswer;
-use crate::pending::{Operation, RequestSource, WaiterId};
+use crate::requests::pending::{Operation, RequestSource, WaiterId};
+use crate::space::history_trimmer::Trigger;
 
 impl Node {
     /// Advances the lease clock, revokes the expired leases, and proposes a checkpoint if one is due.

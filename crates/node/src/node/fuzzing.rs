@@ -23,7 +23,7 @@ use lograft_types::{
 };
 
 use super::*;
-use crate::settings::LogSettings;
+use crate::config::settings::LogSettings;
 use crate::*;
 
 mod checks;
@@ -565,7 +565,7 @@ fn peer(choices: &mut Unstructured<'_>) -> NodeId {
 
 /// Generates a measurement of this node's memory or a peer's report, or else a connection or a refused message.
 fn memory(shape: u8) -> Event {
-    let budget = budget::Budget { limit_bytes: 100 << 20, ..Default::default() };
+    let budget = space::budget::Budget { limit_bytes: 100 << 20, ..Default::default() };
     let sizes = [0, 1, u64::MAX];
     match usize::from(shape) {
         shape @ 1..=4 => Event::Memory { budget, used_bytes: [0, 85 << 20, 90 << 20, u64::MAX][shape - 1] },

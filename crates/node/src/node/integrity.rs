@@ -8,11 +8,11 @@ use lograft_storage::snapshot::SnapshotId;
 use lograft_types::LogIndex;
 
 use super::Node;
-use crate::comparison::Verdict;
 use crate::event::Effects;
-use crate::halt::HaltReason;
-use crate::identity;
-use crate::peer::Envelope;
+use crate::health::halt::HaltReason;
+use crate::health::state_hashes::Verdict;
+use crate::peers::identity;
+use crate::peers::messages::Envelope;
 use crate::repair::Offer;
 
 impl Node {

@@ -8,17 +8,21 @@ use lograft_types::{EntryId, LogIndex, MemberChange, Membership, NodeId, level, 
 
 use super::Node;
 use super::step::StepPayloads;
-use crate::credit::Admission;
-use crate::disk_probe::{ChangeCause, DiskProbe, ProbeResult};
-use crate::dismissal::{self, Dismissal};
 use crate::event::{Effects, ForwardResponse};
-use crate::halt::HaltReason;
-use crate::memberships::configuration;
-use crate::pending::{Kind, Operation, Stage, WaiterId};
-use crate::reconfiguration::Plan;
-use crate::rejoin::Replacement;
-use crate::request::RequestError;
-use crate::{client_urls, handover, identity, operator_log, permission_rules, reconfiguration};
+use crate::health::halt::HaltReason;
+use crate::health::operator_log;
+use crate::leadership::handover;
+use crate::membership::configurations::configuration;
+use crate::membership::disk_probe::{ChangeCause, DiskProbe, ProbeResult};
+use crate::membership::reconfiguration::Plan;
+use crate::membership::rejoin::Replacement;
+use crate::membership::{client_urls, permission_rules, reconfiguration};
+use crate::peers::dismissal;
+use crate::peers::dismissal::Dismissal;
+use crate::peers::identity;
+use crate::requests::RequestError;
+use crate::requests::pending::{Kind, Operation, Stage, WaiterId};
+use crate::space::log_credit::Admission;
 
 impl Node {
     /// On a leader: appends the cluster's first configuration, or the final one after a joint configuration, if due.
@@ -71,7 +75,7 @@ impl Node {
         }
     }
 
-    /// Called every tick: replaces a member that has started with an empty directory. See [`crate::rejoin`].
+    /// Called every tick: replaces a member that has started with an empty directory. See [`crate::membership::rejoin`].
     pub(super) fn replace_emptied_members(&mut self, effects: &mut Effects) {
         let due = self.rejoins.tick(view!(self), self.wall_clock_ms);
         let planned = due

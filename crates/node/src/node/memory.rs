@@ -1,13 +1,13 @@
-//! Acts on the measurements of the [`MemoryMonitor`](crate::memory_monitor::MemoryMonitor).
+//! Acts on the measurements of the [`MemoryMonitor`](crate::space::memory_monitor::MemoryMonitor).
 
 use lograft_kv::{RepackCursor, RepackPause, StateMemory};
 
 use super::Node;
-use crate::budget::{Budget, Pressure, grown_state};
 use crate::event::Effects;
-use crate::halt::HaltReason;
-use crate::identity;
-use crate::peer::Envelope;
+use crate::health::halt::HaltReason;
+use crate::peers::identity;
+use crate::peers::messages::Envelope;
+use crate::space::budget::{Budget, Pressure, grown_state};
 
 impl Node {
     /// How large a state this node can hold; 0 without a limit. Send it to the peers along with [`Effects::hashes`].

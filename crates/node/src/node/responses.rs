@@ -9,10 +9,10 @@ use lograft_types::{EntryId, LogIndex, Revision, mark};
 
 use super::Node;
 use crate::event::{Effects, ForwardFailure, ForwardId, ForwardResponse};
-use crate::failure::{may_have_an_effect, refuse, timed_out, unknown_outcome};
-use crate::forwarding::Reply;
-use crate::pending::{Kind, Operation, Read, RequestSource, WaiterId};
-use crate::request::{ClientResponse, Header, RequestError, ResponseBody};
+use crate::requests::forwarding::Reply;
+use crate::requests::outcome::{may_have_an_effect, refuse, timed_out, unknown_outcome};
+use crate::requests::pending::{Kind, Operation, Read, RequestSource, WaiterId};
+use crate::requests::{ClientResponse, Header, RequestError, ResponseBody};
 
 impl Node {
     /// Responds to the request that proposed the applied entry `id`. A request that proposed a different entry at the

@@ -7,13 +7,16 @@ use lograft_types::{Entry, EntryId, EntryKind, LogWrite, Membership, NodeId, mar
 
 use super::Node;
 use crate::event::Effects;
-use crate::halt::HaltReason;
-use crate::memberships::configuration;
-use crate::peer::{Envelope, InstallRequest, Payloads, PeerMessage, PeerRequest, PeerResponse, Refusal};
-use crate::peers::HandshakeInfo;
-use crate::snapshot_file::SnapshotInfo;
-use crate::stale_directory::DiskWatermark;
-use crate::{identity, log_history, operator_log, peer, stale_directory};
+use crate::health::halt::HaltReason;
+use crate::health::operator_log;
+use crate::membership::configurations::configuration;
+use crate::peers::handshakes::HandshakeInfo;
+use crate::peers::messages::{
+    Envelope, InstallRequest, Payloads, PeerMessage, PeerRequest, PeerResponse, Refusal,
+};
+use crate::peers::stale_directory::DiskWatermark;
+use crate::peers::{identity, log_history, messages, stale_directory};
+use crate::snapshots::file::SnapshotInfo;
 
 /// The payloads that accompany an input to the Raft core. The core handles only the sizes of payloads, so the node uses
 /// this data to build the log entries that the core appends.
@@ -267,7 +270,7 @@ impl Node {
     ) {
         let from = envelope.from;
         let fits =
-            identity::check_sender(view!(self), &envelope).and_then(|()| peer::check_response(&response));
+            identity::check_sender(view!(self), &envelope).and_then(|()| messages::check_response(&response));
         let transfer_result = match &response {
             raft::Response::InstallSnapshot(answer) => Some((answer.term, answer.installed)),
             raft::Response::AppendEntries(_)

@@ -331,7 +331,7 @@ pub(super) fn recovered(term: u64, entries: &[Entry]) -> RecoveredLog {
         log_start: EntryId::ORIGIN,
         committed: LogIndex::ZERO,
         replay: Vec::new(),
-        entries: entries.iter().map(peer::meta).collect(),
+        entries: entries.iter().map(peers::messages::meta).collect(),
         next_write: WriteSeq::ZERO.next(),
         repaired: None,
     }

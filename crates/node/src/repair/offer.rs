@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 use lograft_storage::{LogReader, Os, ReadError};
 use lograft_types::{Entry, EntryId, LogIndex, Membership, Term};
 
+use crate::config::limits::MIB;
 use crate::event::Event;
-use crate::limits::MIB;
-use crate::snapshot_file::SnapshotInfo;
+use crate::snapshots::file::SnapshotInfo;
 
 /// The most bytes of entries in an offer. A single larger entry is sent alone.
 pub(super) const MAX_OFFER_BYTES: usize = MIB;

@@ -5,7 +5,7 @@ use lograft_mem_os::MemOs;
 use lograft_types::{ClusterId, EntryKind, HardState, LogWrite, Term, WriteSeq};
 
 use super::*;
-use crate::budget::{Budget, LimitSource};
+use crate::space::budget::{Budget, LimitSource};
 
 const TERM: Term = Term::new(1);
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use lograft_config::ConfigError;
-use lograft_node::budget::OutOfMemory;
+use lograft_node::space::budget::OutOfMemory;
 use lograft_node::{LoadError, RepairError};
 use lograft_storage::snapshot::SnapshotError;
 use lograft_storage::{DirectoryError, LogError};

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use lograft_actor::memory::load_limit;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_kv::{Rebuild, Store};
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 use lograft_node::{Encoded, Repair, RepairError};
 use lograft_os::Os as _;
 use lograft_storage::incidents::{IncidentKind, Incidents};
@@ -28,9 +28,9 @@ use lograft_types::{
     ClusterId, ClusterIdentity, EntryId, InitialMember, LogIndex, Member, Membership, level,
 };
 
-use self::inventory::Input as _;
 use super::restore::{Backup, RestoreError, write_directory};
 use super::{name_entries, new_meta};
+use crate::data_dir::recover::inventory::Input as _;
 use crate::fingerprint::{Contents, Verdict, state_id};
 
 /// The subdirectory in which the new files are written before they replace the original ones.

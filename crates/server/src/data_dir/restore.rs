@@ -28,7 +28,7 @@ use lograft_continuous_backup::{Goal, State};
 use lograft_etcd_files::{self as etcd, EtcdError, EtcdFacts, IMPORT_ENTRY};
 use lograft_kv::{Rebuild, Store};
 use lograft_node::LoadError;
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 use lograft_storage::snapshot::{
     self, BackupStamp, Lines, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId,
 };

@@ -14,7 +14,7 @@
 use lograft_actor::memory::load_limit;
 use lograft_actor::snapshot_files::drive;
 use lograft_kv::Rebuild;
-use lograft_node::budget::{Budget, grown_state};
+use lograft_node::space::budget::{Budget, grown_state};
 use lograft_node::{Repair, RepairError, snapshot_lines, snapshot_writer};
 use lograft_storage::snapshot::{self, SnapshotHeader};
 use lograft_storage::{Directory, HostOs, Log, LogOptions, Meta, RecoveredLog};

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use lograft_config::ServerConfig;
 use lograft_etcd_files::EtcdError;
 use lograft_etcd_files::member::{self, MemberData};
-use lograft_node::budget::OutOfMemory;
+use lograft_node::space::budget::OutOfMemory;
 use lograft_os::{Lock, Os as _};
 use lograft_storage::etcd_layout::{self, DATABASE_FILE, Database, WAL_DIR};
 use lograft_storage::{Directory, DirectoryError, DirectoryState, ETCD_SNAP_DIR, FirstState, HostOs, Meta};

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use lograft_continuous_backup::keys::Keys;
 use lograft_etcd_files::{self as etcd, EtcdError, EtcdFacts};
 use lograft_node::Limits;
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 use lograft_storage::inspect::{InspectedRecord, Problem, records};
 use lograft_storage::snapshot::{
     self, BackupStamp, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId, snapshot_path,

@@ -23,7 +23,7 @@ use axum::http::{Request, Response};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use lograft_node::MAX_HANDSHAKE_BYTES;
-use lograft_node::limits::{KIB, MAX_PEER_MESSAGE_BYTES};
+use lograft_node::config::limits::{KIB, MAX_PEER_MESSAGE_BYTES};
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::server::NamedService;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_actor::snapshot_files::{Pace, SnapshotFiles};
 use lograft_actor::tasks::blocking;
-use lograft_node::limits::MIB;
+use lograft_node::config::limits::MIB;
 use lograft_node::{AnnouncedLog, Envelope, Event, HandshakeInfo, Offer, Refusal, check_cluster};
 use lograft_proto::v1;
 use lograft_proto::v1::repair_server::{Repair as RepairApi, RepairServer};

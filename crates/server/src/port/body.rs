@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
-use lograft_node::limits::KIB;
+use lograft_node::config::limits::KIB;
 use lograft_service::{Reservation, ResponsePermit};
 
 use super::usage::{ConnectionUsage, OpenRequest, Unread};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures_util::future::{BoxFuture, select};
 use lograft_actor::free_memory::{FreeMemory, LASTING_FLOOR_BYTES, Tenure};
 use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
-use lograft_node::limits::KIB;
+use lograft_node::config::limits::KIB;
 
 /// The task and the buffers of a connection. Measurements show if it takes more.
 const PLAINTEXT_BYTES: usize = 32 * KIB;

@@ -12,7 +12,7 @@ use axum::http;
 use lograft_actor::NodeHandle;
 use lograft_api::FrontEnd;
 use lograft_api::testing::{config, front_end};
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
 use lograft_service::{Remote, ServiceConfig};
 use lograft_types::ClusterId;
 use tokio::sync::oneshot;

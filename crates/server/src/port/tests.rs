@@ -6,7 +6,7 @@ use axum::http;
 use lograft_actor::RequestOptions;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_kv::{AccessChange, Command, KeyPermission, Role, UserRef};
-use lograft_node::limits::{Limits, MAX_LIST_BYTES, MIB};
+use lograft_node::config::limits::{Limits, MAX_LIST_BYTES, MIB};
 use lograft_node::{ClientRequest, Consistency, RequestError};
 use lograft_service::{Reason, ServiceConfig};
 use lograft_types::{LogIndex, MemberChange, NodeId, token};

@@ -25,7 +25,7 @@ use http_body::Body as _;
 use lograft_api::http::is_foreign;
 use lograft_api::{GatewayInput, Served, Session};
 use lograft_net::Duplex;
-use lograft_node::limits::KIB;
+use lograft_node::config::limits::KIB;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, watch};

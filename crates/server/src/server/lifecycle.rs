@@ -11,13 +11,13 @@
 //! A start skips the phases that its data directory has completed. Only a serving node votes, acknowledges entries or
 //! returns data. In every other phase, liveness probes succeed, and requests [wait briefly](crate::port::starting)
 //! before they fail with the node's status, which names the phase and its progress. A serving node is not
-//! [ready](lograft_node::readiness) before it has caught up and votes.
+//! [ready](lograft_node::health::readiness) before it has caught up and votes.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use lograft_config::ServerConfig;
-use lograft_node::readiness::{NotReady, accepts_clients, ends_start};
+use lograft_node::health::readiness::{NotReady, accepts_clients, ends_start};
 use lograft_service::Service;
 use lograft_storage::{DirectoryState, Meta};
 use tokio::sync::watch;

@@ -1,7 +1,7 @@
 //! Status notifications to systemd (`Type=notify`). Without systemd, they do nothing.
 //!
 //! `READY=1` ends `systemctl start`, after which a rollout takes the next member down. A node sends it once it is
-//! ready, or once it waits only for other members: see [`lograft_node::readiness::ends_start`].
+//! ready, or once it waits only for other members: see [`lograft_node::health::readiness::ends_start`].
 
 use sd_notify::NotifyState;
 use tracing::warn;

@@ -3,7 +3,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 use lograft_client::{Error, Options, RawClient, TlsFiles, v1};
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, SanType};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use lograft_kv::{Compacted, KeyRange, RangeCount, Selection, Store};
-use lograft_node::limits::KIB;
+use lograft_node::config::limits::KIB;
 use lograft_os::sync::lock;
 use lograft_types::Revision;
 

@@ -1,6 +1,6 @@
 //! Admission within a small memory budget.
 
-use lograft_node::budget::{Budget, LimitSource, MIN_MEMORY_LIMIT_BYTES};
+use lograft_node::space::budget::{Budget, LimitSource, MIN_MEMORY_LIMIT_BYTES};
 
 use super::*;
 

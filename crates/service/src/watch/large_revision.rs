@@ -2,7 +2,7 @@
 //! client receives them, so a client that does not read costs at most one fragment.
 
 use lograft_kv::{Change, HistoryRead, Position};
-use lograft_node::limits::MIB;
+use lograft_node::config::limits::MIB;
 use lograft_types::{Reason, Revision};
 
 use super::{POLL_COST_BYTES, Watch, size_bytes};

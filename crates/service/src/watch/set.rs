@@ -18,7 +18,7 @@ use lograft_actor::refusals::Refused;
 use lograft_actor::tenants::PoolPermit;
 use lograft_kv::{Change, EventFilter, HistoryRead, HistoryStatus, KeyRange, Position};
 use lograft_node::Header;
-use lograft_node::limits::KIB;
+use lograft_node::config::limits::KIB;
 use lograft_types::{Reason, Revision};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use lograft_fuzzing::chance::Chance;
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 use lograft_server::data_dir::recover::{RecoverError, Recovery};
 
 use super::{

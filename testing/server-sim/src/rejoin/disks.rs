@@ -7,7 +7,7 @@ use std::time::Duration;
 use lograft_kv::KeyRange;
 use lograft_mem_os::MemOs;
 use lograft_node::RoleName;
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 use lograft_server::data_dir::recover::Recovery;
 use lograft_storage::{Directory, LOCK_FILE};
 use lograft_types::NodeId;

@@ -130,7 +130,7 @@ async fn each_etcd_health_check_has_its_own_path() {
     assert_eq!(edge.get("/readyz/non_learner?verbose").await.body, "[+]non_learner ok\nok\n");
     edge.script.fail_with(RequestError::ReadTimedOut { waited_ms: 5000 });
     edge.script.lose_leader(true);
-    let why = lograft_node::readiness::NotReady::Unconfirmed;
+    let why = lograft_node::health::readiness::NotReady::Unconfirmed;
     let failed = edge.get("/readyz/linearizable_read").await;
     assert_eq!((failed.status(), failed.body), (503, format!("[-]linearizable_read failed: {why}\n")));
     for (path, status) in [
@@ -158,7 +158,7 @@ async fn probes_distinguish_liveness_from_readiness() {
 
     edge.script.fail_with(RequestError::ReadTimedOut { waited_ms: 5000 });
     edge.script.lose_leader(true);
-    let why = lograft_node::readiness::NotReady::Unconfirmed;
+    let why = lograft_node::health::readiness::NotReady::Unconfirmed;
     assert_eq!(edge.get("/livez").await.status(), 200, "a node without a leader is alive");
     for (path, status) in [
         ("/livez?verbose&exclude=a", 200),

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use futures_util::future::{try_join, try_join_all};
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
 use lograft_server::scripted_node::Port;
 
 use super::*;

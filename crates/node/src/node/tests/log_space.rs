@@ -1,6 +1,7 @@
 //! Tests of writes and entries that wait for log space, or are rejected for lack of it.
 
 use super::*;
+use crate::space::log_credit;
 
 #[test]
 fn a_full_disk_rejects_only_writes_and_reports_why() {
@@ -30,7 +31,7 @@ fn a_write_waits_while_the_log_allocates_space() {
 
 /// The log credit that a Set of `key` to `value` consumes.
 fn cost_of(key: &str, value: &str) -> u64 {
-    credit::cost(EntryKind::Normal, &payload(key, value))
+    log_credit::cost(EntryKind::Normal, &payload(key, value))
 }
 
 #[test]
@@ -101,7 +102,7 @@ fn a_follower_asks_its_log_for_a_segment_that_the_leaders_entry_needs() {
             if response.result == AppendResult::Busy { match_index: LogIndex::ZERO }),
         "{busy:?}"
     );
-    assert_eq!(bench.wanted_credit_bytes.take(), Some(credit::cost(large.kind, &large.payload)));
+    assert_eq!(bench.wanted_credit_bytes.take(), Some(log_credit::cost(large.kind, &large.payload)));
     bench.report_credit(PLENTY, false);
     bench.peer(N2, request);
     assert_eq!(bench.node.raft().last(), large.id);
@@ -111,7 +112,7 @@ fn a_follower_asks_its_log_for_a_segment_that_the_leaders_entry_needs() {
 fn a_follower_appends_the_entries_that_fit_and_reports_busy() {
     let mut bench = three_nodes();
     let entries: Vec<_> = (1..=3).map(|index| entry(1, index, payload("k", "v"))).collect();
-    let cost = credit::cost(EntryKind::Normal, &entries[0].payload);
+    let cost = log_credit::cost(EntryKind::Normal, &entries[0].payload);
     bench.report_credit(2 * cost, true);
     bench.peer(N2, append(N2, 1, (0, 0), entries, 0));
     bench.persist();
@@ -125,7 +126,7 @@ fn a_follower_appends_the_entries_that_fit_and_reports_busy() {
 fn a_new_leaders_first_entry_needs_no_credit() {
     let mut bench = three_nodes();
     let known = entry(1, 1, payload("k", "v"));
-    bench.report_credit(credit::cost(EntryKind::Normal, &known.payload), true);
+    bench.report_credit(log_credit::cost(EntryKind::Normal, &known.payload), true);
     bench.peer(N2, append(N2, 1, (0, 0), vec![known], 0));
     bench.persist();
     bench.report_credit(0, true);
@@ -144,7 +145,7 @@ fn a_new_leaders_first_entry_needs_no_credit() {
 fn each_clipped_append_is_answered_as_busy_whatever_its_id() {
     let mut bench = three_nodes();
     let any = |term, index| entry(term, index, payload("k", "v"));
-    bench.report_credit(credit::cost(EntryKind::Normal, &any(1, 1).payload), true);
+    bench.report_credit(log_credit::cost(EntryKind::Normal, &any(1, 1).payload), true);
     // One leader uses one stream in two terms: a leader of another version may restart its request IDs.
     let reply_to = ReplyTo(1);
     let envelope = Envelope { cluster: CLUSTER, from: N2, to: N1, incarnation: 0 };

@@ -3,7 +3,7 @@
 use lograft_kv::Command;
 
 use super::*;
-use crate::budget::{Budget, LimitSource};
+use crate::space::budget::{Budget, LimitSource};
 
 const BUDGET: Budget = Budget { limit_bytes: 96 << 20, source: LimitSource::Flag };
 

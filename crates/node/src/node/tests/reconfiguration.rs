@@ -4,8 +4,8 @@ use lograft_kv::Command;
 use lograft_types::{Entry, EntryId, EntryKind, MemberChange, Membership, Term, level};
 
 use super::*;
-use crate::budget::{Budget, LimitSource};
-use crate::memberships::decode;
+use crate::membership::configurations::decode;
+use crate::space::budget::{Budget, LimitSource};
 
 /// The least distance between the revision of a backup and that of the restored cluster.
 const REVISION_GAP: u64 = 1 << 36;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
 use lograft_node::{Event, Refusal};
 use lograft_storage::{HostOs, Log, LogOptions, Meta};
 use lograft_types::{ClusterId, ClusterIdentity, EntryId, Instance, LogIndex, Member, NodeId};

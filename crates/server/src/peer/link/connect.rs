@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
+use lograft_node::config::limits::MAX_PEER_MESSAGE_BYTES;
 use lograft_node::{Envelope, Event, Refusal};
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;

@@ -4,8 +4,8 @@ use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use lograft_node::buffer_sizes::BufferSizes;
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
+use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_node::{Event, Forward, ForwardRequest, PeerMessage};
 use lograft_storage::{Log, LogOptions};
 use lograft_types::{EntryId, EntryKind, EntryMeta, LogIndex, LogWrite, Term, WriteSeq};

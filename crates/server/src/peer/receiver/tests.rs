@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
 use lograft_raft::InstallSnapshotResponse;
 use lograft_storage::snapshot::{SnapshotId, snapshot_path};
 use lograft_types::{EntryId, Identity, LogIndex, Member, NodeId};

@@ -13,7 +13,7 @@ use futures_util::{FutureExt, StreamExt};
 use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
 use lograft_actor::tasks::blocking;
 use lograft_net::wording;
-use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
+use lograft_node::config::limits::MAX_PEER_MESSAGE_BYTES;
 use lograft_node::{
     AnnouncedLog, Dismissal, Envelope, NoOffer, Offer, Repair, RepairError, RepairRounds, RepairStep, Round,
     check_cluster, explain_conflict, explain_successor,

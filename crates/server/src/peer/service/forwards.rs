@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lograft_kv::Command;
-use lograft_node::limits::LARGEST_COMMAND_BYTES;
+use lograft_node::config::limits::LARGEST_COMMAND_BYTES;
 use lograft_node::{ForwardRequest, ForwardResponse, RequestError};
 use lograft_types::{LeaseId, NodeId};
 use tokio::sync::{Semaphore, mpsc};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
 use lograft_node::{DiskWatermark, PeerRequest, PeerResult, RequestError};
 use lograft_raft::{AppendEntriesResponse, AppendResult, ReplyTo};
 use lograft_types::{Identity, LogIndex, Member, Membership, NodeId, Term};

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lograft_kv::Command;
 use lograft_node::HandshakeInfo;
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
 use lograft_node::{
     AppendRequest, ClientRequest, ClientResponse, DiskWatermark, NodeConfig, PeerRequest, RequestError,
     StartState,

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use lograft_node::buffer_sizes::BufferSizes;
-use lograft_node::limits::Limits;
+use lograft_node::config::limits::Limits;
+use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_node::{Event, PeerMessage};
 use lograft_raft::AppendEntries;
 use lograft_storage::snapshot::snapshot_path;

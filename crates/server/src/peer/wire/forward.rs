@@ -187,7 +187,7 @@ pub(in crate::peer) fn is_shutdown_status(status: &Status) -> bool {
 mod tests {
     use bytes::Bytes;
     use lograft_kv::{MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, OpEffect, TxnEffect, VersionedValue};
-    use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
+    use lograft_node::config::limits::MAX_PEER_MESSAGE_BYTES;
     use lograft_types::LeaseId;
     use prost::Message;
 

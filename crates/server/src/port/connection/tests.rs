@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::http;
-use lograft_node::limits::{KIB, Limits, MIB};
+use lograft_node::config::limits::{KIB, Limits, MIB};
 use lograft_service::Reason;
 use lograft_service::admission::MAX_EXECUTING;
 use prost::Message;

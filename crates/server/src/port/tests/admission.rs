@@ -5,7 +5,7 @@ use std::io::Write;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use lograft_node::limits::KIB;
+use lograft_node::config::limits::KIB;
 use lograft_proto::CLUSTER_ID;
 use tokio::task::JoinSet;
 

@@ -1,6 +1,6 @@
 //! Every way that a request can end, over every protocol: its memory is counted until then, and released afterwards.
 
-use lograft_node::limits::KIB;
+use lograft_node::config::limits::KIB;
 
 use super::wire::{Exchange, PROTOCOLS, Protocol, RawRequest, framed, store, until};
 use super::*;

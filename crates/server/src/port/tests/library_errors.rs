@@ -1,6 +1,6 @@
 //! Errors that originate in a library get a reason, and quote little of the request.
 
-use lograft_node::limits::KIB;
+use lograft_node::config::limits::KIB;
 use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use lograft_node::limits::KIB;
+use lograft_node::config::limits::KIB;
 use lograft_proto::pipeline::{MAX_OPERATIONS, MAX_REQUEST_BYTES};
 use lograft_proto::v1::pipeline_operation::Request as Operation;
 use lograft_proto::v1::pipeline_result::Response;

@@ -1,6 +1,6 @@
 //! Tests of which protocols, origins and connections each port accepts.
 
-use lograft_node::budget::Budget;
+use lograft_node::space::budget::Budget;
 
 use super::*;
 use crate::port::connection::Timeouts;

@@ -166,7 +166,7 @@ fn a_file_of_many_blocks_is_read_like_any_other() {
     let os = MemOs::new();
     let keys = 2500;
     let writer = |lines, portion| {
-        let lines = self::lines(lines, portion);
+        let lines = crate::snapshot::tests::writing::lines(lines, portion);
         SnapshotWriter::new(
             os.clone(),
             dir(),

@@ -1,0 +1,439 @@
+//! Client requests and responses, as domain types independent of any wire format.
+
+pub(crate) mod forwarding;
+pub(crate) mod outcome;
+pub(crate) mod pending;
+pub(crate) mod write_blocker;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lograft_kv::{Access, Command, KeyValue, Outcome, Page, RequestMark, Selection, Store};
+use lograft_raft::RoleName;
+use lograft_storage::incidents::Incidents;
+use lograft_storage::snapshot::SnapshotHeader;
+use lograft_types::{ClusterId, LeaseId, LogIndex, MemberChange, Membership, NodeId, Revision, Term};
+
+use crate::snapshots::file::SnapshotInfo;
+
+use crate::requests::write_blocker::WriteBlocker;
+
+/// Identifies a request from a client of this node. The caller chooses it and never uses it twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClientToken(pub u64);
+
+/// A request from a client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ClientRequest {
+    /// Applies a command to the store.
+    Write(Command),
+    /// Reads one key.
+    Get {
+        /// The key.
+        key: Bytes,
+        /// How fresh the response must be.
+        consistency: Consistency,
+    },
+    /// Lists keys in order.
+    List {
+        /// Which keys to list. For a selection that is slow to evaluate, the caller can instead get a clone of the
+        /// store with [`ClientRequest::View`] and search the clone. Boxed to keep the other variants small.
+        selection: Box<Selection>,
+        /// How fresh the response must be.
+        consistency: Consistency,
+    },
+    /// Returns a point-in-time clone of the whole store.
+    View {
+        /// How fresh the view must be.
+        consistency: Consistency,
+    },
+    /// Checks that a linearizable read can be served, without reading anything.
+    Barrier,
+    /// Checks whether the write with this request ID was already applied.
+    WasDone(RequestMark),
+    /// Queries or renews a lease.
+    Lease {
+        /// The lease.
+        lease: LeaseId,
+        /// Whether this is a keep-alive, which resets the lease to its full TTL.
+        keeps_alive: bool,
+    },
+    /// Hand leadership over to another node.
+    HandOver {
+        /// The node that should become the leader; if `None`, the best up-to-date voter is chosen.
+        to: Option<NodeId>,
+    },
+    /// Applies these membership changes atomically.
+    ChangeMembers(Vec<MemberChange>),
+    /// The members as of the last entry that this node knows to be committed.
+    Members,
+    /// The members as of the last entry of this node's log, which may not be committed.
+    NewestMembers,
+    /// Requests a local snapshot that covers everything applied so far. The response is sent when the snapshot is
+    /// written, with no timeout.
+    Snapshot,
+    /// Requests the contents of a snapshot without writing one to this node's disk.
+    Export,
+}
+
+impl ClientRequest {
+    /// Whether the node cannot answer the request by itself.
+    pub fn needs_quorum(&self) -> bool {
+        match self {
+            Self::Get { consistency, .. } | Self::List { consistency, .. } | Self::View { consistency } => {
+                *consistency == Consistency::Linearizable
+            }
+            Self::Write(_)
+            | Self::Barrier
+            | Self::WasDone(_)
+            | Self::Lease { .. }
+            | Self::HandOver { .. }
+            | Self::ChangeMembers(_) => true,
+            Self::Members | Self::NewestMembers | Self::Snapshot | Self::Export => false,
+        }
+    }
+
+    /// The size that counts against the limit on pending request bytes: the request's keys and values.
+    pub fn size_bytes(&self) -> usize {
+        match self {
+            Self::Write(command) => command.size_bytes(),
+            Self::Get { key, .. } => key.len(),
+            Self::List { selection, .. } => selection.range.size_bytes(),
+            Self::WasDone(request) => request.size_bytes(),
+            Self::View { .. }
+            | Self::Barrier
+            | Self::Lease { .. }
+            | Self::HandOver { .. }
+            | Self::ChangeMembers(_)
+            | Self::Members
+            | Self::NewestMembers
+            | Self::Snapshot
+            | Self::Export => 0,
+        }
+    }
+}
+
+/// How fresh the response to a read must be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Consistency {
+    /// The read reflects every write that was acknowledged before it began (thesis §6.4).
+    Linearizable,
+    /// The read is served from the local store, and may be stale.
+    Serializable,
+}
+
+/// The response to a client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientResponse {
+    /// The responding node, its term, and the revision.
+    pub header: Header,
+    /// The result of the request.
+    pub body: ResponseBody,
+    /// The users and roles as of the moment when the response's data was read from the store; `None` if auth is
+    /// disabled. The server must check the client's permissions against this state before it sends the client any data.
+    pub auth_state: Option<Arc<Access>>,
+}
+
+/// Identifies the responding node and the point in the cluster's history that the response reflects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Header {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The node that responds.
+    pub node: NodeId,
+    /// The responding node's current term.
+    pub term: Term,
+    /// For a write that changed the store, the write's revision; for a read, the revision of the store that was read.
+    pub revision: Revision,
+}
+
+/// The result of a [`ClientRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ResponseBody {
+    /// The outcome of a write that was applied, here or on the leader.
+    Applied(Outcome),
+    /// The result of a Get; `None` if the key does not exist.
+    Got(Option<KeyValue>),
+    /// One page of a List.
+    Listed(Page),
+    /// The result of a View. Holding this clone keeps overwritten values in memory.
+    Viewed(Box<Store>),
+    /// The result of a Barrier: a linearizable read can be served.
+    Reached,
+    /// The result of [`ClientRequest::WasDone`]: true if the write was applied. Also true if the node cannot tell, for
+    /// example because the request ID has expired.
+    WasDone(bool),
+    /// The result of a Lease request; `None` if the lease has expired, was revoked or never existed.
+    Lease(Option<LeaseTime>),
+    /// The result of a successful HandOver.
+    HandedOver {
+        /// The new leader.
+        leader: NodeId,
+        /// The new leader's term.
+        term: Term,
+    },
+    /// The membership after a ChangeMembers, or the one requested by Members or NewestMembers.
+    Members(Membership),
+    /// The result of a Snapshot request: the newest snapshot.
+    Snapshot(SnapshotInfo),
+    /// The result of an Export: a snapshot header and the matching store. Holding the store keeps overwritten values in
+    /// memory.
+    Exported(Box<(SnapshotHeader, Store)>),
+}
+
+impl ResponseBody {
+    /// The size of the keys and values in the response, excluding the previous value of a Set or Delete.
+    pub fn size_bytes(&self) -> usize {
+        match self {
+            Self::Got(Some(kv)) => kv.size_bytes(),
+            Self::Listed(page) => page.size_bytes(),
+            Self::Applied(outcome) => outcome.effect.size_bytes(),
+            Self::Got(None)
+            | Self::Viewed(_)
+            | Self::Reached
+            | Self::WasDone(_)
+            | Self::Lease(_)
+            | Self::HandedOver { .. }
+            | Self::Members(_)
+            | Self::Snapshot(_)
+            | Self::Exported(_) => 0,
+        }
+    }
+}
+
+/// A lease's TTL and remaining time, as reported by the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseTime {
+    /// The lease's lifetime after a grant or keep-alive, in milliseconds.
+    pub ttl_ms: u64,
+    /// The lease's remaining time in milliseconds. After a keep-alive this is the full TTL, and the client must count
+    /// it from the moment when it sent the keep-alive.
+    pub left_ms: u64,
+}
+
+/// Why a request failed.
+///
+/// For a write, every variant except [`RequestError::UnknownOutcome`] means that the write was not applied and never
+/// will be.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RequestError {
+    /// Too many requests are pending on this node.
+    #[error("not applied: {what} is exhausted (limit {limit}): retry later")]
+    Overloaded {
+        /// The name of the exhausted resource.
+        what: &'static str,
+        /// The value of the limit that was reached.
+        limit: usize,
+    },
+    /// Too many requests are pending on the leader.
+    #[error("not applied: the leader is overloaded: {0}")]
+    LeaderOverloaded(String),
+    /// The leader's disk has no space for the entry.
+    #[error(
+        "not applied: the disk of {node} is full, or its directory cannot be written: writes are refused until it has space again"
+    )]
+    DiskFull {
+        /// The names of the nodes whose disks are full, separated by commas.
+        node: String,
+    },
+    /// The data has reached the leader's space quota, or the write alone is larger.
+    #[error("not applied: the write exceeds the space quota: delete keys, or raise --quota-backend-bytes")]
+    QuotaExceeded,
+    /// The members' states differ, and no majority agrees.
+    #[error("not applied: {}: run `lograft doctor`", WriteBlocker::Corrupt)]
+    Corrupt,
+    /// The request timed out waiting for a leader.
+    #[error(
+        "not applied: no leader accepted the request within {waited_ms} ms: is a majority of the cluster running?"
+    )]
+    NoLeader {
+        /// How long the request waited.
+        waited_ms: u64,
+    },
+    /// The request needs a quorum, and the node has not caught up since it started.
+    #[error("not applied: {0}")]
+    Starting(crate::health::readiness::NotReady),
+    /// The request was sent to a node that is not the leader.
+    #[error("not applied: node {node} is not the leader")]
+    NotLeader {
+        /// The node that received the request.
+        node: NodeId,
+        /// The leader that this node knows of.
+        leader: Option<NodeId>,
+    },
+    /// The command needs a feature level that the cluster has not reached.
+    #[error(
+        "not applied: this request needs feature level {needed}: finish the upgrade, see `lograft upgrade`"
+    )]
+    NotUnderstood {
+        /// The level that enables the command.
+        needed: u32,
+    },
+    /// The request's entry was overwritten by a new leader's entry.
+    #[error("not applied: the entry was overwritten by a new leader; the request can be retried")]
+    Replaced,
+    /// The leader rejected the forwarded request.
+    #[error("not applied: the leader rejected the request: {0}")]
+    Refused(String),
+    /// Leadership was not handed over.
+    #[error("not handed over: {0}")]
+    NotHandedOver(String),
+    /// The membership change was rejected.
+    #[error("not changed: {0}")]
+    NotChanged(String),
+    /// The node has applied no entries yet, so there is nothing to snapshot.
+    #[error("this node has applied no entry yet: is a majority of the cluster running?")]
+    NothingApplied,
+    /// A snapshot could not be written.
+    #[error("snapshot failed: {reason}")]
+    SnapshotFailed {
+        /// Why the snapshot could not be written.
+        reason: String,
+    },
+    /// The node is shutting down.
+    #[error("not applied: the node is shutting down")]
+    ShuttingDown,
+    /// The write may have been applied, or may be applied later.
+    #[error("outcome unknown: {reason}: the write may or may not have been applied")]
+    UnknownOutcome {
+        /// Why the outcome is unknown.
+        reason: String,
+    },
+    /// A read found no leader that could confirm it in time.
+    #[error(
+        "no leader confirmed the read within {waited_ms} ms; a serializable read needs this node only, but may be stale"
+    )]
+    ReadTimedOut {
+        /// How long the read waited.
+        waited_ms: u64,
+    },
+    /// The leader confirmed the read, but this node did not apply the read index in time.
+    #[error(
+        "this node did not catch up with the leader within {waited_ms} ms (applied index {applied}): try another \
+         node, or use a serializable read, which may be stale"
+    )]
+    ReadBehind {
+        /// How long the read waited.
+        waited_ms: u64,
+        /// The last index that was applied here.
+        applied: LogIndex,
+    },
+}
+
+/// The status of a node and its cluster, as the node knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Status {
+    /// The responding node, its term, and the revision.
+    pub header: Header,
+    /// The node's name.
+    pub name: String,
+    /// The node's Raft role.
+    pub role: RoleName,
+    /// The leader, if one is known.
+    pub leader: Option<NodeId>,
+    /// The first index that the log still holds.
+    pub first_index: LogIndex,
+    /// The last index of the log.
+    pub last_index: LogIndex,
+    /// The last index that is durable here.
+    pub persisted_index: LogIndex,
+    /// The last index that is committed, as far as this node knows.
+    pub commit_index: LogIndex,
+    /// The last index that was applied to the store.
+    pub applied_index: LogIndex,
+    /// The hash of the store's contents at `applied_index`.
+    pub state_hash: u128,
+    /// The number of keys in the store.
+    pub keys: u64,
+    /// The total size of the keys and their values.
+    pub data_bytes: u64,
+    /// The number of leases in the store.
+    pub leases: u64,
+    /// The total size of the log's files.
+    pub log_size_bytes: u64,
+    /// The last index covered by the newest snapshot; 0 if there is no snapshot.
+    pub snapshot_index: LogIndex,
+    /// The size of the newest snapshot.
+    pub snapshot_size_bytes: u64,
+    /// The snapshots in use, newest first.
+    pub snapshots: Vec<SnapshotInfo>,
+    /// The size of the state, as a snapshot would have it.
+    pub state_bytes: u64,
+    /// The size of the data and the history, as the space quota counts it.
+    pub used_bytes: u64,
+    /// The memory by purpose, and its limits.
+    pub memory: crate::MemoryStatus,
+    /// The corruption that the node has detected.
+    pub incidents: Incidents,
+    /// The number of requests waiting for a response.
+    pub pending_requests: u64,
+    /// The number of peer messages rejected since the node started.
+    pub refused_messages: u64,
+    /// Whether writes are rejected because the disk is full.
+    pub disk_full: bool,
+    /// Why the node rejects writes or cannot store them; empty if it is healthy.
+    pub write_blockers: Vec<WriteBlocker>,
+    /// Whether the committed configuration records the data directory ID of every member.
+    pub all_pinned: bool,
+    /// The feature level that the committed configuration requires of every member; 0 before the first one.
+    pub feature_level: u32,
+    /// In how many milliseconds this node would finalize the upgrade as the leader; `None` if it would not.
+    pub auto_finalize_in_ms: Option<u64>,
+    /// Whether the log has a finalization that is not known to be committed.
+    pub is_finalizing: bool,
+    /// Whether the state is one that this member has had before, or is as new as the leader's was when they first met.
+    /// It may be stale, but it is not the beginning of a copy.
+    pub has_data: bool,
+    /// The node's part in elections and commits.
+    pub vote: crate::health::readiness::Vote,
+    /// The index of the latest configuration known to be committed; 0 for the initial members.
+    pub configuration_index: LogIndex,
+    /// The members of the latest configuration, sorted by name.
+    pub members: Vec<MemberStatus>,
+}
+
+/// The status of a member, as the responding node knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberStatus {
+    /// The member's ID, which is never reused.
+    pub id: NodeId,
+    /// The member's name.
+    pub name: String,
+    /// The member's peer URLs, from the configuration.
+    pub peer_urls: Vec<String>,
+    /// The member's advertised client URLs; empty while unknown.
+    pub client_urls: Vec<String>,
+    /// On the leader: the last index known to be durable on the member.
+    pub match_index: Option<LogIndex>,
+    /// On the leader: the member's replication state, "probe", "replicate" or "snapshot".
+    pub progress: Option<&'static str>,
+    /// Whether the member is a learner, which receives the log but has no vote.
+    pub learner: bool,
+    /// Whether the member is being removed. It keeps its vote until the removal is complete.
+    pub leaving: bool,
+    /// The random ID of the member's data directory; 0 until a configuration records it.
+    pub incarnation: u64,
+    /// Whether a committed configuration records the ID of the member's data directory. If so, a node that claims to be
+    /// this member but has a different data directory is rejected.
+    pub pinned: bool,
+    /// The index of the entry that added the member; 0 for an initial member.
+    pub added_index: LogIndex,
+    /// The highest feature level that the member supports; 0 while unknown.
+    pub feature_level: u32,
+    /// Whether the learner is promoted only on request.
+    pub no_auto_promote: bool,
+    /// How often this node, as the leader, has detected that the member lost acknowledged entries.
+    pub losses: u64,
+    /// On the leader: a message that explains why this learner has not been promoted yet, and what the operator can do.
+    pub waits_for: Option<String>,
+    /// The client URLs of a second process that claims to be this member, and was rejected because it runs on a copy of
+    /// the member's data directory. Empty if there is no such process.
+    pub copy_urls: Vec<String>,
+    /// The member's leader priority.
+    pub priority: u32,
+    /// When the member last rejoined by itself, oldest first, in milliseconds since the Unix epoch.
+    pub rejoin_times_ms: Vec<u64>,
+    /// On the leader: why a node with an empty directory has not replaced this member yet, and what the operator can
+    /// do.
+    pub rejoin_waits_for: Option<String>,
+}
