@@ -130,7 +130,7 @@ fn crosses_server_layers(name: &str, line: &str) -> bool {
     }
 
     // An indented line may belong to an inline module.
-    let depth = path.trim_end_matches("/mod.rs").split('/').count() + usize::from(line.starts_with(' '));
+    let depth = path.split('/').count() + usize::from(line.starts_with(' '));
     let line = line.replace(&"super::".repeat(depth), "crate::");
     line.split("crate::").skip(1).any(|rest| {
         let imported = rest.split([':', ';', ')', '`', ' ']).next().unwrap_or_default();
@@ -173,8 +173,7 @@ fn every_suite_is_a_module_of_the_integration_tests() {
     let paths =
         fs::read_dir("tests").expect("the tests can be listed").map(|item| item.expect("an entry").path());
     let suites = paths.filter(|path| {
-        path.extension().is_some_and(|extension| extension == "rs")
-            || ["mod.rs", "main.rs"].iter().any(|root| path.join(root).exists())
+        path.extension().is_some_and(|extension| extension == "rs") || path.join("main.rs").exists()
     });
     let names = suites.map(|path| path.file_stem().expect("a name").display().to_string());
     let undeclared = names.filter(|name| !include_str!("main.rs").contains(&format!("\nmod {name};")));

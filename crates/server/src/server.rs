@@ -14,7 +14,7 @@ mod first_state;
 mod joining;
 mod lifecycle;
 mod meta_writer;
-#[cfg_attr(not(feature = "opentelemetry"), path = "otlp_disabled.rs")]
+#[cfg_attr(not(feature = "opentelemetry"), path = "server/otlp_disabled.rs")]
 mod otlp;
 mod ports;
 pub mod preflight;
