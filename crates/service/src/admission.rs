@@ -27,6 +27,9 @@
 //! Caveats: a response's size is estimated from its keys, its values and a fixed amount per pair, but JSON can be six
 //! times as large if every character is escaped. The HTTP library buffers up to 64 KiB of small messages per stream.
 
+pub(crate) mod memory_usage;
+pub(crate) mod offload;
+pub(crate) mod rate_limit;
 mod responses;
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

@@ -17,8 +17,8 @@ use lograft_types::{ConfiguredMember, Reason, Revision};
 pub(crate) use event::AuditEvent;
 pub use log::AuditLog;
 
+use crate::access::principal::Denial;
 use crate::node_client::NodeClient;
-use crate::principal::Denial;
 use crate::{Error, RequestContext, WriteOutcome};
 
 #[derive(Debug)]

@@ -4,6 +4,12 @@
 //! A node with a full disk or memory stays ready, because it must remain reachable for the reads and deletes that it
 //! still serves.
 
+pub(crate) mod maintenance;
+pub(crate) mod readiness;
+pub(crate) mod replacements;
+pub(crate) mod scrub;
+pub(crate) mod snapshots;
+
 use std::fmt::Debug;
 use std::time::{Duration, SystemTime};
 
@@ -21,9 +27,10 @@ use lograft_types::uploads::BackupStatus;
 use lograft_types::{ClusterId, MemberChange, Membership, NodeId, Reason};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::access::authorizer::{Freshness, Permission};
+use crate::access::management;
 use crate::audit::AuditEvent;
-use crate::authorizer::{Freshness, Permission};
-use crate::{Error, MemoryUsage, Reply, RequestContext, Service, auth, quote, validate};
+use crate::{Error, MemoryUsage, Reply, RequestContext, Service, quote, validate};
 
 /// The approximate size of one member's entry in a response.
 const MEMBER_BYTES: usize = 400;
@@ -144,7 +151,7 @@ impl Service {
         let (disk_usage, replaced_dirs) =
             if node.disk_full { blocking(measure).await } else { (None, Vec::new()) };
         let mut warnings = self.0.environment.warnings();
-        warnings.extend(self.0.node.auth().and_then(|access| auth::expiry_warning(&access)));
+        warnings.extend(self.0.node.auth().and_then(|access| management::expiry_warning(&access)));
         warnings.extend(self.handle().metrics().refusals().warnings());
         let is_exposed = |port: &PortStatus| port.audience == "clients" && !port.is_tls;
         if self.settings().auth.allows_plaintext

@@ -10,9 +10,9 @@ use lograft_node::config::limits::KIB;
 use lograft_node::health::readiness::NotReady;
 use tokio::time::{Instant, timeout_at};
 
+use crate::access::authorizer::Permission;
+use crate::access::principal::Principal;
 use crate::admission::{Account, RequestKind, SMALL_REQUEST_BYTES};
-use crate::authorizer::Permission;
-use crate::principal::Principal;
 use crate::{Connection, Error, Metering, Reason, Reservation, Service, WriteOutcome};
 
 /// How much of a request is read from an unauthenticated client, as received and after decompression. Requests up to
@@ -85,7 +85,7 @@ impl Service {
     ///
     /// # Errors
     /// Fails with [`Reason::Overloaded`] if no memory can be reserved, with [`Error::leader_required`], or if the node
-    /// [is starting](crate::readiness).
+    /// [is starting](crate::cluster::readiness).
     pub async fn admit(
         &self,
         connection: &Arc<Connection>,

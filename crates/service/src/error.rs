@@ -203,7 +203,7 @@ impl From<RequestError> for Error {
             RequestError::Corrupt => (Reason::Corrupt, Some(NotApplied)),
             RequestError::QuotaExceeded => (Reason::QuotaExceeded, Some(NotApplied)),
             RequestError::NoLeader { .. } => (Reason::NoLeader, Some(NotApplied)),
-            RequestError::Starting(why) => (crate::readiness::reason(*why), Some(NotApplied)),
+            RequestError::Starting(why) => (crate::cluster::readiness::reason(*why), Some(NotApplied)),
             RequestError::NotLeader { .. } | RequestError::Replaced | RequestError::Refused(_) => {
                 (Reason::LeaderChanged, Some(NotApplied))
             }
@@ -258,7 +258,7 @@ impl From<&Refusal> for Error {
                 Reason::KeyNotFound,
                 format!("key {} not found: keep_value and keep_lease need an existing key", quote(key)),
             ),
-            Refusal::Unauthenticated => crate::principal::Denial::NoCredentials.into(),
+            Refusal::Unauthenticated => crate::access::principal::Denial::NoCredentials.into(),
             Refusal::Forbidden => {
                 Self::new(Reason::PermissionDenied, "the user lacks a permission that this write requires")
             }

@@ -11,49 +11,28 @@
 //! | authorize, execute | a method of [`Service`]; it also validates the request and reserves memory for the response |
 //! | respond | the front end; the listener holds the [`Reservation`] until the last byte is written |
 //!
-//! Three parts with private state serve all methods: [`admission`] bounds memory and concurrency, `authorizer` decides
+//! Three parts with private state serve all methods: [`admission`] bounds memory and concurrency, `access` decides
 //! what a principal may do, and [`audit`] records changes and denials.
+//!
+//! The operations are in `data`, `watch`, `coordination` and `cluster`. All writes pass through `write`.
 //!
 //! A failed write returns an [`Error`] whose [`WriteOutcome`] says whether it was certainly not applied.
 
 #![forbid(unsafe_code)]
 
+mod access;
 pub mod admission;
 pub mod audit;
-mod auth;
-mod authorizer;
-mod browse;
 mod cluster;
 mod context;
-mod election;
+mod coordination;
+mod data;
 mod error;
-mod history;
-mod keep_alive;
-mod kv;
-mod lease;
-mod login;
-mod maintenance;
-mod memory_usage;
-mod metrics;
-mod monitor;
 mod node_client;
-mod offload;
-mod parked;
-mod pipeline;
-mod principal;
-mod range;
-mod rate_limit;
-mod readiness;
-mod replacements;
-mod root_token;
-mod scrub;
-mod session;
-mod snapshots;
 mod stream;
+mod telemetry;
 #[cfg(test)]
 mod tests;
-mod traffic;
-mod undo;
 pub mod validate;
 mod watch;
 mod write;
@@ -73,36 +52,36 @@ pub use lograft_types::{MAX_QUOTED_BYTES, Reason, quote};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+pub use access::login::TokenSharing;
+pub use access::management::{AuthOverview, Caller};
+pub use access::principal::Remote;
+pub use admission::memory_usage::MemoryUsage;
+pub use admission::offload::offload;
+pub use admission::rate_limit::{DelayedRefusal, Metering};
 pub use admission::{Admission, Connection, Reservation, ResponsePermit};
-pub use auth::{AuthOverview, Caller};
-pub use browse::{Largest, Lock, LockClient, Matches, Tree, TreeQuery};
+pub use cluster::maintenance::{NodeSummary, PairsHash};
+pub use cluster::readiness::START_WAIT;
+pub use cluster::scrub::{Pass, RewriteMeta};
+pub use cluster::snapshots::{Backup, BackupOptions, MAX_BACKUPS};
 pub use cluster::{Environment, Members, NodeStatus, PortStatus, Survey};
 pub use context::{MethodPolicy, RequestContext, RequestHead};
-pub use election::Candidate;
+pub use coordination::election::Candidate;
+pub use coordination::keep_alive::KeptAlive;
+pub use coordination::lease::{LeaseInfo, LeaseStatus, Listed};
+pub use data::browse::{Largest, Lock, LockClient, Matches, Tree, TreeQuery};
+pub use data::history::{Changes, ChangesPage, ChangesToken, Diff, DiffPage, Since};
+pub use data::keys::{DeleteRange, RangeDeleted, WriteOptions};
+pub use data::range::{Measure, Read, Scan};
+pub use data::undo::{Undo, UndoAction, UndoKey, UndoProgress};
 pub use error::{Detail, Error, WriteOutcome};
-pub use history::{Changes, ChangesPage, ChangesToken, Diff, DiffPage, Since};
-pub use keep_alive::KeptAlive;
-pub use kv::{DeleteRange, RangeDeleted, WriteOptions};
-pub use lease::{LeaseInfo, LeaseStatus, Listed};
-pub use login::TokenSharing;
-pub use maintenance::{NodeSummary, PairsHash};
-pub use memory_usage::MemoryUsage;
-pub use monitor::{Event, MAX_SAMPLES, Recording, SAMPLE_INTERVAL_MS, Sample};
-pub use offload::offload;
-pub use principal::Remote;
-pub use range::{Measure, Read, Scan};
-pub use rate_limit::{DelayedRefusal, Metering};
-pub use readiness::START_WAIT;
-pub use scrub::{Pass, RewriteMeta};
-pub use snapshots::{Backup, BackupOptions, MAX_BACKUPS};
-pub use traffic::{Counts, Hit, Top};
-pub use undo::{Undo, UndoAction, UndoKey, UndoProgress};
+pub use telemetry::monitor::{Event, MAX_SAMPLES, Recording, SAMPLE_INTERVAL_MS, Sample};
+pub use telemetry::traffic::{Counts, Hit, Top};
 pub use watch::large_revision::{Fragment, MeasureEvent};
 pub use watch::set::{WatchCommand, WatchEvents, WatchRefusal, WatchUpdate};
 pub use watch::{WatchBatch, WatchOptions, WatchStart};
 
+use access::authorizer::Authorizer;
 use audit::{Audit, AuditLog};
-use authorizer::Authorizer;
 use node_client::NodeClient;
 
 /// The client-facing operations of one node. Cheap to clone.
@@ -128,18 +107,18 @@ struct Parts {
     environment: Box<dyn Environment>,
     backups: Arc<Semaphore>,
     undos: Arc<Pool>,
-    counts: range::counts::RecentCounts,
-    logins: login::Logins,
-    sessions: session::Sessions,
+    counts: data::range::counts::RecentCounts,
+    logins: access::login::Logins,
+    sessions: access::session::Sessions,
     /// Whether campaigns must end because the node is about to stop. Each running campaign holds a receiver.
     campaigns_end: tokio::sync::watch::Sender<bool>,
     leader_blockers: cluster::LeaderBlockers,
-    quota_gauges: metrics::QuotaGauges,
+    quota_gauges: telemetry::metrics::QuotaGauges,
     memory_gauges: prometheus::GaugeVec,
     admissions: Mutex<Vec<Weak<Admission>>>,
-    monitor: monitor::Monitor,
-    traffic: traffic::Traffic,
-    scrubber: scrub::Scrubber,
+    monitor: telemetry::monitor::Monitor,
+    traffic: telemetry::traffic::Traffic,
+    scrubber: cluster::scrub::Scrubber,
     version: &'static str,
     timing: Timing,
     settings: ServiceSettings,
@@ -211,8 +190,8 @@ impl Service {
     pub fn new(config: ServiceConfig) -> Self {
         let ServiceConfig { handle, files, audit_log, environment, version, timing, settings, buffer_sizes } =
             config;
-        let quota_gauges = metrics::QuotaGauges::new(handle.metrics());
-        let memory_gauges = metrics::memory_gauges(handle.metrics());
+        let quota_gauges = telemetry::metrics::QuotaGauges::new(handle.metrics());
+        let memory_gauges = telemetry::metrics::memory_gauges(handle.metrics());
         let node = Arc::new(NodeClient::new(handle, settings.requires_auth));
         let audit = Arc::new(Audit::new(audit_log, Arc::clone(&node)));
         let service = Self(Arc::new(Parts {
@@ -224,18 +203,18 @@ impl Service {
             files,
             environment,
             backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
-            undos: Pool::new(undo::UNDOS_PER_TENANT),
-            counts: range::counts::RecentCounts::default(),
-            logins: login::Logins::new(),
-            sessions: session::Sessions::default(),
+            undos: Pool::new(data::undo::UNDOS_PER_TENANT),
+            counts: data::range::counts::RecentCounts::default(),
+            logins: access::login::Logins::new(),
+            sessions: access::session::Sessions::default(),
             campaigns_end: tokio::sync::watch::Sender::default(),
             leader_blockers: cluster::LeaderBlockers::default(),
             quota_gauges,
             memory_gauges,
             admissions: Mutex::default(),
-            monitor: monitor::Monitor::default(),
-            traffic: traffic::Traffic::default(),
-            scrubber: scrub::Scrubber::default(),
+            monitor: telemetry::monitor::Monitor::default(),
+            traffic: telemetry::traffic::Traffic::default(),
+            scrubber: cluster::scrub::Scrubber::default(),
             version,
             timing,
             settings,

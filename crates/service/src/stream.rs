@@ -3,6 +3,9 @@
 //! A stream's memory counts against its user's limit, so a stream opened with a stolen token must release that memory
 //! when the token is revoked. A stream whose client stops reading is never polled, so a separate task drops it.
 
+pub(crate) mod parked;
+pub(crate) mod pipeline;
+
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
@@ -17,7 +20,7 @@ use lograft_os::sync::lock;
 use lograft_types::Reason;
 use tokio::task::AbortHandle;
 
-use crate::authorizer::{Freshness, Permission};
+use crate::access::authorizer::{Freshness, Permission};
 use crate::{Error, RequestContext, Service, WriteOutcome};
 
 /// The permission that a stream needs for as long as it lasts.

@@ -276,7 +276,7 @@ async fn a_write_reserves_the_overhead_of_each_pair_that_it_will_return() {
     assert!(
         fixture.abandon(fixture.service.delete_range(&context, delete).map(|result| result.map(drop))).await
     );
-    assert!(fixture.admission.reserved_bytes() > 1000 * crate::kv::PAIR_OVERHEAD_BYTES);
+    assert!(fixture.admission.reserved_bytes() > 1000 * crate::data::keys::PAIR_OVERHEAD_BYTES);
 }
 
 #[tokio::test]

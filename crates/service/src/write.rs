@@ -11,11 +11,12 @@ use lograft_types::Reason;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until};
 
+use crate::access::principal::Denial;
 use crate::admission::Work;
 use crate::audit::AuditEvent;
-use crate::kv::{PAIR_OVERHEAD_BYTES, effect_bytes};
-use crate::principal::Denial;
-use crate::{Error, Reply, RequestContext, ResponsePermit, Service, WriteOutcome, lease};
+use crate::coordination::lease;
+use crate::data::keys::{PAIR_OVERHEAD_BYTES, effect_bytes};
+use crate::{Error, Reply, RequestContext, ResponsePermit, Service, WriteOutcome};
 
 /// A transaction that can touch at most this many keys is exempt from the per-user quota of keys in pending writes.
 /// 1,500 is enough for one page of a List plus the transaction's other operations.

@@ -4,7 +4,7 @@ use lograft_kv::{AccessChange, Command, Effect, KeyPermission, KeyRange, Op, Pri
 use lograft_types::{ConfiguredMember, MemberChange};
 use serde::Serialize;
 
-use crate::principal::Denial;
+use crate::access::principal::Denial;
 
 /// The audit log truncates the path and keys of a denied request to this length, so that unauthenticated clients cannot
 /// fill the disk.

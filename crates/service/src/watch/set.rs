@@ -27,7 +27,7 @@ use super::confirmations::{Confirmations, Ticket};
 use super::large_revision::{FRAGMENT_BYTES, Fragment, LargeRevision, MeasureEvent};
 use super::{POLL_COST_BYTES, Watch, WatchOptions, WatchStart, copy_range};
 use crate::admission::SMALL_BYTES;
-use crate::offload::KEY_BYTES;
+use crate::admission::offload::KEY_BYTES;
 use crate::stream::StreamPermission;
 use crate::{Detail, Error, RequestContext, ResponsePermit, Service, validate};
 

@@ -11,10 +11,10 @@ use lograft_node::{Consistency, Header};
 use lograft_types::{LeaseId, Reason};
 use tokio::sync::oneshot;
 
+use crate::access::authorizer::Permission;
 use crate::admission::Work;
-use crate::authorizer::Permission;
-use crate::lease::reserve_scan;
-use crate::offload::{KEY_BYTES, offload};
+use crate::admission::offload::{KEY_BYTES, offload};
+use crate::coordination::lease::reserve_scan;
 
 use crate::stream::StreamPermission;
 use crate::{Error, Reply, RequestContext, Service, validate};

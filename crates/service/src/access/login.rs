@@ -1,7 +1,7 @@
 //! Passwords, and the logins that exchange them for tokens.
 //!
 //! A login is part of the replicated state, so its token is valid on every member. As in etcd, it lasts until it has
-//! been unused for `--auth-token-ttl`; see [`crate::session`]. Most logins need no log entry: for a quarter of that
+//! been unused for `--auth-token-ttl`; see [`crate::access::session`]. Most logins need no log entry: for a quarter of that
 //! time, a node gives the same token to all logins of the user.
 //!
 //! Hashing is slow on purpose. At most two hashes are computed at a time, off the request threads, and only one for
@@ -19,9 +19,9 @@ use lograft_os::sync::lock;
 use lograft_types::{Reason, token};
 use ring::hmac;
 
-use crate::authorizer::{Freshness, Permission};
-use crate::principal::{Denial, Principal, now_s};
-use crate::session::Session;
+use crate::access::authorizer::{Freshness, Permission};
+use crate::access::principal::{Denial, Principal, now_s};
+use crate::access::session::Session;
 use crate::{Error, Reply, RequestContext, Service};
 
 /// bcrypt ignores the rest of a longer password.

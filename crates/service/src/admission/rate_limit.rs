@@ -17,7 +17,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{GaugeVec, IntCounterVec, Opts};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::authorizer::Permission;
+use crate::access::authorizer::Permission;
 use crate::{Detail, Error, Reason, RequestContext, Reservation, Service};
 
 /// How long a refusal is delayed. It is shorter than the burst, so that a sequential client still reaches its rate, and

@@ -7,8 +7,8 @@ use lograft_actor::RequestOptions;
 use lograft_kv::{Access, AccessChange, Command, Effect, Outcome, ROOT, UserRef};
 use lograft_node::{ClientRequest, Consistency, ResponseBody};
 
+use crate::access::principal::now_s;
 use crate::audit::AuditEvent;
-use crate::principal::now_s;
 use crate::{Error, RequestContext, Service};
 
 impl Service {

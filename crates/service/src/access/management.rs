@@ -12,10 +12,10 @@ use lograft_node::{ClientRequest, Consistency, Header, ResponseBody};
 use lograft_os::clock::date;
 use lograft_types::{Reason, token};
 
+use crate::access::authorizer::{Freshness, Permission};
+use crate::access::principal::{Denial, Principal, now_s};
 use crate::audit::AuditEvent;
-use crate::authorizer::{Freshness, Permission};
-use crate::kv::PAIR_OVERHEAD_BYTES;
-use crate::principal::{Denial, Principal, now_s};
+use crate::data::keys::PAIR_OVERHEAD_BYTES;
 use crate::{Error, Reply, RequestContext, Service, validate};
 
 /// The status shows a warning this long before the last operator token expires. One week is short enough that a new

@@ -17,7 +17,7 @@ use lograft_os::sync::lock;
 use tokio::time::sleep;
 use twox_hash::XxHash3_64;
 
-use crate::authorizer::{Freshness, Permission};
+use crate::access::authorizer::{Freshness, Permission};
 use crate::{Error, RequestContext, Service};
 
 const PERIOD: Duration = Duration::from_secs(60);

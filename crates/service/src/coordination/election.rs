@@ -24,7 +24,7 @@ use lograft_types::{LeaseId, Reason, Revision, lock_key};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::authorizer::{Freshness, Permission};
+use crate::access::authorizer::{Freshness, Permission};
 use crate::stream::StreamPermission;
 use crate::{Error, Reply, RequestContext, Service, WatchBatch, WatchOptions, WatchStart, WriteOutcome};
 

@@ -33,7 +33,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, warn};
 
-use crate::authorizer::{Freshness, Permission};
+use crate::access::authorizer::{Freshness, Permission};
 use crate::stream::StreamPermission;
 use crate::{Error, Reply, RequestContext, Service};
 

@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::warn;
 
-use crate::authorizer::{Freshness, Permission};
+use crate::access::authorizer::{Freshness, Permission};
 use crate::{Error, Incident, Reply, RequestContext, Service};
 
 /// The rate limit of a running pass.

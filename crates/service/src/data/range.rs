@@ -24,13 +24,13 @@ use lograft_node::Consistency;
 use lograft_node::config::limits::{KIB, LARGEST_KEY_BYTES, MIB};
 use lograft_types::{Reason, Revision};
 
+use crate::access::authorizer::Permission;
 use crate::admission::Work;
-use crate::authorizer::Permission;
-use crate::history::View;
-use crate::kv::PAIR_OVERHEAD_BYTES;
-use crate::offload::{offload, search};
-use crate::parked::Parked;
+use crate::admission::offload::{offload, search};
+use crate::data::history::View;
+use crate::data::keys::PAIR_OVERHEAD_BYTES;
 use crate::stream::StreamPermission;
+use crate::stream::parked::Parked;
 use crate::{Error, Reply, RequestContext, Reservation, ResponsePermit, Service, validate};
 use counts::RecentCounts;
 

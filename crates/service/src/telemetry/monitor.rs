@@ -18,7 +18,7 @@ use lograft_os::{file_system, process};
 use lograft_storage::incidents::Incident;
 use tokio::time::{Instant, sleep};
 
-use crate::authorizer::{Freshness, Permission};
+use crate::access::authorizer::{Freshness, Permission};
 use crate::{Error, RequestContext, Service};
 
 /// The time between two samples. Samples are taken at its multiples on the wall clock, so those of different nodes

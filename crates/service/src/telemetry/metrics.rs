@@ -11,8 +11,8 @@ use lograft_os::process;
 use lograft_types::uploads::BackupStatus;
 use prometheus::GaugeVec;
 
-use crate::authorizer::{Freshness, Permission};
-use crate::rate_limit::RateLimitMetrics;
+use crate::access::authorizer::{Freshness, Permission};
+use crate::admission::rate_limit::RateLimitMetrics;
 use crate::{Error, Parts, PortStatus, RequestContext, Service};
 
 /// The quotas of at most this many roles are exported.

@@ -11,11 +11,11 @@ use lograft_node::{ClientRequest, Consistency, Header, LeaseTime, ResponseBody};
 use lograft_types::level::Feature;
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Reason};
 
+use crate::access::authorizer::Permission;
+use crate::access::principal::{Denial, now_s};
 use crate::admission::Work;
+use crate::admission::offload::{KEY_BYTES, is_large, offload};
 use crate::audit::AuditEvent;
-use crate::authorizer::Permission;
-use crate::offload::{KEY_BYTES, is_large, offload};
-use crate::principal::{Denial, now_s};
 use crate::{Error, Reply, RequestContext, Service, validate};
 
 /// The maximum number of leases, or of attached keys, in one response.

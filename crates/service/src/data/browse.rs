@@ -8,11 +8,11 @@ use lograft_node::config::limits::{MAX_LIST_BYTES, MIB};
 use lograft_node::{Consistency, Header};
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Revision};
 
+use crate::access::authorizer::Permission;
 use crate::admission::Work;
-use crate::authorizer::Permission;
-use crate::kv::PAIR_OVERHEAD_BYTES;
-use crate::lease::{LeaseInfo, Listed, describe_leases};
-use crate::offload::{KEY_BYTES, scan_cost_bytes, search};
+use crate::admission::offload::{KEY_BYTES, scan_cost_bytes, search};
+use crate::coordination::lease::{LeaseInfo, Listed, describe_leases};
+use crate::data::keys::PAIR_OVERHEAD_BYTES;
 use crate::{Error, Reply, RequestContext, Service, validate};
 
 /// The work after which a search returns what it has found: about 200,000 short keys.

@@ -17,10 +17,10 @@ use lograft_types::Revision;
 use lograft_types::lock_key::lock_name;
 use tokio::time::timeout_at;
 
+use crate::access::authorizer::{Freshness, Permission};
 use crate::admission::Work;
-use crate::authorizer::{Freshness, Permission};
-use crate::kv::PAIR_OVERHEAD_BYTES;
-use crate::offload::{past_cost_bytes, scan_cost_bytes, search};
+use crate::admission::offload::{past_cost_bytes, scan_cost_bytes, search};
+use crate::data::keys::PAIR_OVERHEAD_BYTES;
 use crate::{Error, Reply, RequestContext, Service, validate};
 
 /// The overhead of a change or a diff in a response: two versions, the time, the user and JSON field names.

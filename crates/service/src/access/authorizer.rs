@@ -13,9 +13,9 @@ use lograft_kv::{Access, Command, KeyRange, Privilege, RequestId, RequestMark, T
 use lograft_node::{ClientRequest, ResponseBody};
 use tokio::time::sleep;
 
+use crate::access::principal::{Denial, Principal, now_s};
 use crate::audit::{Audit, AuditEvent};
 use crate::node_client::NodeClient;
-use crate::principal::{Denial, Principal, now_s};
 use crate::{Error, Remote, RequestContext, WriteOutcome};
 
 /// The assumed maximum time between proposing a write and applying it, in seconds.

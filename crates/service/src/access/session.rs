@@ -17,7 +17,7 @@ use lograft_os::sync::lock;
 use tokio::time::{sleep, timeout};
 
 use crate::Service;
-use crate::principal::{Principal, now_s};
+use crate::access::principal::{Principal, now_s};
 
 /// How often a node looks for logins to extend or forget. `--auth-token-ttl` is at least twice as long.
 const INTERVAL: Duration = Duration::from_millis(500);

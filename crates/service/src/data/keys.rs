@@ -9,9 +9,9 @@ use lograft_node::config::limits::MAX_LIST_BYTES;
 use lograft_node::{ClientRequest, Consistency, ResponseBody};
 use lograft_types::{LeaseId, Reason, Revision};
 
+use crate::access::authorizer::{Freshness, Permission};
 use crate::admission::Work;
-use crate::authorizer::{Freshness, Permission};
-use crate::offload::{scan_cost_bytes, search};
+use crate::admission::offload::{scan_cost_bytes, search};
 use crate::{Error, Reply, RequestContext, Service, WriteOutcome, validate};
 
 /// The overhead of a key-value pair in a response, in addition to its key and value: revisions, lease and JSON field

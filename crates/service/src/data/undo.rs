@@ -20,11 +20,11 @@ use lograft_node::{Consistency, Header};
 use lograft_types::{LeaseId, Reason, Revision};
 use tokio::time::sleep;
 
-use crate::authorizer::Permission;
-use crate::history::{Since, View};
-use crate::kv::PAIR_OVERHEAD_BYTES;
-use crate::parked::Parked;
+use crate::access::authorizer::Permission;
+use crate::data::history::{Since, View};
+use crate::data::keys::PAIR_OVERHEAD_BYTES;
 use crate::stream::StreamPermission;
+use crate::stream::parked::Parked;
 use crate::{Error, RequestContext, Service, WriteOutcome, validate};
 
 /// The most keys in one transaction of an undo. Applying that many takes a few milliseconds.

@@ -12,7 +12,7 @@ use lograft_kv::{Access, KeyRange, Privilege, Token, User, UserRef};
 use lograft_os::clock::{date, system_time};
 use lograft_types::{Reason, quote, quote_half, token};
 
-use crate::session::Session;
+use crate::access::session::Session;
 use crate::{Detail, Error};
 
 /// The client's end of a connection: its address, certificate and transport security.

@@ -6,9 +6,9 @@ use lograft_kv::KeyRange;
 use lograft_node::{Consistency, Header, WriteBlocker};
 use lograft_types::{LogIndex, NodeId, Revision};
 
+use crate::access::authorizer::{Freshness, Permission};
 use crate::admission::Work;
-use crate::authorizer::{Freshness, Permission};
-use crate::history::View;
+use crate::data::history::View;
 use crate::{Error, Reply, RequestContext, Service};
 
 /// How long [`Service::repack`] waits. It is well below the five seconds after which `etcdctl` gives up.

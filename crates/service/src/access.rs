@@ -1,0 +1,8 @@
+//! Authentication and authorization, and the management of users, roles and tokens.
+
+pub(crate) mod authorizer;
+pub(crate) mod login;
+pub(crate) mod management;
+pub(crate) mod principal;
+pub(crate) mod root_token;
+pub(crate) mod session;

@@ -1,0 +1,5 @@
+//! The operations on leases, locks and elections.
+
+pub(crate) mod election;
+pub(crate) mod keep_alive;
+pub(crate) mod lease;

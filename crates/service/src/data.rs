@@ -1,0 +1,7 @@
+//! The operations on keys and their history. Every write continues in `write`.
+
+pub(crate) mod browse;
+pub(crate) mod history;
+pub(crate) mod keys;
+pub(crate) mod range;
+pub(crate) mod undo;

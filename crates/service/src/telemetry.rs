@@ -1,0 +1,5 @@
+//! What the service records about its load: metrics, samples and the busiest keys.
+
+pub(crate) mod metrics;
+pub(crate) mod monitor;
+pub(crate) mod traffic;
