@@ -22,6 +22,7 @@ mod grants;
 mod permission;
 mod rate_limit;
 mod rules;
+pub(crate) mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -30,7 +31,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
-use crate::selection::{KeyRange, joined};
+use crate::command::selection::{KeyRange, joined};
 pub use change::AccessChange;
 pub(crate) use grants::{GrantCache, Grants, KeySet};
 pub use permission::KeyPermission;

@@ -2,6 +2,11 @@
 //!
 //! The JSON encoding is in `json.rs`.
 
+pub(crate) mod effect;
+pub(crate) mod json;
+pub(crate) mod selection;
+pub(crate) mod txn;
+
 use bytes::Bytes;
 use lograft_types::level::Feature;
 use lograft_types::{LeaseId, LogIndex, Revision};
@@ -9,9 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::CompareTarget;
 use crate::access::AccessChange;
-use crate::cluster_state::Publication;
-use crate::lease::{Checkpoint, Label};
-use crate::txn::Txn;
+use crate::command::txn::Txn;
+use crate::leases::types::{Checkpoint, Label};
+use crate::store::cluster_state::Publication;
 
 /// A change of the store.
 ///

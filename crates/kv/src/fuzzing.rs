@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use lograft_types::{LogIndex, Revision};
 
-use super::json::Parts;
 use super::store::lines::{BlockCheck, StoreCheck};
 use super::store::model::Model;
 use super::{
     ApplyError, ChangeBatch, Command, CommandError, EventFilter, HistoryRead, KeyRange, LineError, Position,
     Selection, Store, StoreBlock, StoredValue, Watcher,
 };
+use crate::command::json::Parts;
 
 /// Applies payloads, one per line. A line that does not begin with a brace is a command in shorthand: `key=value`
 /// sets the key and `key` deletes it; a prefix of `@` and one byte adds a condition on that revision.

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use lograft_types::Revision;
 
 use crate::line::change::{ChangeLine, HistoryLine};
-use crate::ordered_map::OrderedMap;
+use crate::map::ordered_map::OrderedMap;
 use archive::Archive;
 use changeset::{Author, Before, Changeset, Record};
 use deque::Deque;

@@ -3,6 +3,8 @@
 //! The state machine has no clock, so a lease expires through a log entry: the leader tracks the time and proposes the
 //! revocation.
 
+pub(crate) mod types;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Bound;
@@ -11,10 +13,10 @@ use std::sync::Arc;
 use lograft_types::{LeaseId, Revision};
 use twox_hash::XxHash3_128;
 
-use crate::lease::{Checkpoint, Lease, RemainingTtl};
+use crate::leases::types::{Checkpoint, Lease, RemainingTtl};
 use crate::line::{Line, lease_line_bytes};
-use crate::ordered_map::{MapValue, OrderedMap};
-use crate::state_hash::lease_hash;
+use crate::map::ordered_map::{MapValue, OrderedMap};
+use crate::store::state_hash::lease_hash;
 
 /// The maximum number of keys attached to a lease; one transaction may exceed it slightly. Must never change: nodes
 /// with different limits would diverge.

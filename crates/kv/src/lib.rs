@@ -12,67 +12,54 @@
 #![forbid(unsafe_code)]
 
 mod access;
-mod auth_state;
 mod base64_bytes;
-mod capacity;
-mod cluster_state;
 mod command;
-mod effect;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod history;
-mod json;
-mod key;
-mod lease;
 mod leases;
 mod line;
-mod ordered_map;
-mod position;
-mod repack;
+mod map;
 mod requests;
-mod selection;
-mod state_hash;
 mod store;
-mod stored_value;
 #[cfg(test)]
 mod testing;
 mod tombstones;
-mod txn;
 mod watcher;
 
 pub use access::{
     Access, AccessChange, KeyPermission, LimitedClient, Login, MAX_ACCESS_BYTES, MAX_RATE_LIMITS,
     PermissionRules, Privilege, ROOT, RateLimit, Resources, Role, Token, User, owner_id,
 };
-pub use capacity::{Capacity, MIN_HISTORY_BYTES, StateMemory};
-pub use cluster_state::{Publication, PublishedMember};
+pub use command::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
+pub use command::json::raw::entry_as_json;
+pub use command::json::time::{MAX_TIME_BYTES, time_of, with_time};
+pub use command::selection::{KeyRange, Revisions, Selection, Sort};
+pub use command::txn::{
+    ChangedTwice, Compare, CompareTarget, LARGE_PAIR_BYTES, MAX_LARGE_RETURNED_BYTES, MAX_RETURNED_BYTES,
+    MAX_TOUCHED_KEYS, Op, Operand, Ordering, Txn,
+};
 pub use command::{Command, CommandError, RequestId, UserRef};
-pub use effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 pub use history::changeset::{Author, Metadata, Version};
 pub use history::retention::{MIN_OLD_HISTORY_BYTES, MIN_RECENT_HISTORY_BYTES, RECENT_HISTORY_MS};
 pub use history::{Compacted, HistoryStatus};
-pub use json::raw::entry_as_json;
-pub use json::time::{MAX_TIME_BYTES, time_of, with_time};
-pub use key::Key;
-pub use lease::{Attachment, Checkpoint, Label, Lease, RemainingTtl};
 pub use leases::MAX_LEASE_KEYS;
+pub use leases::types::{Attachment, Checkpoint, Label, Lease, RemainingTtl};
 pub use line::parse::LineError;
-pub use ordered_map::Usage;
-pub use position::Position;
-pub use repack::{RepackCursor, RepackPause};
+pub use map::key::Key;
+pub use map::ordered_map::Usage;
+pub use map::repack::{RepackCursor, RepackPause};
+pub use map::stored_value::{StoredValue, ValueHeader};
 pub use requests::{MAX_REQUESTS, MAX_REQUESTS_BYTES, RequestMark};
-pub use selection::{KeyRange, Revisions, Selection, Sort};
 pub use store::Store;
 pub use store::apply::{ApplyError, DecodedEntry};
 pub use store::browse::{LockCandidate, TreeEntry};
+pub use store::capacity::{Capacity, MIN_HISTORY_BYTES, StateMemory};
+pub use store::cluster_state::{Publication, PublishedMember};
 pub use store::import::{Import, ImportedChange, ImportedPairs};
 pub use store::lines::{BlockCheck, StoreBlock, StoreCheck, StoreLines};
 pub use store::past::{ChangePosition, KeyDiff, PastChange, RangeCount};
 pub use store::rebuild::{Rebuild, RebuildError};
-pub use stored_value::{StoredValue, ValueHeader};
 pub use tombstones::{MAX_TOMBSTONES, MAX_TOMBSTONES_BYTES};
-pub use txn::{
-    ChangedTwice, Compare, CompareTarget, LARGE_PAIR_BYTES, MAX_LARGE_RETURNED_BYTES, MAX_RETURNED_BYTES,
-    MAX_TOUCHED_KEYS, Op, Operand, Ordering, Txn,
-};
+pub use watcher::position::Position;
 pub use watcher::{Change, ChangeBatch, EventFilter, HistoryRead, Watcher};

@@ -8,13 +8,13 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::access::Access;
-use crate::cluster_state::{ClusterState, StoredLevel};
-use crate::effect::Effect;
+use crate::command::effect::Effect;
+use crate::command::json::Field;
 use crate::history::changeset::Metadata;
-use crate::json::Field;
-use crate::key::Key;
-use crate::lease::Lease;
-use crate::stored_value::StoredValue;
+use crate::leases::types::Lease;
+use crate::map::key::Key;
+use crate::map::stored_value::StoredValue;
+use crate::store::cluster_state::{ClusterState, StoredLevel};
 use change::{ChangeLine, HistoryLine};
 
 /// A snapshot line, either borrowed from a store for writing or owned after parsing.

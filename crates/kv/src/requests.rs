@@ -21,11 +21,11 @@ use lograft_types::{LogIndex, Revision};
 use reservations::Reservations;
 use twox_hash::{XxHash3_64, XxHash3_128};
 
+use crate::command::effect::{Effect, KeyValue, Outcome, Refusal};
+use crate::command::json::{Parts, request_id_suffix};
 use crate::command::{Command, RequestId, UserRef};
-use crate::effect::{Effect, KeyValue, Outcome, Refusal};
-use crate::json::{Parts, request_id_suffix};
 use crate::line::{ANY_USER, BorrowedLine, Line, NEVER, RequestRecord};
-use crate::ordered_map::{MapValue, OrderedMap};
+use crate::map::ordered_map::{MapValue, OrderedMap};
 
 /// The maximum number of request records. Must never change: nodes with different limits would diverge.
 ///

@@ -9,6 +9,8 @@
 pub(crate) mod apply;
 mod authorization;
 pub(crate) mod browse;
+pub(crate) mod capacity;
+pub(crate) mod cluster_state;
 mod first_entries;
 pub(crate) mod import;
 pub(crate) mod lines;
@@ -19,6 +21,7 @@ mod plan;
 mod quota;
 mod reads;
 pub(crate) mod rebuild;
+pub(crate) mod state_hash;
 mod ttl;
 mod work;
 
@@ -26,22 +29,22 @@ use lograft_types::level::Feature;
 use lograft_types::{LeaseId, LogIndex, Revision};
 
 use crate::access::owner_id;
-use crate::auth_state::AuthState;
-use crate::capacity::{Capacity, StateMemory};
-use crate::cluster_state::{ClusterState, PublishedMember};
+use crate::access::state::AuthState;
+use crate::command::selection::KeyRange;
 use crate::history::History;
 use crate::history::changeset::Record;
 use crate::history::retention::DataSize;
-use crate::key::Key;
-use crate::lease::Lease;
 use crate::leases::Leases;
+use crate::leases::types::Lease;
 use crate::line::change::HistoryLine;
-use crate::ordered_map::{OrderedMap, Usage};
-use crate::repack::{RepackCursor, RepackPause, Step};
+use crate::map::key::Key;
+use crate::map::ordered_map::{OrderedMap, Usage};
+use crate::map::repack::{RepackCursor, RepackPause, Step};
+use crate::map::stored_value::StoredValue;
 use crate::requests::{RequestMark, Requests};
-use crate::selection::KeyRange;
-use crate::state_hash::state_hash;
-use crate::stored_value::StoredValue;
+use crate::store::capacity::{Capacity, StateMemory};
+use crate::store::cluster_state::{ClusterState, PublishedMember};
+use crate::store::state_hash::state_hash;
 use crate::tombstones::Tombstones;
 
 /// The key-value store: the state that the log's entries produce. Cloning is O(1), and a clone never changes with the

@@ -10,10 +10,10 @@ use std::ops::Bound;
 
 use lograft_types::Revision;
 
+use crate::command::selection::KeyRange;
 use crate::line::{compacted_through_line_bytes, tombstone_line_bytes};
-use crate::ordered_map::OrderedMap;
-use crate::selection::KeyRange;
-use crate::state_hash::{compacted_through_hash, tombstone_hash};
+use crate::map::ordered_map::OrderedMap;
+use crate::store::state_hash::{compacted_through_hash, tombstone_hash};
 
 /// The maximum number of tombstones, unless the history needs more. Must never change: nodes with different limits
 /// would diverge.

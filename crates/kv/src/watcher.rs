@@ -10,19 +10,21 @@
 //! then individual changes. A client may resume at another node at any time, using its [`Position`]. A watcher never
 //! retains an old store, so a slow one costs only the memory of its parts.
 
+pub(crate) mod position;
+
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use lograft_types::{Revision, mark};
 
+use crate::command::selection::KeyRange;
 use crate::history::Compacted;
 use crate::history::changeset::{Changeset, Record, Version};
-use crate::key::Key;
-use crate::position::Position;
-use crate::selection::KeyRange;
+use crate::map::key::Key;
+use crate::map::stored_value::StoredValue;
 use crate::store::Store;
-use crate::stored_value::StoredValue;
+use crate::watcher::position::Position;
 
 /// By default, the events of a revision are split across batches only if they exceed this many bytes.
 ///

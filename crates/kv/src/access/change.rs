@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::{
     Access, KeyPermission, LimitedClient, Login, PermissionRules, ROOT, RateLimit, Role, Token, User,
 };
-use crate::effect::Refusal;
-use crate::selection::KeyRange;
+use crate::command::effect::Refusal;
+use crate::command::selection::KeyRange;
 
 /// A login beyond these limits replaces the one that expires first. They must never change: nodes would diverge.
 const MAX_LOGINS: usize = 2048;

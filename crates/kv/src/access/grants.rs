@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use super::{Access, Role, ranges};
-use crate::selection::{KeyRange, containing, joined};
+use crate::command::selection::{KeyRange, containing, joined};
 
 /// Up to this many roles of a user are searched one by one, so that all users of a role share its ranges.
 const MAX_SEPARATE_ROLES: usize = 4;

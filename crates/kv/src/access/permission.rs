@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::base64_bytes;
-use crate::selection::KeyRange;
+use crate::command::selection::KeyRange;
 
 /// A permission on a range of keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

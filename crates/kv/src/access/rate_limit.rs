@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::Access;
-use crate::effect::Refusal;
+use crate::command::effect::Refusal;
 
 /// The maximum number of rate limits. Must never change: nodes with different limits would diverge.
 pub const MAX_RATE_LIMITS: usize = 256;

@@ -1,10 +1,10 @@
 use lograft_types::{LeaseId, Revision};
 
 use super::*;
+use crate::command::effect::Refusal;
+use crate::command::txn::{CompareTarget, Op, Txn};
 use crate::command::{Command, UserRef};
-use crate::effect::Refusal;
 use crate::store::Store;
-use crate::txn::{CompareTarget, Op, Txn};
 use crate::{Attachment, Compare, Effect, Operand, Ordering, Outcome, Selection};
 
 fn bytes(text: &str) -> Bytes {

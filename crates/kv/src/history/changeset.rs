@@ -7,10 +7,10 @@ use bytes::Bytes;
 use lograft_types::{LeaseId, MAX_NAME_BYTES, Revision};
 
 use super::group::Group;
-use crate::effect::VersionedValue;
-use crate::key::Key;
-use crate::selection::KeyRange;
-use crate::stored_value::StoredValue;
+use crate::command::effect::VersionedValue;
+use crate::command::selection::KeyRange;
+use crate::map::key::Key;
+use crate::map::stored_value::StoredValue;
 
 /// The memory charged for a record, excluding a long key and the value. Like all sizes here, it decides what is
 /// evicted, so nodes that disagreed about it would diverge.

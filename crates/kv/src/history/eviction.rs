@@ -18,9 +18,9 @@ use super::deque::Deque;
 use super::group::Group;
 use super::retention::DataSize;
 use super::usage::Usage;
-use crate::capacity::deletion_bytes;
 use crate::line::change::ChangeLine;
-use crate::stored_value::StoredValue;
+use crate::map::stored_value::StoredValue;
+use crate::store::capacity::deletion_bytes;
 
 /// A command may visit one more record for each this many bytes that it adds. That is eight times as many as needed to
 /// free them, so eviction keeps up with any writer.

@@ -1,11 +1,11 @@
-//! [Repacks](crate::repack) the keys and values of the history.
+//! [Repacks](crate::map::repack) the keys and values of the history.
 
 use lograft_types::Revision;
 
 use super::History;
 use super::changeset::{Before, Record};
-use crate::key::Key;
-use crate::repack::{RepackCursor, RepackPause, Step};
+use crate::map::key::Key;
+use crate::map::repack::{RepackCursor, RepackPause, Step};
 
 impl History {
     /// Repacks the changesets from the cursor on, and advances it.

@@ -3,7 +3,7 @@ use lograft_types::LogIndex;
 use proptest::prelude::*;
 
 use super::*;
-use crate::lease::{Attachment, Checkpoint, RemainingTtl};
+use crate::leases::types::{Attachment, Checkpoint, RemainingTtl};
 use crate::testing::history;
 use crate::{
     Command, Compare, CompareTarget, Effect, LineError, Op, OpEffect, Operand, Ordering, Outcome, Refusal,

@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
 use super::{append_json, append_metadata, append_pair, digits, metadata_bytes};
+use crate::command::json::Field;
 use crate::history::changeset::{Author, Before, Changeset, Record};
 use crate::history::retention::RevisionAges;
-use crate::json::Field;
-use crate::state_hash::with_number;
+use crate::store::state_hash::with_number;
 
 /// The replicated settings and clock of the history. The line is omitted if all fields are 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,7 +111,7 @@ impl<'a> ChangeLine<'a> {
         self.author.as_ref()?.user.as_deref()
     }
 
-    /// Returns the line's hash; see [`crate::state_hash`].
+    /// Returns the line's hash; see [`crate::store::state_hash`].
     pub(crate) fn hash(&self) -> u128 {
         let Record { key, is_delete, before } = &*self.record;
         let (size_bytes, create_revision, version, lease) =

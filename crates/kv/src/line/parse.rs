@@ -14,13 +14,13 @@ use super::parse_change::{change_error, take_change, take_field};
 use super::{Line, NEVER, OwnedLine};
 use crate::access::Access;
 use crate::base64_bytes::BASE64;
-use crate::capacity::Capacity;
-use crate::cluster_state::{ClusterState, Publication, PublishedMember, StoredLevel};
-use crate::effect::VersionedValue;
-use crate::json::{Field, Text, skip};
-use crate::key::Key;
-use crate::lease::{Label, Lease};
-use crate::stored_value::StoredValue;
+use crate::command::effect::VersionedValue;
+use crate::command::json::{Field, Text, skip};
+use crate::leases::types::{Label, Lease};
+use crate::map::key::Key;
+use crate::map::stored_value::StoredValue;
+use crate::store::capacity::Capacity;
+use crate::store::cluster_state::{ClusterState, Publication, PublishedMember, StoredLevel};
 
 /// An error in the lines of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

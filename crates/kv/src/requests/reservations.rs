@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use super::{MAX_REQUESTS, MAX_REQUESTS_BYTES};
-use crate::ordered_map::OrderedMap;
+use crate::map::ordered_map::OrderedMap;
 
 /// The table's capacity divided by this is reserved. Must never change.
 const RESERVED_PART: usize = 4;

@@ -15,20 +15,20 @@ use super::plan::Plan;
 use super::quota::Growth;
 use super::work::HASHED_BYTES;
 use crate::access::owner_id;
-use crate::capacity::deletion_bytes;
-use crate::cluster_state::Publication;
+use crate::command::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
+use crate::command::json::{Parts, plain_key_of_set};
+use crate::command::selection::KeyRange;
+use crate::command::txn::{MAX_RETURNED_BYTES, Op, Txn};
 use crate::command::{Command, CommandError, RequestId, UserRef};
-use crate::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 use crate::history::changeset::{Before, Changeset, Metadata, Record};
 use crate::history::retention::DataSize;
-use crate::json::{Parts, plain_key_of_set};
-use crate::lease::{Attachment, Lease};
+use crate::leases::types::{Attachment, Lease};
 use crate::line::change::HistoryLine;
+use crate::map::stored_value::StoredValue;
 use crate::requests::OtherRequest;
-use crate::selection::KeyRange;
-use crate::state_hash::pair_hash;
-use crate::stored_value::StoredValue;
-use crate::txn::{MAX_RETURNED_BYTES, Op, Txn};
+use crate::store::capacity::deletion_bytes;
+use crate::store::cluster_state::Publication;
+use crate::store::state_hash::pair_hash;
 
 /// How many surplus tombstones a command evicts, in addition to one per key that it changes. The limit keeps a small
 /// command cheap when the tombstones of a large deletion leave the history all at once.

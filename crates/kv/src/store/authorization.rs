@@ -8,11 +8,11 @@ use lograft_types::{LeaseId, mark};
 
 use super::Store;
 use crate::access::{Access, AccessChange, KeySet, PermissionRules, Privilege, owner_id};
+use crate::command::effect::Refusal;
+use crate::command::selection::KeyRange;
+use crate::command::txn::{CompareTarget, Op, Operand, Txn};
 use crate::command::{Command, UserRef};
-use crate::effect::Refusal;
-use crate::lease::Lease;
-use crate::selection::KeyRange;
-use crate::txn::{CompareTarget, Op, Operand, Txn};
+use crate::leases::types::Lease;
 
 impl Store {
     /// Returns the roles and users if auth is enabled.

@@ -12,10 +12,10 @@ use lograft_types::{LeaseId, Revision};
 use memchr::memmem::Finder;
 
 use super::Store;
-use crate::ordered_map::Usage;
-use crate::selection::KeyRange;
+use crate::command::selection::KeyRange;
+use crate::map::ordered_map::Usage;
+use crate::map::stored_value::StoredValue;
 use crate::store::past::ChangePosition;
-use crate::stored_value::StoredValue;
 
 /// A key or a folder.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,15 +7,15 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 
 use super::Store;
 use crate::access::Access;
-use crate::auth_state::AuthState;
-use crate::effect::VersionedValue;
+use crate::access::state::AuthState;
+use crate::command::effect::VersionedValue;
 use crate::history::History;
-use crate::key::Key;
-use crate::lease::{Attachment, Lease};
+use crate::leases::types::{Attachment, Lease};
 use crate::line::change::HistoryLine;
-use crate::ordered_map::OrderedMap;
-use crate::state_hash::pair_hash;
-use crate::stored_value::StoredValue;
+use crate::map::key::Key;
+use crate::map::ordered_map::OrderedMap;
+use crate::map::stored_value::StoredValue;
+use crate::store::state_hash::pair_hash;
 
 /// A state that no log has produced. Its maker must have checked it against the invariants of [`Store`].
 #[derive(Debug, Default)]

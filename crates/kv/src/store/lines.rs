@@ -38,20 +38,20 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 
 use super::rebuild::Rebuild;
 use super::{Pair, Store};
-use crate::auth_state::AuthState;
-use crate::capacity::StateMemory;
-use crate::effect::VersionedValue;
+use crate::access::state::AuthState;
+use crate::command::effect::VersionedValue;
 use crate::history::History;
 use crate::history::changeset::{Author, Before, Changeset, Record};
-use crate::key::Key;
 use crate::leases::Leases;
 use crate::line::change::{ChangeLine, HistoryLine};
 use crate::line::parse::{LineError, parse_line};
 use crate::line::{BorrowedLine, Line, OwnedLine, SortKey};
-use crate::ordered_map::{OrderedMap, Usage};
+use crate::map::key::Key;
+use crate::map::ordered_map::{OrderedMap, Usage};
+use crate::map::stored_value::StoredValue;
 use crate::requests::MAX_REQUESTS;
-use crate::state_hash::pair_hash;
-use crate::stored_value::StoredValue;
+use crate::store::capacity::StateMemory;
+use crate::store::state_hash::pair_hash;
 use crate::tombstones::TOMBSTONE_BYTES;
 
 /// [`StoreLines::next`] stops after the line that brings its output to this many bytes.

@@ -12,15 +12,15 @@ use twox_hash::XxHash3_128;
 
 use super::Store;
 use crate::access::owner_id;
-use crate::auth_state::AuthState;
+use crate::access::state::AuthState;
+use crate::command::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
+use crate::command::selection::{KeyRange, Revisions, Selection, Sort};
+use crate::command::txn::{Compare, CompareTarget, Op, Operand, Ordering, Txn};
 use crate::command::{Command, UserRef};
-use crate::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 use crate::history::changeset::Before;
-use crate::lease::{Attachment, Lease};
+use crate::leases::types::{Attachment, Lease};
 use crate::line::change::ChangeLine;
-use crate::selection::{KeyRange, Revisions, Selection, Sort};
-use crate::state_hash::{compacted_through_hash, lease_hash, pair_hash, state_hash, tombstone_hash};
-use crate::txn::{Compare, CompareTarget, Op, Operand, Ordering, Txn};
+use crate::store::state_hash::{compacted_through_hash, lease_hash, pair_hash, state_hash, tombstone_hash};
 use past::Past;
 
 impl Store {

@@ -13,15 +13,15 @@ use itertools::Itertools;
 use lograft_types::Revision;
 
 use super::Store;
-use crate::capacity::deletion_bytes;
-use crate::effect::Page;
+use crate::command::effect::Page;
+use crate::command::selection::{KeyRange, Selection, Sort};
 use crate::history::changeset::{Author, Before, Record, Version};
 use crate::history::{Compacted, HistoryStatus};
-use crate::key::Key;
-use crate::ordered_map::Usage;
-use crate::selection::{KeyRange, Selection, Sort};
-use crate::state_hash::pair_hash;
-use crate::stored_value::StoredValue;
+use crate::map::key::Key;
+use crate::map::ordered_map::Usage;
+use crate::map::stored_value::StoredValue;
+use crate::store::capacity::deletion_bytes;
+use crate::store::state_hash::pair_hash;
 
 /// One change of one key, as the history lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,13 +6,13 @@ use bytes::Bytes;
 
 use super::Store;
 use super::work::HASHED_BYTES;
-use crate::effect::{Page, Refusal};
-use crate::lease::Attachment;
-use crate::selection::{Selection, Sort};
-use crate::txn::{
+use crate::command::effect::{Page, Refusal};
+use crate::command::selection::{Selection, Sort};
+use crate::command::txn::{
     Compare, CompareTarget, LARGE_PAIR_BYTES, MAX_LARGE_RETURNED_BYTES, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS,
     Op, Operand, Txn,
 };
+use crate::leases::types::Attachment;
 
 /// What a transaction will do, as decided before its first operation.
 #[derive(Debug, Default)]

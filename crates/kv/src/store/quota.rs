@@ -13,14 +13,14 @@ use lograft_types::LeaseId;
 use super::Store;
 use super::ttl::Turnover;
 use crate::access::Resources;
-use crate::auth_state::Quota;
-use crate::capacity::MAX_SMALL_GROWTH_BYTES;
-use crate::effect::Refusal;
-use crate::lease::Attachment;
+use crate::access::state::Quota;
+use crate::command::effect::Refusal;
+use crate::command::selection::{KeyRange, contains, joined};
+use crate::command::txn::{Op, Txn};
 use crate::leases::Leases;
-use crate::ordered_map::Usage;
-use crate::selection::{KeyRange, contains, joined};
-use crate::txn::{Op, Txn};
+use crate::leases::types::Attachment;
+use crate::map::ordered_map::Usage;
+use crate::store::capacity::MAX_SMALL_GROWTH_BYTES;
 
 /// What a command would set and remove.
 #[derive(Debug, Default)]

@@ -5,10 +5,10 @@
 use std::ops::Bound;
 
 use super::Store;
-use crate::effect::Page;
-use crate::ordered_map::Usage;
-use crate::selection::{KeyRange, Selection};
-use crate::stored_value::StoredValue;
+use crate::command::effect::Page;
+use crate::command::selection::{KeyRange, Selection};
+use crate::map::ordered_map::Usage;
+use crate::map::stored_value::StoredValue;
 
 impl Store {
     /// How many keys are in a range, and how large they are. O(log n).

@@ -9,10 +9,10 @@ use lograft_types::{Entry, EntryKind, Revision};
 
 use super::Store;
 use super::apply::{ApplyError, DecodedEntry};
-use crate::capacity::{MIN_HISTORY_BYTES, StateMemory};
 use crate::command::Command;
+use crate::command::txn::{Op, Txn};
 use crate::history::History;
-use crate::txn::{Op, Txn};
+use crate::store::capacity::{MIN_HISTORY_BYTES, StateMemory};
 
 /// The capacity within which a store is rebuilt, and what that has cost. The default evicts nothing.
 #[derive(Clone, Copy, Debug, Default)]

@@ -9,8 +9,8 @@ use proptest::prelude::*;
 use super::model::Model;
 use super::*;
 use crate::Page;
+use crate::command::effect::{Effect, Outcome, VersionedValue};
 use crate::command::{Command, CommandError};
-use crate::effect::{Effect, Outcome, VersionedValue};
 use crate::store::apply::ApplyError;
 use crate::testing::history;
 

@@ -10,8 +10,8 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 use twox_hash::XxHash3_128;
 
 use super::Store;
-use crate::lease::{Attachment, Lease};
-use crate::txn::{Op, Txn};
+use crate::command::txn::{Op, Txn};
+use crate::leases::types::{Attachment, Lease};
 
 /// The TTL leases that a transaction would create and end.
 #[derive(Debug, Default)]

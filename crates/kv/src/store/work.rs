@@ -7,9 +7,9 @@ use lograft_types::Revision;
 
 use super::Store;
 use crate::command::Command;
-use crate::ordered_map::Usage;
-use crate::selection::{KeyRange, Selection, Sort};
-use crate::txn::{Compare, CompareTarget, MAX_TOUCHED_KEYS, Op, Txn};
+use crate::command::selection::{KeyRange, Selection, Sort};
+use crate::command::txn::{Compare, CompareTarget, MAX_TOUCHED_KEYS, Op, Txn};
+use crate::map::ordered_map::Usage;
 
 /// Comparing this many bytes of a value costs as much as scanning one key.
 const COMPARED_BYTES: usize = 4096;

@@ -5,7 +5,7 @@ use lograft_types::{LeaseId, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::base64_bytes;
-use crate::stored_value::StoredValue;
+use crate::map::stored_value::StoredValue;
 
 /// The maximum JSON size of an effect that is stored for request deduplication, in bytes. Must never change.
 ///
@@ -66,7 +66,7 @@ pub enum Effect {
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Refusal {
     /// A transaction would touch too many keys or return too much. See
-    /// [`MAX_TOUCHED_KEYS`](super::MAX_TOUCHED_KEYS) and [`MAX_RETURNED_BYTES`](super::MAX_RETURNED_BYTES).
+    /// [`MAX_TOUCHED_KEYS`](crate::MAX_TOUCHED_KEYS) and [`MAX_RETURNED_BYTES`](crate::MAX_RETURNED_BYTES).
     TooLarge,
     /// The lease has expired, was revoked, or was never granted.
     NoLease(LeaseId),

@@ -8,9 +8,9 @@ use twox_hash::XxHash3_128;
 use crate::access::{
     Access, AccessChange, GrantCache, MAX_ACCESS_BYTES, PermissionRules, Resources, Role, owner_id,
 };
-use crate::effect::Refusal;
+use crate::command::effect::Refusal;
+use crate::command::selection::KeyRange;
 use crate::line::{BorrowedLine, Line};
-use crate::selection::KeyRange;
 
 /// The auth state of a store. Cloning is O(1).
 #[derive(Clone, Debug, Default)]

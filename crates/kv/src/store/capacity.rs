@@ -11,7 +11,7 @@
 use lograft_types::level::Feature;
 use serde::{Deserialize, Serialize};
 
-use crate::ordered_map::Usage;
+use crate::map::ordered_map::Usage;
 
 /// The lowest limit of the history. Watches read the history, so even one that keeps up needs some.
 pub const MIN_HISTORY_BYTES: u64 = 1 << 20;

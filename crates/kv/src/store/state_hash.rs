@@ -30,8 +30,8 @@
 use lograft_types::{LeaseId, Revision};
 use twox_hash::XxHash3_128;
 
-use crate::lease::Lease;
-use crate::stored_value::StoredValue;
+use crate::leases::types::Lease;
+use crate::map::stored_value::StoredValue;
 
 /// The hash of one pair.
 pub(crate) fn pair_hash(key: &[u8], stored: &StoredValue) -> u128 {

@@ -1,11 +1,11 @@
-//! [Repacks](crate::repack) the nodes, keys and values of a map.
+//! [Repacks](crate::map::repack) the nodes, keys and values of a map.
 
 use std::sync::Arc;
 
 use super::{Node, OrderedMap, child_index, find};
-use crate::key::{Key, SearchKey};
-use crate::repack::{RepackPause, Step};
-use crate::stored_value::StoredValue;
+use crate::map::key::{Key, SearchKey};
+use crate::map::repack::{RepackPause, Step};
+use crate::map::stored_value::StoredValue;
 
 impl OrderedMap<StoredValue> {
     /// Repacks the pairs from the key `next` on, and advances `next` to where the following step continues.

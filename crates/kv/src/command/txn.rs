@@ -8,10 +8,10 @@
 use bytes::Bytes;
 use lograft_types::{LeaseId, Revision};
 
-use crate::effect::{KeyValue, OpEffect, TxnEffect};
-use crate::lease::Attachment;
-use crate::selection::{KeyRange, Selection};
-use crate::stored_value::StoredValue;
+use crate::command::effect::{KeyValue, OpEffect, TxnEffect};
+use crate::command::selection::{KeyRange, Selection};
+use crate::leases::types::Attachment;
+use crate::map::stored_value::StoredValue;
 
 /// The maximum number of keys that a transaction may touch in range deletes, range comparisons and scans. Must never
 /// change: nodes with different limits would diverge.

@@ -6,8 +6,8 @@ use std::cmp::Ordering;
 use bytes::{Bytes, BytesMut};
 use lograft_types::Revision;
 
-use crate::effect::{KeyValue, Page};
-use crate::stored_value::StoredValue;
+use crate::command::effect::{KeyValue, Page};
+use crate::map::stored_value::StoredValue;
 
 /// The keys from `start` on, up to but not including `end`. The default has all keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

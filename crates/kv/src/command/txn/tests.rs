@@ -3,7 +3,7 @@
 use lograft_types::LogIndex;
 
 use super::*;
-use crate::effect::Refusal;
+use crate::command::effect::Refusal;
 use crate::store::Store;
 use crate::{Command, Effect, OpEffect, Outcome, TxnEffect, VersionedValue};
 

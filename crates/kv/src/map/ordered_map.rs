@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 use lograft_types::Revision;
 
-use crate::key::{Key, SearchKey};
+use crate::map::key::{Key, SearchKey};
 
 /// The maximum number of slots of a node. Larger nodes make the tree shallower and smaller, but searches and the first
 /// change after a clone more expensive.
@@ -79,7 +79,7 @@ pub struct Usage {
 
 impl Usage {
     /// Returns the usage of one key with a value of `value_bytes` bytes.
-    pub(super) const fn for_pair(key: &[u8], value_bytes: usize) -> Self {
+    pub(crate) const fn for_pair(key: &[u8], value_bytes: usize) -> Self {
         Self { keys: 1, bytes: (key.len() + value_bytes) as u64 }
     }
 }

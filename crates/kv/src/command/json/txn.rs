@@ -23,9 +23,9 @@ use super::{
     with_user,
 };
 use crate::command::UserRef;
-use crate::lease::Attachment;
-use crate::selection::{KeyRange, Revisions, Selection, Sort};
-use crate::txn::{Compare, CompareTarget, Op, Operand, Ordering, Txn};
+use crate::command::selection::{KeyRange, Revisions, Selection, Sort};
+use crate::command::txn::{Compare, CompareTarget, Op, Operand, Ordering, Txn};
+use crate::leases::types::Attachment;
 
 /// The name of the command.
 pub(super) const TXN: &str = "TXN";

@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 use triomphe::ThinArc;
 use twox_hash::XxHash3_128;
 
-use crate::effect::VersionedValue;
+use crate::command::effect::VersionedValue;
 use crate::history::changeset::Metadata;
 use crate::line::{line_bytes_without_value, value_field_bytes};
-use crate::ordered_map::MapValue;
+use crate::map::ordered_map::MapValue;
 
 /// The longest value that is stored next to its metadata. Such a value is copied when it is read, and hashed again when
 /// it is replaced. Up to this length, that is cheap compared with a search of the map.
@@ -232,9 +232,9 @@ impl MapValue for StoredValue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::key::Key;
     use crate::line::parse::parse_line;
     use crate::line::{BorrowedLine, Line};
+    use crate::map::key::Key;
 
     fn versioned(value: Vec<u8>, version: u64) -> VersionedValue {
         let create_revision = Revision::new(2);

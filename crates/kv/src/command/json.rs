@@ -50,9 +50,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::AccessChange;
 use crate::base64_bytes::BASE64;
-use crate::cluster_state::{Publication, StoredLevel};
 use crate::command::{Command, CommandError, RequestId, UserRef};
-use crate::lease::{Checkpoint, Label};
+use crate::leases::types::{Checkpoint, Label};
+use crate::store::cluster_state::{Publication, StoredLevel};
 use raw::{RawValues, take_value};
 
 pub(crate) mod raw;
@@ -261,7 +261,7 @@ fn with_user(command: Command, user_ref: Option<UserRef>) -> Result<Command, Com
 }
 
 /// Returns the JSON that follows `request_id`: the fields that may differ between retries, and the closing brace.
-pub(super) fn request_id_suffix(issued: Option<Revision>, user_ref: Option<&UserRef>) -> Cow<'static, str> {
+pub(crate) fn request_id_suffix(issued: Option<Revision>, user_ref: Option<&UserRef>) -> Cow<'static, str> {
     if issued.is_none() && user_ref.is_none() {
         return Cow::Borrowed("}");
     }
@@ -293,7 +293,7 @@ fn with_request_id(
 }
 
 /// A key or value to be written as JSON, in a command or a snapshot line.
-pub(super) struct Field<'a> {
+pub(crate) struct Field<'a> {
     name: &'static str,
     bytes: &'a [u8],
     form: Form,
@@ -337,12 +337,12 @@ fn is_plain_ascii(bytes: &[u8]) -> bool {
 }
 
 impl<'a> Field<'a> {
-    pub(super) fn new(name: &'static str, bytes: &'a [u8]) -> Self {
+    pub(crate) fn new(name: &'static str, bytes: &'a [u8]) -> Self {
         Self { name, bytes, form: Form::detect(bytes) }
     }
 
     /// Consumes a field if it is exactly as [`Self::append_to`] writes it, and returns its bytes.
-    pub(super) fn take(rest: &mut &'a [u8], name: &'static str) -> Option<Cow<'a, [u8]>> {
+    pub(crate) fn take(rest: &mut &'a [u8], name: &'static str) -> Option<Cow<'a, [u8]>> {
         let field = *rest;
         skip(rest, b"\"")?;
         skip(rest, name.as_bytes())?;
@@ -366,7 +366,7 @@ impl<'a> Field<'a> {
         Some(text.into_bytes().into())
     }
 
-    pub(super) fn encoded_len(&self) -> usize {
+    pub(crate) fn encoded_len(&self) -> usize {
         r#""":"""#.len()
             + self.name.len()
             + match self.form {
@@ -376,7 +376,7 @@ impl<'a> Field<'a> {
             }
     }
 
-    pub(super) fn append_to(&self, json: &mut Vec<u8>) {
+    pub(crate) fn append_to(&self, json: &mut Vec<u8>) {
         json.push(b'"');
         json.extend_from_slice(self.name.as_bytes());
         if matches!(self.form, Form::Base64) {
@@ -406,7 +406,7 @@ const SET_START: &[u8] = br#"{"command":"SET","#;
 const TXN_START: &[u8] = br#"{"command":"TXN","#;
 
 /// Returns the key of a SET in the canonical encoding, if the key is text without escapes.
-pub(super) fn plain_key_of_set(mut json: &[u8]) -> Option<&[u8]> {
+pub(crate) fn plain_key_of_set(mut json: &[u8]) -> Option<&[u8]> {
     take_key_of_set(&mut json)
 }
 
@@ -436,7 +436,7 @@ fn decode_plain_set(mut rest: &[u8]) -> Option<Command> {
 }
 
 /// Consumes `expected` from the input; `None` if the input does not start with it.
-pub(super) fn skip(rest: &mut &[u8], expected: &[u8]) -> Option<()> {
+pub(crate) fn skip(rest: &mut &[u8], expected: &[u8]) -> Option<()> {
     *rest = rest.strip_prefix(expected)?;
     Some(())
 }
@@ -512,7 +512,7 @@ struct RawCommand<'a> {
 ///
 /// In a struct of such fields, one `#[serde(borrow)]` is enough: there it only ties the lifetime to the input.
 #[derive(Deserialize)]
-pub(super) struct Text<'a>(#[serde(borrow)] pub(super) Cow<'a, str>);
+pub(crate) struct Text<'a>(#[serde(borrow)] pub(crate) Cow<'a, str>);
 
 /// Deserializes only the name of a command, ignoring its other fields.
 #[derive(Deserialize)]

@@ -6,8 +6,8 @@ use lograft_types::{NodeId, level};
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
-use crate::capacity::Capacity;
 use crate::line::{BorrowedLine, Line};
+use crate::store::capacity::Capacity;
 
 /// What the leader has learned from the members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
