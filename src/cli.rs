@@ -16,55 +16,20 @@
 #![allow(missing_docs, reason = "only the program and its tests use these modules")]
 
 pub mod args;
-pub mod auth;
-mod backup_key;
-mod bench;
-pub mod cert;
-mod cluster;
-pub mod color;
 pub mod command_line;
-mod confirm;
-pub mod continuous_backup;
-pub mod del;
-pub mod docs;
-mod doctor;
-pub mod du;
-pub mod edit;
-mod etcd;
-pub mod events;
+pub mod configuration;
+pub mod coordinate;
 pub mod exit;
-pub mod export;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
-mod hint;
-pub mod history;
-pub mod import;
-pub mod keys;
-pub mod lease;
-pub mod limit;
-pub mod lock;
-pub mod locks;
-mod log;
-pub mod logging;
-mod login;
-pub mod member;
-mod node;
-pub mod output;
-mod parent;
-mod recover;
-pub mod register;
+pub mod help;
+pub mod observe;
+pub mod operate;
+pub mod read_write;
 pub mod render;
-mod serve;
-mod signals;
-mod snapshots;
+pub mod run;
 pub mod subcommands;
-mod supervised;
-pub mod top;
-mod topics;
-pub mod txn;
-pub mod undo;
-pub mod upgrade;
-pub mod watch;
+pub mod terminal;
 
 use std::process::ExitCode;
 
@@ -77,15 +42,15 @@ const DEBUG_BUILD_NOTE: &str = "this debug build is not for production or measur
 /// Runs the program with the process's arguments.
 pub fn main() -> ExitCode {
     // A restore runs in the container of its node.
-    node::tune_allocator(None);
-    let mut arguments = etcd::route(std::env::args_os().collect());
+    run::node::tune_allocator(None);
+    let mut arguments = run::etcd::route(std::env::args_os().collect());
     if arguments.len() == 1 {
         arguments.push("--help".into());
     }
-    if let Some(page) = topics::requested(&arguments) {
-        return exit_code(output::print(page));
+    if let Some(page) = help::topics::requested(&arguments) {
+        return exit_code(terminal::output::print(page));
     }
-    let color = color::wanted(&arguments);
+    let color = terminal::color::wanted(&arguments);
     let cli = match command_line::parse(arguments, color) {
         Ok(cli) => cli,
         Err(error) => return exit::bad_arguments(&error),
@@ -102,51 +67,55 @@ fn exit_code(result: Result<(), Failure>) -> ExitCode {
 
 fn run(cli: Cli) -> Result<(), Failure> {
     match cli.subcommand {
-        CliCommand::Serve(args) => serve::run(&args, color::on_stderr(cli.color)),
-        CliCommand::Etcd { flags } => etcd::run(&flags, color::on_stderr(cli.color)),
-        CliCommand::Config(args) => serve::print_config(&args),
-        CliCommand::Cluster(args) => cluster::run(&args),
+        CliCommand::Serve(args) => run::serve::run(&args, terminal::color::on_stderr(cli.color)),
+        CliCommand::Etcd { flags } => run::etcd::run(&flags, terminal::color::on_stderr(cli.color)),
+        CliCommand::Config(args) => run::serve::print_config(&args),
+        CliCommand::Cluster(args) => run::cluster::run(&args),
         CliCommand::Key(subcommand) => subcommand.run(),
-        CliCommand::Txn(args) => txn::run(&args),
-        CliCommand::Export(args) => export::export(&args),
-        CliCommand::Import(args) => import::import(&args),
-        CliCommand::Du(args) => du::du(&args),
-        CliCommand::Cp(args) => import::copy::copy(&args, import::Operation::Copy),
-        CliCommand::Mv(args) => import::copy::copy(&args, import::Operation::Move),
-        CliCommand::Watch(args) => watch::watch(&args),
-        CliCommand::History(args) => history::history(&args),
-        CliCommand::Diff(args) => history::diff(&args),
-        CliCommand::Undo(args) => undo::undo(&args),
-        CliCommand::Compact(args) => history::compact(&args),
-        CliCommand::Lease(subcommand) => lease::run_subcommand(&subcommand),
-        CliCommand::Lock(args) => lock::lock(&args),
-        CliCommand::Locks(args) => locks::locks(&args),
-        CliCommand::Elect(args) => lock::elect(&args),
-        CliCommand::Register(args) => register::register(&args),
+        CliCommand::Txn(args) => read_write::txn::run(&args),
+        CliCommand::Export(args) => configuration::export::export(&args),
+        CliCommand::Import(args) => configuration::import::import(&args),
+        CliCommand::Du(args) => observe::du::du(&args),
+        CliCommand::Cp(args) => {
+            configuration::import::copy::copy(&args, configuration::import::Operation::Copy)
+        }
+        CliCommand::Mv(args) => {
+            configuration::import::copy::copy(&args, configuration::import::Operation::Move)
+        }
+        CliCommand::Watch(args) => read_write::watch::watch(&args),
+        CliCommand::History(args) => configuration::history::history(&args),
+        CliCommand::Diff(args) => configuration::history::diff(&args),
+        CliCommand::Undo(args) => configuration::undo::undo(&args),
+        CliCommand::Compact(args) => configuration::history::compact(&args),
+        CliCommand::Lease(subcommand) => coordinate::lease::run_subcommand(&subcommand),
+        CliCommand::Lock(args) => coordinate::lock::lock(&args),
+        CliCommand::Locks(args) => coordinate::lock_list::locks(&args),
+        CliCommand::Elect(args) => coordinate::lock::elect(&args),
+        CliCommand::Register(args) => coordinate::register::register(&args),
         CliCommand::Status(args) => subcommands::status(&args),
         CliCommand::Health(args) => subcommands::health(&args),
-        CliCommand::Top(args) => top::top(&args),
-        CliCommand::Doctor(args) => doctor::run(&args),
+        CliCommand::Top(args) => observe::top::top(&args),
+        CliCommand::Doctor(args) => observe::doctor::run(&args),
         CliCommand::MoveLeader(args) => subcommands::move_leader(&args),
-        CliCommand::Member(subcommand) => member::member(&subcommand),
-        CliCommand::Upgrade(args) => upgrade::run(&args),
-        CliCommand::Bench(args) => bench::run(&args),
-        CliCommand::Snapshot(args) => snapshots::snapshot(&args),
-        CliCommand::Backup(args) => snapshots::backup(&args),
-        CliCommand::BackupKey(args) => backup_key::generate(&args),
-        CliCommand::Backups(args) => continuous_backup::list(&args),
-        CliCommand::Restore(args) => snapshots::restore(&args),
-        CliCommand::Recover(args) => recover::run(&args),
-        CliCommand::Verify(args) => snapshots::verify(&args),
-        CliCommand::Auth(subcommand) => auth::auth(&subcommand),
-        CliCommand::Role(subcommand) => auth::role(&subcommand),
-        CliCommand::User(subcommand) => auth::user(&subcommand),
-        CliCommand::Token(subcommand) => auth::token(&subcommand),
-        CliCommand::Limit(subcommand) => limit::run(&subcommand),
-        CliCommand::Cert(subcommand) => cert::run(&subcommand),
-        CliCommand::Log(args) => log::run(&args),
-        CliCommand::Completions { shell } => docs::completions(shell),
-        CliCommand::Man { subcommand } => docs::man(&subcommand),
-        CliCommand::Version => output::print(&format!("lograft {}\n", env!("CARGO_PKG_VERSION"))),
+        CliCommand::Member(subcommand) => operate::member::member(&subcommand),
+        CliCommand::Upgrade(args) => operate::upgrade::run(&args),
+        CliCommand::Bench(args) => observe::bench::run(&args),
+        CliCommand::Snapshot(args) => operate::backup::snapshot(&args),
+        CliCommand::Backup(args) => operate::backup::backup(&args),
+        CliCommand::BackupKey(args) => operate::backup_key::generate(&args),
+        CliCommand::Backups(args) => operate::continuous_backup::list(&args),
+        CliCommand::Restore(args) => operate::backup::restore(&args),
+        CliCommand::Recover(args) => operate::recover::run(&args),
+        CliCommand::Verify(args) => operate::backup::verify(&args),
+        CliCommand::Auth(subcommand) => operate::auth::auth(&subcommand),
+        CliCommand::Role(subcommand) => operate::auth::role(&subcommand),
+        CliCommand::User(subcommand) => operate::auth::user(&subcommand),
+        CliCommand::Token(subcommand) => operate::auth::token(&subcommand),
+        CliCommand::Limit(subcommand) => operate::limit::run(&subcommand),
+        CliCommand::Cert(subcommand) => operate::cert::run(&subcommand),
+        CliCommand::Log(args) => observe::log::run(&args),
+        CliCommand::Completions { shell } => help::generated::completions(shell),
+        CliCommand::Man { subcommand } => help::generated::man(&subcommand),
+        CliCommand::Version => terminal::output::print(&format!("lograft {}\n", env!("CARGO_PKG_VERSION"))),
     }
 }

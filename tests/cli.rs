@@ -95,7 +95,7 @@ fn help_lists_and_prints_every_page_of_the_guide_and_the_reference() {
         for file in std::fs::read_dir(directory).expect("the pages can be listed") {
             let path = file.expect("the pages can be listed").path();
             let topic = path.file_stem().expect("a name").to_string_lossy().replace("README", "guide");
-            assert!(listed.contains(&topic), "add {topic} to src/cli/topics.rs");
+            assert!(listed.contains(&topic), "add {topic} to src/cli/help/topics.rs");
             let page = std::fs::read_to_string(&path).expect("the page is readable");
             assert_eq!(stdout(&run(&["help", topic.as_str()])), page, "{topic}");
         }

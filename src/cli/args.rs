@@ -13,7 +13,7 @@ use lograft_config::parse_duration;
 use lograft_types::file;
 
 use super::exit::Failure;
-use super::output::{quoted, quoted_bytes};
+use super::terminal::output::{quoted, quoted_bytes};
 
 pub const EXIT_CODES: &str = "\
 Exit codes:
@@ -130,9 +130,10 @@ impl ClientArgs {
     fn credentials(&self) -> Result<Credentials, Failure> {
         match (&self.token_file, &self.username) {
             (Some(path), _) => Ok(Credentials::TokenFile(path.clone())),
-            (None, Some(user)) => {
-                Ok(Credentials::Password { user: user.clone(), password: super::login::password()? })
-            }
+            (None, Some(user)) => Ok(Credentials::Password {
+                user: user.clone(),
+                password: super::terminal::password::password()?,
+            }),
             (None, None) => Ok(Credentials::from_env()?),
         }
     }

@@ -27,28 +27,30 @@ pub use disaster_recovery::{BackupArgs, BackupFormat, RecoverArgs, RestoreArgs, 
 pub use doctor::DoctorArgs;
 
 use super::args::{ClientArgs, EXIT_CODES, Endpoints, Format, HealthArgs, MoveLeaderArgs, StatusArgs};
-use super::backup_key::{BACKUP_KEY_NOTES, BackupKeyArgs};
-use super::continuous_backup::{BACKUPS_NOTES, BackupsArgs};
-use super::upgrade::{UPGRADE_NOTES, UpgradeArgs};
+use super::operate::backup_key::{BACKUP_KEY_NOTES, BackupKeyArgs};
+use super::operate::continuous_backup::{BACKUPS_NOTES, BackupsArgs};
+use super::operate::upgrade::{UPGRADE_NOTES, UpgradeArgs};
 
-use super::auth::{AUTH_NOTES, AuthCommand, RoleCommand, TokenCommand, UserCommand};
-use super::cert::{CERT_NOTES, CertCommand};
-use super::du::{DU_NOTES, DuArgs};
-use super::export::{EXPORT_NOTES, ExportArgs};
-use super::history::{COMPACT_NOTES, CompactArgs, DIFF_NOTES, DiffArgs, HISTORY_NOTES, HistoryArgs};
-use super::import::copy::{COPY_NOTES, CopyArgs};
-use super::import::{IMPORT_NOTES, ImportArgs};
-use super::keys::KeyCommand;
-use super::lease::{LEASE_NOTES, LeaseCommand};
-use super::limit::{LIMIT_NOTES, LimitCommand};
-use super::lock::{ELECT_NOTES, ElectArgs, GIVE_UP, LOCK_NOTES, LockArgs};
-use super::locks::{LOCKS_NOTES, LocksArgs};
-use super::member::{MEMBER_NOTES, MemberCommand};
-use super::register::{REGISTER_NOTES, RegisterArgs};
-use super::top::{TOP_NOTES, TopArgs};
-use super::txn::{TXN_NOTES, TxnArgs};
-use super::undo::{UNDO_NOTES, UndoArgs};
-use super::watch::{WATCH_NOTES, WatchArgs};
+use super::configuration::export::{EXPORT_NOTES, ExportArgs};
+use super::configuration::history::{
+    COMPACT_NOTES, CompactArgs, DIFF_NOTES, DiffArgs, HISTORY_NOTES, HistoryArgs,
+};
+use super::configuration::import::copy::{COPY_NOTES, CopyArgs};
+use super::configuration::import::{IMPORT_NOTES, ImportArgs};
+use super::configuration::undo::{UNDO_NOTES, UndoArgs};
+use super::coordinate::lease::{LEASE_NOTES, LeaseCommand};
+use super::coordinate::lock::{ELECT_NOTES, ElectArgs, GIVE_UP, LOCK_NOTES, LockArgs};
+use super::coordinate::lock_list::{LOCKS_NOTES, LocksArgs};
+use super::coordinate::register::{REGISTER_NOTES, RegisterArgs};
+use super::observe::du::{DU_NOTES, DuArgs};
+use super::observe::top::{TOP_NOTES, TopArgs};
+use super::operate::auth::{AUTH_NOTES, AuthCommand, RoleCommand, TokenCommand, UserCommand};
+use super::operate::cert::{CERT_NOTES, CertCommand};
+use super::operate::limit::{LIMIT_NOTES, LimitCommand};
+use super::operate::member::{MEMBER_NOTES, MemberCommand};
+use super::read_write::keys::KeyCommand;
+use super::read_write::txn::{TXN_NOTES, TxnArgs};
+use super::read_write::watch::{WATCH_NOTES, WatchArgs};
 use lograft_config::{CONFIG_FILE_SETTING, Kind, SETTINGS, Setting, env_name};
 
 const TOP_LEVEL_NOTES: &str = "\

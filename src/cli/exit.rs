@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::error::{ContextKind, ErrorKind};
 
-use super::output::visible;
+use super::terminal::output::visible;
 
 use lograft_config::ConfigError;
 

@@ -39,7 +39,7 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         CliCommand::Top(args) => client(&args.client),
         CliCommand::Snapshot(args) => client(&args),
         CliCommand::Bench(args) => {
-            super::bench::check_plan(&args);
+            super::observe::bench::check_plan(&args);
             client(&args.client)
         }
         CliCommand::Member(subcommand) => client(subcommand.client()),
@@ -97,7 +97,7 @@ fn settings(flags: &[(String, String)]) -> &'static str {
 
 fn cluster(args: &ClusterArgs) -> &'static str {
     assert!((1..=9).contains(&args.nodes));
-    super::cluster::check_plan(args);
+    super::run::cluster::check_plan(args);
     "cluster"
 }
 

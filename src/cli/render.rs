@@ -12,7 +12,7 @@ use lograft_proto::json::{self, id_text};
 use lograft_types::DEFAULT_PRIORITY;
 
 use super::args::Format;
-use super::output::visible;
+use super::terminal::output::visible;
 
 pub mod auth;
 pub mod history;

@@ -20,7 +20,8 @@ use lograft_types::file::check_symlinks;
 
 use super::args::{ClientArgs, Format, HealthArgs, MoveLeaderArgs, StatusArgs};
 use super::exit::{Code, Failure, cannot_start, print_stderr};
-use super::{output, render};
+use super::render;
+use super::terminal::output;
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {

@@ -6,7 +6,7 @@ use clap::{Arg, Args};
 
 use super::{ClientArgs, Format, SettingFlags};
 use crate::cli::args::{StatusArgs, unless_empty};
-use crate::cli::backup_key::{KeyFileArgs, PlaintextArgs};
+use crate::cli::operate::backup_key::{KeyFileArgs, PlaintextArgs};
 use lograft_config::SETTINGS;
 
 pub(super) const BACKUP_NOTES: &str = "\
@@ -102,7 +102,7 @@ pub struct RestoreArgs {
     #[arg(long)]
     pub if_new: bool,
     #[command(flatten)]
-    pub point: crate::cli::continuous_backup::PointArgs,
+    pub point: crate::cli::operate::continuous_backup::PointArgs,
     #[command(flatten)]
     pub plaintext: PlaintextArgs,
     /// Output format

@@ -2,7 +2,7 @@
 
 use clap::builder::styling::Styles;
 
-use crate::cli::topics;
+use crate::cli::help::topics;
 
 const TEXT: &str = r#"A Raft-replicated key-value node, and its client
 

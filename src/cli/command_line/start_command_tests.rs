@@ -2,8 +2,8 @@
 
 use clap::Parser;
 
-use crate::cli::member::{AddKind, start_command};
-use crate::cli::output::quoted;
+use crate::cli::operate::member::{AddKind, start_command};
+use crate::cli::terminal::output::quoted;
 use lograft_client::v1;
 
 use super::{Cli, CliCommand};

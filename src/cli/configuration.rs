@@ -1,0 +1,6 @@
+//! The subcommands that manage many keys at once, and their history.
+
+pub mod export;
+pub mod history;
+pub mod import;
+pub mod undo;

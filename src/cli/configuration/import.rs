@@ -1,0 +1,305 @@
+//! `lograft import`: validates a file, compares it with one revision of the store, and writes the difference.
+//!
+//! An import keeps no state of its own. After an interruption, the next run finds a smaller difference.
+
+mod apply;
+pub mod copy;
+pub(crate) mod env;
+mod exclude;
+mod file;
+mod json;
+mod mistakes;
+pub(crate) mod nested;
+mod parents;
+mod plan;
+mod render;
+mod yaml;
+
+use std::ffi::{OsStr, OsString};
+use std::io::IsTerminal;
+use std::num::NonZeroUsize;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+use std::pin::pin;
+
+use clap::Args;
+use lograft_client::{Client, v1};
+
+use super::undo::revert_command;
+use crate::cli::args::{ClientArgs, Format};
+use crate::cli::exit::{Code, Failure, print_stderr};
+use crate::cli::render::undo::count_keys;
+use crate::cli::subcommands::{CtrlC, client, run_to_completion};
+use crate::cli::terminal::confirm::{confirm, warn_irreversible};
+use crate::cli::terminal::output;
+use crate::cli::terminal::output::quoted_bytes;
+use apply::{Applied, apply};
+pub use exclude::Exclusions;
+pub use file::ImportFormat;
+use file::{Contents, Invalid};
+use plan::{Action, Plan, count};
+
+/// A transaction can compare two prefixes of this size.
+const MAX_GUARDED_KEYS: usize = lograft_kv::MAX_TOUCHED_KEYS / 4;
+
+pub const IMPORT_NOTES: &str = "\
+Examples:
+  lograft import app.jsonl --dry-run               print what would change
+  lograft import app.json --prefix app/ --prune    also delete the keys of app/ that the file lacks
+  lograft import app.yaml --prefix app/            db: {port: 5432} becomes app/db/port
+  lograft import .env --prefix app/                PORT=8080 becomes app/PORT
+  lograft import monday.db --prefix app/           recover one prefix from a backup
+  consul kv export | lograft import -              migrate from Consul
+
+The whole file is validated before the first write. A key that another client changes during the import is
+left alone, and the exit code is then 8. Up to 96 changes and 1 MiB are written atomically. A larger import
+takes several transactions; if it is interrupted, run it again.
+
+A changed key keeps its lease, and --prune keeps keys that have a lease. Keys that had a lease in a backup or
+in etcd are not imported.";
+
+#[derive(Debug, Args)]
+pub struct ImportArgs {
+    /// File to import ("-" for stdin), or the URL of a continuous backup
+    pub file: PathBuf,
+    #[command(flatten)]
+    pub point: crate::cli::operate::continuous_backup::PointArgs,
+    #[command(flatten)]
+    pub keys: crate::cli::operate::backup_key::KeyFileArgs,
+    #[command(flatten)]
+    pub plaintext: crate::cli::operate::backup_key::PlaintextArgs,
+    /// Import only keys with this prefix; for a nested or an env file, prepend it to each name
+    #[arg(long)]
+    pub prefix: Option<OsString>,
+    /// File format [default: detected from the contents]
+    #[arg(long, value_enum)]
+    pub format: Option<ImportFormat>,
+    /// In a nested file, accept what an export would write differently, such as "8080", null, or a name with a slash
+    #[arg(long)]
+    pub lossy: bool,
+    /// Of a YAML file with several documents, import this one; the first is 1
+    #[arg(long, value_name = "NUMBER")]
+    pub document: Option<NonZeroUsize>,
+    /// In a nested file, store the items of a list as the keys NAME/0, NAME/1 and so on, as Traefik reads them
+    #[arg(long)]
+    pub indexed_lists: bool,
+    /// Delete the keys with the prefix that are not in the file
+    #[arg(long, requires = "prefix")]
+    pub prune: bool,
+    #[command(flatten)]
+    pub exclusions: Exclusions,
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation if --prune deletes more than half of the existing keys
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub client: ClientArgs,
+}
+
+/// Imports a file.
+pub fn import(args: &ImportArgs) -> Result<(), Failure> {
+    let prefix = args.prefix.as_deref().map(OsStr::as_bytes);
+    if args.prune && prefix.is_none_or(<[u8]>::is_empty) {
+        return Err(Failure::new(Code::BadArguments, "--prune needs a prefix that is not empty"));
+    }
+    let client = client(&args.client)?;
+    let keys = args.plaintext.apply(args.keys.load()?);
+    let mut contents = match args.point.replay(&args.file, &keys, &[])? {
+        Some(state) => {
+            let mut contents = Contents {
+                name: args.file.display().to_string(),
+                prefix: prefix.unwrap_or_default().to_vec(),
+                exclusions: args.exclusions.clone(),
+                ..Contents::default()
+            };
+            contents.add_store(&state.store);
+            contents
+        }
+        None => Contents::read(args, &keys, prefix)?,
+    };
+    check_selection(&contents, args.prune)?;
+    contents.remove_excluded()?;
+    let job = Job {
+        operation: Operation::Import,
+        source_guard: None,
+        prune: args.prune,
+        dry_run: args.dry_run,
+        yes: args.yes,
+        args: &args.client,
+        client,
+        contents,
+    };
+    let scope =
+        if job.contents.prefix.is_empty() { job.contents.common_prefix() } else { &job.contents.prefix };
+    run_to_completion(job.run(&[scope]))
+}
+
+/// Rejects a file that has nothing for the prefix, and warns about what is not imported.
+fn check_selection(contents: &Contents, prune: bool) -> Result<(), Failure> {
+    let prefix = quote_key(&contents.prefix);
+    if !contents.leased.is_empty() {
+        print_stderr(&format!("ignoring {} that had a lease", count_keys(contents.leased.len())));
+    }
+    if contents.records.is_empty() && prune {
+        return Err(contents.failure(Invalid::new(format!(
+            "it has no key with the prefix {prefix}, so --prune would delete them all; for that, use `lograft del \
+             --prefix`, and to prepend the prefix to JSON names, --format nested-json"
+        ))));
+    }
+    if contents.records.is_empty() && contents.leased.is_empty() && contents.outside > 0 {
+        return Err(contents.failure(Invalid::new(format!(
+            "it has no key with the prefix {prefix}; --prefix selects keys, and is prepended only in nested and env files"
+        ))));
+    }
+    if contents.outside > 0 {
+        print_stderr(&format!("ignoring {} outside {prefix}", count_keys(contents.outside)));
+    }
+    if contents.flagged > 0 {
+        print_stderr(&format!("ignoring the Consul flags of {}", count_keys(contents.flagged)));
+    }
+    Ok(())
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Import,
+    Copy,
+    Move,
+}
+
+/// Makes the store match `contents`.
+struct Job<'a> {
+    operation: Operation,
+    contents: Contents,
+    /// Holds until someone writes to the source of a copy or move.
+    source_guard: Option<v1::Compare>,
+    prune: bool,
+    dry_run: bool,
+    yes: bool,
+    args: &'a ClientArgs,
+    client: Client,
+}
+
+impl Job<'_> {
+    const fn name(&self) -> &'static str {
+        match self.operation {
+            Operation::Import => "import",
+            Operation::Copy => "copy",
+            Operation::Move => "move",
+        }
+    }
+
+    /// `scopes` are the prefixes that contain all changes, in the order in which to undo them.
+    async fn run(&self, scopes: &[&[u8]]) -> Result<(), Failure> {
+        let mut ctrl_c = CtrlC::listen()?;
+        let plan = ctrl_c.interruptible(self.confirmed_plan(), "interrupted: nothing was changed").await?;
+        if self.dry_run {
+            return Ok(());
+        }
+        let interrupt = pin!(async {
+            ctrl_c.pressed().await;
+            Failure::new(Code::Interrupted, "interrupted")
+        });
+        self.report(
+            &plan,
+            apply(&self.client, &plan, self.operation == Operation::Import, interrupt).await,
+            scopes,
+        )
+    }
+
+    /// Makes the plan. Asks for confirmation if it removes most keys, as a wrong source would. On a terminal, a copy or
+    /// move asks before it replaces any key.
+    async fn confirmed_plan(&self) -> Result<Plan, Failure> {
+        let contents = &self.contents;
+        let format = self.args.write_out;
+        let is_import = self.operation == Operation::Import;
+        let mut plan = Plan::new(&self.client, contents, self.prune).await?;
+        plan.is_indivisible = self.operation == Operation::Move && self.prune;
+        if plan.is_indivisible && apply::batches(&plan.changes).len() > 1 {
+            // After an interruption, a second run would delete the keys that the first has moved.
+            let why = "a move with --delete must fit one transaction: use `cp --delete`, then `del --prefix`";
+            return Err(Failure::invalid(why));
+        }
+        mistakes::check_prefix(contents, &plan)?;
+        mistakes::check_exclusions(contents, &plan, self.yes || self.dry_run)?;
+        let excluded = contents.excluded.len() + plan.kept_excluded.len();
+        let skipped = contents.leased.len() + plan.kept_leased + excluded;
+        if let Some(guard) = &self.source_guard
+            && contents.records.len() + skipped <= MAX_GUARDED_KEYS
+        {
+            plan.guards.push(guard.clone());
+            plan.guards
+                .extend(self.prune.then(|| plan::not_written_after(&contents.prefix, true, plan.revision)));
+        }
+        let change = v1::HistoryStatusRequest {
+            prefix_bytes: contents.common_prefix().to_vec().into(),
+            replaced_keys: plan.replaced.keys,
+            replaced_bytes: plan.replaced.bytes,
+            ..Default::default()
+        };
+        if change.replaced_keys > 0 && self.client.raw().is_irreversible(change).await? {
+            plan.irreversible = true;
+            warn_irreversible(self.name());
+        }
+        let flag = if is_import { "--prune" } else { "--delete" };
+        if plan.kept_leased > 0 {
+            print_stderr(&format!("{flag} keeps {} with a lease", count_keys(plan.kept_leased)));
+        }
+        if contents.is_nested {
+            parents::warn(&self.client, contents, &plan).await;
+        }
+        let shows_plan = self.dry_run || !is_import && format != Format::Json;
+        if shows_plan {
+            output::print_stored(format, render::plan(format, &plan, self.name(), self.dry_run).as_bytes())?;
+        }
+        if self.dry_run || self.yes {
+            return Ok(plan);
+        }
+        let removed = count(&plan.changes, Action::Remove) - contents.sources.len();
+        let existing = removed + count(&plan.changes, Action::Change) + plan.unchanged;
+        if removed > existing / 2 {
+            let existing = count_keys(existing);
+            let prefix = quote_key(&contents.prefix);
+            print_stderr(&format!(
+                "{flag} would delete {removed} of {existing} in {prefix}; --dry-run lists them"
+            ));
+            confirm("Continue anyway?").await?;
+        } else if !is_import && plan.replaced.keys > 0 && std::io::stdin().is_terminal() {
+            confirm("Make these changes?").await?;
+        }
+        Ok(plan)
+    }
+
+    /// Prints the outcome, and fails unless all changes were written.
+    fn report(&self, plan: &Plan, applied: Applied, scopes: &[&[u8]]) -> Result<(), Failure> {
+        let undo: Option<Vec<_>> =
+            scopes.iter().map(|scope| revert_command(b"", scope, self.args, &applied.revisions)).collect();
+        let undo =
+            undo.filter(|_| !applied.is_uncertain && !plan.irreversible).map(|commands| commands.join("\n"));
+        let format = self.args.write_out;
+        let name = self.name();
+        output::print_stored(format, render::outcome(format, plan, &applied, undo.as_deref()).as_bytes())?;
+        if let Some(failure) = applied.failure {
+            let counts = if applied.is_uncertain { "the counts may be too low; " } else { "" };
+            return Err(Failure::new(
+                failure.code,
+                format!("{failure}; {counts}to continue, run the {name} again"),
+            ));
+        }
+        if applied.conflicts.is_empty() {
+            return Ok(());
+        }
+        let keys = count_keys(applied.conflicts.len());
+        let message =
+            format!("skipped {keys} that changed during the import; to overwrite, run the import again");
+        Err(Failure::new(Code::ConditionFailed, message))
+    }
+}
+
+/// Quotes a key for a message, and shortens a long one.
+pub(crate) fn quote_key(key: &[u8]) -> String {
+    const MAX_BYTES: usize = 200;
+    if key.len() <= MAX_BYTES { quoted_bytes(key) } else { quoted_bytes(&key[..MAX_BYTES]) + "…" }
+}

@@ -1,0 +1,191 @@
+//! Writes the changes of an import in transactions, each conditional on the revisions that were compared.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+
+use futures_util::StreamExt;
+use futures_util::future::try_join_all;
+use futures_util::stream::FuturesUnordered;
+use lograft_client::v1::compare::{Operand, Result as Relation};
+use lograft_client::v1::op::Op;
+use lograft_client::{Client, Entry, Error, Outcome, Reason, v1};
+
+use super::plan::{Action, Change, Plan};
+use crate::cli::exit::{Code, Failure};
+use crate::cli::terminal::output;
+
+/// The keys of a transaction. The result of more deletions would be too large for the cluster to keep for a retry.
+pub(super) const BATCH_KEYS: usize = 96;
+
+/// The size of a transaction's keys and values: half of the default `--max-request-bytes`.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// Enough transactions in flight to share disk syncs, and few enough to leave capacity for other clients.
+const CONCURRENT_BATCHES: usize = 8;
+
+/// What an import has written.
+#[derive(Debug, Default)]
+pub(super) struct Applied {
+    pub(super) written: Vec<Change>,
+    /// The changes that were skipped because their key changed after it was compared.
+    pub(super) conflicts: Vec<Change>,
+    /// The revisions of the transactions, in ascending order.
+    pub(super) revisions: Vec<u64>,
+    /// Why the import stopped early.
+    pub(super) failure: Option<Failure>,
+    /// Whether a transaction may have been applied that the other fields do not include.
+    pub(super) is_uncertain: bool,
+}
+
+/// The result of one attempt to write a batch.
+enum Attempt {
+    Written {
+        revision: u64,
+    },
+    /// Nothing was written. These are the current revisions of the batch's keys.
+    Conflict {
+        revisions: Vec<u64>,
+    },
+}
+
+/// Writes the changes. After an error or `interrupt`, it still waits for the transactions in flight, so that the result
+/// is exact. A conflict is an error unless the caller `skips_conflicts`.
+pub(super) async fn apply(
+    client: &Client,
+    Plan { changes, guards, is_indivisible, .. }: &Plan,
+    skips_conflicts: bool,
+    mut interrupt: Pin<&mut impl Future<Output = Failure>>,
+) -> Applied {
+    let bar = output::progress_bar("write", changes.len() as u64, "{prefix} [{bar:40}] {pos}/{len} keys");
+    let mut waiting = batches(changes);
+    let mut in_flight = FuturesUnordered::new();
+    let mut applied = Applied::default();
+    loop {
+        while applied.failure.is_none()
+            && in_flight.len() < CONCURRENT_BATCHES
+            // Remove keys only after all earlier batches have succeeded.
+            && let Some(batch) = waiting.pop_front_if(|batch| in_flight.is_empty() || !has_removals(batch))
+        {
+            let guards = if batch.len() == changes.len() { &guards[..] } else { &[] };
+            in_flight.push(async move { (attempt(client, &batch, guards).await, batch) });
+        }
+        let finished = tokio::select! {
+            biased;
+            failure = &mut interrupt, if applied.failure.is_none() && !in_flight.is_empty() => {
+                applied.failure = Some(failure);
+                continue;
+            }
+            finished = in_flight.next() => finished,
+        };
+        let Some((result, mut batch)) = finished else { break };
+        match result {
+            Ok(Attempt::Written { revision }) => {
+                applied.revisions.push(revision);
+                applied.written.append(&mut batch);
+            }
+            Ok(Attempt::Conflict { .. }) if !skips_conflicts => {
+                applied.failure.get_or_insert(Failure::new(
+                    Code::ConditionFailed,
+                    "a key has changed since the plan was made",
+                ));
+            }
+            Ok(Attempt::Conflict { revisions }) => {
+                let mut rest = Vec::new();
+                for (change, revision) in batch.into_iter().zip(revisions) {
+                    let list =
+                        if revision == change.compared_revision { &mut rest } else { &mut applied.conflicts };
+                    list.push(change);
+                }
+                if !rest.is_empty() {
+                    waiting.push_front(rest);
+                }
+            }
+            // The server has a lower limit than the default.
+            Err(error)
+                if error.reason() == Some(Reason::RequestTooLarge) && batch.len() > 1 && !is_indivisible =>
+            {
+                waiting.push_front(batch.split_off(batch.len() / 2));
+                waiting.push_front(batch);
+            }
+            Err(error) => {
+                applied.is_uncertain |= error.outcome() == Outcome::Unknown;
+                applied.failure.get_or_insert(error.into());
+            }
+        }
+        bar.set_position((applied.written.len() + applied.conflicts.len()) as u64);
+    }
+    bar.finish_and_clear();
+    applied.revisions.sort_unstable();
+    applied.conflicts.sort_by(|a, b| a.key.cmp(&b.key));
+    if applied.written.len() + applied.conflicts.len() == changes.len() {
+        // The interrupt came too late to stop anything.
+        applied.failure.take_if(|failure| failure.code == Code::Interrupted);
+    }
+    applied
+}
+
+fn has_removals(batch: &[Change]) -> bool {
+    batch.last().is_some_and(|change| change.action == Action::Remove)
+}
+
+/// Divides the changes into transactions.
+pub(super) fn batches(changes: &[Change]) -> VecDeque<Vec<Change>> {
+    let mut batches = VecDeque::<Vec<Change>>::new();
+    let mut batch_bytes = 0;
+    for change in changes {
+        // The key occurs in the comparison and in the operation.
+        let size_bytes: usize = change.writes().map(|write| 2 * write.key.len() + write.value.len()).sum();
+        batch_bytes += size_bytes;
+        match batches.back_mut() {
+            Some(batch)
+                if batch.iter().chain([change]).flat_map(Change::writes).count() <= BATCH_KEYS
+                    && batch_bytes <= BATCH_BYTES =>
+            {
+                batch.push(change.clone())
+            }
+            _ => {
+                batches.push_back(vec![change.clone()]);
+                batch_bytes = size_bytes;
+            }
+        }
+    }
+    batches
+}
+
+async fn attempt(client: &Client, batch: &[Change], guards: &[v1::Compare]) -> Result<Attempt, Error> {
+    let (mut compare, success): (Vec<_>, _) =
+        batch.iter().flat_map(Change::writes).map(|change| (comparison(change), operation(change))).unzip();
+    compare.extend_from_slice(guards);
+    let response = client.raw().txn(v1::TxnRequest { compare, success, ..Default::default() }).await?;
+    if response.succeeded {
+        return Ok(Attempt::Written { revision: response.header.map_or(0, |header| header.revision) });
+    }
+    // Not in the transaction's failure branch: the values may exceed the size limit of its response.
+    let current = try_join_all(batch.iter().map(|change| client.get(&change.key).into_future())).await?;
+    let revisions = current.iter().map(|entry| entry.as_ref().map_or(0, Entry::revision)).collect();
+    Ok(Attempt::Conflict { revisions })
+}
+
+fn comparison(change: &Change) -> v1::Compare {
+    v1::Compare {
+        key_bytes: change.key.clone(),
+        result: Relation::Equal.into(),
+        operand: Some(Operand::ModRevision(change.compared_revision)),
+        ..Default::default()
+    }
+}
+
+fn operation(change: &Change) -> v1::Op {
+    let key_bytes = change.key.clone();
+    let op = match change.action {
+        Action::Add | Action::Change => Op::Set(v1::SetRequest {
+            key_bytes,
+            value_bytes: change.value.clone(),
+            // A move must not leave the only copy of a value to expire.
+            keep_lease: change.action == Action::Change && change.source.is_none(),
+            ..Default::default()
+        }),
+        Action::Remove => Op::Delete(v1::DeleteRequest { key_bytes, ..Default::default() }),
+    };
+    v1::Op { op: Some(op) }
+}

@@ -1,0 +1,220 @@
+//! `lograft cp` and `mv`, which import keys from the store itself, and `lograft diff` of two prefixes.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+
+use bytes::Bytes;
+use clap::Args;
+use lograft_client::{Client, Entry, Error, v1};
+
+use super::apply::BATCH_KEYS;
+use super::file::{Contents, Record};
+use super::plan::not_written_after;
+use super::{Exclusions, Job, Operation, count_keys, quote_key};
+use crate::cli::args::ClientArgs;
+use crate::cli::exit::{Failure, print_stderr};
+use crate::cli::read_write::keys::not_empty;
+use crate::cli::render;
+use crate::cli::subcommands::{client, run, run_to_completion};
+use crate::cli::terminal::{hint, output};
+
+pub const COPY_NOTES: &str = "\
+Examples:
+  lograft cp staging/ prod/ --prefix --dry-run    print what would change; `lograft diff` shows the values
+  lograft cp staging/ prod/ --prefix --delete     make prod/ equal to staging/
+  lograft cp dev/ prod/ --prefix --exclude db     leave prod/db and the keys below it alone
+  lograft mv app/old app/new                      rename one key
+Up to 96 writes and 1 MiB are atomic; moving a key takes two writes, which are never separated. The command stops with
+exit code 8 if another client changes a key that the plan replaces or removes or, if it is atomic, sets a source key.
+Keys with a lease are not copied, moved or deleted. The output ends with the command that
+undoes it all.";
+
+#[derive(Debug, Args)]
+pub struct CopyArgs {
+    /// Key or prefix to read
+    #[arg(value_parser = not_empty())]
+    source: OsString,
+    /// Key or prefix to write
+    #[arg(value_parser = not_empty())]
+    target: OsString,
+    /// Treat SOURCE and TARGET as prefixes
+    #[arg(long)]
+    prefix: bool,
+    /// Delete the keys of TARGET that SOURCE lacks
+    #[arg(long, requires = "prefix")]
+    delete: bool,
+    #[command(flatten)]
+    exclusions: Exclusions,
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation. Without a terminal, only a --delete of most keys needs this
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    pub client: ClientArgs,
+}
+
+/// Copies or moves keys.
+pub fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
+    let source = args.source.as_bytes();
+    let target = args.target.as_bytes();
+    check_slashes(source, target, args.prefix)?;
+    if source == target || args.prefix && (source.starts_with(target) || target.starts_with(source)) {
+        return Err(Failure::invalid("the source and the target overlap"));
+    }
+    let client = client(&args.client)?;
+    run_to_completion(async {
+        let mut contents = Contents {
+            name: quote_key(source),
+            prefix: target.to_vec(),
+            source_prefix: source.to_vec(),
+            exclusions: args.exclusions.clone(),
+            ..Contents::default()
+        };
+        let entries = read(&client, source, args.prefix, 0).await?;
+        let newest = entries.iter().map(Entry::revision).max().unwrap_or(0);
+        let source_guard = Some(not_written_after(source, args.prefix, newest));
+        for entry in entries {
+            let key = Bytes::from([target, &entry.key()[source.len()..]].concat());
+            if entry.lease().is_some() {
+                contents.leased.insert(key);
+                continue;
+            }
+            if operation == Operation::Move {
+                contents.sources.insert(key.clone(), (Bytes::copy_from_slice(entry.key()), entry.revision()));
+            }
+            contents.records.insert(key, Record { value: entry.into_value(), line: None });
+        }
+        if !contents.leased.is_empty() {
+            print_stderr(&format!("ignoring {} with a lease", count_keys(contents.leased.len())));
+        }
+        if contents.records.is_empty() {
+            if !hint::wildcard(source) && !args.prefix {
+                hint::keys_below(client.raw(), source).await;
+            }
+            return Err(Failure::invalid(format!("nothing was changed: {} selects no key", contents.name)));
+        }
+        contents.remove_excluded()?;
+        let shared = &source[..source.iter().zip(target).take_while(|(one, other)| one == other).count()];
+        // One undo is atomic, but needs the permission for a prefix of both. The undo of a large move selects a period,
+        // in which others may have written to that prefix.
+        let scopes: &[_] = match operation {
+            Operation::Move
+                if 2 * contents.records.len() <= BATCH_KEYS && client.count(shared).await.is_ok() =>
+            {
+                &[shared]
+            }
+            Operation::Move => &[source, target],
+            Operation::Copy | Operation::Import => &[target],
+        };
+        Job {
+            operation,
+            contents,
+            source_guard,
+            prune: args.delete,
+            dry_run: args.dry_run,
+            yes: args.yes,
+            args: &args.client,
+            client,
+        }
+        .run(scopes)
+        .await
+    })
+}
+
+/// Prints how two keys or prefixes differ, at one revision.
+pub fn diff(
+    names: [&[u8]; 2],
+    is_prefix: bool,
+    exclusions: &Exclusions,
+    args: &ClientArgs,
+) -> Result<(), Failure> {
+    let client = client(args)?;
+    let is_prefix = is_prefix || names.iter().any(|name| name.ends_with(b"/"));
+    check_slashes(names[0], names[1], is_prefix)?;
+    if is_prefix {
+        hint::missing_slash(names[1]);
+    }
+    let compare = async {
+        let header = client.raw().history_status().await?.header;
+        let revision = header.map_or(0, |header| header.revision);
+        let mut pairs = BTreeMap::<_, [_; 2]>::new();
+        for (side, name) in names.into_iter().enumerate() {
+            let entries = read(&client, name, is_prefix, revision).await?;
+            if entries.is_empty() && !hint::wildcard(name) {
+                print_stderr(&format!("{} selects no key", quote_key(name)));
+            }
+            for entry in entries {
+                pairs.entry(entry.key()[name.len()..].to_vec()).or_default()[side] = Some(version(&entry));
+            }
+        }
+        if pairs.is_empty() {
+            return Err(Failure::invalid(
+                "nothing to compare; prefixes end with a slash: `lograft diff prod/ staging/`",
+            ));
+        }
+        pairs.retain(|rest, _| !exclusions.covers(&names, rest));
+        pairs.retain(|_, [one, other]| {
+            one.as_ref().map(v1::KeyVersion::raw_value) != other.as_ref().map(v1::KeyVersion::raw_value)
+        });
+        let diffs = pairs.into_iter().map(|(rest, [before, after])| {
+            let (key, key_bytes) = text_or_bytes(&rest);
+            v1::KeyDiff { key, key_bytes, before, after }
+        });
+        Ok(v1::DiffResponse {
+            header,
+            diffs: diffs.collect(),
+            more: false,
+            from_revision: revision,
+            to_revision: revision,
+        })
+    };
+    output::print_stored(
+        args.write_out,
+        render::history::diff_below(args.write_out, &run(compare, "interrupted")?, names).as_bytes(),
+    )
+}
+
+fn check_slashes(one: &[u8], other: &[u8], is_prefix: bool) -> Result<(), Failure> {
+    let why = match [one, other].map(|name| name.ends_with(b"/")) {
+        [true, false] | [false, true] if is_prefix => {
+            "only one of the prefixes ends with a slash: add the other one"
+        }
+        [true, _] | [_, true] if !is_prefix => {
+            "a name ends with a slash: give two whole keys, or two prefixes and --prefix"
+        }
+        _ => return Ok(()),
+    };
+    Err(Failure::invalid(why))
+}
+
+async fn read(client: &Client, name: &[u8], is_prefix: bool, revision: u64) -> Result<Vec<Entry>, Error> {
+    let entries = match is_prefix {
+        true => client.list(name).at_revision(revision).await?,
+        false => Vec::from_iter(client.get(name).at_revision(revision).await?),
+    };
+    Ok(entries)
+}
+
+fn version(entry: &Entry) -> v1::KeyVersion {
+    let (value, value_bytes) = text_or_bytes(entry.value());
+    v1::KeyVersion {
+        value,
+        value_bytes,
+        size_bytes: entry.value().len() as u64,
+        create_revision: entry.create_revision(),
+        mod_revision: entry.revision(),
+        version: entry.version(),
+        lease: entry.lease().unwrap_or(0),
+        value_compacted: false,
+    }
+}
+
+fn text_or_bytes(bytes: &[u8]) -> (String, Bytes) {
+    str::from_utf8(bytes).map_or_else(
+        |_| (String::new(), Bytes::copy_from_slice(bytes)),
+        |text| (text.to_owned(), Bytes::new()),
+    )
+}

@@ -1,0 +1,229 @@
+//! Nested documents in YAML or JSON: a mapping is a folder, and everything else in it is a key.
+//!
+//! Stored values have no types. An export writes a value without quotes if it [is typed](is_typed), so an import
+//! refuses the scalars for which that guess would be wrong.
+
+use std::collections::BTreeSet;
+
+pub(super) use lograft_client::nested::MAX_DEPTH;
+use lograft_client::nested::{Document, is_exact, is_index, is_typed};
+use serde_json::Value;
+
+use super::file::{Contents, Invalid};
+use super::{json, quote_key, yaml};
+use crate::cli::configuration::history::prefix_flag;
+use crate::cli::exit::print_stderr;
+
+const MAX_LISTED_LOSSES: usize = 20;
+
+/// A part of a document.
+#[derive(Clone, Debug)]
+pub(super) enum Node {
+    Null,
+    Text(String),
+    /// A number or a boolean, as it was written.
+    Literal(String),
+    List(Vec<Node>),
+    Map(Vec<Member>),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Member {
+    pub(super) name: String,
+    pub(super) line: usize,
+    pub(super) value: Node,
+}
+
+impl Node {
+    /// Whether it holds a number that a reader may change.
+    fn has_inexact_number(&self) -> bool {
+        match self {
+            Self::Null | Self::Text(_) => false,
+            Self::Literal(text) => !is_exact(text),
+            Self::List(items) => items.iter().any(Self::has_inexact_number),
+            Self::Map(members) => members.iter().any(|member| member.value.has_inexact_number()),
+        }
+    }
+
+    /// Compact JSON, unless a literal has a spelling that only YAML knows.
+    fn to_json(&self) -> String {
+        let member = |member: &Member| format!("{}:{}", Value::from(&*member.name), member.value.to_json());
+        match self {
+            Self::Null => "null".to_owned(),
+            Self::Text(text) => Value::from(&**text).to_string(),
+            Self::Literal(text) => text.clone(),
+            Self::List(items) => {
+                format!("[{}]", items.iter().map(Self::to_json).collect::<Vec<_>>().join(","))
+            }
+            Self::Map(members) => format!("{{{}}}", members.iter().map(member).collect::<Vec<_>>().join(",")),
+        }
+    }
+}
+
+/// Whether an export leaves a number unquoted that a reader may change. Within a list, quotes would become part of the
+/// value at the next import.
+pub(in crate::cli) fn may_be_misread(value: &[u8]) -> bool {
+    let Ok(value) = str::from_utf8(value) else { return false };
+    is_typed(value) && json::parse_nested(value).is_ok_and(|node| node.has_inexact_number())
+}
+
+/// Checks that names can be appended to a prefix.
+pub(in crate::cli) fn check_folder(prefix: &[u8]) -> Result<(), String> {
+    if prefix.is_empty() || prefix.ends_with(b"/") {
+        return Ok(());
+    }
+    Err(format!(
+        "the prefix of nested keys must end with a slash: use {}",
+        prefix_flag(&[prefix, b"/"].concat())
+    ))
+}
+
+/// Adds the keys of a document below the prefix of `contents`.
+pub(super) fn flatten(document: Node, contents: &mut Contents) -> Result<(), Invalid> {
+    check_folder(&contents.prefix).map_err(Invalid::new)?;
+    let Node::Map(members) = document else {
+        return Err(Invalid::new("expected a mapping of names to values"));
+    };
+    let mut losses = Vec::new();
+    add_folder(&contents.prefix.clone(), members, contents, &mut losses)?;
+    for loss in losses.iter().take(MAX_LISTED_LOSSES) {
+        print_stderr(loss);
+    }
+    if losses.len() > MAX_LISTED_LOSSES {
+        print_stderr(&format!("and {} more", losses.len() - MAX_LISTED_LOSSES));
+    }
+    if losses.is_empty() || contents.is_lossy {
+        return Ok(());
+    }
+    Err(Invalid::new("an export would differ from this file, as listed above; to accept that, pass --lossy"))
+}
+
+fn add_folder(
+    folder: &[u8],
+    members: Vec<Member>,
+    contents: &mut Contents,
+    losses: &mut Vec<String>,
+) -> Result<(), Invalid> {
+    let mut names = BTreeSet::new();
+    for Member { name, line, value } in members {
+        let key = [folder, name.as_bytes()].concat();
+        let refuse = |why: &str| Err(Invalid::at(line, format!("{}: {why}", quote_key(&key))));
+        let is_excluded = contents.excludes(&key);
+        let mut lose = |what: &str| {
+            if !is_excluded {
+                losses.push(format!("line {line}: {}: {what}", quote_key(&key)));
+            }
+        };
+        if name.is_empty() {
+            return refuse("a name is empty");
+        }
+        if name.contains('/') {
+            lose("an export would split this name at its slash");
+        }
+        if !names.insert(name) {
+            return refuse("the name occurs twice");
+        }
+        let (text, is_text) = match value {
+            Node::Map(members) if !members.is_empty() => {
+                if contents.indexes_lists
+                    && members.iter().all(|member| is_index(&member.name, members.len()))
+                {
+                    lose("an export would write this mapping as a list");
+                }
+                add_folder(&[&key[..], b"/"].concat(), members, contents, losses)?;
+                continue;
+            }
+            Node::List(items) if contents.indexes_lists && !items.is_empty() => {
+                let items = items.into_iter().enumerate();
+                let members = items.map(|(index, value)| Member { name: index.to_string(), line, value });
+                add_folder(&[&key[..], b"/"].concat(), members.collect(), contents, losses)?;
+                continue;
+            }
+            Node::List(_) | Node::Map(_) if contents.indexes_lists => {
+                let text = value.to_json();
+                let advice = if text == "{}" { "write true to enable it" } else { "leave it out" };
+                print_stderr(&format!(
+                    "warning: line {line}: {} is stored as the text {text}; for Traefik, {advice}",
+                    quote_key(&key)
+                ));
+                (text, false)
+            }
+            Node::Null => {
+                lose("null cannot be stored, so it becomes an empty value");
+                (String::new(), true)
+            }
+            Node::Text(text) => (text, true),
+            Node::Literal(_) | Node::List(_) | Node::Map(_) => (value.to_json(), false),
+        };
+        if is_text == is_typed(&text) {
+            lose(match is_text {
+                true => "the text is stored exactly, but an export would drop the quotes",
+                false => "the text is stored exactly, but an export would quote it",
+            });
+        }
+        contents.add(line, key, text.into_bytes())?;
+    }
+    Ok(())
+}
+
+/// Adds a key, without the export's prefix, if an import can read it back.
+pub(in crate::cli) fn add_to_export(
+    document: &mut Document,
+    path: &[u8],
+    value: &[u8],
+) -> Result<(), &'static str> {
+    /// YAML allows 1,024 characters.
+    const MAX_NAME_BYTES: usize = 1000;
+    if String::from_utf8_lossy(path).split('/').any(|name| yaml::scalar(name).len() > MAX_NAME_BYTES) {
+        return Err("it is too long");
+    }
+    document.add(path, value)
+}
+
+pub(in crate::cli) fn to_yaml(document: &Document, indent: &str) -> String {
+    let inner = format!("{indent}  ");
+    let item = |item: &Document| format!("{indent}- {}", to_yaml(item, &inner).trim_start());
+    let member = |(name, member): (&String, &Document)| {
+        let separator = if matches!(member, Document::Value(_)) { ' ' } else { '\n' };
+        format!("{indent}{}:{separator}{}", yaml::scalar(name), to_yaml(member, &inner))
+    };
+    match document {
+        Document::Value(value) if is_typed(value) => yaml::printable(value) + "\n",
+        Document::Value(value) => yaml::scalar(value) + "\n",
+        Document::List(items) => items.iter().map(item).collect(),
+        Document::Folder(members) if members.is_empty() => "{}\n".to_owned(),
+        Document::Folder(members) => members.iter().map(member).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::collection::btree_map;
+    use proptest::test_runner::TestRunner;
+
+    use super::*;
+
+    #[test]
+    fn an_export_is_imported_byte_for_byte() {
+        let text = r#"(?s)[ -~]{0,4}|.{0,3}|null|True|no|<<|inf|\{\}|-?0?[1-9]{1,22}(\.10)?(e999)?|\[1, ?\{"[^"]":null\}\]"#;
+        let round_trip = |mut pairs: BTreeMap<String, String>| {
+            let mut document = Document::default();
+            pairs.retain(|key, value| {
+                !key.split('/').any(str::is_empty) && document.add(key.as_bytes(), value.as_bytes()).is_ok()
+            });
+            for node in [yaml::parse(&to_yaml(&document, ""), None), json::parse_nested(&document.to_json())]
+            {
+                let mut contents = Contents::default();
+                node.and_then(|node| flatten(node, &mut contents)).map_err(|invalid| invalid.why).unwrap();
+                let imported = contents.records.iter().map(|(key, record)| (&key[..], &record.value[..]));
+                assert!(imported.eq(pairs.iter().map(|(key, value)| (key.as_bytes(), value.as_bytes()))));
+            }
+            Ok(())
+        };
+        TestRunner::deterministic()
+            .run(&btree_map(&*format!("([ab]/){{0,2}}({text})"), text, 0..20), round_trip)
+            .unwrap();
+    }
+}

@@ -1,0 +1,7 @@
+//! The subcommands for locks, elections, registrations and leases.
+
+pub mod lease;
+pub mod lock;
+pub mod lock_list;
+pub mod register;
+pub(crate) mod supervised;

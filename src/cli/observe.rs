@@ -1,0 +1,7 @@
+//! The subcommands that check and measure a cluster.
+
+pub(crate) mod bench;
+pub(crate) mod doctor;
+pub mod du;
+pub(crate) mod log;
+pub mod top;

@@ -1,0 +1,11 @@
+//! The subcommands for members, upgrades, backups, permissions and certificates.
+
+pub mod auth;
+pub(crate) mod backup;
+pub(crate) mod backup_key;
+pub mod cert;
+pub mod continuous_backup;
+pub mod limit;
+pub mod member;
+pub(crate) mod recover;
+pub mod upgrade;

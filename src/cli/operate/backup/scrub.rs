@@ -1,0 +1,73 @@
+//! `lograft verify` for running nodes.
+
+use std::time::Duration;
+
+use lograft_client::{Error, RawClient};
+use lograft_proto::v1;
+use tokio::time::{Instant, sleep};
+
+use super::{bar, render};
+use crate::cli::args::StatusArgs;
+use crate::cli::exit::Failure;
+use crate::cli::subcommands::{connect_to, query_each, run};
+use crate::cli::terminal::output;
+
+/// How long to wait for a node to finish a repair, or to return from the restart that a repair needs.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Has each node run a scrub, one after another, so that at most one of them is restarting.
+pub(super) fn verify_nodes(args: &StatusArgs) -> Result<(), Failure> {
+    let statuses = query_each(args, RawClient::statuses)?;
+    let mut answers = Vec::new();
+    let verify_all = async {
+        for (endpoint, status) in statuses {
+            let answer = match status {
+                Ok(status) => {
+                    follow_pass(&connect_to(vec![endpoint.clone()], &args.client)?, status.clock_ms).await
+                }
+                Err(error) => Err(error),
+            };
+            answers.push((endpoint, answer));
+        }
+        Ok(())
+    };
+    run(verify_all, "interrupted: the node continues its check")?;
+    output::print(&render::scrubbed(args.client.write_out, &answers))?;
+    for (endpoint, answer) in answers {
+        let v1::VerifyResponse { incidents, error, .. } = answer?;
+        if !incidents.is_empty() {
+            return Err(Failure::error("corruption was found: run `lograft doctor`"));
+        } else if !error.is_empty() {
+            return Err(Failure::error(format!("{endpoint} was not checked completely")));
+        }
+    }
+    Ok(())
+}
+
+/// Polls a pass that begins after `since_time_ms`, by the node's clock, until it and its repairs have ended.
+async fn follow_pass(client: &RawClient, since_time_ms: u64) -> Result<v1::VerifyResponse, Error> {
+    let bar = bar("verify");
+    let mut progressed = Instant::now();
+    loop {
+        let answer = client.verify(since_time_ms).await;
+        let is_final = match &answer {
+            // Only an operator can end a disagreement.
+            Ok(pass) if pass.done => {
+                pass.incidents.iter().all(|incident| incident.repaired || incident.kind == "disagreement")
+            }
+            Ok(pass) => {
+                bar.set_length(pass.total_bytes.max(pass.checked_bytes));
+                bar.set_position(pass.checked_bytes);
+                progressed = Instant::now();
+                false
+            }
+            Err(error) => !error.is_transient(),
+        };
+        if is_final || progressed.elapsed() > REPAIR_TIMEOUT {
+            bar.finish_and_clear();
+            return answer;
+        }
+        sleep(PAUSE).await;
+    }
+}

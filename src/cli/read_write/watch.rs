@@ -1,0 +1,263 @@
+//! `lograft watch`: prints changes as they happen, or runs a command for each.
+
+mod debounce;
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::pin::pin;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use clap::Args;
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+use tokio::time::{Instant, sleep_until};
+
+use super::keys::{Target, bytes, not_empty};
+use crate::cli::args::ClientArgs;
+use crate::cli::exit::{Failure, print_stderr};
+use crate::cli::render;
+use crate::cli::subcommands::{client, run, sleep_or_pend};
+use crate::cli::terminal::output;
+use debounce::Burst;
+use lograft_client::v1::event::Type;
+use lograft_client::{RawWatch, v1};
+use lograft_config::parse_duration;
+
+pub const WATCH_NOTES: &str = "\
+Examples:
+  lograft watch greeting                        print each change of a key, until Ctrl-C
+  lograft watch --prefix job/ --initial         print the current keys, then each change
+  lograft watch greeting --from 17              print every change from revision 17 on
+  lograft watch greeting --once                 wait for the next change; --command-timeout limits the wait
+  lograft watch --prefix conf/ -- ./copy.sh     run a command for each change
+  lograft watch --prefix conf/ --debounce 1s -- systemctl reload app
+                                                reload a service once after each burst of changes
+
+Each change is printed as SET, the key and the value, or as DELETE and the key. A command gets the value on
+stdin, and LOGRAFT_WATCH_EVENT (SET or DELETE), LOGRAFT_WATCH_KEY and LOGRAFT_WATCH_REVISION in its environment.
+Commands run one at a time.
+
+With --debounce, the command runs once no key has changed for that time, or after ten times as long if changes
+continue. It gets only the last change. With --initial, it also runs once at the start, however many keys exist.
+
+If a node fails, the watch resumes at the next endpoint without missing events. After a long disconnection,
+it may skip intermediate changes or deletions, and then prints a warning on stderr.";
+
+#[derive(Debug, Args)]
+pub struct WatchArgs {
+    /// Key to watch; if omitted, watch the given range or all keys
+    pub key: Option<OsString>,
+    /// Watch keys with this prefix
+    #[arg(long)]
+    pub prefix: Option<Option<OsString>>,
+    /// Start of the key range (inclusive)
+    #[arg(long, value_name = "KEY", value_parser = not_empty(), conflicts_with = "key")]
+    pub start: Option<OsString>,
+    /// End of the key range (exclusive)
+    #[arg(long, value_name = "KEY", value_parser = not_empty(), conflicts_with = "key")]
+    pub end: Option<OsString>,
+    /// Start at this revision (0 for new changes only)
+    #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
+    pub from: u64,
+    /// First print the current keys and values
+    #[arg(long, conflicts_with = "from")]
+    pub initial: bool,
+    /// Exit after the first batch of changes; with --initial, after the current keys
+    #[arg(long)]
+    pub once: bool,
+    /// Also print the previous value
+    #[arg(long)]
+    pub prev_kv: bool,
+    /// Run the command once per burst of changes, when no key has changed for this time, such as 1s
+    #[arg(long, value_name = "DURATION", value_parser = quiet_period, requires = "command")]
+    pub debounce: Option<Duration>,
+    #[command(flatten)]
+    pub client: ClientArgs,
+    /// Command to run for each change, instead of printing it
+    #[arg(last = true)]
+    pub command: Vec<OsString>,
+}
+
+fn quiet_period(text: &str) -> Result<Duration, String> {
+    parse_duration(text, Duration::from_millis(1)..=Duration::from_secs(86_400))
+}
+
+/// Watches keys until interrupted or, with `--once`, until the first change.
+pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
+    let mut request = v1::WatchRequest {
+        start_bytes: args.start.as_deref().map(bytes).unwrap_or_default(),
+        end_bytes: args.end.as_deref().map(bytes).unwrap_or_default(),
+        from_revision: args.from,
+        initial: args.initial,
+        prev_kv: args.prev_kv,
+        ..Default::default()
+    };
+    match Target::parse(&args.key, &args.prefix)? {
+        // On the wire, an empty key is the same as no key, which would watch all keys.
+        Target::Key(key) if key.is_empty() => {
+            let why = "key is 0 bytes, the minimum is 1: omit the key to watch all keys";
+            return Err(Failure::invalid(why));
+        }
+        Target::Key(key) => request.key_bytes = bytes(key),
+        Target::Prefix(prefix) => request.prefix_bytes = bytes(prefix),
+    }
+    // Ranges, previous values and the bounds of a batch exist only in the raw watch.
+    run(follow(args, client(&args.client)?.raw().watch(request)), "")
+}
+
+async fn follow(args: &WatchArgs, mut watch: RawWatch) -> Result<(), Failure> {
+    let mut has_begun = false;
+    let mut is_diff = false;
+    let mut batch = FirstBatch::default();
+    // The keys of --initial are no burst to wait out.
+    let mut burst =
+        (args.debounce.is_some() && args.initial).then(|| Burst::new(Duration::ZERO, Instant::now()));
+    // With --once, the exit code reports whether a change happened.
+    let only_prints = args.command.is_empty() && !args.once;
+    let mut reader_gone = pin!(output::reader_gone());
+    let max_wait = args.client.command_timeout.filter(|_| args.once);
+    let mut timed_out = pin!(sleep_or_pend(max_wait));
+    loop {
+        let due = burst.as_ref().and_then(Burst::due);
+        let response = tokio::select! {
+            biased;
+            () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
+                run_debounced(args, burst.take().expect("only a burst should be due")).await;
+                if args.once {
+                    return Ok(());
+                }
+                continue;
+            }
+            // `lograft watch | head -1` must exit when the reader does, without waiting for another change.
+            () = &mut reader_gone, if only_prints => return Ok(()),
+            () = &mut timed_out, if due.is_none() => {
+                let why = format!("no change received within {:?}", max_wait.unwrap_or_default());
+                return Err(Failure::error(why));
+            }
+            response = watch.follow() => response?,
+        };
+        if let Some(gap) = gap(&response, has_begun || !args.initial, is_diff) {
+            print_stderr(gap);
+        }
+        is_diff = response.coalesced;
+        has_begun = true;
+        if let Some(quiet_period) = args.debounce {
+            if burst.is_some() || response.restart || !response.events.is_empty() {
+                let now = Instant::now();
+                burst.get_or_insert_with(|| Burst::new(quiet_period, now)).add(response, now);
+            }
+            continue;
+        }
+        let is_done = args.once && batch.ends_with(&response, args.initial);
+        handle_response(args, response).await?;
+        if is_done || only_prints && output::is_closed() {
+            return Ok(());
+        }
+    }
+}
+
+/// Detects the end of the batch that `--once` waits for. A large revision or diff spans several responses.
+#[derive(Debug, Default)]
+struct FirstBatch {
+    /// The highest revision of any event so far; 0 before the first event.
+    newest_revision: u64,
+}
+
+impl FirstBatch {
+    /// Records a response, and returns whether it completes the batch. With `initial`, the batch may be empty.
+    fn ends_with(&mut self, response: &v1::WatchResponse, initial: bool) -> bool {
+        let earlier = if response.restart { 0 } else { self.newest_revision };
+        let revisions = response.events.iter().filter_map(|event| Some(event.kv.as_ref()?.mod_revision));
+        self.newest_revision = revisions.fold(earlier, u64::max);
+        (initial || self.newest_revision > 0) && response.complete_revision >= self.newest_revision.max(1)
+    }
+}
+
+/// Returns a warning if the response skips events. `wants_changes` is false while the snapshot requested by `--initial`
+/// is expected. `is_diff` is true if the previous response was part of a diff, and so already caused a warning.
+fn gap(response: &v1::WatchResponse, wants_changes: bool, is_diff: bool) -> Option<&'static str> {
+    if response.restart && wants_changes {
+        return Some(
+            "the watch is too far behind, or the cluster was restored or replaced: printing all current keys; \
+             deletions since the last event are not reported",
+        );
+    }
+    (response.coalesced && !response.restart && !is_diff).then_some(
+        "the node has compacted some events: a diff follows, with only the latest change of each key",
+    )
+}
+
+async fn handle_response(args: &WatchArgs, response: v1::WatchResponse) -> Result<(), Failure> {
+    if args.command.is_empty() {
+        let format = args.client.write_out;
+        return output::print_stored(format, &render::watch(format, response));
+    }
+    for event in &response.events {
+        run_command(args, Some(event), event.kv.as_ref().map_or(0, |kv| kv.mod_revision)).await;
+    }
+    Ok(())
+}
+
+/// Runs the command once for a burst, and reports if it fails.
+async fn run_debounced(args: &WatchArgs, burst: Burst) {
+    let ended = run_command(args, burst.last_event.as_ref(), burst.revision).await;
+    if let Some(status) = ended.filter(|status| !status.success()) {
+        print_stderr(&format!("the command failed ({status}); it runs again after the next change"));
+    }
+}
+
+/// Runs the command and waits for it to exit. If it cannot be run, reports that and returns `None`. There is no event
+/// for a snapshot without keys.
+async fn run_command(args: &WatchArgs, event: Option<&v1::Event>, revision: u64) -> Option<ExitStatus> {
+    let (program, arguments) = args.command.split_first()?;
+    let kv = event.and_then(|event| event.kv.clone()).unwrap_or_default();
+    let kind = event.map(v1::Event::r#type);
+    let ended = async {
+        let mut child = Command::new(program)
+            .args(arguments)
+            .env("LOGRAFT_WATCH_EVENT", kind.map_or("", |kind| kind.as_str_name()))
+            .env("LOGRAFT_WATCH_KEY", OsStr::from_bytes(kv.raw_key()))
+            .env("LOGRAFT_WATCH_REVISION", revision.to_string())
+            .stdin(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()?;
+        let mut stdin = child.stdin.take().expect("stdin should be piped");
+        let value = async move {
+            if kind == Some(Type::Set) {
+                // The command may exit without reading its stdin.
+                let _ = stdin.write_all(kv.raw_value()).await;
+            }
+        };
+        tokio::join!(child.wait(), value).0
+    };
+    ended.await.inspect_err(|error| print_stderr(&format!("{}: {error}", program.display()))).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn once_waits_for_the_last_fragment_of_a_revision() {
+        let kv = Some(v1::KeyValue { mod_revision: 8, ..Default::default() });
+        let progress = v1::WatchResponse { complete_revision: 7, ..Default::default() };
+        let events = vec![v1::Event { kv, ..Default::default() }];
+        let fragment = v1::WatchResponse { events, fragment: true, ..progress.clone() };
+        let last = v1::WatchResponse { complete_revision: 8, fragment: false, ..fragment.clone() };
+        let mut batch = FirstBatch::default();
+        let ends = [&progress, &fragment, &progress, &last].map(|response| batch.ends_with(response, false));
+        assert_eq!(ends, [false, false, false, true]);
+    }
+
+    #[test]
+    fn a_gap_is_reported_once_if_every_change_was_requested() {
+        let diff = v1::WatchResponse { coalesced: true, ..Default::default() };
+        let restart = v1::WatchResponse { restart: true, ..diff.clone() };
+        assert!(gap(&restart, true, false).is_some_and(|gap| gap.contains("deletions since the last event")));
+        assert!(gap(&diff, true, false).is_some_and(|gap| gap.contains("a diff follows")));
+        assert_eq!(gap(&diff, true, true), None, "its next part");
+        assert_eq!(gap(&restart, false, false), None, "--initial asks for it");
+        assert_eq!(gap(&v1::WatchResponse::default(), true, false), None);
+    }
+}

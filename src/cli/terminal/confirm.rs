@@ -1,0 +1,31 @@
+//! Asks the user to confirm a destructive command.
+
+use std::io::{IsTerminal, Write};
+
+use crate::cli::exit::{Code, Failure, print_stderr};
+
+/// Warns that a planned change, such as a "deletion", could not be undone.
+pub(crate) fn warn_irreversible(change: &str) {
+    print_stderr(&format!(
+        "warning: this {change} cannot be undone: the history cannot keep the old values; export the keys \
+         first, or see `lograft history keep`"
+    ));
+}
+
+/// Asks a yes-or-no question on stderr.
+///
+/// # Errors
+/// Fails unless the user answers yes. Without a terminal it does not ask, so that piped input cannot confirm.
+pub(crate) async fn confirm(question: &str) -> Result<(), Failure> {
+    if !std::io::stdin().is_terminal() {
+        let why = "nothing was changed: stdin is not a terminal, so pass --yes to confirm";
+        return Err(Failure::invalid(why));
+    }
+    drop(write!(std::io::stderr(), "{question} [y/N] "));
+    // Read on another thread, so that the runtime still handles Ctrl-C.
+    let answer = tokio::task::spawn_blocking(|| std::io::stdin().lines().next()).await;
+    match answer {
+        Ok(Some(Ok(answer))) if matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") => Ok(()),
+        _ => Err(Failure::new(Code::Interrupted, "not confirmed: nothing was changed")),
+    }
+}

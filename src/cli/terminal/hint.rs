@@ -1,0 +1,53 @@
+//! Hints for arguments that are valid, but probably not what the user meant. They go to stderr.
+
+use lograft_client::{RawClient, v1};
+
+use super::output::quoted_bytes;
+use crate::cli::configuration::history::prefix_flag;
+use crate::cli::exit::print_stderr;
+
+/// Explains that `*` is an ordinary character, if `name` has one. Returns whether it has.
+pub(crate) fn wildcard(name: &[u8]) -> bool {
+    let Some(star) = name.iter().position(|byte| *byte == b'*') else { return false };
+    let prefix = quoted_bytes(&name[..star]);
+    let name = quoted_bytes(name);
+    print_stderr(&format!("the * in {name} is not a wildcard: use the prefix {prefix}"));
+    true
+}
+
+/// Whether a prefix lacks a final separator, such as a slash or an underscore.
+pub(crate) fn ends_within_name(prefix: &[u8]) -> bool {
+    prefix.last().is_some_and(u8::is_ascii_alphanumeric)
+}
+
+/// Warns of a prefix that ends within a name.
+pub(crate) fn missing_slash(prefix: &[u8]) {
+    if ends_within_name(prefix) {
+        let [prefix, other, folder] =
+            ["", "2/x", "/"].map(|end| quoted_bytes(&[prefix, end.as_bytes()].concat()));
+        print_stderr(&format!(
+            "the prefix {prefix} has no final slash, so it also covers {other}: did you mean {folder}?"
+        ));
+    }
+}
+
+/// Suggests `--prefix` for a key that has selected nothing, if it ends with a slash or has keys below it.
+pub(crate) async fn keys_below(client: &RawClient, key: &[u8]) {
+    let mut prefix = key.to_vec();
+    if !key.ends_with(b"/") {
+        prefix.push(b'/');
+        let below = v1::ListRequest {
+            prefix_bytes: prefix.clone().into(),
+            limit: 1,
+            keys_only: true,
+            ..Default::default()
+        };
+        // The user may lack the permission to list them, which must not fail the command.
+        if !client.list(below).await.is_ok_and(|page| !page.kvs.is_empty()) {
+            return;
+        }
+    }
+    let key = quoted_bytes(key);
+    let flag = prefix_flag(&prefix);
+    print_stderr(&format!("{key} selects a single key: for the keys below it, use {flag}"));
+}

@@ -1,0 +1,140 @@
+//! Output to stdout, and progress bars.
+
+use std::io::{ErrorKind, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use indicatif::{ProgressBar, ProgressStyle};
+use lograft_types::file::check_symlinks;
+use tokio::io::Interest;
+use tokio::net::unix::pipe;
+
+use crate::cli::args::Format;
+
+use crate::cli::exit::Failure;
+
+/// Set once a write has found that stdout has no reader.
+static IS_CLOSED: AtomicBool = AtomicBool::new(false);
+
+/// Writes text to stdout, like [`print_bytes`].
+pub fn print(text: &str) -> Result<(), Failure> {
+    print_bytes(text.as_bytes())
+}
+
+/// Writes to stdout. If the reader has exited (`lograft list | head`), the output is discarded and the command
+/// continues, so that its exit code is the same as with a reader.
+pub fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
+    let mut stdout = std::io::stdout().lock();
+    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+        Ok(()) => Ok(()),
+        Err(error) if matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) => {
+            IS_CLOSED.store(true, Ordering::Relaxed);
+            Ok(())
+        }
+        Err(error) => Err(Failure::error(format!("cannot write to stdout: {error}"))),
+    }
+}
+
+/// Whether output has been discarded because stdout has no reader. A command whose only remaining work is to print
+/// should stop.
+pub fn is_closed() -> bool {
+    IS_CLOSED.load(Ordering::Relaxed)
+}
+
+/// Writes `bytes` unchanged to a file, or to stdout if the path is "-".
+pub fn write_file(file: &Path, bytes: &[u8]) -> Result<(), Failure> {
+    if file == Path::new("-") {
+        return print_bytes(bytes);
+    }
+    let cannot = |error| Failure::error(format!("cannot write {}: {error}", file.display()));
+    std::fs::write(file, bytes).or_else(|error| check_symlinks(file).and(Err(error))).map_err(cannot)
+}
+
+/// Writes keys and values to stdout: unchanged, except that control characters are escaped on a terminal.
+pub fn print_stored(format: Format, text: &[u8]) -> Result<(), Failure> {
+    if !std::io::stdout().is_terminal() {
+        return print_bytes(text);
+    }
+    print(&for_terminal(format, &String::from_utf8_lossy(text)))
+}
+
+/// Escapes control characters, but keeps the line breaks of values.
+fn for_terminal(format: Format, text: &str) -> String {
+    match format {
+        Format::Simple | Format::Table => visible(text, "\n\t"),
+        // The JSON serializer already escapes control characters below U+0020.
+        Format::Json => {
+            let escape = |c: char| {
+                if c.is_control() && c != '\n' { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() }
+            };
+            text.chars().map(escape).collect()
+        }
+    }
+}
+
+/// Escapes control characters, which could break a table or control a terminal, except those in `except`.
+pub fn visible(text: &str, except: &str) -> String {
+    let escape = |c: char| {
+        if c.is_control() && !except.contains(c) { c.escape_default().to_string() } else { c.to_string() }
+    };
+    text.chars().map(escape).collect()
+}
+
+/// A progress bar on stderr, hidden if that is not a terminal.
+pub fn progress_bar(name: &'static str, length: u64, template: &str) -> ProgressBar {
+    let bar = if std::io::stderr().is_terminal() { ProgressBar::new(length) } else { ProgressBar::hidden() };
+    let style = ProgressStyle::with_template(template).expect("the progress bar template should be valid");
+    bar.set_style(style.progress_chars("=> "));
+    bar.set_prefix(name);
+    bar
+}
+
+/// Quotes a word for a shell, if it needs that.
+pub fn quoted(word: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,".contains(c);
+    if !word.is_empty() && word.chars().all(plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+/// Quotes any bytes for a shell. Control characters and invalid UTF-8 need the `$'…'` form.
+pub fn quoted_bytes(word: &[u8]) -> String {
+    if let Some(text) = str::from_utf8(word).ok().filter(|text| !text.contains(char::is_control)) {
+        return quoted(text);
+    }
+    let escape = |byte: &u8| match byte {
+        b' '..=b'~' if !b"'\\".contains(byte) => char::from(*byte).to_string(),
+        _ => format!("\\x{byte:02x}"),
+    };
+    format!("$'{}'", word.iter().map(escape).collect::<String>())
+}
+
+/// Waits until the reader of stdout closes the pipe. Never completes if stdout is a file.
+pub async fn reader_gone() {
+    // Use the unchecked constructor: nothing is written through this handle, so stdout can stay blocking. Making it
+    // non-blocking would affect other processes that share it.
+    let stdout =
+        std::io::stdout().as_fd().try_clone_to_owned().and_then(pipe::Sender::from_owned_fd_unchecked);
+    let Ok(stdout) = stdout else { return std::future::pending().await };
+    while let Ok(ready) = stdout.ready(Interest::ERROR).await
+        && !ready.is_error()
+    {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn terminal_control_characters_in_stored_data_are_escaped() {
+        let stored = "a\u{1b}[2J\u{9b}31m\r\u{7}\tb\nü\n";
+        let expected = "a\\u{1b}[2J\\u{9b}31m\\r\\u{7}\tb\nü\n";
+        assert_eq!(for_terminal(Format::Simple, stored), expected);
+        let document = serde_json::to_string(stored).unwrap() + "\n";
+        let shown = for_terminal(Format::Json, &document);
+        assert!(!shown.trim_end().contains(char::is_control), "{shown:?}");
+        assert_eq!(serde_json::from_str::<String>(&shown).unwrap(), stored, "the same document");
+    }
+}
