@@ -99,7 +99,7 @@ workspace_version() { sed -n '/^\[workspace.package\]$/,/^$/s/^version = "\(.*\)
 target_dir() { echo "${CARGO_TARGET_DIR:-$REPO/target}"; }
 
 # Builds the release binaries of the program and of the server simulation.
-build_release() { (cd "$REPO" && cargo build --quiet --locked --release -p lograft -p lograft-dst); }
+build_release() { (cd "$REPO" && cargo build --quiet --locked --release -p lograft -p lograft-server-sim); }
 
 # Prints the path of the binary: LOGRAFT if set, otherwise the release build, rebuilt if necessary.
 release_binary() {

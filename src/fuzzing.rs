@@ -1,4 +1,4 @@
-//! The fuzz targets of the program; [`lograft_fuzzing`] defines what a target is.
+//! The fuzz targets of the program; [`lograft_fuzz_helpers`] defines what a target is.
 
 #[cfg(fuzzing)]
 pub use lograft_server::fuzzing::{authority, etcd, http, wire};
@@ -7,7 +7,7 @@ pub use crate::cli::fuzzing::arguments;
 
 #[cfg(test)]
 mod corpora {
-    use lograft_fuzzing::play;
+    use lograft_fuzz_helpers::play;
 
     #[test]
     fn arguments_corpus() {

@@ -18,7 +18,7 @@ use std::pin::pin;
 use std::{env, fs};
 
 use futures_util::{StreamExt, stream};
-use lograft_fuzzing::reference;
+use lograft_fuzz_helpers::reference;
 
 use differences::Difference;
 use sequence::Run;

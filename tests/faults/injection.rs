@@ -7,7 +7,7 @@ use lograft::client::{Options, RawClient};
 use lograft::proto::v1;
 use lograft::proto::v1::cluster_client::ClusterClient;
 use lograft::proto::v1::member_change::Change;
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_harness::{TIMEOUT, pause};
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};

@@ -1,7 +1,7 @@
 //! Rounds of fault injection on clusters of three and five nodes.
 
-use lograft_fuzzing::chance::Chance;
-use lograft_fuzzing::sized;
+use lograft_fuzz_helpers::chance::Chance;
+use lograft_fuzz_helpers::sized;
 
 use crate::faults::bench::Bench;
 use crate::faults::check::{Kind, Verdict};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use lograft_fuzzing::reference;
+use lograft_fuzz_helpers::reference;
 use lograft_harness::http::Request;
 use lograft_harness::in_process::Cluster;
 use lograft_harness::{TIMEOUT, pause};

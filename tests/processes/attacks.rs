@@ -9,7 +9,7 @@ use std::time::Duration;
 use lograft::proto::v1;
 use lograft_client::tls::provider;
 use lograft_client::{Options, RawClient};
-use lograft_fuzzing::sized;
+use lograft_fuzz_helpers::sized;
 use lograft_harness::process::Cluster;
 use lograft_harness::set_request;
 use lograft_os::process::raise_descriptor_limit;

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use lograft_client::Client;
-use lograft_fuzzing::sized;
+use lograft_fuzz_helpers::sized;
 use lograft_harness::process::{Cluster, program, run};
 use lograft_harness::{TIMEOUT, pause};
 use serde_json::Value;

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use lograft_fuzzing::reference;
-use lograft_fuzzing::sized;
+use lograft_fuzz_helpers::reference;
+use lograft_fuzz_helpers::sized;
 use lograft_harness::etcd::{Etcd, always, assert_fails, delete, next, prefix, put};
 use lograft_harness::process::{Cluster, program, run};
 use lograft_harness::until;

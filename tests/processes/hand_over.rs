@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use lograft::client::{Options, RawClient};
 use lograft::proto::v1;
-use lograft_fuzzing::sized;
+use lograft_fuzz_helpers::sized;
 use lograft_harness::process::{Cluster, run};
 use lograft_harness::{TIMEOUT, pause};
 use tokio::task::JoinSet;

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use lograft_client::Client;
-use lograft_fuzzing::sized;
+use lograft_fuzz_helpers::sized;
 use lograft_harness::TIMEOUT;
 use lograft_harness::process::{Cluster, program};
 use proptest::collection::{btree_map, vec};

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use lograft::proto::v1;
 use lograft::proto::v1::cluster_client::ClusterClient;
 use lograft::proto::v1::kv_client::KvClient;
-use lograft_fuzzing::sized;
+use lograft_fuzz_helpers::sized;
 use lograft_harness::process::Cluster;
 use lograft_harness::{TIMEOUT, Watchers, pause};
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_harness::etcd::assert_fails;
 use lograft_harness::process::{Cluster, Node, run};
 use lograft_harness::until;

@@ -160,5 +160,5 @@ fn assert_invariants(config: &ServerConfig) {
 #[cfg(test)]
 #[test]
 fn corpus() {
-    lograft_fuzzing::play("config", config, &["configured", "refused", "no layers"]);
+    lograft_fuzz_helpers::play("config", config, &["configured", "refused", "no layers"]);
 }

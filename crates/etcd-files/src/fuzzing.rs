@@ -100,7 +100,7 @@ pub(super) fn assert_loads(store: &Store) {
 
 #[cfg(test)]
 mod corpora {
-    use lograft_fuzzing::play;
+    use lograft_fuzz_helpers::play;
 
     #[test]
     fn etcd_log_corpus() {

@@ -240,7 +240,7 @@ fn read(bytes: &[u8], revision: Revision) -> Result<Store, LineError> {
 #[cfg(test)]
 #[test]
 fn corpus_of_lines() {
-    lograft_fuzzing::play(
+    lograft_fuzz_helpers::play(
         "lines",
         lines,
         &["lines", "history", "unknown type", "refused", "store", "empty store"],
@@ -250,5 +250,5 @@ fn corpus_of_lines() {
 #[cfg(test)]
 #[test]
 fn corpus() {
-    lograft_fuzzing::play("command", command, &["applied", "unknown command", "no command"]);
+    lograft_fuzz_helpers::play("command", command, &["applied", "unknown command", "no command"]);
 }

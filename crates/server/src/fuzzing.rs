@@ -1,4 +1,4 @@
-//! The fuzz targets of the server; [`lograft_fuzzing`] defines what a target is.
+//! The fuzz targets of the server; [`lograft_fuzz_helpers`] defines what a target is.
 
 pub use lograft_api::etcd::fuzzing::etcd;
 use lograft_api::fuzzing::{delete, get, list, set, txn};
@@ -46,7 +46,7 @@ fn read<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8]) -> Opt
 
 #[cfg(test)]
 mod corpora {
-    use lograft_fuzzing::play;
+    use lograft_fuzz_helpers::play;
 
     #[test]
     fn authority_corpus() {

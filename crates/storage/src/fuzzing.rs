@@ -13,7 +13,7 @@ use super::record::{
 use super::segment::{HeaderDefect, SegmentHeader, segment_id, segment_path};
 use super::testing::{all, dir, entry, open_after, try_open};
 use super::{Log, RecoveredLog};
-use lograft_fuzzing::{Choices as _, Unstructured};
+use lograft_fuzz_helpers::{Choices as _, Unstructured};
 use lograft_mem_os::{MemOs, OpCounts};
 use lograft_types::{Entry, EntryId, EntryMeta, HardState, MAX_COUNTER};
 
@@ -223,21 +223,25 @@ mod corpora {
     #[test]
     fn record_corpus() {
         let reaches = ["broken", "unknown kind", "record", "segment start", "segment header"];
-        lograft_fuzzing::play("record", record, &reaches);
+        lograft_fuzz_helpers::play("record", record, &reaches);
     }
 
     #[test]
     fn segment_corpus() {
-        lograft_fuzzing::play("segment", segment, &["whole", "cut", "corrupt", "newer", "foreign"]);
+        lograft_fuzz_helpers::play("segment", segment, &["whole", "cut", "corrupt", "newer", "foreign"]);
     }
 
     #[test]
     fn directory_corpus() {
-        lograft_fuzzing::play("directory", directory, &["whole", "corruption found", "corruption survived"]);
+        lograft_fuzz_helpers::play(
+            "directory",
+            directory,
+            &["whole", "corruption found", "corruption survived"],
+        );
     }
 
     #[test]
     fn meta_corpus() {
-        lograft_fuzzing::play("meta", meta, &["meta", "newer format", "broken"]);
+        lograft_fuzz_helpers::play("meta", meta, &["meta", "newer format", "broken"]);
     }
 }

@@ -2,7 +2,7 @@
 
 use clap::{Arg, ArgAction, Command, CommandFactory};
 use lograft_config::{Kind, SETTINGS, env_name};
-use lograft_fuzzing::reference;
+use lograft_fuzz_helpers::reference;
 
 use super::{Cli, EXIT_CODES, client_flags};
 

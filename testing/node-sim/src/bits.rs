@@ -30,7 +30,7 @@ use super::images::files;
 use super::jobs::in_order;
 use super::ledger::{Image, Ledger};
 use super::{Violation, attempt_to, ensure, replay};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 const DIR: &str = "/bits";
 const IDENTITY: Identity = Identity { cluster: ClusterId::new(3), node: NodeId::new(1) };

@@ -29,7 +29,7 @@ use super::past::Reader;
 use super::scenario::Scenario;
 use super::world::Machine;
 use super::{Violation, ensure};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_kv::{Command, KeyRange, Store};
 use lograft_node::{Node, SnapshotOrder};
 use lograft_raft::NoTerm;

@@ -19,7 +19,7 @@ use super::model::Model;
 use super::past;
 use super::scenario::Scenario;
 use super::{Violation, ensure};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 /// A request that is waiting for its response.
 #[derive(Clone, Debug)]

@@ -1,4 +1,4 @@
-//! The `lograft-sim` command line.
+//! The `lograft-node-sim` command line.
 //!
 //! Without a subcommand it simulates whole clusters; `crashes` tests crash images and `flips` tests bit flips. Each
 //! prints statistics and, on failure, a command that reproduces it. The exit code is 0 only if nothing failed.
@@ -20,7 +20,7 @@ const BAD_ARGUMENTS: u8 = 128;
 /// Lograft's deterministic simulator: runs production nodes on disks that lose unflushed data, and on a network that
 /// drops, delays, duplicates and reorders messages and partitions nodes.
 #[derive(Debug, Parser)]
-#[command(name = "lograft-sim", version, args_conflicts_with_subcommands = true, max_term_width = 110)]
+#[command(name = "lograft-node-sim", version, args_conflicts_with_subcommands = true, max_term_width = 110)]
 struct Cli {
     #[command(subcommand)]
     subcommand: Option<SimCommand>,

@@ -20,7 +20,7 @@ use lograft_types::{EntryId, Identity, LogIndex, LogWrite, Member, WriteSeq};
 use super::ledger::{Image, Ledger};
 use super::scenario::Scenario;
 use super::{Violation, ensure};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 mod corruption;
 mod lost_writes;

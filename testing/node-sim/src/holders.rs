@@ -13,7 +13,7 @@ use lograft_types::LeaseId;
 use super::clients::key_of;
 use super::scenario::{ELECTION_US, Scenario};
 use super::{Violation, ensure};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 /// The number of lease holders.
 const HOLDERS: u64 = 3;

@@ -1,7 +1,7 @@
-//! The `lograft-sim` binary. The implementation is in [`lograft_sim::command`].
+//! The `lograft-node-sim` binary. The implementation is in [`lograft_node_sim::command`].
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    lograft_sim::command::main()
+    lograft_node_sim::command::main()
 }

@@ -11,7 +11,7 @@ use lograft_storage::incidents::IndexedHash;
 use lograft_types::NodeId;
 
 use super::scenario::{ELECTION_US, Scenario};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 /// The range of delays for a held-up message: long enough to elect another leader.
 pub(super) const HELD_US: (u64, u64) = (2 * ELECTION_US, 8 * ELECTION_US);

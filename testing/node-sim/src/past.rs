@@ -7,7 +7,7 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_kv::{
     ChangePosition, Command, Compacted, KeyDiff, KeyRange, PastChange, Selection, Store, Version,
 };

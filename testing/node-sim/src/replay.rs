@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-/// Returns the command line that runs `lograft-sim` with `arguments`. From a test binary, it is a `cargo run` command.
+/// Returns the command line that runs `lograft-node-sim` with `arguments`. From a test binary, it is a `cargo run` command.
 pub(super) fn command(arguments: &str) -> String {
     let called = std::env::args().next().unwrap_or_default();
     match Path::new(&called).file_name().and_then(|name| name.to_str()) {
-        Some("lograft-sim") => format!("{called} {arguments}"),
-        _ => format!("cargo run --bin lograft-sim -- {arguments}"),
+        Some("lograft-node-sim") => format!("{called} {arguments}"),
+        _ => format!("cargo run --bin lograft-node-sim -- {arguments}"),
     }
 }
 

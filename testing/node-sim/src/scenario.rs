@@ -8,7 +8,7 @@
 //! - *Returns* (1 in 16): leaders are deposed and re-elected while messages of their earlier terms are in flight.
 //! - *Changes* (1 in 8): constant membership changes, with few other faults.
 
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 mod overrides;
 

@@ -17,7 +17,7 @@ use super::model::Model;
 use super::scenario::Scenario;
 use super::world::Machine;
 use super::{Violation, ensure};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 /// The number of watch clients. Those with higher numbers read less often.
 const WATCHERS: usize = 4;

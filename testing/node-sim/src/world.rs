@@ -31,7 +31,7 @@ use super::watchers::Watchers;
 use super::{Summary, Violation, ensure};
 use agenda::{Append, Exchange, Sender, SimEvent};
 use files::Flight;
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_node::config::settings::{LeaderSettings, LogSettings};
 use lograft_node::space::budget::Budget;
 use lograft_node::space::buffer_sizes::BufferSizes;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::future::join3;
 use lograft_client::v1::change_auth_request::Change;
 use lograft_client::{Error, Options, RawClient, token, v1};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use tokio::time::timeout;
 
 use crate::cluster::Cluster;

@@ -13,7 +13,7 @@ use lograft_client::RawClient;
 use lograft_continuous_backup::bucket::{self, Bucket};
 use lograft_continuous_backup::keys::Keys;
 use lograft_continuous_backup::{Catalog, Error, Gap, Goal, OnMismatch, State, restore};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_kv::KeyRange;
 use lograft_node::space::budget::Budget;
 use lograft_os::clock::unix_time_ms;

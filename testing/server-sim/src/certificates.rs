@@ -19,7 +19,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt;
 use lograft_client::{Options, RawClient, TlsFiles, tls};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_net::Duplex;
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
@@ -172,7 +172,7 @@ fn speaks_for_n2(cluster: &mut Cluster, name: &str) -> Result<bool, Violation> {
 pub(crate) fn enable_tls(cluster: &mut Cluster) -> (TempDir, TestCa) {
     // Work in a temporary directory, so that the relative file names are identical in every run.
     let directory = tempfile::Builder::new()
-        .prefix(&format!("lograft-dst-{}", std::process::id()))
+        .prefix(&format!("lograft-server-sim-{}", std::process::id()))
         .tempdir()
         .expect("a directory can be made");
     std::env::set_current_dir(directory.path()).expect("the directory was just created");

@@ -10,7 +10,7 @@ use std::time::Duration;
 use lograft_actor::{ActorEnd, NodeHandle, RequestOptions};
 use lograft_client::{Options, RawClient, TlsFiles};
 use lograft_config::{Layers, ServerConfig};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_kv::Command;
 use lograft_mem_os::MemOs;
 use lograft_node::config::settings::LogSettings;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_mem_os::{MemFile, MemOs, MemOutput, MemSegment};
 use lograft_os::{Lock, Os, Output, ReadFile, Segment, threads};
 

@@ -20,7 +20,7 @@ use std::time::Duration;
 use lograft_client::v1;
 use lograft_client::v1::member_change::Change;
 use lograft_continuous_backup::keys::Keys;
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_kv::KeyRange;
 use lograft_node::space::budget::Budget;
 use lograft_server::data_dir::recover::Recovery;

@@ -25,7 +25,7 @@ use futures_util::future::join_all;
 use lograft_client::v1::op::Op;
 use lograft_client::v1::op_result::Result as OpResult;
 use lograft_client::{Options, RawClient, v1};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 use crate::cluster::Cluster;
 use crate::{Map, Verdict, Violation, locked, require, retry, set_request, sleep_ms};

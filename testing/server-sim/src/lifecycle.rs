@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use lograft_client::v1;
 use lograft_client::v1::member_change::Change;
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_node::Status;
 
 use crate::cluster::{Cluster, End};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use lograft_client::{Options, RawClient};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_node::config::settings::LogSettings;
 use lograft_node::{RoleName, Tuning};
 use lograft_types::Term;

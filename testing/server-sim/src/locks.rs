@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lograft_client::{Client, Error, Lock, RawClient, v1};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use tokio::time::{Instant, timeout};
 
 use crate::cluster::Cluster;

@@ -1,4 +1,4 @@
-//! The `lograft-dst` binary: runs seeds, and prints how to replay a failure.
+//! The `lograft-server-sim` binary: runs seeds, and prints how to replay a failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
-use lograft_dst::cost;
-use lograft_dst::faults::Fault;
-use lograft_dst::play::{Scenario, Summary, Workload};
+use lograft_server_sim::cost;
+use lograft_server_sim::faults::Fault;
+use lograft_server_sim::play::{Scenario, Summary, Workload};
 
 /// A long run reports its progress every this many seeds.
 const PROGRESS_SEEDS: u64 = 250;
@@ -20,7 +20,7 @@ const THOROUGH_SEEDS: u64 = 100;
 
 /// Deterministic simulation testing of Lograft: real servers and clients on simulated machines
 #[derive(Debug, Parser)]
-#[command(name = "lograft-dst", version, max_term_width = 110)]
+#[command(name = "lograft-server-sim", version, max_term_width = 110)]
 struct Arguments {
     /// The workload to run [default: all, in turn]
     workload: Option<Workload>,
@@ -142,7 +142,7 @@ fn report(runs: &[(Scenario, Summary)], is_plain: bool) -> bool {
         shortest
     };
     print_line(&format!(
-        "replay with a log: cargo run --release -p lograft-dst -- {}",
+        "replay with a log: cargo run --release -p lograft-server-sim -- {}",
         scenario.arguments().join(" ")
     ));
     false
@@ -192,7 +192,8 @@ fn play_one(scenario: &Scenario, is_json: bool) -> bool {
     let name = scenario.workload.name();
     let seed = scenario.seed;
     // Resolve the path first, because the workload may change the working directory.
-    let path = std::env::current_dir().unwrap_or_default().join(format!("lograft-dst-{name}-{seed}.log"));
+    let path =
+        std::env::current_dir().unwrap_or_default().join(format!("lograft-server-sim-{name}-{seed}.log"));
     let (summary, log) = scenario.play();
     if is_json {
         print_line(&serde_json::to_string(&summary).expect("a summary serializes to JSON"));

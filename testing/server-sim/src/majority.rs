@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use lograft_continuous_backup::keys::Keys;
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_server::data_dir::restore::restore;
 
 use crate::cluster::Cluster;

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_net::{Accept, Connection, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 

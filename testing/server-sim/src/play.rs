@@ -9,7 +9,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_types::marks::{self, Mark};
 use serde::{Deserialize, Serialize};
 
@@ -225,7 +225,7 @@ impl Scenario {
         })
     }
 
-    /// The `lograft-dst` arguments that replay the scenario.
+    /// The `lograft-server-sim` arguments that replay the scenario.
     pub fn arguments(&self) -> Vec<String> {
         let mut arguments = vec![self.workload.name().to_owned(), "--play".to_owned(), self.seed.to_string()];
         if let Some(faults) = &self.faults {

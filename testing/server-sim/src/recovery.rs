@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use lograft_actor::snapshot_files::drive;
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_kv::{Import, KeyRange, Store};
 use lograft_node::space::budget::Budget;
 use lograft_os::{HostOs, Os};

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use lograft_client::v1;
 use lograft_client::v1::member_change::Change;
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 use crate::cluster::Cluster;
 use crate::identity::{change_members, check_not_retired};

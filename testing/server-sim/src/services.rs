@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join;
 use lograft_client::{Client, Entry, Error, Mirror, Registration, v1};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 use crate::cluster::Cluster;
 use crate::faults::Fault;

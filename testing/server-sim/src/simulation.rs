@@ -16,7 +16,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_mem_os::MemOs;
 use lograft_os::host::{self, DynOs, Host};
 use tokio::runtime::{Builder, Runtime};

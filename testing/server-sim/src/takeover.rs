@@ -9,7 +9,7 @@ pub(crate) mod files;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_server::data_dir::open_directory;
 use lograft_types::level;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use tokio::time::sleep;
 
 use super::disks::FileSystem;

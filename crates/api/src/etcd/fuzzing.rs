@@ -133,5 +133,5 @@ fn expected_status(error: &Value, has_deadline: bool) -> StatusCode {
 
 #[test]
 fn the_corpus_reaches_every_outcome() {
-    lograft_fuzzing::play("etcd", etcd, &["ok", "error", "stream", "waiting", "grpc", "grpc error"]);
+    lograft_fuzz_helpers::play("etcd", etcd, &["ok", "error", "stream", "waiting", "grpc", "grpc error"]);
 }

@@ -144,5 +144,5 @@ async fn was_put(session: &Session, uri: &Uri, authorization: Option<HeaderValue
 fn the_corpus_reaches_every_status() {
     let native = ["2xx", "304", "400", "404", "405", "412", "413", "415", "503", "no request"];
     let others = ["ok", "error", "stream", "waiting", "grpc", "grpc error"];
-    lograft_fuzzing::play("http", http, &[&native[..], &others].concat());
+    lograft_fuzz_helpers::play("http", http, &[&native[..], &others].concat());
 }

@@ -1,6 +1,6 @@
 //! Generates the table of error reasons in `docs/reference/errors.md`.
 
-use lograft_fuzzing::reference;
+use lograft_fuzz_helpers::reference;
 
 use super::*;
 use crate::error::{code, code_name};

@@ -214,7 +214,7 @@ fn the_reference_lists_every_setting_once() {
             text += &format!("| `--{}` | {} |\n", row.names().collect::<Vec<_>>().join("`, `--"), row.note);
         }
     }
-    lograft_fuzzing::reference::check("etcd-settings.md", "settings", &text);
+    lograft_fuzz_helpers::reference::check("etcd-settings.md", "settings", &text);
 }
 
 #[test]

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use lograft_fuzzing::{Choices as _, Unstructured};
+use lograft_fuzz_helpers::{Choices as _, Unstructured};
 use lograft_kv::{Command, Selection};
 use lograft_raft as raft;
 use lograft_raft::{
@@ -643,5 +643,5 @@ fn request(choices: &mut Unstructured<'_>) -> ClientRequest {
 #[test]
 fn corpus() {
     let reaches = ["leader", "follower", "candidate", "pre-candidate", "halted", "installed", "compacted"];
-    lograft_fuzzing::play("node", node, &reaches);
+    lograft_fuzz_helpers::play("node", node, &reaches);
 }

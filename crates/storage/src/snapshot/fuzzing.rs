@@ -3,7 +3,7 @@
 //! Random bytes never have a valid checksum. So the target wraps rejected input in a frame with valid checksums, and
 //! injects corruption itself.
 
-use lograft_fuzzing::{Choices as _, Unstructured};
+use lograft_fuzz_helpers::{Choices as _, Unstructured};
 use lograft_mem_os::MemOs;
 
 use super::format::{BlockEnd, End, Trailer};
@@ -94,5 +94,5 @@ fn check_input(bytes: &[u8], flip: u16) -> &'static str {
 #[cfg(test)]
 #[test]
 fn corpus() {
-    lograft_fuzzing::play("snapshot", snapshot, &["whole", "newer format", "corrupt"]);
+    lograft_fuzz_helpers::play("snapshot", snapshot, &["whole", "newer format", "corrupt"]);
 }

@@ -1,4 +1,4 @@
-//! `lograft-sim crashes`: tests log recovery on crash images.
+//! `lograft-node-sim crashes`: tests log recovery on crash images.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! `lograft-sim flips`: flips every bit of a log, one at a time, and tests recovery.
+//! `lograft-node-sim flips`: flips every bit of a log, one at a time, and tests recovery.
 
 use std::time::Instant;
 

@@ -36,7 +36,7 @@ pub(super) struct Arguments {
     /// Override a scenario field (as printed by a failing run)
     #[arg(long, value_name = "FIELD=VALUE", value_parser = field_and_value)]
     set: Vec<(String, String)>,
-    /// The file for the trace of a failing run [default: lograft-sim-SEED.trace]
+    /// The file for the trace of a failing run [default: lograft-node-sim-SEED.trace]
     #[arg(long, value_name = "FILE")]
     trace: Option<String>,
     /// Report a failing run without shrinking it or writing a trace
@@ -174,7 +174,7 @@ fn report(failure: Failure, arguments: &Arguments) -> String {
     }
     let fields = short.scenario.diff(&Scenario::from_seed(seed));
     let fields: String = fields.iter().map(|field| format!(" --set {field}")).collect();
-    let path = arguments.trace.clone().unwrap_or_else(|| format!("lograft-sim-{seed}.trace"));
+    let path = arguments.trace.clone().unwrap_or_else(|| format!("lograft-node-sim-{seed}.trace"));
     let shortened = if arguments.is_replay() { "" } else { "after shrinking, " };
     let _ = writeln!(text, "{shortened}the run fails at step {}: {}", trace.step(), short.what);
     let command = replay::command(&format!("--seed {seed} --seeds 1{fields}"));

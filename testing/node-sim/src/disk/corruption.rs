@@ -3,7 +3,7 @@
 use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_mem_os::MemOs;
 use lograft_node::{Event, Repair, RepairError, RepairRounds, Round, SnapshotInfo};
 use lograft_os::Os as _;

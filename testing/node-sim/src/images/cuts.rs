@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use lograft_mem_os::{MemOs, PowerCut, SECTORS_IN_PAGE, Unflushed};
 
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 /// Returns power cuts that leave distinct disk states: at most `limit`, and at least two if two exist.
 ///

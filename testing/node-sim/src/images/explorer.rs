@@ -13,7 +13,7 @@ use super::cuts::power_cuts;
 use super::files;
 use crate::ledger::{Image, Ledger};
 use crate::{Violation, ensure};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 /// The identity stored in the logs under test.
 pub(super) const IDENTITY: Identity = Identity { cluster: ClusterId::new(11), node: NodeId::new(2) };

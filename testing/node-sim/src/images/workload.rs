@@ -11,7 +11,7 @@ use super::explorer::{Explorer, dir, next_term};
 use super::snapshots::Writing;
 use crate::ledger::{Image, Ledger};
 use crate::{Violation, ensure};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 /// The number of overwritten suffixes that are kept, so that a later leader can restore them.
 const MAX_BRANCHES: usize = 4;

@@ -2,10 +2,10 @@
 //! network that drops, delays, duplicates and reorders messages and partitions nodes.
 //!
 //! A failing seed prints how to replay it: `LOGRAFT_SIM_SEED=7 cargo test --test simulation one_seed`.
-//! The `lograft-sim` binary runs more seeds, and shrinks failures.
+//! The `lograft-node-sim` binary runs more seeds, and shrinks failures.
 
-use lograft_fuzzing::sized;
-use lograft_sim::{Scenario, Summary, Trace, attempt, run};
+use lograft_fuzz_helpers::sized;
+use lograft_node_sim::{Scenario, Summary, Trace, attempt, run};
 use lograft_types::marks::Mark;
 
 /// The number of seeds in `scripts/soak --only coverage`.

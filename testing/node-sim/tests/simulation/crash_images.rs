@@ -1,10 +1,10 @@
 //! Tests the log against the disks that power cuts may leave at any moment, and against a flip of each bit.
 //!
-//! These tests are short versions of `lograft-sim crashes` and `lograft-sim flips`, with the same seeds. A failure
+//! These tests are short versions of `lograft-node-sim crashes` and `lograft-node-sim flips`, with the same seeds. A failure
 //! prints the command that reproduces it.
 
-use lograft_fuzzing::sized;
-use lograft_sim::{bits, images};
+use lograft_fuzz_helpers::sized;
+use lograft_node_sim::{bits, images};
 use lograft_types::marks::Mark;
 
 const JOBS: usize = 2;

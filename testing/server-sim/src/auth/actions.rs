@@ -3,7 +3,7 @@
 use lograft_client::v1::change_auth_request::Change;
 use lograft_client::v1::op::Op;
 use lograft_client::{RawClient, v1};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 use super::OWN;
 use crate::keys::transport::Transport;

@@ -3,7 +3,7 @@
 use lograft_client::v1;
 use lograft_client::v1::compare::Operand;
 use lograft_client::v1::op::Op;
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use serde_json::Value;
 
 use super::OWN_PREFIX;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use lograft_continuous_backup::bucket::{Bucket, Listed, Pending};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use tokio::task;
 
 use super::true_time_ms;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 use super::{
     addition, change_members, check_not_retired, let_nodes_meet, recover_in_place, restore_in_place,

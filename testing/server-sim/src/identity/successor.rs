@@ -2,7 +2,7 @@
 //!
 //! Each must stop, keep its data, and report truthfully whether it has writes that the new cluster lacks.
 
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 use super::{
     Writes, addition, change_members, check_stays_stopped, dismissal, recover_in_place, restore_in_place,

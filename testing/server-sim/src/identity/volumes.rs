@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex};
 
 use lograft_client::{RawClient, v1};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_mem_os::MemOs;
 
 use super::{

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_node::space::budget::Budget;
 use lograft_server::data_dir::recover::{RecoverError, Recovery};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use lograft_client::v1::event::Type;
 use lograft_client::{RawClient, v1};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_kv::Position;
 use serde_json::Value;
 use tokio::time::timeout;

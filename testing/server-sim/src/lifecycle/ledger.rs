@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lograft_client::{Error, RawClient, v1};
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 use crate::cluster::Cluster;
 use crate::{Map, Verdict, Violation, get_request, locked, read_all, require, set_request, sleep_ms};

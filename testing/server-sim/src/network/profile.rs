@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 
 /// The lowest bandwidth that is drawn: 5 Mbit/s.
 const SLOW_BYTES_PER_SECOND: u64 = 625_000;

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, select};
-use lograft_dst::simulation::Simulation;
-use lograft_dst::trace::{Lines, Trace};
 use lograft_net::{Accept, Connection, Network, Resolver, Stream, simulate};
+use lograft_server_sim::simulation::Simulation;
+use lograft_server_sim::trace::{Lines, Trace};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, sleep, timeout};
 

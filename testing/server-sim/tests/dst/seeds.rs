@@ -4,11 +4,11 @@
 
 use std::process::Command;
 
-use lograft_dst::play::{Scenario, Workload};
+use lograft_server_sim::play::{Scenario, Workload};
 
-/// Runs `lograft-dst` and returns its output.
+/// Runs `lograft-server-sim` and returns its output.
 fn run(arguments: &[&str]) -> String {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_lograft-dst"));
+    let mut program = Command::new(env!("CARGO_BIN_EXE_lograft-server-sim"));
     let output = program.args(arguments).output().expect("the program runs");
     let text = String::from_utf8(output.stdout).expect("the output is UTF-8");
     assert!(output.status.success(), "{text}");

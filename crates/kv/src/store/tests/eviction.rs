@@ -1,6 +1,6 @@
 //! Tests of what the history keeps: recent revisions by default, and the past of quiet keys beside a heavy writer.
 
-use lograft_fuzzing::sized;
+use lograft_fuzz_helpers::sized;
 
 use super::*;
 use crate::{

@@ -1,6 +1,6 @@
 //! Tests of reads of past revisions: against the model, and at the boundaries of the history.
 
-use lograft_fuzzing::sized;
+use lograft_fuzz_helpers::sized;
 
 use super::*;
 use crate::testing::{Step, keys, selections, steps};

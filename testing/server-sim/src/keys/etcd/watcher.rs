@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::stream;
 use lograft_client::v1;
-use lograft_fuzzing::chance::Chance;
+use lograft_fuzz_helpers::chance::Chance;
 use lograft_proto::etcd::etcdserverpb as pb;
 use lograft_proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use lograft_proto::etcd::mvccpb::event::EventType;
