@@ -25,10 +25,10 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::free_memory::FreeMemory;
-use crate::old_states::OldStates;
-use crate::rate_limiter::RateLimiter;
-use crate::tenants::{Pool, PoolPermit, Tenant};
+use lograft_admission::free_memory::FreeMemory;
+use lograft_admission::old_states::OldStates;
+use lograft_admission::rate_limiter::RateLimiter;
+use lograft_admission::tenants::{Pool, PoolPermit, Tenant};
 
 /// If one turn applies more revisions than this, as when it installs a snapshot, all watches are woken instead of
 /// looking up those that each change affects.

@@ -3,11 +3,11 @@
 use lograft_kv::Store;
 use lograft_node::{HaltReason, RequestError};
 use lograft_os::clock::unix_time_ms;
+use lograft_runtime::tasks::blocking;
 use tracing::{info, warn};
 
 use crate::jobs::Jobs;
 use crate::log_outbox::LogOutbox;
-use crate::tasks::blocking;
 use crate::{Actor, ActorEnd, ClientMessage};
 
 impl Actor {

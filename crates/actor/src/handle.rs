@@ -4,21 +4,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use lograft_admission::free_memory::{FreeMemory, Tenure};
+use lograft_admission::tenants::{Pool, PoolPermit, Tenant};
 use lograft_node::config::limits::{KIB, Limits};
 use lograft_node::{
     ClientRequest, ClientResponse, Event, ForwardRequest, ForwardResponse, RequestError, Status,
 };
+use lograft_telemetry::metrics::{Metrics, Stage};
+use lograft_telemetry::slow_requests;
+use lograft_telemetry::slow_requests::RequestDetails;
+use lograft_telemetry::timeline::Batch;
+use lograft_telemetry::traces::Trace;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::slow_requests;
-use super::timeline::Batch;
-use crate::RequestDetails;
 use crate::change_feed::ChangeFeed;
-use crate::free_memory::{FreeMemory, Tenure};
-use crate::metrics::{Metrics, Stage};
-use crate::tenants::{Pool, PoolPermit, Tenant};
-use crate::traces::Trace;
 
 /// The number of slots in the actor's mailbox that are reserved for status requests, repacking and corruption reports.
 /// When all of these slots are in use, further senders wait.
@@ -33,7 +33,7 @@ const RESERVED_BARRIERS: usize = 48;
 /// - The mailbox has capacity for every request that holds a permit, and extra capacity for status requests. So a
 ///   status request never causes another request to be refused.
 /// - A request in the mailbox holds a permit until it is answered. Without a free permit it is refused at once. The
-///   permits are shared fairly among [tenants](crate::tenants) (users or client addresses).
+///   permits are shared fairly among [tenants](lograft_admission::tenants) (users or client addresses).
 /// - Every request is answered, at the latest when it times out or the actor ends.
 #[derive(Clone, Debug)]
 pub struct NodeHandle {

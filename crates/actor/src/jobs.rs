@@ -7,15 +7,15 @@ use std::sync::Arc;
 use lograft_kv::Store;
 use lograft_node::space::budget::Budget;
 use lograft_node::{Effects, Event, Load};
+use lograft_runtime::tasks::{blocking, spawn};
 use lograft_storage::snapshot::SnapshotId;
 use lograft_storage::{HostOs, LogReader};
+use lograft_telemetry::metrics::Metrics;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::metrics::Metrics;
 use crate::snapshot_files::SnapshotFiles;
-use crate::tasks::{blocking, spawn};
 
 /// The capacity of the queue of results. It is small, because few jobs run at a time.
 const QUEUE_CAPACITY: usize = 16;

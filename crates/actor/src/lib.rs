@@ -20,38 +20,22 @@
 mod activity;
 pub mod change_feed;
 mod clock;
-pub mod free_memory;
 mod halt;
 mod handle;
 mod jobs;
-mod latency;
 mod log_outbox;
-pub mod memory;
-pub mod metrics;
-pub mod old_states;
+mod memory_gauge;
 mod outbox;
 mod peer_events;
 mod peer_queues;
 mod peers;
-pub mod rate_limited_log;
-pub mod rate_limiter;
-pub mod refusals;
 mod repacker;
-pub mod sanitize;
-pub mod shared_runtime;
-pub mod single_flight;
-mod slow_requests;
 pub mod snapshot_files;
-pub mod spool;
-pub mod tasks;
-pub mod tenants;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
 mod tests;
-mod timeline;
 mod tokens;
-pub mod traces;
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -73,15 +57,18 @@ use lograft_node::{
 };
 use lograft_os::clock::unix_time_ms;
 use lograft_raft::ReplyTo;
+use lograft_runtime::tasks::blocking;
 use lograft_storage::incidents::Incidents;
 use lograft_storage::{HostOs, LogReader, LogReport, LogThread, RecoveredLog};
+use lograft_telemetry::metrics::{Metrics, Stage};
+use lograft_telemetry::slow_requests::{SlowRequests, Timing};
+use lograft_telemetry::timeline::Timeline;
+use lograft_telemetry::traces::Trace;
 use lograft_types::{Identity, LogIndex, Membership, NodeId};
-use memory::MemoryGauge;
+use memory_gauge::MemoryGauge;
 use peer_queues::PeerQueues;
 use peers::{PEER_LANE, PeerStream, PendingCall};
 use repacker::Repacker;
-use slow_requests::{SlowRequests, Timing};
-use timeline::Timeline;
 use tokens::{OpenForward, OpenRequest, Tokens};
 
 pub use activity::Activity;
@@ -89,13 +76,9 @@ pub use handle::{ClientMessage, ForwardResult, NodeHandle, PendingForward, Reque
 pub use outbox::{OutboundMessage, Outbox};
 pub use peer_queues::PeerQueueHandle;
 pub use peers::{ActorGone, PeerEvent, PeerHandle, ReservedSlot};
-pub use slow_requests::RequestDetails;
 
 use crate::change_feed::{ChangeFeed, LeaderState};
-use crate::metrics::{Metrics, Stage};
 use crate::snapshot_files::SnapshotFiles;
-use crate::tasks::blocking;
-use crate::traces::Trace;
 
 /// The duration of one tick of the Raft core's logical clock, in milliseconds.
 pub const TICK_MS: u64 = 10;

@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::tenants::Pool;
+use lograft_admission::tenants::Pool;
 use lograft_node::config::limits::Limits;
 use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_node::{DiskWatermark, Forward, ForwardId, Payloads, PeerMessage};

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
 
+use lograft_admission::memory::load_limit;
 use lograft_kv::Store;
 use lograft_node::space::budget::Budget;
 use lograft_node::{Event, LoadError, RETAINED_SNAPSHOTS, SnapshotInfo, SnapshotOrder, StartState};
@@ -23,8 +24,6 @@ use lograft_types::{ClusterId, LogIndex, Member};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::{info, warn};
-
-use crate::memory::load_limit;
 
 /// A new snapshot is read back for verification at this multiple of the write rate limit. Reads may be faster than
 /// writes because they do not delay log flushes.

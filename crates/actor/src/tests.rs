@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use lograft_admission::tenants::Tenant;
 use lograft_kv::{Command, EventFilter, KeyRange, Position, Watcher};
 use lograft_node::config::limits::Limits;
 use lograft_node::{
@@ -22,7 +23,6 @@ use tokio::time::{Instant, timeout};
 
 use super::handle::NodeHandle;
 use super::{ActorGone, *};
-use crate::tenants::Tenant;
 
 const IDENTITY: Identity = Identity { cluster: ClusterId::new(77), node: NodeId::new(1) };
 const PEER: NodeId = NodeId::new(2);

@@ -1,11 +1,11 @@
 //! The actor's table of unanswered requests. Each request is identified by a numeric token, which the actor passes to
 //! the node with the request and gets back with the response.
 
+use lograft_telemetry::slow_requests::Timing;
+use lograft_telemetry::traces::Trace;
 use slab::Slab;
 
 use crate::handle::{ForwardResponder, Permit, Responder};
-use crate::slow_requests::Timing;
-use crate::traces::Trace;
 
 /// An open request from a client of this node.
 #[derive(Debug)]

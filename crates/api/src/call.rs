@@ -12,10 +12,10 @@ use axum::http::{HeaderMap, Request, Response};
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
-use lograft_actor::refusals::Refused;
-use lograft_actor::traces::TRACEPARENT;
+use lograft_admission::refusals::Refused;
 use lograft_node::Limits;
 use lograft_service::{Error, MethodPolicy, Reason, RequestContext, RequestHead, Service, ServiceSettings};
+use lograft_telemetry::traces::TRACEPARENT;
 use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, timeout_at};
 

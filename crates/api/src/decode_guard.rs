@@ -3,7 +3,7 @@
 //! An empty list element takes two bytes on the wire but hundreds in memory. With only a size limit, even an
 //! unauthenticated client could keep a node decoding for longer than the election timeout.
 
-use lograft_actor::tenants::PoolPermit;
+use lograft_admission::tenants::PoolPermit;
 use lograft_node::Limits;
 use lograft_proto::pipeline::MAX_OPERATIONS;
 use lograft_service::{Error, Reason, RequestContext};

@@ -7,9 +7,9 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::Response;
 use futures_util::future::BoxFuture;
-use lograft_actor::metrics::Metrics;
 use lograft_node::{Header, MemberStatus};
 use lograft_service::{Admission, Connection, Remote, Reservation, Service};
+use lograft_telemetry::metrics::Metrics;
 use tonic::service::Routes;
 
 /// Fetches the status of other members, for `Cluster.Status` with `others` and for `Cluster.Samples`.

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use lograft_actor::tasks::blocking;
 use lograft_os::clock::unix_time_ms;
+use lograft_runtime::tasks::blocking;
 use lograft_types::LogIndex;
 use lograft_types::uploads::BackupTask::Expiry as TASK;
 use tokio::time::{Instant, sleep};

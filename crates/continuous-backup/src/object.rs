@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use lograft_actor::tasks::blocking;
 use lograft_kv::Store;
+use lograft_runtime::tasks::blocking;
 use lograft_types::{ClusterId, Entry, EntryId, EntryKind, LogIndex, MAX_COUNTER, Revision, Term};
 use lz4_flex::frame::{FrameDecoder, FrameEncoder};
 use serde::{Deserialize, Serialize};

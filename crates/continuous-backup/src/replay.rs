@@ -10,11 +10,11 @@ use std::sync::mpsc;
 
 use futures_util::future::join;
 use futures_util::{StreamExt, stream};
-use lograft_actor::memory::used_bytes;
-use lograft_actor::tasks::blocking;
+use lograft_admission::memory::used_bytes;
 use lograft_kv::{BlockCheck, Rebuild, RebuildError, StateMemory, Store, StoreBlock, StoreCheck, time_of};
 use lograft_node::space::budget::{Budget, Pressure};
 use lograft_os::host::is_simulated;
+use lograft_runtime::tasks::blocking;
 use lograft_types::level::{self, TooOld};
 use lograft_types::{Entry, EntryId, LogIndex, Revision, Term};
 

@@ -15,12 +15,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lograft_actor::memory::detect_budget;
-use lograft_actor::tasks::{blocking, raise};
 use lograft_actor::{NodeHandle, RequestOptions};
+use lograft_admission::memory::detect_budget;
 use lograft_kv::Store;
 use lograft_node::{ClientRequest, ResponseBody, RoleName, Status};
 use lograft_os::clock::unix_time_ms;
+use lograft_runtime::tasks::{blocking, raise};
 use lograft_storage::snapshot::SnapshotHeader;
 use lograft_storage::{HostOs, LogReader};
 use lograft_types::uploads::{BackupStatus, BackupTask};

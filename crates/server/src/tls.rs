@@ -59,9 +59,9 @@ use member::Issuers;
 use revocation::Revoked;
 use source::SourceCheck;
 
-use lograft_actor::tasks::blocking;
 use lograft_config::{PortTls, TlsPolicy};
 use lograft_net::Stream;
+use lograft_runtime::tasks::blocking;
 
 /// How often the TLS files are checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

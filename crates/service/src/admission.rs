@@ -2,7 +2,7 @@
 //!
 //! Each request holds one [`Reservation`] from its first byte until its last response byte is written or dropped, also
 //! while it waits for a leader, and also if it fails. Reservations draw on memory pools. Each pool is shared fairly
-//! among [tenants](lograft_actor::tenants), which are users or client addresses:
+//! among [tenants](lograft_admission::tenants), which are users or client addresses:
 //!
 //! | Pool | Holds | When it is exhausted |
 //! |---|---|---|
@@ -15,7 +15,7 @@
 //! may stay open indefinitely and must not starve unary calls, so streams have their own three pools. One more pool
 //! bounds concurrent work instead of memory.
 //!
-//! All memory pools also draw on the node's [free memory](lograft_actor::free_memory).
+//! All memory pools also draw on the node's [free memory](lograft_admission::free_memory).
 //!
 //! A stream reserves each of its responses separately, so a response of any size can be sent in pieces, and any number
 //! of watches can share one stream.
@@ -35,13 +35,13 @@ mod responses;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use lograft_actor::free_memory::{FreeMemory, LASTING_FLOOR_BYTES, Tenure};
-use lograft_actor::metrics::Metrics;
-use lograft_actor::tenants::{Pool, PoolPermit, Shortfall, Tenant};
+use lograft_admission::free_memory::{FreeMemory, LASTING_FLOOR_BYTES, Tenure};
+use lograft_admission::tenants::{Pool, PoolPermit, Shortfall, Tenant};
 use lograft_kv::MAX_TOUCHED_KEYS;
 use lograft_node::RequestError;
 use lograft_node::config::limits::{KIB, Limits, MIB};
 use lograft_node::space::buffer_sizes::BufferSizes;
+use lograft_telemetry::metrics::Metrics;
 pub use responses::ResponsePermit;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout_at};

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use futures_util::TryFutureExt;
 use futures_util::future::Either;
-use lograft_actor::rate_limited_log::RateLimitedLog;
 use lograft_kv::{Access, Effect};
 use lograft_node::{ClientResponse, RequestError, ResponseBody, WriteBlocker};
+use lograft_runtime::rate_limited_log::RateLimitedLog;
 use lograft_types::{ConfiguredMember, Reason, Revision};
 
 pub(crate) use event::AuditEvent;

@@ -14,15 +14,15 @@ use std::fmt::Debug;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::{BoxFuture, join_all};
-use lograft_actor::metrics::Stage;
-use lograft_actor::single_flight::SingleFlight;
-use lograft_actor::tasks::blocking;
 use lograft_kv::HistoryStatus;
 use lograft_node::health::readiness::NotReady;
 use lograft_node::{ClientRequest, Header, MemberStatus, RequestError, ResponseBody, Status, WriteBlocker};
 use lograft_os::clock::system_time;
 use lograft_os::file_system::{self, Usage};
+use lograft_runtime::single_flight::SingleFlight;
+use lograft_runtime::tasks::blocking;
 use lograft_storage::Directory;
+use lograft_telemetry::metrics::Stage;
 use lograft_types::uploads::BackupStatus;
 use lograft_types::{ClusterId, MemberChange, Membership, NodeId, Reason};
 use tokio::time::{Instant, timeout, timeout_at};

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lograft_actor::change_feed::LeaderState;
-use lograft_actor::traces::Trace;
 use lograft_node::RequestError;
 use lograft_node::config::limits::KIB;
 use lograft_node::health::readiness::NotReady;
+use lograft_telemetry::traces::Trace;
 use tokio::time::{Instant, timeout_at};
 
 use crate::access::authorizer::Permission;

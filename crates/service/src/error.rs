@@ -1,11 +1,11 @@
 //! The error of a request: a stable [`Reason`], the outcome of a write, and a human-readable message.
 
-use lograft_actor::metrics::Metrics;
-use lograft_actor::refusals::Refused;
+use lograft_admission::refusals::Refused;
 use lograft_kv::{
     MAX_ACCESS_BYTES, MAX_LEASE_KEYS, MAX_RATE_LIMITS, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Refusal,
 };
 use lograft_node::RequestError;
+use lograft_telemetry::metrics::Metrics;
 use lograft_types::{ClusterId, LeaseId, Reason, Revision, quote};
 
 /// Longer error messages are truncated, so that every error fits into the memory reserved for its request.

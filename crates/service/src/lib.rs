@@ -43,7 +43,7 @@ use std::time::Duration;
 
 use lograft_actor::NodeHandle;
 use lograft_actor::snapshot_files::SnapshotFiles;
-use lograft_actor::tenants::Pool;
+use lograft_admission::tenants::Pool;
 use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_node::{Header, Limits, Tuning};
 pub use lograft_storage::incidents::Incident;

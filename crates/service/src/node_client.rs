@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lograft_actor::change_feed::LeaderState;
-use lograft_actor::single_flight::SingleFlight;
-use lograft_actor::{NodeHandle, RequestDetails, RequestOptions};
+use lograft_actor::{NodeHandle, RequestOptions};
 use lograft_kv::{Access, CompareTarget, Store};
 use lograft_node::health::readiness::{NotReady, Quorum};
 use lograft_node::{
     ClientRequest, ClientResponse, Consistency, Header, MAX_LAG_MS, RequestError, ResponseBody,
 };
+use lograft_runtime::single_flight::SingleFlight;
+use lograft_telemetry::slow_requests::RequestDetails;
 use tokio::time::{Instant, sleep};
 
 use crate::{Error, Reason, RequestContext};

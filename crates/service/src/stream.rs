@@ -12,11 +12,11 @@ use std::task::{Context, Poll, Waker};
 
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use lograft_actor::change_feed::LeaderState;
-use lograft_actor::tasks::spawn;
 use lograft_kv::KeyRange;
 use lograft_node::RequestError;
 use lograft_node::health::readiness::NotReady;
 use lograft_os::sync::lock;
+use lograft_runtime::tasks::spawn;
 use lograft_types::Reason;
 use tokio::task::AbortHandle;
 

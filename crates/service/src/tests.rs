@@ -15,8 +15,8 @@ use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use lograft_actor::RequestOptions;
 use lograft_actor::change_feed::LeaderState;
-use lograft_actor::tenants::{PoolPermit, Tenant};
 use lograft_actor::testing::{CLUSTER, Script, node};
+use lograft_admission::tenants::{PoolPermit, Tenant};
 use lograft_kv::{
     AccessChange, Attachment, Change, Command, EventFilter, KeyPermission, KeyRange, KeyValue, Op, Role,
     Selection, Sort, Txn, UserRef,

@@ -1,12 +1,12 @@
 //! The path of every write: authorize it, reserve memory and work quota, submit it, and interpret the result.
 
-use lograft_actor::tasks::spawn;
-use lograft_actor::tenants::PoolPermit;
+use lograft_admission::tenants::PoolPermit;
 use lograft_kv::{
     AccessChange, Command, Effect, KeyRange, LARGE_PAIR_BYTES, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op,
     Refusal, Store, Txn,
 };
 use lograft_node::{ClientRequest, Consistency, ResponseBody};
+use lograft_runtime::tasks::spawn;
 use lograft_types::Reason;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until};

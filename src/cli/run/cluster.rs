@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use futures_util::future;
 use humantime::format_duration;
-use lograft_actor::memory::detect_budget;
+use lograft_admission::memory::detect_budget;
 use lograft_storage::Directory;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;

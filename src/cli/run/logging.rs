@@ -32,9 +32,9 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use lograft_actor::sanitize::sanitize;
 use lograft_config::etcd::LogOutput;
 use lograft_config::{LogFormat, LogLevel};
+use lograft_runtime::sanitize::sanitize;
 
 use crate::cli::exit::Failure;
 

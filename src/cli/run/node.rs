@@ -10,7 +10,7 @@ use tokio::runtime::Runtime;
 use tracing::{error, info, warn};
 
 use lograft_actor::ActorEnd;
-use lograft_actor::memory::detect_budget;
+use lograft_admission::memory::detect_budget;
 use lograft_config::{LogFormat, ServerConfig};
 use lograft_node::HaltReason;
 use lograft_server::data_dir::DataDirError;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lograft_actor::memory::detect_budget;
+use lograft_admission::memory::detect_budget;
 use lograft_config::{ConfigError, Layers, LogFormat, ServerConfig, etcd, render};
 use lograft_node::space::budget::Budget;
 

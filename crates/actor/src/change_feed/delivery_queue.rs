@@ -8,10 +8,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use lograft_runtime::tasks::spawn;
 use tokio::sync::{Mutex, oneshot};
 use tokio::task::yield_now;
-
-use crate::tasks::spawn;
 
 /// The response bytes that one client's watches may produce before they yield to other tasks. A single response may
 /// exceed this limit.

@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, Request};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
-use lograft_actor::metrics::etcd::EtcdMetrics;
+use lograft_telemetry::metrics::etcd::EtcdMetrics;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 

@@ -12,6 +12,7 @@
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
+use lograft_runtime::single_flight::SingleFlight;
 use lograft_service::{Error, Reason, Service, quote};
 use tokio::time::{Instant, sleep};
 use tonic::codec::CompressionEncoding::Gzip;
@@ -22,7 +23,6 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::http::probes::READY_WITHIN;
 use lograft_actor::NodeHandle;
-use lograft_actor::single_flight::SingleFlight;
 
 /// The polling interval of a health watch, and the maximum age of the status that it uses.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);

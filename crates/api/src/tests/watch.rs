@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use lograft_actor::tenants::Tenant;
+use lograft_admission::tenants::Tenant;
 use lograft_kv::{EventFilter, KeyRange, Position, Watcher};
 use lograft_node::Tuning;
 use lograft_node::config::limits::MIB;

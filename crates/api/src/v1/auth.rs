@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use lograft_actor::tenants::network;
+use lograft_admission::tenants::network;
 use lograft_kv::{
     AccessChange, KeyPermission, KeyRange, LimitedClient, PermissionRules, RateLimit, Resources, Role, Token,
     User,

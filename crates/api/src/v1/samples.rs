@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use lograft_actor::metrics::{Interval, SlowRequest, Stage};
 use lograft_kv::KeyRange;
 use lograft_os::clock::unix_time_ms;
 use lograft_proto::v1;
 use lograft_service::{Error, Event, Recording, SAMPLE_INTERVAL_MS, Sample};
+use lograft_telemetry::metrics::{Interval, SlowRequest, Stage};
 
 use super::text_or_bytes;
 use crate::call::Call;

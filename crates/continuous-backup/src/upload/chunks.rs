@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use lograft_actor::tasks::blocking;
 use lograft_kv::{Command, time_of};
 use lograft_node::Event;
+use lograft_runtime::tasks::blocking;
 use lograft_storage::ReadError;
 use lograft_storage::snapshot::SnapshotHeader;
 use lograft_types::{Entry, EntryKind, LogIndex};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use lograft_actor::RequestOptions;
-use lograft_actor::tasks::blocking;
 use lograft_node::ClientRequest;
+use lograft_runtime::tasks::blocking;
 use lograft_types::{Entry, EntryKind, LogIndex};
 use tracing::warn;
 use twox_hash::XxHash3_64;

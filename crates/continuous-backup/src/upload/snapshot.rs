@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use lograft_actor::snapshot_files::Pace;
-use lograft_actor::spool::Spool;
-use lograft_actor::tasks::blocking;
+use lograft_admission::spool::Spool;
 use lograft_kv::{BlockCheck, Store, StoreCheck};
 use lograft_node::Event;
 use lograft_os::clock::unix_time_ms;
+use lograft_runtime::tasks::blocking;
 use lograft_storage::snapshot::SnapshotHeader;
 use lograft_types::LogIndex;
 use tokio::time::sleep;

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
-use lograft_actor::tasks::blocking;
 use lograft_config::{ConfigError, ServerConfig, StoredIdentity};
 use lograft_node::StartState;
 use lograft_node::space::budget::Budget;
+use lograft_runtime::tasks::blocking;
 use lograft_storage::inspect::unchecked_records;
 use lograft_storage::snapshot::{self, SnapshotError, SnapshotFile};
 use lograft_storage::{

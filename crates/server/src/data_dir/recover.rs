@@ -13,8 +13,8 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-use lograft_actor::memory::load_limit;
 use lograft_actor::snapshot_files::SnapshotFiles;
+use lograft_admission::memory::load_limit;
 use lograft_kv::{Rebuild, Store};
 use lograft_node::space::budget::Budget;
 use lograft_node::{Encoded, Repair, RepairError};

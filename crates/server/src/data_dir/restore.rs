@@ -23,6 +23,7 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use lograft_admission::memory::{detect_budget, load_limit};
 use lograft_continuous_backup::keys::Keys;
 use lograft_continuous_backup::{Goal, State};
 use lograft_etcd_files::{self as etcd, EtcdError, EtcdFacts, IMPORT_ENTRY};
@@ -41,7 +42,6 @@ use super::new_meta;
 use crate::data_dir::receiver::parent_of;
 use crate::data_dir::source::{STDIN, Source, SourceError};
 use crate::fingerprint::state_id;
-use lograft_actor::memory::{detect_budget, load_limit};
 use lograft_actor::snapshot_files::{drive, load_threads};
 use lograft_config::{ConfigError, ServerConfig};
 

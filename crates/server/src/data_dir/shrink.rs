@@ -11,8 +11,8 @@
 //! later, and the continuous backup, must begin with it. Its rename is the only step that changes the state, so a crash
 //! leaves either the old one or the new one.
 
-use lograft_actor::memory::load_limit;
 use lograft_actor::snapshot_files::drive;
+use lograft_admission::memory::load_limit;
 use lograft_kv::Rebuild;
 use lograft_node::space::budget::{Budget, grown_state};
 use lograft_node::{Repair, RepairError, snapshot_lines, snapshot_writer};

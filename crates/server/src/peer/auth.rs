@@ -21,6 +21,8 @@ use std::time::Duration;
 
 use futures_util::future::{self, OptionFuture, join_all};
 use lograft_node::{ClientRequest, Refusal};
+use lograft_runtime::sanitize::sanitize;
+use lograft_runtime::single_flight::SingleFlight;
 use lograft_types::{ClusterId, LogIndex, MAX_NAME_BYTES, Member, Membership, NodeId};
 use tokio::time::{Instant, timeout};
 use tonic::Extensions;
@@ -28,8 +30,6 @@ use tonic::Extensions;
 use super::dialer::Dialer;
 use crate::peer::join;
 use crate::tls::Certificate;
-use lograft_actor::sanitize::sanitize;
-use lograft_actor::single_flight::SingleFlight;
 use lograft_actor::{NodeHandle, PeerHandle, RequestOptions};
 use lograft_proto::v1;
 

@@ -38,10 +38,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use lograft_actor::sanitize::sanitize;
 use lograft_net::REDIAL_INTERVAL;
 use lograft_node::JoinResult;
 use lograft_proto::v1;
+use lograft_runtime::sanitize::sanitize;
 use lograft_types::{ClusterId, MAX_NAME_BYTES, NodeId, is_downgrade};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;

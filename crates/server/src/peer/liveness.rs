@@ -14,10 +14,10 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt};
-use lograft_actor::shared_runtime::SharedRuntime;
 use lograft_net::wording;
 use lograft_node::Envelope;
 use lograft_os::host::is_simulated;
+use lograft_runtime::shared_runtime::SharedRuntime;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;

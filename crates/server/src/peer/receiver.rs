@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use lograft_node::{Envelope, InstallRequest, PeerRequest, PeerResult, Refusal, SnapshotInfo};
 use lograft_raft as raft;
+use lograft_runtime::tasks::{blocking, spawn};
 use lograft_storage::HostOs;
 use lograft_storage::snapshot::{
     Progress, ReceiveError, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotReceiver,
@@ -29,7 +30,6 @@ use super::service::{gone, refused};
 use super::wire;
 use lograft_actor::PeerHandle;
 use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
-use lograft_actor::tasks::{blocking, spawn};
 use lograft_proto::v1;
 
 /// The largest snapshot that a node accepts. A sanity limit, far above what fits into a node's memory.

@@ -12,11 +12,11 @@ use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_actor::snapshot_files::{Pace, SnapshotFiles};
-use lograft_actor::tasks::blocking;
 use lograft_node::config::limits::MIB;
 use lograft_node::{AnnouncedLog, Envelope, Event, HandshakeInfo, Offer, Refusal, check_cluster};
 use lograft_proto::v1;
 use lograft_proto::v1::repair_server::{Repair as RepairApi, RepairServer};
+use lograft_runtime::tasks::blocking;
 use lograft_storage::snapshot::{SnapshotError, SnapshotId};
 use lograft_storage::{HostOs, LogReader};
 use lograft_types::{Instance, LogIndex, MAX_COUNTER};

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use lograft_runtime::tasks::raise;
 use lograft_storage::{HostOs, LogReader};
+use lograft_telemetry::metrics::Metrics;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::{Dialer, Link, LocalHandshakeInfo, SnapshotSender};
-use lograft_actor::metrics::Metrics;
 use lograft_actor::snapshot_files::SnapshotFiles;
-use lograft_actor::tasks::raise;
 use lograft_actor::{PeerHandle, PeerQueueHandle};
 
 /// Starts the links of a node. See the [module](self).

@@ -18,8 +18,8 @@ use tracing::{info, warn};
 use super::connection_memory::Charge;
 use super::{Audience, overflow};
 
-use lograft_actor::free_memory::FreeMemory;
-use lograft_actor::tenants::network;
+use lograft_admission::free_memory::FreeMemory;
+use lograft_admission::tenants::network;
 use lograft_service::{Error, Reason};
 
 /// A shortage of connections or file descriptors counts as over after this long without a recurrence. So an

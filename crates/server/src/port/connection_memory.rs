@@ -1,12 +1,12 @@
-//! Charges the connections of a port to the node's [free memory](lograft_actor::free_memory).
+//! Charges the connections of a port to the node's [free memory](lograft_admission::free_memory).
 
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, select};
-use lograft_actor::free_memory::{FreeMemory, LASTING_FLOOR_BYTES, Tenure};
-use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
+use lograft_admission::free_memory::{FreeMemory, LASTING_FLOOR_BYTES, Tenure};
+use lograft_admission::tenants::{Pool, PoolPermit, Tenant};
 use lograft_node::config::limits::KIB;
 
 /// The task and the buffers of a connection. Measurements show if it takes more.

@@ -6,12 +6,11 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
+use lograft_runtime::rate_limited_log::RateLimitedLog;
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 use tracing::warn;
-
-use lograft_actor::rate_limited_log::RateLimitedLog;
 
 /// How many TLS handshakes may use the CPU before other tasks get to run.
 ///

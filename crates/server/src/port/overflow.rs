@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use lograft_actor::tenants::network;
+use lograft_admission::tenants::network;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

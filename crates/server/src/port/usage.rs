@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use futures_util::task::AtomicWaker;
-use lograft_actor::free_memory::FreeMemory;
-use lograft_actor::rate_limited_log::RateLimitedLog;
+use lograft_admission::free_memory::FreeMemory;
 use lograft_os::process::anonymous_bytes;
+use lograft_runtime::rate_limited_log::RateLimitedLog;
 use lograft_service::Reservation;
 use tokio::sync::Semaphore;
 use tracing::warn;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lograft_actor::metrics::{Metrics, Stage};
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::{Actor, NodeHandle, OpenedDisk, PeerHandle, PeerQueueHandle, RequestOptions, TICK_MS};
 use lograft_api::FrontEnd;
@@ -16,6 +15,7 @@ use lograft_service::audit::AuditLog;
 use lograft_service::{Service, ServiceConfig, ServiceSettings, Timing};
 use lograft_storage::incidents::Incidents;
 use lograft_storage::{Directory, FirstState, HostOs, Log, LogReader, LogReport, LogThread, Meta};
+use lograft_telemetry::metrics::{Metrics, Stage};
 use lograft_types::LogIndex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;

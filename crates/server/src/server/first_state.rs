@@ -5,12 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lograft_actor::memory::load_limit;
 use lograft_actor::snapshot_files::load_threads;
-use lograft_actor::tasks::blocking;
+use lograft_admission::memory::load_limit;
 use lograft_config::ServerConfig;
 use lograft_node::{LoadLimit, load_within};
 use lograft_os::{process, threads};
+use lograft_runtime::tasks::blocking;
 use lograft_storage::{Directory, DirectoryState, HostOs, Meta, snapshot};
 use lograft_types::Member;
 use tokio::time::{Instant, sleep};

@@ -1,7 +1,7 @@
 //! Exports traces to a collector, for the Cargo feature `opentelemetry`.
 
-use lograft_actor::traces::Traces;
 use lograft_config::HttpUrl;
+use lograft_telemetry::traces::Traces;
 use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
 
 use super::StartError;

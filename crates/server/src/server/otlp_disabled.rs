@@ -1,6 +1,6 @@
 //! Replaces `otlp.rs` without the Cargo feature `opentelemetry`.
 
-use lograft_actor::traces::Traces;
+use lograft_telemetry::traces::Traces;
 use lograft_config::HttpUrl;
 
 use super::StartError;

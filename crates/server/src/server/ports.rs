@@ -9,9 +9,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, join};
-use lograft_actor::tasks::{done, shut_down};
 use lograft_os::process::descriptor_limit;
 use lograft_os::threads::Scope;
+use lograft_runtime::tasks::{done, shut_down};
 use lograft_storage::etcd_layout::Database;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{Mutex, watch};

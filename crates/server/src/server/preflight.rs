@@ -5,7 +5,7 @@
 
 mod reachability;
 
-use lograft_actor::memory::detect_budget;
+use lograft_admission::memory::detect_budget;
 use lograft_config::{HttpUrl, ServerConfig};
 use lograft_etcd_files::member::Survey;
 use lograft_os::clock::system_time;

@@ -1,7 +1,7 @@
 //! The phases of a start that end with the locked data directory of a member.
 
-use lograft_actor::tasks::blocking;
 use lograft_config::ServerConfig;
+use lograft_runtime::tasks::blocking;
 use lograft_storage::Directory;
 
 use super::joining::{become_member, is_awaited_again};

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use lograft_actor::memory::load_limit;
 use lograft_actor::snapshot_files::SnapshotFiles;
-use lograft_actor::tasks::blocking;
+use lograft_admission::memory::load_limit;
 use lograft_config::ServerConfig;
 use lograft_node::{Repair, RepairError};
 use lograft_os::clock::unix_time_ms;
+use lograft_runtime::tasks::blocking;
 use lograft_storage::incidents::{INCIDENTS_FILE, IncidentKind, Incidents, IndexedHash, MAX_REBUILDS};
 use lograft_storage::{Directory, HostOs, LogError, Meta, STOP_FILE, Summary};
 use lograft_types::LogIndex;

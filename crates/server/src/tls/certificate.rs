@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lograft_config::TlsPolicy;
+use lograft_runtime::sanitize::sanitize;
 use lograft_types::{ClusterId, HttpUrl};
 use x509_parser::asn1_rs::Tag;
 use x509_parser::extensions::GeneralName;
@@ -14,7 +15,6 @@ use x509_parser::public_key::PublicKey;
 use x509_parser::x509::AttributeTypeAndValue;
 
 use super::ca::{LOOPBACK, NODE_PREFIX};
-use lograft_actor::sanitize::sanitize;
 
 /// How much of a certificate's names is shown in messages.
 const MAX_SHOWN_BYTES: usize = 256;

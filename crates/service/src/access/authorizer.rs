@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
-use lograft_actor::tenants::Tenant;
+use lograft_admission::tenants::Tenant;
 use lograft_kv::{Access, Command, KeyRange, Privilege, RequestId, RequestMark, Txn};
 use lograft_node::{ClientRequest, ResponseBody};
 use tokio::time::sleep;

@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bcrypt::Version;
-use lograft_actor::tasks::blocking;
-use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
+use lograft_admission::tenants::{Pool, PoolPermit, Tenant};
 use lograft_kv::{Access, AccessChange, Command, Effect, Outcome, User};
 use lograft_node::{Header, ResponseBody};
 use lograft_os::sync::lock;
+use lograft_runtime::tasks::blocking;
 use lograft_types::{Reason, token};
 use ring::hmac;
 

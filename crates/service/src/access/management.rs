@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use lograft_actor::tenants::Tenant;
+use lograft_admission::tenants::Tenant;
 use lograft_kv::{
     Access, AccessChange, Command, Effect, KeyPermission, MAX_ACCESS_BYTES, Outcome, Privilege, Refusal,
     Resources, Role, Store, Token, User, UserRef,

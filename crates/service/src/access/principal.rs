@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use lograft_actor::tenants::Tenant;
+use lograft_admission::tenants::Tenant;
 use lograft_kv::{Access, KeyRange, Privilege, Token, User, UserRef};
 use lograft_os::clock::{date, system_time};
 use lograft_types::{Reason, quote, quote_half, token};

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use lograft_actor::shared_runtime::SharedRuntime;
-use lograft_actor::tasks::{Job, JobOutput, done, job};
-use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
+use lograft_admission::tenants::{Pool, PoolPermit, Tenant};
 use lograft_kv::{KeyRange, Store, Usage};
 use lograft_os::host::is_simulated;
+use lograft_runtime::shared_runtime::SharedRuntime;
+use lograft_runtime::tasks::{Job, JobOutput, done, job};
 use rustix::process::nice;
 use tokio::runtime::Builder;
 use tokio::time::Instant;

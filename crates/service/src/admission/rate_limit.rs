@@ -9,8 +9,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lograft_actor::rate_limiter::{Charge, Excess, Rate, RateLimiter};
-use lograft_actor::tenants::network;
+use lograft_admission::rate_limiter::{Charge, Excess, Rate, RateLimiter};
+use lograft_admission::tenants::network;
 use lograft_kv::{Command, LimitedClient};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use lograft_actor::tenants::{Pool, PoolPermit, Shortfall};
+use lograft_admission::tenants::{Pool, PoolPermit, Shortfall};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 

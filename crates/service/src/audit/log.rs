@@ -19,11 +19,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lograft_actor::rate_limited_log::{RateLimitedLog, RecentLines};
-use lograft_actor::tasks::spawn;
 use lograft_node::WriteBlocker;
 use lograft_os::clock::system_time;
 use lograft_os::sync::lock;
+use lograft_runtime::rate_limited_log::{RateLimitedLog, RecentLines};
+use lograft_runtime::tasks::spawn;
 use lograft_types::Revision;
 use serde::Serialize;
 use tracing::error;

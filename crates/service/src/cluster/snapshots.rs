@@ -19,13 +19,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_actor::snapshot_files::Pace;
-use lograft_actor::spool::{Spool, SpoolError};
-use lograft_actor::tasks::{blocking, spawn};
+use lograft_admission::spool::{Spool, SpoolError};
 use lograft_kv::Store;
 use lograft_node::{
     ClientRequest, ClientResponse, Encoded, Event, Header, RequestError, ResponseBody, SnapshotInfo, rehash,
 };
 use lograft_os::clock::system_time;
+use lograft_runtime::tasks::{blocking, spawn};
 use lograft_storage::HostOs;
 use lograft_storage::snapshot::{BackupStamp, SnapshotBytes, SnapshotError, SnapshotId};
 use lograft_types::{LogIndex, Reason, Revision};

@@ -14,12 +14,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
-use lograft_actor::tasks::spawn;
 use lograft_kv::{
     Attachment, Change, Compare, CompareTarget, EventFilter, KeyRange, KeyValue, Op, OpEffect, Operand,
     Ordering, RequestId, Revisions, Selection, Sort, Txn, TxnEffect,
 };
 use lograft_node::{Consistency, Header};
+use lograft_runtime::tasks::spawn;
 use lograft_types::{LeaseId, Reason, Revision, lock_key};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};

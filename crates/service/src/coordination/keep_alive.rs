@@ -5,9 +5,9 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesOrdered, Stream, StreamExt};
-use lograft_actor::tasks::spawn;
-use lograft_actor::tenants::PoolPermit;
+use lograft_admission::tenants::PoolPermit;
 use lograft_node::{Consistency, Header};
+use lograft_runtime::tasks::spawn;
 use lograft_types::{LeaseId, Reason};
 use tokio::sync::oneshot;
 

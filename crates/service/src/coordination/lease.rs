@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use lograft_actor::tenants::{Pool, PoolPermit, is_fair};
+use lograft_admission::tenants::{Pool, PoolPermit, is_fair};
 use lograft_kv::{Command, Effect, KeyValue, Label, Lease, PermissionRules, Store, Txn, owner_id};
 use lograft_node::config::limits::MAX_LIST_BYTES;
 use lograft_node::{ClientRequest, Consistency, Header, LeaseTime, ResponseBody};

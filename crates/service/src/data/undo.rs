@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
-use lograft_actor::tenants::PoolPermit;
+use lograft_admission::tenants::PoolPermit;
 use lograft_kv::{
     Attachment, Command, Compacted, Compare, CompareTarget, Effect, KeyDiff, KeyRange, Op, OpEffect, Operand,
     Ordering, Privilege, Store, StoredValue, Txn, Usage, Version, VersionedValue,

@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use lograft_actor::tasks::spawn;
+use lograft_runtime::tasks::spawn;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use lograft_actor::metrics::Metrics;
 use lograft_kv::HistoryStatus;
 use lograft_node::Consistency;
 use lograft_os::clock::unix_time_ms;
 use lograft_os::process;
+use lograft_telemetry::metrics::Metrics;
 use lograft_types::uploads::BackupStatus;
 use prometheus::GaugeVec;
 

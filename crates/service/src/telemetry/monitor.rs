@@ -7,15 +7,15 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use lograft_actor::metrics::{Interval, SlowRequest};
-use lograft_actor::tasks::blocking;
 use lograft_kv::KeyRange;
 use lograft_node::health::cluster_events::{ClusterEvent, EventTracker, Observation};
 use lograft_node::{MemberStatus, Status, WriteBlocker};
 use lograft_os::clock::unix_time_ms;
 use lograft_os::sync::lock;
 use lograft_os::{file_system, process};
+use lograft_runtime::tasks::blocking;
 use lograft_storage::incidents::Incident;
+use lograft_telemetry::metrics::{Interval, SlowRequest};
 use tokio::time::{Instant, sleep};
 
 use crate::access::authorizer::{Freshness, Permission};

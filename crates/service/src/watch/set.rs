@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_actor::change_feed::{ChangeFeed, FeedError, WakeGroup};
-use lograft_actor::refusals::Refused;
-use lograft_actor::tenants::PoolPermit;
+use lograft_admission::refusals::Refused;
+use lograft_admission::tenants::PoolPermit;
 use lograft_kv::{Change, EventFilter, HistoryRead, HistoryStatus, KeyRange, Position};
 use lograft_node::Header;
 use lograft_node::config::limits::KIB;

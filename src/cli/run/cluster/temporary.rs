@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
 use std::sync::Arc;
 
-use lograft_actor::memory::detect_budget;
+use lograft_admission::memory::detect_budget;
 use lograft_client::TlsFiles;
 use lograft_os::process::terminate_on_parent_exit;
 use rustix::process::{Pid, Signal, getpgrp, kill_process};

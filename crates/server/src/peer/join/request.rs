@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use lograft_actor::sanitize::sanitize;
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
+use lograft_runtime::sanitize::sanitize;
 use lograft_types::{Membership, level};
 use tonic::Request;
 

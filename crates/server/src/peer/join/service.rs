@@ -3,11 +3,11 @@
 use std::slice::from_ref;
 use std::sync::Arc;
 
-use lograft_actor::rate_limited_log::RecentLines;
-use lograft_actor::sanitize::sanitize;
 use lograft_node::{EmptyNode, InitialMemberInfo};
 use lograft_proto::v1;
 use lograft_proto::v1::raft_server::Raft;
+use lograft_runtime::rate_limited_log::RecentLines;
+use lograft_runtime::sanitize::sanitize;
 use lograft_types::{ClusterId, MAX_NAME_BYTES};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};

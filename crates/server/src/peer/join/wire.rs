@@ -1,10 +1,10 @@
 //! The answer to a join request, and its encoding as a `JoinResponse`.
 
 use bytes::Bytes;
-use lograft_actor::sanitize::sanitize;
 use lograft_node::InitialMemberInfo;
 use lograft_proto::v1;
 use lograft_proto::v1::join_response::Answer;
+use lograft_runtime::sanitize::sanitize;
 use lograft_types::{
     ClusterId, ClusterIdentity, Identity, Instance, LogIndex, MAX_NAME_BYTES, Membership, NodeId,
 };

@@ -67,7 +67,7 @@ impl Bench {
             reader: log.reader(),
             handshake_info: testing::local_handshake_info(),
             silence: TIMEOUT,
-            round_trips: lograft_actor::metrics::Metrics::default().round_trips("n2"),
+            round_trips: lograft_telemetry::metrics::Metrics::default().round_trips("n2"),
             etcd_metrics: None,
         };
         let link = tokio::spawn(link.run());
@@ -391,7 +391,7 @@ async fn a_peer_without_an_address_gets_no_link_and_its_link_ends_when_it_is_not
         reader: bench.log.reader(),
         handshake_info: testing::local_handshake_info(),
         silence: TIMEOUT,
-        round_trips: lograft_actor::metrics::Metrics::default().round_trips("n2"),
+        round_trips: lograft_telemetry::metrics::Metrics::default().round_trips("n2"),
         etcd_metrics: None,
     };
     let Err(broken) = link.connect("").await else { panic!("there is nothing to connect to") };

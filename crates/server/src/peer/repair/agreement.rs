@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use lograft_actor::sanitize::sanitize;
 use lograft_actor::snapshot_files::SnapshotFiles;
-use lograft_actor::tasks::blocking;
 use lograft_node::{Envelope, Offer, SnapshotInfo};
 use lograft_proto::v1;
 use lograft_proto::v1::repair_server::RepairServer;
+use lograft_runtime::sanitize::sanitize;
+use lograft_runtime::tasks::blocking;
 use lograft_storage::snapshot::{self, SnapshotError, SnapshotId};
 use lograft_storage::{HostOs, Meta};
 use lograft_types::{ConfiguredMember, Identity, Membership, NodeId, Revision, is_downgrade};

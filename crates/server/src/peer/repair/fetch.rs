@@ -11,7 +11,6 @@ use futures_util::future::select_ok;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
-use lograft_actor::tasks::blocking;
 use lograft_net::wording;
 use lograft_node::config::limits::MAX_PEER_MESSAGE_BYTES;
 use lograft_node::{
@@ -20,6 +19,7 @@ use lograft_node::{
 };
 use lograft_proto::v1;
 use lograft_proto::v1::repair_client::RepairClient;
+use lograft_runtime::tasks::blocking;
 use lograft_storage::snapshot::{Progress, SnapshotError, SnapshotFile, SnapshotReceiver};
 use lograft_storage::{HostOs, LogOptions, Meta};
 use lograft_types::{

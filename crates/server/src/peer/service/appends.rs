@@ -3,11 +3,12 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
-use lograft_actor::metrics::etcd::EtcdMetrics;
 use lograft_net::wording;
 use lograft_node::{Envelope, PeerRequest, PeerResult, Refusal};
 use lograft_os::sync::lock;
 use lograft_raft::{self as raft, AppendResult};
+use lograft_runtime::tasks::spawn;
+use lograft_telemetry::metrics::etcd::EtcdMetrics;
 use lograft_types::NodeId;
 use prost::Message as _;
 use tokio::sync::{Semaphore, mpsc};
@@ -19,7 +20,6 @@ use tracing::debug;
 use super::{BoxStream, RaftService, gone, refused, use_slot};
 use crate::peer::auth::PeerAuth;
 use crate::peer::wire;
-use lograft_actor::tasks::spawn;
 use lograft_actor::{Activity, PeerHandle};
 use lograft_proto::v1;
 

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use lograft_admission::tenants::Tenant;
 use lograft_kv::Command;
 use lograft_node::config::limits::LARGEST_COMMAND_BYTES;
 use lograft_node::{ForwardRequest, ForwardResponse, RequestError};
+use lograft_runtime::tasks::blocking;
 use lograft_types::{LeaseId, NodeId};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Streaming;
@@ -14,8 +16,6 @@ use super::{RaftService, refused, use_slot};
 use crate::peer::auth::PeerAuth;
 use crate::peer::wire;
 use lograft_actor::ForwardResult;
-use lograft_actor::tasks::blocking;
-use lograft_actor::tenants::Tenant;
 use lograft_proto::v1;
 
 /// Passes the forwarded requests of one stream to the actor. Each request in flight holds one permit of `slots`.

@@ -436,7 +436,7 @@ async fn heartbeats_do_not_wait_behind_a_transfer() {
         reader: log.reader(),
         handshake_info: testing::local_handshake_info(),
         silence: WAIT,
-        round_trips: lograft_actor::metrics::Metrics::default().round_trips("n2"),
+        round_trips: lograft_telemetry::metrics::Metrics::default().round_trips("n2"),
         etcd_metrics: None,
     };
     let link = tokio::spawn(link.run());

@@ -18,16 +18,17 @@ const MAX_BATCHES: usize = 4096;
 pub struct Batch {
     turn: u64,
     last: LogIndex,
-    pub(super) left_at: Instant,
+    /// When the batch was sent to the log and the peers.
+    pub left_at: Instant,
     /// How long the batch took to become durable on a majority.
     pub majority: Duration,
     /// The member whose acknowledgement completed the majority.
-    pub(crate) completed_by: Arc<str>,
+    pub completed_by: Arc<str>,
 }
 
 impl Batch {
     /// Adds spans for the stages of one write in this batch to `trace`.
-    pub(super) fn add_to(&self, trace: &Trace, sent_at: Instant, answered_at: Instant) {
+    pub fn add_to(&self, trace: &Trace, sent_at: Instant, answered_at: Instant) {
         let committed_at = self.left_at + self.majority;
         trace.add("before", sent_at, self.left_at, None);
         trace.add("majority", self.left_at, committed_at, Some(&self.completed_by));
@@ -37,7 +38,7 @@ impl Batch {
 
 /// The stage timings of a leader's write batches. See the [module](self).
 #[derive(Debug)]
-pub(super) struct Timeline {
+pub struct Timeline {
     metrics: Arc<Metrics>,
     under_way: VecDeque<Batch>,
     /// The batches committed in the current iteration of the actor's event loop.
@@ -45,12 +46,13 @@ pub(super) struct Timeline {
 }
 
 impl Timeline {
-    pub(super) fn new(metrics: Arc<Metrics>) -> Self {
+    /// Reports the stages to `metrics`.
+    pub fn new(metrics: Arc<Metrics>) -> Self {
         Self { metrics, under_way: VecDeque::new(), committed: Vec::new() }
     }
 
     /// Records that a batch was sent to the log and the peers.
-    pub(super) fn record_sent(&mut self, turn: u64, last: LogIndex, left_at: Instant) {
+    pub fn record_sent(&mut self, turn: u64, last: LogIndex, left_at: Instant) {
         if self.under_way.len() == MAX_BATCHES {
             self.under_way.pop_front();
         }
@@ -60,7 +62,7 @@ impl Timeline {
 
     /// Records that all entries up to `commit` were committed at `began` and applied by `now`. `by` is the member whose
     /// acknowledgement completed the majority.
-    pub(super) fn committed(&mut self, commit: LogIndex, by: &str, began: Instant, now: Instant) {
+    pub fn committed(&mut self, commit: LogIndex, by: &str, began: Instant, now: Instant) {
         self.committed.clear();
         while let Some(mut batch) = self.under_way.pop_front_if(|batch| batch.last <= commit) {
             batch.majority = began.saturating_duration_since(batch.left_at);
@@ -73,12 +75,12 @@ impl Timeline {
 
     /// Finds the batch of a write that has just been committed. `turn` is the number of the event loop iteration in
     /// which the actor received the write.
-    pub(super) fn batch_for_turn(&self, turn: u64) -> Option<&Batch> {
+    pub fn batch_for_turn(&self, turn: u64) -> Option<&Batch> {
         self.committed.iter().find(|batch| batch.turn >= turn)
     }
 
     /// Discards all batches. Called when this node is not the leader.
-    pub(super) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         self.under_way.clear();
         self.committed.clear();
     }

@@ -46,7 +46,8 @@ struct Series {
 }
 
 impl Refusals {
-    pub(crate) fn new(totals: IntCounterVec) -> Self {
+    /// Counts into `totals`, whose labels are what was refused and the name of the limit.
+    pub fn new(totals: IntCounterVec) -> Self {
         // A metric without any series is not exported.
         totals.with_label_values(&[Refused::Request.plural(), "max-pending-requests"]).reset();
         Self { totals, recent: Mutex::default() }
@@ -88,12 +89,12 @@ impl Refusals {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics::Metrics;
 
     #[tokio::test(start_paused = true)]
     async fn only_recent_refusals_are_reported() {
-        let metrics = Metrics::default();
-        let refusals = metrics.refusals();
+        let totals =
+            IntCounterVec::new(prometheus::Opts::new("refusals", "Refusals."), &["refused", "limit"]);
+        let refusals = Refusals::new(totals.unwrap());
         refusals.record(Refused::Request, "max-pending-requests");
         refusals.record(Refused::Watch, "max-watches");
         assert_eq!(refusals.warnings().len(), 2);

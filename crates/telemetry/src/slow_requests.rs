@@ -44,13 +44,13 @@ pub struct RequestDetails {
 
 /// The timestamps of one pending request, for the slow-request log.
 #[derive(Debug)]
-pub(super) struct Timing {
+pub struct Timing {
     method: Method,
     origin: Option<Arc<RequestDetails>>,
     sent_at: Instant,
     taken_at: Instant,
     /// For a forwarded write: when the leader's response arrived. The write then waits until this node has applied it.
-    pub(super) leader_done_at: Option<Instant>,
+    pub leader_done_at: Option<Instant>,
 }
 
 impl Method {
@@ -89,17 +89,13 @@ impl Method {
 }
 
 /// Returns the method name that the slow-request log shows for `request`.
-pub(super) fn method_name(request: &ClientRequest) -> &'static str {
+pub fn method_name(request: &ClientRequest) -> &'static str {
     Method::new(request).name()
 }
 
 impl Timing {
     /// Starts timing a client's request that entered the mailbox at `sent_at`.
-    pub(super) fn client(
-        request: &ClientRequest,
-        origin: Option<Arc<RequestDetails>>,
-        sent_at: Instant,
-    ) -> Self {
+    pub fn client(request: &ClientRequest, origin: Option<Arc<RequestDetails>>, sent_at: Instant) -> Self {
         Self { method: Method::new(request), origin, sent_at, taken_at: Instant::now(), leader_done_at: None }
     }
 
@@ -111,7 +107,7 @@ impl Timing {
     }
 
     /// Starts timing a follower's request that entered the mailbox at `sent_at`.
-    pub(super) fn forwarded(request: &ForwardRequest, sent_at: Instant) -> Self {
+    pub fn forwarded(request: &ForwardRequest, sent_at: Instant) -> Self {
         let method = match request {
             ForwardRequest::Write(payload) => Method::ForwardedWrite(payload.clone()),
             ForwardRequest::ReadIndex => Method::Quorum("ReadIndex"),
@@ -152,19 +148,20 @@ type Stage = (&'static str, Instant, Option<String>);
 
 /// The slow-request log. See the [module](self).
 #[derive(Debug)]
-pub(super) struct SlowRequests {
+pub struct SlowRequests {
     metrics: Arc<Metrics>,
     /// The current leader, and the time at which this node learned of it.
     leader: Option<(NodeId, Instant)>,
 }
 
 impl SlowRequests {
-    pub(super) const fn new(metrics: Arc<Metrics>) -> Self {
+    /// Logs through `metrics`, which has the threshold.
+    pub const fn new(metrics: Arc<Metrics>) -> Self {
         Self { metrics, leader: None }
     }
 
     /// Records the current leader. If the leader has changed, `now` is recorded as the time of the change.
-    pub(super) fn set_leader(&mut self, leader: Option<NodeId>, now: Instant) {
+    pub fn set_leader(&mut self, leader: Option<NodeId>, now: Instant) {
         if self.leader.map(|(known, _)| known) != leader {
             self.leader = leader.map(|leader| (leader, now));
         }
@@ -172,7 +169,7 @@ impl SlowRequests {
 
     /// Logs a request that completed at `now`, if it was slow. For a write on the leader, `batch` holds the timings of
     /// the batch that contained the write.
-    pub(super) fn finish(&self, timing: &Timing, batch: Option<&Batch>, node: &Node, now: Instant) {
+    pub fn finish(&self, timing: &Timing, batch: Option<&Batch>, node: &Node, now: Instant) {
         let total = now.saturating_duration_since(timing.sent_at);
         self.metrics.if_slow(total, timing.method.is_write(), |others| {
             let stages = self.stages(timing, batch, &node.status(), now);

@@ -84,7 +84,7 @@ impl RateLimiter {
     }
 
     /// Replaces the limits. One that is new or has changed starts with full buckets and no refusals.
-    pub(crate) fn configure(&self, limits: &[RateLimit]) {
+    pub fn configure(&self, limits: &[RateLimit]) {
         let mut meters = lock(&self.meters);
         let mut previous = std::mem::take(&mut *meters);
         for limit in limits {

@@ -18,13 +18,13 @@ use lograft_storage::incidents::IncidentKind;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 
-use crate::RequestDetails;
 use crate::latency::Latencies;
 pub use crate::latency::Summary;
-use crate::rate_limited_log::RateLimitedLog;
-use crate::refusals::Refusals;
+use crate::slow_requests::RequestDetails;
 use crate::traces::Traces;
 use etcd::EtcdMetrics;
+use lograft_admission::refusals::Refusals;
+use lograft_runtime::rate_limited_log::RateLimitedLog;
 use prometheus::{
     Counter, GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
     IntGaugeVec, Opts, PullingGauge, Registry, TextEncoder,
@@ -152,17 +152,20 @@ pub struct Metrics {
     registry: Registry,
     stages: [Histogram; Stage::ALL.len()],
     stage_latencies: [Latencies; Stage::ALL.len()],
-    pub(crate) write_latencies: Latencies,
+    /// The latencies of the writes that this node has served.
+    pub write_latencies: Latencies,
     /// The number of reads in the current interval.
-    pub(crate) reads: AtomicU64,
+    pub reads: AtomicU64,
     methods: BTreeMap<&'static str, Method>,
     requests: IntCounterVec,
     request_seconds: HistogramVec,
     round_trips: HistogramVec,
-    pub(crate) leader_changes: IntCounter,
-    pub(crate) snapshot_seconds: Histogram,
+    /// How often this node has seen a new leader.
+    pub leader_changes: IntCounter,
+    /// How long snapshots have taken to write.
+    pub snapshot_seconds: Histogram,
     /// Has no labels, and no series before the first measurement.
-    pub(crate) disk_free: IntGaugeVec,
+    pub disk_free: IntGaugeVec,
     status_gauges: Vec<IntGauge>,
     refused_messages: IntCounter,
     refusals: Refusals,
@@ -350,7 +353,7 @@ impl Metrics {
 
     /// Calls `log` if `time` exceeds the slow-request threshold, subject to a rate limit. `log` receives the number of
     /// slow requests that were suppressed since the last log line.
-    pub(crate) fn if_slow(&self, time: Duration, is_write: bool, log: impl FnOnce(u64)) {
+    pub fn if_slow(&self, time: Duration, is_write: bool, log: impl FnOnce(u64)) {
         if time >= self.slow_request {
             let limit = if is_write { &self.slow_writes } else { &self.slow_others };
             limit.record(log);
@@ -359,7 +362,7 @@ impl Metrics {
 
     /// Logs a slow request, and keeps it for [`Self::slow_requests`]. `stage` holds the name and duration of the slowest
     /// stage, and the members that it waited for. `others` is the number of slow requests that were not logged.
-    pub(crate) fn log_slow(
+    pub fn log_slow(
         &self,
         method: &'static str,
         origin: Option<Arc<RequestDetails>>,

@@ -16,13 +16,13 @@ use std::time::Duration;
 
 use lograft_node::Encoder;
 use lograft_node::space::budget::{Budget, Pressure};
+use lograft_runtime::tasks::blocking;
 use lograft_storage::snapshot::SnapshotError;
 use tokio::time::timeout;
 use tracing::warn;
 
 use crate::memory::{detect_budget, used_bytes};
 use crate::old_states::{OldStates, StatePin};
-use crate::tasks::blocking;
 use temporary_file::{STEP_BYTES, TemporaryFile};
 
 /// How often a backup in memory measures the memory while it waits.

@@ -38,7 +38,8 @@ const STATUS_METRICS: [StatusMetric; 8] = [
 pub struct EtcdMetrics {
     /// The gRPC calls of etcd's API.
     pub grpc: GrpcMetrics,
-    pub(crate) failed_proposals: IntCounter,
+    /// The writes that have failed.
+    pub failed_proposals: IntCounter,
     pub(super) flushes: [Histogram; 2],
     status_gauges: [IntGauge; STATUS_METRICS.len()],
     quota_bytes: u64,
@@ -175,7 +176,7 @@ impl EtcdMetrics {
     }
 
     /// Removes the series of all nodes except `peers`. Each replacement of a member has a new id.
-    pub(crate) fn retain_peers(&self, peers: &[NodeId]) {
+    pub fn retain_peers(&self, peers: &[NodeId]) {
         let mut received = lock(&self.received);
         for (removed, _) in received.extract_if(.., |id, _| !peers.contains(id)) {
             let labels = peer_labels(removed);

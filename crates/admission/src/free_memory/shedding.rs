@@ -10,11 +10,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use lograft_node::space::budget::{Budget, Pressure};
 use lograft_os::sync::lock;
+use lograft_runtime::rate_limited_log::RateLimitedLog;
 use tokio::sync::oneshot;
 use tracing::warn;
 
 use super::{FreeMemory, LASTING_FLOOR_BYTES};
-use crate::rate_limited_log::RateLimitedLog;
 use crate::tenants::{Pool, Tenant};
 
 /// Critical pressure for less than this is a peak, such as that of a snapshot.

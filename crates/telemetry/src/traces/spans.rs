@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
+use lograft_runtime::rate_limited_log::RateLimitedLog;
 use opentelemetry::propagation::{Extractor, TextMapPropagator as _};
 use opentelemetry::trace::{SpanKind, Status, TraceContextExt as _, Tracer as _, TracerProvider as _};
 use opentelemetry::{Context, KeyValue};
@@ -13,7 +14,6 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::TRACEPARENT;
-use crate::rate_limited_log::RateLimitedLog;
 
 /// How long a node waits at shutdown for the collector to accept the remaining spans.
 const LAST_SPANS: Duration = Duration::from_secs(1);

@@ -141,7 +141,7 @@ impl FreeMemory {
     }
 
     /// Whether clients are drawing on the gauge, or are so many that their buffers could soon fill the node.
-    pub(crate) fn needs_measurement(&self) -> bool {
+    pub fn needs_measurement(&self) -> bool {
         self.was_asked.load(Relaxed)
             || self.recent_bytes.load(Relaxed) > 0
             || self.held_bytes() > self.bytes()

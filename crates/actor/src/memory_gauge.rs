@@ -1,59 +1,18 @@
-//! Finds the memory limit of the process, and measures its use.
+//! Decides when the actor measures the memory of its process.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use lograft_node::space::budget::{Budget, LimitSource, Pressure};
-use lograft_node::{Event, Limits, LoadLimit, Node};
-use lograft_os::{cgroup, process, threads};
+use lograft_admission::free_memory::FreeMemory;
+use lograft_admission::memory::{detect_budget, used_bytes};
+use lograft_node::space::budget::{Budget, Pressure};
+use lograft_node::{Event, Limits, Node};
+use lograft_os::process;
 use lograft_types::LogIndex;
 
 use crate::TICK_MS;
-use crate::free_memory::FreeMemory;
 
 /// The most ticks between two measurements, and between two readings of the limit: one second.
 const IDLE_TICKS: u32 = 1000 / TICK_MS as u32;
-
-/// A load without memory waits this many ticks for an old state to be freed. The actor notices the shortage within one
-/// second.
-const LOAD_WAIT_TICKS: u32 = 3 * IDLE_TICKS;
-
-/// Returns the lowest limit of the machine, the cgroup and `--memory-limit`.
-pub fn detect_budget(max_memory_bytes: Option<u64>) -> Budget {
-    let limits = [
-        (process::machine_memory_bytes(), LimitSource::Machine),
-        (cgroup::memory_limit_bytes(), LimitSource::Cgroup),
-        (max_memory_bytes, LimitSource::Flag),
-    ];
-    let budgets =
-        limits.into_iter().filter_map(|(bytes, source)| Some(Budget { limit_bytes: bytes?, source }));
-    budgets.min_by_key(|budget| budget.limit_bytes).unwrap_or_default()
-}
-
-/// Returns the anonymous memory of the process. Near the limit, it first releases what the allocator holds in reserve.
-pub fn used_bytes(budget: Budget) -> u64 {
-    let used_bytes = process::anonymous_bytes();
-    if budget.pressure(used_bytes) == Pressure::None {
-        return used_bytes;
-    }
-    process::release_all_free_memory();
-    process::anonymous_bytes()
-}
-
-/// Returns the limit for loading a snapshot in this process.
-pub fn load_limit(budget: Budget) -> LoadLimit {
-    LoadLimit { budget, has_memory }
-}
-
-fn has_memory(budget: Budget) -> bool {
-    for _ in 0..LOAD_WAIT_TICKS {
-        if budget.pressure(used_bytes(budget)) < Pressure::Exhausted {
-            return true;
-        }
-        threads::sleep(Duration::from_millis(TICK_MS));
-    }
-    false
-}
 
 /// Measures at every tick while the node is busy or memory is short, and otherwise every second.
 #[derive(Debug)]

@@ -4,9 +4,8 @@
 //! [critical](Pressure::Critical) pressure, a task either releases its clone, or has a [`StatePin`] and the node waits.
 
 use lograft_node::space::budget::Pressure;
+use lograft_runtime::tasks::blocking;
 use tokio::sync::watch;
-
-use crate::tasks::blocking;
 
 /// Connects the actor with the tasks that hold a clone of the store.
 #[derive(Clone, Debug, Default)]
@@ -25,7 +24,7 @@ pub struct StatePin {
 
 impl OldStates {
     /// Records the node's condition. During the install of a snapshot, any clone is a whole second state.
-    pub(crate) fn update(&self, pressure: Pressure, is_installing: bool) {
+    pub fn update(&self, pressure: Pressure, is_installing: bool) {
         let must_release = pressure >= Pressure::Critical || is_installing;
         self.must_release.send_if_modified(|known| std::mem::replace(known, must_release) != must_release);
     }
@@ -59,7 +58,8 @@ impl OldStates {
         StatePin { _receiver: self.pins.subscribe() }
     }
 
-    pub(crate) fn is_pinned(&self) -> bool {
+    /// Whether any [`StatePin`] exists.
+    pub fn is_pinned(&self) -> bool {
         self.pins.receiver_count() > 0
     }
 }

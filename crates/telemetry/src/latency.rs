@@ -30,7 +30,7 @@ pub struct Summary {
 
 /// Collects the latencies of one kind of operation.
 #[derive(Debug)]
-pub(crate) struct Latencies(Mutex<Periods>);
+pub struct Latencies(Mutex<Periods>);
 
 #[derive(Debug)]
 struct Periods {
@@ -52,12 +52,13 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    pub(crate) fn record(&self, time: Duration) {
+    /// Adds one operation to the current interval.
+    pub fn record(&self, time: Duration) {
         lock(&self.0).current.saturating_record(u64::try_from(time.as_micros()).unwrap_or(MAX_US));
     }
 
     /// Summarizes the current interval, and begins the next one.
-    pub(crate) fn end_interval(&self) -> Summary {
+    pub fn end_interval(&self) -> Summary {
         let Periods { current, window, ended_intervals } = &mut *lock(&self.0);
         let summary = Summary {
             count: current.len(),
@@ -76,7 +77,7 @@ impl Latencies {
     }
 
     /// Returns the p99 of the last one to two times [`WINDOW_INTERVALS`] intervals.
-    pub(crate) fn recent_p99(&self) -> Duration {
+    pub fn recent_p99(&self) -> Duration {
         let Periods { current, window: [older, newer], .. } = &*lock(&self.0);
         quantile(&(current.clone() + older + newer), 0.99)
     }
