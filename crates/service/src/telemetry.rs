@@ -2,4 +2,5 @@
 
 pub(crate) mod metrics;
 pub(crate) mod monitor;
+mod rate_limits;
 pub(crate) mod traffic;

@@ -19,7 +19,7 @@ use lograft_proto::v1::repair_server::{Repair as RepairApi, RepairServer};
 use lograft_runtime::tasks::blocking;
 use lograft_storage::snapshot::{SnapshotError, SnapshotId};
 use lograft_storage::{HostOs, LogReader};
-use lograft_types::{Instance, LogIndex, MAX_COUNTER};
+use lograft_types::{ClusterIdentity, Instance, LogIndex, MAX_COUNTER};
 use tonic::{Request, Response, Status};
 
 use super::service::{gone, refused};
@@ -55,54 +55,24 @@ impl RepairService {
     }
 
     /// Authenticates the caller. Returns the offer, and the entries that are still to be read from the log.
-    async fn offer(
-        &self,
-        request: &Request<v1::FetchRequest>,
-    ) -> Result<(Offer, RangeInclusive<LogIndex>), Status> {
-        let message = request.get_ref();
-        let envelope = wire::envelope!(request.get_ref());
-        if !(1..=message.last_index).contains(&message.first_index) || message.last_index >= MAX_COUNTER {
-            return Err(refused(&Refusal::Malformed("the range of entries is invalid".to_owned())));
-        }
-        let range = LogIndex::new(message.first_index)..=LogIndex::new(message.last_index);
-        let theirs = wire::identity::decode(&message.cluster_identity, Instance::new(envelope.cluster));
-        let log: AnnouncedLog = serde_json::from_slice(&message.log).unwrap_or_default();
+    async fn offer(&self, request: &Request<v1::FetchRequest>) -> Result<(Offer, Entries), Status> {
+        let fetch = Fetch::decode(request)?;
         let (offer, unread) = match &self.source {
-            Source::Node(raft, _) => {
-                if let Err(refusal) = check_cluster(&raft.cluster(), &theirs) {
-                    return Err(raft.refuse_cluster(envelope.from, &refusal, &message.url).await);
-                }
-                envelope.check(raft.actor.identity()).map_err(|refusal| refused(&refusal))?;
-                if let Err(refusal) = raft.auth(request.extensions()).check_member(envelope.from).await {
-                    let added_index = Some(LogIndex::new(message.added_index));
-                    let caller = HandshakeInfo { log: Some(Box::new(log)), ..HandshakeInfo::default() };
-                    return Err(raft
-                        .refuse_unauthenticated(envelope.from, added_index, Some(caller), refusal)
-                        .await);
-                }
-                let (offer, unread) = raft.actor.offer(range).await.map_err(gone)?;
-                if raft.actor.announced_log.borrow().as_ref().is_some_and(|own| own.conflicts(&log)) {
-                    return Err(raft.refuse(envelope.from, &other_history(envelope, &offer)).await);
-                }
-                (offer, unread)
-            }
-            Source::Agreement(own) => (own.offer(envelope, request.extensions().get())?, range),
-            Source::Salvage(fetcher) => {
-                check_cluster(&fetcher.cluster, &theirs).map_err(|refusal| refused(&refusal))?;
-                let offer = fetcher.offer(envelope, request.extensions().get(), range.clone()).await?;
-                if fetcher.log.conflicts(&log) {
-                    return Err(refused(&other_history(envelope, &offer)));
-                }
-                (offer, range)
+            Source::Node(raft, _) => fetch.ask_node(raft).await?,
+            Source::Salvage(fetcher) => (fetch.ask_salvage(fetcher).await?, fetch.entries.clone()),
+            Source::Agreement(own) => {
+                (own.offer(fetch.envelope, request.extensions().get())?, fetch.entries.clone())
             }
         };
+
         // Another directory of a member has the same cluster identity.
-        match offer.membership.member(envelope.from) {
-            Some(member) if ![0, envelope.incarnation].contains(&member.incarnation) => {
-                Err(refused(&Refusal::OtherDirectory { name: member.name.clone() }))
-            }
-            Some(_) | None => Ok((offer, unread)),
+        if let Some(member) = offer.membership.member(fetch.envelope.from)
+            && member.incarnation != 0
+            && member.incarnation != fetch.envelope.incarnation
+        {
+            return Err(refused(&Refusal::OtherDirectory { name: member.name.clone() }));
         }
+        Ok((offer, unread))
     }
 
     /// Has a running node replace a snapshot that cannot be read.
@@ -117,13 +87,76 @@ impl RepairService {
     }
 }
 
-/// Refuses a caller whose lost entries may have the same ids as the offered ones, but other commands.
-fn other_history(envelope: Envelope, offer: &Offer) -> Refusal {
-    let name = |id| match offer.membership.member(id) {
-        Some(member) => member.name.clone(),
-        None => format!("node {id}"),
-    };
-    Refusal::OtherHistory { own: name(envelope.to), peer: name(envelope.from) }
+type Entries = RangeInclusive<LogIndex>;
+
+/// A request for lost entries, and what its sender says about itself.
+struct Fetch<'a> {
+    request: &'a Request<v1::FetchRequest>,
+    envelope: Envelope,
+    entries: Entries,
+    cluster: ClusterIdentity,
+    log: AnnouncedLog,
+}
+
+impl<'a> Fetch<'a> {
+    fn decode(request: &'a Request<v1::FetchRequest>) -> Result<Self, Status> {
+        let message = request.get_ref();
+        let envelope = wire::envelope!(message);
+        if !(1..=message.last_index).contains(&message.first_index) || message.last_index >= MAX_COUNTER {
+            return Err(refused(&Refusal::Malformed("the range of entries is invalid".to_owned())));
+        }
+
+        Ok(Self {
+            request,
+            envelope,
+            entries: LogIndex::new(message.first_index)..=LogIndex::new(message.last_index),
+            cluster: wire::identity::decode(&message.cluster_identity, Instance::new(envelope.cluster)),
+            log: serde_json::from_slice(&message.log).unwrap_or_default(),
+        })
+    }
+
+    /// Gets the offer of a running node, and the entries that it has not cached. Its refusals also tell a caller that
+    /// it was removed or superseded.
+    async fn ask_node(&self, raft: &RaftService) -> Result<(Offer, Entries), Status> {
+        let message = self.request.get_ref();
+        let from = self.envelope.from;
+        if let Err(refusal) = check_cluster(&raft.cluster(), &self.cluster) {
+            return Err(raft.refuse_cluster(from, &refusal, &message.url).await);
+        }
+        self.envelope.check(raft.actor.identity()).map_err(|refusal| refused(&refusal))?;
+
+        if let Err(refusal) = raft.auth(self.request.extensions()).check_member(from).await {
+            let added_index = Some(LogIndex::new(message.added_index));
+            let caller = HandshakeInfo { log: Some(Box::new(self.log.clone())), ..HandshakeInfo::default() };
+            return Err(raft.refuse_unauthenticated(from, added_index, Some(caller), refusal).await);
+        }
+
+        let (offer, unread) = raft.actor.offer(self.entries.clone()).await.map_err(gone)?;
+        if raft.actor.announced_log.borrow().as_ref().is_some_and(|own| own.conflicts(&self.log)) {
+            return Err(raft.refuse(from, &self.other_history(&offer)).await);
+        }
+        Ok((offer, unread))
+    }
+
+    /// Gets the offer of a node that is being repaired itself.
+    async fn ask_salvage(&self, fetcher: &Arc<Fetcher>) -> Result<Offer, Status> {
+        check_cluster(&fetcher.cluster, &self.cluster).map_err(|refusal| refused(&refusal))?;
+        let certificate = self.request.extensions().get();
+        let offer = fetcher.offer(self.envelope, certificate, self.entries.clone()).await?;
+        if fetcher.log.conflicts(&self.log) {
+            return Err(refused(&self.other_history(&offer)));
+        }
+        Ok(offer)
+    }
+
+    /// Refuses a caller whose lost entries may have the same ids as the offered ones, but other commands.
+    fn other_history(&self, offer: &Offer) -> Refusal {
+        let name = |id| match offer.membership.member(id) {
+            Some(member) => member.name.clone(),
+            None => format!("node {id}"),
+        };
+        Refusal::OtherHistory { own: name(self.envelope.to), peer: name(self.envelope.from) }
+    }
 }
 
 #[tonic::async_trait]
@@ -150,31 +183,31 @@ impl RepairApi for RepairService {
         &self,
         request: Request<v1::FetchRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
-        let info = self
-            .offer(&request)
-            .await?
-            .0
-            .snapshot
-            .ok_or_else(|| Status::not_found("no snapshot covers the entry"))?;
+        let (offer, _) = self.offer(&request).await?;
+        let info = offer.snapshot.ok_or_else(|| Status::not_found("no snapshot covers the entry"))?;
         let files = self.files.clone();
         let file = match blocking(move || files.open_file(info.id)).await {
             Ok(file) => file.into_bytes(),
             Err(error) => return Err(self.unreadable(info.id, error).await),
         };
+
         let state = (self.clone(), file, Pace::new(BYTES_PER_SECOND));
         let chunks = stream::try_unfold(state, move |(service, mut file, mut pace)| async move {
-            let (data, file) = match blocking(move || (file.next(MIB), file)).await {
-                (Ok(data), _) if data.is_empty() => return Ok(None),
-                (Ok(data), file) => (data, file),
-                (Err(error), _) => return Err(service.unreadable(info.id, error).await),
+            let (read, file) = blocking(move || (file.next(MIB), file)).await;
+            let data = match read {
+                Ok(data) if data.is_empty() => return Ok(None),
+                Ok(data) => data,
+                Err(error) => return Err(service.unreadable(info.id, error).await),
             };
             tokio::time::sleep(pace.pause_after(data.len() as u64)).await;
-            let snapshot = Some(snapshot_to_wire(info));
+
             let crc32c = crc32c::crc32c(&data);
-            Ok(Some((
-                v1::FetchSnapshotResponse { snapshot, data: data.into(), crc32c },
-                (service, file, pace),
-            )))
+            let chunk = v1::FetchSnapshotResponse {
+                snapshot: Some(snapshot_to_wire(info)),
+                data: data.into(),
+                crc32c,
+            };
+            Ok(Some((chunk, (service, file, pace))))
         });
         Ok(Response::new(chunks.boxed()))
     }

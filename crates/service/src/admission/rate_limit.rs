@@ -1,10 +1,15 @@
 //! Enforces the rate limits of users and client addresses.
 //!
-//! A request is checked before its body is decoded. Its refusal is delayed, because clients that retry at once would
-//! otherwise use as much CPU as without a limit. Meanwhile it holds memory from a pool that serves nothing else.
+//! | When | Method | If the client is over its limit |
+//! |---|---|---|
+//! | before a request's body is decoded | [`Service::check_rate`] | the request is refused after a delay |
+//! | once a write is decoded | `charge_write` | the write is refused at once |
+//! | for each request on an open stream | `await_rate` | the request waits for its turn |
 //!
-//! The bytes of a write are charged once it is decoded, and checked again, because many bodies may have been under way
-//! together. That refusal is not delayed, but a retry is.
+//! The delay keeps a client that retries at once from using as much CPU as it would without a limit. Meanwhile the
+//! refusal holds memory from a pool that serves nothing else.
+//!
+//! A write is checked twice, because its size is unknown at first, and many bodies may be under way together.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +17,6 @@ use std::time::Duration;
 use lograft_admission::rate_limiter::{Charge, Excess, Rate, RateLimiter};
 use lograft_admission::tenants::network;
 use lograft_kv::{Command, LimitedClient};
-use prometheus::core::{Collector, Desc};
-use prometheus::proto::MetricFamily;
-use prometheus::{GaugeVec, IntCounterVec, Opts};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::access::authorizer::Permission;
@@ -71,13 +73,26 @@ impl Service {
         if !self.rate_limiter().has_limits() {
             return Ok(());
         }
-        context.metering = metering();
-        if context.metering == Metering::ExemptForOperators
-            && Permission::Operate.check(context, self.0.node.auth().as_ref()).is_err()
-        {
-            context.metering = Metering::Request;
-        }
-        self.charge_request(context)
+        context.metering = match metering() {
+            Metering::ExemptForOperators if !self.is_operator(context) => Metering::Request,
+            metering => metering,
+        };
+
+        let charge = match context.metering {
+            Metering::Exempt | Metering::ExemptForOperators => return Ok(()),
+            Metering::Release => Charge::Release,
+            Metering::Request => Charge::Request,
+            Metering::Write | Metering::MultiWrite => Charge::WriteRequest,
+        };
+        let Err(excess) = self.rate_limiter().charge(&clients(context), charge) else { return Ok(()) };
+
+        let send_at = refusal_time(context);
+        let reservation = context.reservation.for_delayed_refusal();
+        Err(Box::new(DelayedRefusal { error: rate_limited(&excess, send_at), send_at, reservation }))
+    }
+
+    fn is_operator(&self, context: &RequestContext) -> bool {
+        Permission::Operate.check(context, self.0.node.auth().as_ref()).is_ok()
     }
 
     /// Counts an operator's request after all, if [`Metering::ExemptForOperators`] has exempted it.
@@ -109,30 +124,16 @@ impl Service {
             self.0.authorizer.authenticate(&context.principal, context.reservation.remote()).user;
         let clients = clients(&context);
 
-        let turn = loop {
-            let turn = limiter.wait(&clients, Charge::Request);
-            if limiter.charge(&clients, Charge::QueuedRequest).is_ok() {
-                break turn;
+        loop {
+            let time_to_turn = limiter.wait(&clients, Charge::Request);
+            let is_queued = limiter.charge(&clients, Charge::QueuedRequest).is_ok();
+            match (is_queued, time_to_turn) {
+                (true, None) => return,
+                (true, Some(wait)) => return sleep(wait).await,
+                // The client has borrowed all that it may.
+                (false, _) => sleep(REFUSAL_DELAY).await,
             }
-            sleep(REFUSAL_DELAY).await;
-        };
-        if let Some(wait) = turn {
-            sleep(wait).await;
         }
-    }
-
-    fn charge_request(&self, context: &RequestContext) -> Result<(), Box<DelayedRefusal>> {
-        let charge = match context.metering {
-            Metering::Exempt | Metering::ExemptForOperators => return Ok(()),
-            Metering::Release => Charge::Release,
-            Metering::Request => Charge::Request,
-            Metering::Write | Metering::MultiWrite => Charge::WriteRequest,
-        };
-        let Err(excess) = self.rate_limiter().charge(&clients(context), charge) else { return Ok(()) };
-
-        let send_at = refusal_time(context);
-        let reservation = context.reservation.for_delayed_refusal();
-        Err(Box::new(DelayedRefusal { error: rate_limited(&excess, send_at), send_at, reservation }))
     }
 
     /// How long the caller's rate limits need to cover its earlier writes.
@@ -155,6 +156,7 @@ impl Service {
     }
 }
 
+/// When to send a delayed refusal. Half of the request's time is left for it to arrive.
 fn refusal_time(context: &RequestContext) -> Instant {
     let now = Instant::now();
     now + REFUSAL_DELAY.min(context.deadline.saturating_duration_since(now) / 2)
@@ -181,49 +183,4 @@ fn rate_limited(excess: &Excess, send_at: Instant) -> Error {
     Error::rejected(Reason::RateLimited, message)
         .with_detail(Detail::RetryAfterMs(wait_ms))
         .with_limit("a rate limit")
-}
-
-/// Exports the current limits and their refusals.
-pub(crate) struct RateLimitMetrics {
-    limiter: Arc<RateLimiter>,
-    descriptions: Vec<Desc>,
-}
-
-impl RateLimitMetrics {
-    pub(crate) fn new(limiter: Arc<RateLimiter>) -> Self {
-        let (rates, refusals) = Self::empty_families();
-        let descriptions = rates.desc().into_iter().chain(refusals.desc()).cloned().collect();
-        Self { limiter, descriptions }
-    }
-
-    fn empty_families() -> (GaugeVec, IntCounterVec) {
-        let rates =
-            Opts::new("lograft_rate_limit", "A client's limit of requests or written bytes per second.");
-        let refusals =
-            Opts::new("lograft_rate_limited_total", "Requests that exceeded a client's rate limit.");
-        (
-            GaugeVec::new(rates, &["client", "resource"]).expect("the names should be valid"),
-            IntCounterVec::new(refusals, &["client"]).expect("the names should be valid"),
-        )
-    }
-}
-
-impl Collector for RateLimitMetrics {
-    fn desc(&self) -> Vec<&Desc> {
-        self.descriptions.iter().collect()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        let (rates, refusals) = Self::empty_families();
-        for (limit, count) in self.limiter.refusals() {
-            let client = limit.client.to_string();
-            refusals.with_label_values(&[client.as_str()]).inc_by(count);
-            for (resource, rate) in [("requests", limit.requests_per_s), ("bytes", limit.bytes_per_s)] {
-                if rate > 0 {
-                    rates.with_label_values(&[client.as_str(), resource]).set(rate as f64);
-                }
-            }
-        }
-        [rates.collect(), refusals.collect()].concat()
-    }
 }

@@ -11,8 +11,8 @@ use lograft_telemetry::metrics::Metrics;
 use lograft_types::uploads::BackupStatus;
 use prometheus::GaugeVec;
 
+use super::rate_limits::RateLimitMetrics;
 use crate::access::authorizer::{Freshness, Permission};
-use crate::admission::rate_limit::RateLimitMetrics;
 use crate::{Error, Parts, PortStatus, RequestContext, Service};
 
 /// The quotas of at most this many roles are exported.

@@ -1,25 +1,15 @@
 //! Which state a cluster starts with, given the members' answers. This module does no I/O.
 //!
-//! A state is *used* if etcd has run with it, and otherwise *restored*. The cases apply in this order, until one
-//! decides:
+//! Each member offers a state: a backup that it has restored, or etcd's files that it has converted. A state is *used*
+//! if etcd has run with it, and otherwise *restored*. [`decide`] asks four questions in this order:
 //!
-//! | Answers | Decision |
-//! |---|---|
-//! | The cluster runs without this node | superseded if its state is used, and otherwise late |
-//! | Half of the members are restored, and all others are used | half restored |
-//! | A majority is restored, and this node's state is used | superseded |
-//! | A majority is restored | go on, and count used states as missing |
-//! | A [majority suffices](Quorum) and is restored, and has waited, or one of it has chosen | go on without the missing members |
-//! | A majority suffices, is restored, and has chosen | go on without the other answers |
-//! | The foremost answer lists other members, or other revisions need comparing | wait, with another [question](Question) |
-//! | A log is ahead of a state that a member has chosen, or two have chosen differently | conflict |
-//! | The most advanced logs are equal, but their revisions are not | conflict |
-//! | None has chosen, and this node's state [does not fit](lower_limit) another member | too large |
-//! | A member is missing | wait |
-//! | A member has chosen | its state |
-//! | Another state is too large | wait until it has less history |
-//! | A state with the most advanced log is [trusted](Verdict::Trusted) | the most common of those |
-//! | Otherwise | conflict |
+//! 1. **Does this node's state count at all?** Not if the cluster already runs, or if the state is used and a majority
+//!    was restored ([`exclusion`]).
+//! 2. **Whose answers count?** Usually all, but a restored majority overrules the others ([`tally`]).
+//! 3. **Is more to be learned?** The answers may name other members or revisions, which the next round must ask about.
+//! 4. **Which state wins?** One that a member has already chosen, or else the most credible of those with the most
+//!    advanced log ([`choose`]). States of different histories are a conflict, and one that some member cannot load
+//!    must first be made smaller.
 //!
 //! Invariants:
 //!
@@ -151,15 +141,8 @@ pub(super) fn decide(survey: &Survey, question: &Question, quorum: Quorum) -> De
         "a member counts twice"
     );
 
-    if survey.has_started {
-        return if survey.is_own_used() { Decision::Superseded } else { Decision::Late };
-    }
-    let Attendance { members, ready, .. } = survey.attendance();
-    if 2 * ready == members && survey.missing.is_empty() {
-        return Decision::HalfRestored;
-    }
-    if 2 * ready > members && survey.is_own_used() {
-        return Decision::Superseded;
+    if let Some(decision) = exclusion(survey) {
+        return decision;
     }
 
     let Tally { answers, unrestored, is_complete } = tally(survey, quorum);
@@ -175,10 +158,27 @@ pub(super) fn decide(survey: &Survey, question: &Question, quorum: Quorum) -> De
     if let Some(limit_bytes) = lower_limit(survey.own_answer(), &answers) {
         return Decision::TooLarge { limit_bytes };
     }
-    if !is_complete || answers.iter().any(|answer| lower_limit(answer, &answers).is_some()) {
+    let is_any_too_large = answers.iter().any(|answer| lower_limit(answer, &answers).is_some());
+    if !is_complete || is_any_too_large {
         return Decision::Wait { next, unrestored };
     }
     choose(&answers)
+}
+
+/// Returns why this node cannot take part in a choice, if it cannot.
+fn exclusion(survey: &Survey) -> Option<Decision> {
+    if survey.has_started {
+        return Some(if survey.is_own_used() { Decision::Superseded } else { Decision::Late });
+    }
+
+    let Attendance { members, ready: restored, .. } = survey.attendance();
+    if 2 * restored == members && survey.missing.is_empty() {
+        return Some(Decision::HalfRestored);
+    }
+    if 2 * restored > members && survey.is_own_used() {
+        return Some(Decision::Superseded);
+    }
+    None
 }
 
 /// The answers that count.
@@ -192,9 +192,9 @@ struct Tally {
 
 /// Leaves out the members that a restored majority overrules.
 fn tally(survey: &Survey, quorum: Quorum) -> Tally {
-    let Attendance { members, ready, absent } = survey.attendance();
+    let Attendance { members, ready: restored, absent } = survey.attendance();
     let mut answers = survey.answers.clone();
-    if 2 * ready <= members {
+    if 2 * restored <= members {
         return Tally { answers, unrestored: Vec::new(), is_complete: survey.missing.is_empty() };
     }
 
@@ -214,6 +214,7 @@ fn tally(survey: &Survey, quorum: Quorum) -> Tally {
     Tally { answers, unrestored, is_complete: absent == 0 || has_waited || chosen > 0 }
 }
 
+/// Returns what the next round must ask. The answers suffice once that is the question which was `asked`.
 fn next_question(survey: &Survey, asked: &Question, answers: &[Answer], is_complete: bool) -> Question {
     let own = &survey.own_answer().membership;
     let mut membership = &foremost(answers).membership;
@@ -226,6 +227,7 @@ fn next_question(survey: &Survey, asked: &Question, answers: &[Answer], is_compl
     Question { membership: membership.clone(), revisions }
 }
 
+/// Returns the revisions at which each pair of states can be compared.
 fn shared_revisions(answers: &[Answer]) -> BTreeSet<Revision> {
     let mut revisions = BTreeSet::new();
     for one in answers {
@@ -253,6 +255,7 @@ fn choose(answers: &[Answer]) -> Decision {
     Decision::Choose { member: chosen.from, outvoted: outvoted(answers, &fingerprints) }
 }
 
+/// Returns the members whose contents differ from the majority's.
 fn outvoted(answers: &[Answer], fingerprints: &[Fingerprint]) -> Vec<NodeId> {
     // Without all contents, it is unknown which side of a difference the majority is on.
     if fingerprints.iter().any(|state| state.content_hash.is_none()) {
@@ -274,14 +277,18 @@ fn lower_limit(answer: &Answer, answers: &[Answer]) -> Option<u64> {
     if limit_bytes != lowest_bytes && needed_bytes > lowest_bytes { Some(lowest_bytes) } else { None }
 }
 
+/// Whether `other` cannot be the `foremost` state, or an earlier state of the same history.
 fn has_other_history(other: &Answer, foremost: &Answer) -> bool {
+    let has_same_log = other.fingerprint.last == foremost.fingerprint.last;
     if other.is_chosen {
-        other.fingerprint.last != foremost.fingerprint.last || other.state_hash != foremost.state_hash
-    } else if other.fingerprint.last == foremost.fingerprint.last {
-        other.fingerprint.revision != foremost.fingerprint.revision
-    } else {
-        other.fingerprint.log() > foremost.fingerprint.log()
+        // Two members have chosen differently.
+        return !has_same_log || other.state_hash != foremost.state_hash;
     }
+    if has_same_log {
+        return other.fingerprint.revision != foremost.fingerprint.revision;
+    }
+    // Only a chosen state can be foremost without having the most advanced log.
+    other.fingerprint.log() > foremost.fingerprint.log()
 }
 
 /// Among the most advanced logs, prefers a trusted state, and then the one with the most identical copies. That
