@@ -4,4 +4,5 @@ pub(crate) mod bench;
 pub(crate) mod doctor;
 pub mod du;
 pub(crate) mod log;
+pub(crate) mod status;
 pub mod top;

@@ -7,5 +7,6 @@ pub mod cert;
 pub mod continuous_backup;
 pub mod limit;
 pub mod member;
+pub(crate) mod move_leader;
 pub(crate) mod recover;
 pub mod upgrade;

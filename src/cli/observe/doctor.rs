@@ -102,7 +102,7 @@ async fn query_all_members(args: &ClientArgs) -> Result<(usize, Statuses), Failu
     let mut elections = 0;
     loop {
         answers = match connect_to(endpoints.clone(), args) {
-            Ok(client) => subcommands::for_diagnosis(&client.statuses_with_others().await),
+            Ok(client) => super::status::for_diagnosis(&client.statuses_with_others().await),
             // A discovered https:// endpoint may need TLS files that the user did not provide. Keep the earlier
             // results.
             Err(_) if !answers.is_empty() => break,

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::cli::args::{ClientArgs, Format};
 use crate::cli::exit::{Failure, print_stderr};
+use crate::cli::observe::status::{check_same_cluster, for_diagnosis};
 use crate::cli::render::{line, table};
 use crate::cli::subcommands;
 use crate::cli::terminal::output;
@@ -52,9 +53,8 @@ pub(crate) fn run(args: &UpgradeArgs) -> Result<(), Failure> {
 /// Asks the endpoints about all members. One endpoint that responds is enough.
 async fn survey(client: &RawClient) -> Result<Upgrade, Failure> {
     let answers = client.statuses_with_others().await;
-    subcommands::check_same_cluster(&answers, |status| status.header.map_or(0, |header| header.cluster_id))?;
-    if let Some(upgrade) = lograft_diagnosis::upgrade(&Inquiry::named(&subcommands::for_diagnosis(&answers)))
-    {
+    check_same_cluster(&answers, |status| status.header.map_or(0, |header| header.cluster_id))?;
+    if let Some(upgrade) = lograft_diagnosis::upgrade(&Inquiry::named(&for_diagnosis(&answers))) {
         return Ok(upgrade);
     }
     let error = answers.into_iter().find_map(|(_, answer)| answer.err());

@@ -9,7 +9,8 @@ use tokio::time::{Instant, sleep};
 use super::{bar, render};
 use crate::cli::args::StatusArgs;
 use crate::cli::exit::Failure;
-use crate::cli::subcommands::{connect_to, query_each, run};
+use crate::cli::observe::status::query_each;
+use crate::cli::subcommands::{connect_to, run};
 use crate::cli::terminal::output;
 
 /// How long to wait for a node to finish a repair, or to return from the restart that a repair needs.
