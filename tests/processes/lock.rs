@@ -281,5 +281,5 @@ async fn a_registered_key_exists_while_its_command_runs() {
     node.delete("k").await.expect("a deletion");
     node.eventually_gets("k", |value| value == Some("up")).await;
     kill_process(Pid::from_raw(service.id().unwrap().cast_signed()).unwrap(), Signal::TERM).unwrap();
-    assert_eq!(exit_code(service).await, Some(4), "the key is deleted before the command is told to stop");
+    assert_eq!(exit_code(service).await, Some(4), "the key is deleted before the command gets SIGTERM");
 }

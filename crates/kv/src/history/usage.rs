@@ -74,7 +74,7 @@ impl Usage {
         let older_record_bytes = self.groups[group].record_bytes.min(size.value_bytes / VALUES_PER_RECORDS);
         let own_bytes = size.total_bytes() + older_record_bytes;
 
-        // The usual case: there is room even if every group is as large as this one.
+        // The usual case: the limit is met even if every group is as large as this one.
         if own_bytes * GROUPS as u64 <= limit_bytes {
             return true;
         }
