@@ -1,7 +1,7 @@
 //! Replaces `otlp.rs` without the Cargo feature `opentelemetry`.
 
-use lograft_telemetry::traces::Traces;
 use lograft_config::HttpUrl;
+use lograft_telemetry::traces::Traces;
 
 use super::StartError;
 
