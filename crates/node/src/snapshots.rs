@@ -22,10 +22,11 @@
 
 pub(crate) mod encoded;
 pub(crate) mod file;
+mod thresholds;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lograft_kv::{MIN_OLD_HISTORY_BYTES, Store, StoreLines};
+use lograft_kv::{Store, StoreLines};
 use lograft_raft::Raft;
 use lograft_storage::record_size_bytes;
 use lograft_storage::snapshot::{SnapshotHeader, SnapshotId};
@@ -35,24 +36,13 @@ use tracing::{info, warn};
 use crate::applier::Applier;
 use crate::cluster_view::ClusterView;
 use crate::config::NodeConfig;
-use crate::config::tuning::Tuning;
 use crate::requests::ClientToken;
 use crate::snapshots::file::SnapshotInfo;
+use crate::snapshots::thresholds::{growth_threshold_bytes, history_threshold_bytes};
 use crate::space::log_credit::LogCredit;
 
 /// The number of snapshots kept. The older one is a fallback in case the newest is unreadable.
 pub const RETAINED_SNAPSHOTS: usize = 2;
-/// A snapshot is due when the log has grown by the state size divided by this constant. With two snapshots retained,
-/// the log then holds about half the state size.
-const STATE_DIVISOR: u64 = 4;
-/// A snapshot is not due until the log has grown by this multiple of the history in the previous snapshot. The history
-/// can be far larger than the keys, and rewriting it then adds at most a fifth to the bytes written.
-const HISTORY_FACTOR: u64 = 5;
-/// The log growth that [`HISTORY_FACTOR`] may require is at most this multiple of `min_snapshot_bytes`: 160 MiB.
-const MAX_HISTORY_FACTOR: u64 = 10;
-/// The history beyond [`MIN_OLD_HISTORY_BYTES`] requires this multiple of log growth in addition. A higher factor would
-/// save little CPU time, but make the log large and slow to replay.
-const LARGE_HISTORY_FACTOR: u64 = 2;
 /// Limits the extra log entries that compaction keeps for slow peers: their size is at most the state size divided by
 /// this constant.
 ///
@@ -637,17 +627,6 @@ impl Snapshots {
     }
 }
 
-/// The log growth in bytes between two snapshots.
-fn growth_threshold_bytes(state_bytes: u64, tuning: &Tuning) -> u64 {
-    (state_bytes / STATE_DIVISOR).max(tuning.min_snapshot_bytes)
-}
-
-/// The log growth in bytes that is worth rewriting a history of this size.
-fn history_threshold_bytes(history_bytes: u64, tuning: &Tuning) -> u64 {
-    (HISTORY_FACTOR * history_bytes).min(tuning.min_snapshot_bytes.saturating_mul(MAX_HISTORY_FACTOR))
-        + LARGE_HISTORY_FACTOR * history_bytes.saturating_sub(MIN_OLD_HISTORY_BYTES)
-}
-
 /// How many snapshots to keep. When the disk is nearly full, the older one is deleted to free space for the next.
 fn retention_count(credit: &LogCredit) -> usize {
     if credit.takes_commands() { RETAINED_SNAPSHOTS } else { 1 }
@@ -686,17 +665,5 @@ pub(crate) fn snapshot_header(view: ClusterView<'_>, applier: &Applier) -> Snaps
         configuration: view.memberships.at(index).clone(),
         keys: store.len() as u64,
         outline: applier.outline(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_log_between_snapshots_grows_with_a_large_history() {
-        let growth_mib =
-            |history_mib: u64| history_threshold_bytes(history_mib << 20, &Tuning::default()) >> 20;
-        assert_eq!([1, 32, 256, 1024].map(growth_mib), [5, 160, 608, 2144]);
     }
 }
