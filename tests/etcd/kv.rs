@@ -256,25 +256,3 @@ async fn an_unread_range_of_100_mb_reserves_little_memory() {
     let range: pb::RangeResponse = next(&mut unread).await.unwrap();
     assert_eq!(range.kvs.iter().filter(|kv| kv.value == value).count(), 100, "the range shows one revision");
 }
-
-#[tokio::test]
-async fn a_read_only_transaction_has_a_work_limit() {
-    let cluster = Cluster::start(1, &[]).await;
-    let etcd = &cluster.etcd(0);
-    for batch in 0..32 {
-        etcd.apply((0..125).map(|key| put(&format!("k/{batch}/{key}"), ""))).await;
-    }
-    let repeated = |range: pb::RangeRequest| {
-        always(vec![Request::RequestTxn(always(vec![Request::RequestRange(range); 124])); 3])
-    };
-    let first = pb::RangeRequest { limit: 1, ..prefix("k/") };
-    etcd.txn(repeated(first.clone())).await.expect("a limit in key order bounds the work");
-    for scan in [
-        pb::RangeRequest { sort_target: SortTarget::Value.into(), ..first.clone() },
-        pb::RangeRequest { min_mod_revision: 1 << 40, ..first.clone() },
-        pb::RangeRequest { revision: 2, ..first },
-    ] {
-        let refused = etcd.txn(repeated(scan)).await.map(drop).expect_err("too many keys are visited");
-        assert_eq!(refused.metadata().get("lograft-reason").unwrap(), "TXN_TOO_LARGE");
-    }
-}

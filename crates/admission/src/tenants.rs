@@ -50,13 +50,6 @@ impl Tenant {
         Self(if named == 0 { node.get() } else { named })
     }
 
-    /// Returns a separate quota owner for one class of this user's or client address's requests, so that each class has
-    /// its own quota. `lane` is the number of the class. For class 0, the result is `self`.
-    #[must_use]
-    pub const fn lane(self, lane: u64) -> Self {
-        Self(self.0 ^ lane.rotate_right(8))
-    }
-
     /// Returns the numeric id that identifies this user or client address in forwarded requests.
     pub const fn get(self) -> u64 {
         self.0

@@ -29,12 +29,12 @@ const JSON_FIELD_BYTES: usize = 128;
 
 /// The maximum number of fields and list elements in a JSON request.
 pub(crate) fn max_json_fields(limits: &Limits) -> usize {
-    MAX_FIELDS.max(JSON_OPERATION_FIELDS * limits.max_total_txn_ops())
+    JSON_OPERATION_FIELDS * limits.max_total_txn_ops()
 }
 
 /// The maximum number of counted fields and list elements in a protobuf request.
 pub(crate) fn max_fields(limits: &Limits) -> usize {
-    MAX_FIELDS.max(OPERATION_FIELDS * limits.max_total_txn_ops())
+    OPERATION_FIELDS * limits.max_total_txn_ops()
 }
 
 /// Describes which fields of a protobuf message are nested messages whose fields must be counted too. The function
@@ -177,17 +177,15 @@ mod tests {
     }
 
     #[test]
-    fn large_transactions_do_not_multiply_a_raised_operation_limit() {
-        let fields = |allows_large_txns, max_txn_ops| {
-            max_fields(&Limits { max_txn_ops, allows_large_txns, ..Limits::default() })
-        };
-        assert_eq!(fields(true, 1024), fields(true, 128));
-        assert_eq!(fields(true, 10_000), fields(false, 10_000));
+    fn nested_transactions_do_not_multiply_a_raised_operation_limit() {
+        let fields = |max_txn_ops| max_fields(&Limits { max_txn_ops, ..Limits::default() });
+        assert_eq!(fields(1024), fields(128));
+        assert_eq!(fields(10_000), OPERATION_FIELDS * 4 * 10_000);
     }
 
     #[test]
     fn the_elements_of_a_large_transaction_are_bounded_or_charged() {
-        let limits = Limits { allows_large_txns: true, ..Limits::default() };
+        let limits = Limits::default();
         let count = limits.max_total_txn_ops();
         let set = v1::Op { op: Some(v1::op::Op::Set(v1::SetRequest::default())) };
         assert!(TXN.check(&nested(vec![set; count]), max_fields(&limits)).is_ok());

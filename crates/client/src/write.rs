@@ -58,7 +58,7 @@ impl Client {
     /// Deletes all keys with a prefix in one revision, and returns their number.
     ///
     /// # Errors
-    /// See [`Error`]. Nothing is deleted if the prefix is empty or has more than 100,000 keys.
+    /// See [`Error`]. Nothing is deleted if the prefix is empty.
     pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<u64, Error> {
         let request = v1::DeleteRangeRequest { prefix_bytes: owned(prefix), ..Default::default() };
         Ok(self.raw.delete_range(request).await?.deleted)

@@ -49,7 +49,6 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("enable-lease-checkpoint", "false"),
     ("distributed-tracing-address", "localhost:4317"),
     // etcd has no such limits.
-    ("large-transactions", "true"),
     ("max-watches", "1000000"),
     ("max-leases", "1000000"),
 ];

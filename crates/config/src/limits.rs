@@ -21,7 +21,6 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
         max_value_bytes: bytes("max-value-bytes", 1, LARGEST_VALUE_BYTES)?,
         max_request_bytes: bytes("max-request-bytes", 1, 512 * MIB)?,
         max_txn_ops: layers.number("max-txn-ops", 1, u32::MAX.into())?,
-        allows_large_txns: layers.is_on("large-transactions")?,
         max_pending_requests: bytes("max-pending-requests", 1, 1 << 20)?,
         max_pending_bytes: bytes("max-pending-bytes", KIB, 64 * GIB)?,
         request_timeout_ms: layers

@@ -416,12 +416,7 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("128"),
         help: "Maximum number of comparisons in a transaction, and of operations in each of its branches",
     },
-    switch(
-        LIMITS,
-        "large-transactions",
-        Some("false"),
-        "As in etcd, let a transaction or range deletion touch any number of keys, and a lease have any number. All other writes wait for such a write",
-    ),
+    switch(LIMITS, "large-transactions", None, "Has no effect. It is accepted for configurations of 0.4"),
     Setting {
         group: LIMITS,
         name: "max-pending-requests",

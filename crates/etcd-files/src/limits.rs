@@ -1,9 +1,7 @@
 //! Finds what etcd allows and Lograft does not. Nothing is dropped: what a node can hold is imported with a warning,
 //! and anything else fails the import.
 
-use std::collections::BTreeMap;
-
-use lograft_kv::{Import, Key, MAX_LEASE_KEYS, VersionedValue};
+use lograft_kv::{Import, Key, VersionedValue};
 use lograft_node::Limits;
 use lograft_node::config::limits::{LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES};
 use lograft_types::{LeaseId, quote};
@@ -51,8 +49,6 @@ pub(super) fn check(state: &Import, limits: &Limits) -> Result<Vec<String>, Etcd
         }),
         long_leases(state, limits.max_lease_ttl_ms)
             .map(|found| format!("{found}; raise --max-lease-ttl, or no more such leases can be granted")),
-        full_leases(state, limits)
-            .map(|found| format!("{found}; set --large-transactions, or no more keys can be attached")),
         (leases > max_leases)
             .then(|| format!("there are {leases} leases; raise --max-leases, or no lease can be granted")),
     ];
@@ -75,19 +71,6 @@ fn long_leases(state: &Import, max_ttl_ms: u64) -> Option<String> {
     let found = state.leases.iter().filter(|(_, lease)| lease.ttl_ms > max_ttl_ms);
     let found = found.map(|(id, lease)| format!("{id} ({} ms)", lease.ttl_ms));
     describe(&format!("leases with a TTL above {max_ttl_ms} ms"), found)
-}
-
-fn full_leases(state: &Import, limits: &Limits) -> Option<String> {
-    if limits.allows_large_txns {
-        return None;
-    }
-    let mut attached: BTreeMap<LeaseId, usize> = BTreeMap::new();
-    for (_, stored) in state.pairs.iter().filter(|(_, stored)| stored.lease() != LeaseId::NONE) {
-        *attached.entry(stored.lease()).or_default() += 1;
-    }
-    let found = attached.into_iter().filter(|(_, keys)| *keys > MAX_LEASE_KEYS);
-    let found = found.map(|(id, keys)| format!("{id} ({keys} keys)"));
-    describe(&format!("leases with more than {MAX_LEASE_KEYS} keys"), found)
 }
 
 /// Consumes `found`, lists its first items and counts the rest; `None` if it is empty.

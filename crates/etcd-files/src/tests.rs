@@ -276,14 +276,14 @@ fn exceeding_a_fixed_limit_fails_unless_the_key_was_deleted() {
 }
 
 #[test]
-fn a_lease_with_too_many_keys_is_imported_with_a_warning() {
+fn a_lease_may_have_any_number_of_keys() {
     let attach = |revision: i64| version(revision, &revision.to_string(), |pair| pair.lease = 7);
     let keys: Vec<_> = (2..).take(MAX_LEASE_KEYS + 1).map(attach).collect();
     let [left, right] = [&keys[..50_000], &keys[50_000..]].map(leaf);
     let root = branch(&[4, 4 + left.len().div_ceil(PAGE) as u64]);
     let (store, facts) = imported(&file(&[(7, 5)], &[root, left, right])).unwrap();
     assert_eq!(store.count_attached(LeaseId::new(7)), MAX_LEASE_KEYS + 1);
-    assert!(facts.warnings.iter().any(|warning| warning.contains("7 (100001 keys)")), "{facts:?}");
+    assert!(!facts.warnings.iter().any(|warning| warning.contains("100001")), "{facts:?}");
 }
 
 #[test]

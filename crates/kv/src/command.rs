@@ -157,6 +157,28 @@ impl Command {
         }
     }
 
+    /// The transaction, if the command is one or wraps one.
+    pub fn txn_mut(&mut self) -> Option<&mut Txn> {
+        if let Self::Authenticated(_, command) | Self::Idempotent(_, command) = self {
+            return command.txn_mut();
+        }
+        if let Self::Txn(txn) = self { Some(txn) } else { None }
+    }
+
+    /// Returns the command as it must be proposed at `feature_level`, where a member may run the previous release.
+    #[must_use]
+    pub fn for_level(mut self, feature_level: u32) -> Self {
+        let has_request_id = matches!(self.split_user().1, Self::Idempotent(..));
+        if has_request_id
+            && !Feature::LargeTxnWithRequestId.is_enabled_at(feature_level)
+            && let Some(txn) = self.txn_mut()
+        {
+            // That release would take a retry with another limit, or without one, for a different request.
+            txn.large_result_bytes = None;
+        }
+        self
+    }
+
     /// The feature that the cluster needs for this command; `None` if every level has it.
     pub fn feature(&self) -> Option<Feature> {
         match self {

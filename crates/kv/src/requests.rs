@@ -48,10 +48,11 @@ impl RequestId {
         user.map_or(Cow::Borrowed(&*self.id), |user| Cow::Owned(format!("{user}\0{}", self.id)))
     }
 
-    /// Returns the XXH3-64 of the request. The issued revision and the user are excluded, because they may differ
-    /// between retries; a retry needs the same permissions anyway.
-    pub(crate) fn digest(&self, user_ref: Option<&UserRef>, Parts { json, raw, .. }: &Parts<'_>) -> u64 {
-        let end = request_id_suffix(self.issued, user_ref);
+    /// Returns the XXH3-64 of the request. The issued revision, the user and the limit of the result are excluded,
+    /// because they may differ between retries; a retry needs the same permissions anyway.
+    pub(crate) fn digest(&self, user_ref: Option<&UserRef>, command: &Command, payload: &Parts<'_>) -> u64 {
+        let Parts { json, raw, .. } = payload;
+        let end = request_id_suffix(self.issued, user_ref, command);
         let digest = XxHash3_64::oneshot(json.strip_suffix(end.as_bytes()).unwrap_or(json));
         if raw.is_empty() { digest } else { XxHash3_64::oneshot_with_seed(digest, raw) }
     }

@@ -12,8 +12,8 @@
 //! | refusals | requests beyond a rate limit, while their refusal is delayed | a call is refused at once |
 //!
 //! Requests wait for response memory while they hold request memory, so a single pool for both could deadlock. Streams
-//! may stay open indefinitely and must not starve unary calls, so streams have their own three pools. One more pool
-//! bounds concurrent work instead of memory.
+//! may stay open indefinitely and must not starve unary calls, so streams have their own three pools. Two more pools
+//! bound concurrent work instead of memory.
 //!
 //! All memory pools also draw on the node's [free memory](lograft_admission::free_memory).
 //!
@@ -37,7 +37,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use lograft_admission::free_memory::{FreeMemory, LASTING_FLOOR_BYTES, Tenure};
 use lograft_admission::tenants::{Pool, PoolPermit, Shortfall, Tenant};
-use lograft_kv::MAX_TOUCHED_KEYS;
 use lograft_node::RequestError;
 use lograft_node::config::limits::{KIB, Limits, MIB};
 use lograft_node::space::buffer_sizes::BufferSizes;
@@ -100,9 +99,13 @@ const ANONYMOUS_POOL_BYTES: usize = 16 * MIB;
 /// The memory that the delayed refusals of one user or client address may hold. 16 MiB is enough for 2,048.
 const REFUSAL_POOL_BYTES: usize = 16 * MIB;
 
-/// How many keys the pending writes of one user or client address may touch: enough for two maximum-size transactions.
-/// Every node applies transactions serially, so large ones delay all other writes.
-const WORK_POOL_KEYS: usize = 2 * MAX_TOUCHED_KEYS;
+/// How many range reads of one user or client address run at once. Each builds a page of up to 100 KiB before it
+/// reserves memory for its response.
+const MAX_RANGE_READS: usize = 128;
+
+/// How many keep-alives of one user or client address are in flight. Processing that many takes tens of milliseconds,
+/// which bounds how long one user can delay the lease renewals of other users.
+const MAX_KEEP_ALIVES: usize = 512;
 
 /// Admission control for one port: its memory pools and its limit on concurrent work. See the [module](self).
 #[derive(Debug)]
@@ -111,7 +114,8 @@ pub struct Admission {
     streams: Pools,
     pipelines: Arc<Pool>,
     refusals: Arc<Pool>,
-    work: Arc<Pool>,
+    range_reads: Arc<Pool>,
+    keep_alives: Arc<Pool>,
     /// The request memory that one user or client address may hold.
     request_pool_bytes: usize,
     /// The request memory that the streams of one user or client address may hold.
@@ -204,8 +208,6 @@ struct Held {
 /// backlog in one class cannot stall the others.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Work {
-    /// A write that touches this many keys.
-    Write(usize),
     /// A read of a range.
     Read,
     /// The renewal of a lease.
@@ -222,7 +224,7 @@ impl Admission {
             + MAX_HEAD_BYTES
             + HEADROOM_BYTES;
         let largest_response_bytes = limits.largest_response_bytes();
-        let response_pool_bytes = limits.max_pending_bytes.max(largest_response_bytes);
+        let response_pool_bytes = limits.max_pending_bytes.max(buffer_sizes.large_result_bytes);
         let stream_pool_bytes =
             STREAM_POOL_BYTES * limits.max_watches.div_ceil(Limits::default().max_watches);
 
@@ -241,7 +243,8 @@ impl Admission {
             // Flow control needs this floor to pause one pipeline.
             pipelines: memory.pool(Tenure::Brief, PIPELINE_POOL_BYTES, 2 * MAX_UNREAD_INPUT_BYTES),
             refusals: memory.pool(Tenure::Brief, REFUSAL_POOL_BYTES, MIB),
-            work: Pool::new(WORK_POOL_KEYS),
+            range_reads: Pool::new(MAX_RANGE_READS),
+            keep_alives: Pool::new(MAX_KEEP_ALIVES),
             request_pool_bytes,
             stream_pool_bytes,
             memory: Arc::clone(memory),
@@ -588,17 +591,14 @@ impl Reservation {
 
     /// Waits until the user's concurrency limit for this kind of work allows it to start.
     pub(crate) async fn reserve_work(&self, work: Work, deadline: Instant) -> Result<PoolPermit, Error> {
-        let (lane, keys, what, limit) = match work {
-            Work::Write(keys) => (0, keys, "the per-user quota of keys in pending writes", WORK_POOL_KEYS),
-            // Limit concurrent range reads, because each one builds a page of up to 100 KiB before it reserves memory
-            // for its response.
-            Work::Read => (1, WORK_POOL_KEYS / 128, "the quota of concurrent range reads", 128),
-            // Each user may have 512 keep-alives in flight. Processing that many takes tens of milliseconds, which
-            // bounds how long one user can delay the lease renewals of other users.
-            Work::KeepAlive => (2, WORK_POOL_KEYS / 512, "the quota of concurrent keep-alives per user", 512),
+        let admission = &self.0.connection.admission;
+        let (pool, what, limit) = match work {
+            Work::Read => (&admission.range_reads, "the quota of concurrent range reads", MAX_RANGE_READS),
+            Work::KeepAlive => {
+                (&admission.keep_alives, "the quota of concurrent keep-alives per user", MAX_KEEP_ALIVES)
+            }
         };
-        let pooled = self.0.connection.admission.work.wait(self.tenant().lane(lane), keys, deadline).await;
-        pooled.ok_or_else(|| Error::overloaded(what, limit))
+        pool.wait(self.tenant(), 1, deadline).await.ok_or_else(|| Error::overloaded(what, limit))
     }
 
     fn held(&self) -> MutexGuard<'_, Held> {

@@ -1,9 +1,7 @@
 //! The error of a request: a stable [`Reason`], the outcome of a write, and a human-readable message.
 
 use lograft_admission::refusals::Refused;
-use lograft_kv::{
-    MAX_ACCESS_BYTES, MAX_LEASE_KEYS, MAX_RATE_LIMITS, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Refusal,
-};
+use lograft_kv::{MAX_ACCESS_BYTES, MAX_LEASE_KEYS, MAX_RATE_LIMITS, Refusal};
 use lograft_node::RequestError;
 use lograft_telemetry::metrics::Metrics;
 use lograft_types::{ClusterId, LeaseId, Reason, Revision, quote};
@@ -235,11 +233,7 @@ impl From<&Refusal> for Error {
         let error = match refusal {
             Refusal::TooLarge => Self::new(
                 Reason::TxnTooLarge,
-                format!(
-                    "the transaction would compare, delete or search more than {MAX_TOUCHED_KEYS} keys, or return \
-                     more than {MAX_RETURNED_BYTES} bytes: process fewer keys at a time. To delete a large range, \
-                     repeat DeleteRange with a limit of {MAX_TOUCHED_KEYS} until no keys remain"
-                ),
+                "the transaction could return too much, or would scan too many keys: process fewer keys at a time",
             ),
             Refusal::NoLease(lease) => Self::lease_expired(*lease),
             Refusal::LeaseExists(lease) => Self::new(

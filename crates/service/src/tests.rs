@@ -81,7 +81,7 @@ impl Fixture {
 
     /// Enables auth. The users root and ann may write all keys.
     async fn with_auth() -> Self {
-        let limits = Limits { allows_large_txns: true, request_timeout_ms: LONG_MS, ..Limits::default() };
+        let limits = Limits { request_timeout_ms: LONG_MS, ..Limits::default() };
         let fixture = Self::with_limits(&limits).await;
         let keys = vec![KeyPermission::for_prefix("", true, true)];
         let mut changes = Vec::new();
@@ -202,36 +202,6 @@ async fn a_failed_write_keeps_its_permits_only_if_it_may_be_in_flight() {
     fixture.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
     fixture.swap(0).await.unwrap_err();
     assert_ne!(fixture.admission.reserved_bytes(), 0);
-}
-
-#[tokio::test]
-async fn deleting_an_empty_range_still_reserves_work_quota() {
-    let fixture = Fixture::new(LONG_MS).await;
-    for _ in 0..100 {
-        fixture.delete_all().await.expect("a finished write holds no permit");
-    }
-    for _ in 0..64 {
-        assert!(fixture.abandon(fixture.delete_all()).await);
-    }
-    assert!(!fixture.abandon(fixture.delete_all()).await);
-}
-
-#[tokio::test]
-async fn revoking_the_lease_of_another_user_needs_no_work_permit() {
-    let fixture = Fixture::with_auth().await;
-    let lease = LeaseId::new(7);
-    let service = &fixture.service;
-    let root = fixture.context("root").await;
-    service.grant(&root, Some(lease), 1000, String::new()).await.unwrap();
-    service
-        .set(&root, "k".into(), Some("v".into()), Attachment::To(lease), WriteOptions::default())
-        .await
-        .unwrap();
-    for (user, reason) in [("unknown", Reason::Unauthenticated), ("ann", Reason::PermissionDenied)] {
-        let context = fixture.context(user).await;
-        let _all = (exhaust(&context, Work::Write(1000)).await, exhaust(&context, Work::Write(1)).await);
-        assert_eq!(service.revoke(&context, lease).await.unwrap_err().reason, reason);
-    }
 }
 
 #[tokio::test]
@@ -580,16 +550,13 @@ async fn an_undo_reports_beforehand_whether_it_can_be_undone() {
 
 #[tokio::test]
 async fn a_large_write_waits_for_memory_before_it_is_applied() {
-    let limits = Limits { allows_large_txns: true, request_timeout_ms: LONG_MS, ..Limits::default() };
-    let fixture = Fixture::with_limits(&limits).await;
+    let fixture = Fixture::new(LONG_MS).await;
+    fixture.swap(1 << 20).await.unwrap();
     fixture.script.hold_writes();
     let write = || async {
-        let success = vec![Op::DeleteRange { range: KeyRange::default(), prev_kv: true }];
-        let command = Command::Txn(Txn {
-            success,
-            large_result_bytes: Some(fixture.admission.buffer_sizes().large_result_bytes),
-            ..Txn::default()
-        });
+        let mut success = vec![Op::Get { key: "k".into() }; 30];
+        success.push(Op::Delete { key: "k".into(), prev_kv: false });
+        let command = Command::Txn(Txn { success, ..Txn::default() });
         fixture.service.write(&fixture.context("").await, command).await.map(drop)
     };
     for _ in 0..2 {
@@ -599,16 +566,26 @@ async fn a_large_write_waits_for_memory_before_it_is_applied() {
 }
 
 #[tokio::test]
-async fn a_write_that_is_authorized_again_may_become_large() {
+async fn a_large_transaction_is_proposed_once() {
+    let fixture = Fixture::new(LONG_MS).await;
+    let value = Some(vec![0; 1 << 20].into());
+    let mut success = vec![Op::Set { key: "k".into(), value, lease: Attachment::None, prev_kv: false }];
+    success.resize(5, Op::Get { key: "k".into() });
+    let txn = Txn { success, ..Txn::default() };
+    let context = fixture.context("").await;
+    let reply = fixture.service.txn(&context, txn, None, Consistency::Linearizable).await.unwrap();
+    assert!(reply.value.size_bytes() > 4 << 20 && fixture.admission.reserved_bytes() > 4 << 20);
+    assert_eq!(fixture.writes(), 1);
+}
+
+#[tokio::test]
+async fn a_write_is_authorized_again_if_its_permission_changes_meanwhile() {
     let fixture = Fixture::with_auth().await;
     let apply =
         |command| fixture.service.handle().request(ClientRequest::Write(command), RequestOptions::default());
     let set_roles = |roles| apply(Command::Access(AccessChange::SetUser { name: "ann".to_owned(), roles }));
-    let value = Some(vec![0; 1 << 20].into());
-    let mut success = vec![Op::Set { key: "k".into(), value, lease: Attachment::None, prev_kv: false }];
-    success.resize(5, Op::Get { key: "k".into() });
     let context = fixture.context("ann").await;
-    let write = fixture.service.write(&context, Command::Txn(Txn { success, ..Txn::default() }));
+    let write = fixture.service.write(&context, Command::Delete { key: "k".into(), if_mod_revision: None });
     let mut write = Box::pin(write.map(|result| result.map(drop)));
 
     // The user lacks the permission only while the first attempt is applied.
@@ -622,12 +599,7 @@ async fn a_write_that_is_authorized_again_may_become_large() {
 
 #[tokio::test]
 async fn a_large_result_is_charged_whole_or_its_write_is_not_applied() {
-    let limits = Limits {
-        allows_large_txns: true,
-        max_pending_bytes: 24 << 20,
-        request_timeout_ms: LONG_MS,
-        ..Limits::default()
-    };
+    let limits = Limits { max_pending_bytes: 24 << 20, request_timeout_ms: LONG_MS, ..Limits::default() };
     let fixture = Fixture::with_limits(&limits).await;
     fixture.swap(1 << 20).await.unwrap();
     let context = fixture.context("").await;

@@ -9,7 +9,10 @@ use lograft_types::{LeaseId, MAX_PRIORITY, MemberChange, Reason, check_name, che
 
 use crate::{Error, MAX_QUOTED_BYTES, quote};
 
-/// A log entry has space for the default number of operations. Each further one counts as this many bytes of values.
+/// A log entry and the fixed memory of a request have space for this many operations.
+const FREE_OPERATIONS: usize = 512;
+
+/// Each further operation counts as this many bytes of values.
 const OPERATION_BYTES: usize = 384;
 
 /// The memory that an operation takes besides its keys and values: the copies of the command, its encoding and its
@@ -185,7 +188,7 @@ pub(crate) fn selection(selection: &mut Selection, max_bytes: usize, limits: &Li
 }
 
 /// Checks a transaction, and divides the byte limit of one page among its List operations. Returns the memory to
-/// reserve for it, in bytes, if it has more than the default number of operations, and 0 otherwise.
+/// reserve for it, in bytes, if it has more than [`FREE_OPERATIONS`], and 0 otherwise.
 pub(crate) fn txn(txn: &mut Txn, limits: &Limits) -> Result<usize, Error> {
     let mut operations = 0;
     let mut lists = 0;
@@ -204,7 +207,7 @@ pub(crate) fn txn(txn: &mut Txn, limits: &Limits) -> Result<usize, Error> {
         Error::rejected(Reason::DuplicateKey, message)
     })?;
     // Followers reject a larger log entry, even if `--max-request-bytes` allows the request.
-    let further_operations = operations.saturating_sub(Limits::default().max_total_txn_ops());
+    let further_operations = operations.saturating_sub(FREE_OPERATIONS);
     match txn.size_bytes() + further_operations * OPERATION_BYTES {
         ..=LARGEST_VALUE_BYTES if further_operations == 0 => Ok(0),
         ..=LARGEST_VALUE_BYTES => Ok(2 * txn.size_bytes() + operations * OPERATION_MEMORY_BYTES),

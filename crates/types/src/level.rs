@@ -79,13 +79,15 @@ pub enum Feature {
     HistoryLeavesHalf,
     /// A Set can give its key a TTL.
     KeyTtl,
+    /// A transaction with a request id has the same limits as any other.
+    LargeTxnWithRequestId,
 }
 
 impl Feature {
     /// The level that enables the feature.
     pub const fn level(self) -> u32 {
         match self {
-            Self::HistoryLeavesHalf | Self::KeyTtl => 4,
+            Self::HistoryLeavesHalf | Self::KeyTtl | Self::LargeTxnWithRequestId => 4,
         }
     }
 

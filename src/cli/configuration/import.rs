@@ -39,7 +39,7 @@ pub use file::ImportFormat;
 use file::{Contents, Invalid};
 use plan::{Action, Plan, count};
 
-/// A transaction can compare two prefixes of this size.
+/// A transaction can compare two prefixes of this size, on any version of the cluster.
 const MAX_GUARDED_KEYS: usize = lograft_kv::MAX_TOUCHED_KEYS / 4;
 
 pub const IMPORT_NOTES: &str = "\

@@ -20,8 +20,8 @@ use tonic::{Request, Status, Streaming};
 
 use super::{Error, pipeline, v1};
 
-/// The largest response: a server may allow values far above the default limit of gRPC clients.
-const MAX_ANSWER_BYTES: usize = 64 << 20;
+/// The largest response. A server may let a transaction return 128 MiB, far above the default limit of gRPC clients.
+const MAX_ANSWER_BYTES: usize = 129 << 20;
 
 /// The initial size of a call's encode and decode buffers, which grow as needed. tonic's default is 8 KiB.
 const BUFFER_BYTES: usize = 512;

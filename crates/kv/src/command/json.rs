@@ -50,6 +50,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::AccessChange;
 use crate::base64_bytes::BASE64;
+use crate::command::txn::Txn;
 use crate::command::{Command, CommandError, RequestId, UserRef};
 use crate::leases::types::{Checkpoint, Label};
 use crate::store::cluster_state::{Publication, StoredLevel};
@@ -119,6 +120,9 @@ impl Command {
         let spare_bytes = syntax_bytes + size_bytes / raw::MAX_RUN_BYTES;
         let mut json = Vec::with_capacity(size_bytes + spare_bytes);
         self.append_fields(&mut json, &mut raw);
+        if let Self::Txn(txn) = self.inner() {
+            append_optional("large", txn.large_result_bytes, &mut json);
+        }
         json.push(b'}');
         raw.append_to(&mut json);
         // Memory limits count only the length of an entry.
@@ -261,15 +265,23 @@ fn with_user(command: Command, user_ref: Option<UserRef>) -> Result<Command, Com
 }
 
 /// Returns the JSON that follows `request_id`: the fields that may differ between retries, and the closing brace.
-pub(crate) fn request_id_suffix(issued: Option<Revision>, user_ref: Option<&UserRef>) -> Cow<'static, str> {
-    if issued.is_none() && user_ref.is_none() {
-        return Cow::Borrowed("}");
+pub(crate) fn request_id_suffix(
+    issued: Option<Revision>,
+    user_ref: Option<&UserRef>,
+    command: &Command,
+) -> Cow<'static, str> {
+    let mut suffix = Cow::Borrowed("");
+    if let Some(issued) = issued {
+        suffix += Cow::from(format!(",\"issued_revision\":{issued}"));
     }
-    let issued = issued.map_or_else(String::new, |issued| format!(",\"issued_revision\":{issued}"));
-    let user =
-        user_ref.map(|user_ref| serde_json::to_string(user_ref).expect("a user should serialize to JSON"));
-    let user = user.map_or_else(String::new, |user| format!(",\"user\":{user}"));
-    format!("{issued}{user}}}").into()
+    if let Some(user_ref) = user_ref {
+        let user = serde_json::to_string(user_ref).expect("a user should serialize to JSON");
+        suffix += Cow::from(format!(",\"user\":{user}"));
+    }
+    if let Command::Txn(Txn { large_result_bytes: Some(bytes), .. }) = command {
+        suffix += Cow::from(format!(",\"large\":{bytes}"));
+    }
+    suffix + "}"
 }
 
 /// Wraps the command in `Command::Idempotent` if there is a request id.

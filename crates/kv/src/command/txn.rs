@@ -47,8 +47,7 @@ pub struct Txn {
     /// The operations to run if any comparison fails.
     pub failure: Vec<Op>,
     /// Makes the transaction [large](Self::is_large), and refuses it if it could return more bytes than this, counting
-    /// [`LARGE_PAIR_BYTES`] more for each pair. It is the memory that the client's node has reserved. Only the
-    /// outermost transaction may set it.
+    /// [`LARGE_PAIR_BYTES`] more for each pair. Only the outermost transaction may set it.
     pub large_result_bytes: Option<usize>,
 }
 
@@ -190,6 +189,10 @@ impl Op {
 impl Txn {
     /// Whether the transaction is exempt from [`MAX_TOUCHED_KEYS`], [`MAX_RETURNED_BYTES`] and
     /// [`MAX_LEASE_KEYS`](crate::MAX_LEASE_KEYS). It may scan the whole store a few times instead.
+    ///
+    /// Every transaction of a client is large. Others come from release 0.4, or from [`Command::for_level`].
+    ///
+    /// [`Command::for_level`]: crate::Command::for_level
     pub const fn is_large(&self) -> bool {
         self.large_result_bytes.is_some()
     }
@@ -241,32 +244,6 @@ impl Txn {
                 Op::Txn(txn) => txn.names_its_keys(),
                 Op::Set { .. } | Op::Delete { .. } | Op::Get { .. } => true,
             })
-    }
-
-    /// Returns an upper bound on the response size, if no key or value exceeds `longest` bytes.
-    pub fn max_returned_bytes(&self, longest: usize) -> usize {
-        if let Some(bytes) = self.large_result_bytes {
-            return bytes;
-        }
-        let (pairs, lists) = self.asked_bytes(longest);
-        pairs.min(MAX_RETURNED_BYTES.max(longest)) + lists.min(MAX_RETURNED_BYTES + longest)
-    }
-
-    /// Returns upper bounds on the bytes returned as pairs and by Lists.
-    fn asked_bytes(&self, longest: usize) -> (usize, usize) {
-        let asked = self.operations().map(|operation| match operation {
-            Op::Set { prev_kv: true, .. } | Op::Delete { prev_kv: true, .. } | Op::Get { .. } => (longest, 0),
-            Op::DeleteRange { prev_kv: true, .. } => (MAX_RETURNED_BYTES.max(longest), 0),
-            Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } => (0, 0),
-            Op::List(selection) if selection.is_complete => (MAX_RETURNED_BYTES.max(longest), 0),
-            Op::List(selection) if selection.keys_only || selection.count_only => {
-                (0, selection.range.key().map_or(selection.max_bytes, |key| key.len()))
-            }
-            // A page has at least one pair.
-            Op::List(selection) => (0, selection.max_bytes.max(longest)),
-            Op::Txn(txn) => txn.asked_bytes(longest),
-        });
-        asked.fold((0, 0), |(pairs, lists), (more, more_lists)| (pairs + more, lists + more_lists))
     }
 
     /// Returns the total size of the transaction's keys and values, in bytes.

@@ -229,8 +229,11 @@ fn a_request_has_the_same_digest_in_every_version() {
     // The first attempt and the retry may reach members that run different versions.
     let spelled = br#"{"command":"SET","key":"k","value":"1","request_id":"a""#;
     assert_eq!(
-        named("a")
-            .digest(None, &crate::command::json::Parts::new(&with_request_id("a", set("k", "1")).encode())),
+        named("a").digest(
+            None,
+            &set("k", "1"),
+            &crate::command::json::Parts::new(&with_request_id("a", set("k", "1")).encode())
+        ),
         XxHash3_64::oneshot(spelled)
     );
 }

@@ -143,13 +143,10 @@ impl Store {
             return Outcome { revision: self.revision, effect: Effect::Refused(refusal) };
         }
         match request_id {
-            Some(request_id) => self.execute_idempotent(
-                index,
-                user,
-                &request_id,
-                command,
-                request_id.digest(user_ref, &payload),
-            ),
+            Some(request_id) => {
+                let digest = request_id.digest(user_ref, &command, &payload);
+                self.execute_idempotent(index, user, &request_id, command, digest)
+            }
             None => self.execute(index, user, command),
         }
     }

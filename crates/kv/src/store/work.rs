@@ -8,7 +8,7 @@ use lograft_types::Revision;
 use super::Store;
 use crate::command::Command;
 use crate::command::selection::{KeyRange, Selection, Sort};
-use crate::command::txn::{Compare, CompareTarget, MAX_TOUCHED_KEYS, Op, Txn};
+use crate::command::txn::{CompareTarget, Op, Txn};
 use crate::map::ordered_map::Usage;
 
 /// Comparing this many bytes of a value costs as much as scanning one key.
@@ -19,11 +19,6 @@ pub(super) const HASHED_BYTES: usize = 1024;
 
 /// Copying, encoding and hashing this many bytes of the auth state costs as much as scanning one key.
 const AUTH_BYTES: usize = 16;
-
-/// The cost of keeping or returning a large value, in scanned keys.
-///
-/// 1024: for 1 MiB.
-const LONG_VALUE_WORK: usize = 1024;
 
 /// The cost of finding a key's past state in the history, in scanned keys.
 const REWIND_WORK: usize = 3;
@@ -36,27 +31,6 @@ const LARGE_SCANS: u64 = 8;
 /// What a large transaction may cost in addition, so that it can scan a small store many times. Must never change.
 const LARGE_BASE_WORK: u64 = 1_000_000;
 
-impl Txn {
-    /// Returns an upper bound on the transaction's cost, in keys, without consulting the store.
-    pub fn max_work(&self) -> usize {
-        let compared = |compare: &Compare| match compare.keys {
-            CompareTarget::Key(_) => 1,
-            CompareTarget::Range(_) => MAX_TOUCHED_KEYS,
-        };
-        let done = |operation: &Op| match operation {
-            Op::DeleteRange { .. } => MAX_TOUCHED_KEYS,
-            Op::List(selection) if selection.is_search() => MAX_TOUCHED_KEYS,
-            Op::List(selection) => selection.limit as usize,
-            // Assume the largest possible value.
-            Op::Set { value: None, .. } | Op::Get { .. } => LONG_VALUE_WORK,
-            Op::Set { prev_kv: true, .. } | Op::Delete { prev_kv: true, .. } => LONG_VALUE_WORK,
-            Op::Set { .. } | Op::Delete { .. } => 1,
-            Op::Txn(txn) => txn.max_work(),
-        };
-        self.compare.iter().map(compared).sum::<usize>() + self.operations().map(done).sum::<usize>()
-    }
-}
-
 impl Store {
     /// Whether a command changes, compares or compacts more than `keys` keys.
     pub fn is_long(&self, command: &Command, keys: usize) -> bool {
@@ -64,7 +38,7 @@ impl Store {
     }
 
     /// Returns the cost of any change of the auth state, in keys. Even a login hashes all roles and users again.
-    pub const fn auth_change_work(&self) -> usize {
+    pub(super) const fn auth_change_work(&self) -> usize {
         self.auth.size_bytes() as usize / AUTH_BYTES
     }
 
@@ -131,7 +105,7 @@ impl Store {
 
     /// Returns how many keys a transaction may touch; counting may stop at `max_keys`. Counts both branches, because
     /// evaluating the comparisons may be the most expensive part.
-    pub fn count_txn_keys(&self, txn: &Txn, max_keys: usize) -> usize {
+    fn count_txn_keys(&self, txn: &Txn, max_keys: usize) -> usize {
         let count = |range: &KeyRange, max_keys: usize| self.count_in(range).min(max_keys);
         let mut touched = 0;
         for compare in &txn.compare {

@@ -20,8 +20,6 @@ pub struct Limits {
     /// The most comparisons of a transaction, and the most operations in each of its branches. As in etcd, a nested
     /// transaction gets this limit minus the longest list of each transaction around it.
     pub max_txn_ops: usize,
-    /// Whether transactions may be [large](lograft_kv::Txn::is_large), and have more nested operations.
-    pub allows_large_txns: bool,
     /// How many client requests may wait for a response at a time.
     pub max_pending_requests: usize,
     /// The most bytes of keys and values in all pending client requests together.
@@ -54,11 +52,10 @@ impl Limits {
 
     /// The most comparisons and operations in a transaction, including nested ones. It bounds the time to validate,
     /// authorize and apply one.
-    pub const fn max_total_txn_ops(&self) -> usize {
+    pub fn max_total_txn_ops(&self) -> usize {
         /// Enough for 128 nested transactions of 127 operations.
-        const LARGE_TXN_OPS: usize = 16_384;
-        let operations = 4 * self.max_txn_ops;
-        if self.allows_large_txns && operations < LARGE_TXN_OPS { LARGE_TXN_OPS } else { operations }
+        const MIN_TOTAL_OPS: usize = 16_384;
+        (4 * self.max_txn_ops).max(MIN_TOTAL_OPS)
     }
 }
 
@@ -69,7 +66,6 @@ impl Default for Limits {
             max_value_bytes: MIB + MIB / 2,
             max_request_bytes: 2 * MIB,
             max_txn_ops: 128,
-            allows_large_txns: false,
             max_pending_requests: 4096,
             max_pending_bytes: 64 * MIB,
             request_timeout_ms: 5000,

@@ -49,7 +49,8 @@ impl Node {
                     effects.client_responses.push((token, Err(error)));
                     return;
                 }
-                Operation::Write { payload: command.encode(), origin }
+                let payload = command.for_level(self.store().feature_level()).encode();
+                Operation::Write { payload, origin }
             }
             ClientRequest::Lease { lease, keeps_alive } => Operation::Lease { lease, keeps_alive, origin },
             ClientRequest::HandOver { to } => Operation::HandOver { to, origin },

@@ -2,10 +2,10 @@
 //!
 //! They do not limit the load of clients, which draws on the free memory that the actor measures.
 
-use lograft_kv::MAX_LARGE_RETURNED_BYTES;
+use lograft_kv::{LARGE_PAIR_BYTES, MAX_LARGE_RETURNED_BYTES};
 use lograft_raft::{DEFAULT_MAX_APPEND_BYTES, DEFAULT_MAX_INFLIGHT_BYTES};
 
-use crate::config::limits::{KIB, Limits, MIB};
+use crate::config::limits::{KIB, Limits, MAX_LIST_KEYS, MIB};
 use crate::space::budget::{Budget, MIN_MEMORY_LIMIT_BYTES};
 
 /// From this memory limit on, all buffers have their full size.
@@ -16,7 +16,7 @@ const FULL_SIZE_LIMIT_BYTES: u64 = 4 << 30;
 pub struct BufferSizes {
     /// What the memory limit allows for one result.
     pub result_bytes: usize,
-    /// The most that a large transaction may return, within all limits.
+    /// The most that a transaction may return, within all limits.
     pub large_result_bytes: usize,
     /// The keys of one sorted range.
     pub sort_bytes: usize,
@@ -66,8 +66,8 @@ impl BufferSizes {
         // A large result is reserved at once, so it must fit into a user's response memory. Half of that leaves space
         // for the user's other requests.
         let share_bytes = (limits.max_pending_bytes / 2).min(result_bytes);
-        let large_result_bytes =
-            share_bytes.max(limits.largest_response_bytes()).min(MAX_LARGE_RETURNED_BYTES);
+        let page_bytes = limits.largest_response_bytes() + MAX_LIST_KEYS as usize * LARGE_PAIR_BYTES;
+        let large_result_bytes = share_bytes.max(page_bytes).min(MAX_LARGE_RETURNED_BYTES);
 
         Self {
             result_bytes,

@@ -334,7 +334,7 @@ impl Service {
 }
 
 /// Whether the lease exists and the caller is allowed to see it.
-pub(crate) fn is_visible(context: &RequestContext, store: &Store, lease: LeaseId) -> bool {
+fn is_visible(context: &RequestContext, store: &Store, lease: LeaseId) -> bool {
     Permission::Authenticated
         .check(context, store.enabled_access())
         .is_ok_and(|user| store.lease_for(user, lease).is_some())

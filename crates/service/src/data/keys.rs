@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use lograft_kv::{
-    Attachment, Command, Compare, CompareTarget, Effect, KeyRange, KeyValue, MAX_RETURNED_BYTES, Op,
-    OpEffect, Operand, Ordering, Page, RequestId, Selection, StoredValue, Txn, TxnEffect,
+    Attachment, Command, Compare, CompareTarget, Effect, KeyRange, KeyValue, Op, OpEffect, Operand, Ordering,
+    Page, RequestId, Selection, StoredValue, Txn, TxnEffect,
 };
 use lograft_node::config::limits::MAX_LIST_BYTES;
 use lograft_node::{ClientRequest, Consistency, ResponseBody};
@@ -181,7 +181,7 @@ impl Service {
     /// Deletes a range at one revision.
     ///
     /// # Errors
-    /// Fails if the range is invalid or has too many keys, or the write is denied or not committed in time.
+    /// Fails if the range is invalid, the previous values are too large, or the write is denied or not committed in time.
     pub async fn delete_range(
         &self,
         context: &RequestContext,
@@ -252,8 +252,12 @@ impl Service {
         if let Some(lease) = txn.if_lease {
             self.deny_foreign_lease(context, &store, lease, None)?;
         }
+        self.limit_result(&mut txn);
         let cost_bytes = if txn.names_its_keys() { 0 } else { usize::MAX };
         let effect = search(context, cost_bytes, move || store.read(user.as_deref(), &txn)).await?;
+        if let Effect::Refused(refusal) = &effect {
+            return Err(self.refusal_error(refusal));
+        }
         context.reserve_response(effect_bytes(&effect)).await?;
         Ok(Reply { header, value: txn_effect(effect)? })
     }
@@ -313,8 +317,10 @@ impl Service {
         search(context, cost_bytes, move || {
             let mut size_bytes = 0;
             let is_beyond = |(position, (key, stored)): &(usize, (&[u8], &StoredValue))| {
-                size_bytes += if returns_values { key.len() + stored.value().len() } else { 0 };
-                *position >= limit as usize || *position > 0 && size_bytes > MAX_RETURNED_BYTES
+                if returns_values {
+                    size_bytes += key.len() + stored.value().len() + PAIR_OVERHEAD_BYTES;
+                }
+                *position >= limit as usize || *position > 0 && size_bytes > MAX_LIST_BYTES
             };
             store.range(&range).enumerate().find(is_beyond).map(|(_, (key, _))| Bytes::copy_from_slice(key))
         })
@@ -345,7 +351,6 @@ fn with_request_id(command: Command, request_id: Option<RequestId>) -> Result<Co
 fn txn_effect(effect: Effect) -> Result<TxnEffect, Error> {
     match effect {
         Effect::Txn(effect) => Ok(effect),
-        Effect::Refused(refusal) => Err((&refusal).into()),
         _ => Err(Error::unexpected_response()),
     }
 }

@@ -10,7 +10,6 @@
 
 pub(crate) mod counts;
 
-use std::cmp::max_by_key;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -18,7 +17,8 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_kv::{
-    Compacted, KeyRange, KeyValue, Op, OpEffect, Operand, Page, Selection, Sort, Store, Txn, TxnEffect, Usage,
+    Compacted, Compare, KeyRange, KeyValue, Op, OpEffect, Operand, Page, Selection, Sort, Store, Txn,
+    TxnEffect, Usage,
 };
 use lograft_node::Consistency;
 use lograft_node::config::limits::{KIB, LARGEST_KEY_BYTES, MIB};
@@ -46,10 +46,6 @@ const MAX_KEPT_BYTES: usize = 4 * MIB;
 
 /// A transaction fails once its sorted results hold this much memory. It can reserve that memory only at the end.
 const MAX_HELD_BYTES: usize = 64 * MIB;
-
-/// How many keys a read-only transaction may visit, not counting its most expensive range. Sorting that many takes
-/// about a second.
-const MAX_VISITED_KEYS: u64 = 1_000_000;
 
 /// The cost of visiting a key and copying a small value, as a number of bytes to process.
 const VISIT_BYTES: u64 = 256;
@@ -380,53 +376,36 @@ impl Reader {
     }
 }
 
-/// Upper bounds on the keys that a transaction visits: in total, and in its most expensive range.
-#[derive(Clone, Copy, Default)]
-struct Visits {
-    total: u64,
-    largest: u64,
-}
+/// An upper bound on the keys that a transaction visits.
+fn visited_keys(store: &Store, txn: &Txn) -> u64 {
+    let scan = |range: &KeyRange, compares_values: bool| {
+        let Usage { keys, bytes } = store.usage(range);
+        keys + if compares_values { bytes / COMPARED_BYTES } else { 0 }
+    };
+    let compare =
+        |compare: &Compare| scan(&compare.keys.range(), matches!(compare.operand, Operand::Value(_)));
+    let read = |operation: &Op| match operation {
+        Op::List(list) if list.revision.is_some_and(|revision| revision < store.revision()) => {
+            scan(&list.range, list.sort == Sort::Value) + store.tombstones_in(&list.range)
+        }
+        Op::List(list) if list.is_plain_count() => 1,
+        Op::List(list) if list.sort == Sort::Key && !list.has_bounds() => {
+            scan(&list.range, false).min(list.limit.into())
+        }
+        Op::List(list) => scan(&list.range, list.sort == Sort::Value),
+        Op::Txn(inner) => visited_keys(store, inner),
+        Op::Get { .. } | Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } => 1,
+    };
 
-impl Visits {
-    fn estimate(store: &Store, txn: &Txn) -> Self {
-        let scan = |range: &KeyRange, compares_values: bool| {
-            let Usage { keys, bytes } = store.usage(range);
-            keys + if compares_values { bytes / COMPARED_BYTES } else { 0 }
-        };
-        let compared = txn.compare.iter().map(|compare| {
-            Self::one(scan(&compare.keys.range(), matches!(compare.operand, Operand::Value(_))))
-        });
-        let read = |operation: &Op| match operation {
-            Op::List(list) if list.revision.is_some_and(|revision| revision < store.revision()) => {
-                Self::one(scan(&list.range, list.sort == Sort::Value) + store.tombstones_in(&list.range))
-            }
-            Op::List(list) if list.is_plain_count() => Self::one(1),
-            Op::List(list) if list.sort == Sort::Key && !list.has_bounds() => {
-                Self::one(scan(&list.range, false).min(list.limit.into()))
-            }
-            Op::List(list) => Self::one(scan(&list.range, list.sort == Sort::Value)),
-            Op::Txn(inner) => Self::estimate(store, inner),
-            Op::Get { .. } | Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } => Self::one(1),
-        };
-        let branch = |operations: &[Op]| operations.iter().map(read).fold(Self::default(), Self::and);
-        let longer = max_by_key(branch(&txn.success), branch(&txn.failure), |visits| visits.total);
-        compared.fold(longer, Self::and)
-    }
-
-    const fn one(keys: u64) -> Self {
-        Self { total: keys, largest: keys }
-    }
-
-    fn and(self, other: Self) -> Self {
-        Self { total: self.total + other.total, largest: self.largest.max(other.largest) }
-    }
+    let branch = |operations: &[Op]| operations.iter().map(read).sum::<u64>();
+    txn.compare.iter().map(compare).sum::<u64>() + branch(&txn.success).max(branch(&txn.failure))
 }
 
 impl Service {
     /// Executes a read-only transaction whose Lists are [complete](Selection::is_complete). No result is cut short.
     ///
     /// # Errors
-    /// Fails if the transaction is invalid or would visit too many keys, permission for any branch is denied, a
+    /// Fails if the transaction is invalid, permission for any branch is denied, a
     /// revision was compacted or does not exist yet, or no leader responds in time.
     ///
     /// # Panics
@@ -445,15 +424,7 @@ impl Service {
         self.0.traffic.txn(context, &txn);
         let (header, store) = self.0.node.view_for(context, consistency, txn.first_keys()).await?;
         self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Txn(&txn))?;
-        let Visits { total, largest } = Visits::estimate(&store, &txn);
-        if total - largest > MAX_VISITED_KEYS && !self.limits().allows_large_txns {
-            let message = format!(
-                "the transaction would visit {total} keys, the limit is {MAX_VISITED_KEYS} besides its largest range: \
-                 read fewer ranges at a time"
-            );
-            return Err(Error::new(Reason::TxnTooLarge, message));
-        }
-        let cost_bytes = usize::try_from(total * VISIT_BYTES).unwrap_or(usize::MAX);
+        let cost_bytes = usize::try_from(visited_keys(&store, &txn) * VISIT_BYTES).unwrap_or(usize::MAX);
         let alive = Arc::new(());
         let request = Arc::downgrade(&alive);
         let share_bytes = self.0.buffer_sizes.sort_bytes;

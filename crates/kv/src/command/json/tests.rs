@@ -169,6 +169,24 @@ fn a_request_id_tells_raw_values_apart() {
 }
 
 #[test]
+fn a_retry_may_have_another_result_limit_or_none() {
+    let mut store = crate::Store::new();
+    let mut send = |large_result_bytes, feature_level| {
+        let id = RequestId { id: "r".to_owned(), issued: Some(Revision::new(1)) };
+        let lease = crate::Attachment::None;
+        let success = vec![crate::Op::Set { key: "k".into(), value: Some("v".into()), lease, prev_kv: true }];
+        let txn = Command::Txn(Txn { success, large_result_bytes, ..Txn::default() });
+        let mut command = Command::Idempotent(id, Box::new(txn)).for_level(feature_level);
+        assert_eq!(command.txn_mut().unwrap().is_large(), feature_level == 4);
+        store.apply_command(store.applied().next(), &command)
+    };
+    let first = send(Some(1000), 3);
+    assert_eq!(first.revision, Revision::new(2));
+    assert_eq!(send(Some(1000), 4), first);
+    assert_eq!(send(Some(2000), 4), first);
+}
+
+#[test]
 fn every_byte_of_text_survives() {
     // Long enough that the escaped text is shorter than base64.
     for byte in 0..128_u8 {

@@ -50,7 +50,7 @@ const SORTS: [(Sort, &str); 5] = [
 
 /// Appends a transaction without its closing brace.
 pub(super) fn append_fields<'a>(txn: &'a Txn, json: &mut Vec<u8>, raw: &mut RawValues<'a>) {
-    let Txn { if_lease, compare, success, failure, large_result_bytes } = txn;
+    let Txn { if_lease, compare, success, failure, .. } = txn;
     json.extend_from_slice(br#"{"command":"TXN","compare":"#);
     append_list(compare, append_compare, json);
     json.extend_from_slice(br#","success":"#);
@@ -59,9 +59,6 @@ pub(super) fn append_fields<'a>(txn: &'a Txn, json: &mut Vec<u8>, raw: &mut RawV
     append_list(failure, |op, json| append_op(op, json, raw), json);
     if let Some(lease) = if_lease {
         append_more(json, format_args!(r#""if_lease":{lease}"#));
-    }
-    if let Some(bytes) = large_result_bytes {
-        append_more(json, format_args!(r#""large":{bytes}"#));
     }
 }
 

@@ -267,17 +267,6 @@ fn a_complete_list_is_limited_by_the_size_that_it_has_after_the_earlier_operatio
 }
 
 #[test]
-fn max_returned_bytes_counts_only_what_can_be_returned() {
-    let max_returned = |success: Vec<Op>| Txn { success, ..Txn::default() }.max_returned_bytes(1000);
-    let range = Op::DeleteRange { range: KeyRange::default(), prev_kv: true };
-    let list = Op::List(Selection { max_bytes: 70, ..Selection::default() });
-    assert_eq!(max_returned(vec![set("a", "1"), delete("b"), delete_prefix("c")]), 0);
-    assert_eq!(max_returned(vec![get("a"), get("b"), list.clone()]), 3000, "a page has at least one pair");
-    let inner = Txn { success: vec![range.clone(), list.clone()], ..Txn::default() };
-    assert_eq!(max_returned(vec![range, get("a"), Op::Txn(inner), list]), MAX_RETURNED_BYTES + 2000);
-}
-
-#[test]
 fn a_prefix_is_a_range() {
     let end = |prefix: &[u8]| KeyRange::prefix(&Bytes::copy_from_slice(prefix)).end;
     assert_eq!(end(b"a/"), Some(Bytes::from_static(b"a0")));

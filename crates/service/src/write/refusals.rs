@@ -1,0 +1,72 @@
+//! What becomes of a write that the state machine has refused: a precise error, or one more attempt.
+
+use lograft_kv::{Command, Effect, Refusal};
+use lograft_node::Consistency;
+use lograft_types::Reason;
+
+use crate::access::principal::Denial;
+use crate::audit::AuditEvent;
+use crate::{Error, Reply, RequestContext, Service, WriteOutcome};
+
+impl Service {
+    pub(super) async fn handle_refusal(
+        &self,
+        context: &RequestContext,
+        command: Command,
+        refusal: Refusal,
+    ) -> Result<Reply<Effect>, Error> {
+        let (user_ref, unsigned) = command.split_user();
+        let event = || AuditEvent::write(&command, None);
+        match (&refusal, unsigned) {
+            (Refusal::Forbidden, Command::Revoke { .. }) => {
+                let error = Error::from(Denial::LeaseKeys(context.admitted_user.clone())).not_applied();
+                Err(self.0.audit.denied(context, error, event()))
+            }
+            (Refusal::Unauthenticated | Refusal::Forbidden, _) => match self.retry(context, &command).await {
+                // An earlier attempt with this request id may have been applied before the user lost the permission.
+                Err(error)
+                    if matches!(unsigned, Command::Idempotent(..))
+                        && error.outcome == Some(WriteOutcome::NotApplied) =>
+                {
+                    Err(error.maybe_applied_before())
+                }
+                result => result,
+            },
+            (Refusal::NoLease(lease), _) if user_ref.is_some() => {
+                let view = self.0.node.view(context, Consistency::Serializable).await;
+                let (_, store) = view.map_err(Error::not_applied)?;
+                self.deny_foreign_lease(context, &store, *lease, event()).map_err(Error::not_applied)?;
+                Err((&refusal).into())
+            }
+            _ => Err(self.refusal_error(&refusal)),
+        }
+    }
+
+    /// Repeats a write during which the auth state has changed. The new state either yields a precise error, or allows
+    /// this attempt.
+    async fn retry(&self, context: &RequestContext, refused: &Command) -> Result<Reply<Effect>, Error> {
+        self.0.node.barrier(context).await?;
+        let (_, unsigned) = refused.split_user();
+        let command = self.0.authorizer.authorize_write(context, unsigned.clone()).await?;
+
+        let reply = self.propose(context, &command).await?;
+        match &reply.value {
+            Effect::Refused(refusal @ (Refusal::Unauthenticated | Refusal::Forbidden)) => {
+                Err(self.0.audit.denied(context, refusal.into(), AuditEvent::write(refused, None)))
+            }
+            Effect::Refused(refusal) => Err(self.refusal_error(refusal)),
+            _ => Ok(reply),
+        }
+    }
+
+    /// Converts a refusal, and names this node's limit if a result is too large.
+    pub(crate) fn refusal_error(&self, refusal: &Refusal) -> Error {
+        let error = Error::from(refusal);
+        if *refusal != Refusal::TooLarge {
+            return error;
+        }
+        let max_bytes = self.0.buffer_sizes.large_result_bytes;
+        let source = self.0.buffer_sizes.large_result_source();
+        Error::rejected(Reason::TxnTooLarge, format!("{error}. It may return {max_bytes} bytes ({source})"))
+    }
+}
