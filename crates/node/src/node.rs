@@ -28,6 +28,7 @@ pub mod fuzzing;
 mod integrity;
 mod members;
 mod memory;
+mod propose;
 mod responses;
 mod step;
 

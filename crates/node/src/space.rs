@@ -5,5 +5,6 @@ pub mod buffer_sizes;
 pub(crate) mod disk_reserve;
 pub(crate) mod history_trimmer;
 pub(crate) mod log_credit;
+pub(crate) mod log_space;
 pub(crate) mod memory_monitor;
 pub(crate) mod quota;

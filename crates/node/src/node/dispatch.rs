@@ -6,23 +6,17 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
-use lograft_kv::{AccessChange, Command, with_time};
 use lograft_raft::Input;
-use lograft_types::{EntryId, EntryKind, MemberChange, Membership, mark};
+use lograft_types::{MemberChange, Membership, mark};
 
 use super::Node;
 use super::step::StepPayloads;
 use crate::event::{Effects, ForwardFailure, ForwardRequest, ForwardToken};
-use crate::membership::configurations::names;
 use crate::membership::upgrade;
 use crate::requests::pending::{Kind, Operation, Read, RequestSource};
 use crate::requests::write_blocker::WriteBlocker;
 use crate::requests::{ClientRequest, ClientToken, Consistency, RequestError, ResponseBody};
-use crate::space::disk_reserve::{Candidate, DiskReserve};
-use crate::space::log_credit;
-use crate::space::log_credit::Admission;
-use crate::space::quota::{exceeds_quota, is_quota_reached};
+use crate::space::quota::is_quota_reached;
 
 /// The maximum number of ReadIndex rounds (leadership confirmations) in flight. No round completes until the leader has
 /// committed an entry of its own term, so rounds can pile up even after their reads have timed out.
@@ -214,166 +208,6 @@ impl Node {
         blockers
     }
 
-    /// Returns why the leader accepts only deletes: its own disk is full, or too few voters have disk space to form a
-    /// quorum. `None` if neither is the case.
-    pub(super) fn space_blocker(&self) -> Option<WriteBlocker> {
-        if !self.credit.takes_commands() {
-            return Some(WriteBlocker::DiskFull);
-        }
-        let full = self.raft.full_majority();
-        (!full.is_empty())
-            .then(|| WriteBlocker::QuorumDiskFull { nodes: names(self.memberships.latest(), &full) })
-    }
-
-    fn refuse_over_quota(&mut self, effects: &mut Effects) {
-        let limits = &self.config.limits;
-        if limits.quota_bytes == 0 {
-            return;
-        }
-        let is_reached = is_quota_reached(limits, self.store());
-        let refused = self.pending.parked(Kind::Write).filter(|(_, waiter)| {
-            let Operation::Write { payload, .. } = &waiter.operation else { return false };
-            exceeds_quota(limits, is_reached, payload)
-        });
-        for waiter in refused.map(|(id, _)| id).collect::<Vec<_>>() {
-            self.fail(waiter, RequestError::QuotaExceeded, effects);
-        }
-    }
-
-    /// Proposes the queued writes as one batch, as many as fit in the log's available space.
-    fn propose_parked(&mut self, effects: &mut Effects) {
-        let mut left_bytes = self.credit.available_bytes();
-        let blocker = self.space_blocker();
-        let takes_commands = blocker.is_none();
-        let term = self.raft.term();
-        let has_space = takes_commands && !self.credit.disk_full();
-        self.disk_reserve.take_if(|reserve| has_space || reserve.term != term);
-
-        let mut waiters = Vec::new();
-        let mut payloads = Vec::new();
-        let mut refused = Vec::new();
-        for (id, waiter) in self.pending.parked(Kind::Write) {
-            let Operation::Write { payload, .. } = &waiter.operation else { continue };
-            if upgrade::awaits_first_level(self.applier.store(), &waiter.operation) {
-                continue;
-            }
-            let payload = self.entry_payload(payload.clone(), &payloads);
-            let cost = log_credit::cost(EntryKind::Normal, &payload);
-            let is_free = takes_commands && self.credit.leaves_the_reserve(cost, left_bytes);
-            let delete =
-                if is_free { None } else { Command::decode(&payload).ok().filter(Command::only_deletes) };
-            if !is_free && delete.is_none() {
-                refused.push(id);
-                continue;
-            }
-            match self.credit.admit(cost, left_bytes) {
-                Admission::Now => {
-                    if let Some(command) = &delete {
-                        let store = self.applier.store();
-                        let segment_bytes =
-                            if self.credit.disk_full() { self.credit.segment_bytes() } else { 0 };
-                        let candidate = Candidate {
-                            command,
-                            cost_bytes: cost,
-                            leaves_the_end: self.credit.leaves_the_end(cost, left_bytes),
-                            is_next: payloads.is_empty() && store.applied() == self.raft.last().index,
-                        };
-                        let reserve = self
-                            .disk_reserve
-                            .get_or_insert_with(|| DiskReserve::new(term, store, segment_bytes));
-                        if !reserve.try_spend(store, candidate) {
-                            refused.push(id);
-                            continue;
-                        }
-                        self.history_trimmer.deleted_on_full_disk();
-                    }
-                    left_bytes -= cost;
-                    waiters.push(id);
-                    payloads.push(payload);
-                }
-                Admission::Soon => break,
-                Admission::Later => {}
-                Admission::Never => refused.push(id),
-            }
-        }
-        let names = match blocker {
-            Some(WriteBlocker::QuorumDiskFull { nodes }) => nodes,
-            _ => self.config.name.clone(),
-        };
-        for waiter in refused {
-            mark!(LogFull);
-            let error = RequestError::DiskFull { node: names.clone() };
-            self.fail(waiter, error, effects);
-        }
-        if payloads.is_empty() {
-            return;
-        }
-        let first = EntryId::new(self.raft.term(), self.raft.last().index.next());
-        for (waiter, offset) in waiters.into_iter().zip(0..) {
-            self.pending.proposed(waiter, EntryId::new(first.term, first.index.plus(offset)));
-        }
-        let sizes_bytes = payloads.iter().map(size_of_payload).collect();
-        self.step(Input::Propose { sizes_bytes }, StepPayloads::Proposals(payloads), effects);
-    }
-
-    /// Proposes commands that the node itself generated, as many as fit in the log. Returns the number proposed.
-    pub(super) fn propose_own(
-        &mut self,
-        commands: impl IntoIterator<Item = Command>,
-        effects: &mut Effects,
-    ) -> usize {
-        if !self.raft.takes_proposals() {
-            return 0;
-        }
-        let mut left_bytes = self.credit.available_bytes();
-        let takes_commands = self.space_blocker().is_none();
-        let mut payloads = Vec::new();
-        for command in commands {
-            let payload = self.entry_payload(command.encode(), &payloads);
-            let cost = log_credit::cost(EntryKind::Normal, &payload);
-            // Three kinds of commands are allowed on a full disk:
-            // - Deletes and lease revocations, which free space.
-            // - The commands that complete a restore or an upgrade, which occur only once.
-            // - Lease renewals, which clear a lease's logged deadline. Without the renewal, the lease would expire and
-            //   need a revocation entry instead. Each lease needs at most one renewal, because no new deadlines are
-            //   logged while the disk is full.
-            let occurs_once = matches!(
-                command,
-                Command::Bump { .. } | Command::Upgrade { .. } | Command::Access(AccessChange::SetRules(_))
-            );
-            let is_free = takes_commands
-                || command.only_deletes()
-                || occurs_once
-                || matches!(&command, Command::Checkpoint(checkpoint) if checkpoint.is_renewal());
-            // Clients decide how many leases expire or are renewed, so those must leave space for operators. But
-            // they go further than users' writes, or one user could cost the others their leases. An operator's deletes
-            // need the eviction to free any space.
-            let fits = self.credit.leaves_half_the_end(cost, left_bytes)
-                || occurs_once
-                || matches!(command, Command::EvictHistory { .. });
-            // A state that is in dispute must not decide which leases expire.
-            let is_held = self.has_alarm() && matches!(command, Command::Revoke { .. });
-            if is_held || !is_free || !fits || self.credit.admit(cost, left_bytes) != Admission::Now {
-                break;
-            }
-            left_bytes -= cost;
-            payloads.push(payload);
-        }
-        let count = payloads.len();
-        if count > 0 {
-            let sizes_bytes = payloads.iter().map(size_of_payload).collect();
-            self.step(Input::Propose { sizes_bytes }, StepPayloads::Proposals(payloads), effects);
-        }
-        count
-    }
-
-    /// Returns the payload for a command that follows `batch`. The first entry of a batch carries the leader's time,
-    /// unless the log already has that time.
-    fn entry_payload(&self, command: Bytes, batch: &[Bytes]) -> Bytes {
-        let is_known = self.wall_clock_ms == self.store().time_ms();
-        if batch.is_empty() && !is_known { with_time(&command, self.wall_clock_ms) } else { command }
-    }
-
     /// Starts one leadership confirmation for all queued linearizable reads and lease requests. If too many
     /// confirmations are already in flight, the requests stay queued and share a later one.
     fn confirm_parked(&mut self, effects: &mut Effects) {
@@ -387,8 +221,4 @@ impl Node {
             self.step(Input::Read { id }, StepPayloads::Nothing, effects);
         }
     }
-}
-
-fn size_of_payload(payload: &Bytes) -> u32 {
-    u32::try_from(payload.len()).expect("a validated payload size must fit in a u32")
 }

@@ -187,17 +187,17 @@ impl LogCredit {
     }
 
     /// Whether an entry of `cost` bytes fits without using the log space that is reserved for deletes on a full disk.
-    pub(crate) fn leaves_the_reserve(&self, cost: u64, left_bytes: u64) -> bool {
+    pub(crate) fn preserves_delete_reserve(&self, cost: u64, left_bytes: u64) -> bool {
         !self.report.disk_full || left_bytes.saturating_sub(cost) >= DELETES_BYTES
     }
 
     /// Whether an entry of `cost` bytes fits without using the end of a full log, which is reserved for operators.
-    pub(crate) fn leaves_the_end(&self, cost: u64, left_bytes: u64) -> bool {
+    pub(crate) fn preserves_operator_reserve(&self, cost: u64, left_bytes: u64) -> bool {
         !self.report.disk_full || left_bytes.saturating_sub(cost) >= self.end_bytes()
     }
 
-    /// Like [`Self::leaves_the_end`], for the last half of that space.
-    pub(crate) fn leaves_half_the_end(&self, cost: u64, left_bytes: u64) -> bool {
+    /// Like [`Self::preserves_operator_reserve`], for the last half of that space.
+    pub(crate) fn preserves_half_the_operator_reserve(&self, cost: u64, left_bytes: u64) -> bool {
         !self.report.disk_full || left_bytes.saturating_sub(cost) >= self.end_bytes() / 2
     }
 
