@@ -331,56 +331,10 @@ pub enum CommandError {
     /// The command raises the feature level beyond this version's. The text names the release to use.
     #[error("{0}")]
     NewerLevel(String),
-    /// Not JSON, not an object, or an object with fields that no command has.
+    /// The payload is not JSON, or has fields that are missing, invalid or not those of its command.
     #[error("malformed command: {reason}")]
     Malformed {
-        /// The parser's message.
+        /// What is wrong.
         reason: String,
     },
-    /// A field is missing.
-    #[error("{command} is missing the field {field:?}")]
-    Missing {
-        /// The command.
-        command: &'static str,
-        /// The field.
-        field: &'static str,
-    },
-    /// A field is present in both forms.
-    #[error("{command} has both {field:?} and \"{field}64\"; only one of them may be present")]
-    Ambiguous {
-        /// The command.
-        command: &'static str,
-        /// The field's name in its text form.
-        field: &'static str,
-    },
-    /// A field that this command does not have.
-    #[error("{command} has the unexpected field {field:?}")]
-    Unexpected {
-        /// The command.
-        command: &'static str,
-        /// The field.
-        field: &'static str,
-    },
-    /// A base64 field contains invalid base64.
-    #[error("\"{field}64\" is not base64: {reason}")]
-    Base64 {
-        /// The field's name in its text form.
-        field: &'static str,
-        /// The decoder's message.
-        reason: String,
-    },
-    /// The key is empty.
-    #[error("the key is empty")]
-    EmptyKey,
-    /// The sort order is unknown.
-    #[error("unknown sort order {name:?}")]
-    Order {
-        /// The value of `sort`.
-        name: String,
-    },
-    /// A comparison lacks exactly one target, exactly one operand, or a known result.
-    #[error(
-        "invalid comparison: expected either key or start, an operator in result, and exactly one operand"
-    )]
-    Comparison,
 }

@@ -12,7 +12,6 @@
 #![forbid(unsafe_code)]
 
 mod access;
-mod base64_bytes;
 mod command;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
@@ -24,6 +23,7 @@ mod requests;
 mod store;
 #[cfg(test)]
 mod testing;
+mod text;
 mod tombstones;
 mod watcher;
 

@@ -1,6 +1,7 @@
 //! One line of a snapshot: its content, its sort order and its encoding.
 
 pub(crate) mod change;
+mod field;
 pub(crate) mod parse;
 mod parse_change;
 
@@ -9,13 +10,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Access;
 use crate::command::effect::Effect;
-use crate::command::json::Field;
 use crate::history::changeset::Metadata;
 use crate::leases::types::Lease;
 use crate::map::key::Key;
 use crate::map::stored_value::StoredValue;
 use crate::store::cluster_state::{ClusterState, StoredLevel};
 use change::{ChangeLine, HistoryLine};
+use field::Field;
 
 /// A snapshot line, either borrowed from a store for writing or owned after parsing.
 #[derive(Clone, Debug)]

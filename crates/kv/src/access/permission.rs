@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::base64_bytes;
 use crate::command::selection::KeyRange;
+use crate::text::Base64;
 
 /// A permission on a range of keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,9 +32,6 @@ enum Stored {
     Prefix { prefix64: Base64, read: bool, write: bool },
     Range { start64: Base64, end64: Option<Base64>, read: bool, write: bool },
 }
-
-#[derive(Serialize, Deserialize)]
-struct Base64(#[serde(with = "base64_bytes")] Bytes);
 
 impl From<Stored> for KeyPermission {
     fn from(stored: Stored) -> Self {

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use lograft_types::{LeaseId, Revision};
 use serde::{Deserialize, Serialize};
 
-use crate::base64_bytes;
 use crate::map::stored_value::StoredValue;
+use crate::text::base64_bytes;
 
 /// The maximum JSON size of an effect that is stored for request deduplication, in bytes. Must never change.
 ///

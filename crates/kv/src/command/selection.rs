@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 
 use bytes::{Bytes, BytesMut};
 use lograft_types::Revision;
+use serde::{Deserialize, Serialize};
 
 use crate::command::effect::{KeyValue, Page};
 use crate::map::stored_value::StoredValue;
@@ -146,7 +147,8 @@ pub struct Revisions {
 }
 
 /// The field that keys are sorted by. Ties are in ascending key order, in either direction.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Sort {
     /// The key itself, bytewise.
     #[default]

@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use lograft_types::{LeaseId, Revision};
+use serde::{Deserialize, Serialize};
 
 use crate::command::effect::{KeyValue, OpEffect, TxnEffect};
 use crate::command::selection::{KeyRange, Selection};
@@ -121,7 +122,8 @@ impl CompareTarget {
 }
 
 /// The comparison operator.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Ordering {
     /// The stored field equals the operand.
     Equal,

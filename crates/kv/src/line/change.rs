@@ -16,8 +16,8 @@ use lograft_types::{LeaseId, Revision, is_default};
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
+use super::field::Field;
 use super::{append_json, append_metadata, append_pair, digits, metadata_bytes};
-use crate::command::json::Field;
 use crate::history::changeset::{Author, Before, Changeset, Record};
 use crate::history::retention::RevisionAges;
 use crate::store::state_hash::with_number;

@@ -3,24 +3,23 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use base64::Engine as _;
 use bytes::Bytes;
 use lograft_types::{LeaseId, LogIndex, Revision, level};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::change::HistoryLine;
+use super::field::Field;
 use super::parse_change::{change_error, take_change, take_field};
 use super::{Line, NEVER, OwnedLine};
 use crate::access::Access;
-use crate::base64_bytes::BASE64;
 use crate::command::effect::VersionedValue;
-use crate::command::json::{Field, Text, skip};
 use crate::leases::types::{Label, Lease};
 use crate::map::key::Key;
 use crate::map::stored_value::StoredValue;
 use crate::store::capacity::Capacity;
 use crate::store::cluster_state::{ClusterState, Publication, PublishedMember, StoredLevel};
+use crate::text::{Base64, skip};
 
 /// An error in the lines of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -208,12 +207,11 @@ fn first_field(line: &[u8]) -> Option<&str> {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RawPair<'a> {
-    #[serde(borrow)]
-    key: Option<Text<'a>>,
-    key64: Option<Text<'a>>,
-    value: Option<Text<'a>>,
-    value64: Option<Text<'a>>,
+struct RawPair {
+    key: Option<String>,
+    key64: Option<Base64>,
+    value: Option<String>,
+    value64: Option<Base64>,
     create_revision: Revision,
     mod_revision: Revision,
     version: u64,
@@ -247,10 +245,9 @@ struct RawLease {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RawTombstone<'a> {
-    #[serde(borrow)]
-    deleted: Option<Text<'a>>,
-    deleted64: Option<Text<'a>>,
+struct RawTombstone {
+    deleted: Option<String>,
+    deleted64: Option<Base64>,
     revision: Revision,
 }
 
@@ -298,7 +295,7 @@ fn parse_json<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
     serde_json::from_slice(line).map_err(|error| error.to_string().replace(char::is_control, "?"))
 }
 
-fn decode_key(field: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Key, String> {
+fn decode_key(field: &str, text: Option<String>, base64: Option<Base64>) -> Result<Key, String> {
     let key = decode_bytes(field, text, base64)?;
     if key.is_empty() { Err("the key is empty".to_owned()) } else { Ok(Key::from(&key[..])) }
 }
@@ -343,7 +340,7 @@ fn parse_expired_requests(line: &[u8]) -> Result<OwnedLine, String> {
 }
 
 fn parse_tombstone(line: &[u8]) -> Result<OwnedLine, String> {
-    let raw: RawTombstone<'_> = parse_json(line)?;
+    let raw: RawTombstone = parse_json(line)?;
     Ok(Line::Tombstone(decode_key("deleted", raw.deleted, raw.deleted64)?, raw.revision))
 }
 
@@ -374,9 +371,9 @@ fn parse_lease(line: &[u8]) -> Result<OwnedLine, String> {
 }
 
 fn parse_pair(line: &[u8]) -> Result<OwnedLine, String> {
-    let raw: RawPair<'_> = parse_json(line)?;
+    let raw: RawPair = parse_json(line)?;
     let key = decode_key("key", raw.key, raw.key64)?;
-    let value = Bytes::from(decode_bytes("value", raw.value, raw.value64)?.into_boxed_slice());
+    let value = decode_bytes("value", raw.value, raw.value64)?;
     let RawPair { create_revision, mod_revision, version, lease, .. } = raw;
     let versioned = VersionedValue { value, create_revision, mod_revision, version, lease };
     if !is_possible(&versioned) {
@@ -387,12 +384,10 @@ fn parse_pair(line: &[u8]) -> Result<OwnedLine, String> {
 }
 
 /// Decodes a field from its text or base64 form.
-fn decode_bytes(field: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Vec<u8>, String> {
+fn decode_bytes(field: &str, text: Option<String>, base64: Option<Base64>) -> Result<Bytes, String> {
     match (text, base64) {
-        (Some(Text(text)), None) => Ok(text.into_owned().into_bytes()),
-        (None, Some(Text(base64))) => {
-            BASE64.decode(&*base64).map_err(|error| format!("\"{field}64\" is not base64: {error}"))
-        }
+        (Some(text), None) => Ok(text.into()),
+        (None, Some(Base64(bytes))) => Ok(bytes),
         (None, None) | (Some(_), Some(_)) => Err(format!("expected exactly one of {field} and {field}64")),
     }
 }

@@ -8,13 +8,14 @@ use lograft_types::Revision;
 use serde::de::IgnoredAny;
 
 use super::change::{ChangeLine, DELETE};
+use super::field::Field;
 use super::parse::{take_metadata, take_number};
 use crate::command::effect::VersionedValue;
-use crate::command::json::{Field, skip};
 use crate::history::changeset::{Author, Before, Metadata, Record};
 use crate::map::key::Key;
 use crate::map::stored_value::StoredValue;
 use crate::store::state_hash::pair_hash;
+use crate::text::skip;
 
 /// Consumes a change line in its canonical encoding; `None` if the input starts with anything else.
 pub(super) fn take_change(rest: &mut &[u8]) -> Option<ChangeLine<'static>> {

@@ -13,12 +13,11 @@
 //! the value is complete.
 
 use std::borrow::Cow;
-use std::io::Write as _;
 
 use bytes::Bytes;
 
 use super::time::{time_of, with_time};
-use super::{Command, CommandError, Field, Form};
+use super::{Command, CommandError, malformed};
 
 /// Shorter values stay base64, which costs them little.
 pub(super) const MIN_RAW_BYTES: usize = 64;
@@ -26,27 +25,32 @@ pub(super) const MIN_RAW_BYTES: usize = 64;
 /// The most bytes after one length byte.
 pub(super) const MAX_RUN_BYTES: usize = 254;
 
-/// The values to append to the JSON. `None`: all values are written into the JSON.
-pub(super) struct RawValues<'a>(pub(super) Option<Vec<&'a [u8]>>);
+/// The values to append to the JSON.
+pub(super) struct RawValues<'a> {
+    min_bytes: usize,
+    values: Vec<&'a [u8]>,
+}
 
 impl<'a> RawValues<'a> {
-    /// Appends a comma and the field for the value of a SET.
-    pub(super) fn append_field(&mut self, value: &'a [u8], json: &mut Vec<u8>) {
-        json.push(b',');
-        let field = Field::new("value", value);
-        match &mut self.0 {
-            Some(values) if matches!(field.form, Form::Base64) && value.len() >= MIN_RAW_BYTES => {
-                write!(json, r#""value_bytes":{}"#, value.len()).expect("writing to a Vec cannot fail");
-                values.push(value);
-            }
-            Some(_) | None => field.append_to(json),
-        }
+    /// Collects the binary values that have at least `min_bytes`.
+    pub(super) const fn new(min_bytes: usize) -> Self {
+        Self { min_bytes, values: Vec::new() }
+    }
+
+    pub(super) const fn accepts(&self, value: &[u8]) -> bool {
+        value.len() >= self.min_bytes
+    }
+
+    /// Adds a value, and returns its length.
+    pub(super) fn push(&mut self, value: &'a [u8]) -> usize {
+        self.values.push(value);
+        value.len()
     }
 
     pub(super) fn append_to(self, json: &mut Vec<u8>) {
-        if let Some(values) = self.0.filter(|values| !values.is_empty()) {
+        if !self.values.is_empty() {
             json.push(0);
-            values.into_iter().for_each(|value| stuff(value, json));
+            self.values.into_iter().for_each(|value| stuff(value, json));
         }
     }
 }
@@ -56,18 +60,9 @@ pub(super) fn split(entry: &[u8]) -> (&[u8], &[u8]) {
     entry.split_at(memchr::memchr(0, entry).unwrap_or(entry.len()))
 }
 
-/// Returns the value of a SET, which is either `inline` or has `len` bytes and is the next one in `rest`.
-pub(super) fn take_value(
-    command: &'static str,
-    inline: Option<Bytes>,
-    len: Option<usize>,
-    rest: &mut &[u8],
-) -> Result<Option<Bytes>, CommandError> {
-    let Some(len) = len else { return Ok(inline) };
-    if inline.is_some() {
-        return Err(CommandError::Unexpected { command, field: "value_bytes" });
-    }
-    unstuff(rest, len).map(|value| Some(value.into())).ok_or_else(wrong_length)
+/// Consumes the next value of `rest`, which has `len` bytes.
+pub(super) fn take_value(len: usize, rest: &mut &[u8]) -> Result<Bytes, CommandError> {
+    unstuff(rest, len).map(Bytes::from).ok_or_else(wrong_length)
 }
 
 pub(super) fn stuff(mut value: &[u8], out: &mut Vec<u8>) {
@@ -100,12 +95,12 @@ fn unstuff(rest: &mut &[u8], len: usize) -> Option<Vec<u8>> {
 }
 
 pub(super) fn wrong_length() -> CommandError {
-    CommandError::Malformed { reason: "the bytes after the JSON do not match its value_bytes".to_owned() }
+    malformed("the bytes after the JSON do not match its value_bytes")
 }
 
 /// Returns an entry with its raw values moved into the JSON, as base64. An invalid entry is returned as it is.
 pub fn entry_as_json(entry: &[u8]) -> Cow<'_, [u8]> {
     let Some(Ok(command)) = entry.contains(&0).then(|| Command::decode(entry)) else { return entry.into() };
-    let json = command.encode_with(RawValues(None));
+    let json = command.encode_with(RawValues::new(usize::MAX));
     Vec::from(time_of(entry).map(|time_ms| with_time(&json, time_ms)).unwrap_or(json)).into()
 }

@@ -1,7 +1,9 @@
+use base64::Engine as _;
 use proptest::prelude::*;
 
 use super::time::{MAX_TIME_BYTES, split_time, with_time};
 use super::*;
+use crate::text::BASE64;
 
 fn set(key: &[u8], value: &[u8], if_mod_revision: Option<u64>) -> Command {
     Command::Set {
@@ -81,24 +83,6 @@ fn a_time_in_a_value_or_in_another_position_is_not_the_time_of_the_entry() {
     ] {
         let json = format!(r#"{{"command":"SET","key":"k",{end}"#);
         assert!(Command::decode(json.as_bytes()).is_err(), "{json}");
-    }
-}
-
-#[test]
-fn the_length_of_escaped_text_is_exact() {
-    for byte in 0..=u8::MAX {
-        let mut escaped = Vec::new();
-        append_escaped(&mut escaped, &[byte; 70]);
-        assert_eq!(escaped_len(&[byte; 70]), escaped.len(), "{byte}");
-    }
-}
-
-#[test]
-fn a_field_is_taken_only_in_canonical_base64() {
-    let take = |base64: &str| Field::take(&mut format!(r#""v64":"{base64}""#).as_bytes(), "v").map(Vec::from);
-    assert_eq!(take("/w=="), Some(vec![0xff]));
-    for other in ["/w", "/x==", r"\/w==", "/w==\n", "/w==/w==", "YQ==", ""] {
-        assert_eq!(take(other), None, "{other}");
     }
 }
 
@@ -239,32 +223,79 @@ fn an_unknown_command_is_reported_as_such_whatever_its_fields() {
 
 #[test]
 fn decode_errors_name_the_problem() {
-    let cases: [(&str, CommandError); 9] = [
-        (r#"{"command":"SET","value":"v"}"#, CommandError::Missing { command: SET, field: "key" }),
-        (r#"{"command":"SET","key":"k"}"#, CommandError::Missing { command: SET, field: "value" }),
-        (r#"{"command":"DELETE"}"#, CommandError::Missing { command: DELETE, field: "key" }),
-        (
-            r#"{"command":"DELETE","key":"k","value64":""}"#,
-            CommandError::Unexpected { command: DELETE, field: "value" },
-        ),
-        (
-            r#"{"command":"SET","key":"k","key64":"aw==","value":"v"}"#,
-            CommandError::Ambiguous { command: SET, field: "key" },
-        ),
-        (
-            r#"{"command":"SET","key":"k","value":"v","value64":"dg=="}"#,
-            CommandError::Ambiguous { command: SET, field: "value" },
-        ),
-        (r#"{"command":"SET","key":"","value":"v"}"#, CommandError::EmptyKey),
-        (r#"{"command":"DELETE","key64":""}"#, CommandError::EmptyKey),
-        (
-            r#"{"command":"DELETE","key":null,"key64":null}"#,
-            CommandError::Missing { command: DELETE, field: "key" },
-        ),
-    ];
-    for (json, error) in cases {
-        assert_eq!(Command::decode(json.as_bytes()), Err(error), "{json}");
+    for (json, reason) in [
+        (r#"{"command":"SET","value":"v"}"#, "missing field `key`"),
+        (r#"{"command":"SET","key":"k"}"#, "missing field `value`"),
+        (r#"{"command":"DELETE"}"#, "missing field `key`"),
+        (r#"{"command":"DELETE","key":"k","value64":""}"#, "unexpected field `value64`"),
+        (r#"{"command":"SET","key":"k","key64":"aw==","value":"v"}"#, "unexpected field `key64`"),
+        (r#"{"command":"SET","key":"k","value":"v","value64":"dg=="}"#, "unexpected field `value64`"),
+        (r#"{"command":"SET","key":"k","value":"v","lease":7}"#, "unexpected field `lease`"),
+        (r#"{"command":"SET","key":"","value":"v"}"#, "the key is empty"),
+        (r#"{"command":"DELETE","key64":""}"#, "the key is empty"),
+        (r#"{"command":"DELETE","key":null,"key64":null}"#, "missing field `key`"),
+        (r#"{"command":"TXN"}"#, "missing field `compare`"),
+    ] {
+        assert_eq!(malformed_reason(json), reason, "{json}");
     }
+}
+
+#[test]
+fn a_transaction_has_the_field_order_on_which_request_digests_depend() {
+    let json = concat!(
+        r#"{"command":"TXN","#,
+        r#""compare":[{"key":"a","result":"EQUAL","mod_revision":7},"#,
+        r#"{"start":"b/","end64":"/w==","result":"NOT_EQUAL","value":"v"}],"#,
+        r#""success":[{"command":"SET","key":"a","value":"1","lease":7,"prev_kv":true},"#,
+        r#"{"command":"SET","key":"c","keep_value":true,"keep_lease":true},"#,
+        r#"{"command":"DELETE_RANGE","start":"b/","end":"b0","prev_kv":true}],"#,
+        r#""failure":[{"command":"GET","key":"a"},{"command":"TXN","compare":[],"success":[],"failure":[]},"#,
+        r#"{"command":"LIST","start":"a","end":"b","limit":1,"max_bytes":2,"min_create_revision":3,"#,
+        r#""max_create_revision":4,"min_mod_revision":5,"max_mod_revision":6,"revision":7,"#,
+        r#""sort":"CREATE_REVISION","reverse":true,"keys_only":true,"count_only":true,"complete":true}],"#,
+        r#""if_lease":7,"request_id":"r","issued_revision":9,"user":"ann","large":1000}"#,
+    );
+    assert_eq!(Command::decode(json.as_bytes()).unwrap().encode(), json);
+}
+
+#[test]
+fn transaction_decode_errors_name_the_problem() {
+    let reason = |compare: &str, success: &str| {
+        malformed_reason(&format!(
+            r#"{{"command":"TXN","compare":[{compare}],"success":[{success}],"failure":[]}}"#
+        ))
+    };
+    for (operation, part) in [
+        (r#"{"command":"GET","key":"a","value":"b"}"#, "unexpected field `value`"),
+        (r#"{"command":"SET","key":"a","value":"b","limit":1}"#, "unexpected field `limit`"),
+        (r#"{"command":"SET","key":"a","value":"b","keep_value":true}"#, "unexpected field `keep_value`"),
+        (r#"{"command":"SET","key":"a","value":"b","lease":7,"ttl_ms":1}"#, "unexpected field `lease`"),
+        (r#"{"command":"SET","key":"a","value":"b","user":"root"}"#, "unexpected field `user`"),
+        (r#"{"command":"DELETE","key":"a","if_mod_revision":1}"#, "unexpected field `if_mod_revision`"),
+        (r#"{"command":"TXN","compare":[],"success":[],"failure":[],"large":1}"#, "unexpected field `large`"),
+        (r#"{"command":"GET","key":""}"#, "the key is empty"),
+        (r#"{"command":"CAS"}"#, "unknown variant `CAS`"),
+        (r#"{"command":"LIST","start":"a"}"#, "missing field `limit`"),
+    ] {
+        assert!(reason("", operation).contains(part), "{operation}");
+    }
+    for (compare, part) in [
+        (r#"{"key":"a","start":"a","result":"EQUAL","version":1}"#, "unexpected field `key`"),
+        (r#"{"key":"a","end":"b","result":"EQUAL","version":1}"#, "unexpected field `end`"),
+        (r#"{"end":"b","result":"EQUAL","version":1}"#, "missing field `key`"),
+        (r#"{"key":"a","result":"SAME","version":1}"#, "unknown variant `SAME`"),
+        (r#"{"key":"a","version":1}"#, "missing field `result`"),
+        (r#"{"key":"a","result":"EQUAL"}"#, "missing field `value`"),
+        (r#"{"key":"a","result":"EQUAL","version":1,"value":""}"#, "unexpected field `version`"),
+    ] {
+        assert!(reason(compare, "").contains(part), "{compare}");
+    }
+}
+
+#[test]
+fn a_too_deeply_nested_transaction_is_refused() {
+    let json = r#"{"command":"TXN","success":["#.repeat(100_000);
+    assert!(matches!(Command::decode(json.as_bytes()), Err(CommandError::Malformed { .. })));
 }
 
 #[test]
@@ -273,8 +304,7 @@ fn broken_base64_is_refused() {
     // on.
     for base64 in ["a w=", "aw", "aw===", "_wA=", "ax==", "aw==aw==", "a", "=", "\u{e9}"] {
         let json = serde_json::json!({"command": "DELETE", "key64": base64}).to_string();
-        let error = Command::decode(json.as_bytes());
-        assert!(matches!(error, Err(CommandError::Base64 { field: "key", .. })), "{base64:?}: {error:?}");
+        assert!(malformed_reason(&json).contains("not base64"), "{base64:?}");
     }
 }
 
@@ -291,7 +321,7 @@ fn odd_json_is_refused_with_a_reason() {
         (r#"["CAS"]"#, "JSON object"),
         (r#""SET""#, "JSON object"),
         ("{}", "missing field `command`"),
-        (r#"{"command":null}"#, "null"),
+        (r#"{"command":null}"#, "expected"),
         (r#"{"command":"SET","key":"k","value":"v""#, "EOF"),
         (r#"{"command":"SET","key":"k","value":"v"} x"#, "trailing"),
         (r#"{"command":"SET","key":"k","value":"v"}{}"#, "trailing"),
@@ -314,7 +344,7 @@ fn odd_json_is_refused_with_a_reason() {
         ),
         (r#"{"command":"SET","key":"k","value":"v","if_mod_revision":1e999999999}"#, "out of range"),
         (r#"{"command":"SET","key":"k","value":"v","if_mod_revision":"7"}"#, "string"),
-        (&nested, "expected a string"),
+        (&nested, "expected"),
         (&nested_elsewhere, "unknown field `x`"),
     ] {
         let reason = malformed_reason(json);
