@@ -42,6 +42,9 @@ pub enum Command {
     },
     /// A transaction: several operations that apply atomically.
     Txn(Txn),
+    /// Changes no key. A leader appends it to probe which members can write to their logs, and to let an idle store
+    /// [evict](crate::Store::is_eviction_due) history.
+    Noop,
     /// Compacts the tombstones up to a revision. Proposed by the leader.
     CompactTombstones {
         /// The last revision to compact (inclusive).
@@ -144,10 +147,6 @@ impl UserRef {
 }
 
 impl Command {
-    /// A command that changes no key. A leader appends it to probe which members can write to their logs, and to let an
-    /// idle store [evict](crate::Store::is_eviction_due) history.
-    pub const NOOP: Self = Self::CompactTombstones { through: Revision::new(0) };
-
     /// The command without its user and its request id.
     pub fn inner(&self) -> &Self {
         if let Self::Authenticated(_, command) | Self::Idempotent(_, command) = self {
@@ -168,6 +167,10 @@ impl Command {
     /// Returns the command as it must be proposed at `feature_level`, where a member may run the previous release.
     #[must_use]
     pub fn for_level(mut self, feature_level: u32) -> Self {
+        if self == Self::Noop && !Feature::Noop.is_enabled_at(feature_level) {
+            // No tombstone is this old, so the effect is the same.
+            return Self::CompactTombstones { through: Revision::new(0) };
+        }
         let has_request_id = matches!(self.split_user().1, Self::Idempotent(..));
         if has_request_id
             && !Feature::LargeTxnWithRequestId.is_enabled_at(feature_level)
@@ -184,6 +187,7 @@ impl Command {
         match self {
             Self::Idempotent(_, command) | Self::Authenticated(_, command) => command.feature(),
             Self::Txn(txn) if txn.has_ttl() => Some(Feature::KeyTtl),
+            Self::Noop => Some(Feature::Noop),
             Self::Set { .. }
             | Self::Delete { .. }
             | Self::Txn(_)
@@ -223,6 +227,7 @@ impl Command {
         match self {
             Self::Set { key, .. } | Self::Delete { key, .. } => Some(key),
             Self::Txn(_)
+            | Self::Noop
             | Self::CompactTombstones { .. }
             | Self::Compact { .. }
             | Self::LimitHistory { .. }
@@ -242,7 +247,8 @@ impl Command {
     /// Whether the command is internal: proposed only by the leader, without a user.
     pub const fn is_leader_only(&self) -> bool {
         match self {
-            Self::CompactTombstones { .. }
+            Self::Noop
+            | Self::CompactTombstones { .. }
             | Self::EvictHistory { .. }
             | Self::Bump { .. }
             | Self::Upgrade { .. }
@@ -266,7 +272,7 @@ impl Command {
     /// bounded.
     pub fn only_deletes(&self) -> bool {
         match self {
-            Self::Delete { .. } | Self::Revoke { .. } | Self::CompactTombstones { .. } => true,
+            Self::Delete { .. } | Self::Revoke { .. } | Self::Noop | Self::CompactTombstones { .. } => true,
             // Deleted values free their disk space only when they leave the history.
             Self::Compact { .. } | Self::EvictHistory { .. } | Self::LimitHistory { .. } => true,
             Self::Txn(txn) => txn.only_deletes(),
@@ -302,7 +308,8 @@ impl Command {
             Self::Delete { key, .. } => key.len(),
             Self::Txn(txn) => txn.size_bytes(),
             Self::Grant { label, .. } => label.as_ref().map_or(0, |label| label.name.len()),
-            Self::CompactTombstones { .. }
+            Self::Noop
+            | Self::CompactTombstones { .. }
             | Self::Compact { .. }
             | Self::LimitHistory { .. }
             | Self::EvictHistory { .. }

@@ -244,7 +244,8 @@ pub(crate) fn history() -> impl Strategy<Value = Vec<Command>> {
             Some(user_ref)
                 if !matches!(
                     command,
-                    Command::CompactTombstones { .. }
+                    Command::Noop
+                        | Command::CompactTombstones { .. }
                         | Command::Checkpoint(_)
                         | Command::Upgrade { .. }
                         | Command::Publish(_)
@@ -321,7 +322,8 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
                 };
                 let has_user = !matches!(
                     command,
-                    Command::CompactTombstones { .. }
+                    Command::Noop
+                        | Command::CompactTombstones { .. }
                         | Command::Checkpoint(_)
                         | Command::Bump { .. }
                         | Command::Upgrade { .. }

@@ -134,7 +134,8 @@ fn command_name(command: &Command) -> &'static str {
         Command::Access(_) => "ChangeAuth",
         Command::Compact { .. } => "Compact",
         Command::LimitHistory { .. } => "SetLimit",
-        Command::CompactTombstones { .. }
+        Command::Noop
+        | Command::CompactTombstones { .. }
         | Command::EvictHistory { .. }
         | Command::Bump { .. }
         | Command::Upgrade { .. }

@@ -81,13 +81,15 @@ pub enum Feature {
     KeyTtl,
     /// A transaction with a request id has the same limits as any other.
     LargeTxnWithRequestId,
+    /// The command `NOOP`.
+    Noop,
 }
 
 impl Feature {
     /// The level that enables the feature.
     pub const fn level(self) -> u32 {
         match self {
-            Self::HistoryLeavesHalf | Self::KeyTtl | Self::LargeTxnWithRequestId => 4,
+            Self::HistoryLeavesHalf | Self::KeyTtl | Self::LargeTxnWithRequestId | Self::Noop => 4,
         }
     }
 

@@ -590,7 +590,8 @@ fn writes(command: &Command, keys: u64) -> Vec<(Bytes, Option<Bytes>)> {
         Command::Delete { key, .. } => vec![(key.clone(), None)],
         Command::Txn(txn) => writes_of(txn, keys),
         Command::Idempotent(_, command) | Command::Authenticated(_, command) => writes(command, keys),
-        Command::CompactTombstones { .. }
+        Command::Noop
+        | Command::CompactTombstones { .. }
         | Command::Compact { .. }
         | Command::LimitHistory { .. }
         | Command::EvictHistory { .. }

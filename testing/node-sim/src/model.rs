@@ -171,7 +171,8 @@ impl Model {
         let access = self.auth();
         let is_of_leader = matches!(
             command,
-            Command::CompactTombstones { .. }
+            Command::Noop
+                | Command::CompactTombstones { .. }
                 | Command::EvictHistory { .. }
                 | Command::Bump { .. }
                 | Command::Upgrade { .. }
@@ -212,7 +213,8 @@ impl Model {
                 let mut attached = trial.all().filter(|item| item.stored.lease == *lease);
                 attached.all(|item| may(&item.key, false, true))
             }
-            Command::CompactTombstones { .. }
+            Command::Noop
+            | Command::CompactTombstones { .. }
             | Command::EvictHistory { .. }
             | Command::Bump { .. }
             | Command::Upgrade { .. }
@@ -428,7 +430,8 @@ impl<'m> Trial<'m> {
                 _ if *revision > self.at => Effect::Refused(Refusal::FutureRevision { present: self.at }),
                 _ => Effect::Noted,
             },
-            Command::CompactTombstones { .. }
+            Command::Noop
+            | Command::CompactTombstones { .. }
             | Command::EvictHistory { .. }
             | Command::LimitHistory { .. }
             | Command::Checkpoint(_)

@@ -116,6 +116,9 @@ fn is_housekeeping(entry: &Entry) -> bool {
     entry.kind != EntryKind::Normal
         || matches!(
             Command::decode(&entry.payload),
-            Ok(Command::Checkpoint(_) | Command::Publish(_) | Command::CompactTombstones { .. })
+            Ok(Command::Checkpoint(_)
+                | Command::Publish(_)
+                | Command::Noop
+                | Command::CompactTombstones { .. })
         )
 }

@@ -15,6 +15,7 @@
 //! {"command":"GRANT","lease":7,"ttl_ms":10000}
 //! {"command":"REVOKE","lease":7,"granted":12}
 //! {"command":"CHECKPOINT","clock_ms":2000,"leases":[{"lease":7,"granted":12,"left_ms":5000}]}
+//! {"command":"NOOP"}
 //! {"command":"FORGET","revision":7}
 //! {"command":"COMPACT","revision":7}
 //! {"command":"EVICT","revision":7}

@@ -38,7 +38,7 @@ const TRIMMED_TOMBSTONES: usize = 16;
 /// limit keeps a small command cheap when many revisions become old at once.
 const TRIMMED_RECORDS: usize = 256;
 
-/// How many records and tombstones [`Command::NOOP`] visits. That takes a few milliseconds.
+/// How many records and tombstones [`Command::Noop`] visits. That takes a few milliseconds.
 const TRIMMED_BY_NOOP: usize = 4096;
 
 /// How many keys a large deletion lists at a time, so that it never holds a copy of all of them.
@@ -170,7 +170,7 @@ impl Store {
         let before = self.data_size();
         self.deletions_bytes = Some(self.capacity().deletions_bytes(self.memory()));
         let max_trimmed = match command {
-            Command::CompactTombstones { .. } => (TRIMMED_BY_NOOP, TRIMMED_BY_NOOP),
+            Command::Noop | Command::CompactTombstones { .. } => (TRIMMED_BY_NOOP, TRIMMED_BY_NOOP),
             // A new limit holds at once. The node applies this command on another thread.
             Command::LimitHistory { .. } => (usize::MAX, TRIMMED_TOMBSTONES),
             _ => (TRIMMED_RECORDS, TRIMMED_TOMBSTONES),
@@ -190,8 +190,9 @@ impl Store {
                 None => Effect::Deleted { prev: self.delete(&key, next).map(Into::into) },
             },
             Command::Txn(txn) => self.run_txn(user, &txn, next),
+            Command::Noop => Effect::Noted,
             Command::CompactTombstones { through } => {
-                if command != Command::NOOP {
+                if through > Revision::new(0) {
                     mark!(TombstonesCompacted);
                 }
                 self.tombstones.compact(through.min(self.history.floor()));

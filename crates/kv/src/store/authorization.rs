@@ -179,7 +179,8 @@ impl Access {
             }
             Command::Idempotent(_, command) => self.missing_for_command(user, command),
             // Only the leader proposes these commands, and without a user.
-            Command::CompactTombstones { .. }
+            Command::Noop
+            | Command::CompactTombstones { .. }
             | Command::EvictHistory { .. }
             | Command::Bump { .. }
             | Command::Upgrade { .. }

@@ -204,7 +204,7 @@ impl Model {
                 Some(refusal) => Effect::Refused(refusal),
                 None => Effect::Txn(self.run_txn(user, txn, &before)),
             },
-            Command::CompactTombstones { .. } => Effect::Noted,
+            Command::Noop | Command::CompactTombstones { .. } => Effect::Noted,
             &Command::Compact { revision }
                 if revision <= self.past.compacted || revision < self.past.restored =>
             {
@@ -309,7 +309,8 @@ impl Model {
         let access = self.auth.access();
         let is_own = matches!(
             command,
-            Command::CompactTombstones { .. }
+            Command::Noop
+                | Command::CompactTombstones { .. }
                 | Command::EvictHistory { .. }
                 | Command::Bump { .. }
                 | Command::Upgrade { .. }
@@ -363,7 +364,8 @@ impl Model {
             Command::Access(_) | Command::Compact { .. } | Command::LimitHistory { .. } => {
                 roles.iter().any(|role| role.operator)
             }
-            Command::CompactTombstones { .. }
+            Command::Noop
+            | Command::CompactTombstones { .. }
             | Command::EvictHistory { .. }
             | Command::Bump { .. }
             | Command::Upgrade { .. }

@@ -129,7 +129,7 @@ impl Store {
     }
 
     /// Whether history or tombstones await eviction at a time, in milliseconds since the Unix epoch. Every command
-    /// evicts a bounded amount; without commands, the leader must propose [`Command::NOOP`](crate::Command::NOOP).
+    /// evicts a bounded amount; without commands, the leader must propose [`Command::Noop`](crate::Command::Noop).
     pub fn is_eviction_due(&self, time_ms: u64) -> bool {
         self.history.is_eviction_due(self.data_size(), time_ms)
             || self.tombstones.is_over_limit() && self.has_tombstones_until(self.revision)

@@ -93,7 +93,8 @@ impl Store {
             Command::Authenticated(_, command) | Command::Idempotent(_, command) => {
                 self.count_command_keys(command, max_keys)
             }
-            Command::Set { .. }
+            Command::Noop
+            | Command::Set { .. }
             | Command::Delete { .. }
             | Command::Bump { .. }
             | Command::Upgrade { .. }

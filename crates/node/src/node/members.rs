@@ -283,7 +283,7 @@ impl Node {
     /// needed, appends a no-op entry that those members must flush.
     fn probe_disks(&mut self, cause: ChangeCause, next: &Membership, effects: &mut Effects) -> ProbeResult {
         let result = self.reconfiguration.probes.result(cause, view!(self), next);
-        if result == ProbeResult::Due && self.propose_own([Command::NOOP], effects) == 1 {
+        if result == ProbeResult::Due && self.propose_own([Command::Noop], effects) == 1 {
             let probe = DiskProbe { entry: self.raft.last(), appended_ms: self.pending.now_ms() };
             self.reconfiguration.probes.appended(cause, probe);
         }

@@ -76,6 +76,7 @@ impl Node {
             if has_alarm && matches!(command, Command::Revoke { .. }) {
                 break;
             }
+            let command = command.for_level(store.feature_level());
             let payload = batch.next_payload(command.encode());
             if !space.admit_own(&command, &payload) {
                 break;

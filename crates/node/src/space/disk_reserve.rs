@@ -77,6 +77,7 @@ fn is_useful(store: &Store, command: &Command) -> bool {
         }
         Command::LimitHistory { limit_bytes } => (1..history.size_bytes).contains(limit_bytes),
         Command::Set { .. }
+        | Command::Noop
         | Command::CompactTombstones { .. }
         | Command::EvictHistory { .. }
         | Command::Bump { .. }

@@ -85,7 +85,7 @@ impl HistoryTrimmer {
                 {
                     return Some(as_operator(store, Command::Compact { revision }));
                 }
-                (is_idle && store.is_eviction_due(wall_clock_ms)).then_some(Command::NOOP)
+                (is_idle && store.is_eviction_due(wall_clock_ms)).then_some(Command::Noop)
             }
             Trigger::Disk { needs_space } => {
                 self.eviction(store, needs_space).map(|through| Command::EvictHistory { through })

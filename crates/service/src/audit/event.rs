@@ -235,7 +235,8 @@ impl AuditEvent {
                 change.target = Some(limit_bytes.to_string());
                 "history limit"
             }
-            Command::CompactTombstones { .. }
+            Command::Noop
+            | Command::CompactTombstones { .. }
             | Command::EvictHistory { .. }
             | Command::Bump { .. }
             | Command::Upgrade { .. }

@@ -13,6 +13,8 @@ use crate::store::cluster_state::{Publication, StoredLevel};
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "command", rename_all = "UPPERCASE", deny_unknown_fields)]
 pub(super) enum Keyless {
+    /// Not a unit variant, which would accept any fields.
+    Noop {},
     #[serde(rename = "FORGET")]
     CompactTombstones {
         revision: Revision,
@@ -70,6 +72,7 @@ impl Keyless {
             | Command::Txn(_)
             | Command::Idempotent(..)
             | Command::Authenticated(..) => return None,
+            Command::Noop => Self::Noop {},
             Command::CompactTombstones { through } => Self::CompactTombstones { revision: through },
             Command::Compact { revision } => Self::Compact { revision, user: user() },
             Command::LimitHistory { limit_bytes } => Self::History { limit_bytes, user: user() },
@@ -89,6 +92,7 @@ impl Keyless {
     /// Converts the parsed JSON of the command that is called `name`.
     pub(super) fn into_command(self, name: String) -> Result<Command, CommandError> {
         match self {
+            Self::Noop {} => Ok(Command::Noop),
             Self::CompactTombstones { revision } => Ok(Command::CompactTombstones { through: revision }),
             Self::Compact { revision, user } => with_user(Command::Compact { revision }, user),
             Self::History { limit_bytes, user } => with_user(Command::LimitHistory { limit_bytes }, user),

@@ -26,7 +26,10 @@ fn malformed_reason(json: &str) -> String {
 
 #[test]
 fn a_command_encodes_as_one_object_with_a_fixed_field_order() {
-    let cases: [(Command, &str); 14] = [
+    let cases: [(Command, &str); 17] = [
+        (Command::Noop, r#"{"command":"NOOP"}"#),
+        (Command::Noop.for_level(4), r#"{"command":"NOOP"}"#),
+        (Command::Noop.for_level(3), r#"{"command":"FORGET","revision":0}"#),
         (set(b"greeting", b"hello", None), r#"{"command":"SET","key":"greeting","value":"hello"}"#),
         (set(b"a", b"", Some(0)), r#"{"command":"SET","key":"a","value":"","if_mod_revision":0}"#),
         (delete(b"a/b", None), r#"{"command":"DELETE","key":"a/b"}"#),

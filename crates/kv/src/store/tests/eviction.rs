@@ -54,7 +54,12 @@ fn import(store: &mut Store, part: usize) {
 
 /// Applies the entry that a leader proposes to an idle store.
 fn tick(store: &mut Store, time_ms: u64) {
-    store.apply(store.applied().next(), &with_time(&Command::NOOP.encode(), time_ms)).unwrap();
+    store
+        .apply(
+            store.applied().next(),
+            &with_time(&Command::Noop.for_level(store.feature_level()).encode(), time_ms),
+        )
+        .unwrap();
 }
 
 /// Applies entries at a time until no eviction is due. Returns their number.

@@ -45,7 +45,7 @@ fn commands(bench: &Bench) -> Vec<Command> {
     let commands = entries.filter(|entry| entry.kind == EntryKind::Normal);
     commands
         .map(|entry| Command::decode(&entry.payload).unwrap())
-        .filter(|command| *command != Command::NOOP)
+        .filter(|command| ![Command::Noop, Command::Noop.for_level(level::PREVIOUS)].contains(command))
         .collect()
 }
 
