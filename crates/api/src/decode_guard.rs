@@ -125,7 +125,7 @@ pub(crate) fn admit_json(
 ) -> Result<Option<PoolPermit>, Error> {
     match check_json(document, max_fields)? {
         0 => Ok(None),
-        bytes => context.reservation().reserve_queued(bytes).map(Some),
+        bytes => Ok(Some(context.reservation().reserve_queued(bytes)?)),
     }
 }
 

@@ -8,8 +8,8 @@
 //!
 //! | Resource | Guard | When it is exhausted |
 //! |---|---|---|
-//! | file descriptors | [`connection_limit`]; [`connection`] closes idle ones | only probes are served: [`overflow`] |
-//! | memory | [`connection_memory`], [`lograft_service::admission`]; [`body`] keeps the reservation | the request is rejected |
+//! | file descriptors | [`connections`]; [`connection`] closes idle ones | only probes are served: [`overflow`] |
+//! | memory | [`lograft_admission`]; [`body`] keeps the reservation | the request is rejected |
 //! | CPU time | [`handshakes`] before the first byte, [`paced_stream`] after it | the connection yields to others |
 //!
 //! Each port has its own guards, so that a flood of clients cannot lock out peers.
@@ -17,13 +17,10 @@
 pub(crate) mod authority;
 mod body;
 pub(crate) mod connection;
-pub(crate) mod connection_limit;
-mod connection_memory;
 mod frames;
 pub(crate) mod handshake_gate;
 mod handshakes;
 pub(crate) mod hosts;
-mod overflow;
 mod paced_stream;
 pub(crate) mod peer_routes;
 pub(crate) mod request_filter;
@@ -47,13 +44,16 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::{HeaderName, Request, Version};
 use futures_util::future::{BoxFuture, OptionFuture};
+use lograft_admission::connections::memory::ConnectionMemory;
+use lograft_admission::connections::overflow::{self, Overflow};
+use lograft_admission::connections::{self, ConnectionSlots, SlotResult};
 use lograft_admission::free_memory::FreeMemory;
 use lograft_admission::refusals::Refused;
+use lograft_admission::reservations::MAX_EXECUTING;
 use lograft_api::FrontEnd;
 use lograft_api::grpc::is_grpc;
 use lograft_api::http::{foreign_origin, is_foreign};
 use lograft_runtime::rate_limited_log::RateLimitedLog;
-use lograft_service::admission::MAX_EXECUTING;
 use lograft_service::audit::AuditLog;
 use lograft_service::{Detail, Error, Reason, quote};
 use lograft_types::ClusterId;
@@ -62,13 +62,10 @@ use tokio::task::JoinSet;
 use tracing::debug;
 
 use connection::Timeouts;
-use connection_limit::{ConnectionSlots, SlotResult};
-use connection_memory::ConnectionMemory;
 use handshake_gate::HandshakeGate;
 use handshakes::Handshakes;
 use hosts::Hosts;
 use lograft_telemetry::metrics::Metrics;
-use overflow::Overflow;
 use request_filter::RequestFilter;
 use starting::Starting;
 use usage::PortUsage;
@@ -108,7 +105,7 @@ pub(crate) enum Audience {
 impl Audience {
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
-            Self::Clients => "clients",
+            Self::Clients => connections::CLIENTS,
             Self::Peers => "peers",
             Self::Observers => "observers",
         }
@@ -254,7 +251,13 @@ impl Port {
             move || handshakes.failures() as f64,
         );
         if let Routes::Api(front_end) = &self.routes {
-            front_end.admission().register_metrics(metrics);
+            let admission = Arc::clone(front_end.admission());
+            let help = "Memory reserved for client requests and responses.";
+            metrics.register_gauge("lograft_reserved_bytes", help, move || admission.reserved_bytes() as f64);
+            let admission = Arc::clone(front_end.admission());
+            let help = "Requests that arrived as operations of `Kv.Pipeline`.";
+            let count = move || admission.pipelined_operations() as f64;
+            metrics.register_counter("lograft_pipelined_operations_total", help, count);
         }
         self
     }
@@ -445,7 +448,8 @@ fn admit(port: &Port, stream: Stream, from: IpAddr, stopping: watch::Receiver<()
                 drop(slot);
             })
         }
-        SlotResult::TurnedAway(error) => {
+        SlotResult::TurnedAway { message, limit } => {
+            let error = Error::rejected(Reason::TooManyConnections, message).with_limit(limit);
             let mut port = current;
             if let Routes::Api(front_end) = &port.routes {
                 error.record_refusal(front_end.metrics(), Refused::Connection);

@@ -1,9 +1,12 @@
 //! The request context, and the two steps that create it: authentication and memory reservation.
 
+pub(crate) mod rate_limit;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use lograft_actor::change_feed::LeaderState;
+use lograft_admission::reservations::{Account, RequestKind, SMALL_REQUEST_BYTES};
 use lograft_node::RequestError;
 use lograft_node::config::limits::KIB;
 use lograft_node::health::readiness::NotReady;
@@ -12,7 +15,6 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::access::authorizer::Permission;
 use crate::access::principal::Principal;
-use crate::admission::{Account, RequestKind, SMALL_REQUEST_BYTES};
 use crate::{Connection, Error, Metering, Reason, Reservation, Service, WriteOutcome};
 
 /// How much of a request is read from an unauthenticated client, as received and after decompression. Requests up to
@@ -234,7 +236,7 @@ impl Service {
     /// body.
     pub fn receive(&self, context: &RequestContext, total_bytes: usize) -> Result<(), Error> {
         self.check_allowance(context, total_bytes)?;
-        context.reservation.cover_body(total_bytes)
+        Ok(context.reservation.cover_body(total_bytes)?)
     }
 
     /// Like [`Self::receive`], for the first `received_bytes` of a body whose length is declared.

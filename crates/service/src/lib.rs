@@ -11,8 +11,8 @@
 //! | authorize, execute | a method of [`Service`]; it also validates the request and reserves memory for the response |
 //! | respond | the front end; the listener holds the [`Reservation`] until the last byte is written |
 //!
-//! Three parts with private state serve all methods: [`admission`] bounds memory and concurrency, `access` decides
-//! what a principal may do, and [`audit`] records changes and denials.
+//! Three parts with private state serve all methods: [`lograft_admission`] bounds memory and concurrency, `access`
+//! decides what a principal may do, and [`audit`] records changes and denials.
 //!
 //! The operations are in `data`, `watch`, `coordination` and `cluster`. All writes pass through `write`.
 //!
@@ -21,7 +21,6 @@
 #![forbid(unsafe_code)]
 
 mod access;
-pub mod admission;
 pub mod audit;
 mod cluster;
 mod context;
@@ -29,6 +28,7 @@ mod coordination;
 mod data;
 mod error;
 mod node_client;
+mod offload;
 mod stream;
 mod telemetry;
 #[cfg(test)]
@@ -43,6 +43,7 @@ use std::time::Duration;
 
 use lograft_actor::NodeHandle;
 use lograft_actor::snapshot_files::SnapshotFiles;
+pub use lograft_admission::reservations::{Admission, Connection, Remote, Reservation, ResponsePermit};
 use lograft_admission::tenants::Pool;
 use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_node::{Header, Limits, Tuning};
@@ -54,16 +55,12 @@ use tokio::time::Instant;
 
 pub use access::login::TokenSharing;
 pub use access::management::{AuthOverview, Caller};
-pub use access::principal::Remote;
-pub use admission::memory_usage::MemoryUsage;
-pub use admission::offload::offload;
-pub use admission::rate_limit::{DelayedRefusal, Metering};
-pub use admission::{Admission, Connection, Reservation, ResponsePermit};
 pub use cluster::maintenance::{NodeSummary, PairsHash};
 pub use cluster::readiness::START_WAIT;
 pub use cluster::scrub::{Pass, RewriteMeta};
 pub use cluster::snapshots::{Backup, BackupOptions, MAX_BACKUPS};
 pub use cluster::{Environment, Members, NodeStatus, PortStatus, Survey};
+pub use context::rate_limit::{DelayedRefusal, Metering};
 pub use context::{MethodPolicy, RequestContext, RequestHead};
 pub use coordination::election::Candidate;
 pub use coordination::keep_alive::KeptAlive;
@@ -74,6 +71,8 @@ pub use data::keys::{DeleteRange, RangeDeleted, WriteOptions};
 pub use data::range::{Measure, Read, Scan};
 pub use data::undo::{Undo, UndoAction, UndoKey, UndoProgress};
 pub use error::{Detail, Error, WriteOutcome};
+pub use offload::offload;
+pub use telemetry::memory_usage::MemoryUsage;
 pub use telemetry::monitor::{Event, MAX_SAMPLES, Recording, SAMPLE_INTERVAL_MS, Sample};
 pub use telemetry::traffic::{Counts, Hit, Top};
 pub use watch::large_revision::{Fragment, MeasureEvent};

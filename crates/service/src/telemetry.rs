@@ -1,5 +1,6 @@
 //! What the service records about its load: metrics, samples and the busiest keys.
 
+pub(crate) mod memory_usage;
 pub(crate) mod metrics;
 pub(crate) mod monitor;
 mod rate_limits;

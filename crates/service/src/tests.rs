@@ -16,6 +16,7 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use lograft_actor::RequestOptions;
 use lograft_actor::change_feed::LeaderState;
 use lograft_actor::testing::{CLUSTER, Script, node};
+use lograft_admission::reservations::{Account, RequestKind, Work};
 use lograft_admission::tenants::{PoolPermit, Tenant};
 use lograft_kv::{
     AccessChange, Attachment, Change, Command, EventFilter, KeyPermission, KeyRange, KeyValue, Op, Role,
@@ -29,7 +30,6 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
-use crate::admission::{Account, RequestKind, Work};
 
 #[derive(Debug)]
 struct Isolated;

@@ -21,7 +21,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::access::authorizer::{Freshness, Permission};
-use crate::admission::offload::{KEY_BYTES, Slot, is_large, offload, past_cost_bytes};
+use crate::offload::{KEY_BYTES, Slot, is_large, offload, past_cost_bytes};
 use crate::stream::StreamPermission;
 use crate::{Error, RequestContext, ResponsePermit, Service, validate};
 

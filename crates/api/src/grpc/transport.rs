@@ -13,6 +13,7 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use lograft_admission::tenants::PoolPermit;
+use lograft_node::RequestError;
 use lograft_node::config::limits::{KIB, Limits};
 use lograft_runtime::tasks::spawn;
 use lograft_service::{Error, Reason};
@@ -262,7 +263,7 @@ pub(crate) fn read_ahead(call: &Call, body: Body) -> Body {
 fn read_ahead_with<P: Future<Output = ()> + Send>(
     call: &Call,
     body: Body,
-    reserve: impl Fn(usize) -> Result<PoolPermit, Error> + Send + 'static,
+    reserve: impl Fn(usize) -> Result<PoolPermit, RequestError> + Send + 'static,
     pause: impl Fn() -> P + Send + 'static,
 ) -> Body {
     let (queue, frames) = mpsc::unbounded_channel();
@@ -299,7 +300,7 @@ fn read_ahead_with<P: Future<Output = ()> + Send>(
                 // Copy the frame: a slice would keep the HTTP library's whole buffer alive.
                 Ok((
                     Bytes::copy_from_slice(&bytes),
-                    memory.map_err(|error| status(&error))?,
+                    memory.map_err(|error| status(&error.into()))?,
                     backlog.subscribe(),
                 ))
             });

@@ -25,8 +25,8 @@ use std::mem;
 use std::ops::Range;
 
 use axum::http::Request;
+use lograft_admission::reservations::MAX_HEAD_BYTES;
 use lograft_api::grpc::is_grpc;
-use lograft_service::admission::MAX_HEAD_BYTES;
 use lograft_service::{Error, Reason};
 
 /// A valid authority that names no host. It is short, because it may take the place of a single byte.

@@ -31,9 +31,10 @@ use futures_util::future::{BoxFuture, FusedFuture as _, FutureExt, OptionFuture}
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use lograft_actor::Activity;
+use lograft_admission::connections::overflow;
+use lograft_admission::reservations::{MAX_HEAD_BYTES, MAX_UNREAD_INPUT_BYTES};
 use lograft_api::{FrontEnd, Session};
 use lograft_net::{Duplex, Stream};
-use lograft_service::admission::{MAX_HEAD_BYTES, MAX_UNREAD_INPUT_BYTES};
 use lograft_service::{Error, Reason};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::watch;
@@ -49,7 +50,7 @@ use super::starting::EarlyConnection;
 use super::streams::StreamExecutor;
 use super::usage::ConnectionUsage;
 use super::websocket::PendingUpgrade;
-use super::{Audience, Port, Routes, overflow};
+use super::{Audience, Port, Routes};
 use crate::tls::{AcceptedStream, Certificate, HANDSHAKE};
 
 /// The HTTP/2 flow-control window of a stream. It fits a whole request, so that a Set never waits for a window update.

@@ -23,11 +23,11 @@ use tonic::server::NamedService;
 
 #[cfg(test)]
 use crate::port::connection::Timeouts;
-use crate::port::connection_limit::ConnectionLimits;
 use crate::port::peer_routes::{for_peers, peer_port_services};
 use crate::port::{self, Audience, Grace, Routes};
 use crate::tls::Tls;
 use lograft_actor::testing::{Script, node};
+use lograft_admission::connections::ConnectionLimits;
 use lograft_net::Listener;
 
 /// The loopback address with an ephemeral port.

@@ -19,13 +19,13 @@ use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::error::StartError;
-use crate::port::connection_limit::ConnectionLimits;
 use crate::port::handshake_gate::HandshakeGate;
 use crate::port::hosts::Hosts;
 use crate::port::request_filter::RequestFilter;
 use crate::port::starting::{Stage, Starting};
 use crate::port::{self, Audience, Grace, Port, Routes};
 use crate::tls::{self, Tls, Verifier};
+use lograft_admission::connections::ConnectionLimits;
 use lograft_config::{HttpUrl, Listen, ListenAddress, PortTls, Purpose, ServerConfig};
 use lograft_net::Listener;
 

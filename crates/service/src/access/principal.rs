@@ -4,9 +4,9 @@
 //! credential authenticates depends on the auth state, which can change. So the user is resolved again at every
 //! permission check.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
+use lograft_admission::reservations::Remote;
 use lograft_admission::tenants::Tenant;
 use lograft_kv::{Access, KeyRange, Privilege, Token, User, UserRef};
 use lograft_os::clock::{date, system_time};
@@ -14,20 +14,6 @@ use lograft_types::{Reason, quote, quote_half, token};
 
 use crate::access::session::Session;
 use crate::{Detail, Error};
-
-/// The client's end of a connection: its address, certificate and transport security.
-#[derive(Clone, Debug, Default)]
-pub struct Remote {
-    /// The client's IP address; `None` if it is unknown.
-    pub address: Option<IpAddr>,
-    /// The common name in the client's verified certificate.
-    pub certificate_name: Option<Arc<str>>,
-    /// Whether the connection may carry passwords and tokens: it uses TLS or loopback, or the operator allows
-    /// plaintext.
-    pub is_private: bool,
-    /// Whether the client connected to the metrics listener, where status and metrics need no authentication.
-    pub is_observer: bool,
-}
 
 /// The identity that a request claims.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use lograft_admission::reservations::Work;
 use lograft_kv::KeyRange;
 use lograft_node::{Consistency, Header, WriteBlocker};
 use lograft_types::{LogIndex, NodeId, Revision};
 
 use crate::access::authorizer::{Freshness, Permission};
-use crate::admission::Work;
 use crate::data::history::View;
 use crate::{Error, Reply, RequestContext, Service};
 

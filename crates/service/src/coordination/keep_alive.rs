@@ -5,6 +5,7 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesOrdered, Stream, StreamExt};
+use lograft_admission::reservations::Work;
 use lograft_admission::tenants::PoolPermit;
 use lograft_node::{Consistency, Header};
 use lograft_runtime::tasks::spawn;
@@ -12,9 +13,8 @@ use lograft_types::{LeaseId, Reason};
 use tokio::sync::oneshot;
 
 use crate::access::authorizer::Permission;
-use crate::admission::Work;
-use crate::admission::offload::{KEY_BYTES, offload};
 use crate::coordination::lease::reserve_scan;
+use crate::offload::{KEY_BYTES, offload};
 
 use crate::stream::StreamPermission;
 use crate::{Error, Reply, RequestContext, Service, validate};

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use lograft_admission::reservations::Work;
 use lograft_admission::tenants::{Pool, PoolPermit, is_fair};
 use lograft_kv::{Command, Effect, KeyValue, Label, Lease, PermissionRules, Store, Txn, owner_id};
 use lograft_node::config::limits::MAX_LIST_BYTES;
@@ -13,9 +14,8 @@ use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Reason};
 
 use crate::access::authorizer::Permission;
 use crate::access::principal::{Denial, now_s};
-use crate::admission::Work;
-use crate::admission::offload::{KEY_BYTES, is_large, offload};
 use crate::audit::AuditEvent;
+use crate::offload::{KEY_BYTES, is_large, offload};
 use crate::{Error, Reply, RequestContext, Service, validate};
 
 /// The maximum number of leases, or of attached keys, in one response.
@@ -348,7 +348,7 @@ pub(crate) async fn reserve_scan(
     if !is_large(cost_bytes) {
         return Ok(None);
     }
-    context.reservation.reserve_work(Work::Read, context.deadline).await.map(Some)
+    Ok(Some(context.reservation.reserve_work(Work::Read, context.deadline).await?))
 }
 
 /// Returns a function that describes a lease which is visible to `user`.

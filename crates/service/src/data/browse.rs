@@ -3,16 +3,16 @@
 //! Each works on one view, and returns a bounded page.
 
 use bytes::Bytes;
+use lograft_admission::reservations::Work;
 use lograft_kv::{CompareTarget, KeyRange, LockCandidate, Store, TreeEntry, Usage};
 use lograft_node::config::limits::{MAX_LIST_BYTES, MIB};
 use lograft_node::{Consistency, Header};
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Revision};
 
 use crate::access::authorizer::Permission;
-use crate::admission::Work;
-use crate::admission::offload::{KEY_BYTES, scan_cost_bytes, search};
 use crate::coordination::lease::{LeaseInfo, Listed, describe_leases};
 use crate::data::keys::PAIR_OVERHEAD_BYTES;
+use crate::offload::{KEY_BYTES, scan_cost_bytes, search};
 use crate::{Error, Reply, RequestContext, Service, validate};
 
 /// The work after which a search returns what it has found: about 200,000 short keys.

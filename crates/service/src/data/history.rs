@@ -6,6 +6,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use lograft_admission::reservations::Work;
 use lograft_kv::{
     ChangePosition, Command, Compacted, HistoryStatus, KeyDiff, KeyRange, KeyValue, Page, PastChange,
     Selection, Store, Usage,
@@ -18,9 +19,8 @@ use lograft_types::lock_key::lock_name;
 use tokio::time::timeout_at;
 
 use crate::access::authorizer::{Freshness, Permission};
-use crate::admission::Work;
-use crate::admission::offload::{past_cost_bytes, scan_cost_bytes, search};
 use crate::data::keys::PAIR_OVERHEAD_BYTES;
+use crate::offload::{past_cost_bytes, scan_cost_bytes, search};
 use crate::{Error, Reply, RequestContext, Service, validate};
 
 /// The overhead of a change or a diff in a response: two versions, the time, the user and JSON field names.

@@ -1,6 +1,7 @@
 //! Reads and writes of keys.
 
 use bytes::Bytes;
+use lograft_admission::reservations::Work;
 use lograft_kv::{
     Attachment, Command, Compare, CompareTarget, Effect, KeyRange, KeyValue, Op, OpEffect, Operand, Ordering,
     Page, RequestId, Selection, StoredValue, Txn, TxnEffect,
@@ -10,8 +11,7 @@ use lograft_node::{ClientRequest, Consistency, ResponseBody};
 use lograft_types::{LeaseId, Reason, Revision};
 
 use crate::access::authorizer::{Freshness, Permission};
-use crate::admission::Work;
-use crate::admission::offload::{scan_cost_bytes, search};
+use crate::offload::{scan_cost_bytes, search};
 use crate::{Error, Reply, RequestContext, Service, WriteOutcome, validate};
 
 /// The overhead of a key-value pair in a response, in addition to its key and value: revisions, lease and JSON field

@@ -16,6 +16,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use lograft_admission::reservations::Work;
 use lograft_kv::{
     Compacted, Compare, KeyRange, KeyValue, Op, OpEffect, Operand, Page, Selection, Sort, Store, Txn,
     TxnEffect, Usage,
@@ -25,10 +26,9 @@ use lograft_node::config::limits::{KIB, LARGEST_KEY_BYTES, MIB};
 use lograft_types::{Reason, Revision};
 
 use crate::access::authorizer::Permission;
-use crate::admission::Work;
-use crate::admission::offload::{offload, search};
 use crate::data::history::View;
 use crate::data::keys::PAIR_OVERHEAD_BYTES;
+use crate::offload::{offload, search};
 use crate::stream::StreamPermission;
 use crate::stream::parked::Parked;
 use crate::{Error, Reply, RequestContext, Reservation, ResponsePermit, Service, validate};

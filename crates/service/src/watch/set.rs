@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_actor::change_feed::{ChangeFeed, FeedError, WakeGroup};
 use lograft_admission::refusals::Refused;
+use lograft_admission::reservations::SMALL_BYTES;
 use lograft_admission::tenants::PoolPermit;
 use lograft_kv::{Change, EventFilter, HistoryRead, HistoryStatus, KeyRange, Position};
 use lograft_node::Header;
@@ -26,8 +27,7 @@ use tokio::time::{Instant, sleep_until};
 use super::confirmations::{Confirmations, Ticket};
 use super::large_revision::{FRAGMENT_BYTES, Fragment, LargeRevision, MeasureEvent};
 use super::{POLL_COST_BYTES, Watch, WatchOptions, WatchStart, copy_range};
-use crate::admission::SMALL_BYTES;
-use crate::admission::offload::KEY_BYTES;
+use crate::offload::KEY_BYTES;
 use crate::stream::StreamPermission;
 use crate::{Detail, Error, RequestContext, ResponsePermit, Service, validate};
 

@@ -3,6 +3,7 @@
 //! Memory for the result is reserved before the write is proposed, because a write that was applied can no longer be
 //! refused. Only a transaction returns keys and values. What it will return is estimated from the local store.
 
+use lograft_admission::reservations::SMALL_BYTES;
 use lograft_kv::{Command, Effect, KeyRange, Op, Store, Txn, Usage};
 use lograft_node::{Consistency, Limits};
 use lograft_runtime::tasks::spawn;
@@ -10,7 +11,6 @@ use lograft_types::Reason;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until};
 
-use crate::admission::SMALL_BYTES;
 use crate::data::keys::{PAIR_OVERHEAD_BYTES, effect_bytes};
 use crate::{Error, RequestContext, ResponsePermit, Service, WriteOutcome};
 

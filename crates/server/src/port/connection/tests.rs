@@ -5,9 +5,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::http;
+use lograft_admission::reservations::MAX_EXECUTING;
 use lograft_node::config::limits::{KIB, Limits, MIB};
 use lograft_service::Reason;
-use lograft_service::admission::MAX_EXECUTING;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -211,7 +211,7 @@ async fn a_shutdown_answers_accepted_requests_and_rejects_new_ones() {
 async fn probes_and_status_are_served_beyond_the_connection_limit() {
     let port = Port::open_with(Limits::default(), 0, Default::default()).await;
     let mut silent = Vec::new();
-    for _ in 0..2 * crate::port::overflow::MAX_CONNECTIONS {
+    for _ in 0..2 * lograft_admission::connections::overflow::MAX_CONNECTIONS {
         silent.push(TcpStream::connect(port.address).await.unwrap());
     }
     for (path, status) in [("/livez", 200), ("/readyz/non_learner", 200), ("/health", 200), ("/v1/kv/k", 503)]

@@ -11,18 +11,19 @@ use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use lograft_admission::tenants::network;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::tenants::network;
+
 /// How many connections beyond its limit a port keeps open.
-pub(super) const MAX_CONNECTIONS: usize = 32;
+pub const MAX_CONNECTIONS: usize = 32;
 
 /// How long a connection has to send its requests.
-pub(super) const REQUEST_WINDOW: Duration = Duration::from_secs(1);
+pub const REQUEST_WINDOW: Duration = Duration::from_secs(1);
 
 /// When a connection is closed by force. A status request may have to wait for other members.
-pub(super) const LIFETIME: Duration = Duration::from_secs(5);
+pub const LIFETIME: Duration = Duration::from_secs(5);
 
 /// The least time between two HTTP/2 handshakes while more than half of [`MAX_CONNECTIONS`] are open.
 ///
@@ -31,7 +32,7 @@ const HTTP_2_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The open connections beyond the limit of one port.
 #[derive(Debug, Default)]
-pub(super) struct Overflow(Mutex<State>);
+pub struct Overflow(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -42,7 +43,7 @@ struct State {
 
 impl Overflow {
     /// Counts a connection until the result is dropped. The result completes when the connection is displaced.
-    pub(super) fn enter(&self, from: IpAddr) -> oneshot::Receiver<()> {
+    pub fn enter(&self, from: IpAddr) -> oneshot::Receiver<()> {
         let mut state = self.state();
         if state.open.len() == MAX_CONNECTIONS {
             // An address that floods the port displaces only its own connections.
@@ -57,12 +58,12 @@ impl Overflow {
     }
 
     /// Whether the next connection would displace another.
-    pub(super) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.state().open.len() == MAX_CONNECTIONS
     }
 
     /// Returns whether a connection may complete its HTTP/2 handshake, and records it if so.
-    pub(super) fn admit_http_2(&self) -> bool {
+    pub fn admit_http_2(&self) -> bool {
         let mut state = self.state();
         let is_early = state.last_http_2.is_some_and(|last| last.elapsed() < HTTP_2_INTERVAL);
         if is_early && state.open.len() > MAX_CONNECTIONS / 2 {

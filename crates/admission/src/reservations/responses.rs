@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use lograft_admission::tenants::{Pool, PoolPermit, Shortfall};
+use lograft_node::RequestError;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use super::{ANONYMOUS_POOL_BYTES, Reservation, SMALL_BYTES};
-use crate::Error;
+use crate::tenants::{Pool, PoolPermit, Shortfall};
 
 /// Memory reserved for response bytes, released on drop. Small responses need none, so their permit is empty.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ impl Reservation {
     }
 
     /// Reserves memory for a response if it is available now and no earlier request is waiting for it.
-    pub(crate) fn try_reserve_response(&self, bytes: usize) -> Option<ResponsePermit> {
+    pub fn try_reserve_response(&self, bytes: usize) -> Option<ResponsePermit> {
         let Some((pool, bytes)) = self.response_cost(bytes) else { return Some(ResponsePermit::default()) };
         let own =
             Arc::clone(&self.0.connection.response_bytes).try_acquire_many_owned(permits(bytes)).ok()?;
@@ -32,21 +32,21 @@ impl Reservation {
 
     /// Reserves memory for a response, waiting at most until `deadline`. The caller must not hold another permit during
     /// the wait, because that could block the requests that would free the memory.
-    pub(crate) async fn reserve_response(
+    pub async fn reserve_response(
         &self,
         bytes: usize,
         deadline: Instant,
-    ) -> Result<ResponsePermit, Error> {
+    ) -> Result<ResponsePermit, RequestError> {
         let bytes = self.response_cost(bytes).map_or(0, |(_, bytes)| bytes);
         self.reserve_whole_response(bytes, deadline).await
     }
 
     /// Like [`Self::reserve_response`], but also charges the pool for what exceeds the connection's limit.
-    pub(crate) async fn reserve_whole_response(
+    pub async fn reserve_whole_response(
         &self,
         bytes: usize,
         deadline: Instant,
-    ) -> Result<ResponsePermit, Error> {
+    ) -> Result<ResponsePermit, RequestError> {
         let Some((pool, own_bytes)) = self.response_cost(bytes) else { return Ok(ResponsePermit::default()) };
         let connection = &self.0.connection;
         let permit = async {
@@ -67,13 +67,13 @@ impl Reservation {
     }
 
     /// Whether `permit` is enough for a response of `bytes`.
-    pub(crate) fn covers(&self, permit: &ResponsePermit, bytes: usize) -> bool {
+    pub fn covers(&self, permit: &ResponsePermit, bytes: usize) -> bool {
         self.response_cost(bytes).is_none_or(|(_, bytes)| bytes <= permit.bytes())
     }
 
     /// Grows `permit` to cover a response of `bytes`, if the memory is available now. This bypasses the queue of
     /// waiting requests, because the response is already in memory.
-    pub(crate) fn grow(&self, mut permit: ResponsePermit, bytes: usize) -> Option<ResponsePermit> {
+    pub fn grow(&self, mut permit: ResponsePermit, bytes: usize) -> Option<ResponsePermit> {
         let Some((pool, bytes)) = self.response_cost(bytes).filter(|(_, bytes)| *bytes > permit.bytes())
         else {
             return Some(permit);
@@ -89,7 +89,7 @@ impl Reservation {
     }
 
     /// Stores `permit` in the reservation, to be held until the next part of the response is written.
-    pub(crate) fn attach(&self, permit: ResponsePermit) {
+    pub fn attach(&self, permit: ResponsePermit) {
         self.held().response.merge(permit);
     }
 
@@ -108,7 +108,8 @@ impl Reservation {
 }
 
 impl ResponsePermit {
-    pub(crate) const fn is_empty(&self) -> bool {
+    /// Whether the permit holds no memory.
+    pub const fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
@@ -116,7 +117,8 @@ impl ResponsePermit {
         self.0.as_ref().map_or(0, |(_, pooled)| pooled.amount())
     }
 
-    pub(crate) fn merge(&mut self, more: Self) {
+    /// Adds the memory of another permit of the same request.
+    pub fn merge(&mut self, more: Self) {
         match (&mut self.0, more.0) {
             (Some((own, pooled)), Some((more_own, more_pooled))) => {
                 own.merge(more_own);

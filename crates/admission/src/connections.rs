@@ -1,7 +1,10 @@
 //! How many connections a port may have, and what happens to those over the limit.
 //!
-//! A connection over the limit is accepted as [overflow](super::overflow). If it stayed in the listen backlog, the
+//! A connection over the limit is accepted as [`overflow`]. If it stayed in the listen backlog, the
 //! client would wait without an explanation.
+
+pub mod memory;
+pub mod overflow;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -15,16 +18,16 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::connection_memory::Charge;
-use super::{Audience, overflow};
-
-use lograft_admission::free_memory::FreeMemory;
-use lograft_admission::tenants::network;
-use lograft_service::{Error, Reason};
+use crate::free_memory::FreeMemory;
+use crate::tenants::network;
+use memory::Charge;
 
 /// A shortage of connections or file descriptors counts as over after this long without a recurrence. So an
 /// intermittent shortage is logged only once.
 const SHORTAGE_COOLDOWN: Duration = Duration::from_secs(5);
+
+/// The name of the client port in messages.
+pub const CLIENTS: &str = "clients";
 
 /// The default limit of client connections. Each connection uses about 30 KiB of memory.
 const DEFAULT_MAX_CLIENTS: usize = 10_000;
@@ -39,9 +42,11 @@ const OTHER_DESCRIPTORS: usize = 64;
 
 /// The connection limits of the client and peer ports. The metrics port has the same limit as the peer port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ConnectionLimits {
-    pub(crate) clients: usize,
-    pub(crate) peers: usize,
+pub struct ConnectionLimits {
+    /// The limit of the client port.
+    pub clients: usize,
+    /// The limit of the peer port.
+    pub peers: usize,
 }
 
 impl ConnectionLimits {
@@ -49,7 +54,7 @@ impl ConnectionLimits {
     /// whether there is a metrics port.
     ///
     /// By default the client and metrics ports get half of the descriptors, because the log needs one per segment.
-    pub(crate) fn new(descriptors: u64, asked: Option<usize>, has_observers: bool) -> Self {
+    pub fn new(descriptors: u64, asked: Option<usize>, has_observers: bool) -> Self {
         let descriptors = usize::try_from(descriptors).unwrap_or(usize::MAX);
         let peers = (descriptors / 8).clamp(1, MAX_PEERS);
         let observers = if has_observers { peers + overflow::MAX_CONNECTIONS } else { 0 };
@@ -71,7 +76,7 @@ const FEW_CONNECTIONS: usize = 8;
 
 /// Enforces the connection limit of a port, across all of the port's listeners.
 #[derive(Debug)]
-pub(crate) struct ConnectionSlots {
+pub struct ConnectionSlots {
     free: Arc<Semaphore>,
     /// How many connections each address has.
     addresses: Mutex<BTreeMap<IpAddr, usize>>,
@@ -85,7 +90,8 @@ pub(crate) struct ConnectionSlots {
 }
 
 /// A permit that counts one connection against the port's connection limit until it is dropped.
-pub(super) struct ConnectionSlot {
+#[derive(Debug)]
+pub struct ConnectionSlot {
     _permit: OwnedSemaphorePermit,
     from: IpAddr,
     slots: Arc<ConnectionSlots>,
@@ -104,15 +110,21 @@ impl Drop for ConnectionSlot {
 }
 
 /// The admission decision for a new connection.
-pub(super) enum SlotResult {
+pub enum SlotResult {
     /// The connection is within the limit and will be served.
     Served(ConnectionSlot, Charge),
-    /// The connection limit is reached: requests other than probes receive this error.
-    TurnedAway(Error),
+    /// The connection limit is reached: requests other than probes receive an error.
+    TurnedAway {
+        /// The error's text.
+        message: String,
+        /// The name of the limit.
+        limit: &'static str,
+    },
 }
 
 impl ConnectionSlots {
-    pub(crate) fn new(audience: &'static str, limit: usize) -> Self {
+    /// Creates `limit` slots for the port that messages call `audience`.
+    pub fn new(audience: &'static str, limit: usize) -> Self {
         Self {
             free: Arc::new(Semaphore::new(limit)),
             addresses: Mutex::default(),
@@ -125,12 +137,12 @@ impl ConnectionSlots {
     }
 
     /// The number of open connections.
-    pub(super) fn taken(&self) -> usize {
+    pub fn taken(&self) -> usize {
         self.limit - self.free.available_permits()
     }
 
     /// How many connections were rejected at the limit.
-    pub(super) fn refused(&self) -> u64 {
+    pub fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }
 
@@ -149,7 +161,7 @@ impl ConnectionSlots {
     }
 
     /// Decides on a new connection. `charge` is `None` if there is no memory for it.
-    pub(super) fn take(self: Arc<Self>, from: IpAddr, charge: Option<Charge>) -> SlotResult {
+    pub fn take(self: Arc<Self>, from: IpAddr, charge: Option<Charge>) -> SlotResult {
         let audience = self.audience;
         let limit = self.limit;
         if self.descriptors.is_over() {
@@ -171,7 +183,7 @@ impl ConnectionSlots {
         }
         let source = if !has_memory {
             "the node's free memory is exhausted"
-        } else if audience == Audience::Clients.as_str() {
+        } else if audience == CLIENTS {
             "--max-connections, capped by its file descriptors"
         } else {
             "no flag raises it"
@@ -180,12 +192,12 @@ impl ConnectionSlots {
             "not applied: this node is at its limit of {limit} connections from {audience} \
              ({source}): use another node, or try again later"
         );
-        let name = if has_memory { "max-connections" } else { FreeMemory::LIMIT_NAME };
-        SlotResult::TurnedAway(Error::rejected(Reason::TooManyConnections, message).with_limit(name))
+        let limit = if has_memory { "max-connections" } else { FreeMemory::LIMIT_NAME };
+        SlotResult::TurnedAway { message, limit }
     }
 
     /// Logs that `accept` failed for lack of file descriptors, once per shortage.
-    pub(super) fn no_descriptor(&self, error: &std::io::Error) {
+    pub fn no_descriptor(&self, error: &std::io::Error) {
         if self.descriptors.record() {
             warn!(%error, "no connections from {} can be accepted: waiting for a free file descriptor", self.audience);
         }

@@ -1,8 +1,8 @@
-//! Admission control: bounds the memory and the work that the clients of one port can cause.
+//! Reservations, which bound the memory and the work that the clients of one port can cause.
 //!
 //! Each request holds one [`Reservation`] from its first byte until its last response byte is written or dropped, also
 //! while it waits for a leader, and also if it fails. Reservations draw on memory pools. Each pool is shared fairly
-//! among [tenants](lograft_admission::tenants), which are users or client addresses:
+//! among [tenants](crate::tenants), which are users or client addresses:
 //!
 //! | Pool | Holds | When it is exhausted |
 //! |---|---|---|
@@ -15,7 +15,7 @@
 //! may stay open indefinitely and must not starve unary calls, so streams have their own three pools. Two more pools
 //! bound concurrent work instead of memory.
 //!
-//! All memory pools also draw on the node's [free memory](lograft_admission::free_memory).
+//! All memory pools also draw on the node's [free memory](crate::free_memory).
 //!
 //! A stream reserves each of its responses separately, so a response of any size can be sent in pieces, and any number
 //! of watches can share one stream.
@@ -27,37 +27,33 @@
 //! Caveats: a response's size is estimated from its keys, its values and a fixed amount per pair, but JSON can be six
 //! times as large if every character is escaped. The HTTP library buffers up to 64 KiB of small messages per stream.
 
-pub(crate) mod memory_usage;
-pub(crate) mod offload;
-pub(crate) mod rate_limit;
 mod responses;
 
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use lograft_admission::free_memory::{FreeMemory, LASTING_FLOOR_BYTES, Tenure};
-use lograft_admission::tenants::{Pool, PoolPermit, Shortfall, Tenant};
 use lograft_node::RequestError;
 use lograft_node::config::limits::{KIB, Limits, MIB};
 use lograft_node::space::buffer_sizes::BufferSizes;
-use lograft_telemetry::metrics::Metrics;
 pub use responses::ResponsePermit;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 
-use crate::{Error, Remote};
+use crate::free_memory::{FreeMemory, LASTING_FLOOR_BYTES, Tenure};
+use crate::tenants::{Pool, PoolPermit, Shortfall, Tenant};
 
 /// The fixed memory overhead of a request, in addition to its headers and body: the HTTP stream, buffers and futures.
 const REQUEST_OVERHEAD_BYTES: usize = 8 * KIB;
 
 /// A body or a response up to this size is covered by the request's fixed overhead.
-pub(crate) const SMALL_BYTES: usize = 4 * KIB;
+pub const SMALL_BYTES: usize = 4 * KIB;
 
 /// The memory that each connection has for probes while the pools are exhausted. It is enough for one.
 const PROBE_BYTES: usize = REQUEST_OVERHEAD_BYTES + SMALL_BYTES;
 
 /// A request up to this size may use [`HEADROOM_BYTES`].
-pub(crate) const SMALL_REQUEST_BYTES: usize = 16 * KIB;
+pub const SMALL_REQUEST_BYTES: usize = 16 * KIB;
 
 /// The maximum size of a request's head: its request line and headers.
 ///
@@ -142,11 +138,26 @@ struct Pools {
     anonymous: Arc<Pool>,
 }
 
+/// The client's end of a connection: its address, certificate and transport security.
+#[derive(Clone, Debug, Default)]
+pub struct Remote {
+    /// The client's IP address; `None` if it is unknown.
+    pub address: Option<IpAddr>,
+    /// The common name in the client's verified certificate.
+    pub certificate_name: Option<Arc<str>>,
+    /// Whether the connection may carry passwords and tokens: it uses TLS or loopback, or the operator allows
+    /// plaintext.
+    pub is_private: bool,
+    /// Whether the client connected to the metrics listener, where status and metrics need no authentication.
+    pub is_observer: bool,
+}
+
 /// One client connection, with its limits on response memory and concurrent requests.
 #[derive(Debug)]
 pub struct Connection {
-    pub(crate) admission: Arc<Admission>,
-    pub(crate) remote: Remote,
+    admission: Arc<Admission>,
+    /// The client.
+    pub remote: Remote,
     response_bytes: Arc<Semaphore>,
     executing: Arc<Semaphore>,
     probes: Arc<Pool>,
@@ -172,16 +183,21 @@ struct ReservationState {
 
 /// The user or client address that a request's memory is charged to, and the flags that select the memory pool.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Account {
-    pub(crate) tenant: Tenant,
-    pub(crate) is_anonymous: bool,
-    pub(crate) kind: RequestKind,
+pub struct Account {
+    /// Whose share of each pool the request uses.
+    pub tenant: Tenant,
+    /// Whether the client is not authenticated.
+    pub is_anonymous: bool,
+    /// How the request reached the node.
+    pub kind: RequestKind,
 }
 
 /// How a request reached the node, which selects its memory pools and its concurrency limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RequestKind {
+pub enum RequestKind {
+    /// A call with one request and one response.
     Unary,
+    /// A call that may stay open indefinitely.
     Stream,
     /// An operation of a pipeline.
     Pipelined,
@@ -207,7 +223,7 @@ struct Held {
 /// A class of requests whose concurrency is limited. Each user has a separate quota and queue for each class, so that a
 /// backlog in one class cannot stall the others.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Work {
+pub enum Work {
     /// A read of a range.
     Read,
     /// The renewal of a lease.
@@ -298,39 +314,28 @@ impl Admission {
         self.pipelined_total.load(Ordering::Relaxed)
     }
 
-    /// Exports [`Self::reserved_bytes`] and [`Self::pipelined_operations`].
-    pub fn register_metrics(self: &Arc<Self>, metrics: &Metrics) {
-        let admission = Arc::clone(self);
-        let help = "Memory reserved for client requests and responses.";
-        metrics.register_gauge("lograft_reserved_bytes", help, move || admission.reserved_bytes() as f64);
-        let admission = Arc::clone(self);
-        let help = "Requests that arrived as operations of `Kv.Pipeline`.";
-        let count = move || admission.pipelined_operations() as f64;
-        metrics.register_counter("lograft_pipelined_operations_total", help, count);
-    }
-
     fn pools(&self, account: Account) -> &Pools {
         if account.is_stream() { &self.streams } else { &self.calls }
     }
 
     /// The error for a pool whose own size comes from `what`, with the value `limit`.
     #[cold]
-    fn refusal(&self, shortfall: Shortfall, what: &'static str, limit: usize) -> Error {
+    fn refusal(&self, shortfall: Shortfall, what: &'static str, limit: usize) -> RequestError {
         match shortfall {
-            Shortfall::Quota => Error::overloaded(what, limit),
-            Shortfall::Memory => self.memory.refusal().into(),
+            Shortfall::Quota => RequestError::Overloaded { what, limit },
+            Shortfall::Memory => self.memory.refusal(),
         }
     }
 
-    fn exhausted(&self, shortfall: Shortfall) -> Error {
+    fn exhausted(&self, shortfall: Shortfall) -> RequestError {
         self.refusal(shortfall, "max-pending-bytes", self.max_pending_bytes)
     }
 
-    fn streams_exhausted(&self, shortfall: Shortfall) -> Error {
+    fn streams_exhausted(&self, shortfall: Shortfall) -> RequestError {
         self.refusal(shortfall, "the stream memory limit", self.stream_pool_bytes)
     }
 
-    fn anonymous_exhausted(&self, shortfall: Shortfall) -> Error {
+    fn anonymous_exhausted(&self, shortfall: Shortfall) -> RequestError {
         self.refusal(shortfall, "the memory limit for unauthenticated requests", ANONYMOUS_POOL_BYTES)
     }
 }
@@ -353,17 +358,13 @@ impl Connection {
     }
 
     /// Waits for [`Self::begin_close`].
-    pub(crate) async fn closing(&self) {
+    pub async fn closing(&self) {
         // Cannot fail: the sender lives as long as `self`.
         let _ = self.is_closing.subscribe().wait_for(|is_closing| *is_closing).await;
     }
 
     /// Reserves memory for a pipelined operation of `size_bytes`. Returns `None` if it has to wait.
-    pub(crate) fn reserve_pipelined(
-        self: &Arc<Self>,
-        account: Account,
-        size_bytes: usize,
-    ) -> Option<Reservation> {
+    pub fn reserve_pipelined(self: &Arc<Self>, account: Account, size_bytes: usize) -> Option<Reservation> {
         if self.calls.load(Ordering::Relaxed) >= self.admission.max_pipelined {
             return None;
         }
@@ -375,11 +376,11 @@ impl Connection {
     }
 
     /// Reserves memory for a new request whose path and headers take `head_bytes`.
-    pub(crate) fn reserve(
+    pub fn reserve(
         self: &Arc<Self>,
         account: Account,
         head_bytes: usize,
-    ) -> Result<Reservation, Error> {
+    ) -> Result<Reservation, RequestError> {
         let request = self.take(account, REQUEST_OVERHEAD_BYTES + head_bytes, head_bytes)?;
         Ok(self.reservation(account, request))
     }
@@ -396,11 +397,14 @@ impl Connection {
     }
 
     /// Takes `bytes` more for a head, a body or a buffer of `total_bytes`.
-    fn take(&self, account: Account, bytes: usize, total_bytes: usize) -> Result<PoolPermit, Error> {
+    fn take(&self, account: Account, bytes: usize, total_bytes: usize) -> Result<PoolPermit, RequestError> {
         let admission = &self.admission;
         let tenant = account.tenant;
         if account.kind == RequestKind::Probe {
-            let exhausted = || Error::overloaded("this connection's memory for probes", PROBE_BYTES);
+            let exhausted = || RequestError::Overloaded {
+                what: "this connection's memory for probes",
+                limit: PROBE_BYTES,
+            };
             return self.probes.take(tenant, bytes).ok_or_else(exhausted);
         }
         let pools = admission.pools(account);
@@ -427,8 +431,8 @@ impl Reservation {
     /// Reserves memory for bytes that a stream has received and not decoded yet.
     ///
     /// # Errors
-    /// Fails with [`crate::Reason::Overloaded`] if the user or client address has reached its memory limit.
-    pub fn reserve_queued(&self, bytes: usize) -> Result<PoolPermit, Error> {
+    /// Fails with [`RequestError::Overloaded`] if the user or client address has reached its memory limit.
+    pub fn reserve_queued(&self, bytes: usize) -> Result<PoolPermit, RequestError> {
         let account = self.0.account;
         if account.is_anonymous || !account.is_stream() {
             return self.0.connection.take(account, bytes, bytes);
@@ -443,7 +447,7 @@ impl Reservation {
     }
 
     /// Reserves memory for one more watch on a stream, if that leaves `spare_bytes` of the user's quota.
-    pub(crate) fn reserve_watch(&self, bytes: usize, spare_bytes: usize) -> Result<PoolPermit, Error> {
+    pub fn reserve_watch(&self, bytes: usize, spare_bytes: usize) -> Result<PoolPermit, RequestError> {
         let admission = &self.0.connection.admission;
         let permit = admission.streams.requests.try_take(self.tenant(), bytes, spare_bytes);
         permit.map_err(|why| admission.streams_exhausted(why))
@@ -453,7 +457,7 @@ impl Reservation {
     ///
     /// Returns `None` once the user holds half of the stream memory limit, because the other half is kept for opening
     /// new streams. The stream then executes its requests one at a time.
-    pub(crate) fn reserve_in_flight(&self) -> Option<PoolPermit> {
+    pub fn reserve_in_flight(&self) -> Option<PoolPermit> {
         let admission = &self.0.connection.admission;
         admission.streams.requests.take_leaving(
             self.tenant(),
@@ -465,8 +469,8 @@ impl Reservation {
     /// Reserves memory for the buffers of a pipeline, or for input that it has received and not started yet.
     ///
     /// # Errors
-    /// Fails with [`crate::Reason::Overloaded`] if the user or client address has reached its memory limit.
-    pub fn reserve_for_pipeline(&self, bytes: usize) -> Result<PoolPermit, Error> {
+    /// Fails with [`RequestError::Overloaded`] if the user or client address has reached its memory limit.
+    pub fn reserve_for_pipeline(&self, bytes: usize) -> Result<PoolPermit, RequestError> {
         if self.0.account.is_anonymous {
             return self.reserve_queued(bytes);
         }
@@ -504,27 +508,30 @@ impl Reservation {
     }
 
     /// Reserves memory to replace this reservation while the request's refusal is delayed.
-    pub(crate) fn for_delayed_refusal(&self) -> Option<Self> {
+    pub fn for_delayed_refusal(&self) -> Option<Self> {
         let connection = &self.0.connection;
         let memory = connection.admission.refusals.take(self.tenant(), REQUEST_OVERHEAD_BYTES)?;
         // Like a stream, it is not among the connection's open calls, for which others may have to wait.
         Some(connection.reservation(Account { kind: RequestKind::Stream, ..self.0.account }, memory))
     }
 
-    pub(crate) fn connection(&self) -> &Arc<Connection> {
+    /// The connection on which the request has arrived.
+    pub fn connection(&self) -> &Arc<Connection> {
         &self.0.connection
     }
 
-    pub(crate) fn tenant(&self) -> Tenant {
+    /// The user or client address that the memory is charged to.
+    pub fn tenant(&self) -> Tenant {
         self.0.account.tenant
     }
 
-    pub(crate) fn remote(&self) -> &Remote {
+    /// The client that has sent the request.
+    pub fn remote(&self) -> &Remote {
         &self.0.connection.remote
     }
 
     /// Grows the reservation to cover a body of `total_bytes`.
-    pub(crate) fn cover_body(&self, total_bytes: usize) -> Result<(), Error> {
+    pub fn cover_body(&self, total_bytes: usize) -> Result<(), RequestError> {
         if total_bytes <= SMALL_BYTES {
             return Ok(());
         }
@@ -538,7 +545,7 @@ impl Reservation {
     }
 
     /// Whether other calls hold more than a quarter of the request memory that one user may take.
-    pub(crate) fn is_contended(&self) -> bool {
+    pub fn is_contended(&self) -> bool {
         let admission = &self.0.connection.admission;
         let own_bytes = self.held().request.amount();
         let allowed_bytes = admission.request_pool_bytes.min(admission.memory.bytes() / 4);
@@ -547,13 +554,13 @@ impl Reservation {
 
     /// Grows the reservation to cover both copies of a pending write of `size_bytes`: the command, which is kept for
     /// the audit log and for a retry, and the node's encoding of it. The fixed overhead covers those of a small write.
-    pub(crate) fn cover_write(&self, size_bytes: usize) -> Result<(), Error> {
+    pub fn cover_write(&self, size_bytes: usize) -> Result<(), RequestError> {
         if size_bytes <= SMALL_BYTES { Ok(()) } else { self.cover_body(2 * size_bytes) }
     }
 
     /// Releases the request memory of a stream whose caller has lost permission. The client may never read the error,
     /// so the release cannot wait for the stream to close.
-    pub(crate) fn revoke(&self) {
+    pub fn revoke(&self) {
         self.held().is_revoked = true;
         self.release_request();
     }
@@ -570,7 +577,7 @@ impl Reservation {
 
     /// Waits until the node is executing fewer than [`MAX_EXECUTING`] requests of this connection. A pipelined
     /// operation needs no slot, because its concurrency was limited when it was admitted.
-    pub(crate) async fn execution_slot(
+    pub async fn execution_slot(
         &self,
         deadline: Instant,
     ) -> Result<Option<OwnedSemaphorePermit>, RequestError> {
@@ -590,7 +597,7 @@ impl Reservation {
     }
 
     /// Waits until the user's concurrency limit for this kind of work allows it to start.
-    pub(crate) async fn reserve_work(&self, work: Work, deadline: Instant) -> Result<PoolPermit, Error> {
+    pub async fn reserve_work(&self, work: Work, deadline: Instant) -> Result<PoolPermit, RequestError> {
         let admission = &self.0.connection.admission;
         let (pool, what, limit) = match work {
             Work::Read => (&admission.range_reads, "the quota of concurrent range reads", MAX_RANGE_READS),
@@ -598,7 +605,7 @@ impl Reservation {
                 (&admission.keep_alives, "the quota of concurrent keep-alives per user", MAX_KEEP_ALIVES)
             }
         };
-        pool.wait(self.tenant(), 1, deadline).await.ok_or_else(|| Error::overloaded(what, limit))
+        pool.wait(self.tenant(), 1, deadline).await.ok_or_else(|| RequestError::Overloaded { what, limit })
     }
 
     fn held(&self) -> MutexGuard<'_, Held> {
