@@ -25,9 +25,6 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use lograft_admission::free_memory::FreeMemory;
-use lograft_admission::old_states::OldStates;
-use lograft_admission::rate_limiter::RateLimiter;
 use lograft_admission::tenants::{Pool, PoolPermit, Tenant};
 
 /// If one turn applies more revisions than this, as when it installs a snapshot, all watches are woken instead of
@@ -46,15 +43,10 @@ pub struct ChangeFeed {
     is_auth_enabled: AtomicBool,
     /// Notifies streams when the auth state changes.
     auth_changes: watch::Sender<()>,
-    rate_limiter: Arc<RateLimiter>,
-    old_states: OldStates,
     leader: watch::Sender<LeaderState>,
     /// Whether the node cannot keep up with the committed entries.
     is_lagging: watch::Sender<bool>,
     has_caught_up: AtomicBool,
-    /// Whether the process is near its memory limit.
-    is_short_of_memory: watch::Sender<bool>,
-    free_memory: Arc<FreeMemory>,
     slots: Arc<Pool>,
     /// Cancelled when the node is about to stop.
     closing: CancellationToken,
@@ -65,8 +57,6 @@ struct State {
     /// The node's term and revision when changes were last published to the feed.
     present: Header,
     auth_state: Option<Arc<Access>>,
-    /// The state from which the rate limiter was last configured, whether or not auth is enabled.
-    rate_limit_source: Arc<Access>,
     /// The store at the revision of `present`; `None` if no watch was awake when it was published.
     store: Option<Store>,
     /// The store before the last compaction, the last watch id at that time, and the end of [`COMPACTION_GRACE`].
@@ -173,7 +163,6 @@ impl ChangeFeed {
         let state = State {
             present,
             auth_state: None,
-            rate_limit_source: Arc::default(),
             store: None,
             before_compaction: None,
             history: Store::new().history_status(),
@@ -188,13 +177,9 @@ impl ChangeFeed {
             state: Mutex::new(state),
             is_auth_enabled: AtomicBool::new(false),
             auth_changes: watch::Sender::default(),
-            rate_limiter: Arc::default(),
-            old_states: OldStates::default(),
             leader: watch::Sender::new(LeaderState::Known),
             is_lagging: watch::Sender::default(),
             has_caught_up: AtomicBool::new(false),
-            is_short_of_memory: watch::Sender::default(),
-            free_memory: Arc::default(),
             slots: Pool::new(max_watches),
             closing: CancellationToken::new(),
         }
@@ -223,12 +208,6 @@ impl ChangeFeed {
             if !is_same {
                 self.auth_changes.send_replace(());
             }
-        }
-        if let Some(access) = store.map(Store::access)
-            && !Arc::ptr_eq(access, &state.rate_limit_source)
-        {
-            self.rate_limiter.configure(&access.rate_limits);
-            state.rate_limit_source = Arc::clone(access);
         }
         if present.revision > known && state.sleeping > 0 {
             state.wake_affected(known, store);
@@ -321,27 +300,6 @@ impl ChangeFeed {
         drop(self.is_lagging.subscribe().wait_for(|is_lagging| *is_lagging).await);
     }
 
-    /// The signals for tasks that hold a clone of the store.
-    pub const fn old_states(&self) -> &OldStates {
-        &self.old_states
-    }
-
-    /// Records whether the process is near its memory limit.
-    pub fn set_short_of_memory(&self, is_short: bool) {
-        self.is_short_of_memory.send_if_modified(|known| std::mem::replace(known, is_short) != is_short);
-    }
-
-    /// Follows whether the process is near its memory limit or loads an installed snapshot. Meanwhile, a task with a
-    /// clone of the store should hurry. On a full node this can last indefinitely.
-    pub fn memory_shortage(&self) -> watch::Receiver<bool> {
-        self.is_short_of_memory.subscribe()
-    }
-
-    /// The memory on which the node's clients draw.
-    pub const fn free_memory(&self) -> &Arc<FreeMemory> {
-        &self.free_memory
-    }
-
     /// Waits until the node is about to stop.
     pub fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
         self.closing.clone().cancelled_owned()
@@ -355,11 +313,6 @@ impl ChangeFeed {
     /// Returns the users and roles that the actor last published to the feed; `None` if auth is disabled.
     pub fn auth_state(&self) -> Option<Arc<Access>> {
         if self.is_auth_enabled.load(Ordering::Acquire) { lock(&self.state).auth_state.clone() } else { None }
-    }
-
-    /// The buckets for the rate limits that the actor last published.
-    pub const fn rate_limiter(&self) -> &Arc<RateLimiter> {
-        &self.rate_limiter
     }
 
     /// Subscribes to changes of [`Self::auth_state`].

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lograft_admission::free_memory::{FreeMemory, Tenure};
+use lograft_admission::node_state::AdmissionState;
 use lograft_admission::tenants::{Pool, PoolPermit, Tenant};
 use lograft_node::config::limits::{KIB, Limits};
 use lograft_node::{
@@ -47,6 +48,7 @@ pub struct NodeHandle {
     limits: Limits,
     pub(super) leaving: Arc<AtomicBool>,
     feed: Arc<ChangeFeed>,
+    admission: Arc<AdmissionState>,
     metrics: Arc<Metrics>,
 }
 
@@ -205,11 +207,12 @@ impl NodeHandle {
         let (clients, mailbox) = mpsc::channel(
             Pool::size(limits.max_pending_requests) + Pool::size(RESERVED_BARRIERS) + STATUS_SLOTS,
         );
+        let admission = Arc::<AdmissionState>::default();
         let handle = Self {
             clients,
             requests: Pool::new(limits.max_pending_requests),
             kibibytes: Pool::new(limits.max_pending_bytes / KIB),
-            forwarded_bytes: feed.free_memory().pool(
+            forwarded_bytes: admission.free_memory.pool(
                 Tenure::Brief,
                 FreeMemory::ANY_BYTES,
                 limits.largest_write_bytes(),
@@ -219,6 +222,7 @@ impl NodeHandle {
             limits,
             leaving: Arc::default(),
             feed,
+            admission,
             metrics,
         };
         (handle, mailbox)
@@ -232,6 +236,11 @@ impl NodeHandle {
     /// Returns the node's metrics.
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.metrics
+    }
+
+    /// Returns the node's free memory and rate limits.
+    pub fn admission(&self) -> &Arc<AdmissionState> {
+        &self.admission
     }
 
     /// Returns the feed of changes applied to the node's store.
@@ -430,7 +439,7 @@ impl NodeHandle {
     fn forward_permit(&self, tenant: Tenant, size_bytes: usize) -> Result<Permit, RequestError> {
         // The request is held as received and as encoded for the log.
         let memory = self.forwarded_bytes.take(tenant, 2 * size_bytes + KIB);
-        let memory = memory.ok_or_else(|| self.feed.free_memory().refusal())?;
+        let memory = memory.ok_or_else(|| self.admission.free_memory.refusal())?;
         Ok(Permit { _memory: Some(memory), ..self.permit(tenant, size_bytes)? })
     }
 

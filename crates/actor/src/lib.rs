@@ -51,6 +51,7 @@ use clock::Clock;
 use handle::{PendingRequest, StatusRequest};
 use jobs::Jobs;
 use log_outbox::LogOutbox;
+use lograft_admission::node_state::AdmissionState;
 use lograft_node::{
     AnnouncedLog, ClientResponse, ClientToken, Effects, Event, ForwardFailure, ForwardResponse, ForwardToken,
     HaltReason, Node, NodeConfig, PeerResponse, ResponseBody, StartState, Transfer,
@@ -142,6 +143,7 @@ pub struct Actor {
     leaving: Arc<AtomicBool>,
     /// The feed of applied changes. Shared with every [`NodeHandle`].
     feed: Arc<ChangeFeed>,
+    admission: Arc<AdmissionState>,
     peer_queues: PeerQueues,
     /// Whether this node is the leader. Shared with the tasks that maintain the peer connections.
     leads: watch::Sender<bool>,
@@ -218,7 +220,9 @@ impl Actor {
         // Publish the auth state before any request can be served.
         feed.publish(node.current_header(), node.store().enabled_access(), node.loaded_store());
         let (handle, clients) = NodeHandle::new(limits, Arc::clone(&feed), Arc::clone(&metrics));
-        let (jobs, job_results) = Jobs::new(reader, files, Arc::clone(&metrics), feed.memory_shortage());
+        let admission = Arc::clone(handle.admission());
+        admission.rate_limiter.follow(node.store().access());
+        let (jobs, job_results) = Jobs::new(reader, files, Arc::clone(&metrics), admission.memory_shortage());
         let actor = Self {
             identity,
             incidents: watch::Sender::new(node.incidents().clone()),
@@ -231,12 +235,13 @@ impl Actor {
             peers,
             job_results,
             jobs,
-            memory: MemoryGauge::new(&limits, budget, Arc::clone(feed.free_memory())),
+            memory: MemoryGauge::new(&limits, budget, Arc::clone(&admission.free_memory)),
             // A node that restarts on a full disk accepts all writes until the first measurement.
             space_due_in: 1,
             clients,
             leaving: Arc::clone(&handle.leaving),
             feed,
+            admission,
             peer_queues,
             leads: peer_handle.leads.clone(),
             has_clients: Arc::clone(&peer_handle.has_clients),
@@ -353,7 +358,7 @@ impl Actor {
             }
         }
         // After the turn, the reads that it has answered would share the store.
-        let is_repacking = self.repacker.step(&mut self.node, &self.feed);
+        let is_repacking = self.repacker.step(&mut self.node, &self.feed, &self.admission.old_states);
         self.drain(&mut turn, clock);
         let Turn { events, weights, lost_links, sent_at, .. } = turn;
         let began = Instant::now();
@@ -444,7 +449,7 @@ impl Actor {
             let measured = self.memory.tick(ticks, &self.node);
             if let Some(Event::Memory { budget, used_bytes }) = measured {
                 self.repacker.measured(budget, used_bytes, self.node.store().memory().total_bytes());
-                let old_states = self.feed.old_states();
+                let old_states = &self.admission.old_states;
                 old_states.update(budget.pressure(used_bytes), self.node.loaded_store().is_none());
                 let is_freeing = old_states.is_pinned() || self.repacker.is_worth_awaiting(Instant::now());
                 self.node.set_freeing_memory(is_freeing);
@@ -527,10 +532,13 @@ impl Actor {
         if let Some(store) = self.feed.publish(header, auth, self.node.loaded_store()) {
             self.jobs.discard(store);
         }
+        if let Some(store) = self.node.loaded_store() {
+            self.admission.rate_limiter.follow(store.access());
+        }
         self.feed.set_lagging(self.node.is_lagging());
         let is_near_limit = self.node.memory_pressure() > lograft_node::space::budget::Pressure::None;
         // During an install, any clone of the store is a second state.
-        self.feed.set_short_of_memory(is_near_limit || self.node.loaded_store().is_none());
+        self.admission.set_short_of_memory(is_near_limit || self.node.loaded_store().is_none());
         self.publish_leader(now);
         for (token, result) in take(&mut effects.client_responses) {
             let request =

@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use lograft_admission::old_states::OldStates;
 use lograft_kv::{RepackCursor, RepackPause};
 use lograft_node::Node;
 use lograft_node::space::budget::{Budget, Pressure};
@@ -99,13 +100,13 @@ impl Repacker {
     }
 
     /// Runs a step, if one is due. Returns whether the next one should follow without waiting for a tick.
-    pub(crate) fn step(&mut self, node: &mut Node, feed: &ChangeFeed) -> bool {
+    pub(crate) fn step(&mut self, node: &mut Node, feed: &ChangeFeed, old_states: &OldStates) -> bool {
         let Some(pass) = &mut self.pass else { return false };
         let now = Instant::now();
         let is_urgent =
             node.memory_pressure() > Pressure::None || self.waiters.iter().any(|waiter| !waiter.is_closed());
         // While a backup shares the values, the pass would skip them.
-        if (now < pass.next_step_at && !is_urgent) || feed.old_states().is_pinned() {
+        if (now < pass.next_step_at && !is_urgent) || old_states.is_pinned() {
             return false;
         }
 

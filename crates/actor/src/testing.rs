@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use lograft_admission::rate_limiter::RateLimiter;
 use lograft_kv::{Command, Effect, Outcome, Refusal, RequestId, Store};
 use lograft_node::config::limits::Limits;
 use lograft_node::{
@@ -34,6 +35,7 @@ pub struct Script {
 struct State {
     store: Store,
     feed: Arc<ChangeFeed>,
+    rate_limiter: Arc<RateLimiter>,
     error: Option<RequestError>,
     forgets_ids: bool,
     mute: bool,
@@ -210,6 +212,7 @@ impl State {
             ClientRequest::View { .. } => ResponseBody::Viewed(Box::new(self.store.clone())),
             ClientRequest::Write(command) => {
                 let outcome = self.store.apply_command(self.store.applied().next(), command);
+                self.rate_limiter.follow(self.store.access());
                 if !self.mutes_watches {
                     self.feed.publish(self.header(), self.store.enabled_access(), Some(&self.store));
                 }
@@ -311,6 +314,7 @@ pub fn node(limits: Limits) -> (NodeHandle, Script) {
     let state = State {
         store: Store::new(),
         feed: Arc::clone(handle.feed()),
+        rate_limiter: Arc::clone(&handle.admission().rate_limiter),
         error: None,
         forgets_ids: false,
         mute: false,

@@ -4,11 +4,11 @@
 //! size can be written. A refused request takes nothing.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lograft_kv::{LimitedClient, RateLimit};
+use lograft_kv::{Access, LimitedClient, RateLimit};
 use lograft_os::sync::lock;
 use tokio::time::Instant;
 
@@ -21,6 +21,8 @@ pub struct RateLimiter {
     /// Whether `meters` has an entry. Atomic because every request reads it.
     has_limits: AtomicBool,
     meters: Mutex<BTreeMap<LimitedClient, Meter>>,
+    /// The auth state from which the limits were last taken.
+    source: Mutex<Arc<Access>>,
 }
 
 /// What a client asks of its buckets.
@@ -83,8 +85,17 @@ impl RateLimiter {
         self.has_limits.load(Ordering::Relaxed)
     }
 
+    /// Takes the limits from the node's auth state, whether or not auth is enabled. Cheap if that is unchanged.
+    pub fn follow(&self, access: &Arc<Access>) {
+        let mut source = lock(&self.source);
+        if !Arc::ptr_eq(access, &source) {
+            self.configure(&access.rate_limits);
+            *source = Arc::clone(access);
+        }
+    }
+
     /// Replaces the limits. One that is new or has changed starts with full buckets and no refusals.
-    pub fn configure(&self, limits: &[RateLimit]) {
+    fn configure(&self, limits: &[RateLimit]) {
         let mut meters = lock(&self.meters);
         let mut previous = std::mem::take(&mut *meters);
         for limit in limits {

@@ -289,7 +289,7 @@ impl Uploader {
         let head = Head::with_state(header.last.term, &store);
         // The target may be slow, and only a snapshot needs the store.
         let mut store = Some(store);
-        let old_states = self.node.feed().old_states();
+        let old_states = &self.node.admission().old_states;
 
         if let Some(ended) = shift.snapshot.try_join_next() {
             raise(ended);

@@ -261,7 +261,7 @@ impl Service {
 
     /// Whether the process is near its memory limit.
     pub(crate) fn lacks_memory(&self) -> bool {
-        *self.handle().feed().memory_shortage().borrow()
+        *self.handle().admission().memory_shortage().borrow()
     }
 
     /// Checks that `total_bytes` of a request, or of all messages of a stream, may be read.

@@ -90,7 +90,7 @@ fn spool_parts(uploader: &Uploader, store: Store) -> Spool {
     });
 
     let dir = uploader.spool_dir.clone();
-    let old_states = uploader.node.feed().old_states().clone();
+    let old_states = uploader.node.admission().old_states.clone();
     Spool::new(Box::new(parts.map(Ok)), store.size_bytes(), dir, uploader.max_memory_bytes, old_states)
 }
 

@@ -170,8 +170,8 @@ impl Service {
     /// A clone keeps alive all that is overwritten meanwhile, so the check hurries if memory is short, and gives up
     /// if that is not enough.
     async fn rehash_while_memory_lasts(&self, store: Store) -> Result<bool, Error> {
-        let shortage = self.handle().feed().memory_shortage();
-        let old_states = self.handle().feed().old_states().clone();
+        let shortage = self.handle().admission().memory_shortage();
+        let old_states = self.handle().admission().old_states.clone();
         let checked = self.paced(move |progress| {
             let mut is_short = false;
             let is_intact = rehash(store, &mut |bytes| {

@@ -227,7 +227,7 @@ impl Service {
         else {
             return Err(Error::unexpected_response());
         };
-        let old_states = self.handle().feed().old_states().clone();
+        let old_states = self.handle().admission().old_states.clone();
         let _pin = old_states.pin();
         let store = exported.1.clone();
         // The check stops early if this future is dropped.

@@ -57,7 +57,7 @@ pub struct DelayedRefusal {
 impl Service {
     /// This node's buckets for the rate limits.
     pub fn rate_limiter(&self) -> &Arc<RateLimiter> {
-        self.handle().feed().rate_limiter()
+        &self.handle().admission().rate_limiter
     }
 
     /// Counts an admitted request against the rate limits of its user and its address. `metering` is called only if

@@ -22,7 +22,7 @@ impl Service {
     /// Creates the admission control of a port, whose reservations count as this node's buffers.
     pub fn new_admission(&self) -> Arc<Admission> {
         let admission =
-            Admission::new(self.limits(), self.0.buffer_sizes, self.handle().feed().free_memory());
+            Admission::new(self.limits(), self.0.buffer_sizes, &self.handle().admission().free_memory);
         self.0.admissions.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&admission));
         admission
     }

@@ -243,7 +243,7 @@ async fn a_node_without_memory_refuses_and_then_sheds_the_connections_of_the_gre
     let timeouts = Timeouts { first_bytes: Duration::from_secs(3600), ..Timeouts::default() };
     let port = Port::open_with(Limits::default(), 1000, timeouts).await;
     let budget = Budget { limit_bytes: 200 << 20, ..Budget::default() };
-    let measure = |used_mib: u64| port.handle.feed().free_memory().measured(budget, used_mib << 20, 100);
+    let measure = |used_mib: u64| port.handle.admission().free_memory.measured(budget, used_mib << 20, 100);
     let assert_served = |answer: String| assert!(answer.starts_with("HTTP/1.1 404 "), "{answer}");
 
     measure(20);
