@@ -11,7 +11,8 @@ use lograft_types::{ConfiguredMember, Entry, EntryKind, LogIndex, Member, Member
 /// The memberships in the log, ordered by the index of their configuration entries.
 ///
 /// # Invariants
-/// There is at least one membership, indexes increase, and the first is in effect at the applied index.
+/// There is at least one membership, indexes increase, and the first is in effect at the applied index. The
+/// membership of an installed snapshot is not newer than its last entry.
 #[derive(Debug)]
 pub(crate) struct Memberships {
     known: VecDeque<Membership>,
@@ -82,6 +83,7 @@ impl Memberships {
     /// Adopts the `membership` of an installed snapshot whose last index is `covered`. Later memberships are kept,
     /// unless `is_alone` is set, which means that the log has no entries after the snapshot.
     pub(crate) fn install(&mut self, covered: LogIndex, membership: Membership, is_alone: bool) {
+        assert!(membership.index <= covered, "a snapshot must include the entry of its membership");
         self.known.retain(|known| known.index > covered && !is_alone);
         self.known.push_front(membership);
         self.list_members();

@@ -6,6 +6,12 @@
 //! The leader appends the first configuration of a cluster only once it knows every member's data directory ID
 //! (incarnation) and feature level. Until then, the members cannot change. Only after a bootstrap by a majority does it
 //! leave the others unpinned.
+//!
+//! # Invariants
+//! - A change starts from a committed configuration that is not joint, and never from the bootstrap membership.
+//! - A new member has a new id, and gains a vote only in a later change. A pin is permanent.
+//! - The feature level never falls, and rises only to a level that all current members support.
+//! - An automatic promotion removes no voter.
 
 use std::collections::BTreeSet;
 
@@ -175,6 +181,8 @@ impl Reconfiguration {
             Err(ChangeRefusal::NoQuorum { .. }) if is_new_in_role => return Ok(Plan::Wait),
             Err(refusal) => return Err(refusal_reason(view, refusal)),
         }
+        assert_may_follow(view, &next);
+
         if !next.voters.contains(&view.id())
             && let Ok(to) = view.raft.successor_among(configuration(&next).incoming())
         {
@@ -308,7 +316,7 @@ impl Reconfiguration {
         }
         member.id = loop {
             let id = NodeId::new(self.rng.next_u64());
-            if id.get() != 0 && next.member(id).is_none() {
+            if id.get() != 0 && next.member(id).is_none() && view.latest().member(id).is_none() {
                 break id;
             }
         };
@@ -335,6 +343,8 @@ impl Reconfiguration {
                 && missing_for(view, &membership).is_none()
                 && has_credit_for(&membership)
             {
+                let keeps_voters = membership.outgoing.iter().all(|id| membership.voters.contains(id));
+                assert!(keeps_voters, "a promotion must not remove a voter");
                 return Some(membership);
             }
         }
@@ -350,6 +360,23 @@ impl Reconfiguration {
             && view.raft.has_caught_up(learner)
             && !view.raft.is_full(learner)
             && self.probes.has_recovered(view, learner)
+    }
+}
+
+/// Asserts the [invariants](self#invariants) of a change to `next` that the Raft core allows.
+fn assert_may_follow(view: ClusterView<'_>, next: &Membership) {
+    let latest = view.latest();
+    assert!(latest.index > LogIndex::ZERO, "a change must follow the first configuration");
+    assert!(!latest.is_joint() && latest.index <= view.raft.commit(), "changes must not overlap");
+    assert!(next.voters.iter().all(|id| latest.member(*id).is_some()), "a new member must be a learner");
+    assert!(next.feature_level >= latest.feature_level, "the feature level must not fall");
+
+    let raises_level = next.feature_level > latest.feature_level;
+    for old in &latest.members {
+        assert!(!raises_level || view.level_of(old) >= next.feature_level, "a member lacks the new level");
+        let Some(new) = next.member(old.id) else { continue };
+        assert_eq!(new.added_index, old.added_index, "a member's id must not be reused");
+        assert!(old.incarnation == 0 || new.incarnation == old.incarnation, "a pin must not change");
     }
 }
 

@@ -1,4 +1,9 @@
 //! Carries out membership changes, upgrades and leadership handovers, and stops a node that was removed.
+//!
+//! # Invariants
+//! - A configuration holds the index of its own entry, so nothing is appended between its planning and that entry.
+//! - The Raft core accepts every configuration that the node passes to it.
+//! - Pinning late members, which probes no disk, leaves the voters unchanged.
 
 use std::collections::BTreeSet;
 
@@ -71,6 +76,7 @@ impl Node {
             && let Ok(Plan::Change(next)) = self.plan(&pins)
             && self.credit.admit_configuration(&next) == Admission::Now
         {
+            assert_eq!(next.voters, next.outgoing, "the voters must not change without a disk probe");
             self.configure(next, effects);
         }
     }
@@ -199,6 +205,8 @@ impl Node {
     }
 
     fn configure(&mut self, membership: Membership, effects: &mut Effects) {
+        assert_eq!(membership.index, self.raft.last().index.next(), "a configuration must be the next entry");
+
         let raises_level = membership.feature_level > self.memberships.latest().feature_level;
         if raises_level && self.memberships.latest().index > LogIndex::ZERO {
             operator_log::finalizing(view!(self), membership.feature_level);
@@ -210,6 +218,8 @@ impl Node {
         let configuration = configuration(&membership);
         let carried = StepPayloads::Configuration(payload.into());
         self.step(Input::Configure { configuration, size_bytes }, carried, effects);
+        assert_eq!(*self.memberships.latest(), membership, "the Raft core must accept a planned change");
+
         if raises_level {
             self.propose_cluster_state(effects);
         }
