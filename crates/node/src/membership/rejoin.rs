@@ -6,6 +6,11 @@
 //!
 //! The leader relies only on what it has observed itself while leading. A join request is no evidence, because any
 //! address can send one. It only makes the status explain why its sender waits.
+//!
+//! # Invariants
+//! - Neither the leader nor a member that is connected to it is replaced.
+//! - A replacement removes the old member and no other voter. The remaining voters are a majority of the previous ones.
+//! - The new member is a learner, and is pinned to the directory that the leader has reached.
 
 use std::collections::BTreeMap;
 
@@ -200,6 +205,14 @@ impl Replacement {
         let new = new.expect("a replacement must add a member");
         new.rejoin_times_ms = kept.to_vec();
         new.rejoin_times_ms.push(wall_clock_ms);
+
+        assert_eq!(new.incarnation, self.node.incarnation, "a rejoin must pin the node that was reached");
+        assert!(next.learners.contains(&new.id), "an empty node must rejoin as a learner");
+        assert!(!next.learners.contains(&self.old.id), "a rejoin must remove the old learner");
+        let others = next.outgoing.iter().filter(|id| **id != self.old.id);
+        assert!(others.eq(&next.voters), "a rejoin must remove the old voter, and no other");
+        assert!(next.voters.len() > next.outgoing.len() / 2, "a rejoin must leave a majority of the voters");
+
         next.check().map_err(|error| error.to_string())?;
         Ok(next)
     }
@@ -274,6 +287,7 @@ impl Rejoins {
             if let Some(facts) = self.facts(view, *id, wall_clock_ms)
                 && let Decision::Replace(node) = decide(facts)
             {
+                assert!(*id != view.id() && !view.is_connected(*id), "a running member must not be replaced");
                 let stays_learner = facts.old.no_auto_promote && view.latest().learners.contains(id);
                 due.push(Replacement { old: facts.old.clone(), node: node.clone(), stays_learner });
             }
