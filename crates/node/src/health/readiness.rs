@@ -4,6 +4,9 @@
 //! client port, exit codes, and systemd. A node whose actor does not run yet is never ready.
 //!
 //! A node that is not ready may still be *alive*, which means that a restart would not help.
+//!
+//! # Invariants
+//! - A ready node has caught up, and has confirmed a quorum.
 
 use lograft_types::{Membership, NodeId};
 
@@ -120,6 +123,8 @@ pub fn decide(facts: Facts) -> Result<(), NotReady> {
     if facts.awaits_first_configuration {
         return Err(NotReady::Bootstrapping);
     }
+
+    assert!(facts.is_caught_up && facts.quorum == Quorum::Confirmed, "a ready node must be up to date");
     Ok(())
 }
 
