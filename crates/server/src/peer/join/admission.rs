@@ -2,6 +2,11 @@
 //!
 //! An uncommitted configuration is enough to refuse a node, but only a committed one may admit it. A refusal ends the
 //! node's start, so the member first tries to confirm that its configuration is current.
+//!
+//! # Invariants
+//! - A node may bootstrap only before the first configuration, and is admitted only after it.
+//! - A node is admitted only as an unpinned member, and never with a restored state.
+//! - Only the directory that a member is pinned to is known as that member, or may change its URLs.
 
 use lograft_node::{JoinVerdict, Joiner, check_join};
 use lograft_proto::v1;
@@ -65,7 +70,7 @@ pub(in crate::peer) fn decide(facts: &Facts<'_>) -> Decision {
     let member = facts.membership.find_joining(&request.name, &request.url);
     let (id, incarnation) =
         member.map_or((NodeId::new(0), None), |member| (member.id, Some(member.incarnation)));
-    match verdict(facts) {
+    let decision = match verdict(facts) {
         JoinVerdict::Refused(reason) => decide_refusal(facts, id, incarnation, reason),
         _ if !facts.is_committed => Decision::Retry(UNCOMMITTED),
         JoinVerdict::MayBootstrap if !facts.is_initial_member => Decision::Retry(LAGGING),
@@ -73,7 +78,18 @@ pub(in crate::peer) fn decide(facts: &Facts<'_>) -> Decision {
         JoinVerdict::Awaited => Decision::Admit(id),
         JoinVerdict::Known if request.peer_urls.is_empty() => Decision::Known,
         JoinVerdict::Known => Decision::UpdateUrls(id),
+    };
+
+    let is_configured = facts.membership.index > LogIndex::ZERO;
+    if decision == Decision::MayBootstrap {
+        assert!(!is_configured, "a configured cluster must not be bootstrapped again");
+    } else if decision == Decision::Admit(id) {
+        assert!(is_configured && incarnation == Some(0), "only an awaited member may be admitted");
+        assert!(!request.is_restored, "a restored node must not be admitted");
+    } else if matches!(decision, Decision::Known | Decision::UpdateUrls(_)) {
+        assert_eq!(incarnation, Some(request.incarnation), "only its own directory may act as a member");
     }
+    decision
 }
 
 /// Decides whether a refusal is final. `id` and `incarnation` are those of the member with the node's name.
