@@ -166,6 +166,10 @@ impl FreeMemory {
 }
 
 /// Ties a pool to the free memory.
+///
+/// # Invariants
+/// - Only bytes that were taken are released, for the same tenant and tenure. A counter that wrapped around would
+///   misstate the free memory for all pools.
 #[derive(Debug)]
 pub(crate) struct Backing {
     memory: Arc<FreeMemory>,
@@ -228,8 +232,9 @@ impl Backing {
     }
 
     pub(crate) fn release(&self, tenant: Tenant, bytes: usize) {
-        self.memory.held_by(tenant).fetch_sub(bytes, Relaxed);
-        self.counter().fetch_sub(bytes, Relaxed);
+        let tenant_bytes = self.memory.held_by(tenant).fetch_sub(bytes, Relaxed);
+        let tenure_bytes = self.counter().fetch_sub(bytes, Relaxed);
+        assert!(bytes <= tenant_bytes.min(tenure_bytes), "only memory that was taken can be released");
         if self.tenure == Tenure::Lasting {
             self.memory.forget_recent(bytes);
         }

@@ -71,6 +71,10 @@ pub fn is_fair(size: usize, total: usize, own: usize) -> bool {
 }
 
 /// A limited resource, such as pending requests or bytes, shared fairly among tenants (users or client addresses).
+///
+/// # Invariants
+/// - A tenant holds the sum of its permits, so only permits of one pool and one tenant may be merged.
+/// - The total is the sum of what the tenants hold.
 #[derive(Debug)]
 pub struct Pool {
     size: usize,
@@ -248,9 +252,13 @@ impl PoolPermit {
         Self { pool: Arc::clone(&self.pool), tenant: self.tenant, amount }
     }
 
-    /// Merges another permit into this one. Both must have the same pool and the same owner.
+    /// Merges another permit into this one.
+    ///
+    /// # Panics
+    /// Panics unless both have the same pool and the same owner.
     pub fn merge(&mut self, mut more: Self) {
-        debug_assert!(Arc::ptr_eq(&self.pool, &more.pool) && self.tenant == more.tenant);
+        assert!(Arc::ptr_eq(&self.pool, &more.pool), "merged permits must have the same pool");
+        assert_eq!(self.tenant, more.tenant, "merged permits must have the same tenant");
         self.amount += std::mem::take(&mut more.amount);
     }
 
@@ -363,16 +371,20 @@ impl Drop for HandOut<'_> {
 impl Drop for PoolPermit {
     fn drop(&mut self) {
         let mut taken = lock(&self.pool.taken);
+        assert!(self.amount <= taken.total, "a permit must not release more than the pool has granted");
         taken.total -= self.amount;
         if let Some(backing) = &taken.backing {
             backing.release(self.tenant, self.amount);
         }
         if let Entry::Occupied(mut own) = taken.by_tenant.entry(self.tenant) {
+            assert!(self.amount <= *own.get(), "a permit must not release more than its tenant holds");
             *own.get_mut() -= self.amount;
             if *own.get() == 0 {
                 own.remove();
             }
         }
+        assert!(taken.total == 0 || !taken.by_tenant.is_empty(), "every unit in use must have a tenant");
+
         let is_wanted = !taken.waiting.is_empty();
         drop(taken);
         if is_wanted {
