@@ -48,7 +48,9 @@ use super::operate::auth::{AUTH_NOTES, AuthCommand, RoleCommand, TokenCommand, U
 use super::operate::cert::{CERT_NOTES, CertCommand};
 use super::operate::limit::{LIMIT_NOTES, LimitCommand};
 use super::operate::member::{MEMBER_NOTES, MemberCommand};
-use super::read_write::keys::KeyCommand;
+use super::read_write::del::{DEL_NOTES, DelArgs};
+use super::read_write::edit::{EDIT_NOTES, EditArgs};
+use super::read_write::keys::{GET_NOTES, GetArgs, LIST_NOTES, ListArgs, SET_NOTES, SetArgs};
 use super::read_write::txn::{TXN_NOTES, TxnArgs};
 use super::read_write::watch::{WATCH_NOTES, WatchArgs};
 use lograft_config::{CONFIG_FILE_SETTING, Kind, SETTINGS, Setting, env_name};
@@ -170,8 +172,21 @@ pub enum CliCommand {
     Serve(ServeArgs),
     /// Run a local cluster, one process per node, and print its events
     Cluster(ClusterArgs),
-    #[command(flatten)]
-    Key(KeyCommand),
+    /// Read a key: prints the key, then the value; nothing if the key does not exist
+    #[command(after_help = format!("{GET_NOTES}\n\n{EXIT_CODES}"))]
+    Get(GetArgs),
+    /// Set a key; prints OK once the write is durable on a majority
+    #[command(after_help = format!("{SET_NOTES}\n\n{EXIT_CODES}"), visible_alias = "put")]
+    Set(SetArgs),
+    /// Edit a value in $EDITOR; saves it only if the key has not changed meanwhile
+    #[command(after_help = format!("{EDIT_NOTES}\n\n{EXIT_CODES}"))]
+    Edit(EditArgs),
+    /// Delete a key or all keys with a prefix; prints the number deleted
+    #[command(after_help = format!("{DEL_NOTES}\n\n{EXIT_CODES}"), visible_aliases = ["rm", "delete"])]
+    Del(DelArgs),
+    /// List keys, in bytewise order by default
+    #[command(after_help = format!("{LIST_NOTES}\n\n{EXIT_CODES}"), visible_alias = "ls")]
+    List(ListArgs),
     /// Run a transaction: apply several operations atomically if the comparisons succeed
     #[command(after_help = format!("{TXN_NOTES}\n\n{EXIT_CODES}"))]
     Txn(TxnArgs),
@@ -469,14 +484,14 @@ mod tests {
     }
 
     fn endpoints(cli: Cli) -> Vec<String> {
-        let CliCommand::Key(KeyCommand::Get(args)) = cli.subcommand else { panic!("a get") };
+        let CliCommand::Get(args) = cli.subcommand else { panic!("a get") };
         args.client.endpoints.urls().iter().map(ToString::to_string).collect()
     }
 
     #[test]
     fn client_flags_may_come_before_the_subcommand() {
         let cli = read(&["--endpoints", "a:1", "-w", "json", "--command-timeout", "7s", "get", "k"]).unwrap();
-        let CliCommand::Key(KeyCommand::Get(args)) = &cli.subcommand else { panic!("a get") };
+        let CliCommand::Get(args) = &cli.subcommand else { panic!("a get") };
         assert_eq!((args.client.write_out, args.client.timeout()), (Format::Json, Duration::from_secs(7)));
         assert_eq!(endpoints(cli), ["http://a:1"]);
         assert_eq!(endpoints(read(&["get", "k", "--endpoints", "b:2"]).unwrap()), ["http://b:2"]);
@@ -549,8 +564,8 @@ mod tests {
 
     #[test]
     fn subcommands_have_common_aliases_and_help_takes_a_subcommand() {
-        assert!(matches!(read(&["put", "k", "v"]).unwrap().subcommand, CliCommand::Key(KeyCommand::Set(_))));
-        assert!(matches!(read(&["rm", "k"]).unwrap().subcommand, CliCommand::Key(KeyCommand::Del(_))));
+        assert!(matches!(read(&["put", "k", "v"]).unwrap().subcommand, CliCommand::Set(_)));
+        assert!(matches!(read(&["rm", "k"]).unwrap().subcommand, CliCommand::Del(_)));
         let help = read(&["help", "serve"]).unwrap_err();
         assert!(help.kind() == ErrorKind::DisplayHelp && help.to_string().contains("--data-dir"), "{help}");
     }
@@ -558,14 +573,14 @@ mod tests {
     #[test]
     fn a_value_may_begin_with_a_dash_after_a_double_dash() {
         let cli = Cli::try_parse_from(["lograft", "set", "answer", "--", "-42"]).unwrap();
-        let CliCommand::Key(KeyCommand::Set(args)) = cli.subcommand else { panic!("a set") };
+        let CliCommand::Set(args) = cli.subcommand else { panic!("a set") };
         assert_eq!(args.value.as_deref(), Some(OsStr::new("-42")));
     }
 
     #[test]
     fn endpoints_are_a_list() {
         let cli = Cli::try_parse_from(["lograft", "get", "k", "--endpoints", "a:1,http://b:2"]).unwrap();
-        let CliCommand::Key(KeyCommand::Get(args)) = cli.subcommand else { panic!("a get") };
+        let CliCommand::Get(args) = cli.subcommand else { panic!("a get") };
         let shown: Vec<String> = args.client.endpoints.urls().iter().map(ToString::to_string).collect();
         assert_eq!(shown, ["http://a:1", "http://b:2"]);
     }

@@ -33,7 +33,11 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
     match cli.subcommand {
         CliCommand::Serve(args) | CliCommand::Config(args) => serve(&args),
         CliCommand::Cluster(args) => cluster(&args),
-        CliCommand::Key(subcommand) => client(subcommand.client()),
+        CliCommand::Get(args) => client(&args.client),
+        CliCommand::Set(args) => client(&args.client),
+        CliCommand::Edit(args) => client(&args.client),
+        CliCommand::Del(args) => client(&args.client),
+        CliCommand::List(args) => client(&args.client),
         CliCommand::Status(args) => client(&args.client),
         CliCommand::Health(args) => client(&args.targets.client),
         CliCommand::Top(args) => client(&args.client),

@@ -7,11 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::builder::{NonEmptyStringValueParser, OsStringValueParser, TypedValueParser};
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, ValueEnum};
 
-use super::del::{DEL_NOTES, DelArgs, del};
-use super::edit::{EDIT_NOTES, EditArgs, edit};
-use crate::cli::args::{ClientArgs, EXIT_CODES, Format, parse_revision};
+use crate::cli::args::{ClientArgs, Format, parse_revision};
 use crate::cli::coordinate::lease;
 use crate::cli::exit::{Code, Failure};
 use crate::cli::render;
@@ -23,52 +21,7 @@ use lograft_client::v1::op::Op;
 use lograft_client::v1::op_result::Result as OpResult;
 use lograft_client::{Client, Error, v1};
 
-/// The key-value subcommands, flattened into the top level of the command line.
-#[derive(Debug, Subcommand)]
-pub enum KeyCommand {
-    /// Read a key: prints the key, then the value; nothing if the key does not exist
-    #[command(after_help = format!("{GET_NOTES}\n\n{EXIT_CODES}"))]
-    Get(GetArgs),
-    /// Set a key; prints OK once the write is durable on a majority
-    #[command(after_help = format!("{SET_NOTES}\n\n{EXIT_CODES}"), visible_alias = "put")]
-    Set(SetArgs),
-    /// Edit a value in $EDITOR; saves it only if the key has not changed meanwhile
-    #[command(after_help = format!("{EDIT_NOTES}\n\n{EXIT_CODES}"))]
-    Edit(EditArgs),
-    /// Delete a key or all keys with a prefix; prints the number deleted
-    #[command(after_help = format!("{DEL_NOTES}\n\n{EXIT_CODES}"), visible_aliases = ["rm", "delete"])]
-    Del(DelArgs),
-    /// List keys, in bytewise order by default
-    #[command(after_help = format!("{LIST_NOTES}\n\n{EXIT_CODES}"), visible_alias = "ls")]
-    List(ListArgs),
-}
-
-impl KeyCommand {
-    /// Runs the subcommand.
-    pub fn run(&self) -> Result<(), Failure> {
-        match self {
-            Self::Get(args) => get(args),
-            Self::Set(args) => set(args),
-            Self::Edit(args) => edit(args),
-            Self::Del(args) => del(args),
-            Self::List(args) => list(args),
-        }
-    }
-
-    /// The flags common to all client subcommands.
-    #[cfg(any(test, fuzzing))]
-    pub fn client(&self) -> &ClientArgs {
-        match self {
-            Self::Get(args) => &args.client,
-            Self::Set(args) => &args.client,
-            Self::Edit(args) => &args.client,
-            Self::Del(args) => &args.client,
-            Self::List(args) => &args.client,
-        }
-    }
-}
-
-const GET_NOTES: &str = "\
+pub const GET_NOTES: &str = "\
 Examples:
   lograft get greeting                     print the key, then the value
   lograft get greeting --revision 812      as it was at revision 812; see `lograft history`
@@ -76,7 +29,7 @@ Examples:
   lograft get greeting -w table            also print its mod_revision, for `set --if-mod-revision`
   lograft get --prefix job/                print all keys that begin with job/; or: get job/ --prefix";
 
-const SET_NOTES: &str = "\
+pub const SET_NOTES: &str = "\
 Examples:
   lograft set greeting hello
   lograft set answer -- -42                      store a value that begins with a dash
@@ -91,7 +44,7 @@ Examples:
 If the response is lost, the write is retried and applied only once. If no response arrives in time, the exit code is 1
 and stderr says \"outcome unknown\". With --request-id, you can safely rerun the command.";
 
-const LIST_NOTES: &str = "\
+pub const LIST_NOTES: &str = "\
 Examples:
   lograft ls job/                                        the keys that begin with job/, and their values
   lograft list --prefix job/ --keys-only                 only the keys
@@ -287,7 +240,7 @@ pub enum Columns {
 }
 
 /// Reads a key, or all with a prefix.
-fn get(args: &GetArgs) -> Result<(), Failure> {
+pub fn get(args: &GetArgs) -> Result<(), Failure> {
     let target = Target::parse(&args.key, &args.prefix)?;
     let client = client(&args.client)?;
     let is_found = match target {
@@ -355,7 +308,7 @@ async fn get_prefix(client: &Client, args: &GetArgs, prefix: &OsStr) -> Result<b
 }
 
 /// Stores a value.
-fn set(args: &SetArgs) -> Result<(), Failure> {
+pub fn set(args: &SetArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
     let value = match (args.value.as_deref(), &args.value_file) {
         _ if args.keep_value => Vec::new(),
@@ -431,7 +384,7 @@ async fn set_if_value(
 }
 
 /// Lists keys.
-fn list(args: &ListArgs) -> Result<(), Failure> {
+pub fn list(args: &ListArgs) -> Result<(), Failure> {
     let (Target::Key(prefix) | Target::Prefix(prefix)) = Target::parse(&args.argument, &args.prefix)?;
     let client = client(&args.client)?;
     let columns = if args.keys_only { Columns::Keys } else { Columns::Both };
