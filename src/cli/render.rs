@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use lograft_client::v1;
 use lograft_client::{Error, HttpUrl};
-use lograft_diagnosis::{self as diagnosis, Finding, Grade, Health, Inquiry};
+use lograft_diagnosis::{self as diagnosis, Finding, Grade, Health, Inquiry, term};
 use lograft_proto::json::{self, id_text};
 use lograft_types::DEFAULT_PRIORITY;
 
@@ -434,22 +434,27 @@ fn name_of(endpoint: &str, answer: &v1::StatusResponse) -> Option<String> {
     member.map(|member| member.name.clone())
 }
 
-/// Renders diagnostic findings.
-pub fn findings(format: Format, findings: &[Finding]) -> String {
-    let grade = |finding: &Finding| match finding.grade {
+/// The label of a finding.
+pub const fn grade(grade: Grade) -> &'static str {
+    match grade {
         Grade::Ok => "ok",
         Grade::Warning => "warning",
         Grade::Error => "ERROR",
-    };
+    }
+}
+
+/// Renders diagnostic findings.
+pub fn findings(format: Format, findings: &[Finding]) -> String {
     match format {
-        Format::Simple => {
-            findings.iter().map(|finding| format!("{:<7}  {}\n", grade(finding), finding.text)).collect()
-        }
+        Format::Simple => findings
+            .iter()
+            .map(|finding| format!("{:<7}  {}\n", grade(finding.grade), finding.text))
+            .collect(),
         Format::Json => line(&findings),
         Format::Table => {
             let rows = findings
                 .iter()
-                .map(|found| [grade(found), found.member.as_deref().unwrap_or_default(), &found.text]);
+                .map(|found| [grade(found.grade), found.member.as_deref().unwrap_or_default(), &found.text]);
             table(&["GRADE", "MEMBER", "FINDING"], rows)
         }
     }
@@ -564,10 +569,6 @@ pub fn leader_name(answer: &v1::StatusResponse) -> String {
     }
     let leader = answer.members.iter().find(|member| member.id == answer.leader_id);
     leader.map_or_else(|| id_text(answer.leader_id), |member| member.name.clone())
-}
-
-pub fn term(answer: &v1::StatusResponse) -> u64 {
-    answer.header.as_ref().map_or(0, |header| header.term)
 }
 
 fn pair(kv: Option<&v1::KeyValue>) -> Vec<u8> {

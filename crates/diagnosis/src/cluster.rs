@@ -671,7 +671,8 @@ pub(super) fn node_id(status: &v1::StatusResponse) -> u64 {
     status.header.as_ref().map_or(0, |header| header.node_id)
 }
 
-fn term(status: &v1::StatusResponse) -> u64 {
+/// The Raft term that a node reports.
+pub fn term(status: &v1::StatusResponse) -> u64 {
     status.header.as_ref().map_or(0, |header| header.term)
 }
 

@@ -26,6 +26,7 @@ use std::time::Duration;
 use lograft_proto::v1;
 use serde::Serialize;
 
+pub use cluster::term;
 use cluster::{Cluster, ProbeFailure, failure, node_id};
 pub use upgrade::{MemberVersion, Upgrade, UpgradeState};
 pub use uploads::{backup_flags, is_backup_behind, last_backup_check, newest_backed_up, usual_backup};

@@ -13,6 +13,7 @@ use tracing::{info, warn};
 
 use super::{logging, serve};
 use crate::cli::exit::Failure;
+use crate::cli::render;
 use crate::cli::terminal::output;
 
 const NOT_CHECKED: &str = "
@@ -82,11 +83,7 @@ fn check(flags: &[String], env: &BTreeMap<String, String>) -> Result<(), Failure
     };
 
     for Finding { grade, topic, text } in &findings {
-        let grade = match grade {
-            Grade::Ok => "ok",
-            Grade::Warning => "warning",
-            Grade::Error => "ERROR",
-        };
+        let grade = render::grade(*grade);
         output::print(&format!("{grade:<8} {topic}: {text}\n"))?;
     }
     output::print(NOT_CHECKED)?;

@@ -4,7 +4,8 @@ use lograft_client::v1;
 use lograft_client::v1::write_blocker::Reason;
 use lograft_node::health::cluster_events::{EventTracker, Observation};
 
-use crate::cli::render::{leader_name, term};
+use crate::cli::render::leader_name;
+use lograft_diagnosis::term;
 
 /// Compares each poll with the previous one.
 pub struct EventReporter {

@@ -18,6 +18,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use lograft_config::ServerConfig;
+use lograft_diagnosis::Grade;
 use lograft_etcd_files::EtcdError;
 use lograft_etcd_files::member::{self, MemberData};
 use lograft_node::space::budget::OutOfMemory;
@@ -29,7 +30,6 @@ use tracing::{info, warn};
 use super::{DataDirError, new_meta};
 use crate::data_dir::restore::{Backup, write_directory};
 use crate::fingerprint::Contents;
-use checks::Grade;
 
 const KEPT_DIR: &str = "snap.etcd";
 const STAGING_DIR: &str = "takeover.tmp";

@@ -12,8 +12,9 @@ use lograft_os::clock::system_time;
 
 use super::ports::PortsTls;
 use super::uploads;
-pub use crate::data_dir::takeover::checks::{Finding, Grade};
+pub use crate::data_dir::takeover::checks::Finding;
 use crate::data_dir::takeover::checks::{check_survey, dialed_urls, survey};
+pub use lograft_diagnosis::Grade;
 
 /// Runs all checks. Blocks while it reads etcd's files and dials the members, so it must not run in a task.
 pub fn check(config: &ServerConfig) -> Vec<Finding> {

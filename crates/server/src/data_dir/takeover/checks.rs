@@ -1,6 +1,7 @@
 //! Checks etcd's data, its members, and the disk and memory that a takeover needs. The checks write nothing.
 
 use lograft_config::{HttpUrl, ServerConfig};
+use lograft_diagnosis::Grade;
 use lograft_etcd_files::member::{self, Survey};
 use lograft_kv::{Capacity, StateMemory, Usage};
 use lograft_node::Limits;
@@ -22,21 +23,10 @@ const MIN_LOG_BYTES: u64 = 4 << 20;
 const RECOMMENDED_COPIES: u64 = 7;
 const MIN_RECOMMENDED_DISK_BYTES: u64 = 1_000_000_000;
 
-/// What a finding means for the takeover.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Grade {
-    /// Nothing needs to be done.
-    Ok,
-    /// The takeover proceeds, and logs the finding.
-    Warning,
-    /// The takeover stops while etcd can still use the directory.
-    Error,
-}
-
 /// The result of one check.
 #[derive(Clone, Debug)]
 pub struct Finding {
-    /// What it means for the takeover.
+    /// The takeover logs a warning and proceeds. An error stops it while etcd can still use the directory.
     pub grade: Grade,
     /// What was checked, such as `memory`.
     pub topic: &'static str,
