@@ -15,6 +15,11 @@ pub fn unix_time_ms() -> u64 {
     system_time().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
+/// Like [`unix_time_ms`], in seconds.
+pub fn now_s() -> u64 {
+    unix_time_ms() / 1000
+}
+
 /// Formats seconds since the Unix epoch as a UTC date: `2027-01-21T08:30:00Z`. Clamps to the end of the year 9999.
 pub fn date(since_1970_s: u64) -> String {
     /// The end of the year 9999.

@@ -11,13 +11,13 @@ pub(crate) mod scrub;
 pub(crate) mod snapshots;
 
 use std::fmt::Debug;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use lograft_kv::HistoryStatus;
 use lograft_node::health::readiness::NotReady;
 use lograft_node::{ClientRequest, Header, MemberStatus, RequestError, ResponseBody, Status, WriteBlocker};
-use lograft_os::clock::system_time;
+use lograft_os::clock::unix_time_ms;
 use lograft_os::file_system::{self, Usage};
 use lograft_runtime::single_flight::SingleFlight;
 use lograft_runtime::tasks::blocking;
@@ -95,8 +95,8 @@ pub struct NodeStatus {
     pub warnings: Vec<String>,
     /// The recent p99 latency of each stage of a write.
     pub latencies: Vec<(Stage, Duration)>,
-    /// The node's wall clock.
-    pub clock: SystemTime,
+    /// The node's wall clock, in Unix milliseconds.
+    pub clock_ms: u64,
     /// A breakdown of the disk usage; `None` unless the disk is full.
     pub disk_usage: Option<Usage>,
     /// While the disk is full, the name and the size in bytes of each `replaced-ID` directory.
@@ -178,7 +178,7 @@ impl Service {
             ports,
             warnings,
             latencies,
-            clock: system_time(),
+            clock_ms: unix_time_ms(),
             disk_usage,
             replaced_dirs,
         })
@@ -265,7 +265,7 @@ impl Service {
     /// # Errors
     /// Fails if the principal is not an operator, or the node has stopped.
     pub async fn survey_members(&self, context: &RequestContext) -> Result<Option<Survey>, Error> {
-        self.0.authorizer.authorize(context, Permission::Operate, Freshness::ConfirmDenial).await?;
+        self.require_operator(context).await?;
         let listed = timeout(SURVEY_LEADER_TIMEOUT, self.list_members(context, false, Permission::Operate));
         let Ok(listed) = listed.await else { return Ok(None) };
         let Reply { header, value: Members { membership, status } } = listed?;
@@ -294,7 +294,7 @@ impl Service {
         context: &RequestContext,
         mut changes: Vec<MemberChange>,
     ) -> Result<Reply<Members>, Error> {
-        self.0.authorizer.authorize(context, Permission::Operate, Freshness::ConfirmDenial).await?;
+        self.require_operator(context).await?;
         validate::member_changes(&mut changes)?;
         self.0.authorizer.authorize(context, Permission::Operate, Freshness::Confirmed).await?;
         let request = self.0.node.request(context, ClientRequest::ChangeMembers(changes.clone()));

@@ -1,7 +1,5 @@
 //! Status, health, membership, leadership, snapshots and backups.
 
-use std::time::UNIX_EPOCH;
-
 use futures_util::future::join_all;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use lograft_node::{MemberStatus, MemoryStatus, WriteBlocker};
@@ -182,20 +180,7 @@ fn member_list(reply: Reply<Members>) -> v1::MemberListResponse {
 
 /// Converts a node's own status to a Status response, without the status of the other members.
 pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
-    let NodeStatus {
-        node,
-        starting,
-        history,
-        memory,
-        backup,
-        version,
-        ports,
-        warnings,
-        latencies,
-        clock,
-        disk_usage,
-        replaced_dirs,
-    } = status;
+    let NodeStatus { node, history, .. } = status;
     let port = |port: PortStatus| v1::PortStatus {
         audience: port.audience.to_owned(),
         tls: port.is_tls,
@@ -203,13 +188,14 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
         ca_expires: port.ca_expires_s,
         ca_hash: port.ca_hash.map(|hash| format!("{hash:032x}")).unwrap_or_default(),
     };
-    let latencies = latencies
+    let latencies = status
+        .latencies
         .into_iter()
         .map(|(stage, p99)| v1::StageLatency { stage: stage.as_str().to_owned(), p99_us: micros(p99) });
     v1::StatusResponse {
         header: header(node.header),
         name: node.name,
-        version: version.to_owned(),
+        version: status.version.to_owned(),
         role: node.role.as_str().to_owned(),
         leader_id: node.leader.map_or(0, NodeId::get),
         first_index: node.first_index.get(),
@@ -234,27 +220,26 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
         disk_full: node.disk_full,
         disk_stuck: node.write_blockers.contains(&WriteBlocker::DiskStuck),
         write_blockers: node.write_blockers.iter().map(write_blocker).collect(),
-        disk_usage: disk_usage.map(|usage| v1::DiskUsage {
+        disk_usage: status.disk_usage.map(|usage| v1::DiskUsage {
             used_bytes: usage.used_bytes,
             data_dir_bytes: usage.dir_bytes,
-            replaced: replaced_dirs.iter().map(replaced_directory).collect(),
+            replaced: status.replaced_dirs.iter().map(replaced_directory).collect(),
         }),
         feature_level: node.feature_level.into(),
         auto_finalize_in_ms: node.auto_finalize_in_ms,
         finalizing: node.is_finalizing,
-        starting: starting.map(|why| why.to_string()).unwrap_or_default(),
+        starting: status.starting.map(|why| why.to_string()).unwrap_or_default(),
         all_pinned: node.all_pinned,
         configuration_index: node.configuration_index.get(),
-        ports: ports.into_iter().map(port).collect(),
-        warnings,
+        ports: status.ports.into_iter().map(port).collect(),
+        warnings: status.warnings,
         leases: node.leases,
         latencies: latencies.collect(),
-        clock_ms: u64::try_from(clock.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis())
-            .unwrap_or(u64::MAX),
+        clock_ms: status.clock_ms,
         others: Vec::new(),
         incidents: node.incidents.all().iter().map(incident).collect(),
-        backup: backup.map(backup_status),
-        memory: Some(memory_status(node.memory, memory)),
+        backup: status.backup.map(backup_status),
+        memory: Some(memory_status(node.memory, status.memory)),
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use lograft_config::{ConfigError, NewIdentity, ServerConfig};
 use lograft_node::{InitialMemberInfo, JoinResult, JoinedMember};
+use lograft_os::clock::now_s;
 use lograft_storage::{
     Directory, DirectoryState, FirstState, HostOs, MEMBER_DIR, Meta, Os, Retirement, snapshot,
 };
@@ -16,6 +17,8 @@ use super::{DataDirError, open_directory};
 
 /// The probation period of a node that bootstrapped a single-node cluster, in seconds. During this period, the node
 /// stops if it finds that its address belongs to a member of another cluster.
+///
+/// The bootstrap time is stored across restarts, so it needs the wall clock. A wrong clock only shortens the period.
 ///
 /// One day is long enough for that cluster's members to connect. A later conflict more likely means that the other
 /// cluster has a wrong address, and that must not stop this node.
@@ -66,7 +69,7 @@ fn initial_member_meta(
 
 /// The first state of a node that bootstraps a single-node cluster now. See [`probation_left`].
 pub(crate) fn alone_from_now() -> FirstState {
-    FirstState::Alone { since_s: seconds_since_1970() }
+    FirstState::Alone { since_s: now_s() }
 }
 
 /// Whether the node has stopped because its address belongs to another cluster's member.
@@ -74,20 +77,13 @@ pub(crate) fn is_displaced(meta: &Meta) -> bool {
     matches!(meta.state, DirectoryState::Retired(_, Retirement::Displaced))
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the bootstrap time is stored across restarts, so it needs the wall clock; a wrong clock only \
-     shortens the period in which another cluster can claim this node's address"
-)]
-fn seconds_since_1970() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
-}
-
 /// Returns the remaining probation period of a node that bootstrapped a single-node cluster, or `None` if there is
 /// none. During this period, the node stops if its address belongs to a member of another cluster.
+///
+/// The bootstrap time is stored across restarts, so it needs the wall clock. A wrong clock only shortens the period.
 pub(crate) fn probation_left(meta: &Meta) -> Option<Duration> {
     let FirstState::Alone { since_s } = meta.state.first() else { return None };
-    let lasted_s = seconds_since_1970().saturating_sub(since_s);
+    let lasted_s = now_s().saturating_sub(since_s);
     PROBATION_S.checked_sub(lasted_s).map(Duration::from_secs)
 }
 

@@ -11,9 +11,10 @@ use futures_util::future::OptionFuture;
 use lograft_admission::tenants::Tenant;
 use lograft_kv::{Access, Command, KeyRange, Privilege, RequestId, RequestMark, Txn};
 use lograft_node::{ClientRequest, ResponseBody};
+use lograft_os::clock::now_s;
 use tokio::time::sleep;
 
-use crate::access::principal::{Denial, Principal, now_s};
+use crate::access::principal::{Denial, Principal};
 use crate::audit::{Audit, AuditEvent};
 use crate::node_client::NodeClient;
 use crate::{Error, Remote, RequestContext, WriteOutcome};

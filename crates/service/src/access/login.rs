@@ -14,13 +14,14 @@ use bcrypt::Version;
 use lograft_admission::tenants::{Pool, PoolPermit, Tenant};
 use lograft_kv::{Access, AccessChange, Command, Effect, Outcome, User};
 use lograft_node::{Header, ResponseBody};
+use lograft_os::clock::now_s;
 use lograft_os::sync::lock;
 use lograft_runtime::tasks::blocking;
 use lograft_types::{Reason, token};
 use ring::hmac;
 
 use crate::access::authorizer::{Freshness, Permission};
-use crate::access::principal::{Denial, Principal, now_s};
+use crate::access::principal::{Denial, Principal};
 use crate::access::session::Session;
 use crate::{Error, Reply, RequestContext, Service};
 

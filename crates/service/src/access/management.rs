@@ -9,11 +9,11 @@ use lograft_kv::{
     Resources, Role, Store, Token, User, UserRef,
 };
 use lograft_node::{ClientRequest, Consistency, Header, ResponseBody};
-use lograft_os::clock::date;
+use lograft_os::clock::{date, now_s};
 use lograft_types::{Reason, token};
 
 use crate::access::authorizer::{Freshness, Permission};
-use crate::access::principal::{Denial, Principal, now_s};
+use crate::access::principal::{Denial, Principal};
 use crate::audit::AuditEvent;
 use crate::data::keys::PAIR_OVERHEAD_BYTES;
 use crate::{Error, Reply, RequestContext, Service, validate};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use lograft_admission::reservations::Remote;
 use lograft_admission::tenants::Tenant;
 use lograft_kv::{Access, KeyRange, Privilege, Token, User, UserRef};
-use lograft_os::clock::{date, system_time};
+use lograft_os::clock::{date, now_s};
 use lograft_types::{Reason, quote, quote_half, token};
 
 use crate::access::session::Session;
@@ -139,11 +139,6 @@ impl Principal {
             Self::Anonymous | Self::Certificate(_) | Self::Insecure | Self::Invalid(_) => UserRef::User(user),
         }
     }
-}
-
-/// The current Unix time, in seconds.
-pub(crate) fn now_s() -> u64 {
-    system_time().duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
 impl From<Denial> for Error {

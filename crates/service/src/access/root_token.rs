@@ -6,8 +6,8 @@
 use lograft_actor::RequestOptions;
 use lograft_kv::{Access, AccessChange, Command, Effect, Outcome, ROOT, UserRef};
 use lograft_node::{ClientRequest, Consistency, ResponseBody};
+use lograft_os::clock::now_s;
 
-use crate::access::principal::now_s;
 use crate::audit::AuditEvent;
 use crate::{Error, RequestContext, Service};
 

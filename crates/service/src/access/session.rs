@@ -13,11 +13,12 @@ use std::time::Duration;
 use lograft_actor::RequestOptions;
 use lograft_kv::{Access, AccessChange, Command, Login, User, UserRef};
 use lograft_node::{ClientRequest, WriteBlocker};
+use lograft_os::clock::now_s;
 use lograft_os::sync::lock;
 use tokio::time::{sleep, timeout};
 
 use crate::Service;
-use crate::access::principal::{Principal, now_s};
+use crate::access::principal::Principal;
 
 /// How often a node looks for logins to extend or forget. `--auth-token-ttl` is at least twice as long.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -21,7 +21,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::warn;
 
-use crate::access::authorizer::{Freshness, Permission};
 use crate::{Error, Incident, Reply, RequestContext, Service};
 
 /// The rate limit of a running pass.
@@ -89,7 +88,7 @@ impl Service {
         context: &RequestContext,
         since_time_ms: u64,
     ) -> Result<Reply<(Pass, Vec<Incident>)>, Error> {
-        self.0.authorizer.authorize(context, Permission::Operate, Freshness::ConfirmDenial).await?;
+        self.require_operator(context).await?;
         let mut passes = self.0.scrubber.pass.subscribe();
         let now_ms = unix_time_ms().max(passes.borrow().since_time_ms + 1);
         let since_time_ms = if since_time_ms == 0 { now_ms } else { since_time_ms.min(now_ms) };

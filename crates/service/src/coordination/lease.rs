@@ -9,11 +9,12 @@ use lograft_admission::tenants::{Pool, PoolPermit, is_fair};
 use lograft_kv::{Command, Effect, KeyValue, Label, Lease, PermissionRules, Store, Txn, owner_id};
 use lograft_node::config::limits::MAX_LIST_BYTES;
 use lograft_node::{ClientRequest, Consistency, Header, LeaseTime, ResponseBody};
+use lograft_os::clock::now_s;
 use lograft_types::level::Feature;
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Reason};
 
 use crate::access::authorizer::Permission;
-use crate::access::principal::{Denial, now_s};
+use crate::access::principal::Denial;
 use crate::audit::AuditEvent;
 use crate::offload::{KEY_BYTES, is_large, offload};
 use crate::{Error, Reply, RequestContext, Service, validate};
