@@ -1,7 +1,7 @@
 //! The contents of one audit log line. A line never contains a value or a token.
 
 use lograft_kv::{AccessChange, Command, Effect, KeyPermission, KeyRange, Op, Privilege, Txn};
-use lograft_types::{ConfiguredMember, MemberChange};
+use lograft_types::{ConfiguredMember, MemberChange, is_default};
 use serde::Serialize;
 
 use crate::access::principal::Denial;
@@ -34,15 +34,15 @@ pub(crate) struct AuditEvent {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) granted: Vec<Grant>,
     /// The rates of a new rate limit.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(super) requests_per_s: u64,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(super) bytes_per_s: u64,
     /// The action that was denied, if it is known. The path does not show it for an operation in a pipeline.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub(super) attempted: &'static str,
     /// How many denials of this user were not logged since the previous line, because of rate limiting.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(super) omitted: u64,
 }
 
@@ -62,14 +62,6 @@ impl From<&KeyPermission> for Grant {
             None => Self::Range { range: (text(&range.start), range.end.as_deref().map(text)), read, write },
         }
     }
-}
-
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde's skip_serializing_if requires a function that takes a reference"
-)]
-const fn is_zero(number: &u64) -> bool {
-    *number == 0
 }
 
 fn text(bytes: &[u8]) -> String {

@@ -89,6 +89,13 @@ struct Line<'a> {
     begins: bool,
 }
 
+impl<'a> Line<'a> {
+    fn new(from: Option<IpAddr>, change: &'a AuditEvent) -> Self {
+        let time = humantime::format_rfc3339_millis(system_time()).to_string();
+        Self { time, from, change, revision: None, begins: false }
+    }
+}
+
 impl AuditLog {
     /// Opens the audit log, or creates it with mode 0600. If `is_required`, changes that cannot be recorded are
     /// rejected.
@@ -118,7 +125,7 @@ impl AuditLog {
     /// Appends an event to the audit log.
     pub(crate) fn record(&self, from: Option<IpAddr>, change: &AuditEvent, revision: Option<Revision>) {
         // The error can be ignored, because `write` has already logged and counted it.
-        let _ = self.write(from, change, revision, false);
+        let _ = self.write(&Line { revision, ..Line::new(from, change) });
     }
 
     /// Records a change before it is submitted, if the audit log is required.
@@ -126,7 +133,10 @@ impl AuditLog {
     /// # Errors
     /// Fails if the line cannot be written. The caller must then reject the change.
     pub(crate) fn announce(&self, from: Option<IpAddr>, change: &AuditEvent) -> Result<(), WriteBlocker> {
-        if self.is_required { self.write(from, change, None, true).map_err(blocker) } else { Ok(()) }
+        if !self.is_required {
+            return Ok(());
+        }
+        self.write(&Line { begins: true, ..Line::new(from, change) }).map_err(blocker)
     }
 
     /// Returns the reason to reject writes if the audit log is required and cannot be written, or else `None`.
@@ -138,7 +148,7 @@ impl AuditLog {
             return None;
         }
         let resumed = AuditEvent { change: "audit resumed", ..AuditEvent::default() };
-        self.append(None, &resumed, None, false).err().map(blocker)
+        self.append(&Line::new(None, &resumed)).err().map(blocker)
     }
 
     /// Records a denied request, subject to a per-user rate limit.
@@ -202,30 +212,16 @@ impl AuditLog {
     }
 
     /// Appends a line to the audit log. If that fails, logs the error and increments the count of lost lines.
-    fn write(
-        &self,
-        from: Option<IpAddr>,
-        change: &AuditEvent,
-        revision: Option<Revision>,
-        begins: bool,
-    ) -> io::Result<()> {
-        self.append(from, change, revision, begins).inspect_err(|error| {
+    fn write(&self, line: &Line<'_>) -> io::Result<()> {
+        self.append(line).inspect_err(|error| {
             let path = self.path.display();
             self.failures
                 .record(|others| error!(%path, %error, others, "cannot write a line to the audit log"));
         })
     }
 
-    fn append(
-        &self,
-        from: Option<IpAddr>,
-        change: &AuditEvent,
-        revision: Option<Revision>,
-        begins: bool,
-    ) -> io::Result<()> {
-        let time = humantime::format_rfc3339_millis(system_time()).to_string();
-        let line = Line { time, from, change, revision, begins };
-        let line = serde_json::to_string(&line).expect("an audit line should serialize to JSON");
+    fn append(&self, line: &Line<'_>) -> io::Result<()> {
+        let line = serde_json::to_string(line).expect("an audit line should serialize to JSON");
         let mut file = lock(&self.file);
         self.follow(&mut file);
         let written = file.write(&line);
