@@ -117,29 +117,22 @@ impl From<&SnapshotFile<HostOs>> for FileFacts {
 /// The result of verifying a log.
 #[derive(Debug)]
 pub struct LogFindings {
-    /// The entries that were not overwritten by later ones.
-    pub entries: LiveEntries,
+    /// The index of the first and the id of the last entry that was not overwritten; `None` if the log has no entries.
+    pub entries: Option<(LogIndex, EntryId)>,
     /// The problem that stopped the scan of the log, such as a torn write or corruption; `None` if there was none.
     pub problem: Option<Problem>,
 }
 
-/// The range of log entries that have not been overwritten. An entry record overwrites all previously written entries
-/// with the same or a higher index.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LiveEntries {
-    /// The first entry's index and the last entry's id; `None` if the log has no entries.
-    pub range: Option<(LogIndex, EntryId)>,
-}
-
-impl LiveEntries {
-    /// Updates the range of live entries with the next log record.
-    pub fn add(&mut self, record: &InspectedRecord) {
+impl LogFindings {
+    /// Updates the range of live entries with the next log record. An entry record overwrites all previously
+    /// written entries with the same or a higher index.
+    fn add(&mut self, record: &InspectedRecord) {
         match record.kind {
             RecordKind::Entry(_) => {
-                let first = self.range.map_or(record.index, |(first, _)| first.min(record.index));
-                self.range = Some((first, EntryId::new(record.term, record.index)));
+                let first = self.entries.map_or(record.index, |(first, _)| first.min(record.index));
+                self.entries = Some((first, EntryId::new(record.term, record.index)));
             }
-            RecordKind::Reset => self.range = None,
+            RecordKind::Reset => self.entries = None,
             RecordKind::SegmentStart
             | RecordKind::HardState
             | RecordKind::SyncMarker
@@ -242,10 +235,10 @@ fn directory(path: &Path) -> Result<Findings, VerifyError> {
     files.retain(|file| !matches!(file.result, Err(SnapshotError::TooOld { .. })));
     let newest = files.iter().find_map(|file| file.result.as_ref().ok());
     let snapshot_last = newest.map_or(EntryId::ORIGIN, |facts| facts.header.last);
-    let mut log = LogFindings { entries: LiveEntries::default(), problem: None };
+    let mut log = LogFindings { entries: None, problem: None };
     for record in records(HostOs, path, meta.identity(), snapshot_last) {
         match record {
-            Ok(record) => log.entries.add(&record),
+            Ok(record) => log.add(&record),
             Err(problem) => log.problem = Some(problem),
         }
     }

@@ -261,7 +261,7 @@ fn with_origin(stamp: Option<&BackupStamp>, mut document: Value) -> Value {
 }
 
 fn log_summary(log: &LogFindings) -> Result<String, String> {
-    let entries = match log.entries.range {
+    let entries = match log.entries {
         Some((first, last)) => format!("entries {first} to {}", last.index),
         None => "no entries".to_owned(),
     };
@@ -303,7 +303,7 @@ fn document(path: &Path, findings: &Findings) -> Value {
 
 fn log_document(log: &LogFindings) -> Value {
     let mut document = json!({});
-    if let Some((first, last)) = log.entries.range {
+    if let Some((first, last)) = log.entries {
         document["first_index"] = json!(first.get());
         document["last_index"] = json!(last.index.get());
         document["last_term"] = json!(last.term.get());

@@ -70,7 +70,7 @@ fn an_intact_directory_is_reported_with_its_snapshot_and_its_log() {
     assert_eq!((facts.header.keys, facts.id.index), (KEYS, LogIndex::new(6)));
     let log = findings.log.unwrap();
     let last = EntryId::new(Term::new(3), LogIndex::new(8));
-    assert_eq!(log.entries.range, Some((LogIndex::new(7), last)));
+    assert_eq!(log.entries, Some((LogIndex::new(7), last)));
     assert!(log.problem.is_none(), "{:?}", log.problem);
 }
 
