@@ -14,7 +14,7 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep_until};
 
 use super::keys::{Target, bytes, not_empty};
-use crate::cli::args::ClientArgs;
+use crate::cli::args::{ClientArgs, parse_timeout};
 use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::render;
 use crate::cli::subcommands::{client, run, sleep_or_pend};
@@ -22,7 +22,6 @@ use crate::cli::terminal::output;
 use debounce::Burst;
 use lograft_client::v1::event::Type;
 use lograft_client::{RawWatch, v1};
-use lograft_config::parse_duration;
 
 pub const WATCH_NOTES: &str = "\
 Examples:
@@ -70,17 +69,13 @@ pub struct WatchArgs {
     #[arg(long)]
     pub prev_kv: bool,
     /// Run the command once per burst of changes, when no key has changed for this time, such as 1s
-    #[arg(long, value_name = "DURATION", value_parser = quiet_period, requires = "command")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, requires = "command")]
     pub debounce: Option<Duration>,
     #[command(flatten)]
     pub client: ClientArgs,
     /// Command to run for each change, instead of printing it
     #[arg(last = true)]
     pub command: Vec<OsString>,
-}
-
-fn quiet_period(text: &str) -> Result<Duration, String> {
-    parse_duration(text, Duration::from_millis(1)..=Duration::from_secs(86_400))
 }
 
 /// Watches keys until interrupted or, with `--once`, until the first change.

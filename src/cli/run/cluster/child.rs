@@ -9,8 +9,8 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use lograft_os::process::terminate;
 use lograft_storage::Directory;
-use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{self, Instant};
@@ -170,8 +170,7 @@ impl NodeSupervisor {
     /// Stops the process with SIGTERM, then with SIGKILL after a timeout or a second interrupt.
     async fn end(&mut self, mut child: Child) {
         // The kernel does not reuse the pid until the child has been waited for.
-        let pid = child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
-        let asked = pid.is_some_and(|pid| kill_process(pid, Signal::TERM).is_ok());
+        let asked = child.id().is_some_and(|pid| terminate(pid).is_ok());
         if asked {
             tokio::select! {
                 _ = child.wait() => return,

@@ -4,6 +4,8 @@ use std::os::unix::fs::PermissionsExt;
 
 use tempfile::TempDir;
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use super::*;
 use crate::cli::command_line::ClusterArgs;
 
