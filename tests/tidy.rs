@@ -91,6 +91,7 @@ fn dependencies_point_one_way() {
     const WIRE: &[&str] = &["axum", "lograft-client", "lograft-net", "lograft-proto", "prost", "tonic"];
     let rules = [
         ("lograft-server", &["lograft-client"][..]),
+        ("lograft-api", &["lograft-etcd-api", "lograft-etcd-files"]),
         ("lograft-actor", WIRE),
         ("lograft-service", WIRE),
         ("lograft-config", WIRE),

@@ -14,13 +14,16 @@ use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
 use lograft_admission::refusals::Refused;
 use lograft_node::Limits;
-use lograft_service::{Error, MethodPolicy, Reason, RequestContext, RequestHead, Service, ServiceSettings};
+use lograft_service::{
+    DelayedRefusal, Error, Metering, MethodPolicy, Reason, RequestContext, RequestHead, Reservation, Service,
+    ServiceSettings,
+};
 use lograft_telemetry::traces::TRACEPARENT;
 use tokio::task::coop::poll_proceed;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::error::{LIMIT, code_name};
-use crate::rate_limit::{self, metering};
+use crate::http::body::drain;
 use crate::session::{FrontEnd, Served, Session};
 
 /// The memory overhead of a header map entry, in addition to its name and value.
@@ -30,11 +33,11 @@ const HEADER_OVERHEAD_BYTES: usize = 128;
 const MESSAGE_OVERHEAD_BYTES: usize = 32;
 
 /// The messages of a stream, in either direction.
-pub(crate) type Messages<T> = BoxStream<'static, Result<T, Error>>;
+pub type Messages<T> = BoxStream<'static, Result<T, Error>>;
 
 /// Which clients may call a method, and on which listeners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Audience {
+pub enum Audience {
     /// Authenticated users, on the client port.
     Users,
     /// Authenticated users on the client port, and any client on the metrics listener.
@@ -45,23 +48,36 @@ pub(crate) enum Audience {
     Probes,
 }
 
+impl Audience {
+    /// How a method of this audience counts against rate limits, if it declares `metering`. Status, metrics, probes,
+    /// logins and the console's files never count.
+    pub(crate) const fn metering(self, metering: Metering) -> Metering {
+        match self {
+            Self::Users => metering,
+            Self::Observers | Self::Probes | Self::Public => Metering::Exempt,
+        }
+    }
+}
+
 /// What a front end declares about a request to have it admitted, before its body is read.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Admit {
+pub struct Admit {
     /// The value of the `method` label in metrics, and the name of the trace span.
-    pub(crate) label: &'static str,
-    /// The gRPC path or the HTTP operation id; `None` for an unknown method.
-    pub(crate) name: Option<&'static str>,
-    pub(crate) audience: Audience,
-    pub(crate) is_stream: bool,
+    pub label: &'static str,
+    /// Who may call the method.
+    pub audience: Audience,
+    /// How the request counts against rate limits.
+    pub metering: Metering,
+    /// Whether the request may stay open indefinitely.
+    pub is_stream: bool,
     /// Memory to reserve for the method in addition to its request and response.
-    pub(crate) extra_bytes: usize,
+    pub extra_bytes: usize,
     /// How long the node may work on the request, if the client limits that.
-    pub(crate) timeout: Option<Duration>,
+    pub timeout: Option<Duration>,
     /// See [`RequestHead::requires_leader`].
-    pub(crate) requires_leader: bool,
+    pub requires_leader: bool,
     /// Returns the request's token, as the value of a standard `authorization` header.
-    pub(crate) authorization: fn(&HeaderMap) -> Option<Cow<'_, [u8]>>,
+    pub authorization: fn(&HeaderMap) -> Option<Cow<'_, [u8]>>,
 }
 
 /// Returns the standard `authorization` header.
@@ -71,9 +87,11 @@ pub(crate) fn authorization(headers: &HeaderMap) -> Option<Cow<'_, [u8]>> {
 
 /// A request that has passed admission control. The `v1` module implements the API's handlers as methods of this type.
 #[derive(Clone, Debug)]
-pub(crate) struct Call {
-    pub(crate) front_end: Arc<FrontEnd>,
-    pub(crate) context: RequestContext,
+pub struct Call {
+    /// The port that has received the request.
+    pub front_end: Arc<FrontEnd>,
+    /// The caller, the deadline and the reserved memory.
+    pub context: RequestContext,
 }
 
 impl Session {
@@ -84,7 +102,7 @@ impl Session {
 
     /// Authenticates a request, reserves memory for it, and passes it to `handler`. `render` turns an error into a
     /// response.
-    pub(crate) async fn exchange<F: Future<Output = Result<Response<Body>, Error>>>(
+    pub async fn exchange<F: Future<Output = Result<Response<Body>, Error>>>(
         self,
         admit: Admit,
         request: Request<Body>,
@@ -117,22 +135,19 @@ impl Session {
             trace: trace.clone(),
         };
         let (result, reservation) = match service.admit(&self.connection, head).await {
-            Ok(mut context) => {
-                match service.check_rate(&mut context, || metering(admit.name, admit.audience)) {
-                    Ok(()) => {
-                        let reservation = context.reservation().clone();
-                        let call = Call { front_end: Arc::clone(&self.front_end), context };
-                        (handler(call, parts, body).await, Some(reservation))
-                    }
-                    Err(refusal) => {
-                        drop((context, parts));
-                        let max_bytes = service.limits().max_request_bytes;
-                        let (error, reservation) =
-                            Box::pin(rate_limit::delay(*refusal, body, max_bytes)).await;
-                        (Err(error), reservation)
-                    }
+            Ok(mut context) => match service.check_rate(&mut context, admit.metering) {
+                Ok(()) => {
+                    let reservation = context.reservation().clone();
+                    let call = Call { front_end: Arc::clone(&self.front_end), context };
+                    (handler(call, parts, body).await, Some(reservation))
                 }
-            }
+                Err(refusal) => {
+                    drop((context, parts));
+                    let max_bytes = service.limits().max_request_bytes;
+                    let (error, reservation) = Box::pin(delay(*refusal, body, max_bytes)).await;
+                    (Err(error), reservation)
+                }
+            },
             Err(error) => (Err(error), None),
         };
         let limit = result.as_ref().err().and_then(|error| error.limit);
@@ -153,20 +168,23 @@ impl Session {
 }
 
 impl Call {
-    pub(crate) fn service(&self) -> &Service {
+    /// The node's service layer.
+    pub fn service(&self) -> &Service {
         &self.front_end.service
     }
 
-    pub(crate) fn settings(&self) -> &ServiceSettings {
+    /// The node's settings that are not limits.
+    pub fn settings(&self) -> &ServiceSettings {
         self.service().settings()
     }
 
-    pub(crate) fn limits(&self) -> &Limits {
+    /// The node's limits.
+    pub fn limits(&self) -> &Limits {
         self.service().limits()
     }
 
     /// Runs `work` inline, or on another thread if its input of `bytes` bytes is large.
-    pub(crate) fn offload<T: Send + 'static>(
+    pub fn offload<T: Send + 'static>(
         &self,
         bytes: usize,
         work: impl FnOnce() -> T + Send + 'static,
@@ -176,7 +194,7 @@ impl Call {
 
     /// Yields the messages of a client stream. Each counts against the task's budget, so that a flood of them yields to
     /// other tasks, and against the allowance of an unauthenticated client.
-    pub(crate) fn metered(&self, mut messages: Messages<Bytes>) -> Messages<Bytes> {
+    pub fn metered(&self, mut messages: Messages<Bytes>) -> Messages<Bytes> {
         let call = self.clone();
         let mut total_bytes = 0_usize;
         let metered = stream::poll_fn(move |context| {
@@ -250,5 +268,32 @@ fn outcome_label(response: &Response<Body>) -> &'static str {
         None if response.status().is_client_error() => "CLIENT_ERROR",
         None if response.status().is_server_error() => "SERVER_ERROR",
         None => "OK",
+    }
+}
+
+/// Waits until a refusal is due, and discards up to `max_bytes` of the body meanwhile. Unread bodies would use up the
+/// connection's flow-control window, and so stall its keep-alives.
+async fn delay(refusal: DelayedRefusal, body: Body, max_bytes: usize) -> (Error, Option<Reservation>) {
+    // The port throttles a connection whose responses have no reservation.
+    if refusal.reservation.is_none() {
+        return (refusal.error, None);
+    }
+    let discard = drain(body.into_data_stream(), max_bytes);
+    if timeout_at(refusal.send_at, discard).await.is_ok() {
+        sleep_until(refusal.send_at).await;
+    }
+    (refusal.error, refusal.reservation)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_that_holds_no_memory_is_not_delayed() {
+        let send_at = tokio::time::Instant::now() + std::time::Duration::from_secs(1);
+        let refusal = DelayedRefusal { error: Error::invalid("refused"), send_at, reservation: None };
+        assert!(delay(refusal, Body::empty(), 0).await.1.is_none());
+        assert!(tokio::time::Instant::now() < send_at);
     }
 }

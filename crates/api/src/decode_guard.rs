@@ -12,7 +12,7 @@ use lograft_service::{Error, Reason, RequestContext};
 ///
 /// 16,384 is far more than the largest transaction needs. Decoding that many fields takes about as long as receiving a
 /// request of the maximum size.
-pub(crate) const MAX_FIELDS: usize = 16_384;
+pub const MAX_FIELDS: usize = 16_384;
 
 /// The most counted protobuf fields that one operation of a transaction needs: its list element, its kind, and the
 /// lease of a nested transaction.
@@ -28,12 +28,12 @@ const JSON_OBJECT_BYTES: usize = 1024;
 const JSON_FIELD_BYTES: usize = 128;
 
 /// The maximum number of fields and list elements in a JSON request.
-pub(crate) fn max_json_fields(limits: &Limits) -> usize {
+pub fn max_json_fields(limits: &Limits) -> usize {
     JSON_OPERATION_FIELDS * limits.max_total_txn_ops()
 }
 
 /// The maximum number of counted fields and list elements in a protobuf request.
-pub(crate) fn max_fields(limits: &Limits) -> usize {
+pub fn max_fields(limits: &Limits) -> usize {
     OPERATION_FIELDS * limits.max_total_txn_ops()
 }
 
@@ -41,13 +41,12 @@ pub(crate) fn max_fields(limits: &Limits) -> usize {
 /// takes a field number, and returns the description of the nested message, or `None` if the field's content is not
 /// counted.
 #[derive(Debug)]
-pub(crate) struct Nesting(fn(usize) -> Option<&'static Nesting>);
+pub struct Nesting(pub fn(usize) -> Option<&'static Nesting>);
 
-pub(crate) static FLAT: Nesting = Nesting(|_| None);
+/// A message whose own fields are counted, but none inside them.
+pub static FLAT: Nesting = Nesting(|_| None);
 pub(crate) static TXN: Nesting = Nesting(|field| matches!(field, 2 | 3).then_some(&OP));
 static OP: Nesting = Nesting(|field| (field == 6).then_some(&TXN));
-pub(crate) static ETCD_TXN: Nesting = Nesting(|field| matches!(field, 2 | 3).then_some(&ETCD_OP));
-static ETCD_OP: Nesting = Nesting(|field| (field == 4).then_some(&ETCD_TXN));
 pub(crate) static CHANGE_AUTH: Nesting = Nesting(|field| matches!(field, 2 | 4).then_some(&FLAT));
 pub(crate) static MEMBER_CHANGES: Nesting = Nesting(|field| (field == 1).then_some(&MEMBER_CHANGE));
 static MEMBER_CHANGE: Nesting = Nesting(|field| matches!(field, 1 | 4).then_some(&FLAT));
@@ -118,7 +117,7 @@ fn next_field<'m>(message: &mut &'m [u8]) -> Option<(usize, &'m [u8])> {
 ///
 /// # Errors
 /// Fails if the document has too many fields, or the memory is not available.
-pub(crate) fn admit_json(
+pub fn admit_json(
     context: &RequestContext,
     document: &[u8],
     max_fields: usize,

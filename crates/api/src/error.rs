@@ -13,7 +13,8 @@ use tonic_types::{ErrorDetails, StatusExt};
 pub(crate) const LIMIT: &str = "lograft-limit";
 
 /// The error type of an API's handlers, which determines how the error appears to its clients.
-pub(crate) trait ToStatus: 'static {
+pub trait ToStatus: 'static {
+    /// Returns the status that the client receives.
     fn status(&self) -> Status;
 }
 
@@ -23,7 +24,8 @@ impl ToStatus for Error {
     }
 }
 
-pub(crate) const fn code(error: &Error) -> Code {
+/// The gRPC code of an error.
+pub const fn code(error: &Error) -> Code {
     match error.reason {
         Reason::InvalidRequest
         | Reason::KeyTooLarge
@@ -88,7 +90,7 @@ pub(crate) const fn code(error: &Error) -> Code {
 }
 
 /// The response headers that accompany an error, in both gRPC and HTTP.
-pub(crate) fn metadata(error: &Error) -> MetadataMap {
+pub fn metadata(error: &Error) -> MetadataMap {
     let mut metadata = MetadataMap::new();
     if let Some(outcome) = error.outcome {
         metadata.insert(OUTCOME, MetadataValue::from_static(outcome.as_str()));
@@ -159,7 +161,7 @@ pub(crate) fn unreadable(error: &prost::DecodeError) -> Error {
 }
 
 /// Converts tonic's error for an unreadable request message into an [`Error`].
-pub(crate) fn from_status(status: &Status) -> Error {
+pub fn from_status(status: &Status) -> Error {
     match status.get_details_error_info().and_then(|info| Reason::from_name(&info.reason)) {
         Some(reason) => Error::rejected(reason, status.message()),
         None => Error::invalid(format!("the request cannot be read: {}", shorten(status.message()))),
@@ -167,7 +169,7 @@ pub(crate) fn from_status(status: &Status) -> Error {
 }
 
 /// Truncates a parser's error message, so that it quotes at most 200 bytes of the input.
-pub(crate) fn shorten(message: &str) -> String {
+pub fn shorten(message: &str) -> String {
     // Split off the parser's ", expected …" suffix, so that it survives truncation. If a quotation mark follows those
     // words, they are part of the quoted client input and not a suffix.
     let expected_at = message.rfind(", expected ").filter(|at| !message[*at..].contains('"'));

@@ -53,7 +53,7 @@ fn deterministic_runtime() -> Runtime {
 }
 
 /// Runs `play` with a connection to a new scripted node.
-pub(crate) fn run<T>(limits: Limits, play: impl AsyncFnOnce(&Session, &Script) -> T) -> T {
+pub fn run<T>(limits: Limits, play: impl AsyncFnOnce(&Session, &Script) -> T) -> T {
     thread_local! {
         static RUNTIME: Runtime = deterministic_runtime();
     }
@@ -203,7 +203,7 @@ pub fn txn(message: v1::TxnRequest) -> &'static str {
 }
 
 /// Checks that a request that reaches the node is within the limits.
-pub(crate) fn keeps_to(asked: &ClientRequest, limits: &Limits) {
+pub fn keeps_to(asked: &ClientRequest, limits: &Limits) {
     match asked {
         ClientRequest::Write(Command::Idempotent(request_id, command)) => {
             assert!((1..=MAX_REQUEST_ID_BYTES).contains(&request_id.id.len()));

@@ -1,17 +1,17 @@
-//! gRPC on the client port: package `lograft.v1`, etcd's API, health and reflection.
+//! gRPC on the client port: package `lograft.v1`, health and reflection.
 //!
 //! Every request takes the same path: find its row in the method table, admit it, read its messages, run the handler
 //! and frame the output. Requests may be compressed with gzip; the size limits apply after decompression.
 //!
-//! In Lograft's API, a request with a deadline is answered shortly before that deadline, so that the client learns the
+//! A request with a deadline is answered shortly before that deadline, so that the client learns the
 //! outcome of a write instead of timing out.
 
 pub mod deadline;
 mod health;
 mod library_errors;
 mod pipeline;
-pub(crate) mod reflection;
-pub(crate) mod transport;
+pub mod reflection;
+pub mod transport;
 
 use std::time::Duration;
 
@@ -31,12 +31,11 @@ use tonic::service::Routes;
 use crate::call::{Call, Messages};
 use crate::decode_guard::max_fields;
 use crate::error::ToStatus;
-use crate::etcd::error::Failure;
-use crate::method::{Api, Handler, Kind, Method};
-use crate::output::{Output, Piece};
-use crate::session::{Served, Session};
-use crate::{etcd, methods};
+use crate::method::{self, Handler, Method, Output};
+use crate::methods;
+use crate::session::{OtherApi, Served, Session};
 use health::HealthService;
+pub use health::ServiceHealth;
 use transport::{read_message, read_messages, read_pipeline};
 
 /// How long a reflection stream may last. Tools keep one open while they work.
@@ -60,42 +59,30 @@ pub fn peer_port_services(handle: NodeHandle) -> Routes {
     )
 }
 
-pub(crate) fn client_port_services(service: Service) -> Routes {
-    let health = HealthService::for_clients(service).into_server();
-    library_errors::with_reasons(reflection::for_clients().add_service(health)).prepare()
+pub(crate) fn client_port_services(service: Service, other_api: &OtherApi) -> Routes {
+    let health = HealthService::for_clients(service, other_api.services).into_server();
+    library_errors::with_reasons(other_api.reflection.clone().add_service(health)).prepare()
 }
 
-pub(crate) fn serve(session: Session, api: Api, request: Request<Body>) -> BoxFuture<'static, Served> {
+pub(crate) fn serve(session: Session, request: Request<Body>) -> BoxFuture<'static, Served> {
     let path = request.uri().path();
-    let method = methods::find(path).filter(|method| method.api == api && session.serves(method.audience));
-    let found = method.ok_or_else(|| match api {
-        Api::Lograft => {
-            let port = if session.is_observer { "this port (metrics listener)" } else { "this port" };
-            Error::new(Reason::UnknownMethod, format!("no method {} on {port}", quote(path)))
-        }
-        Api::Etcd => etcd::not_offered(path),
+    let method = methods::find(path).filter(|method| session.serves(method.audience));
+    let found = method.ok_or_else(|| {
+        let port = if session.is_observer { "this port (metrics listener)" } else { "this port" };
+        Error::new(Reason::UnknownMethod, format!("no method {} on {port}", quote(path)))
     });
-    let admit = api.admit(method, request.headers());
-    // Even on a starting node, only "no leader" makes etcd's clients report that their leases are not renewed.
-    let renews_strictly = admit.requires_leader && path.ends_with("/LeaseKeepAlive");
-    let render = move |error: &Error| {
-        if renews_strictly && error.reason == Reason::NoLeader {
-            return status(api, method, &Error::leader_required()).into_http();
-        }
-        status(api, method, error).into_http()
-    };
-    let metrics = session.front_end.service.handle().metrics().etcd().filter(|_| api == Api::Etcd).cloned();
-    let serve = |request| {
-        session.exchange(admit, request, render, |call, parts, body| run(found, call, parts, body)).boxed()
-    };
-    match metrics.zip(method) {
-        Some((metrics, method)) => etcd::metrics::measure(metrics, method, request, serve),
-        None => serve(request),
-    }
+    let admit = method::admit(method, request.headers());
+    session
+        .exchange(admit, request, error_response, |call, parts, body| run(found, call, parts, body))
+        .boxed()
 }
 
-async fn run(
-    method: Result<&'static Method, Error>,
+/// Reads the messages of an admitted call, runs its handler, and frames the output.
+///
+/// # Errors
+/// Fails if the method is unknown, or its request cannot be read. An error of the handler is part of the response.
+pub async fn run<O: Output>(
+    method: Result<&'static Method<O>, Error>,
     mut call: Call,
     parts: Parts,
     body: Body,
@@ -129,15 +116,7 @@ async fn run(
     };
     // The headers share the HTTP library's buffers, and a handler may wait for a long time.
     drop(parts);
-    Ok(running.await.and_then(respond).unwrap_or_else(Status::into_http))
-}
-
-fn respond(output: Output) -> Result<Response<Body>, Status> {
-    Ok(transport::response(match output {
-        Output::Message(message) => stream::iter([Ok(message)]).boxed(),
-        Output::Stream(pieces) => pieces.map_ok(Piece::into_bytes).boxed(),
-        Output::Large { skeleton, scans } => etcd::large::encode(skeleton, scans)?,
-    }))
+    Ok(running.await.and_then(O::into_frames).map_or_else(Status::into_http, transport::response))
 }
 
 fn call_standard_service(
@@ -153,24 +132,4 @@ fn call_standard_service(
     let body = Body::from_stream(messages.map_ok(frame).map_err(|error| error.status()));
     let response = call.front_end.standard_services.clone().call(Request::from_parts(parts, body));
     response.map(|Ok(response)| response.map(Body::new)).boxed()
-}
-
-/// Returns the status of a request that failed before it reached its handler.
-fn status(api: Api, method: Option<&Method>, error: &Error) -> Status {
-    match api {
-        Api::Lograft => error.status(),
-        Api::Etcd if method.is_some_and(|method| method.kind == Kind::Bidirectional) => {
-            Failure::for_stream(error.clone()).status()
-        }
-        Api::Etcd => etcd::error::status(error),
-    }
-}
-
-/// Returns the response to a request that the port rejects before routing it, in a form that its client will retry.
-pub(crate) fn rejection(api: Api, path: &str, error: &Error) -> Response<Body> {
-    const WRITES: [&str; 5] = ["/Put", "/DeleteRange", "/Txn", "/LeaseGrant", "/LeaseRevoke"];
-    if api == Api::Etcd && WRITES.iter().any(|method| path.ends_with(method)) {
-        return Failure::for_write(error.clone()).status().into_http();
-    }
-    status(api, methods::find(path), error).into_http()
 }

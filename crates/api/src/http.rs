@@ -3,7 +3,7 @@
 //! `docs/reference/http-api.md` documents the API for users. A test checks that it lists every row of [`ROUTES`].
 //! Handlers convert a request to the same `v1` message that gRPC uses, so both APIs share validation and errors.
 
-pub(crate) mod body;
+pub mod body;
 mod browse;
 mod cluster;
 mod condition;
@@ -16,7 +16,7 @@ mod openapi;
 mod operations;
 pub(crate) mod probes;
 mod query;
-pub(crate) mod respond;
+pub mod respond;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -36,7 +36,7 @@ use axum::routing::any;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use lograft_service::{Error, Reason, quote};
+use lograft_service::{Error, Metering, Reason, quote};
 use tonic::codegen::Service as _;
 
 use crate::call::Audience::{self, Observers, Probes, Public, Users};
@@ -166,14 +166,10 @@ impl Route {
     }
 }
 
-#[cfg(test)]
-pub(crate) fn paths() -> impl Iterator<Item = (Method, &'static str)> {
+/// The method and the path of every route.
+#[cfg(any(test, feature = "testing"))]
+pub fn paths() -> impl Iterator<Item = (Method, &'static str)> {
     ROUTES.iter().map(|route| (route.method.clone(), route.path))
-}
-
-#[cfg(test)]
-pub(crate) fn has_operation(id: &str) -> bool {
-    ROUTES.iter().any(|route| route.operation.id == id)
 }
 
 pub(crate) fn router() -> Router {
@@ -222,8 +218,8 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
     };
     let admit = Admit {
         label: METRIC_LABEL,
-        name: route.map(|route| route.operation.id),
         audience,
+        metering: route.map_or(Metering::Request, |route| audience.metering(route.operation.metering)),
         is_stream: route.is_some_and(|route| route.kind == Kind::Stream),
         extra_bytes: 0,
         timeout: None,
@@ -265,7 +261,7 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
 }
 
 /// Adds the headers that forbid browsers to cache a value, sniff it as HTML or script, or expose it to another origin.
-pub(crate) fn protect_from_browsers(headers: &mut HeaderMap) {
+pub fn protect_from_browsers(headers: &mut HeaderMap) {
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));

@@ -7,10 +7,13 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::Response;
 use futures_util::future::BoxFuture;
-use lograft_node::{Header, MemberStatus};
+use lograft_kv::Store;
+use lograft_node::{Encoded, Header, MemberStatus};
 use lograft_service::{Admission, Connection, Remote, Reservation, Service};
 use lograft_telemetry::metrics::Metrics;
 use tonic::service::Routes;
+
+use crate::grpc::ServiceHealth;
 
 /// Fetches the status of other members, for `Cluster.Status` with `others` and for `Cluster.Samples`.
 pub trait PeerStatus: Debug + Send + Sync {
@@ -46,8 +49,23 @@ pub struct FrontEnd {
     /// gRPC health and reflection.
     pub(crate) standard_services: Routes,
     pub(crate) http: Router,
-    /// The version that etcd's API reports.
-    pub(crate) etcd_version: String,
+    /// The other API of the port.
+    pub other_api: OtherApi,
+}
+
+/// What another API on the same port adds to the endpoints of this one.
+#[derive(Debug)]
+pub struct OtherApi {
+    /// The version of a member, for `/version`.
+    pub version: String,
+    /// The version of the cluster, for `/version`.
+    pub cluster_version: String,
+    /// Its gRPC services, for health checks.
+    pub services: &'static [ServiceHealth],
+    /// Reflection for both APIs: see [`crate::grpc::reflection::for_clients`].
+    pub reflection: Routes,
+    /// Writes a backup in its file format.
+    pub encode_backup: fn(&Store) -> Encoded,
 }
 
 /// One connection to a [`FrontEnd`].
@@ -55,7 +73,8 @@ pub struct FrontEnd {
 pub struct Session {
     pub(crate) front_end: Arc<FrontEnd>,
     pub(crate) connection: Arc<Connection>,
-    pub(crate) is_observer: bool,
+    /// Whether the connection is to the metrics listener, which serves only status, metrics and probes.
+    pub is_observer: bool,
 }
 
 /// A response and its memory reservation.
@@ -92,6 +111,11 @@ impl FrontEnd {
 }
 
 impl Session {
+    /// The node's metrics.
+    pub fn metrics(&self) -> &Metrics {
+        self.front_end.metrics()
+    }
+
     /// Whether the connection is at its limit of concurrent requests: see [`Connection::is_saturated`].
     pub fn is_saturated(&self) -> bool {
         self.connection.is_saturated()

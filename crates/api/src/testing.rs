@@ -1,8 +1,12 @@
 //! A front end for a scripted node, for tests and fuzzing.
 
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod client;
+
 use std::future::ready;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -12,15 +16,17 @@ use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::testing::CLUSTER;
 use lograft_node::space::budget::Budget;
 use lograft_node::space::buffer_sizes::BufferSizes;
-use lograft_node::{Header, MemberStatus};
+use lograft_node::{Encoded, Header, MemberStatus};
 use lograft_proto::v1;
 use lograft_service::{
     Environment, Error, MethodPolicy, PortStatus, RequestHead, Service, ServiceConfig, ServiceSettings,
     Timing,
 };
+use tonic::service::Routes;
 
 use crate::call::Call;
-use crate::{FrontEnd, PeerStatus, Session};
+use crate::grpc::reflection;
+use crate::{FrontEnd, OtherApi, PeerStatus, Session};
 
 /// The version that a scripted node reports.
 pub const VERSION: &str = "1.2.3";
@@ -76,9 +82,23 @@ pub fn config(handle: NodeHandle) -> ServiceConfig {
     }
 }
 
-/// The front end of a service with this configuration.
+/// The front end of a service with this configuration, beside an API without services.
 pub fn front_end(config: ServiceConfig) -> Arc<FrontEnd> {
-    FrontEnd::new(Service::new(config), Arc::new(Isolated), lograft_types::ETCD_VERSION.to_owned())
+    static REFLECTION: LazyLock<Routes> = LazyLock::new(|| reflection::for_clients(&[], &[]));
+    front_end_beside(config, |_| OtherApi {
+        version: "3.5.30".to_owned(),
+        cluster_version: "3.5.0".to_owned(),
+        services: &[],
+        reflection: REFLECTION.clone(),
+        encode_backup: |_| Encoded { size_bytes: 0, chunks: Box::new(std::iter::empty()) },
+    })
+}
+
+/// The front end of a service with this configuration, beside another API.
+pub fn front_end_beside(config: ServiceConfig, other: impl FnOnce(&Service) -> OtherApi) -> Arc<FrontEnd> {
+    let service = Service::new(config);
+    let other_api = other(&service);
+    FrontEnd::new(service, Arc::new(Isolated), other_api)
 }
 
 /// Admits a request that has no wire format.

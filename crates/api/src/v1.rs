@@ -91,7 +91,8 @@ fn request_id(id: String, issued_revision: u64) -> Option<RequestId> {
     (!id.is_empty() || issued.is_some()).then_some(RequestId { id, issued })
 }
 
-pub(crate) const fn consistency(serializable: bool) -> Consistency {
+/// The consistency that a request asks for with its field `serializable`.
+pub const fn consistency(serializable: bool) -> Consistency {
     if serializable { Consistency::Serializable } else { Consistency::Linearizable }
 }
 

@@ -1,8 +1,7 @@
 //! The fuzz targets of the server; [`lograft_fuzz_helpers`] defines what a target is.
 
-pub use lograft_api::etcd::fuzzing::etcd;
 use lograft_api::fuzzing::{delete, get, list, set, txn};
-pub use lograft_api::http::fuzzing::http;
+pub use lograft_etcd_api::fuzzing::{etcd, http};
 use prost::Message;
 
 use crate::peer::fuzzing::{

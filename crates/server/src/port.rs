@@ -32,7 +32,6 @@ pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 mod usage;
-mod websocket;
 
 use std::io;
 use std::net::IpAddr;

@@ -16,7 +16,7 @@ pub fn timeout(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// Returns how long the client waits; `None` if the `grpc-timeout` header is missing or malformed.
-pub(crate) fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
+pub fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
     parse(headers.get(const { HeaderName::from_static("grpc-timeout") })?.to_str().ok()?)
 }
 

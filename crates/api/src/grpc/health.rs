@@ -9,6 +9,7 @@
 //! Each check queries the node; nothing runs in the background. Health watches poll every [`WATCH_INTERVAL`] and share
 //! one query.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -29,9 +30,11 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A service name, and whether the node must be ready for the service to be SERVING.
 #[derive(Clone, Copy, Debug)]
-struct ServiceHealth {
-    name: &'static str,
-    needs_quorum: bool,
+pub struct ServiceHealth {
+    /// The full name of the service.
+    pub name: &'static str,
+    /// Whether the node must be ready.
+    pub needs_quorum: bool,
 }
 
 /// The health of the services of one port.
@@ -40,14 +43,14 @@ pub(super) struct HealthService {
     handle: NodeHandle,
     /// `None` on the peer port, where no service needs a quorum.
     service: Option<Service>,
-    services: &'static [ServiceHealth],
+    services: Arc<[ServiceHealth]>,
     is_alive: SingleFlight<bool>,
     is_ready: SingleFlight<bool>,
 }
 
 impl HealthService {
     /// Creates the health service for the client port.
-    pub(super) fn for_clients(service: Service) -> Self {
+    pub(super) fn for_clients(service: Service, others: &[ServiceHealth]) -> Self {
         const SERVICES: &[ServiceHealth] = &[
             ServiceHealth { name: "", needs_quorum: true },
             ServiceHealth { name: "lograft.v1.Kv", needs_quorum: true },
@@ -55,16 +58,8 @@ impl HealthService {
             ServiceHealth { name: "lograft.v1.Lease", needs_quorum: true },
             ServiceHealth { name: "lograft.v1.Auth", needs_quorum: true },
             ServiceHealth { name: "lograft.v1.Cluster", needs_quorum: false },
-            ServiceHealth { name: "etcdserverpb.KV", needs_quorum: true },
-            ServiceHealth { name: "etcdserverpb.Watch", needs_quorum: true },
-            ServiceHealth { name: "etcdserverpb.Lease", needs_quorum: true },
-            ServiceHealth { name: "etcdserverpb.Auth", needs_quorum: true },
-            ServiceHealth { name: "etcdserverpb.Cluster", needs_quorum: false },
-            ServiceHealth { name: "etcdserverpb.Maintenance", needs_quorum: false },
-            ServiceHealth { name: "v3lockpb.Lock", needs_quorum: true },
-            ServiceHealth { name: "v3electionpb.Election", needs_quorum: true },
         ];
-        Self::new(service.handle().clone(), Some(service), SERVICES)
+        Self::new(service.handle().clone(), Some(service), &[SERVICES, others].concat())
     }
 
     /// Creates the health service for the peer port.
@@ -76,11 +71,11 @@ impl HealthService {
         Self::new(handle, None, SERVICES)
     }
 
-    fn new(handle: NodeHandle, service: Option<Service>, services: &'static [ServiceHealth]) -> Self {
+    fn new(handle: NodeHandle, service: Option<Service>, services: &[ServiceHealth]) -> Self {
         Self {
             handle,
             service,
-            services,
+            services: services.into(),
             is_alive: SingleFlight::default(),
             is_ready: SingleFlight::default(),
         }

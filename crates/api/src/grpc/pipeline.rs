@@ -311,7 +311,7 @@ impl Pipeline {
     }
 
     fn start(&self, operation: &Operation, mut context: RequestContext) {
-        if let Err(refusal) = self.call.service().check_rate(&mut context, || metering(operation)) {
+        if let Err(refusal) = self.call.service().check_rate(&mut context, metering(operation)) {
             return self.refuse(operation, &context, *refusal);
         }
         let id = operation.id;

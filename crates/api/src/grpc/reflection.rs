@@ -6,12 +6,13 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
 use tonic_reflection::server::Builder;
 
+use super::ServiceHealth;
 use super::transport::MAX_NAME_REQUEST_BYTES;
 use crate::methods;
 
-pub(crate) const DESCRIPTOR_SETS: [&[u8]; 6] = [
+/// The descriptors of both ports, without those of another API.
+pub const DESCRIPTOR_SETS: [&[u8]; 5] = [
     lograft_proto::DESCRIPTOR_SET,
-    lograft_proto::etcd::DESCRIPTOR_SET,
     // Lets a tool decode the `google.rpc.ErrorInfo` of an error.
     tonic_types::pb::FILE_DESCRIPTOR_SET,
     tonic_health::pb::FILE_DESCRIPTOR_SET,
@@ -28,20 +29,23 @@ const PEER_SERVICES: [&str; 5] = [
     "grpc.reflection.v1alpha.ServerReflection",
 ];
 
-pub(super) fn for_clients() -> Routes {
-    // Build the routes only once, because parsing the descriptors is slow.
-    static ROUTES: LazyLock<Routes> = LazyLock::new(|| routes(&methods::services()));
-    ROUTES.clone()
+/// Describes the client port, with the services of another API. Parsing the descriptors is slow, so keep the result.
+pub fn for_clients(other_descriptors: &[u8], other_services: &[ServiceHealth]) -> Routes {
+    let mut services = methods::services();
+    services.extend(other_services.iter().map(|service| service.name));
+    routes(other_descriptors, &services)
 }
 
 pub(super) fn for_peers() -> Routes {
-    static ROUTES: LazyLock<Routes> = LazyLock::new(|| routes(&PEER_SERVICES));
+    static ROUTES: LazyLock<Routes> = LazyLock::new(|| routes(&[], &PEER_SERVICES));
     ROUTES.clone()
 }
 
-fn routes(services: &[&str]) -> Routes {
+fn routes(other_descriptors: &[u8], services: &[&str]) -> Routes {
     let builder = || {
-        let builder = Builder::configure().include_reflection_service(false);
+        let builder = Builder::configure()
+            .include_reflection_service(false)
+            .register_encoded_file_descriptor_set(other_descriptors);
         let builder =
             DESCRIPTOR_SETS.into_iter().fold(builder, Builder::register_encoded_file_descriptor_set);
         services.iter().fold(builder, |builder, name| builder.with_service_name(*name))

@@ -29,7 +29,7 @@ use crate::call::{Call, Messages};
 use crate::error::{from_status, status};
 
 /// The size of the gRPC message prefix: a compression flag and a big-endian length.
-pub(crate) const PREFIX_BYTES: usize = 5;
+pub const PREFIX_BYTES: usize = 5;
 
 /// tonic's buffers start at this size. Its default of 8 KiB is far more than most messages need.
 const BUFFER_BYTES: usize = 512;
@@ -50,7 +50,7 @@ pub(super) const MAX_NAME_REQUEST_BYTES: usize = 16 * KIB;
 
 /// The size limit of a method's request message.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum SizeLimit {
+pub enum SizeLimit {
     /// The limit is `--max-request-bytes`.
     Request,
     /// The limit fits a request that contains only a key, a name and a few numbers.
@@ -64,7 +64,8 @@ pub(crate) enum SizeLimit {
 }
 
 impl SizeLimit {
-    pub(crate) const fn bytes(self, limits: &Limits) -> usize {
+    /// The limit in bytes.
+    pub const fn bytes(self, limits: &Limits) -> usize {
         match self {
             Self::Request => limits.max_request_bytes,
             Self::Key => limits.max_key_bytes + KIB,
@@ -129,7 +130,7 @@ pub(super) fn read_pipeline(
 }
 
 /// Returns gRPC's prefix for an uncompressed message.
-pub(crate) const fn prefix(length: u32) -> [u8; PREFIX_BYTES] {
+pub const fn prefix(length: u32) -> [u8; PREFIX_BYTES] {
     let [a, b, c, d] = length.to_be_bytes();
     [0, a, b, c, d]
 }
@@ -143,7 +144,7 @@ pub(super) fn start_frame(bytes: usize) -> Vec<u8> {
 }
 
 /// Encodes a message with its prefix.
-pub(crate) fn frame(message: &impl Message) -> Bytes {
+pub fn frame(message: &impl Message) -> Bytes {
     let mut framed = start_frame(message.encoded_len());
     message.encode_raw(&mut framed);
     framed.into()
@@ -240,7 +241,7 @@ pub(super) async fn read_message(
 }
 
 /// Splits off the gRPC message prefix. Returns the compression flag, the declared length and the remaining bytes.
-pub(crate) fn split_prefix(bytes: &[u8]) -> Option<(u8, usize, &[u8])> {
+pub fn split_prefix(bytes: &[u8]) -> Option<(u8, usize, &[u8])> {
     let (&[flag, length @ ..], rest) = bytes.split_first_chunk::<PREFIX_BYTES>()?;
     Some((flag, u32::from_be_bytes(length) as usize, rest))
 }
@@ -251,7 +252,7 @@ pub(crate) fn split_prefix(bytes: &[u8]) -> Option<(u8, usize, &[u8])> {
 /// HTTP library, outside any memory limit. So this function moves them to its own queue, and reserves memory for every
 /// queued frame except the first, or the first few small ones. It fails the stream if no memory is available, or an
 /// unauthenticated client exceeds its allowance.
-pub(crate) fn read_ahead(call: &Call, body: Body) -> Body {
+pub fn read_ahead(call: &Call, body: Body) -> Body {
     let reservation = call.context.reservation().clone();
     read_ahead_with(call, body, move |bytes| reservation.reserve_queued(bytes), || std::future::ready(()))
 }

@@ -27,7 +27,7 @@ const MAX_DOCUMENT_BYTES: usize = 256 << 10;
 
 /// How large the body of a route may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum BodyLimit {
+pub enum BodyLimit {
     /// The body is not read.
     Empty,
     /// The limit is `--max-value-bytes`.
@@ -54,12 +54,8 @@ impl BodyLimit {
     }
 }
 
-pub(crate) async fn read(
-    call: &mut Call,
-    limit: BodyLimit,
-    parts: &Parts,
-    body: Body,
-) -> Result<Bytes, Error> {
+/// Reads a whole body, within the limit and the memory of its request.
+pub async fn read(call: &mut Call, limit: BodyLimit, parts: &Parts, body: Body) -> Result<Bytes, Error> {
     if limit == BodyLimit::Empty {
         return Ok(Bytes::new());
     }

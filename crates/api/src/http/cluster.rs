@@ -77,7 +77,7 @@ pub(super) async fn verify(call: Call, _: Parts, query: Query, _: Bytes) -> Hand
 /// Streams a backup. If it fails midway, the connection is aborted, so the body is shorter than its `Content-Length`.
 pub(super) async fn backup(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
     let serializable = query.flag("serializable")?;
-    let encoder = query.flag("etcd_format")?.then_some(lograft_etcd_files::snapshot::encode as _);
+    let encoder = query.flag("etcd_format")?.then_some(call.front_end.other_api.encode_backup);
     let backup =
         call.service().backup(&call.context, BackupOptions { serializable, stamped: true, encoder }).await?;
     let cluster = backup.header.cluster.get();

@@ -9,27 +9,39 @@ use tokio_stream::StreamExt;
 use super::keys::PREFIX;
 use super::query::decode;
 use super::respond::EVENT_STREAM;
+use crate::Session;
 use crate::fuzzing::{keeps_to, run};
-use crate::{Session, etcd, grpc};
 
 /// The most requests sent from one input.
 const MAX_REQUESTS: usize = 8;
+
+/// Whether a request is for gRPC or another API.
+pub type IsOther = fn(&Request<Vec<u8>>) -> bool;
 
 /// Parses the input as a sequence of requests and sends them. Each has a request line, header lines, an empty line and
 /// a body. A line of `---` separates two requests.
 ///
 /// Asserts that no request causes an internal error, that no request over a limit reaches the node, and that a stored
-/// value can be read back. Responses of etcd's gateway and of gRPC are checked by [`etcd::fuzzing::exchange`].
-pub fn http(bytes: &[u8]) -> &'static str {
+/// value can be read back. `other` sends and checks the requests for which `is_other` holds.
+pub fn http(
+    bytes: &[u8],
+    is_other: IsOther,
+    other: impl AsyncFn(&Session, Request<Body>) -> &'static str,
+) -> &'static str {
     let limits = Limits { max_key_bytes: 24, max_value_bytes: 64, ..Limits::default() };
     run(limits, async |session, script| {
-        let reached = play(session, bytes).await;
+        let reached = play(session, bytes, is_other, other).await;
         script.seen().iter().for_each(|(request, _)| keeps_to(request, &limits));
         reached
     })
 }
 
-async fn play(session: &Session, bytes: &[u8]) -> &'static str {
+async fn play(
+    session: &Session,
+    bytes: &[u8],
+    is_other: IsOther,
+    other: impl AsyncFn(&Session, Request<Body>) -> &'static str,
+) -> &'static str {
     let mut reached = "no request";
     let mut rest = Some(bytes);
     for _ in 0..MAX_REQUESTS {
@@ -37,8 +49,8 @@ async fn play(session: &Session, bytes: &[u8]) -> &'static str {
         let (one, others) = split_once(next, b"\n---\n");
         rest = others;
         let Some(request) = parse(one) else { continue };
-        reached = if etcd::is_etcd_path(request.uri().path()) || grpc::is_grpc(&request) {
-            etcd::fuzzing::exchange(session, request.map(Body::from)).await
+        reached = if is_other(&request) {
+            other(session, request.map(Body::from)).await
         } else {
             exchange(session, request).await
         };
@@ -138,11 +150,4 @@ async fn was_put(session: &Session, uri: &Uri, authorization: Option<HeaderValue
         return;
     }
     assert_eq!((answer.status, answer.body.as_slice()), (StatusCode::OK, value), "{path}");
-}
-
-#[test]
-fn the_corpus_reaches_every_status() {
-    let native = ["2xx", "304", "400", "404", "405", "412", "413", "415", "503", "no request"];
-    let others = ["ok", "error", "stream", "waiting", "grpc", "grpc error"];
-    lograft_fuzz_helpers::play("http", http, &[&native[..], &others].concat());
 }

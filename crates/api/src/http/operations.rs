@@ -1,6 +1,8 @@
 //! The parameters and the response of each route. The router accepts exactly these query parameters, and
 //! [`super::openapi`] publishes them.
 
+use lograft_service::Metering;
+
 /// The interface of a route.
 pub(super) struct Operation {
     /// The `operationId`, after which generated clients name their methods.
@@ -13,6 +15,8 @@ pub(super) struct Operation {
     /// The query parameters that must be given.
     pub(super) required: &'static [&'static str],
     pub(super) reply: Reply,
+    /// How a request counts against rate limits.
+    pub(super) metering: Metering,
 }
 
 /// The body of a successful response. A name refers to a `lograft.v1` message, or to a document that only the HTTP API
@@ -38,7 +42,7 @@ pub(super) enum Reply {
 
 impl Operation {
     const fn new(id: &'static str, summary: &'static str, reply: Reply) -> Self {
-        Self { id, summary, request: "", parameters: &[], required: &[], reply }
+        Self { id, summary, request: "", parameters: &[], required: &[], reply, metering: Metering::Request }
     }
 
     const fn request(self, request: &'static str, parameters: &'static [&'static str]) -> Self {
@@ -47,6 +51,10 @@ impl Operation {
 
     const fn required(self, required: &'static [&'static str]) -> Self {
         Self { required, ..self }
+    }
+
+    const fn metered(self, metering: Metering) -> Self {
+        Self { metering, ..self }
     }
 
     pub(super) const fn ignores_query(&self) -> bool {
@@ -74,20 +82,22 @@ const PROBE_PARAMETERS: &[&str] = &["serializable", "exclude", "verbose"];
 pub(super) const GET: Operation =
     Operation::new("get", "Read a key", Reply::Value).request("GetRequest", &["serializable", "revision"]);
 
-pub(super) const SET: Operation = json("set", "Store the body as a key's value", "SetResponse").request(
-    "SetRequest",
-    &[
-        "if_mod_revision",
-        "prev_kv",
-        "lease",
-        "if_lease",
-        "keep_lease",
-        "keep_value",
-        "ttl",
-        "ttl_ms",
-        "issued_revision",
-    ],
-);
+pub(super) const SET: Operation = json("set", "Store the body as a key's value", "SetResponse")
+    .request(
+        "SetRequest",
+        &[
+            "if_mod_revision",
+            "prev_kv",
+            "lease",
+            "if_lease",
+            "keep_lease",
+            "keep_value",
+            "ttl",
+            "ttl_ms",
+            "issued_revision",
+        ],
+    )
+    .metered(Metering::Write);
 
 pub(super) const DELETE: Operation = json("delete", "Delete a key, if it exists", "DeleteResponse")
     .request("DeleteRequest", &["if_mod_revision", "prev_kv", "if_lease", "issued_revision"]);
@@ -120,7 +130,7 @@ pub(super) const DELETE_RANGE: Operation =
     );
 
 pub(super) const TXN: Operation =
-    json("txn", "Execute a transaction", "TxnResponse").request("TxnRequest", &[]);
+    json("txn", "Execute a transaction", "TxnResponse").request("TxnRequest", &[]).metered(Metering::Write);
 
 pub(super) const WATCH: Operation = Operation::new("watch", "Stream changes", Reply::Events("WatchResponse"))
     .request(
@@ -174,7 +184,8 @@ pub(super) const DIFF: Operation =
 
 pub(super) const UNDO: Operation =
     Operation::new("undo", "Revert the changes of a period", Reply::Events("UndoResponse"))
-        .request("UndoRequest", selection!("revision", "dry_run"));
+        .request("UndoRequest", selection!("revision", "dry_run"))
+        .metered(Metering::MultiWrite);
 
 pub(super) const LEASES: Operation = json("listLeases", "List leases", "LeaseListResponse")
     .request("LeaseListRequest", &["start_after", "limit"]);
@@ -188,28 +199,35 @@ pub(super) const TIME_TO_LIVE: Operation =
         .request("TimeToLiveRequest", &["keys", "start_after"]);
 
 pub(super) const KEEP_ALIVE: Operation =
-    json("renewLease", "Renew a lease to its full TTL", "KeepAliveResponse").request("KeepAliveRequest", &[]);
+    json("renewLease", "Renew a lease to its full TTL", "KeepAliveResponse")
+        .request("KeepAliveRequest", &[])
+        .metered(Metering::Exempt);
 
 pub(super) const REVOKE: Operation =
-    json("revokeLease", "Revoke a lease and delete its keys", "RevokeResponse").request("RevokeRequest", &[]);
+    json("revokeLease", "Revoke a lease and delete its keys", "RevokeResponse")
+        .request("RevokeRequest", &[])
+        .metered(Metering::Release);
 
 pub(super) const LOCKS: Operation =
     json("listLocks", "List locks with their holders and waiters", "LocksResponse")
         .request("LocksRequest", &["prefix", "start_after"]);
 
 pub(super) const WHO_AM_I: Operation =
-    json("whoAmI", "Show the caller's user and permissions", "WhoAmIResponse");
+    json("whoAmI", "Show the caller's user and permissions", "WhoAmIResponse").metered(Metering::Exempt);
 
 pub(super) const LOGIN: Operation =
     json("login", "Exchange a password for a token", "LoginResponse").request("LoginRequest", &[]);
 
-pub(super) const LOGOUT: Operation = json("logout", "End the caller's login", "LogoutResponse");
+pub(super) const LOGOUT: Operation =
+    json("logout", "End the caller's login", "LogoutResponse").metered(Metering::Release);
 
 pub(super) const SHOW_AUTH: Operation =
-    json("getAuth", "List roles, users and token hashes", "ShowAuthResponse");
+    json("getAuth", "List roles, users and token hashes", "ShowAuthResponse")
+        .metered(Metering::ExemptForOperators);
 
-pub(super) const CHANGE_AUTH: Operation =
-    json("changeAuth", "Change the auth state", "ChangeAuthResponse").request("ChangeAuthRequest", &[]);
+pub(super) const CHANGE_AUTH: Operation = json("changeAuth", "Change the auth state", "ChangeAuthResponse")
+    .request("ChangeAuthRequest", &[])
+    .metered(Metering::ExemptForOperators);
 
 pub(super) const MEMBERS: Operation = json("listMembers", "List the members", "MemberListResponse")
     .request("MemberListRequest", &["serializable"]);
@@ -230,15 +248,18 @@ pub(super) const SNAPSHOT: Operation = json("snapshot", "Take a snapshot on this
 pub(super) const BACKUP: Operation = Operation::new("backup", "Stream a backup", Reply::Backup)
     .request("BackupRequest", &["serializable", "etcd_format"]);
 
-pub(super) const CLUSTER: Operation = json("getCluster", "Show the status of all members", "Cluster");
+pub(super) const CLUSTER: Operation =
+    json("getCluster", "Show the status of all members", "Cluster").metered(Metering::Exempt);
 
 pub(super) const VERIFY: Operation = json("verify", "Check and repair this node's data", "VerifyResponse")
     .request("VerifyRequest", &["since_time_ms"]);
 
-pub(super) const TOP: Operation = json("getTop", "Show the busiest keys, users and clients", "TopResponse");
+pub(super) const TOP: Operation = json("getTop", "Show the busiest keys, users and clients", "TopResponse")
+    .metered(Metering::ExemptForOperators);
 pub(super) const SAMPLES: Operation =
     json("getSamples", "Show the last hour of each member", "SamplesResponse")
-        .request("SamplesRequest", &["since_time_ms"]);
+        .request("SamplesRequest", &["since_time_ms"])
+        .metered(Metering::ExemptForOperators);
 
 pub(super) const STATUS: Operation = json("getStatus", "Show this node's status", "StatusResponse");
 

@@ -66,13 +66,14 @@ pub(super) fn without_body(response: Response<Body>) -> Response<Body> {
 
 /// Builds a streaming response. It sets `X-Accel-Buffering: no`, because an nginx proxy would otherwise delay the data
 /// until its buffer is full.
-pub(crate) fn stream(content_type: &'static str, body: Body) -> Response<Body> {
+pub fn stream(content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = with_type(StatusCode::OK, content_type, body);
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
 }
 
-pub(crate) fn with_type(status: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
+/// A response with a body of this type.
+pub fn with_type(status: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));

@@ -1,17 +1,9 @@
 //! The audit events that requests produce.
 
-use std::path::Path;
-
 use lograft_proto::json::parse_txn;
-use lograft_service::audit::AuditLog;
 use tempfile::NamedTempFile;
 
 use super::*;
-
-pub(super) fn audited(path: &Path, is_required: bool) -> Client {
-    let log = Arc::new(AuditLog::open(path, is_required).unwrap());
-    Client::configured(Limits::default(), |config| config.audit_log = Some(log))
-}
 
 fn read(log: &NamedTempFile) -> String {
     std::fs::read_to_string(log).unwrap()
@@ -150,20 +142,4 @@ async fn a_required_log_that_cannot_be_written_blocks_changes() {
         let is_change = |request| matches!(request, ClientRequest::Write(_) | ClientRequest::HandOver { .. });
         assert_eq!(api.seen().into_iter().any(is_change), !is_required);
     }
-}
-
-#[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
-async fn a_backup_is_audited_and_is_refused_if_a_required_log_is_unwritable() {
-    let dir = tempfile::tempdir().unwrap();
-    let log = NamedTempFile::new().unwrap();
-    let file = lograft_actor::testing::snapshot_file(dir.path(), 1, 1);
-    let client = |path: &Path, is_required| {
-        let log = Arc::new(AuditLog::open(path, is_required).unwrap());
-        Client::with_file(&file, |config| config.audit_log = Some(log))
-    };
-    client(log.path(), false).run("Cluster/Backup").await;
-    let line: serde_json::Value = serde_json::from_str(read(&log).lines().last().unwrap()).unwrap();
-    assert_eq!(line["change"], "backup");
-    client("/dev/full".as_ref(), true).expect_error("Cluster/Backup", "AUDIT_UNAVAILABLE").await;
 }

@@ -1,9 +1,13 @@
 //! Backups from a scripted node that has a real snapshot file.
 
 use lograft_actor::testing::{snapshot_file, store, write_snapshot};
+use lograft_node::SnapshotInfo;
 use lograft_service::MAX_BACKUPS;
+use lograft_storage::HostOs;
+use lograft_storage::snapshot::SnapshotFile;
 
 use super::*;
+use crate::testing;
 
 /// Large enough for the backup to span several chunks.
 const VALUE_BYTES: usize = 4 << 10;

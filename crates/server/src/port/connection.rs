@@ -33,8 +33,10 @@ use hyper_util::server::conn::auto;
 use lograft_actor::Activity;
 use lograft_admission::connections::overflow;
 use lograft_admission::reservations::{MAX_HEAD_BYTES, MAX_UNREAD_INPUT_BYTES};
-use lograft_api::{FrontEnd, Session};
+use lograft_api::{FrontEnd, Served, Session};
+use lograft_etcd_api::gateway::websocket::Upgrade;
 use lograft_net::{Duplex, Stream};
+use lograft_os::sync::lock;
 use lograft_service::{Error, Reason};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::watch;
@@ -42,14 +44,14 @@ use tokio::time::{Instant, interval_at, sleep, timeout};
 use tokio_util::io::InspectReader;
 use tracing::debug;
 
+use super::body::OutgoingBody;
 use super::frames::Frames;
 use super::handshakes::Handshakes;
 use super::paced_stream::PacedStream;
-use super::requests::{Handler, Target};
+use super::requests::{Handler, PendingUpgrade, Target};
 use super::starting::EarlyConnection;
 use super::streams::StreamExecutor;
 use super::usage::ConnectionUsage;
-use super::websocket::PendingUpgrade;
 use super::{Audience, Port, Routes};
 use crate::tls::{AcceptedStream, Certificate, HANDSHAKE};
 
@@ -370,6 +372,20 @@ struct Connection<'a, S> {
 }
 
 impl<S: Duplex + 'static> Connection<'_, S> {
+    /// Serves a WebSocket under the limits of this connection.
+    fn relay(
+        &self,
+        upgrade: Upgrade,
+        stopping: watch::Receiver<()>,
+    ) -> BoxFuture<'static, Result<(), BoxError>> {
+        let usage = Arc::clone(&self.usage);
+        let open = usage.begin();
+        let send = |Served { response, reservation }| {
+            axum::body::Body::new(OutgoingBody::new(response.into_body(), open, reservation))
+        };
+        Box::pin(upgrade.serve(Box::new(self.stream.clone()), move || usage.count_frames(1), send, stopping))
+    }
+
     /// Serves requests until the connection ends, or must be closed by force.
     async fn run(
         &mut self,
@@ -389,9 +405,8 @@ impl<S: Duplex + 'static> Connection<'_, S> {
                 result = poll_fn(|context| self.poll_progress(context)) => {
                     result?;
                     // After a 101, the HTTP library completes and leaves the stream open.
-                    let Some(upgrade) = self.upgrade.take() else { return Ok(()) };
-                    let relayed = upgrade.serve(Box::new(self.stream.clone()), Arc::clone(&self.usage), stopping.clone());
-                    self.websocket = Some(Box::pin(relayed));
+                    let Some(upgrade) = lock(&self.upgrade).take() else { return Ok(()) };
+                    self.websocket = Some(self.relay(upgrade, stopping.clone()));
                 }
                 () = &mut first, if !first.is_elapsed() => {
                     if self.spoken.get().is_none() {

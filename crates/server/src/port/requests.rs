@@ -3,8 +3,8 @@
 use std::convert::Infallible;
 use std::future::ready;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use axum::Router;
@@ -18,7 +18,9 @@ use hyper::body::Incoming;
 use lograft_actor::Activity;
 use lograft_api::grpc::is_grpc;
 use lograft_api::{Served, Session, WholeFrames};
+use lograft_etcd_api::gateway::websocket::{Handshake, Upgrade};
 use lograft_os::clock::system_time;
+use lograft_os::sync::lock;
 use lograft_service::Error;
 use tonic::codegen::Service as _;
 
@@ -27,7 +29,6 @@ use super::body::{IncomingBody, OutgoingBody};
 use super::request_filter::allow_origin;
 use super::starting::EarlyConnection;
 use super::usage::{ConnectionUsage, OpenRequest};
-use super::websocket::{Handshake, PendingUpgrade};
 use crate::tls::Certificate;
 
 /// The penalty added to a connection's HTTP/2 frame flood counter for each request that is rejected, or that has to
@@ -40,6 +41,9 @@ const WAITING_FRAMES: usize = 128;
 /// If a client has left more than this many response bytes unread, its rejected requests get responses without a body.
 /// A rejected request has no memory reservation, so nothing else limits the memory that these responses use.
 const MAX_UNRESERVED_BYTES: usize = 64 << 10;
+
+/// Passes a WebSocket from the request handler to its connection.
+pub(super) type PendingUpgrade = Mutex<Option<Upgrade>>;
 
 /// The destination to which the requests of one connection are dispatched.
 pub(super) enum Target {
@@ -100,7 +104,8 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
         let mut request =
             request.map(|body| Body::new(IncomingBody { body, usage: Arc::clone(&self.usage) }));
         let reject = |request: &Request<Body>, error: &Error| {
-            ready(Served { response: lograft_api::error_response(request, error), reservation: None }).boxed()
+            ready(Served { response: lograft_etcd_api::error_response(request, error), reservation: None })
+                .boxed()
         };
         // This needs the origin, which the next step may remove.
         let handshake = Handshake::parse(&request);
@@ -129,7 +134,7 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
                     && is_grpc
                     && request.uri().path().starts_with("/etcdserverpb.") =>
             {
-                session.serve(request)
+                lograft_etcd_api::serve(session, request)
             }
             Target::Router(_, router, peer) => {
                 if let Some((certificate, activity)) = peer {
@@ -187,15 +192,15 @@ fn serve_api(
     upgrade: &PendingUpgrade,
 ) -> BoxFuture<'static, Served> {
     if let Some(handshake) = handshake
-        && let Some(input) = session.gateway_input(&request)
+        && Handshake::is_for_gateway(session, &request)
     {
-        upgrade.set(handshake.upgrade(session.clone(), request, input));
+        *lock(upgrade) = Some(handshake.upgrade(session.clone(), request));
         return ready(Served { response: handshake.response(), reservation: None }).boxed();
     }
     if session.is_saturated() {
         usage.count_frames(WAITING_FRAMES);
     }
-    session.serve(request)
+    lograft_etcd_api::serve(session, request)
 }
 
 /// The future that produces the response to a request.

@@ -7,8 +7,8 @@ use futures_util::FutureExt;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::{Actor, NodeHandle, OpenedDisk, PeerHandle, PeerQueueHandle, RequestOptions, TICK_MS};
 use lograft_api::FrontEnd;
-use lograft_api::etcd::peer_port;
 use lograft_config::{HttpUrl, PeerPortExtras, ServerConfig, Timings};
+use lograft_etcd_api::peer_port;
 use lograft_node::{ClientRequest, HandshakeInfo, NodeConfig};
 use lograft_raft as raft;
 use lograft_service::audit::AuditLog;
@@ -290,8 +290,11 @@ const fn election_timeout(config: &ServerConfig) -> Duration {
 
 fn open_metrics(config: &ServerConfig) -> Result<Arc<Metrics>, StartError> {
     let traces = config.otlp_endpoint.as_ref().map(|collector| otlp::open(collector, &config.name));
-    let metrics =
-        Metrics::new(config.slow_request, lograft_api::metric_labels()).with_traces(traces.transpose()?);
+    let metrics = Metrics::new(
+        config.slow_request,
+        lograft_api::metric_labels().chain(lograft_etcd_api::metric_labels()),
+    )
+    .with_traces(traces.transpose()?);
     Ok(Arc::new(if config.policies.exports_etcd_metrics {
         metrics.with_etcd(config.limits.quota_bytes)
     } else {
@@ -335,7 +338,11 @@ fn serve_peers(
     audit: Option<Arc<AuditLog>>,
 ) -> [Port; 2] {
     let api = || {
-        Routes::Api(FrontEnd::new(service.clone(), Arc::new(neighbours.clone()), config.etcd_version.clone()))
+        Routes::Api(FrontEnd::new(
+            service.clone(),
+            Arc::new(neighbours.clone()),
+            lograft_etcd_api::describe(&service, &config.etcd_version),
+        ))
     };
     let observers = ports.port(Audience::Observers, api(), GRACE);
     let clients = ports

@@ -60,20 +60,19 @@ impl Service {
         &self.handle().admission().rate_limiter
     }
 
-    /// Counts an admitted request against the rate limits of its user and its address. `metering` is called only if
-    /// some client is limited.
+    /// Counts an admitted request against the rate limits of its user and its address.
     ///
     /// # Errors
     /// Fails if a limit is exceeded. The caller must drop the context before it waits.
     pub fn check_rate(
         &self,
         context: &mut RequestContext,
-        metering: impl FnOnce() -> Metering,
+        metering: Metering,
     ) -> Result<(), Box<DelayedRefusal>> {
         if !self.rate_limiter().has_limits() {
             return Ok(());
         }
-        context.metering = match metering() {
+        context.metering = match metering {
             Metering::ExemptForOperators if !self.is_operator(context) => Metering::Request,
             metering => metering,
         };

@@ -30,7 +30,7 @@ async fn each_metering_admits_its_share_of_a_flood_and_only_operators_are_exempt
     ] {
         let fixture = limited().await;
         let mut context = fixture.context(user).await;
-        let accepted = (0..100).filter(|_| fixture.service.check_rate(&mut context, || metering).is_ok());
+        let accepted = (0..100).filter(|_| fixture.service.check_rate(&mut context, metering).is_ok());
         assert_eq!(accepted.count(), expected, "{user} {metering:?}");
     }
 }
@@ -42,7 +42,7 @@ async fn a_request_that_loses_its_exemption_counts_once() {
     let mut ann = fixture.context("ann").await;
     let mut root = fixture.context("root").await;
     for context in [&mut ann, &mut root] {
-        service.check_rate(context, || Metering::ExemptForOperators).unwrap();
+        service.check_rate(context, Metering::ExemptForOperators).unwrap();
         service.check_operator_rate(context).await.unwrap();
     }
     let begun = Instant::now();
@@ -61,8 +61,8 @@ async fn a_debt_refuses_writes_except_those_of_a_request_that_has_begun() {
         service.charge_write(&context, &write).unwrap();
         assert_eq!(service.charge_write(&context, &write).is_ok(), continues);
         assert_eq!(service.write_debt(&context).as_secs(), debt_s);
-        service.check_rate(&mut context, || metering).unwrap_err();
-        service.check_rate(&mut context, || Metering::Request).unwrap();
+        service.check_rate(&mut context, metering).unwrap_err();
+        service.check_rate(&mut context, Metering::Request).unwrap();
     }
 }
 
@@ -71,8 +71,8 @@ async fn a_refusal_is_delayed_but_precedes_the_deadline() {
     let fixture = limited().await;
     let mut context = fixture.context("ann").await;
     context.deadline = Instant::now() + Duration::from_millis(100);
-    fixture.service.check_rate(&mut context, || Metering::Request).unwrap();
-    let refusal = fixture.service.check_rate(&mut context, || Metering::Request).unwrap_err();
+    fixture.service.check_rate(&mut context, Metering::Request).unwrap();
+    let refusal = fixture.service.check_rate(&mut context, Metering::Request).unwrap_err();
     assert_eq!(refusal.send_at - Instant::now(), Duration::from_millis(50));
     assert!(refusal.reservation.is_some());
 }
@@ -97,7 +97,7 @@ async fn the_addresses_of_an_ipv6_network_share_a_limit() {
     fixture.service.change_auth(&root, AccessChange::Disable).await.unwrap();
     for (address, is_accepted) in [("2001:db8::1", true), ("2001:db8::2", false), ("2001:db8:0:1::1", true)] {
         let mut context = fixture.admit(Remote { address: address.parse().ok(), ..Remote::default() }).await;
-        let result = fixture.service.check_rate(&mut context, || Metering::Request);
+        let result = fixture.service.check_rate(&mut context, Metering::Request);
         assert_eq!(result.is_ok(), is_accepted, "{address}");
     }
 }
