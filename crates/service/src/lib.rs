@@ -77,7 +77,7 @@ pub use telemetry::monitor::{Event, MAX_SAMPLES, Recording, SAMPLE_INTERVAL_MS, 
 pub use telemetry::traffic::{Counts, Hit, Top};
 pub use watch::large_revision::{Fragment, MeasureEvent};
 pub use watch::set::{WatchCommand, WatchEvents, WatchRefusal, WatchUpdate};
-pub use watch::{WatchBatch, WatchOptions, WatchStart};
+pub use watch::single::{WatchBatch, WatchOptions, WatchStart};
 
 use access::authorizer::Authorizer;
 use audit::{Audit, AuditLog};

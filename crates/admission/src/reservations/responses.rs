@@ -66,11 +66,6 @@ impl Reservation {
         })
     }
 
-    /// Whether `permit` is enough for a response of `bytes`.
-    pub fn covers(&self, permit: &ResponsePermit, bytes: usize) -> bool {
-        self.response_cost(bytes).is_none_or(|(_, bytes)| bytes <= permit.bytes())
-    }
-
     /// Grows `permit` to cover a response of `bytes`, if the memory is available now. This bypasses the queue of
     /// waiting requests, because the response is already in memory.
     pub fn grow(&self, mut permit: ResponsePermit, bytes: usize) -> Option<ResponsePermit> {

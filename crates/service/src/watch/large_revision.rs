@@ -1,11 +1,12 @@
 //! A revision with too many events for a stream to hold. It is measured first, and then read again in fragments as the
 //! client receives them, so a client that does not read costs at most one fragment.
 
-use lograft_kv::{Change, HistoryRead, Position};
+use lograft_kv::{Change, Position};
 use lograft_node::config::limits::MIB;
 use lograft_types::{Reason, Revision};
 
-use super::{POLL_COST_BYTES, Watch, size_bytes};
+use super::driver::{Step, Watch};
+use super::size_bytes;
 use crate::Error;
 
 /// The size of a fragment, unless a single event is larger: etcd's default limit on a gRPC message.
@@ -88,15 +89,10 @@ impl LargeRevision {
         let is_first = watch.subscription.watcher.position().is_whole();
         watch.subscription.queue.turn().await;
         // With a limit of one byte, a read ends after one revision.
-        let batch = match watch.subscription.read(1)? {
-            HistoryRead::ChangeBatch(batch) => Some(batch),
-            HistoryRead::Behind => watch.read_behind(1).await?,
-            HistoryRead::Nothing | HistoryRead::Early(_) | HistoryRead::Unfinished => None,
+        let changes = match watch.read(1).await? {
+            (Step::Batch(batch), _) if !batch.changes.is_empty() => batch.changes,
+            _ => return Err(compacted()),
         };
-        let changes =
-            batch.map(|batch| batch.changes).filter(|changes| !changes.is_empty()).ok_or_else(compacted)?;
-        watch.subscription.queue.spend(POLL_COST_BYTES + size_bytes(&changes));
-        watch.reauthorize().await?;
         Ok(Fragment { changes, is_first, is_last: watch.subscription.watcher.position().is_whole() })
     }
 }

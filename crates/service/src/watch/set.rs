@@ -17,7 +17,7 @@ use lograft_actor::change_feed::{ChangeFeed, FeedError, WakeGroup};
 use lograft_admission::refusals::Refused;
 use lograft_admission::reservations::SMALL_BYTES;
 use lograft_admission::tenants::PoolPermit;
-use lograft_kv::{Change, EventFilter, HistoryRead, HistoryStatus, KeyRange, Position};
+use lograft_kv::{Change, EventFilter, HistoryStatus, KeyRange, Position, Watcher};
 use lograft_node::Header;
 use lograft_node::config::limits::KIB;
 use lograft_types::{Reason, Revision};
@@ -25,9 +25,10 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 
 use super::confirmations::{Confirmations, Ticket};
+use super::copy_range;
+use super::driver::{POLL_COST_BYTES, Step, Watch};
 use super::large_revision::{FRAGMENT_BYTES, Fragment, LargeRevision, MeasureEvent};
-use super::{POLL_COST_BYTES, Watch, WatchOptions, WatchStart, copy_range};
-use crate::offload::KEY_BYTES;
+use crate::access::authorizer::Permission;
 use crate::stream::StreamPermission;
 use crate::{Detail, Error, RequestContext, ResponsePermit, Service, validate};
 
@@ -171,6 +172,7 @@ struct Member<T> {
     created_at: Revision,
     /// The start revision, if the client gave one. As in etcd, there is no progress until it exists.
     start: Option<Revision>,
+    sends_progress: bool,
     had_events: bool,
     /// While the node's auth state denies the watch: the confirmation that makes this final.
     denial: Option<Ticket>,
@@ -227,6 +229,14 @@ impl Service {
         let updates =
             stream::try_unfold(Box::new(set), |mut set| async { Ok(Some((set.next().await?, set))) });
         self.while_current(context, StreamPermission::Authenticated, updates.boxed())
+    }
+
+    /// Like [`Self::may_watch`], but a denial is final, and is audited.
+    fn authorize_locally(&self, context: &RequestContext, range: &KeyRange) -> Result<(), Error> {
+        self.0
+            .authorizer
+            .authorize_in(context, self.0.node.auth().as_ref(), Permission::Read(range))
+            .map(drop)
     }
 }
 
@@ -326,8 +336,8 @@ impl<T: Clone + Send> WatchSet<T> {
                 self.queue(WatchUpdate::Refused(WatchRefusal::DuplicateId));
             }
             WatchCommand::Create { id, range, start, filter, progress, tag } => {
-                let options = WatchOptions { filter, progress, coalesce: false };
-                match self.create(id, range, start, revision, options, tag).await {
+                let watcher = Watcher::new(range, filter, self.start_position(start, revision));
+                match self.create(id, watcher, start, progress, tag) {
                     // A limit concerns only the new watch.
                     Err(error) if error.reason == Reason::Overloaded => self.refuse(error),
                     // The client would give up a refused watch, but it retries a broken stream.
@@ -348,27 +358,34 @@ impl<T: Clone + Send> WatchSet<T> {
         Ok(())
     }
 
-    /// Starts a watch at `start`, or else after the revision at which its request was `received`.
-    async fn create(
+    /// The position of a watch that starts at `start`, or else after the revision at which its request was `received`.
+    fn start_position(&self, start: Option<Revision>, received: Revision) -> Position {
+        match start {
+            None => Position::at(received),
+            // The revision of a restore has no events, so a watch from it needs nothing that was lost.
+            Some(start) if start == self.feed().history().restored => Position::at(start),
+            Some(start) => Position::at(Revision::new(start.get() - 1).max(Revision::EMPTY_STORE)),
+        }
+    }
+
+    fn create(
         &mut self,
         id: Option<i64>,
-        range: KeyRange,
+        mut watcher: Watcher,
         start: Option<Revision>,
-        received: Revision,
-        options: WatchOptions,
+        sends_progress: bool,
         tag: T,
     ) -> Result<(), Error> {
+        let range = watcher.range();
         let memory =
             self.context.reservation.reserve_watch(WATCH_BYTES + range.size_bytes(), BACKLOG_BYTES)?;
-        // The revision of a restore has no events, so a watch from it needs nothing that was lost.
-        let restored = self.feed().history().restored;
-        let first = start.map(|start| if start == restored { start.next() } else { start });
         let context = self.context.next_request();
-        validate::range(&range, self.service.limits())?;
-        self.service.authorize_locally(&context, &range)?;
-        let from = WatchStart::Revision(first.unwrap_or(received.next()));
-        let mut watch = self.service.open_watch(&context, range, from, options, Some(&self.group)).await?;
-        watch.subscription.watcher.set_fragment_bytes(FRAGMENT_BYTES);
+        validate::range(range, self.service.limits())?;
+        self.service.authorize_locally(&context, range)?;
+        self.service.check_current()?;
+        watcher.set_fragment_bytes(FRAGMENT_BYTES);
+        let watch = self.service.subscribe(&context, watcher, false, Some(&self.group))?;
+
         let id = id.unwrap_or_else(|| {
             let id = (self.next_id..).find(|id| !self.subscriptions.contains_key(id)).unwrap_or_default();
             self.next_id = id + 1;
@@ -390,12 +407,13 @@ impl<T: Clone + Send> WatchSet<T> {
                 after,
                 created_at: header.revision,
                 start,
+                sends_progress,
                 had_events: false,
                 denial: None,
                 _memory: memory,
             },
         );
-        let compacted = self.feed().history().compacted;
+        let HistoryStatus { compacted, restored, .. } = self.feed().history();
         if start.is_some_and(|start| start < compacted) {
             self.end(subscription, WatchUpdate::Compacted(id, compacted.max(restored)));
             return Ok(());
@@ -491,61 +509,28 @@ impl<T: Clone + Send> WatchSet<T> {
         let Some(member) = self.members.get_mut(&subscription) else { return Ok(0) };
         let id = member.id;
         let batch_bytes = self.service.settings().tuning.watch_response_bytes;
-        let read = member.watch.subscription.read(batch_bytes)?;
-        let (batch, work_bytes) = match read {
-            HistoryRead::Nothing | HistoryRead::Early(_) => return Ok(POLL_COST_BYTES),
-            HistoryRead::Unfinished => (Ok(None), batch_bytes),
-            HistoryRead::Behind => (member.watch.read_behind(batch_bytes).await, batch_bytes),
-            HistoryRead::ChangeBatch(batch) => {
-                let work_bytes =
-                    POLL_COST_BYTES + KEY_BYTES * batch.changes.len() + super::size_bytes(&batch.changes);
-                (Ok(Some(batch)), work_bytes)
-            }
+        let (mut changes, work_bytes) = match member.watch.read(batch_bytes).await {
+            Ok((Step::Batch(batch), work_bytes)) => (batch.changes, work_bytes),
+            Ok((Step::Unfinished, work_bytes)) => (Vec::new(), work_bytes),
+            Ok((Step::Asleep, work_bytes)) => return Ok(work_bytes),
+            Err(error) => return self.fail(subscription, error).map(|()| batch_bytes),
         };
-        member.watch.subscription.queue.spend(work_bytes);
         let position = member.watch.subscription.watcher.position();
-        let allowed = match batch {
-            Ok(batch) if !position.is_whole() => {
-                drop(batch);
-                let large = LargeRevision::measure(&mut member.watch, position.newest, self.measure).await;
-                large.map(|large| self.large = Some((subscription, large))).map(|()| None)
+        if !position.is_whole() {
+            // The revision is too large for one response, and is read again in fragments.
+            changes = Vec::new();
+            match LargeRevision::measure(&mut member.watch, position.newest, self.measure).await {
+                Ok(large) => self.large = Some((subscription, large)),
+                Err(error) => return self.fail(subscription, error).map(|()| work_bytes),
             }
-            Ok(batch) => member.watch.reauthorize().await.map(|()| batch),
-            Err(error) => Err(error),
-        };
-        let mut changes = match allowed {
-            Ok(batch) => batch.map_or_else(Vec::new, |batch| batch.changes),
-            Err(error) if is_transient(&error) => return Err(error),
-            Err(Error { detail: Some(Detail::OldestRevision(oldest)), .. }) => {
-                // The revision of an explicit compaction or a restore can itself be watched; an evicted one cannot.
-                let HistoryStatus { compacted, restored, .. } = self.service.handle().feed().history();
-                let is_watchable = member.after.next() < oldest && [compacted, restored].contains(&oldest);
-                self.end(
-                    subscription,
-                    WatchUpdate::Compacted(id, if is_watchable { oldest } else { oldest.next() }),
-                );
-                return Ok(work_bytes);
-            }
-            Err(error) => {
-                self.end(subscription, WatchUpdate::Failed(id, error));
-                return Ok(work_bytes);
-            }
-        };
+        }
         self.awake.push_front(subscription);
         if changes.is_empty() {
             return Ok(work_bytes);
         }
-        let bytes = super::size_bytes(&changes);
-        let reservation = &self.context.reservation;
-        let spare = std::mem::take(&mut self.spare);
-        // New events may have arrived during the wait for the spare permit. Sending them keeps the wait from repeating.
-        let permit = if spare.is_empty() {
-            reservation.try_reserve_response(bytes)
-        } else {
-            reservation.grow(spare, bytes)
-        };
-        let Some(permit) = permit else {
-            // Read the events again later, so that waiting streams do not keep them in memory.
+
+        let Some(permit) = member.watch.reserve(&changes, std::mem::take(&mut self.spare)) else {
+            let bytes = super::size_bytes(&changes);
             let first = changes[0].revision;
             drop(changes);
             member.watch.subscription.watcher.seek(Position::at(Revision::new(first.get() - 1)));
@@ -574,6 +559,24 @@ impl<T: Clone + Send> WatchSet<T> {
         self.queue_events(WatchEvents { id, revision: position.complete, changes }, permit);
         self.awake.rotate_left(1);
         Ok(work_bytes)
+    }
+
+    /// Ends a watch whose read has failed. Returns the error if it must end the whole stream instead.
+    fn fail(&mut self, subscription: u64, error: Error) -> Result<(), Error> {
+        if is_transient(&error) {
+            return Err(error);
+        }
+        let Member { id, after, .. } = self.members[&subscription];
+        let update = if let Some(Detail::OldestRevision(oldest)) = error.detail {
+            // The revision of an explicit compaction or a restore can itself be watched; an evicted one cannot.
+            let HistoryStatus { compacted, restored, .. } = self.feed().history();
+            let is_watchable = after.next() < oldest && [compacted, restored].contains(&oldest);
+            WatchUpdate::Compacted(id, if is_watchable { oldest } else { oldest.next() })
+        } else {
+            WatchUpdate::Failed(id, error)
+        };
+        self.end(subscription, update);
+        Ok(())
     }
 
     fn queue_events(&mut self, events: WatchEvents, permit: ResponsePermit) {
@@ -619,7 +622,7 @@ impl<T: Clone + Send> WatchSet<T> {
             Instant::now() + Duration::from_millis(self.service.settings().etcd_api.progress_notify_ms);
         let present = self.collect_woken();
         for (subscription, member) in &mut self.members {
-            let is_quiet = !std::mem::take(&mut member.had_events) && member.watch.options.progress;
+            let is_quiet = !std::mem::take(&mut member.had_events) && member.sends_progress;
             let has_started = member.start <= Some(present.revision);
             if is_quiet && has_started && member.denial.is_none() && !self.awake.contains(subscription) {
                 self.outbox.push_back((
