@@ -285,7 +285,7 @@ async fn a_login_in_use_outlasts_the_loss_of_the_majority() {
 #[tokio::test]
 async fn a_fixed_lifetime_ends_a_login_in_use_but_not_its_watch() {
     let flags = [("auth-token-ttl", "3"), ("bcrypt-cost", "4")];
-    let cluster = Cluster::start_adjusted(1, &flags, |config| config.auth.is_token_ttl_fixed = true).await;
+    let cluster = Cluster::start_adjusted(1, &flags, |config| config.api.is_token_ttl_fixed = true).await;
     cluster.enable_auth().await;
     set_password(&cluster, "root", "word").await;
     let etcd = cluster.etcd(0);
@@ -347,7 +347,7 @@ async fn the_last_credential_of_the_operators_cannot_be_removed() {
 #[tokio::test]
 async fn by_etcds_rules_the_keys_of_a_lease_decide_who_may_use_it() {
     let cluster = Cluster::start_adjusted(1, &[], |config| {
-        config.leader.initial_permission_rules = PermissionRules::Etcd
+        config.settings.initial_permission_rules = PermissionRules::Etcd
     })
     .await;
     let ann = cluster.etcd(0).with("token", &cluster.add_user("ann", "a").await);
@@ -388,7 +388,7 @@ async fn by_etcds_rules_the_keys_of_a_lease_decide_who_may_use_it() {
 #[tokio::test]
 async fn by_etcds_rules_roles_have_no_size_limit_before_auth_is_enabled() {
     let cluster = Cluster::start_adjusted(1, &[], |config| {
-        config.leader.initial_permission_rules = PermissionRules::Etcd
+        config.settings.initial_permission_rules = PermissionRules::Etcd
     })
     .await;
     let keys: Vec<_> = (0..50)

@@ -12,10 +12,10 @@ const PROMPT: Duration = Duration::from_secs(2);
 
 /// Lowers the limits so that snapshots are frequent and the log is compacted soon after each.
 pub(super) fn small_files(config: &mut ServerConfig) {
-    config.raft_log.snapshot_count = 50;
+    config.settings.snapshot_count = 50;
     config.tuning.min_snapshot_bytes = 4 << 10;
     config.tuning.max_log_growth_bytes = 64 << 10;
-    config.raft_log.max_segment_bytes = 256 << 10;
+    config.settings.max_segment_bytes = 256 << 10;
 }
 
 /// Writes through a node until all its earlier log entries are compacted. Returns the number of keys written.

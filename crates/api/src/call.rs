@@ -15,8 +15,8 @@ use futures_util::{FutureExt, StreamExt, stream};
 use lograft_admission::refusals::Refused;
 use lograft_node::Limits;
 use lograft_service::{
-    DelayedRefusal, Error, Metering, MethodPolicy, Reason, RequestContext, RequestHead, Reservation, Service,
-    ServiceSettings,
+    ApiSettings, DelayedRefusal, Error, Metering, MethodPolicy, Reason, RequestContext, RequestHead,
+    Reservation, Service,
 };
 use lograft_telemetry::traces::TRACEPARENT;
 use tokio::task::coop::poll_proceed;
@@ -174,7 +174,7 @@ impl Call {
     }
 
     /// The node's settings that are not limits.
-    pub fn settings(&self) -> &ServiceSettings {
+    pub fn settings(&self) -> &ApiSettings {
         self.service().settings()
     }
 

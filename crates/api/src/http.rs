@@ -209,7 +209,7 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
     let is_overridden = overridden.is_some();
     let is_head = request.method() == Method::HEAD;
     let is_observer = session.is_observer;
-    let has_public_metrics = session.front_end.service.settings().probes.has_public_metrics;
+    let has_public_metrics = session.front_end.service.settings().has_public_metrics;
     let audience = match route {
         // A scrape that needs no login must not wait for a leader to confirm its credentials.
         Some(route) if has_public_metrics && route.path == "/metrics" => Probes,

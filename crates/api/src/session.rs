@@ -104,7 +104,7 @@ impl FrontEnd {
 
     /// Registers a new connection.
     pub fn connect(self: &Arc<Self>, mut remote: Remote) -> Session {
-        remote.is_private |= self.service.settings().auth.allows_plaintext;
+        remote.is_private |= self.service.settings().allows_plaintext_auth;
         let is_observer = remote.is_observer;
         Session { front_end: Arc::clone(self), connection: self.admission.connect(remote), is_observer }
     }

@@ -19,8 +19,7 @@ use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_node::{Encoded, Header, MemberStatus};
 use lograft_proto::v1;
 use lograft_service::{
-    Environment, Error, MethodPolicy, PortStatus, RequestHead, Service, ServiceConfig, ServiceSettings,
-    Timing,
+    ApiSettings, Environment, Error, MethodPolicy, PortStatus, RequestHead, Service, ServiceConfig,
 };
 use tonic::service::Routes;
 
@@ -77,8 +76,9 @@ pub fn config(handle: NodeHandle) -> ServiceConfig {
         audit_log: None,
         environment: Box::new(Isolated),
         version: VERSION,
-        timing: Timing::default(),
-        settings: ServiceSettings::default(),
+        tuning: lograft_node::Tuning::default(),
+        requires_auth: false,
+        settings: ApiSettings::default(),
     }
 }
 

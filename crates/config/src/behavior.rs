@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use lograft_node::config::limits::KIB;
-use lograft_node::config::settings::{AutoCompaction, LeaderSettings, LogSettings};
-use lograft_types::api_settings::{AuthSettings, EtcdApiSettings};
+use lograft_node::config::settings::{AutoCompaction, NodeSettings};
+use lograft_types::api_settings::ApiSettings;
 
 use super::error::ConfigError;
 use super::layers::Layers;
@@ -15,46 +15,35 @@ const SMALLEST_SEGMENT: u64 = 128 * KIB as u64;
 
 const YEAR: Duration = Duration::from_hours(365 * 24);
 
-pub(super) fn leader(layers: &Layers) -> Result<LeaderSettings, ConfigError> {
-    Ok(LeaderSettings {
-        keeps_lease_deadlines: layers.is_on("enable-lease-checkpoint")?,
-        auto_compaction: auto_compaction(layers)?,
-        auto_rejoin: layers.is_on("auto-rejoin")?,
-        ..LeaderSettings::default()
-    })
-}
-
-pub(super) fn raft_log(layers: &Layers) -> Result<LogSettings, ConfigError> {
+pub(super) fn node(layers: &Layers) -> Result<NodeSettings, ConfigError> {
     let max_segment_bytes: u64 = layers.number("max-segment-bytes", SMALLEST_SEGMENT, 1 << 30)?;
     if !max_segment_bytes.is_power_of_two() {
         let next = max_segment_bytes.next_power_of_two();
         let message = format!("{max_segment_bytes} is not a power of two: use {next}");
         return Err(layers.invalid("max-segment-bytes", message));
     }
-    Ok(LogSettings {
+    Ok(NodeSettings {
+        keeps_lease_deadlines: layers.is_on("enable-lease-checkpoint")?,
+        auto_compaction: auto_compaction(layers)?,
+        auto_rejoin: layers.is_on("auto-rejoin")?,
         max_segment_bytes,
         snapshot_count: layers.number("snapshot-count", 1, 1 << 40)?,
         min_log_bytes: layers.number::<u64>("backup-log-bytes", 0, 1 << 40)?
             * u64::from(!layers.text("backup-url").is_empty()),
+        ..NodeSettings::default()
     })
 }
 
-pub(super) fn auth(layers: &Layers) -> Result<AuthSettings, ConfigError> {
-    Ok(AuthSettings {
+pub(super) fn api(layers: &Layers) -> Result<ApiSettings, ConfigError> {
+    Ok(ApiSettings {
         token_ttl_s: layers.number("auth-token-ttl", 1, u32::MAX.into())?,
         bcrypt_cost: layers.number("bcrypt-cost", 4, 31)?,
-        allows_plaintext: layers.is_on("allow-plaintext-auth")?,
-        ..AuthSettings::default()
-    })
-}
-
-pub(super) fn etcd_api(layers: &Layers) -> Result<EtcdApiSettings, ConfigError> {
-    Ok(EtcdApiSettings {
+        allows_plaintext_auth: layers.is_on("allow-plaintext-auth")?,
         progress_notify_ms: layers
             .milliseconds("watch-progress-notify-interval", Duration::from_millis(10)..=YEAR)?,
         max_learners: layers.number("max-learners", 0, u32::MAX.into())?,
         strict_reconfig_check: layers.is_on("strict-reconfig-check")?,
-        ..EtcdApiSettings::default()
+        ..ApiSettings::default()
     })
 }
 

@@ -174,7 +174,7 @@ impl Translator<'_> {
             let collector = HttpUrl::parse(&format!("http://{}", layers.text(ADDRESS)));
             config.otlp_endpoint = Some(collector.map_err(|why| layers.invalid(ADDRESS, why))?);
         }
-        config.leader.keeps_lease_deadlines |= enables_lease_checkpoints(layers.text(FEATURE_GATES));
+        config.settings.keeps_lease_deadlines |= enables_lease_checkpoints(layers.text(FEATURE_GATES));
         // With a limit of its own, the longest value must fit into a request together with the longest key.
         if !config.is_set("max-key-bytes") && !config.is_set("max-value-bytes") {
             config.limits.max_key_bytes = MIB;
@@ -217,9 +217,9 @@ fn choose_policies(config: &mut ServerConfig) {
         restricts_metrics_port: true,
         peer_port_extras: peer_port_extras(config),
     };
-    config.leader.initial_permission_rules = PermissionRules::Etcd;
-    config.probes.has_public_metrics = true;
-    config.probes.has_strict_readiness = true;
+    config.settings.initial_permission_rules = PermissionRules::Etcd;
+    config.api.has_public_metrics = true;
+    config.api.has_strict_readiness = true;
 }
 
 /// Milvus's start script runs etcdctl with the peer URLs. That must not bypass the TLS of either port, nor expose a

@@ -65,8 +65,7 @@ fn check_layers(layers: &Layers) -> &'static str {
     };
     let printed = ServerConfig::from_layers(&again).expect("the printed configuration is valid");
     assert_eq!((printed.limits, printed.timings), (config.limits, config.timings));
-    assert_eq!((printed.leader, printed.raft_log), (config.leader, config.raft_log));
-    assert_eq!((printed.auth, printed.etcd_api), (config.auth, config.etcd_api));
+    assert_eq!((printed.settings, printed.api), (config.settings, config.api));
     assert_eq!(printed.peer_url, config.peer_url);
     assert_invariants(&config);
     "configured"

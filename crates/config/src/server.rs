@@ -9,11 +9,11 @@ use humantime::format_duration;
 
 use lograft_node::Tuning;
 use lograft_node::config::limits::Limits;
-use lograft_node::config::settings::{LeaderSettings, LogSettings};
+use lograft_node::config::settings::NodeSettings;
 use lograft_node::space::budget::Budget;
 use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_storage::{Directory, LogOptions};
-use lograft_types::api_settings::{AuthSettings, EtcdApiSettings, ProbeSettings};
+use lograft_types::api_settings::ApiSettings;
 use lograft_types::uploads::BackupUrl;
 
 use super::HttpUrl;
@@ -97,18 +97,12 @@ pub struct ServerConfig {
     pub etcd_v2: bool,
     /// Limits on sizes, queues and timeouts.
     pub limits: Limits,
-    /// What the node decides while it leads.
-    pub leader: LeaderSettings,
-    /// The growth and compaction of the Raft log.
-    pub raft_log: LogSettings,
+    /// The settings of the node that are not limits.
+    pub settings: NodeSettings,
+    /// The settings of the client API that are not limits.
+    pub api: ApiSettings,
     /// The constants that simulators change.
     pub tuning: Tuning,
-    /// The handling of passwords and logins.
-    pub auth: AuthSettings,
-    /// The behavior of etcd's API.
-    pub etcd_api: EtcdApiSettings,
-    /// The behavior of health checks and metrics.
-    pub probes: ProbeSettings,
     /// The lowest of `--memory-limit` and the limits of the cgroup and the machine. The server sets it when it starts.
     pub budget: Budget,
     /// The client connection limit. `None` derives it from the file descriptor limit.
@@ -228,7 +222,7 @@ impl ServerConfig {
 
     /// The sizes of the log's segments. A small budget lowers them, unless the operator has set them.
     pub fn log_options(&self) -> LogOptions {
-        let mut max_segment_bytes = self.raft_log.max_segment_bytes;
+        let mut max_segment_bytes = self.settings.max_segment_bytes;
         if !self.is_set("max-segment-bytes") {
             max_segment_bytes = max_segment_bytes.min(self.buffer_sizes().segment_bytes);
         }
@@ -370,12 +364,9 @@ impl ServerConfig {
             force_new_cluster: false,
             etcd_v2: false,
             limits: limits::from_layers(layers)?,
-            leader: behavior::leader(layers)?,
-            raft_log: behavior::raft_log(layers)?,
+            settings: behavior::node(layers)?,
+            api: behavior::api(layers)?,
             tuning: Tuning::default(),
-            auth: behavior::auth(layers)?,
-            etcd_api: behavior::etcd_api(layers)?,
-            probes: ProbeSettings::default(),
             budget: Budget::default(),
             max_connections: limits::count_or_auto(layers, "max-connections", 1, 1 << 20)?,
             client_threads: limits::count_or_auto(layers, "client-threads", 0, 256)?,

@@ -52,10 +52,8 @@ fn the_default_is_a_single_node_cluster_on_the_default_ports() {
     assert_eq!(config.advertise_client_urls, config.listen_client_urls);
     assert_eq!(config.listen_peer_urls[0].to_string(), "http://127.0.0.1:2380");
     assert_eq!(config.limits, Limits::default());
-    assert_eq!(config.leader, Default::default());
-    assert_eq!(config.raft_log, Default::default());
-    assert_eq!(config.auth, Default::default());
-    assert_eq!(config.etcd_api, Default::default());
+    assert_eq!(config.settings, Default::default());
+    assert_eq!(config.api, Default::default());
     assert_eq!(config.timings, Timings { heartbeat_interval_ms: 100, election_timeout_ms: 1000 });
     let bootstrapped = config.bootstrap_identity(42).unwrap();
     assert_eq!(bootstrapped.identity.cluster, ClusterId::new(42));

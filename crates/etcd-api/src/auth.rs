@@ -243,6 +243,6 @@ async fn password_hash(call: &Call, password: String, hashed: &str) -> Result<St
         return Ok(call.service().hash_password(&call.context, password).await?);
     }
     // Anyone can make a node check this hash, so that must not take much more than a second.
-    access::parse_hashed_password(hashed, call.settings().auth.bcrypt_cost.max(14))
+    access::parse_hashed_password(hashed, call.settings().bcrypt_cost.max(14))
         .ok_or(Failure::invalid("hashedPassword is not a bcrypt hash in base64, or costs too much"))
 }

@@ -135,7 +135,7 @@ pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<Output, F
     let is_serializable = |operation: &pb::RequestOp| matches!(&operation.request, Some(Request::RequestRange(range)) if range.serializable);
     let operations = || request.success.iter().chain(&request.failure);
     let is_empty = request.compare.is_empty() && operations().next().is_none();
-    if call.settings().etcd_api.refuses_txns && !is_empty {
+    if call.settings().refuses_etcd_txns && !is_empty {
         return Err(Error::rejected(Reason::TooManyOperations, "--max-txn-ops is 0").into());
     }
     // Unlike etcd, a transaction that has only comparisons is linearizable.

@@ -8,8 +8,8 @@ use std::time::Duration;
 use lograft_api::call::Call;
 use lograft_node::Header;
 use lograft_proto::etcd::etcdserverpb as pb;
+use lograft_service::ApiSettings;
 use lograft_service::{Members, Reason, Reply, Survey};
-use lograft_types::api_settings::EtcdApiSettings;
 use lograft_types::{
     ConfiguredMember, MemberChange, Membership, NodeId, Revision, UNNAMED_PREFIX, check_peer_urls,
 };
@@ -49,7 +49,7 @@ pub(crate) async fn add(call: Call, request: pb::MemberAddRequest) -> Result<pb:
     peer_urls.sort();
     let name = format!("{UNNAMED_PREFIX}{:08x}", rand::random::<u32>());
     let addition = MemberChange::Add { name, peer_urls: peer_urls.clone(), no_auto_promote: as_learner };
-    let check = |survey: &Survey, settings: &EtcdApiSettings| {
+    let check = |survey: &Survey, settings: &ApiSettings| {
         require(!peer_urls.is_empty(), INVALID_URLS)?;
         let voters = Voters::count(survey, None);
         // A single member must be able to grow.
@@ -73,7 +73,7 @@ pub(crate) async fn remove(
     request: pb::MemberRemoveRequest,
 ) -> Result<pb::MemberRemoveResponse, Failure> {
     let id = NodeId::new(request.id);
-    let check = |survey: &Survey, settings: &EtcdApiSettings| {
+    let check = |survey: &Survey, settings: &ApiSettings| {
         let member = survey.membership.member(id).ok_or(NOT_FOUND)?;
         if !settings.strict_reconfig_check || is_learner(&survey.membership, member) {
             return Ok(());
@@ -93,7 +93,7 @@ pub(crate) async fn update(
 ) -> Result<pb::MemberUpdateResponse, Failure> {
     let id = NodeId::new(request.id);
     let peer_urls = normalize(&request.peer_ur_ls);
-    let check = |survey: &Survey, _: &EtcdApiSettings| {
+    let check = |survey: &Survey, _: &ApiSettings| {
         require(!peer_urls.is_empty(), INVALID_URLS)?;
         survey.membership.member(id).ok_or(NOT_FOUND)?;
         check_unused(survey, &peer_urls, Some(id))
@@ -109,7 +109,7 @@ pub(crate) async fn promote(
     request: pb::MemberPromoteRequest,
 ) -> Result<pb::MemberPromoteResponse, Failure> {
     let id = NodeId::new(request.id);
-    let check = |survey: &Survey, _: &EtcdApiSettings| {
+    let check = |survey: &Survey, _: &ApiSettings| {
         let member = survey.membership.member(id).ok_or(NOT_FOUND)?;
         require(member.has_started(), NOT_IN_SYNC)?;
         require(is_learner(&survey.membership, member), NOT_LEARNER)?;
@@ -123,7 +123,7 @@ pub(crate) async fn promote(
     }
 }
 
-type Check<'a> = dyn Fn(&Survey, &EtcdApiSettings) -> Result<(), Failure> + Sync + 'a;
+type Check<'a> = dyn Fn(&Survey, &ApiSettings) -> Result<(), Failure> + Sync + 'a;
 
 /// Makes a change if `check` allows it, and returns the members after it.
 async fn change(
@@ -133,10 +133,7 @@ async fn change(
 ) -> Result<pb::MemberListResponse, Failure> {
     let started = Instant::now();
     loop {
-        check(
-            &call.service().survey_members(&call.context).await?.ok_or(UNHEALTHY)?,
-            &call.settings().etcd_api,
-        )?;
+        check(&call.service().survey_members(&call.context).await?.ok_or(UNHEALTHY)?, call.settings())?;
         match call.service().change_members(&call.context, vec![change.clone()]).await {
             Err(error)
                 if error.reason == Reason::MemberChangeRejected && started.elapsed() < RETRY_PERIOD =>

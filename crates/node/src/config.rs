@@ -11,7 +11,7 @@ use lograft_storage::incidents::Incidents;
 use lograft_types::{EntryId, Identity, LogIndex, Member, Membership, level};
 
 use crate::config::limits::Limits;
-use crate::config::settings::{LeaderSettings, LogSettings};
+use crate::config::settings::NodeSettings;
 use crate::config::tuning::Tuning;
 use crate::snapshots::file::SnapshotInfo;
 use crate::space::budget::Budget;
@@ -54,10 +54,8 @@ pub struct NodeConfig {
     pub auto_finalize_ms: Option<u64>,
     /// The size, count and time limits.
     pub limits: Limits,
-    /// What the node decides while it leads.
-    pub leader: LeaderSettings,
-    /// The growth and compaction of the Raft log.
-    pub raft_log: LogSettings,
+    /// The settings that are not limits.
+    pub settings: NodeSettings,
     /// The constants that simulators change.
     pub tuning: Tuning,
     /// The memory limit when the node started.
@@ -88,8 +86,7 @@ impl NodeConfig {
             feature_level: level::CURRENT,
             auto_finalize_ms: None,
             limits: Limits::default(),
-            leader: LeaderSettings::default(),
-            raft_log: LogSettings::default(),
+            settings: NodeSettings::default(),
             tuning: Tuning::default(),
             budget: Budget::default(),
             buffer_sizes: BufferSizes::default(),

@@ -113,7 +113,7 @@ impl Tenure {
             let unlogged =
                 (!lease.is_checkpointed()).then_some(Unlogged { since: LogIndex::ZERO, due_ms: now_ms });
             let from_ms = if unlogged.is_some() { now_ms } else { lease.measured_at_ms };
-            let deadline_ms = if config.leader.keeps_lease_deadlines {
+            let deadline_ms = if config.settings.keeps_lease_deadlines {
                 deadline_ms(from_ms, lease.left_ms, config)
             } else {
                 deadline_ms(now_ms, lease.ttl_ms, config)

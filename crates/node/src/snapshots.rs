@@ -241,7 +241,7 @@ impl Snapshots {
         let Growth { entries, bytes } = self.since;
         let threshold = growth_threshold_bytes(state_bytes, tuning);
         let by_growth = bytes >= threshold.max(history_threshold_bytes(self.history_bytes, tuning))
-            && (entries >= config.raft_log.snapshot_count || bytes >= tuning.max_log_growth_bytes);
+            && (entries >= config.settings.snapshot_count || bytes >= tuning.max_log_growth_bytes);
         // With little space left, a snapshot is worth writing even if it frees only a little of the log.
         let by_space = self.space_is_low && bytes >= threshold / 4;
         // After many deletes, the retained snapshots are much larger than the current state, so replacing them with new
@@ -487,9 +487,9 @@ impl Snapshots {
         };
         let mut through = view.raft.index_before(older, tail_bytes);
         // Followers keep these entries too, because any of them may have to continue the backup.
-        if !self.space_is_low && credit.takes_commands() && view.config.raft_log.min_log_bytes > 0 {
+        if !self.space_is_low && credit.takes_commands() && view.config.settings.min_log_bytes > 0 {
             through = through
-                .min(view.raft.index_before(view.raft.last().index, view.config.raft_log.min_log_bytes));
+                .min(view.raft.index_before(view.raft.last().index, view.config.settings.min_log_bytes));
         }
         // An installed snapshot may cover log entries that are not durable yet.
         through = through.min(view.raft.persisted_index());

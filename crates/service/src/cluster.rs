@@ -154,7 +154,7 @@ impl Service {
         warnings.extend(self.0.node.auth().and_then(|access| management::expiry_warning(&access)));
         warnings.extend(self.handle().metrics().refusals().warnings());
         let is_exposed = |port: &PortStatus| port.audience == "clients" && !port.is_tls;
-        if self.settings().auth.allows_plaintext
+        if self.settings().allows_plaintext_auth
             && self.0.node.auth().is_some()
             && self.0.environment.ports().iter().any(is_exposed)
         {

@@ -39,7 +39,6 @@ mod write;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 
 use lograft_actor::NodeHandle;
 use lograft_actor::snapshot_files::SnapshotFiles;
@@ -48,7 +47,7 @@ use lograft_admission::tenants::Pool;
 use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_node::{Header, Limits, Tuning};
 pub use lograft_storage::incidents::Incident;
-use lograft_types::api_settings::{AuthSettings, EtcdApiSettings, ProbeSettings};
+pub use lograft_types::api_settings::ApiSettings;
 pub use lograft_types::{MAX_QUOTED_BYTES, Reason, quote};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -119,8 +118,8 @@ struct Parts {
     traffic: telemetry::traffic::Traffic,
     scrubber: cluster::scrub::Scrubber,
     version: &'static str,
-    timing: Timing,
-    settings: ServiceSettings,
+    settings: ApiSettings,
+    tuning: Tuning,
     buffer_sizes: BufferSizes,
 }
 
@@ -137,42 +136,14 @@ pub struct ServiceConfig {
     pub environment: Box<dyn Environment>,
     /// The program's version.
     pub version: &'static str,
-    /// The intervals of backups and watches. Only tests change the defaults.
-    pub timing: Timing,
-    /// The settings that are no limits.
-    pub settings: ServiceSettings,
-    /// The sizes that follow from the node's memory limit.
-    pub buffer_sizes: BufferSizes,
-}
-
-/// The settings that the service and its front ends follow, besides the node's [`Limits`].
-#[derive(Clone, Copy, Debug, Default)]
-pub struct ServiceSettings {
-    /// The handling of passwords and logins.
-    pub auth: AuthSettings,
-    /// The behavior of etcd's API.
-    pub etcd_api: EtcdApiSettings,
-    /// The behavior of health checks and metrics.
-    pub probes: ProbeSettings,
+    /// The settings that are not limits.
+    pub settings: ApiSettings,
     /// The constants that simulators change.
     pub tuning: Tuning,
     /// Whether the node serves nothing until it has seen auth enabled; see [`Service::ensure_root_token`].
     pub requires_auth: bool,
-}
-
-/// Intervals of the streaming operations.
-#[derive(Clone, Copy, Debug)]
-pub struct Timing {
-    /// A backup is aborted if its client reads nothing for this long. Default: 30 s.
-    pub backup_stall: Duration,
-    /// How often an idle watch reports progress, if the client asked for it. Default: 10 s.
-    pub watch_progress: Duration,
-}
-
-impl Default for Timing {
-    fn default() -> Self {
-        Self { backup_stall: Duration::from_secs(30), watch_progress: Duration::from_secs(10) }
-    }
+    /// The sizes that follow from the node's memory limit.
+    pub buffer_sizes: BufferSizes,
 }
 
 /// An operation's result, with the response header that identifies the node and the revision.
@@ -187,11 +158,20 @@ pub struct Reply<T> {
 impl Service {
     /// Creates the service and registers its metrics with those of the node.
     pub fn new(config: ServiceConfig) -> Self {
-        let ServiceConfig { handle, files, audit_log, environment, version, timing, settings, buffer_sizes } =
-            config;
+        let ServiceConfig {
+            handle,
+            files,
+            audit_log,
+            environment,
+            version,
+            settings,
+            tuning,
+            requires_auth,
+            buffer_sizes,
+        } = config;
         let quota_gauges = telemetry::metrics::QuotaGauges::new(handle.metrics());
         let memory_gauges = telemetry::metrics::memory_gauges(handle.metrics());
-        let node = Arc::new(NodeClient::new(handle, settings.requires_auth));
+        let node = Arc::new(NodeClient::new(handle, requires_auth));
         let audit = Arc::new(Audit::new(audit_log, Arc::clone(&node)));
         let service = Self(Arc::new(Parts {
             authorizer: Authorizer::new(Arc::clone(&node), Arc::clone(&audit)),
@@ -215,8 +195,8 @@ impl Service {
             traffic: telemetry::traffic::Traffic::default(),
             scrubber: cluster::scrub::Scrubber::default(),
             version,
-            timing,
             settings,
+            tuning,
             buffer_sizes,
         }));
         service.register_metrics();
@@ -233,8 +213,8 @@ impl Service {
         self.handle().limits()
     }
 
-    /// The settings that are no limits.
-    pub fn settings(&self) -> &ServiceSettings {
+    /// The settings that are not limits.
+    pub fn settings(&self) -> &ApiSettings {
         &self.0.settings
     }
 

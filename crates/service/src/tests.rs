@@ -9,6 +9,7 @@ mod starting;
 mod watch_sets;
 
 use std::path::Path;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::BoxStream;
@@ -72,8 +73,9 @@ impl Fixture {
             audit_log: None,
             environment: Box::new(Isolated),
             version: "",
-            timing: Timing::default(),
-            settings: ServiceSettings::default(),
+            tuning: lograft_node::Tuning::default(),
+            requires_auth: false,
+            settings: ApiSettings::default(),
             buffer_sizes: BufferSizes::new(budget, limits),
         });
         Self { admission: service.new_admission(), service, script }

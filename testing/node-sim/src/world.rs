@@ -32,7 +32,7 @@ use super::{Summary, Violation, ensure};
 use agenda::{Append, Exchange, Sender, SimEvent};
 use files::Flight;
 use lograft_fuzz_helpers::chance::Chance;
-use lograft_node::config::settings::{LeaderSettings, LogSettings};
+use lograft_node::config::settings::NodeSettings;
 use lograft_node::space::budget::Budget;
 use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_node::{
@@ -609,8 +609,7 @@ impl<'t> World<'t> {
             feature_level: lograft_types::level::CURRENT,
             auto_finalize_ms: None,
             limits: Limits::default(),
-            leader: LeaderSettings::default(),
-            raft_log: LogSettings { snapshot_count: scenario.snapshot_count, ..LogSettings::default() },
+            settings: NodeSettings { snapshot_count: scenario.snapshot_count, ..NodeSettings::default() },
             tuning: Tuning {
                 entry_cache_bytes: scenario.entry_cache_bytes,
                 max_turn_bytes: scenario.max_append_bytes,

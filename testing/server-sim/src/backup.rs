@@ -67,7 +67,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let has_clone = mistake == Some(Fault::Clone);
     // Only the log tells a clone's entries from the cluster's own.
     let keeps_log = has_clone || chance.percent(60);
-    cluster.raft_log.min_log_bytes = if keeps_log { 1 << 30 } else { 0 };
+    cluster.settings.min_log_bytes = if keeps_log { 1 << 30 } else { 0 };
     // A node with a full disk gives up the log that it keeps for the backup.
     cluster.faults.excluded = keeps_log.then_some(Fault::FullDisk);
     let retention_s = chance.pick(&[30, 60, 7 * 86400]);

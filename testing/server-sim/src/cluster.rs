@@ -13,7 +13,7 @@ use lograft_config::{Layers, ServerConfig};
 use lograft_fuzz_helpers::chance::Chance;
 use lograft_kv::Command;
 use lograft_mem_os::MemOs;
-use lograft_node::config::settings::LogSettings;
+use lograft_node::config::settings::NodeSettings;
 use lograft_node::{ClientRequest, HaltReason, RoleName, Status, Tuning};
 use lograft_server::server::{KeptLock, Server, StartError, serve_observed};
 use lograft_storage::{Directory, LOCK_FILE};
@@ -54,7 +54,7 @@ pub struct Cluster {
     pub client_machines: Vec<MachineId>,
     network: [u8; 2],
     /// The log settings of each node, set low so that little data causes new segments and snapshots.
-    pub raft_log: LogSettings,
+    pub settings: NodeSettings,
     /// The constants of each node, set low so that little data is needed to reach them.
     pub tuning: Tuning,
     /// The limit of the history that each node proposes when it starts; `None` keeps the default, which no run fills.
@@ -272,8 +272,8 @@ impl Cluster {
         let clients = simulation.add_machine("clients", address(network, 1, 1));
         drop(simulation.start(clients, async {}));
         let mut chance = Chance::new(seed, 4);
-        let raft_log =
-            LogSettings { max_segment_bytes: 128 << 10, snapshot_count: 40, ..LogSettings::default() };
+        let settings =
+            NodeSettings { max_segment_bytes: 128 << 10, snapshot_count: 40, ..NodeSettings::default() };
         let tuning = Tuning {
             min_snapshot_bytes: 2 << 10,
             tombstone_retention_ms: TOMBSTONE_AGE_MS,
@@ -292,7 +292,7 @@ impl Cluster {
             nodes,
             client_machines,
             network,
-            raft_log,
+            settings,
             tuning,
             history_limit_bytes: None,
             tls: None,
@@ -476,7 +476,9 @@ impl Cluster {
         // All tasks of a process run on one thread here.
         config.client_threads = Some(0);
         config.max_connections = Some(1000);
-        config.raft_log = self.raft_log;
+        let NodeSettings { max_segment_bytes, snapshot_count, min_log_bytes, .. } = self.settings;
+        config.settings =
+            NodeSettings { max_segment_bytes, snapshot_count, min_log_bytes, ..config.settings };
         config.tuning = self.tuning;
         config.feature_level = self.nodes[node].feature_level;
         config.etcd_wal_dir.clone_from(&self.nodes[node].etcd_wal_dir);

@@ -9,7 +9,7 @@ use clap::ValueEnum;
 use futures_util::future::join_all;
 use lograft_client::RawClient;
 use lograft_node::Tuning;
-use lograft_node::config::settings::LogSettings;
+use lograft_node::config::settings::NodeSettings;
 use tracing::Level;
 
 use crate::cluster::{Cluster, NETWORK};
@@ -45,7 +45,7 @@ pub enum Operation {
 pub fn play(operation: Operation, unary: bool, seed: u64) -> Result<(), Violation> {
     let run = move || {
         let mut cluster = Cluster::new(seed, Trace::at(Level::INFO, Lines::default()), NETWORK);
-        cluster.raft_log = LogSettings::default();
+        cluster.settings = NodeSettings::default();
         cluster.tuning = Tuning::default();
         cluster.bootstrap(3);
         let leader = cluster.until("a leader", Cluster::leader)?;

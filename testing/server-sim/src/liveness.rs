@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use lograft_client::{Options, RawClient};
 use lograft_fuzz_helpers::chance::Chance;
-use lograft_node::config::settings::LogSettings;
+use lograft_node::config::settings::NodeSettings;
 use lograft_node::{RoleName, Tuning};
 use lograft_types::Term;
 
@@ -98,7 +98,7 @@ fn play(
     profile.nodes.spike = Duration::ZERO;
     profile.clients = Path::LOCAL;
     cluster.set_profile(profile);
-    cluster.raft_log = LogSettings { max_segment_bytes: 4 << 20, ..LogSettings::default() };
+    cluster.settings = NodeSettings { max_segment_bytes: 4 << 20, ..NodeSettings::default() };
     cluster.tuning = Tuning::default();
     let nodes = cluster.bootstrap(chance.pick(&[3, 5]));
     let client = |node: &usize| {

@@ -183,7 +183,7 @@ pub fn probe_before_serving<B>(request: &Request<B>, reason: &str) -> Option<Res
 /// Answers a probe for a node that serves.
 pub(super) async fn probe(call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
     let probe = Probe::parse(parts.uri.path(), &query)?;
-    if call.settings().probes.has_strict_readiness
+    if call.settings().has_strict_readiness
         && parts.uri.path() == "/readyz"
         && !query.has("exclude", "data_corruption")
         && let Err(reason) = check_no_alarm(&call).await

@@ -52,7 +52,7 @@ async fn start_all(api: &Client) -> Vec<Stream<v1::BackupChunk>> {
 
 /// A client of a node that aborts a stalled backup only after the test has timed out.
 fn without_stall_limit(file: &SnapshotFile<HostOs>) -> Client {
-    Client::with_file(file, |config| config.timing.backup_stall = 10 * STEP_TIMEOUT)
+    Client::with_file(file, |config| config.tuning.backup_stall = 10 * STEP_TIMEOUT)
 }
 
 #[tokio::test]
@@ -157,7 +157,7 @@ async fn concurrent_backups_are_limited_and_each_releases_its_slot() {
 async fn a_stalled_backup_client_gets_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let file = snapshot_file(dir.path(), KEYS, VALUE_BYTES);
-    let api = Client::with_file(&file, |config| config.timing.backup_stall = BRIEF);
+    let api = Client::with_file(&file, |config| config.tuning.backup_stall = BRIEF);
     let mut stalled = start_all(&api).await;
     // A slot is freed although no client has disconnected.
     let _next = start_when_free(&api).await;
@@ -171,7 +171,7 @@ async fn a_slow_client_that_keeps_reading_receives_the_whole_backup() {
     let dir = tempfile::tempdir().unwrap();
     let file = snapshot_file(dir.path(), KEYS, VALUE_BYTES);
     let stall = Duration::from_secs(2);
-    let api = Client::with_file(&file, |config| config.timing.backup_stall = stall);
+    let api = Client::with_file(&file, |config| config.tuning.backup_stall = stall);
     let mut backup = api.backup_chunks(Default::default()).await.unwrap();
     let mut bytes = 0;
     let begun = tokio::time::Instant::now();

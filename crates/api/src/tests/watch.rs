@@ -11,8 +11,8 @@ use super::*;
 
 fn with_frequent_progress() -> Client {
     Client::configured(Limits::default(), |config| {
-        config.settings.etcd_api.progress_notify_ms = 20;
-        config.timing.watch_progress = Duration::from_millis(20)
+        config.settings.progress_notify_ms = 20;
+        config.tuning.watch_progress = Duration::from_millis(20)
     })
 }
 

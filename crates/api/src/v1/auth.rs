@@ -55,7 +55,7 @@ impl Call {
         Ok(v1::LoginResponse {
             header: header(reply.header),
             token: reply.value,
-            ttl_s: self.settings().auth.token_ttl_s,
+            ttl_s: self.settings().token_ttl_s,
         })
     }
 

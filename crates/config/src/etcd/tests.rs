@@ -32,7 +32,7 @@ fn the_defaults_are_those_of_etcd() {
         assert_eq!(config.peer_url, "http://localhost:2380");
         let limits = config.limits;
         assert_eq!(
-            (limits.quota_bytes, limits.max_request_bytes, config.etcd_api.progress_notify_ms),
+            (limits.quota_bytes, limits.max_request_bytes, config.api.progress_notify_ms),
             (2 << 30, 1_572_864, 600_000)
         );
     }
@@ -45,15 +45,15 @@ fn flags_override_variables_in_every_spelling() {
          --experimental-watch-progress-notify-interval 1.5s LOGRAFT_MAX_KEY_BYTES=7 --quota-backend-bytes -1").unwrap();
     assert_eq!((config.name.as_str(), ignored, config.force_new_cluster), ("b", vec!["max-wals"], true));
     let limits = config.limits;
-    assert_eq!(config.leader.auto_compaction, Some(AutoCompaction::Periodic(8 * 3_600_000)));
-    assert_eq!((config.etcd_api.progress_notify_ms, limits.max_key_bytes, limits.quota_bytes), (1500, 7, 0));
+    assert_eq!(config.settings.auto_compaction, Some(AutoCompaction::Periodic(8 * 3_600_000)));
+    assert_eq!((config.api.progress_notify_ms, limits.max_key_bytes, limits.quota_bytes), (1500, 7, 0));
 }
 
 #[test]
 fn any_progress_interval_is_accepted() {
     for (text, ms) in [("1ms", 10), ("-1s", 600_000), ("0ms", 600_000)] {
         let config = run(&format!("--watch-progress-notify-interval={text}")).unwrap().config;
-        assert_eq!(config.etcd_api.progress_notify_ms, ms);
+        assert_eq!(config.api.progress_notify_ms, ms);
     }
 }
 
@@ -65,7 +65,7 @@ fn lease_checkpoints_are_enabled_by_their_flag_or_gate() {
         ("--feature-gates=InitialCorruptCheck=true,LeaseCheckpoint=true", true),
         ("--experimental-enable-lease-checkpoint", true),
     ] {
-        assert_eq!(run(line).unwrap().config.leader.keeps_lease_deadlines, is_enabled, "{line}");
+        assert_eq!(run(line).unwrap().config.settings.keeps_lease_deadlines, is_enabled, "{line}");
     }
 }
 
@@ -83,7 +83,7 @@ peer-transport-security: {cert-file: p, key-file: k, trusted-ca-file: ca, allowe
     .unwrap()
     .config;
     assert_eq!(
-        (config.name.as_str(), config.limits.max_txn_ops, config.etcd_api.progress_notify_ms),
+        (config.name.as_str(), config.limits.max_txn_ops, config.api.progress_notify_ms),
         ("default", 128, 5000)
     );
     let clients = config.client_tls.unwrap().policy;
@@ -153,7 +153,7 @@ fn an_unsupported_or_invalid_setting_stops_the_start() {
 #[test]
 fn numbers_and_durations_have_the_syntax_of_go() {
     for count in ["1_000", "0x3E8", "01750", "+1000"] {
-        assert_eq!(run(&format!("--snapshot-count={count}")).unwrap().config.raft_log.snapshot_count, 1000);
+        assert_eq!(run(&format!("--snapshot-count={count}")).unwrap().config.settings.snapshot_count, 1000);
     }
     for (text, ms) in [(".5s", 500), ("1m1.5s", 61_500), ("10us", 1), ("-1s", 1), ("9h", 3_600_000)] {
         let config = run(&format!("--warning-apply-duration={text}")).unwrap().config;
@@ -227,7 +227,7 @@ fn only_a_jwt_has_a_fixed_lifetime() {
         (format!("{jwt},ttl=24h"), (86_400, true)),
         (jwt, (300, true)),
     ] {
-        let auth = run(&line).unwrap().config.auth;
+        let auth = run(&line).unwrap().config.api;
         assert_eq!((auth.token_ttl_s, auth.is_token_ttl_fixed), expected, "{line}");
     }
     assert!(run("--auth-token jwt,pub-key=key.pem").is_err_and(|error| error.contains("others sign")));

@@ -77,14 +77,14 @@ impl Values {
         set(&mut limits.max_request_bytes, self.max_request_bytes.map(|bytes| bytes as usize));
         set(&mut limits.max_txn_ops, self.max_txn_ops.map(|count| count.max(1) as usize));
 
-        set(&mut config.raft_log.snapshot_count, self.snapshot_count);
-        config.etcd_api.refuses_txns = self.max_txn_ops == Some(0);
-        set(&mut config.etcd_api.max_learners, self.max_learners.map(|count| count as usize));
-        set(&mut config.auth.bcrypt_cost, self.bcrypt_cost);
-        set(&mut config.auth.token_ttl_s, self.jwt_ttl_s.or(self.token_ttl_s));
-        config.auth.is_token_ttl_fixed = self.jwt_ttl_s.is_some();
-        set(&mut config.etcd_api.progress_notify_ms, self.progress_notify_ms);
-        config.leader.auto_compaction = self.auto_compaction.or(config.leader.auto_compaction);
+        set(&mut config.settings.snapshot_count, self.snapshot_count);
+        config.api.refuses_etcd_txns = self.max_txn_ops == Some(0);
+        set(&mut config.api.max_learners, self.max_learners.map(|count| count as usize));
+        set(&mut config.api.bcrypt_cost, self.bcrypt_cost);
+        set(&mut config.api.token_ttl_s, self.jwt_ttl_s.or(self.token_ttl_s));
+        config.api.is_token_ttl_fixed = self.jwt_ttl_s.is_some();
+        set(&mut config.api.progress_notify_ms, self.progress_notify_ms);
+        config.settings.auto_compaction = self.auto_compaction.or(config.settings.auto_compaction);
     }
 }
 

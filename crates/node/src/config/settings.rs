@@ -1,12 +1,12 @@
-//! The settings of a node that are no [limits](crate::config::limits).
+//! The settings of a node that are not [limits](crate::config::limits).
 
 pub use lograft_kv::PermissionRules;
 
 use crate::config::limits::MIB;
 
-/// What a node decides for its cluster while it leads.
+/// What a node decides for its cluster while it leads, and how its Raft log grows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaderSettings {
+pub struct NodeSettings {
     /// Whether a new leader keeps the deadlines of leases that are in the log. Otherwise each lease gets its full TTL.
     pub keeps_lease_deadlines: bool,
     /// How much history the leader keeps when it compacts; `None` if it never does.
@@ -16,15 +16,25 @@ pub struct LeaderSettings {
     /// Whether members that have lost their data directory are replaced without an operator. A node for which this is
     /// off neither replaces others nor rejoins by itself.
     pub auto_rejoin: bool,
+    /// The maximum size of a log segment in bytes, a power of two. Each new segment is twice as large as the previous
+    /// one until it reaches this size. Segments stop growing earlier on a small disk.
+    pub max_segment_bytes: u64,
+    /// The minimum number of entries between two snapshots, unless `max_log_growth_bytes` is reached first. At least 1.
+    pub snapshot_count: u64,
+    /// Compaction keeps this many bytes of the latest entries for the continuous backup, unless disk space is low.
+    pub min_log_bytes: u64,
 }
 
-impl Default for LeaderSettings {
+impl Default for NodeSettings {
     fn default() -> Self {
         Self {
             keeps_lease_deadlines: true,
             auto_compaction: None,
             initial_permission_rules: PermissionRules::Lograft,
             auto_rejoin: true,
+            max_segment_bytes: 64 * MIB as u64,
+            snapshot_count: 100_000,
+            min_log_bytes: 0,
         }
     }
 }
@@ -36,22 +46,4 @@ pub enum AutoCompaction {
     Periodic(u64),
     /// This many revisions before the current one.
     Revisions(u64),
-}
-
-/// How the Raft log grows, and when it is compacted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogSettings {
-    /// The maximum size of a log segment in bytes, a power of two. Each new segment is twice as large as the previous
-    /// one until it reaches this size. Segments stop growing earlier on a small disk.
-    pub max_segment_bytes: u64,
-    /// The minimum number of entries between two snapshots, unless `max_log_growth_bytes` is reached first. At least 1.
-    pub snapshot_count: u64,
-    /// Compaction keeps this many bytes of the latest entries for the continuous backup, unless disk space is low.
-    pub min_log_bytes: u64,
-}
-
-impl Default for LogSettings {
-    fn default() -> Self {
-        Self { max_segment_bytes: 64 * MIB as u64, snapshot_count: 100_000, min_log_bytes: 0 }
-    }
 }

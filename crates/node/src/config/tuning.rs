@@ -1,4 +1,6 @@
-//! The constants that simulators must change, to reach rare paths with little data and time.
+//! The constants that tests and simulators must change, to reach rare paths with little data and time.
+
+use std::time::Duration;
 
 use crate::config::limits::{KIB, MIB};
 
@@ -39,6 +41,10 @@ pub struct Tuning {
     ///
     /// 1%: the rates of real clocks differ by less than 0.1%, even while NTP is slewing one of them.
     pub clock_drift_percent: u64,
+    /// A backup is aborted if its client reads nothing for this long.
+    pub backup_stall: Duration,
+    /// How often an idle watch of Lograft's API reports progress, if the client asked for it.
+    pub watch_progress: Duration,
 }
 
 impl Default for Tuning {
@@ -52,6 +58,8 @@ impl Default for Tuning {
             entry_cache_bytes: 16 * MIB,
             tombstone_retention_ms: 7 * 24 * 3_600_000,
             clock_drift_percent: 1,
+            backup_stall: Duration::from_secs(30),
+            watch_progress: Duration::from_secs(10),
         }
     }
 }

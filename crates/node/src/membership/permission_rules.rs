@@ -7,13 +7,13 @@
 use lograft_kv::{AccessChange, Command, PermissionRules, Store};
 use lograft_types::level;
 
-use crate::config::settings::LeaderSettings;
+use crate::config::settings::NodeSettings;
 
 /// The only level at which every release accepts the command, and still considers the choice open.
 const CHOICE_LEVEL: u32 = level::OLDEST - 1;
 
 /// Returns the commands that record the leader's rules, if that is due. They must precede any further upgrade.
-pub(crate) fn choice(settings: &LeaderSettings, store: &Store) -> Vec<Command> {
+pub(crate) fn choice(settings: &NodeSettings, store: &Store) -> Vec<Command> {
     let is_due = settings.initial_permission_rules == PermissionRules::Etcd
         && store.access().rules == PermissionRules::Lograft
         && !store.access().enabled
@@ -44,9 +44,9 @@ mod tests {
             open.apply_command(open.applied().next(), &command);
         }
         let etcd =
-            LeaderSettings { initial_permission_rules: PermissionRules::Etcd, ..LeaderSettings::default() };
+            NodeSettings { initial_permission_rules: PermissionRules::Etcd, ..NodeSettings::default() };
         assert!(!choice(&etcd, &open).is_empty());
-        assert!(choice(&LeaderSettings::default(), &open).is_empty());
+        assert!(choice(&NodeSettings::default(), &open).is_empty());
 
         for command in [
             Command::Access(AccessChange::SetRules(PermissionRules::Etcd)),
@@ -56,7 +56,7 @@ mod tests {
             let mut store = open.clone();
             store.apply_command(store.applied().next(), &command);
             assert!(choice(&etcd, &store).is_empty(), "{command:?}");
-            assert!(choice(&LeaderSettings::default(), &store).is_empty(), "{command:?}");
+            assert!(choice(&NodeSettings::default(), &store).is_empty(), "{command:?}");
         }
     }
 }

@@ -327,7 +327,7 @@ impl Rejoins {
         Some(Facts {
             old: pinned_member(view, id)?,
             evidence: claim.evidence.as_ref(),
-            is_enabled: view.config.leader.auto_rejoin,
+            is_enabled: view.config.settings.auto_rejoin,
             has_peer_tls: view.config.has_peer_tls,
             cluster_level: view.committed().feature_level,
             voters: latest.voters.len(),

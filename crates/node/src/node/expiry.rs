@@ -88,8 +88,12 @@ impl Node {
 
     /// Proposes to trim the history if that is due. Returns whether an entry was appended.
     pub(super) fn trim_history(&mut self, trigger: Trigger, effects: &mut Effects) -> bool {
-        let command =
-            self.history_trimmer.due(trigger, self.applier.store(), &self.config.leader, &self.config.tuning);
+        let command = self.history_trimmer.due(
+            trigger,
+            self.applier.store(),
+            &self.config.settings,
+            &self.config.tuning,
+        );
         command.is_some_and(|command| self.propose_own([command], effects) > 0)
     }
 }

@@ -23,7 +23,7 @@ use lograft_types::{
 };
 
 use super::*;
-use crate::config::settings::LogSettings;
+use crate::config::settings::NodeSettings;
 use crate::*;
 
 mod checks;
@@ -90,7 +90,7 @@ impl Harness {
     fn begin(choices: &mut Unstructured<'_>) -> Self {
         let count = 1 + u64::from(choices.byte() % 5);
         let config = NodeConfig {
-            raft_log: LogSettings { snapshot_count: 2, ..LogSettings::default() },
+            settings: NodeSettings { snapshot_count: 2, ..NodeSettings::default() },
             tuning: Tuning { entry_cache_bytes: 256, min_snapshot_bytes: 1, ..Tuning::default() },
             raft: raft::Config {
                 election_timeout_ticks: ELECTION_TIMEOUT_TICKS,

@@ -190,7 +190,7 @@ impl Node {
             return;
         }
 
-        let mut commands = permission_rules::choice(&self.config.leader, self.store());
+        let mut commands = permission_rules::choice(&self.config.settings, self.store());
         if self.store().feature_level() < feature_level {
             commands.push(Command::Upgrade { feature_level });
         }
@@ -443,7 +443,7 @@ impl Node {
     pub(super) fn on_removed(&self, index: LogIndex, is_replaced: bool, effects: &mut Effects) {
         if effects.removed < Some(index) {
             effects.removed = Some(index);
-            effects.rejoins = is_replaced && self.config.leader.auto_rejoin;
+            effects.rejoins = is_replaced && self.config.settings.auto_rejoin;
         }
     }
 

@@ -407,7 +407,7 @@ pub(super) fn tuned(tuning: Tuning) -> NodeConfig {
 /// Settings that allow a snapshot every `snapshot_count` entries, however small the entries are.
 pub(super) fn every(snapshot_count: u64) -> NodeConfig {
     let mut config = default_config();
-    config.raft_log.snapshot_count = snapshot_count;
+    config.settings.snapshot_count = snapshot_count;
     config.tuning.min_snapshot_bytes = 1;
     config
 }

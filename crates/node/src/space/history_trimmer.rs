@@ -17,7 +17,7 @@ use lograft_kv::{Command, Store, UserRef};
 use lograft_types::Revision;
 
 use crate::config::limits::MIB;
-use crate::config::settings::{AutoCompaction, LeaderSettings};
+use crate::config::settings::{AutoCompaction, NodeSettings};
 use crate::config::tuning::Tuning;
 
 /// The number of revision samples per tombstone retention period.
@@ -71,7 +71,7 @@ impl HistoryTrimmer {
         &mut self,
         trigger: Trigger,
         store: &Store,
-        leader: &LeaderSettings,
+        leader: &NodeSettings,
         tuning: &Tuning,
     ) -> Option<Command> {
         match trigger {
@@ -185,7 +185,7 @@ mod tests {
             (AutoCompaction::Periodic(4500), 4500, compact(5)),
             (AutoCompaction::Periodic(9000), 9000, None),
         ] {
-            let leader = LeaderSettings { auto_compaction: Some(kept), ..LeaderSettings::default() };
+            let leader = NodeSettings { auto_compaction: Some(kept), ..NodeSettings::default() };
             let mut trimmer = HistoryTrimmer::default();
             let mut tick = |now_ms, may_compact| {
                 let trigger = Trigger::Tick { now_ms, wall_clock_ms: 10_000, may_compact, is_idle: false };
@@ -199,7 +199,7 @@ mod tests {
 
     fn measure_twice(trimmer: &mut HistoryTrimmer, store: &Store) -> [Option<Command>; 2] {
         [Trigger::Disk { needs_space: false }; 2]
-            .map(|trigger| trimmer.due(trigger, store, &LeaderSettings::default(), &Tuning::default()))
+            .map(|trigger| trimmer.due(trigger, store, &NodeSettings::default(), &Tuning::default()))
     }
 
     #[test]

@@ -12,7 +12,7 @@ use lograft_etcd_api::peer_port;
 use lograft_node::{ClientRequest, HandshakeInfo, NodeConfig};
 use lograft_raft as raft;
 use lograft_service::audit::AuditLog;
-use lograft_service::{Service, ServiceConfig, ServiceSettings, Timing};
+use lograft_service::{Service, ServiceConfig};
 use lograft_storage::incidents::Incidents;
 use lograft_storage::{Directory, FirstState, HostOs, Log, LogReader, LogReport, LogThread, Meta};
 use lograft_telemetry::metrics::{Metrics, Stage};
@@ -188,21 +188,15 @@ impl Parts {
             neighbours: self.neighbours.clone(),
             backup: uploads.status.clone(),
         };
-        let ServerConfig { auth, etcd_api, probes, tuning, .. } = process.config;
         Service::new(ServiceConfig {
             handle: self.handle.clone(),
             files: self.files.clone(),
             audit_log: process.audit.clone(),
             environment: Box::new(environment),
             version: env!("CARGO_PKG_VERSION"),
-            timing: Timing::default(),
-            settings: ServiceSettings {
-                auth,
-                etcd_api,
-                probes,
-                tuning,
-                requires_auth: process.root_token.is_some(),
-            },
+            settings: process.config.api,
+            tuning: process.config.tuning,
+            requires_auth: process.root_token.is_some(),
             buffer_sizes: process.config.buffer_sizes(),
         })
     }
@@ -399,8 +393,7 @@ fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
         feature_level: config.feature_level,
         auto_finalize_ms: config.auto_finalize_ms,
         limits: config.limits,
-        leader: config.leader,
-        raft_log: config.raft_log,
+        settings: config.settings,
         tuning: config.tuning,
         budget: config.budget,
         buffer_sizes,

@@ -66,7 +66,7 @@ pub(super) async fn become_member(
         restored_crc32c,
         waits_for_all: is_used || !config.policies.bootstraps_by_majority,
         calls: watch_calls(config, &new, bootstrap_cluster),
-        rejoin: (config.leader.auto_rejoin && !is_restored).then_some(rejoin),
+        rejoin: (config.settings.auto_rejoin && !is_restored).then_some(rejoin),
         dialer: Dialer::new(lifecycle.tls.peers.clone(), None),
     };
     if is_restored && joining_node.others.is_empty() && !config.others().is_empty() {
@@ -123,7 +123,7 @@ pub(super) async fn is_awaited_again(
     directory: &Directory,
 ) -> bool {
     let meta = directory.meta().expect("an initialized data directory should have metadata");
-    if !config.leader.auto_rejoin || meta.name != config.name {
+    if !config.settings.auto_rejoin || meta.name != config.name {
         return false;
     }
 

@@ -44,7 +44,7 @@ impl Uploads {
         let (reporter, status) = Reporter::new(BackupStatus {
             url: url.to_string(),
             retention_ms: config.backup_retention.as_millis() as u64,
-            log_bytes: config.raft_log.min_log_bytes,
+            log_bytes: config.settings.min_log_bytes,
             key_file: key_file.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
             key_ids: keys.ids().names(),
             ..BackupStatus::default()

@@ -116,7 +116,7 @@ impl Service {
             return Err(Error::invalid(format!("a password has at most {MAX_PASSWORD_BYTES} bytes")));
         }
         let turn = self.0.logins.turn(context, context.reservation.tenant()).await?;
-        let cost = self.settings().auth.bcrypt_cost;
+        let cost = self.settings().bcrypt_cost;
         Ok(blocking(move || (hash(&password, cost), turn)).await.0)
     }
 
@@ -183,7 +183,7 @@ impl Service {
         let found = access.users.get(user);
         let given = password.to_owned();
         let stored = found.and_then(|user| user.password.clone());
-        let cost = self.settings().auth.bcrypt_cost;
+        let cost = self.settings().bcrypt_cost;
         // The thread holds the turn, because it goes on if the client disconnects.
         let (matches, _turn) = blocking(move || (verify(&given, stored.as_deref(), cost), turn)).await;
         let password_id =
@@ -192,8 +192,8 @@ impl Service {
         let token = token::new();
         let sha256 = token::digest(&token).expect("a new token should be well-formed");
         let issued_s = now_s();
-        let is_fixed = self.settings().auth.is_token_ttl_fixed;
-        let ttl_s = self.settings().auth.token_ttl_s;
+        let is_fixed = self.settings().is_token_ttl_fixed;
+        let ttl_s = self.settings().token_ttl_s;
         let extra_s = if sharing == TokenSharing::Shared { ttl_s / FIXED_SHARING_DIVISOR } else { 0 };
         let fixed_end_s = is_fixed.then_some(issued_s + ttl_s + extra_s);
         let epoch = access.login_epoch(user).into();

@@ -93,7 +93,7 @@ impl Service {
         let now_s = now_s();
         let mut sessions = lock(&self.0.sessions.0);
         if let Some(usage) = sessions.get_mut(sha256)
-            && now_s < usage.end_s(self.settings().auth.token_ttl_s)
+            && now_s < usage.end_s(self.settings().token_ttl_s)
         {
             usage.used_s = now_s;
             return Some(Principal::Session(Arc::clone(&usage.session)));
@@ -104,7 +104,7 @@ impl Service {
             sha256: Arc::clone(sha256),
             user: login.user.clone(),
             password_id: access.users.get(&login.user)?.password_id()?,
-            fixed_end_s: self.settings().auth.is_token_ttl_fixed.then_some(login.expires_s),
+            fixed_end_s: self.settings().is_token_ttl_fixed.then_some(login.expires_s),
             epoch: access.login_epoch(&login.user).into(),
         });
         let usage = Usage { session: Arc::clone(&session), used_s: now_s, next_store_s: 0 };
@@ -151,7 +151,7 @@ impl Service {
             if Arc::strong_count(&usage.session) > 1 {
                 usage.used_s = now_s;
             }
-            now_s < usage.end_s(self.settings().auth.token_ttl_s) && usage.session.is_valid(&access)
+            now_s < usage.end_s(self.settings().token_ttl_s) && usage.session.is_valid(&access)
         });
     }
 
@@ -188,7 +188,7 @@ impl Service {
         let stored_s = self.0.node.auth()?.logins.get(sha256).map_or(0, |login| login.expires_s);
         let sessions = lock(&self.0.sessions.0);
         let usage = sessions.get(sha256)?;
-        if usage.used_s < usage.next_store_s || usage.end_s(self.settings().auth.token_ttl_s) <= stored_s {
+        if usage.used_s < usage.next_store_s || usage.end_s(self.settings().token_ttl_s) <= stored_s {
             return None;
         }
         Some((self.login_request(&usage.session, usage.used_s), usage.used_s))
@@ -196,12 +196,12 @@ impl Service {
 
     /// How much longer than `--auth-token-ttl` a login is stored.
     pub(crate) fn login_margin_s(&self) -> u64 {
-        self.settings().auth.token_ttl_s.div_ceil(4)
+        self.settings().token_ttl_s.div_ceil(4)
     }
 
     /// Returns the request that stores a login which was last used at `used_s`.
     pub(crate) fn login_request(&self, session: &Session, used_s: u64) -> ClientRequest {
-        let idle_end_s = used_s + self.settings().auth.token_ttl_s + self.login_margin_s();
+        let idle_end_s = used_s + self.settings().token_ttl_s + self.login_margin_s();
         let login =
             Login { user: session.user.clone(), expires_s: session.fixed_end_s.unwrap_or(idle_end_s) };
         let change = AccessChange::Login {

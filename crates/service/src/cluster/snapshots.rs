@@ -153,7 +153,7 @@ impl Service {
             service.send_chunks(contents, stamp, sender).await;
             drop(permit);
         });
-        let chunks = receive_chunks(receiver, size_bytes, self.0.timing.backup_stall);
+        let chunks = receive_chunks(receiver, size_bytes, self.0.tuning.backup_stall);
         Ok(Backup {
             header,
             index,
@@ -267,7 +267,7 @@ impl Service {
     ) {
         let mut pace = Pace::new(BYTES_PER_SECOND);
         let mut offset = 0;
-        let stall = self.0.timing.backup_stall;
+        let stall = self.0.tuning.backup_stall;
         let Contents { size_bytes, mut source, .. } = contents;
         while offset < size_bytes {
             let deadline = Instant::now() + stall;

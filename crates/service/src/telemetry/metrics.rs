@@ -55,7 +55,7 @@ impl Service {
     /// Fails if the principal lacks the observe permission, the node has stopped, or response memory is exhausted
     /// because clients are not reading their responses.
     pub async fn metrics(&self, context: &RequestContext) -> Result<String, Error> {
-        let only_public = self.settings().probes.has_public_metrics
+        let only_public = self.settings().has_public_metrics
             && Permission::Observe.check(context, self.0.node.auth().as_ref()).is_err();
         if !only_public {
             self.0.authorizer.authorize(context, Permission::Observe, Freshness::Local).await?;

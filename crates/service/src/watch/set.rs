@@ -224,7 +224,7 @@ impl Service {
             spare: ResponsePermit::default(),
             is_progress_wanted: false,
             next_periodic_progress: Instant::now()
-                + Duration::from_millis(self.settings().etcd_api.progress_notify_ms),
+                + Duration::from_millis(self.settings().progress_notify_ms),
         };
         let updates =
             stream::try_unfold(Box::new(set), |mut set| async { Ok(Some((set.next().await?, set))) });
@@ -508,7 +508,7 @@ impl<T: Clone + Send> WatchSet<T> {
         }
         let Some(member) = self.members.get_mut(&subscription) else { return Ok(0) };
         let id = member.id;
-        let batch_bytes = self.service.settings().tuning.watch_response_bytes;
+        let batch_bytes = self.service.0.tuning.watch_response_bytes;
         let (mut changes, work_bytes) = match member.watch.read(batch_bytes).await {
             Ok((Step::Batch(batch), work_bytes)) => (batch.changes, work_bytes),
             Ok((Step::Unfinished, work_bytes)) => (Vec::new(), work_bytes),
@@ -619,7 +619,7 @@ impl<T: Clone + Send> WatchSet<T> {
 
     fn queue_periodic_progress(&mut self) {
         self.next_periodic_progress =
-            Instant::now() + Duration::from_millis(self.service.settings().etcd_api.progress_notify_ms);
+            Instant::now() + Duration::from_millis(self.service.settings().progress_notify_ms);
         let present = self.collect_woken();
         for (subscription, member) in &mut self.members {
             let is_quiet = !std::mem::take(&mut member.had_events) && member.sends_progress;

@@ -36,7 +36,7 @@ pub enum WatchStart {
 pub struct WatchOptions {
     /// Which changes to report, and whether with their previous values.
     pub filter: EventFilter,
-    /// Whether to send an empty batch whenever nothing has changed for [`crate::Timing::watch_progress`].
+    /// Whether to send an empty batch whenever nothing has changed for [`lograft_node::Tuning::watch_progress`].
     pub progress: bool,
     /// What to do if the changes that the watch needs were compacted. If true, send a coalesced diff, which has only
     /// the latest change of each key. If false, fail with [`Reason::Compacted`].
@@ -103,7 +103,7 @@ impl Service {
         if !options.coalesce && position.is_exact() && position.complete < history.floor.max(history.restored)
         {
             // Fail the call rather than the stream, unless the evicted changes did not touch the range.
-            watch.read_behind(self.settings().tuning.watch_response_bytes).await?;
+            watch.read_behind(self.0.tuning.watch_response_bytes).await?;
             watch.subscription.watcher.seek(position);
         }
 
@@ -155,7 +155,7 @@ impl SingleWatch {
     }
 
     async fn next_changes(&mut self) -> Result<(ChangeBatch, ResponsePermit), Error> {
-        let batch_bytes = self.watch.service.settings().tuning.watch_response_bytes;
+        let batch_bytes = self.watch.service.0.tuning.watch_response_bytes;
         // The first batch is sent even if it is empty.
         let mut may_be_empty = self.sent_at.is_none();
         let mut is_progress_due = false;
@@ -233,7 +233,7 @@ impl SingleWatch {
 
     /// Waits until a watched key may have changed. Returns true if a progress notification became due first.
     async fn wait_for_change(&self) -> bool {
-        let interval = self.watch.service.0.timing.watch_progress;
+        let interval = self.watch.service.0.tuning.watch_progress;
         let woken = self.watch.subscription.woken();
         if self.sends_progress {
             return timeout_at(self.sent_at.unwrap_or_else(Instant::now) + interval, woken).await.is_err();

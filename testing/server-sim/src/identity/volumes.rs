@@ -51,7 +51,7 @@ struct Read {
 
 pub(super) fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
     if chance.percent(40) {
-        cluster.raft_log.snapshot_count = 100_000;
+        cluster.settings.snapshot_count = 100_000;
     }
     let quorum = cluster.bootstrap(chance.pick(&[3, 3, 3, 5])).len() / 2 + 1;
     let volumes = take_volumes(cluster, chance)?;

@@ -207,7 +207,7 @@ async fn the_status_shows_ids_as_text_and_numbers_as_numbers() {
 async fn only_strict_readiness_fails_during_an_alarm() {
     for (has_strict_readiness, status) in [(false, 200), (true, 503)] {
         let client = Client::configured(lograft_node::Limits::default(), |config| {
-            config.settings.probes.has_strict_readiness = has_strict_readiness;
+            config.settings.has_strict_readiness = has_strict_readiness;
         });
         let edge = Edge::connect(&client);
         assert_eq!(edge.get("/readyz").await.status(), 200);

@@ -165,11 +165,11 @@ fn a_peer_is_reported_as_replaced_only_if_its_name_has_rejoined() {
 fn a_removed_node_rejoins_only_if_it_was_replaced_and_the_setting_is_on() {
     for (is_replaced, auto_rejoin) in [(true, true), (true, false), (false, true)] {
         let mut by_peer = three_nodes();
-        by_peer.node.config.leader.auto_rejoin = auto_rejoin;
+        by_peer.node.config.settings.auto_rejoin = auto_rejoin;
         by_peer.turn([Event::Removed { index: LogIndex::new(2), is_replaced }]);
 
         let mut by_log = with(&replacing(N1, is_replaced), 1);
-        by_log.node.config.leader.auto_rejoin = auto_rejoin;
+        by_log.node.config.settings.auto_rejoin = auto_rejoin;
         by_log.peer(N3, append(N3, 1, (1, 2), Vec::new(), 2));
 
         for bench in [&by_peer, &by_log] {

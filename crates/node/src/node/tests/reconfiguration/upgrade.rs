@@ -215,7 +215,7 @@ fn the_leader_publishes_each_change_of_the_client_urls_once() {
 #[test]
 fn a_new_cluster_has_the_permission_rules_of_its_first_leader() {
     let mut bench = three_nodes();
-    bench.node.config.leader.initial_permission_rules = PermissionRules::Etcd;
+    bench.node.config.settings.initial_permission_rules = PermissionRules::Etcd;
     bench.turn([handshake(N2, level::CURRENT), handshake(N3, level::CURRENT)]);
     bench.elect();
     replicate_to_all(&mut bench);
@@ -226,7 +226,7 @@ fn a_new_cluster_has_the_permission_rules_of_its_first_leader() {
 #[test]
 fn enabling_auth_waits_for_the_choice_of_the_permission_rules() {
     let mut bench = three_nodes();
-    bench.node.config.leader.initial_permission_rules = PermissionRules::Etcd;
+    bench.node.config.settings.initial_permission_rules = PermissionRules::Etcd;
     bench.turn([handshake(N2, level::CURRENT), handshake(N3, level::PREVIOUS)]);
     bench.elect_without_commit();
     let user = AccessChange::SetUser { name: ROOT.to_owned(), roles: [ROOT.to_owned()].into() };
