@@ -1,4 +1,4 @@
-//! Decides which writes of clients may use the space that is left on a full disk.
+//! Rations the space that is left on a full disk among the deletes that [`super::log_space`] lets through.
 //!
 //! Even a delete takes log space, and frees none until the next snapshot. So the leader rations that space:
 //!
