@@ -172,11 +172,12 @@ impl Command {
             return Self::CompactTombstones { through: Revision::new(0) };
         }
         let has_request_id = matches!(self.split_user().1, Self::Idempotent(..));
-        if has_request_id
-            && !Feature::LargeTxnWithRequestId.is_enabled_at(feature_level)
-            && let Some(txn) = self.txn_mut()
+        // That release takes a retry with another limit for a different request. In a large transaction, it also
+        // counts a page as if the page had no size limit.
+        if let Some(txn) = self.txn_mut()
+            && !Feature::EveryTxnIsLarge.is_enabled_at(feature_level)
+            && (has_request_id || txn.lists_pages())
         {
-            // That release would take a retry with another limit, or without one, for a different request.
             txn.large_result_bytes = None;
         }
         self

@@ -233,7 +233,7 @@ impl From<&Refusal> for Error {
         let error = match refusal {
             Refusal::TooLarge => Self::new(
                 Reason::TxnTooLarge,
-                "the transaction could return too much, or would scan too many keys: process fewer keys at a time",
+                "the transaction could return too much, or would scan too many keys: process fewer keys at a time, or delete with a limit",
             ),
             Refusal::NoLease(lease) => Self::lease_expired(*lease),
             Refusal::LeaseExists(lease) => Self::new(

@@ -618,6 +618,16 @@ async fn a_large_result_is_charged_whole_or_its_write_is_not_applied() {
 }
 
 #[tokio::test]
+async fn the_result_of_a_read_only_transaction_is_charged_whole() {
+    let fixture = Fixture::new(LONG_MS).await;
+    fixture.swap(1 << 20).await.unwrap();
+    let context = fixture.context("").await;
+    let txn = Txn { success: vec![Op::Get { key: "k".into() }; 30], ..Txn::default() };
+    fixture.service.txn(&context, txn, None, Consistency::Linearizable).await.unwrap();
+    assert!(fixture.admission.reserved_bytes() > 30 << 20);
+}
+
+#[tokio::test]
 async fn a_transaction_of_many_small_operations_is_charged_for_each() {
     let fixture = Fixture::with_auth().await;
     let success = vec![Op::Txn(Txn::default()); 64];

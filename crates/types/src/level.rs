@@ -79,8 +79,8 @@ pub enum Feature {
     HistoryLeavesHalf,
     /// A Set can give its key a TTL.
     KeyTtl,
-    /// A transaction with a request id has the same limits as any other.
-    LargeTxnWithRequestId,
+    /// A transaction has the same limits as any other if it has a request id, or lists a page.
+    EveryTxnIsLarge,
     /// The command `NOOP`.
     Noop,
 }
@@ -89,7 +89,7 @@ impl Feature {
     /// The level that enables the feature.
     pub const fn level(self) -> u32 {
         match self {
-            Self::HistoryLeavesHalf | Self::KeyTtl | Self::LargeTxnWithRequestId | Self::Noop => 4,
+            Self::HistoryLeavesHalf | Self::KeyTtl | Self::EveryTxnIsLarge | Self::Noop => 4,
         }
     }
 

@@ -25,8 +25,9 @@ impl Reservation {
     /// Reserves memory for a response if it is available now and no earlier request is waiting for it.
     pub fn try_reserve_response(&self, bytes: usize) -> Option<ResponsePermit> {
         let Some((pool, bytes)) = self.response_cost(bytes) else { return Some(ResponsePermit::default()) };
-        let own =
-            Arc::clone(&self.0.connection.response_bytes).try_acquire_many_owned(permits(bytes)).ok()?;
+        let own = Arc::clone(&self.0.connection.response_bytes)
+            .try_acquire_many_owned(self.own_permits(bytes))
+            .ok()?;
         Some(ResponsePermit(Some((own, pool.take_in_turn(self.tenant(), bytes)?))))
     }
 
@@ -37,21 +38,13 @@ impl Reservation {
         bytes: usize,
         deadline: Instant,
     ) -> Result<ResponsePermit, RequestError> {
-        let bytes = self.response_cost(bytes).map_or(0, |(_, bytes)| bytes);
-        self.reserve_whole_response(bytes, deadline).await
-    }
-
-    /// Like [`Self::reserve_response`], but also charges the pool for what exceeds the connection's limit.
-    pub async fn reserve_whole_response(
-        &self,
-        bytes: usize,
-        deadline: Instant,
-    ) -> Result<ResponsePermit, RequestError> {
-        let Some((pool, own_bytes)) = self.response_cost(bytes) else { return Ok(ResponsePermit::default()) };
+        let Some((pool, bytes)) = self.response_cost(bytes) else { return Ok(ResponsePermit::default()) };
         let connection = &self.0.connection;
         let permit = async {
-            let own =
-                Arc::clone(&connection.response_bytes).acquire_many_owned(permits(own_bytes)).await.ok()?;
+            let own = Arc::clone(&connection.response_bytes)
+                .acquire_many_owned(self.own_permits(bytes))
+                .await
+                .ok()?;
             Some(ResponsePermit(Some((own, pool.wait(self.tenant(), bytes, deadline).await?))))
         };
         // Boxed to keep the enclosing future small, because most responses never reach this point.
@@ -76,8 +69,9 @@ impl Reservation {
         let missing = bytes - permit.bytes();
         // Continue even if the connection's own response memory limit is exhausted. That limit only throttles the
         // connection; the shared pool is what bounds total memory.
-        let own =
-            |bytes| Arc::clone(&self.0.connection.response_bytes).try_acquire_many_owned(permits(bytes));
+        let own = |bytes| {
+            Arc::clone(&self.0.connection.response_bytes).try_acquire_many_owned(self.own_permits(bytes))
+        };
         let own = own(missing).or_else(|_| own(0)).ok()?;
         permit.merge(ResponsePermit(Some((own, pool.take(self.tenant(), missing)?))));
         Some(permit)
@@ -88,12 +82,18 @@ impl Reservation {
         self.held().response.merge(permit);
     }
 
+    /// What a response is charged to its connection. The result of a transaction may exceed the connection's limit.
+    fn own_permits(&self, bytes: usize) -> u32 {
+        u32::try_from(bytes.min(self.0.connection.admission.connection_response_bytes)).unwrap_or(u32::MAX)
+    }
+
     /// The memory pool that a response is charged to, and the bytes to charge; `None` if the response is small enough
     /// for the request's fixed overhead.
     fn response_cost(&self, bytes: usize) -> Option<(&Arc<Pool>, usize)> {
         let admission = &self.0.connection.admission;
         let pools = admission.pools(self.0.account);
-        let limited = bytes.min(admission.connection_response_bytes);
+        let limited =
+            bytes.min(admission.connection_response_bytes.max(admission.buffer_sizes.large_result_bytes));
         (bytes > SMALL_BYTES).then(|| match self.0.account.is_anonymous {
             // The request itself holds a part of the same pool.
             true => (&pools.anonymous, limited.min(ANONYMOUS_POOL_BYTES / 2)),
@@ -130,8 +130,4 @@ impl ResponsePermit {
             drop((own.split(own.num_permits().saturating_sub(bytes)), pooled.split(excess)));
         }
     }
-}
-
-fn permits(bytes: usize) -> u32 {
-    u32::try_from(bytes).unwrap_or(u32::MAX)
 }

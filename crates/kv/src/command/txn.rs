@@ -229,6 +229,15 @@ impl Txn {
         })
     }
 
+    /// Whether any branch has a List of several keys that its size may cut short.
+    pub(crate) fn lists_pages(&self) -> bool {
+        self.operations().any(|operation| match operation {
+            Op::List(selection) => !selection.is_complete && selection.range.key().is_none(),
+            Op::Txn(txn) => txn.lists_pages(),
+            Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } | Op::Get { .. } => false,
+        })
+    }
+
     /// Whether neither branch of the transaction sets a key.
     pub fn only_deletes(&self) -> bool {
         self.operations().all(|operation| match operation {

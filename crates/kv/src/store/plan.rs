@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use lograft_types::level::Feature;
 
 use super::Store;
 use super::work::HASHED_BYTES;
@@ -185,6 +186,17 @@ impl Store {
             plan.add_touched(stored_work + written_work);
         }
         if plan.refusal().is_some() {
+            return;
+        }
+
+        // Pages limit their own size, so only their pairs count, and they need not be read twice.
+        if !selection.is_complete && selection.revision.is_none() && self.is_enabled(Feature::EveryTxnIsLarge)
+        {
+            if !selection.count_only {
+                let keys = self.count_in(&selection.range) + plan.written.len();
+                plan.returned.0 += keys.min(selection.limit as usize);
+                plan.is_over_budget |= plan.remaining_bytes().is_none();
+            }
             return;
         }
 

@@ -60,7 +60,7 @@ impl Service {
         };
         let bytes = bytes.clamp(worst_bytes / WORST_CASE_DIVISOR, worst_bytes);
 
-        let permit = context.reservation.reserve_whole_response(bytes, context.deadline).await?;
+        let permit = context.reservation.reserve_response(bytes, context.deadline).await?;
         Ok(ResultMemory(Some((permit, Instant::now() + context.request_timeout))))
     }
 }

@@ -296,3 +296,27 @@ fn a_large_transaction_scans_the_store_a_bounded_number_of_times() {
     assert!(!is_refused(Vec::new(), vec![Op::List(first); 600]));
     assert!(is_refused(Vec::new(), vec![Op::List(oldest); 600]));
 }
+
+#[test]
+fn a_page_after_a_write_is_cut_short_and_not_refused_at_any_level() {
+    for feature_level in [3, 4] {
+        let mut store = Store::new();
+        let mut run = |command: Command| store.apply_command(store.applied().next(), &command).effect;
+        run(Command::Upgrade { feature_level });
+        let sets = (0..100).map(|key| set(&format!("k/{key}"), &"x".repeat(1000))).collect();
+        run(Command::Txn(Txn { success: sets, ..Txn::default() }));
+
+        let range = KeyRange::prefix(&"k/".into());
+        let list = Op::List(Selection { range, limit: 100, max_bytes: 5000, ..Selection::default() });
+        let mut write_and_list = |lists: usize| {
+            let mut success = vec![set("other", "")];
+            success.resize(1 + lists, list.clone());
+            let txn = Txn { success, large_result_bytes: Some(20_000), ..Txn::default() };
+            run(Command::Txn(txn).for_level(feature_level))
+        };
+        let Effect::Txn(effect) = write_and_list(1) else { panic!("refused at level {feature_level}") };
+        assert!(matches!(&effect.effects[1], OpEffect::Listed(page) if page.more && page.items.len() == 4));
+        let is_refused = write_and_list(2) == Effect::Refused(Refusal::TooLarge);
+        assert_eq!(is_refused, feature_level == 4, "the pairs of pages count towards the limit");
+    }
+}
