@@ -14,7 +14,7 @@ use lograft_types::{LeaseId, Revision};
 use twox_hash::XxHash3_128;
 
 use crate::leases::types::{Checkpoint, Lease, RemainingTtl};
-use crate::line::{Line, lease_line_bytes};
+use crate::line::{BorrowedLine, lease_line_bytes};
 use crate::map::ordered_map::{MapValue, OrderedMap};
 use crate::store::state_hash::lease_hash;
 
@@ -249,7 +249,7 @@ fn clock_line(clock_ms: u64) -> (u128, u64) {
         return (0, 0);
     }
     let mut line = Vec::new();
-    Line::LeaseClock(clock_ms).append_to(&mut line);
+    BorrowedLine::LeaseClock(clock_ms).append_to(&mut line);
     (XxHash3_128::oneshot(&line), line.len() as u64)
 }
 

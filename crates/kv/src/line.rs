@@ -5,6 +5,10 @@ mod field;
 pub(crate) mod parse;
 mod parse_change;
 
+use std::borrow::{Borrow, Cow};
+use std::ops::Deref;
+use std::sync::Arc;
+
 use lograft_types::{LeaseId, LogIndex, Revision};
 use serde::{Deserialize, Serialize};
 
@@ -20,11 +24,11 @@ use field::Field;
 
 /// A snapshot line, either borrowed from a store for writing or owned after parsing.
 #[derive(Clone, Debug)]
-pub(crate) enum Line<'a, K, V, R, A> {
+pub(crate) enum Line<'a, K, V> {
     /// The feature level and the members' client URLs.
     Cluster(ClusterState),
     /// The roles and users.
-    Access(A),
+    Access(Arc<Access>),
     /// Tombstones up to this revision are compacted.
     CompactedThrough(Revision),
     /// A key was deleted at this revision.
@@ -36,7 +40,7 @@ pub(crate) enum Line<'a, K, V, R, A> {
     /// The user with this hash has no request records up to this revision; [`ANY_USER`] applies to all users.
     ExpiredRequests(u64, Revision),
     /// The deduplication record of an applied request.
-    Request(R),
+    Request(Cow<'a, RequestRecord>),
     /// The settings and clock of the history.
     History(HistoryLine),
     /// A record of the history.
@@ -46,10 +50,10 @@ pub(crate) enum Line<'a, K, V, R, A> {
 }
 
 /// A parsed snapshot line.
-pub(crate) type OwnedLine = Line<'static, Key, StoredValue, RequestRecord, Access>;
+pub(crate) type OwnedLine = Line<'static, Key, StoredValue>;
 
 /// A snapshot line that borrows from a store.
-pub(crate) type BorrowedLine<'a> = Line<'a, &'a [u8], &'a StoredValue, &'a RequestRecord, &'a Access>;
+pub(crate) type BorrowedLine<'a> = Line<'a, &'a [u8], &'a StoredValue>;
 
 /// The `expired_through` revision while no request record has expired.
 pub(crate) const NEVER: Revision = Revision::new(0);
@@ -76,7 +80,7 @@ pub(crate) struct RequestRecord {
 
 /// The sort key of a snapshot line. The lines of a snapshot are strictly ascending.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum SortKey<K> {
+pub(crate) enum SortKey {
     /// The feature level comes first, because it determines which other lines there can be.
     Cluster,
     /// The roles and users.
@@ -84,7 +88,7 @@ pub(crate) enum SortKey<K> {
     /// The tombstone compaction revision.
     CompactedThrough,
     /// A deleted key.
-    Tombstone(K),
+    Tombstone(Key),
     /// The lease clock.
     LeaseClock,
     /// A lease.
@@ -98,67 +102,23 @@ pub(crate) enum SortKey<K> {
     /// A record of the history: its revision, and its position in that revision.
     Change(Revision, u32),
     /// A key and its value.
-    Pair(K),
+    Pair(Key),
 }
 
-impl SortKey<&[u8]> {
-    pub(crate) fn owned(&self) -> SortKey<Key> {
-        match *self {
-            Self::Cluster => SortKey::Cluster,
-            Self::Access => SortKey::Access,
-            Self::CompactedThrough => SortKey::CompactedThrough,
-            Self::Tombstone(key) => SortKey::Tombstone(key.into()),
-            Self::LeaseClock => SortKey::LeaseClock,
-            Self::Lease(id) => SortKey::Lease(id),
-            Self::ExpiredRequests(user) => SortKey::ExpiredRequests(user),
-            Self::Request(index) => SortKey::Request(index),
-            Self::History => SortKey::History,
-            Self::Change(revision, op) => SortKey::Change(revision, op),
-            Self::Pair(key) => SortKey::Pair(key.into()),
-        }
-    }
-}
-
-impl OwnedLine {
-    pub(crate) fn sort_key(&self) -> SortKey<Key> {
-        match self {
-            // A long key is shared, not copied.
-            Self::Pair(key, _) => SortKey::Pair(key.clone()),
-            other => other.borrowed().sort_key().owned(),
-        }
-    }
-
-    pub(crate) fn borrowed(&self) -> BorrowedLine<'_> {
-        match self {
-            Self::Cluster(cluster) => Line::Cluster(cluster.clone()),
-            Self::Access(access) => Line::Access(access),
-            Self::CompactedThrough(revision) => Line::CompactedThrough(*revision),
-            Self::Tombstone(key, revision) => Line::Tombstone(key, *revision),
-            Self::LeaseClock(clock_ms) => Line::LeaseClock(*clock_ms),
-            Self::Lease(id, lease) => Line::Lease(*id, lease.clone()),
-            Self::ExpiredRequests(user, revision) => Line::ExpiredRequests(*user, *revision),
-            Self::Request(record) => Line::Request(record),
-            Self::History(settings) => Line::History(settings.clone()),
-            Self::Change(change) => Line::Change(change.borrowed()),
-            Self::Pair(key, stored) => Line::Pair(key, stored),
-        }
-    }
-}
-
-impl<'a> BorrowedLine<'a> {
-    pub(crate) fn sort_key(&self) -> SortKey<&'a [u8]> {
+impl<K: Deref<Target = [u8]> + Clone + Into<Key>, V: Borrow<StoredValue>> Line<'_, K, V> {
+    pub(crate) fn sort_key(&self) -> SortKey {
         match self {
             Self::Cluster(_) => SortKey::Cluster,
             Self::Access(_) => SortKey::Access,
             Self::CompactedThrough(_) => SortKey::CompactedThrough,
-            Self::Tombstone(key, _) => SortKey::Tombstone(key),
+            Self::Tombstone(key, _) => SortKey::Tombstone(key.clone().into()),
             Self::LeaseClock(_) => SortKey::LeaseClock,
             Self::Lease(id, _) => SortKey::Lease(*id),
             Self::ExpiredRequests(user, _) => SortKey::ExpiredRequests(*user),
             Self::Request(record) => SortKey::Request(record.index),
             Self::History(_) => SortKey::History,
             Self::Change(change) => SortKey::Change(change.revision, change.op),
-            Self::Pair(key, _) => SortKey::Pair(key),
+            Self::Pair(key, _) => SortKey::Pair(key.clone().into()),
         }
     }
 
@@ -177,7 +137,7 @@ impl<'a> BorrowedLine<'a> {
             Self::Change(change) => change.revision,
             Self::Lease(_, lease) => lease.granted_revision,
             Self::Cluster(_) | Self::LeaseClock(_) | Self::Access(_) => Revision::new(0),
-            Self::Pair(_, stored) => stored.mod_revision,
+            Self::Pair(_, stored) => stored.borrow().mod_revision,
         }
     }
 
@@ -237,7 +197,7 @@ impl<'a> BorrowedLine<'a> {
             Self::Change(change) => change.append_to(out),
             Self::Pair(key, stored) => {
                 out.push(b'{');
-                append_pair(key, stored, out);
+                append_pair(key, stored.borrow(), out);
             }
         }
         out.extend_from_slice(b"}\n");

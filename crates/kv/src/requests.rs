@@ -126,6 +126,10 @@ impl MapValue for [RequestRecord] {
 }
 
 impl RequestRecord {
+    pub(crate) const fn line(&self) -> BorrowedLine<'_> {
+        Line::Request(Cow::Borrowed(self))
+    }
+
     fn outcome(&self) -> Outcome {
         let effect = self.effect.as_deref().cloned().unwrap_or(Effect::Set { prev: None });
         Outcome { revision: self.revision, effect }
@@ -224,7 +228,7 @@ impl Requests {
     pub(crate) fn lines(&self) -> impl Iterator<Item = Vec<u8>> {
         let expired_through =
             self.expired_through().map(|(user, revision)| Line::ExpiredRequests(user, revision));
-        let requests = self.after(LogIndex::ZERO).map(Line::Request);
+        let requests = self.after(LogIndex::ZERO).map(RequestRecord::line);
         expired_through.chain(requests).map(|line| {
             let mut bytes = Vec::new();
             line.append_to(&mut bytes);
@@ -285,10 +289,10 @@ impl Requests {
     ) -> Vec<RequestRecord> {
         let mut records = block.to_vec();
         for record in records.iter_mut().filter(|record| is_purged(record)) {
-            let old_bytes = self.count(&Line::Request(record), false);
+            let old_bytes = self.count(&record.line(), false);
             record.effect =
                 Some(Effect::Refused(Refusal::TooOld { expired_through: record.revision }).into());
-            let new_bytes = self.count(&Line::Request(record), true);
+            let new_bytes = self.count(&record.line(), true);
             Arc::make_mut(&mut self.reservations).resize(record.user(), old_bytes, new_bytes);
         }
         records
@@ -304,7 +308,7 @@ impl Requests {
             self.blocks.insert(&number, Arc::from(Arc::unwrap_or_clone(full)));
         }
         let hash = id_hash(&record.id);
-        let bytes = self.count(&Line::Request(&record), true);
+        let bytes = self.count(&record.line(), true);
         Arc::make_mut(&mut self.reservations).add(hash.1, record.block(), bytes);
         self.len += 1;
         let is_new = self.by_id().insert(hash, record.index).is_none();
@@ -314,7 +318,7 @@ impl Requests {
 
     /// Adds a record to the totals without storing it, for snapshot verification. Returns whether its id is new.
     pub(crate) fn tally(&mut self, record: &RequestRecord) -> bool {
-        self.count(&Line::Request(record), true);
+        self.count(&record.line(), true);
         self.len += 1;
         self.by_id.0.get_or_insert_default().insert(id_hash(&record.id), record.index).is_none()
     }
@@ -344,7 +348,7 @@ impl Requests {
         self.len -= expired.len();
         for record in &expired {
             let hash = id_hash(&record.id);
-            let bytes = self.count(&Line::Request(record), false);
+            let bytes = self.count(&record.line(), false);
             Arc::make_mut(&mut self.reservations).remove(hash.1, block, bytes);
             self.by_id().remove(&hash);
         }

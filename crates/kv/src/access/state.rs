@@ -43,8 +43,8 @@ impl AuthState {
     }
 
     /// Returns the content of the `access` snapshot line; `None` if the store has no roles and no users.
-    pub(crate) fn line(&self) -> Option<&Access> {
-        (*self.access != Access::default()).then_some(&*self.access)
+    pub(crate) fn line(&self) -> Option<&Arc<Access>> {
+        (*self.access != Access::default()).then_some(&self.access)
     }
 
     pub(crate) fn new(access: Access) -> Self {
@@ -56,7 +56,7 @@ impl AuthState {
         let quotas = Arc::new(quotas(&access));
         let mut auth = Self { access: Arc::new(access), hash: 0, size_bytes: 0, quotas };
         if let Some(access) = auth.line() {
-            let line: BorrowedLine<'_> = Line::Access(access);
+            let line: BorrowedLine<'_> = Line::Access(Arc::clone(access));
             let mut bytes = Vec::new();
             line.append_to(&mut bytes);
             auth.hash = XxHash3_128::oneshot(&bytes);

@@ -101,12 +101,6 @@ impl<'a> ChangeLine<'a> {
         })
     }
 
-    pub(crate) fn borrowed(&self) -> ChangeLine<'_> {
-        let author = self.author.as_deref().map(Cow::Borrowed);
-        let record = Cow::Borrowed(&*self.record);
-        ChangeLine { revision: self.revision, op: self.op, author, record }
-    }
-
     fn user(&self) -> Option<&str> {
         self.author.as_ref()?.user.as_deref()
     }

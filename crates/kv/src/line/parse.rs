@@ -178,7 +178,7 @@ fn parse_any(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
     let mut again = Vec::with_capacity(length);
     parsed
         .and_then(|parsed| {
-            parsed.borrowed().append_to(&mut again);
+            parsed.append_to(&mut again);
             if again == line {
                 Ok((parsed, length))
             } else {
@@ -314,7 +314,7 @@ fn parse_access(line: &[u8]) -> Result<OwnedLine, String> {
         RawAccess { access } if access == Access::default() => {
             Err("the access control line has no roles and no users".to_owned())
         }
-        raw => Ok(Line::Access(raw.access)),
+        raw => Ok(Line::Access(raw.access.into())),
     }
 }
 

@@ -31,6 +31,7 @@
 
 use std::hint::black_box;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use lograft_types::level::TooOld;
@@ -45,7 +46,7 @@ use crate::history::changeset::{Author, Before, Changeset, Record};
 use crate::leases::Leases;
 use crate::line::change::{ChangeLine, HistoryLine};
 use crate::line::parse::{LineError, parse_line};
-use crate::line::{BorrowedLine, Line, OwnedLine, SortKey};
+use crate::line::{BorrowedLine, Line, OwnedLine, RequestRecord, SortKey};
 use crate::map::key::Key;
 use crate::map::ordered_map::{OrderedMap, Usage};
 use crate::map::stored_value::StoredValue;
@@ -65,7 +66,7 @@ const PREFETCHED_LINES: usize = 32;
 pub struct StoreLines {
     store: Store,
     /// The sort key of the last line produced.
-    last: Option<SortKey<Key>>,
+    last: Option<SortKey>,
 }
 
 impl StoreLines {
@@ -84,12 +85,12 @@ impl StoreLines {
         for line in prefetched(self.rest()) {
             line.append_to(out);
             count += 1;
-            last = Some(line.sort_key());
+            last = Some(line);
             if out.len() >= full {
                 break;
             }
         }
-        self.last = last.map(|last| last.owned()).or(self.last.take());
+        self.last = last.map(|last| last.sort_key()).or(self.last.take());
         // The original store evicts its history meanwhile. Keeping all of this copy would double the history's memory.
         match self.last {
             Some(SortKey::Change(revision, _)) => {
@@ -122,7 +123,7 @@ impl StoreLines {
         };
         let cluster = if last.is_none() { cluster.line() } else { None };
         let is_before_access = last.is_none_or(|last| *last < SortKey::Access);
-        let access = if is_before_access { auth.line().map(Line::Access) } else { None };
+        let access = if is_before_access { auth.line().cloned().map(Line::Access) } else { None };
         let is_before_tombstones = last.is_none_or(|last| *last < SortKey::CompactedThrough);
         let compacted_through = Some(tombstones.compacted_through());
         let compacted_through = compacted_through
@@ -138,7 +139,7 @@ impl StoreLines {
         let expired_requests = requests.expired_through().filter(move |(user, _)| is_to_come(*user));
         let expired_requests = expired_requests.map(|(user, revision)| Line::ExpiredRequests(user, revision));
         let requests = request.into_iter().flat_map(|after| requests.after(after));
-        let requests = requests.map(Line::Request);
+        let requests = requests.map(RequestRecord::line);
         let pairs = map.range_from(pair).map(|(key, stored)| Line::Pair(key, stored));
         cluster
             .into_iter()
@@ -155,10 +156,7 @@ impl StoreLines {
 }
 
 /// Returns the lines of the history that follow the line `last`.
-fn history_lines<'a>(
-    history: &'a History,
-    last: Option<&SortKey<Key>>,
-) -> impl Iterator<Item = BorrowedLine<'a>> {
+fn history_lines<'a>(history: &'a History, last: Option<&SortKey>) -> impl Iterator<Item = BorrowedLine<'a>> {
     let has_settings =
         history.settings != HistoryLine::default() && last.is_none_or(|last| *last < SortKey::History);
     let (complete, next_op) = match last {
@@ -282,8 +280,8 @@ impl StoreBlock {
 /// The summary of a block that a [`StoreCheck`] needs: everything but the key-value pairs.
 #[derive(Debug, Default)]
 pub struct BlockCheck {
-    first: Option<SortKey<Key>>,
-    last: Option<SortKey<Key>>,
+    first: Option<SortKey>,
+    last: Option<SortKey>,
     /// The highest revision in the block.
     newest: Option<Revision>,
     /// All lines other than key-value pairs.
@@ -328,7 +326,7 @@ impl BlockCheck {
             }
             block.first.get_or_insert_with(|| sort_key.clone());
             block.last = Some(sort_key);
-            block.newest = block.newest.max(Some(line.borrowed().revision()));
+            block.newest = block.newest.max(Some(line.revision()));
             let Line::Pair(key, stored) = line else {
                 block.others.push(line);
                 continue;
@@ -349,7 +347,7 @@ impl BlockCheck {
 /// Checks a store's blocks without keeping their pairs, for a caller that verifies a file and needs no map.
 #[derive(Debug, Default)]
 pub struct StoreCheck {
-    last: Option<SortKey<Key>>,
+    last: Option<SortKey>,
     newest: Option<Revision>,
     /// The state built from the lines so far, without the key-value pairs.
     store: Store,
@@ -429,7 +427,7 @@ impl StoreCheck {
                 store.cluster = cluster;
                 store.divide_capacity();
             }
-            Line::Access(access) => store.auth = AuthState::new(access),
+            Line::Access(access) => store.auth = AuthState::new(Arc::unwrap_or_clone(access)),
             Line::CompactedThrough(compacted_through) => {
                 store.tombstones.set_compacted_through(compacted_through)
             }
@@ -442,6 +440,7 @@ impl StoreCheck {
             Line::Lease(id, lease) => store.leases.put(id, lease),
             Line::ExpiredRequests(user, through) => store.requests.set_expired_through(user, through),
             Line::Request(record) => {
+                let record = record.into_owned();
                 let requests = &mut store.requests;
                 let is_new = if self.keeps_records { requests.add(record) } else { requests.tally(&record) };
                 let found = store.requests.len();
