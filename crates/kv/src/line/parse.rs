@@ -104,12 +104,12 @@ pub(crate) fn parse_line(lines: &[u8], number: u64) -> Result<ParsedLine, LineEr
         let mut rest = lines;
         take_change(&mut rest).map(|change| (Line::Change(change), lines.len() - rest.len()))
     };
-    parse_plain(lines).or_else(parse_change).map_or_else(|| parse_any(lines, number), Ok)
+    parse_pair(lines).or_else(parse_change).map_or_else(|| parse_other(lines, number), Ok)
 }
 
-/// Fast path: parses the first line if it holds a key and value. Accepts only the canonical encoding of
+/// Parses the first line if it holds a key and value. Accepts only the canonical encoding of
 /// [`Line::append_to`].
-fn parse_plain(lines: &[u8]) -> Option<ParsedLine> {
+fn parse_pair(lines: &[u8]) -> Option<ParsedLine> {
     let mut rest = lines;
     skip(&mut rest, b"{")?;
     let key = &*Field::take(&mut rest, "key")?;
@@ -151,12 +151,12 @@ pub(super) fn take_number(rest: &mut &[u8]) -> Option<u64> {
         .try_fold(0_u64, |number, digit| number.checked_mul(10)?.checked_add(u64::from(digit - b'0')))
 }
 
-/// Parses the first line of `lines`, of any type, with a detailed error on failure.
-fn parse_any(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
+/// Parses a first line that is neither a valid pair nor a valid change, with a detailed error on failure.
+fn parse_other(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
     let length = lines.iter().position(|byte| *byte == b'\n').map_or(lines.len(), |end| end + 1);
     let line = &lines[..length];
     let parsed = match first_field(line) {
-        Some("key" | "key64") | None => parse_pair(line),
+        Some("key" | "key64") | None => Err(pair_error(line)),
         Some("deleted" | "deleted64") => parse_tombstone(line),
         Some("feature_level") => {
             if let Ok(level) = parse_json::<StoredLevel>(line) {
@@ -205,8 +205,10 @@ fn first_field(line: &[u8]) -> Option<&str> {
     std::str::from_utf8(name).ok()
 }
 
+/// The fields that a pair's line may have.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[expect(dead_code, reason = "only serde's error is used")]
 struct RawPair {
     key: Option<String>,
     key64: Option<Base64>,
@@ -295,11 +297,6 @@ fn parse_json<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
     serde_json::from_slice(line).map_err(|error| error.to_string().replace(char::is_control, "?"))
 }
 
-fn decode_key(field: &str, text: Option<String>, base64: Option<Base64>) -> Result<Key, String> {
-    let key = decode_bytes(field, text, base64)?;
-    if key.is_empty() { Err("the key is empty".to_owned()) } else { Ok(Key::from(&key[..])) }
-}
-
 fn parse_cluster(line: &[u8]) -> Result<OwnedLine, String> {
     let raw: RawCluster = parse_json(line)?;
     if raw.feature_level <= level::BASE {
@@ -341,7 +338,17 @@ fn parse_expired_requests(line: &[u8]) -> Result<OwnedLine, String> {
 
 fn parse_tombstone(line: &[u8]) -> Result<OwnedLine, String> {
     let raw: RawTombstone = parse_json(line)?;
-    Ok(Line::Tombstone(decode_key("deleted", raw.deleted, raw.deleted64)?, raw.revision))
+    let key = match (raw.deleted, raw.deleted64) {
+        (Some(text), None) => Bytes::from(text),
+        (None, Some(Base64(bytes))) => bytes,
+        (None, None) | (Some(_), Some(_)) => {
+            return Err("expected exactly one of deleted and deleted64".to_owned());
+        }
+    };
+    if key.is_empty() {
+        return Err("the key is empty".to_owned());
+    }
+    Ok(Line::Tombstone(Key::from(&*key), raw.revision))
 }
 
 fn parse_lease_clock(line: &[u8]) -> Result<OwnedLine, String> {
@@ -370,24 +377,13 @@ fn parse_lease(line: &[u8]) -> Result<OwnedLine, String> {
     Ok(Line::Lease(lease, details))
 }
 
-fn parse_pair(line: &[u8]) -> Result<OwnedLine, String> {
-    let raw: RawPair = parse_json(line)?;
-    let key = decode_key("key", raw.key, raw.key64)?;
-    let value = decode_bytes("value", raw.value, raw.value64)?;
-    let RawPair { create_revision, mod_revision, version, lease, .. } = raw;
-    let versioned = VersionedValue { value, create_revision, mod_revision, version, lease };
-    if !is_possible(&versioned) {
-        return Err("invalid create_revision, mod_revision or version".to_owned());
-    }
-    let stored = StoredValue::with_line(&key, versioned, line.len() as u64);
-    Ok(Line::Pair(key, stored))
-}
-
-/// Decodes a field from its text or base64 form.
-fn decode_bytes(field: &str, text: Option<String>, base64: Option<Base64>) -> Result<Bytes, String> {
-    match (text, base64) {
-        (Some(text), None) => Ok(text.into()),
-        (None, Some(Base64(bytes))) => Ok(bytes),
-        (None, None) | (Some(_), Some(_)) => Err(format!("expected exactly one of {field} and {field}64")),
+/// Describes a line that [`parse_pair`] rejected.
+fn pair_error(line: &[u8]) -> String {
+    match parse_json::<RawPair>(line) {
+        Ok(_) => {
+            "invalid pair: not in the canonical encoding, or with an impossible key, revision or version"
+                .to_owned()
+        }
+        Err(reason) => reason,
     }
 }
