@@ -11,10 +11,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use lograft_types::{LeaseId, Revision};
-use twox_hash::XxHash3_128;
 
 use crate::leases::types::{Checkpoint, Lease, RemainingTtl};
-use crate::line::{BorrowedLine, lease_line_bytes};
+use crate::line::{Line, Totals, lease_line_bytes};
 use crate::map::ordered_map::{MapValue, OrderedMap};
 use crate::store::state_hash::lease_hash;
 
@@ -29,7 +28,7 @@ pub const MAX_LEASE_KEYS: usize = 100_000;
 /// # Invariants
 /// - `attached` lists each key under exactly the lease that its value refers to, and that lease exists.
 /// - Between commands, a [TTL lease](Lease::is_key_ttl) has exactly one key.
-/// - `hash_sum` and `size_bytes` are the sums over the snapshot lines of the leases and of the clock.
+/// - `totals` has the sums over the snapshot lines of the leases and of the clock.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leases {
     /// The leases, keyed by big-endian id.
@@ -44,8 +43,7 @@ pub(crate) struct Leases {
     clock_ms: u64,
     /// The TTL leases that the last command has created, or taken the key from. Not part of the replicated state.
     ttl_changes: Vec<LeaseId>,
-    hash_sum: u128,
-    size_bytes: u64,
+    totals: Totals,
 }
 
 #[derive(Clone, Debug)]
@@ -82,7 +80,7 @@ impl Leases {
     /// The estimated memory, including the leader's timers. It is part of the state machine's rules.
     pub(crate) const fn memory_bytes(&self) -> u64 {
         let attached_bytes = self.attached.len() as u64 * Self::ATTACHMENT_BYTES + self.attached_bytes;
-        self.by_id.len() as u64 * 224 + self.size_bytes + attached_bytes
+        self.by_id.len() as u64 * 224 + self.totals.size_bytes + attached_bytes
     }
 
     /// How many keys are attached to a lease.
@@ -104,12 +102,8 @@ impl Leases {
         self.owners.get(&owner).copied().unwrap_or(0)
     }
 
-    pub(crate) const fn hash_sum(&self) -> u128 {
-        self.hash_sum
-    }
-
-    pub(crate) const fn size_bytes(&self) -> u64 {
-        self.size_bytes
+    pub(crate) const fn totals(&self) -> Totals {
+        self.totals
     }
 
     pub(crate) const fn clock_ms(&self) -> u64 {
@@ -117,10 +111,8 @@ impl Leases {
     }
 
     pub(crate) fn set_clock(&mut self, clock_ms: u64) {
-        let (old_hash, old_bytes) = clock_line(self.clock_ms);
-        let (hash, bytes) = clock_line(clock_ms);
-        self.hash_sum = self.hash_sum.wrapping_sub(old_hash).wrapping_add(hash);
-        self.size_bytes = self.size_bytes - old_bytes + bytes;
+        self.totals.subtract(Totals::of(&Line::LeaseClock(self.clock_ms)));
+        self.totals.add(Totals::of(&Line::LeaseClock(clock_ms)));
         self.clock_ms = clock_ms;
     }
 
@@ -165,8 +157,7 @@ impl Leases {
         if lease.owner != 0 {
             *Arc::make_mut(&mut self.owners).entry(lease.owner).or_default() += 1;
         }
-        self.hash_sum = self.hash_sum.wrapping_add(lease_hash(id, &lease));
-        self.size_bytes += lease_line_bytes(id, &lease);
+        self.totals.add(lease_totals(id, &lease));
         self.by_id.insert(&id.get().to_be_bytes(), LeaseRecord { lease, keys });
     }
 
@@ -211,8 +202,7 @@ impl Leases {
                 leases.remove();
             }
         }
-        self.hash_sum = self.hash_sum.wrapping_sub(lease_hash(id, &lease));
-        self.size_bytes -= lease_line_bytes(id, &lease);
+        self.totals.subtract(lease_totals(id, &lease));
         keys
     }
 
@@ -243,14 +233,8 @@ impl Leases {
     }
 }
 
-/// Returns the hash and length of the lease clock's snapshot line. A clock at 0 has no line.
-fn clock_line(clock_ms: u64) -> (u128, u64) {
-    if clock_ms == 0 {
-        return (0, 0);
-    }
-    let mut line = Vec::new();
-    BorrowedLine::LeaseClock(clock_ms).append_to(&mut line);
-    (XxHash3_128::oneshot(&line), line.len() as u64)
+fn lease_totals(id: LeaseId, lease: &Lease) -> Totals {
+    Totals { hash_sum: lease_hash(id, lease), size_bytes: lease_line_bytes(id, lease) }
 }
 
 fn attachment_key(id: LeaseId, key: &[u8]) -> Vec<u8> {

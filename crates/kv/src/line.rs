@@ -9,16 +9,17 @@ use std::borrow::{Borrow, Cow};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use lograft_types::{LeaseId, LogIndex, Revision};
+use lograft_types::{LeaseId, LogIndex, Revision, is_default, level};
 use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_128;
 
 use crate::access::Access;
 use crate::command::effect::Effect;
 use crate::history::changeset::Metadata;
-use crate::leases::types::Lease;
+use crate::leases::types::{Label, Lease};
 use crate::map::key::Key;
 use crate::map::stored_value::StoredValue;
-use crate::store::cluster_state::{ClusterState, StoredLevel};
+use crate::store::cluster_state::ClusterState;
 use change::{ChangeLine, HistoryLine};
 use field::Field;
 
@@ -76,6 +77,101 @@ pub(crate) struct RequestRecord {
     /// The request's effect; `None` stands for the most common one, a successful Set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) effect: Option<Box<Effect>>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AccessLine {
+    access: Arc<Access>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct CompactedThroughLine {
+    #[serde(rename = "forgotten")]
+    through: Revision,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct LeaseClockLine {
+    lease_clock_ms: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ExpiredRequestsLine {
+    #[serde(rename = "forgotten_requests")]
+    through: Revision,
+    #[serde(default, skip_serializing_if = "is_default")]
+    user: u64,
+}
+
+/// A [`Lease`] with its id. With `flatten`, serde would report a missing field before an unknown one.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct LeaseLine {
+    #[serde(rename = "lease")]
+    id: LeaseId,
+    granted: LogIndex,
+    #[serde(default, skip_serializing_if = "is_default")]
+    granted_revision: Revision,
+    ttl_ms: u64,
+    left_ms: u64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    measured_at_ms: u64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    owner: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    label: Option<Arc<Label>>,
+    #[serde(default, rename = "key_ttl", skip_serializing_if = "is_default")]
+    is_key_ttl: bool,
+}
+
+impl LeaseLine {
+    fn new(id: LeaseId, lease: Lease) -> Self {
+        let Lease { granted, granted_revision, ttl_ms, left_ms, measured_at_ms, owner, label, is_key_ttl } =
+            lease;
+        Self { id, granted, granted_revision, ttl_ms, left_ms, measured_at_ms, owner, label, is_key_ttl }
+    }
+
+    fn into_lease(self) -> Lease {
+        let Self {
+            granted, granted_revision, ttl_ms, left_ms, measured_at_ms, owner, label, is_key_ttl, ..
+        } = self;
+        Lease { granted, granted_revision, ttl_ms, left_ms, measured_at_ms, owner, label, is_key_ttl }
+    }
+}
+
+/// What some snapshot lines add to the state hash and to the size of a snapshot.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Totals {
+    /// The sum of the lines' hashes, modulo 2^128.
+    pub(crate) hash_sum: u128,
+    /// The length of the lines, including their newlines.
+    pub(crate) size_bytes: u64,
+}
+
+impl Totals {
+    /// Returns the totals of one line whose hash is that of its text; zeros if the line is omitted.
+    pub(crate) fn of(line: &BorrowedLine<'_>) -> Self {
+        if line.is_omitted() {
+            return Self::default();
+        }
+        let mut text = Vec::with_capacity(256);
+        line.append_to(&mut text);
+        Self { hash_sum: XxHash3_128::oneshot(&text), size_bytes: text.len() as u64 }
+    }
+
+    pub(crate) const fn add(&mut self, other: Self) {
+        self.hash_sum = self.hash_sum.wrapping_add(other.hash_sum);
+        self.size_bytes += other.size_bytes;
+    }
+
+    pub(crate) const fn subtract(&mut self, other: Self) {
+        self.hash_sum = self.hash_sum.wrapping_sub(other.hash_sum);
+        self.size_bytes -= other.size_bytes;
+    }
 }
 
 /// The sort key of a snapshot line. The lines of a snapshot are strictly ascending.
@@ -141,66 +237,45 @@ impl<K: Deref<Target = [u8]> + Clone + Into<Key>, V: Borrow<StoredValue>> Line<'
         }
     }
 
-    pub(crate) fn append_to(&self, out: &mut Vec<u8>) {
+    /// Whether the line has the value of a new store. Such a line is never written, and the parser refuses it.
+    pub(crate) fn is_omitted(&self) -> bool {
         match self {
-            Self::Cluster(cluster) => {
-                let level = StoredLevel::new(cluster.feature_level());
-                serde_json::to_writer(&mut *out, &level).expect("writing to a Vec cannot fail");
-                out.pop();
-                append_json(",\"members\":", cluster.members(), out);
-                if !cluster.capacity().is_unlimited() {
-                    append_json(",\"capacity\":", cluster.capacity(), out);
-                }
-                if let Some(end_bytes) = cluster.reserve_end_bytes() {
-                    append_json(",\"reserve_end_bytes\":", end_bytes, out);
-                }
+            Self::Cluster(cluster) => cluster.feature_level() <= level::BASE,
+            Self::Access(access) => is_default::<Access>(access),
+            Self::CompactedThrough(revision) | Self::ExpiredRequests(_, revision) => *revision == NEVER,
+            Self::LeaseClock(clock_ms) => *clock_ms == 0,
+            Self::History(settings) => is_default(settings),
+            Self::Tombstone(..) | Self::Lease(..) | Self::Request(_) | Self::Change(_) | Self::Pair(..) => {
+                false
             }
-            Self::Access(access) => {
-                append_json("{\"access\":", access, out);
-            }
-            Self::CompactedThrough(revision) => append_json("{\"forgotten\":", revision.get(), out),
-            Self::Tombstone(key, revision) => {
+        }
+    }
+
+    /// Appends the line and its newline. Lines with a key are written by hand; see [`field`].
+    pub(crate) fn append_to(&self, out: &mut Vec<u8>) {
+        match *self {
+            Self::Cluster(ref cluster) => append_value(cluster, out),
+            Self::Access(ref access) => append_value(AccessLine { access: Arc::clone(access) }, out),
+            Self::CompactedThrough(through) => append_value(CompactedThroughLine { through }, out),
+            Self::Tombstone(ref key, revision) => {
                 out.push(b'{');
                 Field::new("deleted", key).append_to(out);
                 append_json(",\"revision\":", revision.get(), out);
+                out.push(b'}');
             }
-            Self::LeaseClock(clock_ms) => append_json("{\"lease_clock_ms\":", *clock_ms, out),
-            Self::Lease(id, lease) => {
-                append_json("{\"lease\":", id.get(), out);
-                append_json(",\"granted\":", lease.granted.get(), out);
-                append_nonzero(",\"granted_revision\":", lease.granted_revision.get(), out);
-                append_json(",\"ttl_ms\":", lease.ttl_ms, out);
-                append_json(",\"left_ms\":", lease.left_ms, out);
-                append_nonzero(",\"measured_at_ms\":", lease.measured_at_ms, out);
-                append_nonzero(",\"owner\":", lease.owner, out);
-                if let Some(label) = &lease.label {
-                    append_json(",\"label\":", &**label, out);
-                }
-                if lease.is_key_ttl {
-                    out.extend_from_slice(KEY_TTL_FIELD);
-                }
-            }
-            Self::ExpiredRequests(user, revision) => {
-                append_json("{\"forgotten_requests\":", revision.get(), out);
-                if *user != ANY_USER {
-                    append_json(",\"user\":", *user, out);
-                }
-            }
-            Self::Request(record) => {
-                serde_json::to_writer(&mut *out, record).expect("writing to a Vec cannot fail");
-                out.pop();
-            }
-            Self::History(settings) => {
-                serde_json::to_writer(&mut *out, settings).expect("writing to a Vec cannot fail");
-                out.pop();
-            }
-            Self::Change(change) => change.append_to(out),
-            Self::Pair(key, stored) => {
+            Self::LeaseClock(lease_clock_ms) => append_value(LeaseClockLine { lease_clock_ms }, out),
+            Self::Lease(id, ref lease) => append_value(LeaseLine::new(id, lease.clone()), out),
+            Self::ExpiredRequests(user, through) => append_value(ExpiredRequestsLine { through, user }, out),
+            Self::Request(ref record) => append_value(record, out),
+            Self::History(ref settings) => append_value(settings, out),
+            Self::Change(ref change) => change.append_to(out),
+            Self::Pair(ref key, ref stored) => {
                 out.push(b'{');
                 append_pair(key, stored.borrow(), out);
+                out.push(b'}');
             }
         }
-        out.extend_from_slice(b"}\n");
+        out.push(b'\n');
     }
 }
 
@@ -215,7 +290,9 @@ fn append_metadata(metadata: Metadata, out: &mut Vec<u8>) {
     append_json(",\"create_revision\":", metadata.create_revision.get(), out);
     append_json(",\"mod_revision\":", metadata.mod_revision.get(), out);
     append_json(",\"version\":", metadata.version, out);
-    append_nonzero(",\"lease\":", metadata.lease.get(), out);
+    if metadata.lease != LeaseId::NONE {
+        append_json(",\"lease\":", metadata.lease.get(), out);
+    }
 }
 
 /// Returns the length of a key's snapshot line in bytes, including the newline but not the value's field.
@@ -232,32 +309,22 @@ pub(crate) fn value_field_bytes(value: &[u8]) -> u64 {
 fn metadata_bytes(metadata: Metadata) -> u64 {
     let names = r#","create_revision":,"mod_revision":,"version":"#.len();
     let numbers = [metadata.create_revision.get(), metadata.mod_revision.get(), metadata.version];
-    let lease = nonzero_bytes(",\"lease\":", metadata.lease.get());
+    let lease = match metadata.lease {
+        LeaseId::NONE => 0,
+        lease => r#","lease":"#.len() as u64 + digits(lease.get()),
+    };
     names as u64 + numbers.into_iter().map(digits).sum::<u64>() + lease
 }
 
-/// Marks the line of a TTL lease.
-const KEY_TTL_FIELD: &[u8] = br#","key_ttl":true"#;
-
 /// Returns the length of a lease's snapshot line in bytes, including the newline.
 pub(crate) fn lease_line_bytes(id: LeaseId, lease: &Lease) -> u64 {
-    let names = r#"{"lease":,"granted":,"ttl_ms":,"left_ms":}"#.len() + "\n".len();
-    let numbers = [id.get(), lease.granted.get(), lease.ttl_ms, lease.left_ms];
-    let granted_revision = nonzero_bytes(",\"granted_revision\":", lease.granted_revision.get());
-    let measured_at = nonzero_bytes(",\"measured_at_ms\":", lease.measured_at_ms);
-    let owner = nonzero_bytes(",\"owner\":", lease.owner);
-    let key_ttl = if lease.is_key_ttl { KEY_TTL_FIELD.len() as u64 } else { 0 };
-    let label = lease.label.as_ref().map_or(0, |label| {
-        let label = serde_json::to_vec(&**label).expect("writing to a Vec cannot fail");
-        (r#","label":"#.len() + label.len()) as u64
-    });
-    names as u64
-        + numbers.into_iter().map(digits).sum::<u64>()
-        + granted_revision
-        + measured_at
-        + owner
-        + key_ttl
-        + label
+    let json = serde_json::to_vec(&LeaseLine::new(id, lease.clone())).expect("writing to a Vec cannot fail");
+    (json.len() + "\n".len()) as u64
+}
+
+/// Returns the length of the compaction revision's snapshot line in bytes, including the newline.
+pub(crate) fn compacted_through_line_bytes(revision: Revision) -> u64 {
+    (r#"{"forgotten":}"#.len() + "\n".len()) as u64 + digits(revision.get())
 }
 
 /// Returns the length of a tombstone's snapshot line in bytes, including the newline.
@@ -266,26 +333,13 @@ pub(crate) fn tombstone_line_bytes(key: &[u8], revision: Revision) -> u64 {
     (names + Field::new("deleted", key).encoded_len()) as u64 + digits(revision.get())
 }
 
-/// Returns the length of the compaction revision's snapshot line in bytes, including the newline.
-pub(crate) fn compacted_through_line_bytes(revision: Revision) -> u64 {
-    (r#"{"forgotten":}"#.len() + "\n".len()) as u64 + digits(revision.get())
-}
-
 fn append_json(name: &str, value: impl Serialize, out: &mut Vec<u8>) {
     out.extend_from_slice(name.as_bytes());
+    append_value(value, out);
+}
+
+fn append_value(value: impl Serialize, out: &mut Vec<u8>) {
     serde_json::to_writer(out, &value).expect("writing to a Vec cannot fail");
-}
-
-/// Appends a field that is omitted if it is 0.
-fn append_nonzero(name: &str, number: u64, out: &mut Vec<u8>) {
-    if number != 0 {
-        append_json(name, number, out);
-    }
-}
-
-/// The number of bytes that [`append_nonzero`] appends.
-fn nonzero_bytes(name: &str, number: u64) -> u64 {
-    if number == 0 { 0 } else { name.len() as u64 + digits(number) }
 }
 
 fn digits(number: u64) -> u64 {

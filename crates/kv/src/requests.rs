@@ -19,12 +19,12 @@ use std::sync::Arc;
 
 use lograft_types::{LogIndex, Revision};
 use reservations::Reservations;
-use twox_hash::{XxHash3_64, XxHash3_128};
+use twox_hash::XxHash3_64;
 
 use crate::command::effect::{Effect, KeyValue, Outcome, Refusal};
 use crate::command::json::{Parts, request_id_suffix};
 use crate::command::{Command, RequestId, UserRef};
-use crate::line::{ANY_USER, BorrowedLine, Line, NEVER, RequestRecord};
+use crate::line::{ANY_USER, BorrowedLine, Line, NEVER, RequestRecord, Totals};
 use crate::map::ordered_map::{MapValue, OrderedMap};
 
 /// The maximum number of request records. Must never change: nodes with different limits would diverge.
@@ -86,7 +86,7 @@ pub(crate) struct OtherRequest;
 /// The request deduplication table. Cloning is O(1).
 ///
 /// # Invariants
-/// - `hash_sum` and `size_bytes` are the sums over the table's snapshot lines, and `len` is the number of records.
+/// - `totals` has the sums over the table's snapshot lines, and `len` is the number of records.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Requests {
     by_id: ById,
@@ -99,8 +99,7 @@ pub(crate) struct Requests {
     /// to all users.
     expired_through: Arc<BTreeMap<u64, Revision>>,
     len: usize,
-    hash_sum: u128,
-    size_bytes: u64,
+    totals: Totals,
 }
 
 /// The log index of each request, keyed by the XXH3-64s of its id and its user (0 without a user). On a hash collision,
@@ -203,12 +202,8 @@ impl Requests {
         self.len
     }
 
-    pub(crate) const fn hash_sum(&self) -> u128 {
-        self.hash_sum
-    }
-
-    pub(crate) const fn size_bytes(&self) -> u64 {
-        self.size_bytes
+    pub(crate) const fn totals(&self) -> Totals {
+        self.totals
     }
 
     /// The requests after an index, in order.
@@ -249,7 +244,7 @@ impl Requests {
 
     /// The estimated memory. It is part of the state machine's rules.
     pub(crate) const fn memory_bytes(&self) -> u64 {
-        self.size_bytes / 2 * 3
+        self.totals.size_bytes / 2 * 3
     }
 
     /// Sets a limit on [`Self::memory_bytes`], and expires the records beyond it.
@@ -260,7 +255,7 @@ impl Requests {
 
     fn trim(&mut self) {
         let max_bytes = self.reservations.max_bytes();
-        while (self.len > MAX_REQUESTS || self.size_bytes > max_bytes) && self.expire_oldest() {}
+        while (self.len > MAX_REQUESTS || self.totals.size_bytes > max_bytes) && self.expire_oldest() {}
     }
 
     /// Drops the responses up to a revision that return a value for which `is_old` is true. Their records stay, so a
@@ -372,17 +367,13 @@ impl Requests {
 
     /// Adds a snapshot line to the hash and size totals, or subtracts it. Returns the line's length.
     fn count(&mut self, line: &BorrowedLine<'_>, is_there: bool) -> u64 {
-        let mut bytes = Vec::with_capacity(256);
-        line.append_to(&mut bytes);
-        let hash = XxHash3_128::oneshot(&bytes);
+        let line = Totals::of(line);
         if is_there {
-            self.hash_sum = self.hash_sum.wrapping_add(hash);
-            self.size_bytes += bytes.len() as u64;
+            self.totals.add(line);
         } else {
-            self.hash_sum = self.hash_sum.wrapping_sub(hash);
-            self.size_bytes -= bytes.len() as u64;
+            self.totals.subtract(line);
         }
-        bytes.len() as u64
+        line.size_bytes
     }
 }
 

@@ -36,6 +36,7 @@ use crate::history::changeset::Record;
 use crate::history::retention::DataSize;
 use crate::leases::Leases;
 use crate::leases::types::Lease;
+use crate::line::Totals;
 use crate::line::change::HistoryLine;
 use crate::map::key::Key;
 use crate::map::ordered_map::{OrderedMap, Usage};
@@ -170,7 +171,7 @@ impl Store {
         StateMemory {
             data_bytes: self.total_usage().memory_bytes()
                 + self.leases.memory_bytes()
-                + 4 * self.auth.size_bytes(),
+                + 4 * self.auth.totals().size_bytes,
             history_bytes: self.history.size_bytes(),
             records_bytes: self.requests.memory_bytes()
                 + self.tombstones.memory_bytes()
@@ -350,14 +351,7 @@ impl Store {
 
     /// Returns the total length in bytes of the snapshot lines from [`Self::lines`]. O(1).
     pub fn size_bytes(&self) -> u64 {
-        let Self { history, tombstones, leases, requests, auth, cluster, .. } = self;
-        self.size_bytes
-            + history.line_bytes()
-            + tombstones.size_bytes()
-            + leases.size_bytes()
-            + requests.size_bytes()
-            + auth.size_bytes()
-            + cluster.size_bytes()
+        self.totals_without_history().size_bytes + self.history.line_bytes()
     }
 
     /// Returns the limit that an operator has set for the history; `u64::MAX` if there is none.
@@ -376,16 +370,22 @@ impl Store {
     /// Returns a hash of the whole state: keys with their values and metadata, history, tombstones, leases, request
     /// records, auth state, feature level, client URLs and the revision. O(1).
     pub fn state_hash(&self) -> u128 {
-        let Self { history, tombstones, leases, requests, auth, cluster, .. } = self;
-        let sums = [
-            history.hash_sum(),
-            tombstones.hash_sum(),
-            leases.hash_sum(),
-            requests.hash_sum(),
-            auth.hash(),
-            cluster.hash(),
-        ];
-        state_hash(sums.into_iter().fold(self.hash_sum, u128::wrapping_add), self.revision)
+        state_hash(
+            self.totals_without_history().hash_sum.wrapping_add(self.history.hash_sum()),
+            self.revision,
+        )
+    }
+
+    /// The history is left out, because its hash is too costly for a caller that needs only the size.
+    #[inline]
+    fn totals_without_history(&self) -> Totals {
+        let Self { tombstones, leases, requests, auth, cluster, .. } = self;
+        let mut totals = Totals { hash_sum: self.hash_sum, size_bytes: self.size_bytes };
+        for part in [tombstones.totals(), leases.totals(), requests.totals(), auth.totals(), cluster.totals()]
+        {
+            totals.add(part);
+        }
+        totals
     }
 }
 

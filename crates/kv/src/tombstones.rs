@@ -11,7 +11,7 @@ use std::ops::Bound;
 use lograft_types::Revision;
 
 use crate::command::selection::KeyRange;
-use crate::line::{compacted_through_line_bytes, tombstone_line_bytes};
+use crate::line::{Totals, compacted_through_line_bytes, tombstone_line_bytes};
 use crate::map::ordered_map::OrderedMap;
 use crate::store::state_hash::{compacted_through_hash, tombstone_hash};
 
@@ -29,7 +29,7 @@ pub(crate) const TOMBSTONE_BYTES: u64 = 160;
 ///
 /// # Invariants
 /// - Every deletion after `compacted_through` has a tombstone, unless its key exists again.
-/// - `hash_sum` and `size_bytes` are the sums over the tombstones' snapshot lines, including the compaction revision.
+/// - `totals` has the sums over the tombstones' snapshot lines, including the compaction revision.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tombstones {
     compacted_through: Revision,
@@ -39,8 +39,7 @@ pub(crate) struct Tombstones {
     key_bytes: usize,
     /// The limit on [`Self::memory_bytes`] that follows from the capacity.
     pub(crate) max_memory_bytes: Option<u64>,
-    hash_sum: u128,
-    size_bytes: u64,
+    totals: Totals,
 }
 
 impl Tombstones {
@@ -63,12 +62,8 @@ impl Tombstones {
         self.by_key.len()
     }
 
-    pub(crate) const fn hash_sum(&self) -> u128 {
-        self.hash_sum
-    }
-
-    pub(crate) const fn size_bytes(&self) -> u64 {
-        self.size_bytes
+    pub(crate) const fn totals(&self) -> Totals {
+        self.totals
     }
 
     /// Returns the revision that deleted a key.
@@ -86,8 +81,7 @@ impl Tombstones {
     /// Adds a tombstone to the sums without storing it, for verification.
     pub(crate) fn tally(&mut self, key: &[u8], revision: Revision) {
         self.key_bytes += key.len();
-        self.hash_sum = self.hash_sum.wrapping_add(tombstone_hash(key, revision));
-        self.size_bytes += tombstone_line_bytes(key, revision);
+        self.totals.add(tombstone_totals(key, revision));
     }
 
     /// The estimated memory. It is part of the state machine's rules.
@@ -127,8 +121,7 @@ impl Tombstones {
         let revision = self.by_key.remove(key)?;
         self.by_revision.remove(&revision_key(revision, key));
         self.key_bytes -= key.len();
-        self.hash_sum = self.hash_sum.wrapping_sub(tombstone_hash(key, revision));
-        self.size_bytes -= tombstone_line_bytes(key, revision);
+        self.totals.subtract(tombstone_totals(key, revision));
         Some(revision)
     }
 
@@ -189,13 +182,19 @@ impl Tombstones {
             return;
         }
         if before.get() > 0 {
-            self.hash_sum = self.hash_sum.wrapping_sub(compacted_through_hash(before));
-            self.size_bytes -= compacted_through_line_bytes(before);
+            self.totals.subtract(compaction_totals(before));
         }
         self.compacted_through = through;
-        self.hash_sum = self.hash_sum.wrapping_add(compacted_through_hash(through));
-        self.size_bytes += compacted_through_line_bytes(through);
+        self.totals.add(compaction_totals(through));
     }
+}
+
+fn tombstone_totals(key: &[u8], revision: Revision) -> Totals {
+    Totals { hash_sum: tombstone_hash(key, revision), size_bytes: tombstone_line_bytes(key, revision) }
+}
+
+fn compaction_totals(through: Revision) -> Totals {
+    Totals { hash_sum: compacted_through_hash(through), size_bytes: compacted_through_line_bytes(through) }
 }
 
 /// A key that sorts by revision first.

@@ -3,23 +3,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use twox_hash::XxHash3_128;
-
 use crate::access::{
     Access, AccessChange, GrantCache, MAX_ACCESS_BYTES, PermissionRules, Resources, Role, owner_id,
 };
 use crate::command::effect::Refusal;
 use crate::command::selection::KeyRange;
-use crate::line::{BorrowedLine, Line};
+use crate::line::{Line, Totals};
 
 /// The auth state of a store. Cloning is O(1).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AuthState {
     access: Arc<Access>,
-    /// The hash of the `access` snapshot line; 0 if there is no such line.
-    hash: u128,
-    /// The length of the `access` snapshot line.
-    size_bytes: u32,
+    /// The hash and length of the `access` snapshot line.
+    totals: Totals,
     /// The roles with a quota, by name.
     quotas: Arc<BTreeMap<String, Quota>>,
 }
@@ -34,17 +30,8 @@ impl AuthState {
         &self.access
     }
 
-    pub(crate) const fn hash(&self) -> u128 {
-        self.hash
-    }
-
-    pub(crate) const fn size_bytes(&self) -> u64 {
-        self.size_bytes as u64
-    }
-
-    /// Returns the content of the `access` snapshot line; `None` if the store has no roles and no users.
-    pub(crate) fn line(&self) -> Option<&Arc<Access>> {
-        (*self.access != Access::default()).then_some(&self.access)
+    pub(crate) const fn totals(&self) -> Totals {
+        self.totals
     }
 
     pub(crate) fn new(access: Access) -> Self {
@@ -54,15 +41,9 @@ impl AuthState {
     fn with_cache(mut access: Access, cache: GrantCache) -> Self {
         access.cache = cache;
         let quotas = Arc::new(quotas(&access));
-        let mut auth = Self { access: Arc::new(access), hash: 0, size_bytes: 0, quotas };
-        if let Some(access) = auth.line() {
-            let line: BorrowedLine<'_> = Line::Access(Arc::clone(access));
-            let mut bytes = Vec::new();
-            line.append_to(&mut bytes);
-            auth.hash = XxHash3_128::oneshot(&bytes);
-            auth.size_bytes = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-        }
-        auth
+        let access = Arc::new(access);
+        let totals = Totals::of(&Line::Access(Arc::clone(&access)));
+        Self { access, totals, quotas }
     }
 
     /// Returns the auth state with `change` applied.
@@ -75,7 +56,7 @@ impl AuthState {
         let cache = if keeps_grants { self.access.cache.shared() } else { GrantCache::enabled() };
         let changed = Self::with_cache(Access::clone(&self.access).with(change)?, cache);
         // These changes add a bounded number of bytes, and must always work.
-        let is_full = changed.size_bytes() > MAX_ACCESS_BYTES
+        let is_full = changed.totals.size_bytes > MAX_ACCESS_BYTES
             && self.access.rules == PermissionRules::Lograft
             && !keeps_grants
             && !matches!(change, AccessChange::Disable | AccessChange::SetRules(_))
@@ -87,14 +68,9 @@ impl AuthState {
     fn limited_bytes(&self) -> u64 {
         let logins = BTreeMap::new();
         let logouts = BTreeMap::new();
-        Self::new(Access {
-            logins,
-            logouts,
-            base_epoch: 0,
-            rate_limits: Vec::new(),
-            ..Access::clone(&self.access)
-        })
-        .size_bytes()
+        let limited =
+            Access { logins, logouts, base_epoch: 0, rate_limits: Vec::new(), ..Access::clone(&self.access) };
+        Self::new(limited).totals.size_bytes
     }
 }
 

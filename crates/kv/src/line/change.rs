@@ -152,7 +152,7 @@ impl<'a> ChangeLine<'a> {
             + state_bytes(&self.record)
     }
 
-    /// Appends the line without its closing brace.
+    /// Appends the line without its newline.
     pub(super) fn append_to(&self, out: &mut Vec<u8>) {
         append_json("{\"change\":", self.revision.get(), out);
         match &self.author {
@@ -180,6 +180,7 @@ impl<'a> ChangeLine<'a> {
                 append_metadata(*metadata, out);
             }
         }
+        out.push(b'}');
     }
 }
 

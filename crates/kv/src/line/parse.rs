@@ -1,24 +1,18 @@
 //! The parser for snapshot lines.
 
-use std::num::NonZeroU64;
-use std::sync::Arc;
-
 use bytes::Bytes;
-use lograft_types::{LeaseId, LogIndex, Revision, level};
+use lograft_types::{LeaseId, Revision};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 
-use super::change::HistoryLine;
 use super::field::Field;
 use super::parse_change::{change_error, take_change, take_field};
-use super::{Line, NEVER, OwnedLine};
-use crate::access::Access;
+use super::{
+    AccessLine, CompactedThroughLine, ExpiredRequestsLine, LeaseClockLine, LeaseLine, Line, OwnedLine,
+};
 use crate::command::effect::VersionedValue;
-use crate::leases::types::{Label, Lease};
 use crate::map::key::Key;
 use crate::map::stored_value::StoredValue;
-use crate::store::capacity::Capacity;
-use crate::store::cluster_state::{ClusterState, Publication, PublishedMember, StoredLevel};
+use crate::store::cluster_state::{ClusterState, StoredLevel};
 use crate::text::{Base64, skip};
 
 /// An error in the lines of a snapshot.
@@ -162,39 +156,45 @@ fn parse_other(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
             if let Ok(level) = parse_json::<StoredLevel>(line) {
                 level.supported().map_err(|reason| LineError::UnknownField { line: number, reason })?;
             }
-            parse_cluster(line)
+            parse_json(line).map(ClusterState::refreshed).map(Line::Cluster)
         }
-        Some("access") => parse_access(line),
-        Some("forgotten") => parse_compacted_through(line),
-        Some("lease_clock_ms") => parse_lease_clock(line),
+        Some("access") => parse_json(line).map(|AccessLine { access }| Line::Access(access)),
+        Some("forgotten") => {
+            parse_json(line).map(|CompactedThroughLine { through }| Line::CompactedThrough(through))
+        }
+        Some("lease_clock_ms") => {
+            parse_json(line).map(|LeaseClockLine { lease_clock_ms }| Line::LeaseClock(lease_clock_ms))
+        }
         Some("lease") => parse_lease(line),
-        Some("forgotten_requests") => parse_expired_requests(line),
+        Some("forgotten_requests") => {
+            parse_json(line).map(|ExpiredRequestsLine { through, user }| Line::ExpiredRequests(user, through))
+        }
         Some("request") => parse_json(line).map(Line::Request),
-        Some("history_limit_bytes") => parse_history(line),
+        Some("history_limit_bytes") => parse_json(line).map(Line::History),
         Some("change") => Err(change_error(line)),
         // An unknown type takes precedence over any other error in the line.
         Some(name) => return Err(LineError::UnknownType { line: number, name: name.to_owned() }),
     };
+    let parsed = parsed.map_err(|reason| line_error(number, reason))?;
+
     let mut again = Vec::with_capacity(length);
-    parsed
-        .and_then(|parsed| {
-            parsed.append_to(&mut again);
-            if again == line {
-                Ok((parsed, length))
-            } else {
-                Err("the line is not in the canonical encoding".to_owned())
-            }
-        })
-        .map_err(|reason| {
-            // Serde's messages for unknown names begin with these prefixes.
-            if reason.starts_with("unknown field") || reason.starts_with("unknown variant") {
-                // Drop serde's list of expected names, which would only distract.
-                let reason = reason.split(", expected").next().unwrap_or_default().to_owned();
-                LineError::UnknownField { line: number, reason }
-            } else {
-                LineError::Malformed { line: number, reason }
-            }
-        })
+    parsed.append_to(&mut again);
+    if parsed.is_omitted() || again != line {
+        return Err(line_error(number, "the line is not in the canonical encoding".to_owned()));
+    }
+    Ok((parsed, length))
+}
+
+/// Tells a line of a newer version from a corrupt one.
+fn line_error(number: u64, reason: String) -> LineError {
+    // Serde's messages for unknown names begin with these prefixes.
+    if reason.starts_with("unknown field") || reason.starts_with("unknown variant") {
+        // Drop serde's list of expected names, which would only distract.
+        let reason = reason.split(", expected").next().unwrap_or_default().to_owned();
+        LineError::UnknownField { line: number, reason }
+    } else {
+        LineError::Malformed { line: number, reason }
+    }
 }
 
 /// The name of a line's first field, if it is spelled without escapes.
@@ -223,68 +223,10 @@ struct RawPair {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RawLeaseClock {
-    lease_clock_ms: NonZeroU64,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawLease {
-    lease: LeaseId,
-    granted: LogIndex,
-    #[serde(default)]
-    granted_revision: Revision,
-    ttl_ms: u64,
-    left_ms: u64,
-    #[serde(default)]
-    measured_at_ms: u64,
-    #[serde(default)]
-    owner: u64,
-    label: Option<Label>,
-    #[serde(default, rename = "key_ttl")]
-    is_key_ttl: bool,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct RawTombstone {
     deleted: Option<String>,
     deleted64: Option<Base64>,
     revision: Revision,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawExpiredRequests {
-    #[serde(rename = "forgotten_requests")]
-    expired_requests: Revision,
-    #[serde(default)]
-    user: u64,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawCluster {
-    feature_level: u32,
-    #[serde(rename = "release")]
-    _release: IgnoredAny,
-    members: Vec<PublishedMember>,
-    #[serde(default)]
-    capacity: Capacity,
-    reserve_end_bytes: Option<u64>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawAccess {
-    access: Access,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawCompactedThrough {
-    #[serde(rename = "forgotten")]
-    compacted_through: Revision,
 }
 
 /// Whether the revisions and version are valid for a key. The first change has revision 2.
@@ -295,45 +237,6 @@ fn is_possible(&VersionedValue { create_revision, mod_revision, version, .. }: &
 fn parse_json<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
     // The message may quote a field's name, control characters included.
     serde_json::from_slice(line).map_err(|error| error.to_string().replace(char::is_control, "?"))
-}
-
-fn parse_cluster(line: &[u8]) -> Result<OwnedLine, String> {
-    let raw: RawCluster = parse_json(line)?;
-    if raw.feature_level <= level::BASE {
-        return Err(format!("feature_level must exceed {}", level::BASE));
-    }
-    let published = Publication { members: raw.members, capacity: raw.capacity };
-    Ok(Line::Cluster(ClusterState::new(raw.feature_level, Arc::new(published), raw.reserve_end_bytes)))
-}
-
-fn parse_access(line: &[u8]) -> Result<OwnedLine, String> {
-    match parse_json(line)? {
-        RawAccess { access } if access == Access::default() => {
-            Err("the access control line has no roles and no users".to_owned())
-        }
-        raw => Ok(Line::Access(raw.access.into())),
-    }
-}
-
-fn parse_compacted_through(line: &[u8]) -> Result<OwnedLine, String> {
-    match parse_json(line)? {
-        RawCompactedThrough { compacted_through: NEVER } => Err("forgotten must not be 0".to_owned()),
-        raw => Ok(Line::CompactedThrough(raw.compacted_through)),
-    }
-}
-
-fn parse_history(line: &[u8]) -> Result<OwnedLine, String> {
-    let settings = Some(parse_json(line)?).filter(|settings| *settings != HistoryLine::default());
-    settings.map(Line::History).ok_or_else(|| "all settings of the history are 0".to_owned())
-}
-
-fn parse_expired_requests(line: &[u8]) -> Result<OwnedLine, String> {
-    match parse_json(line)? {
-        RawExpiredRequests { expired_requests: NEVER, .. } => {
-            Err("forgotten_requests must not be 0".to_owned())
-        }
-        raw => Ok(Line::ExpiredRequests(raw.user, raw.expired_requests)),
-    }
 }
 
 fn parse_tombstone(line: &[u8]) -> Result<OwnedLine, String> {
@@ -351,30 +254,12 @@ fn parse_tombstone(line: &[u8]) -> Result<OwnedLine, String> {
     Ok(Line::Tombstone(Key::from(&*key), raw.revision))
 }
 
-fn parse_lease_clock(line: &[u8]) -> Result<OwnedLine, String> {
-    let raw: RawLeaseClock = parse_json(line)?;
-    Ok(Line::LeaseClock(raw.lease_clock_ms.get()))
-}
-
 fn parse_lease(line: &[u8]) -> Result<OwnedLine, String> {
-    let RawLease {
-        lease,
-        granted,
-        granted_revision,
-        ttl_ms,
-        left_ms,
-        measured_at_ms,
-        owner,
-        label,
-        is_key_ttl,
-    } = parse_json(line)?;
-    if lease == LeaseId::NONE || left_ms > ttl_ms {
+    let lease: LeaseLine = parse_json(line)?;
+    if lease.id == LeaseId::NONE || lease.left_ms > lease.ttl_ms {
         return Err("invalid lease: the id is 0, or left_ms exceeds ttl_ms".to_owned());
     }
-    let label = label.map(Arc::new);
-    let details =
-        Lease { granted, granted_revision, ttl_ms, left_ms, measured_at_ms, owner, label, is_key_ttl };
-    Ok(Line::Lease(lease, details))
+    Ok(Line::Lease(lease.id, lease.into_lease()))
 }
 
 /// Describes a line that [`parse_pair`] rejected.

@@ -178,7 +178,7 @@ fn large_responses_make_records_expire_sooner() {
         let outcome = Outcome { revision: Revision::new(number), effect: effect.clone() };
         requests.record_outcome(&number.to_string(), LogIndex::new(number), 0, &outcome);
     }
-    assert!(requests.len < 70 && requests.size_bytes() <= MAX_REQUESTS_BYTES);
+    assert!(requests.len < 70 && requests.totals().size_bytes <= MAX_REQUESTS_BYTES);
     assert_eq!(requests.expired_through_for("any"), Revision::new(100 - requests.len as u64));
 }
 
@@ -259,7 +259,7 @@ fn a_user_cannot_evict_records_within_another_users_reservation() {
     for requests in [&mut requests, &mut loaded] {
         send(requests, full + 3000..full + 6000);
     }
-    assert_eq!(loaded.hash_sum(), requests.hash_sum());
+    assert_eq!(loaded.totals().hash_sum, requests.totals().hash_sum);
     // One user's traffic does not cause another user's requests to be refused as too old.
     assert_eq!(requests.expired_through_for("ann\0new"), NEVER);
     assert!(requests.expired_through_for("eve\0new") >= Revision::new(5000));

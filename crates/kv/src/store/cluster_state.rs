@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use lograft_types::{NodeId, level};
 use serde::{Deserialize, Serialize};
-use twox_hash::XxHash3_128;
 
-use crate::line::{BorrowedLine, Line};
+use crate::line::{Line, Totals};
 use crate::store::capacity::Capacity;
 
 /// What the leader has learned from the members.
@@ -53,57 +52,56 @@ impl StoredLevel {
     }
 }
 
-/// The cluster's part of a store. Cloning is O(1).
+/// The cluster's part of a store, which is also its snapshot line. Cloning is O(1).
 ///
 /// Invariant: at [`level::BASE`] it has no members, no snapshot line and no effect on the state hash.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct ClusterState {
     feature_level: u32,
-    published: Arc<Publication>,
+    /// See [`StoredLevel`].
+    release: Option<Arc<str>>,
+    members: Arc<[PublishedMember]>,
+    #[serde(default, skip_serializing_if = "Capacity::is_unlimited")]
+    capacity: Capacity,
     /// The size of the data at which the growth reserve is used up; `None` while the reserve is not in use.
+    #[serde(skip_serializing_if = "Option::is_none")]
     reserve_end_bytes: Option<u64>,
-    /// The hash of the snapshot line; 0 if there is none.
-    hash: u128,
-    /// The length of the snapshot line.
-    size_bytes: u64,
+    #[serde(skip)]
+    totals: Totals,
 }
 
 impl Default for ClusterState {
     fn default() -> Self {
-        Self::new(level::BASE, Arc::default(), None)
+        Self {
+            feature_level: level::BASE,
+            release: None,
+            members: Arc::default(),
+            capacity: Capacity::default(),
+            reserve_end_bytes: None,
+            totals: Totals::default(),
+        }
     }
 }
 
 impl ClusterState {
-    pub(crate) fn new(
-        feature_level: u32,
-        published: Arc<Publication>,
-        reserve_end_bytes: Option<u64>,
-    ) -> Self {
-        let mut state = Self { feature_level, published, reserve_end_bytes, hash: 0, size_bytes: 0 };
-        if let Some(line) = state.line() {
-            let mut bytes = Vec::new();
-            line.append_to(&mut bytes);
-            state.hash = XxHash3_128::oneshot(&bytes);
-            state.size_bytes = bytes.len() as u64;
-        }
-        state
+    /// Derives `release` and `totals` from the other fields.
+    pub(crate) fn refreshed(mut self) -> Self {
+        self.release = level::release(self.feature_level).map(Arc::from);
+        self.totals = Totals::of(&Line::Cluster(self.clone()));
+        self
     }
 
     /// Raises the level. It never falls.
     pub(crate) fn upgrade(&mut self, feature_level: u32) {
-        *self = Self::new(
-            self.feature_level.max(feature_level),
-            Arc::clone(&self.published),
-            self.reserve_end_bytes,
-        );
+        *self = Self { feature_level: self.feature_level.max(feature_level), ..self.clone() }.refreshed();
     }
 
     /// Replaces what is published. A different capacity has a new growth reserve.
-    pub(crate) fn publish(&mut self, publication: Publication) {
-        let is_same = publication.capacity.memory_bytes == self.capacity().memory_bytes;
+    pub(crate) fn publish(&mut self, Publication { members, capacity }: Publication) {
+        let is_same = capacity.memory_bytes == self.capacity.memory_bytes;
         let reserve_end_bytes = if is_same { self.reserve_end_bytes } else { None };
-        *self = Self::new(self.feature_level, publication.into(), reserve_end_bytes);
+        *self = Self { members: members.into(), capacity, reserve_end_bytes, ..self.clone() }.refreshed();
     }
 
     pub(crate) const fn reserve_end_bytes(&self) -> Option<u64> {
@@ -113,7 +111,7 @@ impl ClusterState {
     #[inline]
     pub(crate) fn set_reserve_end(&mut self, end_bytes: Option<u64>) {
         if end_bytes != self.reserve_end_bytes {
-            *self = Self::new(self.feature_level, Arc::clone(&self.published), end_bytes);
+            *self = Self { reserve_end_bytes: end_bytes, ..self.clone() }.refreshed();
         }
     }
 
@@ -122,23 +120,15 @@ impl ClusterState {
     }
 
     pub(crate) fn members(&self) -> &[PublishedMember] {
-        &self.published.members
+        &self.members
     }
 
-    pub(crate) fn capacity(&self) -> Capacity {
-        self.published.capacity
+    pub(crate) const fn capacity(&self) -> Capacity {
+        self.capacity
     }
 
-    pub(crate) const fn hash(&self) -> u128 {
-        self.hash
-    }
-
-    pub(crate) const fn size_bytes(&self) -> u64 {
-        self.size_bytes
-    }
-
-    pub(crate) fn line(&self) -> Option<BorrowedLine<'_>> {
-        (self.feature_level > level::BASE).then(|| Line::Cluster(self.clone()))
+    pub(crate) const fn totals(&self) -> Totals {
+        self.totals
     }
 }
 

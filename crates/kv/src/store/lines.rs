@@ -121,53 +121,36 @@ impl StoreLines {
             Some(SortKey::History | SortKey::Change(..)) => (None, None, None, Bound::Unbounded),
             Some(SortKey::Pair(key)) => (None, None, None, Bound::Excluded(&**key)),
         };
-        let cluster = if last.is_none() { cluster.line() } else { None };
-        let is_before_access = last.is_none_or(|last| *last < SortKey::Access);
-        let access = if is_before_access { auth.line().cloned().map(Line::Access) } else { None };
-        let is_before_tombstones = last.is_none_or(|last| *last < SortKey::CompactedThrough);
-        let compacted_through = Some(tombstones.compacted_through());
-        let compacted_through = compacted_through
-            .filter(|through| is_before_tombstones && through.get() > 0)
-            .map(Line::CompactedThrough);
         let deleted = tombstone.into_iter().flat_map(|after| tombstones.range_from(after));
-        let deleted = deleted.map(|(key, revision)| Line::Tombstone(key, revision));
-        let has_clock = leases.clock_ms() > 0 && last.is_none_or(|last| *last < SortKey::LeaseClock);
-        let clock = has_clock.then_some(Line::LeaseClock(leases.clock_ms()));
-        let leases = lease.into_iter().flat_map(|after| leases.after(after));
-        let leases = leases.map(|(id, lease)| Line::Lease(id, lease.clone()));
-        let is_to_come = move |user| last.is_none_or(|last| *last < SortKey::ExpiredRequests(user));
-        let expired_requests = requests.expired_through().filter(move |(user, _)| is_to_come(*user));
-        let expired_requests = expired_requests.map(|(user, revision)| Line::ExpiredRequests(user, revision));
-        let requests = request.into_iter().flat_map(|after| requests.after(after));
-        let requests = requests.map(RequestRecord::line);
-        let pairs = map.range_from(pair).map(|(key, stored)| Line::Pair(key, stored));
-        cluster
+        let granted = lease.into_iter().flat_map(|after| leases.after(after));
+        let records = request.into_iter().flat_map(|after| requests.after(after));
+        [Line::Cluster(cluster.clone()), Line::Access(Arc::clone(auth.access()))]
             .into_iter()
-            .chain(access)
-            .chain(compacted_through)
-            .chain(deleted)
-            .chain(clock)
-            .chain(leases)
-            .chain(expired_requests)
-            .chain(requests)
-            .chain(history_lines(history, last))
-            .chain(pairs)
+            .chain([Line::CompactedThrough(tombstones.compacted_through())])
+            .chain(deleted.map(|(key, revision)| Line::Tombstone(key, revision)))
+            .chain([Line::LeaseClock(leases.clock_ms())])
+            .chain(granted.map(|(id, lease)| Line::Lease(id, lease.clone())))
+            .chain(requests.expired_through().map(|(user, revision)| Line::ExpiredRequests(user, revision)))
+            .chain(records.map(RequestRecord::line))
+            .chain([Line::History(history.settings.clone())])
+            .filter(|line| !line.is_omitted())
+            // The types with few lines have no resume point.
+            .skip_while(move |line| last.is_some_and(|last| line.sort_key() <= *last))
+            .chain(changes_after(history, last).map(Line::Change))
+            .chain(map.range_from(pair).map(|(key, stored)| Line::Pair(key, stored)))
     }
 }
 
-/// Returns the lines of the history that follow the line `last`.
-fn history_lines<'a>(history: &'a History, last: Option<&SortKey>) -> impl Iterator<Item = BorrowedLine<'a>> {
-    let has_settings =
-        history.settings != HistoryLine::default() && last.is_none_or(|last| *last < SortKey::History);
+/// Returns the change lines that follow the line `last`.
+fn changes_after<'a>(history: &'a History, last: Option<&SortKey>) -> impl Iterator<Item = ChangeLine<'a>> {
     let (complete, next_op) = match last {
         Some(SortKey::Change(revision, op)) => (Revision::new(revision.get() - 1), op + 1),
         Some(SortKey::Pair(_)) => (history.present(), 0),
         _ => (Revision::new(0), 0),
     };
-    let changes = history.all_after(complete).flat_map(move |(revision, changeset)| {
+    history.all_after(complete).flat_map(move |(revision, changeset)| {
         ChangeLine::from_op(revision, changeset, if revision == complete.next() { next_op } else { 0 })
-    });
-    has_settings.then(|| Line::History(history.settings.clone())).into_iter().chain(changes.map(Line::Change))
+    })
 }
 
 /// Wraps an iterator of lines so that values are prefetched one group at a time.

@@ -31,15 +31,16 @@ impl Store {
         let tombstones = tombstones.map(|(key, revision)| tombstone_hash(key, revision));
         let leases = self.leases_after(LeaseId::NONE).map(|(id, lease)| lease_hash(id, lease));
         let requests = self.requests.lines().map(|line| XxHash3_128::oneshot(&line));
-        let auth = self.auth.line().map(|access| {
-            XxHash3_128::oneshot(
-                format!("{{\"access\":{}}}\n", serde_json::to_string(access).unwrap()).as_bytes(),
-            )
-        });
+        let auth =
+            Some(self.auth.access()).filter(|access| !lograft_types::is_default(&***access)).map(|access| {
+                XxHash3_128::oneshot(
+                    format!("{{\"access\":{}}}\n", serde_json::to_string(access).unwrap()).as_bytes(),
+                )
+            });
         let clock = Some(self.lease_clock_ms()).filter(|ms| *ms > 0);
         let clock = clock.map(|ms| XxHash3_128::oneshot(format!("{{\"lease_clock_ms\":{ms}}}\n").as_bytes()));
         let hashes = pairs
-            .chain([self.cluster.hash()])
+            .chain([self.cluster.totals().hash_sum])
             .chain(auth)
             .chain(tombstones)
             .chain(clock)

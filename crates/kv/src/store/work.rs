@@ -39,7 +39,7 @@ impl Store {
 
     /// Returns the cost of any change of the auth state, in keys. Even a login hashes all roles and users again.
     pub(super) const fn auth_change_work(&self) -> usize {
-        self.auth.size_bytes() as usize / AUTH_BYTES
+        self.auth.totals().size_bytes as usize / AUTH_BYTES
     }
 
     /// Returns the cost of a List that scans its range, in keys, but at most `max_keys`. Unlike the other estimates, it
