@@ -98,7 +98,8 @@ pub(crate) fn parse_line(lines: &[u8], number: u64) -> Result<ParsedLine, LineEr
         let mut rest = lines;
         take_change(&mut rest).map(|change| (Line::Change(change), lines.len() - rest.len()))
     };
-    parse_pair(lines).or_else(parse_change).map_or_else(|| parse_other(lines, number), Ok)
+    let with_key = parse_pair(lines).or_else(parse_change).or_else(|| parse_tombstone(lines));
+    with_key.map_or_else(|| parse_other(lines, number), Ok)
 }
 
 /// Parses the first line if it holds a key and value. Accepts only the canonical encoding of
@@ -114,6 +115,17 @@ fn parse_pair(lines: &[u8]) -> Option<ParsedLine> {
     let versioned = VersionedValue { value: Bytes::copy_from_slice(&value), ..metadata };
     let length = lines.len() - rest.len();
     Some((Line::Pair(Key::from(key), StoredValue::with_line(key, versioned, length as u64)), length))
+}
+
+/// Parses the first line if it holds a tombstone in the canonical encoding.
+fn parse_tombstone(lines: &[u8]) -> Option<ParsedLine> {
+    let mut rest = lines;
+    skip(&mut rest, b"{")?;
+    let key = Field::take(&mut rest, "deleted").filter(|key| !key.is_empty())?;
+    skip(&mut rest, b",\"revision\":")?;
+    let revision = Revision::new(take_number(&mut rest)?);
+    skip(&mut rest, b"}\n")?;
+    Some((Line::Tombstone(Key::from(&*key), revision), lines.len() - rest.len()))
 }
 
 /// Consumes the revisions, version and lease of a key, and returns them with an empty value.
@@ -145,13 +157,13 @@ pub(super) fn take_number(rest: &mut &[u8]) -> Option<u64> {
         .try_fold(0_u64, |number, digit| number.checked_mul(10)?.checked_add(u64::from(digit - b'0')))
 }
 
-/// Parses a first line that is neither a valid pair nor a valid change, with a detailed error on failure.
+/// Parses a first line that has no key, or explains why a line with a key was rejected.
 fn parse_other(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
     let length = lines.iter().position(|byte| *byte == b'\n').map_or(lines.len(), |end| end + 1);
     let line = &lines[..length];
     let parsed = match first_field(line) {
-        Some("key" | "key64") | None => Err(pair_error(line)),
-        Some("deleted" | "deleted64") => parse_tombstone(line),
+        Some("key" | "key64") | None => Err(rejection::<RawPair>(line)),
+        Some("deleted" | "deleted64") => Err(rejection::<RawTombstone>(line)),
         Some("feature_level") => {
             if let Ok(level) = parse_json::<StoredLevel>(line) {
                 level.supported().map_err(|reason| LineError::UnknownField { line: number, reason })?;
@@ -221,8 +233,10 @@ struct RawPair {
     lease: LeaseId,
 }
 
+/// The fields that a tombstone's line may have.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[expect(dead_code, reason = "only serde's error is used")]
 struct RawTombstone {
     deleted: Option<String>,
     deleted64: Option<Base64>,
@@ -239,21 +253,6 @@ fn parse_json<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
     serde_json::from_slice(line).map_err(|error| error.to_string().replace(char::is_control, "?"))
 }
 
-fn parse_tombstone(line: &[u8]) -> Result<OwnedLine, String> {
-    let raw: RawTombstone = parse_json(line)?;
-    let key = match (raw.deleted, raw.deleted64) {
-        (Some(text), None) => Bytes::from(text),
-        (None, Some(Base64(bytes))) => bytes,
-        (None, None) | (Some(_), Some(_)) => {
-            return Err("expected exactly one of deleted and deleted64".to_owned());
-        }
-    };
-    if key.is_empty() {
-        return Err("the key is empty".to_owned());
-    }
-    Ok(Line::Tombstone(Key::from(&*key), raw.revision))
-}
-
 fn parse_lease(line: &[u8]) -> Result<OwnedLine, String> {
     let lease: LeaseLine = parse_json(line)?;
     if lease.id == LeaseId::NONE || lease.left_ms > lease.ttl_ms {
@@ -262,13 +261,10 @@ fn parse_lease(line: &[u8]) -> Result<OwnedLine, String> {
     Ok(Line::Lease(lease.id, lease.into_lease()))
 }
 
-/// Describes a line that [`parse_pair`] rejected.
-fn pair_error(line: &[u8]) -> String {
-    match parse_json::<RawPair>(line) {
-        Ok(_) => {
-            "invalid pair: not in the canonical encoding, or with an impossible key, revision or version"
-                .to_owned()
-        }
+/// Describes a line that [`parse_pair`] or [`parse_tombstone`] rejected. `T` has the fields that it may have.
+fn rejection<'a, T: Deserialize<'a>>(line: &'a [u8]) -> String {
+    match parse_json::<T>(line) {
+        Ok(_) => "not in the canonical encoding, or with an impossible key, revision or version".to_owned(),
         Err(reason) => reason,
     }
 }
