@@ -20,6 +20,7 @@ use crate::leases::types::{Label, Lease};
 use crate::map::key::Key;
 use crate::map::stored_value::StoredValue;
 use crate::store::cluster_state::ClusterState;
+use crate::store::state_hash::pair_hash;
 use change::{ChangeLine, HistoryLine};
 use field::Field;
 
@@ -161,6 +162,11 @@ impl Totals {
         let mut text = Vec::with_capacity(256);
         line.append_to(&mut text);
         Self { hash_sum: XxHash3_128::oneshot(&text), size_bytes: text.len() as u64 }
+    }
+
+    #[inline]
+    pub(crate) fn of_pair(key: &[u8], stored: &StoredValue) -> Self {
+        Self { hash_sum: pair_hash(key, stored), size_bytes: stored.line_bytes(key) }
     }
 
     pub(crate) const fn add(&mut self, other: Self) {

@@ -284,11 +284,13 @@ impl Requests {
     ) -> Vec<RequestRecord> {
         let mut records = block.to_vec();
         for record in records.iter_mut().filter(|record| is_purged(record)) {
-            let old_bytes = self.count(&record.line(), false);
+            let old = Totals::of(&record.line());
             record.effect =
                 Some(Effect::Refused(Refusal::TooOld { expired_through: record.revision }).into());
-            let new_bytes = self.count(&record.line(), true);
-            Arc::make_mut(&mut self.reservations).resize(record.user(), old_bytes, new_bytes);
+            let new = Totals::of(&record.line());
+            self.totals.subtract(old);
+            self.totals.add(new);
+            Arc::make_mut(&mut self.reservations).resize(record.user(), old.size_bytes, new.size_bytes);
         }
         records
     }
@@ -303,8 +305,9 @@ impl Requests {
             self.blocks.insert(&number, Arc::from(Arc::unwrap_or_clone(full)));
         }
         let hash = id_hash(&record.id);
-        let bytes = self.count(&record.line(), true);
-        Arc::make_mut(&mut self.reservations).add(hash.1, record.block(), bytes);
+        let line = Totals::of(&record.line());
+        self.totals.add(line);
+        Arc::make_mut(&mut self.reservations).add(hash.1, record.block(), line.size_bytes);
         self.len += 1;
         let is_new = self.by_id().insert(hash, record.index).is_none();
         Arc::make_mut(&mut self.newest).push(record);
@@ -313,7 +316,7 @@ impl Requests {
 
     /// Adds a record to the totals without storing it, for snapshot verification. Returns whether its id is new.
     pub(crate) fn tally(&mut self, record: &RequestRecord) -> bool {
-        self.count(&record.line(), true);
+        self.totals.add(Totals::of(&record.line()));
         self.len += 1;
         self.by_id.0.get_or_insert_default().insert(id_hash(&record.id), record.index).is_none()
     }
@@ -343,8 +346,9 @@ impl Requests {
         self.len -= expired.len();
         for record in &expired {
             let hash = id_hash(&record.id);
-            let bytes = self.count(&record.line(), false);
-            Arc::make_mut(&mut self.reservations).remove(hash.1, block, bytes);
+            let line = Totals::of(&record.line());
+            self.totals.subtract(line);
+            Arc::make_mut(&mut self.reservations).remove(hash.1, block, line.size_bytes);
             self.by_id().remove(&hash);
         }
         let newest: BTreeMap<_, _> = expired.iter().map(|record| (record.user(), record.revision)).collect();
@@ -356,24 +360,11 @@ impl Requests {
 
     /// Raises the revision up to which this user's records may have expired to at least `through`.
     pub(crate) fn set_expired_through(&mut self, user: u64, through: Revision) {
-        let before = self.expired_through.get(&user).copied();
-        if let Some(before) = before {
-            self.count(&Line::ExpiredRequests(user, before), false);
-        }
-        let through = before.map_or(through, |before| before.max(through));
-        self.count(&Line::ExpiredRequests(user, through), true);
+        let before = self.expired_through.get(&user).copied().unwrap_or(NEVER);
+        let through = before.max(through);
+        self.totals.subtract(Totals::of(&Line::ExpiredRequests(user, before)));
+        self.totals.add(Totals::of(&Line::ExpiredRequests(user, through)));
         Arc::make_mut(&mut self.expired_through).insert(user, through);
-    }
-
-    /// Adds a snapshot line to the hash and size totals, or subtracts it. Returns the line's length.
-    fn count(&mut self, line: &BorrowedLine<'_>, is_there: bool) -> u64 {
-        let line = Totals::of(line);
-        if is_there {
-            self.totals.add(line);
-        } else {
-            self.totals.subtract(line);
-        }
-        line.size_bytes
     }
 }
 

@@ -53,7 +53,7 @@ use crate::tombstones::Tombstones;
 ///
 /// Invariants:
 /// - Entries are applied in order, each once: `applied` rises by one.
-/// - `hash_sum` is the sum of the hashes of the pairs in the map, `size_bytes` that of the lengths of their lines.
+/// - `totals` has the sums over the snapshot lines of the pairs in the map.
 /// - For each key, `create_revision <= mod_revision <= revision` of the store, and `version >= 1`.
 /// - Stored keys and values are not slices of larger allocations: they keep no network or log buffer in memory.
 /// - No key is both in the map and among the tombstones.
@@ -76,8 +76,7 @@ pub struct Store {
     touched_keys: usize,
     applied: LogIndex,
     revision: Revision,
-    hash_sum: u128,
-    size_bytes: u64,
+    totals: Totals,
     /// The total length of the keys and values.
     pair_bytes: u64,
 }
@@ -116,8 +115,7 @@ impl Store {
             touched_keys: 0,
             applied: LogIndex::ZERO,
             revision: Revision::EMPTY_STORE,
-            hash_sum: 0,
-            size_bytes: 0,
+            totals: Totals::default(),
             pair_bytes: 0,
         }
     }
@@ -200,7 +198,7 @@ impl Store {
         let capacity = self.capacity();
         DataSize {
             keys: self.len() as u64,
-            line_bytes: self.size_bytes,
+            line_bytes: self.totals.size_bytes,
             ceiling_bytes: capacity.history_ceiling_bytes(
                 self.memory(),
                 self.total_usage(),
@@ -380,7 +378,7 @@ impl Store {
     #[inline]
     fn totals_without_history(&self) -> Totals {
         let Self { tombstones, leases, requests, auth, cluster, .. } = self;
-        let mut totals = Totals { hash_sum: self.hash_sum, size_bytes: self.size_bytes };
+        let mut totals = self.totals;
         for part in [tombstones.totals(), leases.totals(), requests.totals(), auth.totals(), cluster.totals()]
         {
             totals.add(part);

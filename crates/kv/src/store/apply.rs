@@ -23,12 +23,12 @@ use crate::command::{Command, CommandError, RequestId, UserRef};
 use crate::history::changeset::{Before, Changeset, Metadata, Record};
 use crate::history::retention::DataSize;
 use crate::leases::types::{Attachment, Lease};
+use crate::line::Totals;
 use crate::line::change::HistoryLine;
 use crate::map::stored_value::StoredValue;
 use crate::requests::OtherRequest;
 use crate::store::capacity::deletion_bytes;
 use crate::store::cluster_state::Publication;
-use crate::store::state_hash::pair_hash;
 
 /// How many surplus tombstones a command evicts, in addition to one per key that it changes. The limit keeps a small
 /// command cheap when the tombstones of a large deletion leave the history all at once.
@@ -512,8 +512,7 @@ impl Store {
         let mut attached = LeaseId::NONE;
         let prev = self.map.update(key, |before| {
             let stored = StoredValue::after(before, value, lease, next);
-            self.hash_sum = self.hash_sum.wrapping_add(pair_hash(key, &stored));
-            self.size_bytes += stored.line_bytes(key);
+            self.totals.add(Totals::of_pair(key, &stored));
             self.pair_bytes += (key.len() + stored.value().len()) as u64;
             // Hashing a large value costs as much as many small keys.
             self.touched_keys += stored.value().len() / HASHED_BYTES;
@@ -582,12 +581,10 @@ impl Store {
 
     /// Subtracts a removed or replaced pair from the hash and size totals, and converts it for the history.
     fn retire(&mut self, key: &[u8], stored: &StoredValue) -> Before {
-        let hash = pair_hash(key, stored);
-        let line_bytes = stored.line_bytes(key);
-        self.size_bytes -= line_bytes;
+        let line = Totals::of_pair(key, stored);
+        self.totals.subtract(line);
         self.pair_bytes -= (key.len() + stored.value().len()) as u64;
-        self.hash_sum = self.hash_sum.wrapping_sub(hash);
-        let line_bytes = u32::try_from(line_bytes).expect("a pair must fit into a log entry");
-        Before::Retained { stored: stored.clone(), hash: hash.to_le_bytes(), line_bytes }
+        let line_bytes = u32::try_from(line.size_bytes).expect("a pair must fit into a log entry");
+        Before::Retained { stored: stored.clone(), hash: line.hash_sum.to_le_bytes(), line_bytes }
     }
 }

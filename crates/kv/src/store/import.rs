@@ -11,11 +11,11 @@ use crate::access::state::AuthState;
 use crate::command::effect::VersionedValue;
 use crate::history::History;
 use crate::leases::types::{Attachment, Lease};
+use crate::line::Totals;
 use crate::line::change::HistoryLine;
 use crate::map::key::Key;
 use crate::map::ordered_map::OrderedMap;
 use crate::map::stored_value::StoredValue;
-use crate::store::state_hash::pair_hash;
 
 /// A state that no log has produced. Its maker must have checked it against the invariants of [`Store`].
 #[derive(Debug, Default)]
@@ -115,8 +115,7 @@ impl Store {
         }
         for (key, stored) in pairs.iter() {
             store.leases.move_key(key, LeaseId::NONE, stored.lease());
-            store.hash_sum = store.hash_sum.wrapping_add(pair_hash(key, stored));
-            store.size_bytes += stored.line_bytes(key);
+            store.totals.add(Totals::of_pair(key, stored));
             store.pair_bytes += (key.len() + stored.value().len()) as u64;
         }
         store.map = pairs.0;

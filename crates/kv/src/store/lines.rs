@@ -46,7 +46,7 @@ use crate::history::changeset::{Author, Before, Changeset, Record};
 use crate::leases::Leases;
 use crate::line::change::{ChangeLine, HistoryLine};
 use crate::line::parse::{LineError, parse_line};
-use crate::line::{BorrowedLine, Line, OwnedLine, RequestRecord, SortKey};
+use crate::line::{BorrowedLine, Line, OwnedLine, RequestRecord, SortKey, Totals};
 use crate::map::key::Key;
 use crate::map::ordered_map::{OrderedMap, Usage};
 use crate::map::stored_value::StoredValue;
@@ -227,12 +227,11 @@ impl Rebuild {
         let map = OrderedMap::from_sorted(blocks.flatten());
         added?;
         let map = map.map_err(|_| LineError::BlocksOutOfOrder)?;
-        let pair_bytes = map.usage(&[], None).bytes;
 
         check.close_changeset()?;
         *self = check.rebuild;
         let history = check.tallied_history(revision);
-        let mut store = Store { map, applied, pair_bytes, ..check.finish(revision)? };
+        let mut store = Store { map, applied, pair_bytes: check.usage.bytes, ..check.finish(revision)? };
         let state_hash = if self.has_evicted() {
             Store { history, ..store.clone() }.state_hash()
         } else {
@@ -256,7 +255,7 @@ impl StoreBlock {
 
     /// Returns the number of keys in the block.
     pub const fn keys(&self) -> u64 {
-        self.check.keys
+        self.check.keys()
     }
 }
 
@@ -271,13 +270,10 @@ pub struct BlockCheck {
     others: Vec<OwnedLine>,
     /// The keys that are attached to a lease.
     attached: Vec<(LeaseId, Key)>,
-    /// The sum of the pairs' hashes.
-    hash_sum: u128,
-    /// The total length of the pairs' lines.
-    size_bytes: u64,
-    /// The total length of the keys and values.
-    pair_bytes: u64,
-    keys: u64,
+    /// The hash and length of the pairs' lines.
+    totals: Totals,
+    /// The number and size of the keys and values.
+    usage: Usage,
 }
 
 impl BlockCheck {
@@ -291,7 +287,7 @@ impl BlockCheck {
 
     /// How many keys the block has.
     pub const fn keys(&self) -> u64 {
-        self.keys
+        self.usage.keys
     }
 
     fn parse_with(lines: &[u8], mut take: impl FnMut(Pair)) -> Result<Self, LineError> {
@@ -317,10 +313,8 @@ impl BlockCheck {
             if stored.lease() != LeaseId::NONE {
                 block.attached.push((stored.lease(), Key::clone(&key)));
             }
-            block.hash_sum = block.hash_sum.wrapping_add(pair_hash(&key, &stored));
-            block.size_bytes += length as u64;
-            block.pair_bytes += (key.len() + stored.value().len()) as u64;
-            block.keys += 1;
+            block.totals.add(Totals { hash_sum: pair_hash(&key, &stored), size_bytes: length as u64 });
+            block.usage = block.usage + Usage::for_pair(&key, stored.value().len());
             take((key, stored));
         }
         Ok(block)
@@ -339,8 +333,8 @@ pub struct StoreCheck {
     keeps_records: bool,
     /// The memory of those that `store` neither keeps nor counts.
     omitted: StateMemory,
-    /// The total length of the keys and values.
-    pair_bytes: u64,
+    /// The number and size of the keys and values.
+    usage: Usage,
     /// The revision whose change lines are being read, with its author and its records so far.
     open: Option<(Revision, Author, Vec<Record>)>,
     /// The length of the values that the `open` revision has replaced.
@@ -351,8 +345,7 @@ pub struct StoreCheck {
     settings: HistoryLine,
     rebuild: Rebuild,
     /// The hash and length of the change lines so far.
-    change_totals: (u128, u64),
-    keys: u64,
+    change_totals: Totals,
 }
 
 impl StoreCheck {
@@ -368,12 +361,10 @@ impl StoreCheck {
         }
         self.last = next.last.or(self.last.take());
         self.newest = self.newest.max(next.newest);
-        self.store.hash_sum = self.store.hash_sum.wrapping_add(next.hash_sum);
-        self.store.size_bytes += next.size_bytes;
-        self.keys += next.keys;
-        self.pair_bytes += next.pair_bytes;
+        self.store.totals.add(next.totals);
+        self.usage = self.usage + next.usage;
         next.others.into_iter().try_for_each(|line| self.add_line(line))?;
-        if next.keys > 0 {
+        if next.usage.keys > 0 {
             self.close_changeset()?;
         }
         // The leases came before the keys.
@@ -392,15 +383,15 @@ impl StoreCheck {
 
     fn evict_excess(&mut self) {
         let mut state = self.store.memory();
-        state.data_bytes += Usage { keys: self.keys, bytes: self.pair_bytes }.memory_bytes();
+        state.data_bytes += self.usage.memory_bytes();
         state.history_bytes += self.open_bytes;
         self.rebuild.evict_excess(&mut self.store.history, state);
     }
 
     /// Returns a history without changesets that has the hash of all lines.
     fn tallied_history(&self, revision: Revision) -> History {
-        let (hash_sum, line_bytes) = self.change_totals;
-        History::new(self.settings.clone(), revision).with_totals(hash_sum, line_bytes)
+        let Totals { hash_sum, size_bytes } = self.change_totals;
+        History::new(self.settings.clone(), revision).with_totals(hash_sum, size_bytes)
     }
 
     fn add_line(&mut self, line: OwnedLine) -> Result<(), LineError> {
@@ -442,8 +433,7 @@ impl StoreCheck {
     }
 
     fn add_change(&mut self, change: ChangeLine<'static>) -> Result<(), LineError> {
-        let (hash_sum, line_bytes) = self.change_totals;
-        self.change_totals = (hash_sum.wrapping_add(change.hash()), line_bytes + change.line_bytes());
+        self.change_totals.add(Totals { hash_sum: change.hash(), size_bytes: change.line_bytes() });
         let ChangeLine { revision, op, author, record } = change;
         if let Some(author) = author {
             let previous = Revision::new(revision.get() - 1);
@@ -501,7 +491,7 @@ impl StoreCheck {
 
     /// How many keys there are.
     pub const fn keys(&self) -> u64 {
-        self.keys
+        self.usage.keys
     }
 
     /// The feature level, which is known after the first block.
@@ -524,9 +514,8 @@ impl StoreCheck {
     pub fn memory(mut self) -> Result<StateMemory, LineError> {
         self.close_changeset()?;
         let kept = self.store.memory();
-        let pairs = Usage { keys: self.keys, bytes: self.pair_bytes };
         Ok(StateMemory {
-            data_bytes: kept.data_bytes + self.omitted.data_bytes + pairs.memory_bytes(),
+            data_bytes: kept.data_bytes + self.omitted.data_bytes + self.usage.memory_bytes(),
             history_bytes: self.omitted.history_bytes,
             records_bytes: kept.records_bytes + self.omitted.records_bytes,
         })

@@ -328,9 +328,10 @@ impl Store {
     /// Fails if the history lacks a record or a value.
     pub fn pairs_hash_at(&self, revision: Revision) -> Result<u128, Compacted> {
         if revision >= self.revision {
-            return Ok(self.hash_sum);
+            return Ok(self.totals.hash_sum);
         }
-        self.diff(&KeyRange::default(), revision, self.revision)?.try_fold(self.hash_sum, |sum, diff| {
+        let mut diffs = self.diff(&KeyRange::default(), revision, self.revision)?;
+        diffs.try_fold(self.totals.hash_sum, |sum, diff| {
             let KeyDiff { key, before, after } = diff?;
             let hash = |version: Option<Version>| {
                 version.map_or(Ok(0), |version| Ok(pair_hash(&key, version.retained().ok_or(Compacted)?)))
