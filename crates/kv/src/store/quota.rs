@@ -106,18 +106,7 @@ impl Quota {
         self.owners.iter().map(|owner| store.leases.count_of(*owner)).sum()
     }
 
-    /// Returns the resource that `growth` would exceed, with its limit. Adds the cost of the check to `work`.
-    fn exceeded<'g>(
-        &self,
-        store: &Store,
-        growth: &'g Growth<'_>,
-        totals: &OnceCell<RunningTotals<'g>>,
-        work: &mut usize,
-    ) -> Option<(&'static str, u64)> {
-        self.exceeded_by_data(store, growth, totals, work)
-            .or_else(|| self.exceeded_by_leases(store, growth, work))
-    }
-
+    /// Like [`Self::exceeded_by_data`], for the number of leases.
     fn exceeded_by_leases(
         &self,
         store: &Store,
@@ -134,6 +123,7 @@ impl Quota {
         (added > 0 && self.leases(store) + added > limit.leases).then_some(("leases", limit.leases))
     }
 
+    /// Returns the resource that `growth` would exceed, with its limit. Adds the cost of the check to `work`.
     fn exceeded_by_data<'g>(
         &self,
         store: &Store,
@@ -341,7 +331,8 @@ impl Store {
         let totals = OnceCell::new();
         let mut work = 0;
         let refusal = quotas.find_map(|(role, quota)| {
-            let (resource, limit) = quota.exceeded(self, &growth, &totals, &mut work)?;
+            let by_data = quota.exceeded_by_data(self, &growth, &totals, &mut work);
+            let (resource, limit) = by_data.or_else(|| quota.exceeded_by_leases(self, &growth, &mut work))?;
             Some(Refusal::OverQuota { role: role.clone(), resource: resource.to_owned(), limit })
         });
         (refusal, work)
