@@ -228,35 +228,26 @@ impl Port {
     /// Registers the port's connection and memory metrics.
     pub(crate) fn with_metrics(self, metrics: &Arc<Metrics>) -> Self {
         let slots = Arc::clone(&self.slots);
-        let handshakes = Arc::clone(&self.handshakes);
-        metrics.register_gauge("lograft_client_connections", "Open client connections.", move || {
-            slots.taken() as f64
-        });
-        let slots = Arc::clone(&self.slots);
-        metrics.register_counter(
-            "lograft_refused_connections_total",
-            "Client connections rejected at the connection limit.",
-            move || slots.refused() as f64,
-        );
         let throttled = Arc::clone(&self.throttled);
-        metrics.register_counter(
-            "lograft_throttled_connections_total",
-            "Times a client connection was throttled for too many rejected requests or HTTP/2 frames.",
-            move || throttled.total() as f64,
-        );
-        metrics.register_counter(
-            "lograft_tls_failures_total",
-            "Failed TLS handshakes on the client port.",
-            move || handshakes.failures() as f64,
-        );
+        let handshakes = Arc::clone(&self.handshakes);
+        metrics.add_source(move |scrape| {
+            scrape.gauge("lograft_client_connections", "Open client connections.", slots.taken() as u64);
+            let help = "Client connections rejected at the connection limit.";
+            scrape.counter("lograft_refused_connections_total", help, slots.refused());
+            let help =
+                "Times a client connection was throttled for too many rejected requests or HTTP/2 frames.";
+            scrape.counter("lograft_throttled_connections_total", help, throttled.total());
+            let help = "Failed TLS handshakes on the client port.";
+            scrape.counter("lograft_tls_failures_total", help, handshakes.failures());
+        });
         if let Routes::Api(front_end) = &self.routes {
             let admission = Arc::clone(front_end.admission());
-            let help = "Memory reserved for client requests and responses.";
-            metrics.register_gauge("lograft_reserved_bytes", help, move || admission.reserved_bytes() as f64);
-            let admission = Arc::clone(front_end.admission());
-            let help = "Requests that arrived as operations of `Kv.Pipeline`.";
-            let count = move || admission.pipelined_operations() as f64;
-            metrics.register_counter("lograft_pipelined_operations_total", help, count);
+            metrics.add_source(move |scrape| {
+                let help = "Memory reserved for client requests and responses.";
+                scrape.gauge("lograft_reserved_bytes", help, admission.reserved_bytes() as u64);
+                let help = "Requests that arrived as operations of `Kv.Pipeline`.";
+                scrape.counter("lograft_pipelined_operations_total", help, admission.pipelined_operations());
+            });
         }
         self
     }

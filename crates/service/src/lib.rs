@@ -111,8 +111,6 @@ struct Parts {
     /// Whether campaigns must end because the node is about to stop. Each running campaign holds a receiver.
     campaigns_end: tokio::sync::watch::Sender<bool>,
     leader_blockers: cluster::LeaderBlockers,
-    quota_gauges: telemetry::metrics::QuotaGauges,
-    memory_gauges: prometheus::GaugeVec,
     admissions: Mutex<Vec<Weak<Admission>>>,
     monitor: telemetry::monitor::Monitor,
     traffic: telemetry::traffic::Traffic,
@@ -156,7 +154,7 @@ pub struct Reply<T> {
 }
 
 impl Service {
-    /// Creates the service and registers its metrics with those of the node.
+    /// Creates the service.
     pub fn new(config: ServiceConfig) -> Self {
         let ServiceConfig {
             handle,
@@ -169,11 +167,9 @@ impl Service {
             requires_auth,
             buffer_sizes,
         } = config;
-        let quota_gauges = telemetry::metrics::QuotaGauges::new(handle.metrics());
-        let memory_gauges = telemetry::metrics::memory_gauges(handle.metrics());
         let node = Arc::new(NodeClient::new(handle, requires_auth));
         let audit = Arc::new(Audit::new(audit_log, Arc::clone(&node)));
-        let service = Self(Arc::new(Parts {
+        Self(Arc::new(Parts {
             authorizer: Authorizer::new(Arc::clone(&node), Arc::clone(&audit)),
             node,
             start_deadline: Instant::now() + START_WAIT,
@@ -188,8 +184,6 @@ impl Service {
             sessions: access::session::Sessions::default(),
             campaigns_end: tokio::sync::watch::Sender::default(),
             leader_blockers: cluster::LeaderBlockers::default(),
-            quota_gauges,
-            memory_gauges,
             admissions: Mutex::default(),
             monitor: telemetry::monitor::Monitor::default(),
             traffic: telemetry::traffic::Traffic::default(),
@@ -198,9 +192,7 @@ impl Service {
             settings,
             tuning,
             buffer_sizes,
-        }));
-        service.register_metrics();
-        service
+        }))
     }
 
     /// The handle for sending requests to the node's actor.

@@ -3,5 +3,4 @@
 pub(crate) mod memory_usage;
 pub(crate) mod metrics;
 pub(crate) mod monitor;
-mod rate_limits;
 pub(crate) mod traffic;

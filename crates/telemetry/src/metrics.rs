@@ -1,22 +1,22 @@
 //! A node's Prometheus metrics, and the latencies reported in its status.
 //!
-//! Counters and histograms are updated as events happen. Values from the node's status are read at scrape time. Metric
-//! names and labels never contain client-controlled text.
+//! Counters and histograms are updated as events happen. All other values are read into a new [`Scrape`] for each
+//! request. Metric names and labels never contain client-controlled text.
 
 pub mod etcd;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lograft_kv::KeyRange;
 use lograft_node::{MemberStatus, Status};
 use lograft_os::clock::unix_time_ms;
 use lograft_os::process;
+use lograft_os::sync::lock;
 use lograft_storage::incidents::IncidentKind;
-use prometheus::core::{Collector, Desc};
-use prometheus::proto::MetricFamily;
+use prometheus::core::Collector;
 
 use crate::latency::Latencies;
 pub use crate::latency::Summary;
@@ -26,8 +26,8 @@ use etcd::EtcdMetrics;
 use lograft_admission::refusals::Refusals;
 use lograft_runtime::rate_limited_log::RateLimitedLog;
 use prometheus::{
-    Counter, GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
-    IntGaugeVec, Opts, PullingGauge, Registry, TextEncoder,
+    Counter, Gauge, GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGaugeVec,
+    Opts, Registry, TextEncoder,
 };
 
 /// Histogram buckets: upper bounds that double from 25 µs to 13 s.
@@ -103,51 +103,42 @@ impl Stage {
     }
 }
 
-/// A gauge derived from the status: its name, help text and getter.
-type StatusMetric = (&'static str, &'static str, fn(&Status) -> u64);
+/// The metrics whose values are read for one request. A series that is not added again disappears.
+///
+/// Names must be unique. Those of counters end in `_total`, and their values never decrease.
+#[derive(Debug, Default)]
+pub struct Scrape(Registry);
 
-const STATUS_METRICS: [StatusMetric; 19] = [
-    ("lograft_has_leader", "Whether the node has a leader.", |status| status.leader.is_some().into()),
-    ("lograft_is_leader", "Whether the node is the leader.", |status| {
-        (status.leader == Some(status.header.node)).into()
-    }),
-    ("lograft_term", "The node's current Raft term.", |status| status.header.term.get()),
-    ("lograft_revision", "The store's current revision.", |status| status.header.revision.get()),
-    ("lograft_last_index", "The last index of the log.", |status| status.last_index.get()),
-    ("lograft_persisted_index", "The last log index persisted on this node.", |status| {
-        status.persisted_index.get()
-    }),
-    ("lograft_commit_index", "The last committed log index.", |status| status.commit_index.get()),
-    ("lograft_applied_index", "The last applied log index.", |status| status.applied_index.get()),
-    ("lograft_keys", "The number of keys.", |status| status.keys),
-    ("lograft_leases", "The number of leases.", |status| status.leases),
-    ("lograft_log_size_bytes", "The size of the log's files.", |status| status.log_size_bytes),
-    ("lograft_snapshot_size_bytes", "The size of the newest snapshot.", |status| status.snapshot_size_bytes),
-    ("lograft_pending_requests", "Requests awaiting a response.", |status| status.pending_requests),
-    (
-        "lograft_feature_level",
-        "The cluster's feature level, which rises when an upgrade is finalized.",
-        |status| status.feature_level.into(),
-    ),
-    ("lograft_disk_full", "Whether writes are refused for lack of space.", |status| status.disk_full.into()),
-    ("lograft_memory_limit_bytes", "The node's memory limit.", |status| status.memory.budget.limit_bytes),
-    ("lograft_memory_used_bytes", "The memory of the process, without pages of files.", |status| {
-        status.memory.used_bytes
-    }),
-    (
-        "lograft_memory_capacity_bytes",
-        "What the cluster allows for data, history and records; 0 for no limit.",
-        |status| status.memory.capacity.memory_bytes,
-    ),
-    (
-        "lograft_memory_data_limit_bytes",
-        "The memory of the data from which on it cannot grow; 0 for no limit.",
-        |status| status.memory.capacity.data_limit_bytes().unwrap_or(0),
-    ),
-];
+impl Scrape {
+    /// Adds a gauge.
+    pub fn gauge(&self, name: &str, help: &str, value: u64) {
+        debug_assert!(name.starts_with("etcd_") || !name.ends_with("_total"), "{name} is not a counter");
+        registered(&self.0, Gauge::new(name, help)).set(value as f64);
+    }
+
+    /// Adds a counter.
+    pub fn counter(&self, name: &str, help: &str, value: u64) {
+        debug_assert!(name.ends_with("_total"), "the counter {name} must end in _total");
+        registered(&self.0, IntCounter::new(name, help)).inc_by(value);
+    }
+
+    /// Adds a gauge with labels, whose series the caller sets.
+    pub fn gauges(&self, name: &str, help: &str, labels: &[&str]) -> GaugeVec {
+        debug_assert!(!name.ends_with("_total"), "{name} is not a counter");
+        registered(&self.0, GaugeVec::new(Opts::new(name, help), labels))
+    }
+
+    /// Adds a counter with labels, whose series the caller raises from 0.
+    pub fn counters(&self, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
+        debug_assert!(name.ends_with("_total"), "the counter {name} must end in _total");
+        registered(&self.0, IntCounterVec::new(Opts::new(name, help), labels))
+    }
+}
+
+/// A function that adds metrics to each scrape.
+type Source = Box<dyn Fn(&Scrape) + Send>;
 
 /// The metrics of one node.
-#[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
     stages: [Histogram; Stage::ALL.len()],
@@ -166,15 +157,8 @@ pub struct Metrics {
     pub snapshot_seconds: Histogram,
     /// Has no labels, and no series before the first measurement.
     pub disk_free: IntGaugeVec,
-    status_gauges: Vec<IntGauge>,
-    refused_messages: IntCounter,
     refusals: Refusals,
-    lag: IntGaugeVec,
-    data_loss: IntCounterVec,
     replacements: IntCounter,
-    corruptions: IntCounterVec,
-    repairs: IntCounterVec,
-    cpu_seconds: Counter,
     /// The threshold above which a request is logged as slow.
     slow_request: Duration,
     /// The log rate limit for slow writes. It is separate, so that slow probes and reads cannot hide slow writes.
@@ -183,8 +167,7 @@ pub struct Metrics {
     slow_requests: Mutex<VecDeque<SlowRequest>>,
     traces: Option<Traces>,
     etcd: Option<Arc<EtcdMetrics>>,
-    /// Allows only one scrape at a time, because each scrape updates metrics from the node's status.
-    scrape: Mutex<()>,
+    sources: Mutex<Vec<Source>>,
 }
 
 /// The metrics of one RPC method.
@@ -194,22 +177,9 @@ struct Method {
     seconds: Histogram,
 }
 
-/// A counter whose value is read at each scrape, like that of a [`PullingGauge`].
-struct PullingCounter {
-    desc: Desc,
-    value: Box<dyn Fn() -> f64 + Send + Sync>,
-}
-
-impl Collector for PullingCounter {
-    fn desc(&self) -> Vec<&Desc> {
-        vec![&self.desc]
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        let counter =
-            Counter::new(&self.desc.fq_name, &self.desc.help).expect("the metric name should be valid");
-        counter.inc_by((self.value)());
-        counter.collect()
+impl std::fmt::Debug for Metrics {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Metrics").finish_non_exhaustive()
     }
 }
 
@@ -241,19 +211,8 @@ impl Metrics {
         let histograms =
             |name, help, label| registered(&registry, HistogramVec::new(histogram(name, help), &[label]));
         let counter = |name, help| registered(&registry, IntCounter::new(name, help));
-        let gauge = |(name, help, _): StatusMetric| registered(&registry, IntGauge::new(name, help));
-        let lag = Opts::new(
-            "lograft_member_lag_entries",
-            "On the leader: the number of entries by which a member lags.",
-        );
-        let data_loss = Opts::new(
-            "lograft_member_data_loss_total",
-            "On the leader: the number of times a member lost acknowledged entries.",
-        );
         let refusals =
             Opts::new("lograft_refusals_total", "Connections, requests and watches refused at a limit.");
-        let by_kind =
-            |name, help| registered(&registry, IntCounterVec::new(Opts::new(name, help), &["kind"]));
         let stages = histograms(
             "lograft_stage_seconds",
             "Latency of each stage of client requests on the leader.",
@@ -265,7 +224,7 @@ impl Metrics {
             "method",
         );
         let snapshots = histogram("lograft_snapshot_seconds", "Time taken to write a snapshot.");
-        let cpu = Counter::new("process_cpu_seconds_total", "Total CPU time used by the process.");
+        let disk_free = Opts::new("lograft_disk_free_bytes", "Free space on the disk of the data directory.");
         let requests = Opts::new("lograft_requests_total", "Requests by method and status code.");
         let requests = registered(&registry, IntCounterVec::new(requests, &["method", "code"]));
         let method = |name| {
@@ -285,34 +244,12 @@ impl Metrics {
                 "The number of leader changes seen by the node.",
             ),
             snapshot_seconds: registered(&registry, Histogram::with_opts(snapshots)),
-            disk_free: registered(
-                &registry,
-                IntGaugeVec::new(
-                    Opts::new("lograft_disk_free_bytes", "Free space on the disk of the data directory."),
-                    &[],
-                ),
-            ),
-            status_gauges: STATUS_METRICS.map(gauge).into(),
-            refused_messages: counter(
-                "lograft_refused_messages_total",
-                "Messages from peers that were refused.",
-            ),
+            disk_free: registered(&registry, IntGaugeVec::new(disk_free, &[])),
             refusals: Refusals::new(registered(&registry, IntCounterVec::new(refusals, &["kind", "limit"]))),
-            lag: registered(&registry, IntGaugeVec::new(lag, &["member"])),
-            data_loss: registered(&registry, IntCounterVec::new(data_loss, &["member"])),
             replacements: counter(
                 "lograft_member_replacements_total",
                 "Automatic replacements of other members that lost their data directory.",
             ),
-            corruptions: by_kind(
-                "lograft_corruptions_total",
-                "Incidents of corruption that the node has detected. Kept across restarts.",
-            ),
-            repairs: by_kind(
-                "lograft_repairs_total",
-                "Incidents of corruption that were repaired. Kept across restarts.",
-            ),
-            cpu_seconds: registered(&registry, cpu),
             requests,
             request_seconds: seconds,
             registry,
@@ -322,7 +259,7 @@ impl Metrics {
             slow_requests: Mutex::default(),
             traces: None,
             etcd: None,
-            scrape: Mutex::default(),
+            sources: Mutex::default(),
         }
     }
 
@@ -392,7 +329,7 @@ impl Metrics {
             others,
             "slow request"
         );
-        let mut requests = self.slow_requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut requests = lock(&self.slow_requests);
         if requests.len() == MAX_SLOW_REQUESTS {
             requests.pop_front();
         }
@@ -410,36 +347,13 @@ impl Metrics {
 
     /// Returns the most recently logged slow requests that ended after `since_ms` (Unix time), oldest first.
     pub fn slow_requests(&self, since_ms: u64) -> Vec<SlowRequest> {
-        let requests = self.slow_requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let requests = lock(&self.slow_requests);
         requests.iter().filter(|request| request.time_ms > since_ms).cloned().collect()
     }
 
-    /// Registers a counter that is read at each scrape. `name` must be unique and end in `_total`, and `value` must
-    /// never decrease.
-    pub fn register_counter(&self, name: &str, help: &str, value: impl Fn() -> f64 + Send + Sync + 'static) {
-        debug_assert!(name.ends_with("_total"), "the counter {name} must end in _total");
-        let desc = Desc::new(name.to_owned(), help.to_owned(), Vec::new(), [].into());
-        let counter =
-            PullingCounter { desc: desc.expect("the metric name should be valid"), value: Box::new(value) };
-        self.registry.register(Box::new(counter)).expect("metric names must be unique");
-    }
-
-    /// Registers a gauge that is read at each scrape. `name` must be unique and must not end in `_total`.
-    pub fn register_gauge(&self, name: &str, help: &str, value: impl Fn() -> f64 + Send + Sync + 'static) {
-        debug_assert!(!name.ends_with("_total"), "the gauge {name} must not end in _total");
-        let gauge = PullingGauge::new(name, help, Box::new(value)).expect("the metric name should be valid");
-        self.registry.register(Box::new(gauge)).expect("metric names must be unique");
-    }
-
-    /// Registers metrics whose series are determined at each scrape.
-    pub fn register_collector(&self, collector: Box<dyn Collector>) {
-        self.registry.register(collector).expect("metric names must be unique");
-    }
-
-    /// Registers a labeled gauge whose values the caller sets.
-    pub fn gauge_vec(&self, name: &str, help: &str, labels: &[&str]) -> GaugeVec {
-        debug_assert!(!name.ends_with("_total"), "the gauge {name} must not end in _total");
-        registered(&self.registry, GaugeVec::new(Opts::new(name, help), labels))
+    /// Calls `source` for each scrape, to add metrics that the caller of [`Self::text`] does not know.
+    pub fn add_source(&self, source: impl Fn(&Scrape) + Send + 'static) {
+        lock(&self.sources).push(Box::new(source));
     }
 
     /// Records how long a stage took.
@@ -490,58 +404,106 @@ impl Metrics {
         }
     }
 
-    /// Renders all metrics in the Prometheus text format.
-    pub fn text(&self, status: &Status) -> String {
-        let _scrape = self.scrape.lock().unwrap_or_else(PoisonError::into_inner);
-        for (gauge, (.., value)) in self.status_gauges.iter().zip(&STATUS_METRICS) {
-            gauge.set(value(status).cast_signed());
-        }
-        // The subtraction saturates, because a concurrent scrape may have advanced the counter from a newer status.
-        self.refused_messages.inc_by(status.refused_messages.saturating_sub(self.refused_messages.get()));
-        // Reset the per-member series, so that removed members disappear.
-        self.lag.reset();
-        self.data_loss.reset();
-        for MemberStatus { name, match_index, losses, .. } in &status.members {
-            if let Some(matched) = match_index {
-                let lag = status.last_index.get().saturating_sub(matched.get());
-                self.lag.with_label_values(&[name]).set(lag.cast_signed());
-                self.data_loss.with_label_values(&[name]).inc_by(*losses);
-            }
-        }
-        self.corruptions.reset();
-        self.repairs.reset();
-        for kind in IncidentKind::ALL {
-            let count = status.incidents.latest(kind).map_or(0, |latest| latest.number);
-            self.corruptions.with_label_values(&[kind.as_str()]).inc_by(count);
-            self.repairs
-                .with_label_values(&[kind.as_str()])
-                .inc_by(count.saturating_sub(status.incidents.is_open(kind).into()));
-        }
+    /// Renders all metrics, including those in `scrape`, in the Prometheus text format.
+    pub fn text(&self, status: &Status, scrape: Scrape) -> String {
+        add_status(&scrape, status);
+        add_members(&scrape, status);
+        add_incidents(&scrape, status);
+        add_process(&scrape);
         if let Some(etcd) = &self.etcd {
-            etcd.update(status, self.leader_changes.get());
+            etcd.add_status(&scrape, status, self.leader_changes.get());
         }
-        let cpu_seconds = process::cpu_time().as_secs_f64();
-        self.cpu_seconds.inc_by((cpu_seconds - self.cpu_seconds.get()).max(0.0));
-        TextEncoder::new().encode_to_string(&self.registry.gather()).expect("metrics should encode as UTF-8")
+        for source in lock(&self.sources).iter() {
+            source(&scrape);
+        }
+
+        let mut families = self.registry.gather();
+        families.extend(scrape.0.gather());
+        families.sort_by(|one, other| one.name().cmp(other.name()));
+        TextEncoder::new().encode_to_string(&families).expect("metrics should encode as UTF-8")
     }
+}
+
+fn add_status(scrape: &Scrape, status: &Status) {
+    let Status { header, leader, memory, .. } = status;
+    scrape.gauge("lograft_has_leader", "Whether the node has a leader.", leader.is_some().into());
+    let is_leader = *leader == Some(header.node);
+    scrape.gauge("lograft_is_leader", "Whether the node is the leader.", is_leader.into());
+    scrape.gauge("lograft_term", "The node's current Raft term.", header.term.get());
+    scrape.gauge("lograft_revision", "The store's current revision.", header.revision.get());
+    scrape.gauge("lograft_last_index", "The last index of the log.", status.last_index.get());
+    let help = "The last log index persisted on this node.";
+    scrape.gauge("lograft_persisted_index", help, status.persisted_index.get());
+    scrape.gauge("lograft_commit_index", "The last committed log index.", status.commit_index.get());
+    scrape.gauge("lograft_applied_index", "The last applied log index.", status.applied_index.get());
+    scrape.gauge("lograft_keys", "The number of keys.", status.keys);
+    scrape.gauge("lograft_leases", "The number of leases.", status.leases);
+    scrape.gauge("lograft_log_size_bytes", "The size of the log's files.", status.log_size_bytes);
+    let help = "The size of the newest snapshot.";
+    scrape.gauge("lograft_snapshot_size_bytes", help, status.snapshot_size_bytes);
+    scrape.gauge("lograft_pending_requests", "Requests awaiting a response.", status.pending_requests);
+    let help = "Messages from peers that were refused.";
+    scrape.counter("lograft_refused_messages_total", help, status.refused_messages);
+    let help = "The cluster's feature level, which rises when an upgrade is finalized.";
+    scrape.gauge("lograft_feature_level", help, status.feature_level.into());
+    let help = "Whether writes are refused for lack of space.";
+    scrape.gauge("lograft_disk_full", help, status.disk_full.into());
+
+    scrape.gauge("lograft_memory_limit_bytes", "The node's memory limit.", memory.budget.limit_bytes);
+    let help = "The memory of the process, without pages of files.";
+    scrape.gauge("lograft_memory_used_bytes", help, memory.used_bytes);
+    let help = "What the cluster allows for data, history and records; 0 for no limit.";
+    scrape.gauge("lograft_memory_capacity_bytes", help, memory.capacity.memory_bytes);
+    let help = "The memory of the data from which on it cannot grow; 0 for no limit.";
+    scrape.gauge("lograft_memory_data_limit_bytes", help, memory.capacity.data_limit_bytes().unwrap_or(0));
+}
+
+fn add_members(scrape: &Scrape, status: &Status) {
+    let help = "On the leader: the number of entries by which a member lags.";
+    let lag = scrape.gauges("lograft_member_lag_entries", help, &["member"]);
+    let help = "On the leader: the number of times a member lost acknowledged entries.";
+    let data_loss = scrape.counters("lograft_member_data_loss_total", help, &["member"]);
+    for MemberStatus { name, match_index, losses, .. } in &status.members {
+        if let Some(matched) = match_index {
+            lag.with_label_values(&[name]).set(status.last_index.get().saturating_sub(matched.get()) as f64);
+            data_loss.with_label_values(&[name]).inc_by(*losses);
+        }
+    }
+}
+
+fn add_incidents(scrape: &Scrape, status: &Status) {
+    let help = "Incidents of corruption that the node has detected. Kept across restarts.";
+    let corruptions = scrape.counters("lograft_corruptions_total", help, &["kind"]);
+    let help = "Incidents of corruption that were repaired. Kept across restarts.";
+    let repairs = scrape.counters("lograft_repairs_total", help, &["kind"]);
+    for kind in IncidentKind::ALL {
+        let detected = status.incidents.latest(kind).map_or(0, |latest| latest.number);
+        let repaired = detected.saturating_sub(status.incidents.is_open(kind).into());
+        corruptions.with_label_values(&[kind.as_str()]).inc_by(detected);
+        repairs.with_label_values(&[kind.as_str()]).inc_by(repaired);
+    }
+}
+
+fn add_process(scrape: &Scrape) {
+    let cpu = Counter::new("process_cpu_seconds_total", "Total CPU time used by the process.");
+    registered(&scrape.0, cpu).inc_by(process::cpu_time().as_secs_f64());
+    scrape.gauge("process_resident_memory_bytes", "Resident memory.", process::resident_bytes());
+    scrape.gauge("process_open_fds", "Open file descriptors.", process::open_descriptors() as u64);
+    scrape.gauge("process_max_fds", "The limit of open file descriptors.", process::descriptor_limit());
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// `promtool check metrics` requires this. Metrics of other crates are checked when they are registered.
+    /// `promtool check metrics` requires this. The metrics of a scrape are checked when they are added.
     #[test]
     fn counters_and_only_counters_end_in_total() {
         let metrics = Metrics::new(Duration::MAX, ["Kv/Get"]);
-        metrics.register_counter("test_events_total", "A counter.", || 7.0);
-        metrics.register_gauge("test_level", "A gauge.", || 3.0);
         // A metric with labels is exported only once it has a series.
         metrics.round_trips("n2").observe(0.001);
-        metrics.lag.with_label_values(&["n2"]).set(1);
-        metrics.data_loss.with_label_values(&["n2"]).inc();
         let text = TextEncoder::new().encode_to_string(&metrics.registry.gather()).unwrap();
-        assert!(text.contains("# TYPE test_events_total counter\ntest_events_total 7\n"), "{text}");
+        assert!(text.contains("# TYPE lograft_requests_total counter\n"), "{text}");
         for (name, kind) in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')) {
             assert_eq!(name.ends_with("_total"), kind == "counter", "{name} is a {kind}");
         }

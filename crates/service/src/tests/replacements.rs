@@ -35,7 +35,7 @@ async fn reports(added_index: u64, first: Membership, later: Vec<Membership>) ->
 
     let count = service.recording_for_peer(0).events.len();
     let status = service.handle().status().await.unwrap();
-    let metrics = service.handle().metrics().text(&status);
+    let metrics = service.handle().metrics().text(&status, Default::default());
     assert!(metrics.contains(&format!("\nlograft_member_replacements_total {count}\n")), "{metrics}");
     count
 }

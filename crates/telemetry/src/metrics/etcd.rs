@@ -6,32 +6,9 @@ use std::sync::Mutex;
 use lograft_node::Status;
 use lograft_os::sync::lock;
 use lograft_types::NodeId;
-use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry};
+use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, Opts, Registry};
 
-use super::{StatusMetric, histogram, registered};
-
-const STATUS_METRICS: [StatusMetric; 8] = [
-    ("etcd_server_has_leader", "Whether the node has a leader.", |status| status.leader.is_some().into()),
-    ("etcd_server_is_leader", "Whether the node is the leader.", |status| {
-        (status.leader == Some(status.header.node)).into()
-    }),
-    ("etcd_server_proposals_committed_total", "The last committed log index.", |status| {
-        status.commit_index.get()
-    }),
-    ("etcd_server_proposals_applied_total", "The last applied log index.", |status| {
-        status.applied_index.get()
-    }),
-    ("etcd_server_proposals_pending", "Log entries that are not committed yet.", |status| {
-        status.last_index.get().saturating_sub(status.commit_index.get())
-    }),
-    ("etcd_mvcc_db_total_size_in_bytes", "The data and the history, as the quota counts them.", |status| {
-        status.used_bytes
-    }),
-    ("etcd_mvcc_db_total_size_in_use_in_bytes", "The total size, because nothing fragments.", |status| {
-        status.used_bytes
-    }),
-    ("etcd_debugging_mvcc_keys_total", "The number of keys.", |status| status.keys),
-];
+use super::{Scrape, histogram, registered};
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -41,10 +18,7 @@ pub struct EtcdMetrics {
     /// The writes that have failed.
     pub failed_proposals: IntCounter,
     pub(super) flushes: [Histogram; 2],
-    status_gauges: [IntGauge; STATUS_METRICS.len()],
     quota_bytes: u64,
-    quota: IntGauge,
-    leader_changes: IntCounter,
     peer_round_trips: HistogramVec,
     peer_failures: IntCounterVec,
     peer_sent: IntCounterVec,
@@ -81,7 +55,6 @@ pub struct LinkMetrics {
 
 impl EtcdMetrics {
     pub(super) fn new(registry: &Registry, quota_bytes: u64) -> Self {
-        let gauge = |name, help| registered(registry, IntGauge::new(name, help));
         let counter = |name, help| registered(registry, IntCounter::new(name, help));
         let counters = |name, help, labels: &[&str]| {
             registered(registry, IntCounterVec::new(Opts::new(name, help), labels))
@@ -129,17 +102,8 @@ impl EtcdMetrics {
             ),
             flushes: flushes
                 .map(|(name, help)| registered(registry, Histogram::with_opts(histogram(name, help)))),
-            status_gauges: STATUS_METRICS.map(|(name, help, _)| gauge(name, help)),
             // Alerts divide by the quota.
             quota_bytes: if quota_bytes == 0 { i64::MAX.cast_unsigned() } else { quota_bytes },
-            quota: gauge(
-                "etcd_server_quota_backend_bytes",
-                "The space quota, or the total size plus the memory left for data if that is less.",
-            ),
-            leader_changes: counter(
-                "etcd_server_leader_changes_seen_total",
-                "The number of leader changes seen by the node.",
-            ),
             peer_round_trips: histograms(
                 "etcd_network_peer_round_trip_time_seconds",
                 "Round trips to a peer, one per second.",
@@ -195,13 +159,29 @@ impl EtcdMetrics {
         }
     }
 
-    pub(super) fn update(&self, status: &Status, leader_changes: u64) {
-        for (gauge, (.., value)) in self.status_gauges.iter().zip(&STATUS_METRICS) {
-            gauge.set(value(status).cast_signed());
-        }
-        self.quota
-            .set(status.memory.effective_quota_bytes(self.quota_bytes, status.used_bytes).cast_signed());
-        self.leader_changes.inc_by(leader_changes - self.leader_changes.get());
+    pub(super) fn add_status(&self, scrape: &Scrape, status: &Status, leader_changes: u64) {
+        let Status { header, leader, used_bytes, .. } = *status;
+        scrape.gauge("etcd_server_has_leader", "Whether the node has a leader.", leader.is_some().into());
+        let is_leader = leader == Some(header.node);
+        scrape.gauge("etcd_server_is_leader", "Whether the node is the leader.", is_leader.into());
+        let help = "The number of leader changes seen by the node.";
+        scrape.counter("etcd_server_leader_changes_seen_total", help, leader_changes);
+
+        let committed = status.commit_index.get();
+        scrape.gauge("etcd_server_proposals_committed_total", "The last committed log index.", committed);
+        let applied = status.applied_index.get();
+        scrape.gauge("etcd_server_proposals_applied_total", "The last applied log index.", applied);
+        let pending = status.last_index.get().saturating_sub(committed);
+        scrape.gauge("etcd_server_proposals_pending", "Log entries that are not committed yet.", pending);
+
+        scrape.gauge("etcd_debugging_mvcc_keys_total", "The number of keys.", status.keys);
+        let help = "The data and the history, as the quota counts them.";
+        scrape.gauge("etcd_mvcc_db_total_size_in_bytes", help, used_bytes);
+        let help = "The total size, because nothing fragments.";
+        scrape.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, used_bytes);
+        let help = "The space quota, or the total size plus the memory left for data if that is less.";
+        let quota_bytes = status.memory.effective_quota_bytes(self.quota_bytes, used_bytes);
+        scrape.gauge("etcd_server_quota_backend_bytes", help, quota_bytes);
     }
 }
 
