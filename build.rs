@@ -159,9 +159,11 @@ fn field_table(pool: &DescriptorPool) -> String {
             field.parent_message().fields().filter(|other| stem(other) == stem(&field)).count() > 1;
         let is_conditional = [OMITTED_IF_DEFAULT, WRITTEN_BY_HAND].iter().any(|list| is_in(list, &field));
         format!(
-            "Field {{ full_name: {:?}, name: {:?}, is_id: {}, is_always_written: {}, is_required: {}, \
-             is_refused: {}, is_nullable: {} }},\n",
+            "Field {{ full_name: {:?}, number: {}, proto_type: \"{:?}\", name: {:?}, is_id: {}, \
+             is_always_written: {}, is_required: {}, is_refused: {}, is_nullable: {} }},\n",
             field.full_name(),
+            field.number(),
+            field.kind(),
             json_name(&field),
             is_id(&field),
             !(is_paired || is_conditional || field.supports_presence()),

@@ -4,7 +4,6 @@
 //! Handlers convert a request to the same `v1` message that gRPC uses, so both APIs share validation and errors.
 
 pub mod body;
-mod browse;
 mod cluster;
 mod condition;
 #[cfg(any(test, fuzzing, feature = "testing"))]
@@ -37,6 +36,8 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use lograft_service::{Error, Metering, Reason, quote};
+use prost::Message;
+use serde::Serialize;
 use tonic::codegen::Service as _;
 
 use crate::call::Audience::{self, Observers, Probes, Public, Users};
@@ -87,7 +88,8 @@ enum Kind {
 }
 
 macro_rules! routes {
-    ($($method:ident $path:literal: $kind:ident, $audience:expr, $body:expr, $operation:ident => $handler:path;)*) => {
+    ($($method:ident $path:literal: $kind:ident, $audience:expr, $body:expr, $operation:ident =>
+       $($handler:ident)::+ $(($run:path))?;)*) => {
         [$(Route {
             path: $path,
             method: Method::$method,
@@ -95,7 +97,9 @@ macro_rules! routes {
             audience: $audience,
             body: $body,
             operation: &operations::$operation,
-            handler: |call, parts, query, body| $handler(call, parts, query, body).boxed(),
+            handler: |call, parts, query, body| {
+                $($handler)::+(call, parts, query, body $(, &operations::$operation, $run)?).boxed()
+            },
         },)*]
     };
 }
@@ -114,37 +118,37 @@ static ROUTES: &[Route] = &routes! {
     DELETE "/v1/kv": Idempotent, Users, Empty, DELETE_RANGE => txn::delete_range;
     POST "/v1/txn": Idempotent, Users, WholeRequest, TXN => txn::txn;
     GET "/v1/watch": Stream, Users, Empty, WATCH => watch::get;
-    GET "/v1/tree": Plain, Users, Empty, TREE => browse::tree;
-    GET "/v1/usage": Plain, Users, Empty, USAGE => browse::usage;
-    GET "/v1/search": Plain, Users, Empty, SEARCH => browse::search;
+    GET "/v1/tree": Plain, Users, Empty, TREE => unary(Call::tree);
+    GET "/v1/usage": Plain, Users, Empty, USAGE => unary(Call::usage);
+    GET "/v1/search": Plain, Users, Empty, SEARCH => unary(Call::search);
     GET "/v1/history": Plain, Users, Empty, CHANGES => history::changes;
-    GET "/v1/history/status": Plain, Users, Empty, HISTORY_STATUS => history::status;
+    GET "/v1/history/status": Plain, Users, Empty, HISTORY_STATUS => unary(Call::history_status);
     POST "/v1/history/limit": Plain, Users, Empty, HISTORY_LIMIT => history::set_limit;
-    POST "/v1/history/compact": Plain, Users, Empty, COMPACT => history::compact;
+    POST "/v1/history/compact": Plain, Users, Empty, COMPACT => unary(Call::compact);
     GET "/v1/diff": Plain, Users, Empty, DIFF => history::diff;
     POST "/v1/undo": Stream, Users, Empty, UNDO => history::undo;
-    GET "/v1/leases": Plain, Users, Empty, LEASES => leases::list;
-    POST "/v1/leases": Plain, Users, Empty, GRANT => leases::grant;
+    GET "/v1/leases": Plain, Users, Empty, LEASES => unary(Call::leases);
+    POST "/v1/leases": Plain, Users, Empty, GRANT => unary(Call::grant);
     GET "/v1/leases/{*id}": Plain, Users, Empty, TIME_TO_LIVE => leases::time_to_live;
     POST "/v1/leases/{*id}": Plain, Users, Empty, KEEP_ALIVE => leases::keep_alive;
     DELETE "/v1/leases/{*id}": Plain, Users, Empty, REVOKE => leases::revoke;
-    GET "/v1/locks": Plain, Users, Empty, LOCKS => browse::locks;
-    GET "/v1/whoami": Plain, Users, Empty, WHO_AM_I => cluster::who_am_i;
+    GET "/v1/locks": Plain, Users, Empty, LOCKS => unary(Call::locks);
+    GET "/v1/whoami": Plain, Users, Empty, WHO_AM_I => unary(Call::who_am_i);
     POST "/v1/login": Plain, Public, Document, LOGIN => cluster::login;
-    POST "/v1/logout": Plain, Users, Empty, LOGOUT => cluster::logout;
-    GET "/v1/auth": Plain, Users, Empty, SHOW_AUTH => cluster::show_auth;
+    POST "/v1/logout": Plain, Users, Empty, LOGOUT => unary(Call::logout);
+    GET "/v1/auth": Plain, Users, Empty, SHOW_AUTH => unary(Call::show_auth);
     POST "/v1/auth": Plain, Users, Document, CHANGE_AUTH => cluster::change_auth;
-    GET "/v1/members": Plain, Users, Empty, MEMBERS => cluster::members;
+    GET "/v1/members": Plain, Users, Empty, MEMBERS => unary(Call::member_list);
     POST "/v1/members": Plain, Users, Document, CHANGE_MEMBERS => cluster::change_members;
-    POST "/v1/leader": Plain, Users, Empty, TRANSFER => cluster::transfer_leadership;
-    POST "/v1/upgrade/finalize": Plain, Users, Empty, FINALIZE_UPGRADE => cluster::finalize_upgrade;
-    POST "/v1/snapshot": Plain, Users, Empty, SNAPSHOT => cluster::snapshot;
-    POST "/v1/verify": Plain, Users, Empty, VERIFY => cluster::verify;
+    POST "/v1/leader": Plain, Users, Empty, TRANSFER => unary(Call::transfer_leadership);
+    POST "/v1/upgrade/finalize": Plain, Users, Empty, FINALIZE_UPGRADE => unary(Call::finalize_upgrade);
+    POST "/v1/snapshot": Plain, Users, Empty, SNAPSHOT => unary(Call::snapshot);
+    POST "/v1/verify": Plain, Users, Empty, VERIFY => unary(Call::verify);
     GET "/v1/backup": Stream, Users, Empty, BACKUP => cluster::backup;
     GET "/v1/cluster": Plain, Users, Empty, CLUSTER => probes::cluster;
-    GET "/v1/samples": Plain, Users, Empty, SAMPLES => cluster::samples;
-    GET "/v1/top": Plain, Users, Empty, TOP => cluster::top;
-    GET "/v1/status": Plain, Observers, Empty, STATUS => probes::status;
+    GET "/v1/samples": Plain, Users, Empty, SAMPLES => unary(Call::samples);
+    GET "/v1/top": Plain, Users, Empty, TOP => unary(Call::top);
+    GET "/v1/status": Plain, Observers, Empty, STATUS => unary(Call::status);
     GET "/v1/openapi.json": Plain, Public, Empty, OPENAPI => openapi::get;
     GET "/metrics": Plain, Observers, Empty, METRICS => probes::metrics;
     GET "/version": Plain, Probes, Empty, VERSION => probes::version;
@@ -258,6 +262,22 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
         protect_from_browsers(response.headers_mut());
     }
     if is_head { respond::without_body(response) } else { response }
+}
+
+/// Serves a route whose parameters are the fields of a gRPC request, with the handler of that method.
+async fn unary<Req: Message + Default, Resp: Message + Serialize + 'static, F>(
+    call: Call,
+    _: Parts,
+    query: Query,
+    _: Bytes,
+    operation: &Operation,
+    handler: impl FnOnce(Call, Req) -> F,
+) -> HandlerResult
+where
+    F: Future<Output = Result<Resp, Error>>,
+{
+    let response = handler(call.clone(), query.request(operation)?).await?;
+    Ok(respond::long(&call, response).await)
 }
 
 /// Adds the headers that forbid browsers to cache a value, sniff it as HTML or script, or expose it to another origin.

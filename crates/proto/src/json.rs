@@ -41,6 +41,10 @@ pub use generated::FIELDS;
 pub struct Field {
     /// The name in the proto, such as `lograft.v1.KeyValue.key_bytes`.
     pub full_name: &'static str,
+    /// The field's number in the proto.
+    pub number: u32,
+    /// The type in the proto, such as `uint64`, or the full name of a message or an enum.
+    pub proto_type: &'static str,
     /// The name in JSON, such as `key64`.
     pub name: &'static str,
     /// Whether the field is an id, which is written as text.

@@ -1,41 +1,19 @@
-//! Auth, samples, membership, leadership, snapshots and backups.
+//! Logins, changes of auth and membership, and backups.
 
 use axum::body::Body;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_LENGTH};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use bytes::Bytes;
-use lograft_proto::v1;
 use lograft_service::{BackupOptions, TokenSharing};
 
 use super::query::Query;
 use super::{HandlerResult, body, respond};
 use crate::call::Call;
 
-pub(super) async fn show_auth(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
-    Ok(respond::long(&call, call.clone().show_auth(v1::ShowAuthRequest {}).await?).await)
-}
-
-pub(super) async fn who_am_i(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
-    Ok(respond::long(&call, call.clone().who_am_i(v1::WhoAmIRequest {}).await?).await)
-}
-
-pub(super) async fn samples(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
-    let since_time_ms = query.number("since_time_ms")?.unwrap_or_default();
-    Ok(respond::long(&call, call.clone().samples(v1::SamplesRequest { since_time_ms }).await?).await)
-}
-
-pub(super) async fn top(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
-    Ok(respond::long(&call, call.clone().top(v1::TopRequest {}).await?).await)
-}
-
 pub(super) async fn login(call: Call, _: Parts, _: Query, body: Bytes) -> HandlerResult {
     let login = body::document(&call, body, "a login", r#"{"user":"ann","password":"secret"}"#).await?;
     Ok(respond::json(StatusCode::OK, &call.login_with(login, TokenSharing::Exclusive).await?))
-}
-
-pub(super) async fn logout(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
-    Ok(respond::json(StatusCode::OK, &call.logout(v1::LogoutRequest {}).await?))
 }
 
 pub(super) async fn change_auth(call: Call, _: Parts, _: Query, body: Bytes) -> HandlerResult {
@@ -44,34 +22,10 @@ pub(super) async fn change_auth(call: Call, _: Parts, _: Query, body: Bytes) -> 
     Ok(respond::json(StatusCode::OK, &call.change_auth(change).await?))
 }
 
-pub(super) async fn members(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
-    let serializable = query.flag("serializable")?;
-    Ok(respond::json(StatusCode::OK, &call.member_list(v1::MemberListRequest { serializable }).await?))
-}
-
 pub(super) async fn change_members(call: Call, _: Parts, _: Query, body: Bytes) -> HandlerResult {
     let example = r#"{"changes":[{"remove":{"member":"n4"}}]}"#;
     let changes = body::document(&call, body, "a list of membership changes", example).await?;
     Ok(respond::json(StatusCode::OK, &call.member_change(changes).await?))
-}
-
-pub(super) async fn transfer_leadership(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
-    let to = query.text("to")?.unwrap_or_default().to_owned();
-    Ok(respond::json(StatusCode::OK, &call.transfer_leadership(v1::TransferLeadershipRequest { to }).await?))
-}
-
-pub(super) async fn finalize_upgrade(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
-    Ok(respond::json(StatusCode::OK, &call.finalize_upgrade(v1::FinalizeUpgradeRequest {}).await?))
-}
-
-/// Takes a snapshot and responds once it is durable, without a timeout.
-pub(super) async fn snapshot(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
-    Ok(respond::json(StatusCode::OK, &call.snapshot(v1::SnapshotRequest {}).await?))
-}
-
-pub(super) async fn verify(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
-    let since_time_ms = query.number("since_time_ms")?.unwrap_or_default();
-    Ok(respond::json(StatusCode::OK, &call.verify(v1::VerifyRequest { since_time_ms }).await?))
 }
 
 /// Streams a backup. If it fails midway, the connection is aborted, so the body is shorter than its `Content-Length`.

@@ -10,7 +10,7 @@ use lograft_service::{Error, Reason, validate};
 
 use super::condition::{self, ReadCondition, Verdict, WriteCondition};
 use super::query::{Query, decode, invalid_value};
-use super::respond;
+use super::{operations, respond};
 use lograft_proto::json::id_text;
 use lograft_proto::v1;
 use lograft_proto::v1::list_request::Sort;
@@ -176,26 +176,8 @@ fn sort(query: &Query) -> Result<Sort, Error> {
 /// Lists keys in order, or counts them.
 pub(super) async fn list(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
     let limit = validate::list_limit(query.number("limit")?.unwrap_or(0))?;
-    let keys_only = query.flag("keys_only")?;
-    let revision = |name| query.number(name).map(Option::unwrap_or_default);
-    let list = v1::ListRequest {
-        prefix_bytes: query.bytes("prefix"),
-        start_after_bytes: query.bytes("start_after"),
-        start_bytes: query.key("start")?,
-        end_bytes: query.key("end")?,
-        limit,
-        keys_only,
-        count_only: query.flag("count_only")?,
-        serializable: query.flag("serializable")?,
-        reverse: query.flag("reverse")?,
-        sort: sort(&query)?.into(),
-        min_mod_revision: revision("min_mod_revision")?,
-        max_mod_revision: revision("max_mod_revision")?,
-        min_create_revision: revision("min_create_revision")?,
-        max_create_revision: revision("max_create_revision")?,
-        revision: revision("revision")?,
-        ..Default::default()
-    };
+    let list = v1::ListRequest { limit, sort: sort(&query)?.into(), ..query.request(&operations::LIST)? };
+    let keys_only = list.keys_only;
     let answer = call.clone().list(list).await?;
     Ok(if keys_only { respond::keys_only(&call, answer).await } else { respond::long(&call, answer).await })
 }

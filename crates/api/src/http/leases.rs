@@ -1,4 +1,4 @@
-//! The HTTP handlers for `/v1/leases` and `/v1/leases/{id}`.
+//! The HTTP handlers for `/v1/leases/{id}`.
 
 use super::HandlerResult;
 use crate::call::Call;
@@ -9,7 +9,7 @@ use lograft_service::{Error, quote};
 use lograft_types::LeaseId;
 
 use super::query::Query;
-use super::respond;
+use super::{operations, respond};
 use lograft_proto::v1;
 
 /// The part of a URL path before the lease id.
@@ -24,14 +24,6 @@ fn id(parts: &Parts) -> Result<u64, Error> {
             quote(text)
         ))
     })
-}
-
-/// Grants a lease.
-pub(super) async fn grant(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
-    let number = |name| query.number(name).map(Option::unwrap_or_default);
-    let name = query.text("name")?.unwrap_or_default().to_owned();
-    let grant = v1::GrantRequest { ttl_ms: number("ttl_ms")?, id: number("id")?, name };
-    Ok(respond::json(StatusCode::OK, &call.grant(grant).await?))
 }
 
 /// Renews a lease to its full TTL.
@@ -51,17 +43,6 @@ pub(super) async fn revoke(call: Call, parts: Parts, _: Query, _: Bytes) -> Hand
 
 /// Returns a lease's remaining TTL.
 pub(super) async fn time_to_live(call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
-    let keys = query.flag("keys")?;
-    let start_after = query.bytes("start_after");
-    let time =
-        call.clone().time_to_live(v1::TimeToLiveRequest { id: id(&parts)?, keys, start_after }).await?;
-    Ok(respond::long(&call, time).await)
-}
-
-/// Lists the leases.
-pub(super) async fn list(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
-    let limit = u32::try_from(query.number("limit")?.unwrap_or_default()).unwrap_or(u32::MAX);
-    let start_after = query.number("start_after")?.unwrap_or_default();
-    let list = call.clone().leases(v1::LeaseListRequest { start_after, limit }).await?;
-    Ok(respond::long(&call, list).await)
+    let request = v1::TimeToLiveRequest { id: id(&parts)?, ..query.request(&operations::TIME_TO_LIVE)? };
+    Ok(respond::long(&call, call.clone().time_to_live(request).await?).await)
 }

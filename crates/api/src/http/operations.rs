@@ -10,7 +10,7 @@ pub(super) struct Operation {
     pub(super) summary: &'static str,
     /// The `lograft.v1` message that defines the JSON body or the parameters; empty if there is none.
     pub(super) request: &'static str,
-    /// The query parameters: fields of `request`, or names that [`super::openapi`] defines.
+    /// The query parameters: fields of `request`, or names that the handler converts and [`super::openapi`] defines.
     pub(super) parameters: &'static [&'static str],
     /// The query parameters that must be given.
     pub(super) required: &'static [&'static str],

@@ -27,12 +27,6 @@ const LIVE_WITHIN: Duration = Duration::from_secs(2);
 /// default, and the response needs time to reach them.
 pub(crate) const READY_WITHIN: Duration = Duration::from_millis(800);
 
-/// Returns this node's status, including its view of the cluster.
-pub(super) async fn status(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
-    let status = call.status(v1::StatusRequest::default()).await?;
-    Ok(respond::json(StatusCode::OK, &status))
-}
-
 /// Returns the status of every reachable member, and any problems found.
 pub(super) async fn cluster(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
     let status = call.status(v1::StatusRequest { others: true }).await?;

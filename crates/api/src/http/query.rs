@@ -3,10 +3,14 @@
 //! Decoding is strict: a percent sign without two hexadecimal digits is an error and not a character, so that
 //! no key is addressed by mistake.
 
-use lograft_service::{Error, quote};
-
 use bytes::Bytes;
+use lograft_proto::json::{FIELDS, Field};
+use lograft_service::{Error, quote};
 use percent_encoding::percent_decode_str;
+use prost::{Message, encoding};
+
+use super::operations::Operation;
+use crate::method;
 
 pub(super) fn invalid_value(name: &str, value: &str, wanted: &str) -> Error {
     Error::invalid(format!("parameter {name} is {}, but must be {wanted}", quote(value)))
@@ -33,12 +37,19 @@ fn text(field: &'static str, raw: &str) -> Result<String, Error> {
     String::from_utf8(decode(field, raw)?.into()).map_err(|error| not_utf8(field, &error.utf8_error()))
 }
 
+/// The field of the request that a parameter sets. A key or prefix may be any bytes, so it sets `NAME_bytes`.
+fn field(operation: &Operation, name: &str) -> Option<&'static Field> {
+    let find = |full_name: &str| FIELDS.iter().find(|field| field.full_name == full_name);
+    let full_name = format!("lograft.v1.{}.{name}", operation.request);
+    find(&format!("{full_name}_bytes"))
+        .filter(|field| field.proto_type == "bytes")
+        .or_else(|| find(&full_name))
+}
+
 /// The only parameter that may be given more than once, as in etcd's probes.
 const REPEATABLE: &str = "exclude";
 
 /// A request's query parameters. Unknown and duplicate parameters are rejected.
-///
-/// The accessors are not inlined, because a hundred copies of them take long to compile.
 #[derive(Debug, Default)]
 pub(super) struct Query {
     parameters: Vec<(String, Bytes)>,
@@ -73,6 +84,36 @@ impl Query {
         Self::parse(Some(&format!("{}&{body}", raw.unwrap_or_default())), known)
     }
 
+    /// Returns the request of `operation`, in which each parameter has set the field of its name. The handler must
+    /// convert enums, and the parameters that name no field.
+    pub(super) fn request<M: Message + Default>(&self, operation: &Operation) -> Result<M, Error> {
+        method::decode(&self.encode(operation)?)
+    }
+
+    fn encode(&self, operation: &Operation) -> Result<Vec<u8>, Error> {
+        let mut message = Vec::new();
+        for &name in operation.parameters {
+            let Some(value) = self.get(name) else { continue };
+            let Some(&Field { number: tag, proto_type, .. }) = field(operation, name) else { continue };
+            let number = || self.number(name).map(Option::unwrap_or_default);
+            match proto_type {
+                "bool" => encoding::bool::encode(tag, &self.flag(name)?, &mut message),
+                "uint64" => encoding::uint64::encode(tag, &number()?, &mut message),
+                "uint32" => encoding::uint64::encode(tag, &number()?.min(u32::MAX.into()), &mut message),
+                "string" => {
+                    let text = self.text(name)?.unwrap_or_default().to_owned();
+                    encoding::string::encode(tag, &text, &mut message);
+                }
+                "bytes" if matches!(name, "key" | "start" | "end") => {
+                    encoding::bytes::encode(tag, &self.key(name)?, &mut message);
+                }
+                "bytes" => encoding::bytes::encode(tag, value, &mut message),
+                _ => {}
+            }
+        }
+        Ok(message)
+    }
+
     fn get(&self, name: &str) -> Option<&Bytes> {
         self.parameters.iter().find(|(known, _)| known == name).map(|(_, value)| value)
     }
@@ -82,15 +123,8 @@ impl Query {
         self.parameters.iter().any(|(known, given)| known == name && given == value)
     }
 
-    /// Returns a parameter as raw bytes; empty if it is absent.
-    #[inline(never)]
-    pub(super) fn bytes(&self, name: &str) -> Bytes {
-        self.get(name).cloned().unwrap_or_default()
-    }
-
     /// Returns a key or range bound; empty if it is absent. An explicitly empty value is rejected, because it probably
     /// comes from an unset variable and would select all keys.
-    #[inline(never)]
     pub(super) fn key(&self, name: &'static str) -> Result<Bytes, Error> {
         let wanted = "a key of at least one byte";
         match self.get(name) {
@@ -100,13 +134,11 @@ impl Query {
     }
 
     /// Returns a parameter as text, if present.
-    #[inline(never)]
     pub(super) fn text(&self, name: &str) -> Result<Option<&str>, Error> {
         self.get(name).map(|value| str::from_utf8(value).map_err(|error| not_utf8(name, &error))).transpose()
     }
 
     /// Parses a parameter as an unsigned integer, if present.
-    #[inline(never)]
     pub(super) fn number(&self, name: &'static str) -> Result<Option<u64>, Error> {
         let wanted = "a number from 0 to 18446744073709551615";
         self.text(name)?
@@ -119,7 +151,6 @@ impl Query {
     }
 
     /// Returns the milliseconds that `name` gives as a duration such as `10m`, or `name_ms` as a number, if present.
-    #[inline(never)]
     pub(super) fn duration_ms(&self, name: &str, name_ms: &'static str) -> Result<Option<u64>, Error> {
         let wanted = "a duration of at least 1ms, such as 90s, 10m or 2h";
         match (self.text(name)?, self.number(name_ms)?) {
@@ -137,7 +168,6 @@ impl Query {
     }
 
     /// Parses a boolean parameter. A name without a value means true.
-    #[inline(never)]
     pub(super) fn flag(&self, name: &'static str) -> Result<bool, Error> {
         match self.text(name)? {
             Some("" | "true" | "1") => Ok(true),

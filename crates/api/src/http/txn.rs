@@ -10,7 +10,7 @@ use lograft_service::Error;
 use super::body;
 use super::keys::request_id;
 use super::query::Query;
-use super::respond;
+use super::{operations, respond};
 use lograft_proto::json::parse_txn;
 use lograft_proto::v1;
 
@@ -30,16 +30,7 @@ pub(super) async fn txn(call: Call, parts: Parts, _: Query, body: Bytes) -> Hand
 
 /// Removes all keys of a range.
 pub(super) async fn delete_range(call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
-    let delete = v1::DeleteRangeRequest {
-        prefix_bytes: query.bytes("prefix"),
-        start_bytes: query.key("start")?,
-        end_bytes: query.key("end")?,
-        limit: query.number("limit")?.map_or(0, |limit| u32::try_from(limit).unwrap_or(u32::MAX)),
-        prev_kv: query.flag("prev_kv")?,
-        if_lease: query.number("if_lease")?,
-        request_id: request_id(&parts.headers)?,
-        issued_revision: query.number("issued_revision")?.unwrap_or_default(),
-        ..Default::default()
-    };
+    let request_id = request_id(&parts.headers)?;
+    let delete = v1::DeleteRangeRequest { request_id, ..query.request(&operations::DELETE_RANGE)? };
     Ok(respond::long(&call, call.clone().delete_range(delete).await?).await)
 }

@@ -3,7 +3,7 @@
 //! The id of an event encodes the watch's position in the change history. A disconnected client resumes on any node by
 //! sending that id as `Last-Event-ID`. A browser's `EventSource` does so automatically.
 
-use super::HandlerResult;
+use super::{HandlerResult, operations};
 use crate::call::Call;
 use crate::v1::watch_response;
 use lograft_service::{Error, quote};
@@ -24,20 +24,11 @@ use lograft_proto::v1;
 /// Starts a watch.
 pub(super) async fn get(call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
     let watch = v1::WatchRequest {
-        key_bytes: query.key("key")?,
-        prefix_bytes: query.bytes("prefix"),
-        start_bytes: query.key("start")?,
-        end_bytes: query.key("end")?,
         from_revision: query.number("from")?.unwrap_or(0),
-        initial: query.flag("initial")?,
         position: last_event_id(&parts.headers)?,
-        prev_kv: query.flag("prev_kv")?,
-        no_set: query.flag("no_set")?,
-        no_delete: query.flag("no_delete")?,
-        no_coalesce: query.flag("no_coalesce")?,
         // Progress notifications also act as keep-alives for the client and any proxies.
         progress: true,
-        ..Default::default()
+        ..query.request(&operations::WATCH)?
     };
     let events = call.watch_batches(watch).await?.then(move |batch| {
         let call = call.clone();
