@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use lograft_admission::reservations::Work;
 use lograft_kv::KeyRange;
 use lograft_node::{Consistency, Header, WriteBlocker};
 use lograft_types::{LogIndex, NodeId, Revision};
@@ -97,18 +96,13 @@ impl Service {
         context: &RequestContext,
         revision: Option<Revision>,
     ) -> Result<Reply<PairsHash>, Error> {
-        self.deny_unauthenticated(context)?;
-        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let _work = self.admit_range_read(context).await?;
         let (header, store) = self.0.node.view(context, Consistency::Serializable).await?;
         self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::SeeHashes)?;
-        let present = store.revision();
         let compacted = store.history_status().compacted;
-        let revision = revision.unwrap_or(present);
-        if revision > present {
-            return Err(Error::future_revision(present));
-        }
         let view = View { header, store, range: KeyRange::default() };
-        let cost_bytes = if revision == present { 0 } else { view.scan_cost_bytes() };
+        let revision = view.revision(revision)?;
+        let cost_bytes = if revision == view.store.revision() { 0 } else { view.scan_cost_bytes() };
         let hash =
             view.read(context, revision, cost_bytes, move |store, _| store.pairs_hash_at(revision)).await?;
         Ok(Reply { header, value: PairsHash { hash, revision, compacted } })

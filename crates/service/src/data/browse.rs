@@ -3,7 +3,6 @@
 //! Each works on one view, and returns a bounded page.
 
 use bytes::Bytes;
-use lograft_admission::reservations::Work;
 use lograft_kv::{CompareTarget, KeyRange, LockCandidate, Store, TreeEntry, Usage};
 use lograft_node::config::limits::{MAX_LIST_BYTES, MIB};
 use lograft_node::{Consistency, Header};
@@ -138,8 +137,7 @@ impl Service {
         let TreeQuery { prefix, start, skips_start, reverse, limit } = query;
         let range = KeyRange::prefix(&prefix);
         let mut budget = Budget::new(limit)?;
-        self.deny_unauthenticated(context)?;
-        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let _work = self.admit_range_read(context).await?;
         let (header, store, _) = self.authorized_view(context, Permission::Read(&range), consistency).await?;
         let tree = search(context, ENTRY_COST_BYTES * budget.items, move || {
             let children = store.children(&prefix, &start, reverse);
@@ -173,8 +171,7 @@ impl Service {
         }
         let range = KeyRange::prefix(&prefix);
         let budget = Budget::new(limit)?;
-        self.deny_unauthenticated(context)?;
-        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let _work = self.admit_range_read(context).await?;
         let (header, store, _) = self.authorized_view(context, Permission::Read(&range), consistency).await?;
         let largest = search(context, scan_cost_bytes(&store, &range), move || {
             let [folders, keys] =
@@ -211,8 +208,7 @@ impl Service {
         consistency: Consistency,
     ) -> Result<Reply<Matches>, Error> {
         let mut budget = Budget::new(limit)?;
-        self.deny_unauthenticated(context)?;
-        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let _work = self.admit_range_read(context).await?;
         let (header, store, _) =
             self.authorized_view(context, Permission::Read(&KeyRange::prefix(prefix)), consistency).await?;
         let range = KeyRange::after(prefix, start_after);
@@ -247,8 +243,7 @@ impl Service {
         prefix: &Bytes,
         start_after: &Bytes,
     ) -> Result<Reply<Listed<Lock>>, Error> {
-        self.deny_unauthenticated(context)?;
-        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let _work = self.admit_range_read(context).await?;
         let (header, store, user) =
             self.authorized_view(context, Permission::Authenticated, Consistency::Linearizable).await?;
         let names = KeyRange::after(prefix, start_after);

@@ -6,7 +6,6 @@
 use std::fmt;
 
 use bytes::Bytes;
-use lograft_admission::reservations::Work;
 use lograft_kv::{
     ChangePosition, Command, Compacted, HistoryStatus, KeyDiff, KeyRange, KeyValue, Page, PastChange,
     Selection, Store, Usage,
@@ -137,7 +136,7 @@ pub(crate) struct View {
 
 impl View {
     /// Returns the revision, or the current one for `None`.
-    fn revision(&self, revision: Option<Revision>) -> Result<Revision, Error> {
+    pub(crate) fn revision(&self, revision: Option<Revision>) -> Result<Revision, Error> {
         let present = self.store.revision();
         Some(revision.unwrap_or(present))
             .filter(|revision| *revision <= present)
@@ -259,8 +258,7 @@ impl Service {
         consistency: Consistency,
     ) -> Result<Reply<Page>, Error> {
         validate::selection(&mut selection, MAX_LIST_BYTES, self.limits())?;
-        self.deny_unauthenticated(context)?;
-        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let _work = self.admit_range_read(context).await?;
         let view = self.view_range(context, selection.range.clone(), consistency).await?;
         let revision = view.revision(Some(revision))?;
         let read = move |store: &Store, _: &KeyRange| store.page_at(&selection, revision);
@@ -283,8 +281,8 @@ impl Service {
         consistency: Consistency,
     ) -> Result<Reply<ChangesPage>, Error> {
         let Changes { range, since, to, limit, values, token, user, no_locks } = request;
-        let size = self.page_size(context, &range, limit, values)?;
-        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let size = self.page_size(&range, limit, values)?;
+        let _work = self.admit_range_read(context).await?;
         let mut view = self.view_range(context, range, consistency).await?;
         let after = |to: Revision| ChangePosition { revision: to, op: u32::MAX };
         let (from, end) = match (token, since) {
@@ -338,8 +336,8 @@ impl Service {
         consistency: Consistency,
     ) -> Result<Reply<DiffPage>, Error> {
         let Diff { range, since, to, limit, keys_only } = request;
-        let size = self.page_size(context, &range, limit, !keys_only)?;
-        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let size = self.page_size(&range, limit, !keys_only)?;
+        let _work = self.admit_range_read(context).await?;
         let mut view = self.view_range(context, range, consistency).await?;
         let (from, to) = view.period(context, since, to).await?;
         view.narrow(from, to);
@@ -379,8 +377,7 @@ impl Service {
         prefix: Bytes,
         replaced: Option<Usage>,
     ) -> Result<bool, Error> {
-        self.deny_unauthenticated(context)?;
-        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let _work = self.admit_range_read(context).await?;
         let (_, store) = self.0.node.view(context, Consistency::Linearizable).await?;
         let range = KeyRange::prefix(&prefix);
         let auth = store.enabled_access();
@@ -447,16 +444,9 @@ impl Service {
     }
 
     /// Validates a request for a page of changes or diffs, and returns the limits of the page.
-    fn page_size(
-        &self,
-        context: &RequestContext,
-        range: &KeyRange,
-        limit: u32,
-        values: bool,
-    ) -> Result<PageSize, Error> {
+    fn page_size(&self, range: &KeyRange, limit: u32, values: bool) -> Result<PageSize, Error> {
         validate::range(range, self.limits())?;
         let limit = validate::list_limit(limit.into())? as usize;
-        self.deny_unauthenticated(context)?;
         Ok(PageSize { limit, max_bytes: MAX_LIST_BYTES, values })
     }
 }

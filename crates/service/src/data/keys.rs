@@ -240,8 +240,7 @@ impl Service {
             return Ok(Reply { header, value: txn_effect(value)? });
         }
         request_id.as_ref().map_or(Ok(()), validate::request_id)?;
-        self.deny_unauthenticated(context)?;
-        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let _work = self.admit_range_read(context).await?;
         self.0.traffic.txn(context, &txn);
         let (header, store) = self.0.node.view_for(context, consistency, txn.first_keys()).await?;
         let user = self

@@ -16,7 +16,6 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use lograft_admission::reservations::Work;
 use lograft_kv::{
     Compacted, Compare, KeyRange, KeyValue, Op, OpEffect, Operand, Page, Selection, Sort, Store, Txn,
     TxnEffect, Usage,
@@ -419,8 +418,7 @@ impl Service {
     ) -> Result<Reply<Read>, Error> {
         let memory_bytes = validate::txn(&mut txn, self.limits())?;
         context.reservation.cover_body(memory_bytes)?;
-        self.deny_unauthenticated(context)?;
-        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let _work = self.admit_range_read(context).await?;
         self.0.traffic.txn(context, &txn);
         let (header, store) = self.0.node.view_for(context, consistency, txn.first_keys()).await?;
         self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Txn(&txn))?;
