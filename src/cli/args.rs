@@ -213,6 +213,14 @@ pub enum Format {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  lograft move-leader            to the up-to-date voter of highest priority
+  lograft move-leader n2         to member n2
+Writes are held during the transfer; none is lost. The transfer is rejected if the target is down, far behind
+or unable to write. The target has one election timeout to catch up, and another to take over. If it misses
+either deadline, the current leader continues and the exit code is 1. A leader that shuts down gracefully
+transfers leadership automatically. If another voter has a higher priority, the move lasts about a minute.")]
 pub struct MoveLeaderArgs {
     /// Name or ID of the new leader [default: the up-to-date voter of highest priority]
     #[arg(value_name = "MEMBER", default_value = "", hide_default_value = true)]

@@ -18,41 +18,35 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, ColorChoice, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
-use bench::BENCH_NOTES;
-use disaster_recovery::{BACKUP_NOTES, RECOVER_NOTES, RESTORE_NOTES, VERIFY_NOTES};
-use doctor::DOCTOR_NOTES;
-
 pub use bench::BenchArgs;
 pub use disaster_recovery::{BackupArgs, BackupFormat, RecoverArgs, RestoreArgs, VerifyArgs};
 pub use doctor::DoctorArgs;
 
 use super::args::{ClientArgs, EXIT_CODES, Endpoints, Format, HealthArgs, MoveLeaderArgs, StatusArgs};
-use super::operate::backup_key::{BACKUP_KEY_NOTES, BackupKeyArgs};
-use super::operate::continuous_backup::{BACKUPS_NOTES, BackupsArgs};
-use super::operate::upgrade::{UPGRADE_NOTES, UpgradeArgs};
+use super::operate::backup_key::BackupKeyArgs;
+use super::operate::continuous_backup::BackupsArgs;
+use super::operate::upgrade::UpgradeArgs;
 
-use super::configuration::export::{EXPORT_NOTES, ExportArgs};
-use super::configuration::history::{
-    COMPACT_NOTES, CompactArgs, DIFF_NOTES, DiffArgs, HISTORY_NOTES, HistoryArgs,
-};
-use super::configuration::import::copy::{COPY_NOTES, CopyArgs};
-use super::configuration::import::{IMPORT_NOTES, ImportArgs};
-use super::configuration::undo::{UNDO_NOTES, UndoArgs};
+use super::configuration::export::ExportArgs;
+use super::configuration::history::{CompactArgs, DiffArgs, HistoryArgs};
+use super::configuration::import::ImportArgs;
+use super::configuration::import::copy::CopyArgs;
+use super::configuration::undo::UndoArgs;
 use super::coordinate::lease::{LEASE_NOTES, LeaseCommand};
-use super::coordinate::lock::{ELECT_NOTES, ElectArgs, GIVE_UP, LOCK_NOTES, LockArgs};
-use super::coordinate::lock_list::{LOCKS_NOTES, LocksArgs};
-use super::coordinate::register::{REGISTER_NOTES, RegisterArgs};
-use super::observe::du::{DU_NOTES, DuArgs};
-use super::observe::top::{TOP_NOTES, TopArgs};
+use super::coordinate::lock::{ElectArgs, GIVE_UP, LockArgs};
+use super::coordinate::lock_list::LocksArgs;
+use super::coordinate::register::RegisterArgs;
+use super::observe::du::DuArgs;
+use super::observe::top::TopArgs;
 use super::operate::auth::{AUTH_NOTES, AuthCommand, RoleCommand, TokenCommand, UserCommand};
 use super::operate::cert::{CERT_NOTES, CertCommand};
 use super::operate::limit::{LIMIT_NOTES, LimitCommand};
 use super::operate::member::{MEMBER_NOTES, MemberCommand};
-use super::read_write::del::{DEL_NOTES, DelArgs};
-use super::read_write::edit::{EDIT_NOTES, EditArgs};
-use super::read_write::keys::{GET_NOTES, GetArgs, LIST_NOTES, ListArgs, SET_NOTES, SetArgs};
-use super::read_write::txn::{TXN_NOTES, TxnArgs};
-use super::read_write::watch::{WATCH_NOTES, WatchArgs};
+use super::read_write::del::DelArgs;
+use super::read_write::edit::EditArgs;
+use super::read_write::keys::{GetArgs, ListArgs, SetArgs};
+use super::read_write::txn::TxnArgs;
+use super::read_write::watch::WatchArgs;
 use lograft_config::{CONFIG_FILE_SETTING, Kind, SETTINGS, Setting, env_name};
 
 const TOP_LEVEL_NOTES: &str = "\
@@ -85,6 +79,7 @@ Sizes may have the unit KiB, MiB or GiB; durations are written as 100ms, 5s or 1
 #[command(name = "lograft", version)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 #[command(after_help = format!("{TOP_LEVEL_NOTES}\n\n{EXIT_CODES}"))]
+#[command(mut_subcommands(with_exit_codes))]
 pub struct Cli {
     /// Color the help and the `serve` log: auto (on a terminal, unless NO_COLOR is set), always or never
     #[arg(
@@ -99,6 +94,12 @@ pub struct Cli {
     pub color: ColorChoice,
     #[command(subcommand)]
     pub subcommand: CliCommand,
+}
+
+/// Ends the help of `command` and of all its subcommands with the exit codes.
+fn with_exit_codes(command: Command) -> Command {
+    let notes = command.get_after_help().map_or_else(String::new, |notes| format!("{notes}\n\n"));
+    command.after_help(notes + EXIT_CODES).mut_subcommands(with_exit_codes)
 }
 
 /// Builds the clap command. Client flags are also accepted before the subcommand, but only the help of client
@@ -173,137 +174,106 @@ pub enum CliCommand {
     /// Run a local cluster, one process per node, and print its events
     Cluster(ClusterArgs),
     /// Read a key: prints the key, then the value; nothing if the key does not exist
-    #[command(after_help = format!("{GET_NOTES}\n\n{EXIT_CODES}"))]
     Get(GetArgs),
     /// Set a key; prints OK once the write is durable on a majority
-    #[command(after_help = format!("{SET_NOTES}\n\n{EXIT_CODES}"), visible_alias = "put")]
+    #[command(visible_alias = "put")]
     Set(SetArgs),
     /// Edit a value in $EDITOR; saves it only if the key has not changed meanwhile
-    #[command(after_help = format!("{EDIT_NOTES}\n\n{EXIT_CODES}"))]
     Edit(EditArgs),
     /// Delete a key or all keys with a prefix; prints the number deleted
-    #[command(after_help = format!("{DEL_NOTES}\n\n{EXIT_CODES}"), visible_aliases = ["rm", "delete"])]
+    #[command(visible_aliases = ["rm", "delete"])]
     Del(DelArgs),
     /// List keys, in bytewise order by default
-    #[command(after_help = format!("{LIST_NOTES}\n\n{EXIT_CODES}"), visible_alias = "ls")]
+    #[command(visible_alias = "ls")]
     List(ListArgs),
     /// Run a transaction: apply several operations atomically if the comparisons succeed
-    #[command(after_help = format!("{TXN_NOTES}\n\n{EXIT_CODES}"))]
     Txn(TxnArgs),
     /// Write keys and values to stdout as JSON lines, JSON, YAML or an env file
-    #[command(after_help = format!("{EXPORT_NOTES}\n\n{EXIT_CODES}"))]
     Export(ExportArgs),
     /// Load keys from an export, a YAML, JSON or env file, Consul, etcd or a backup
-    #[command(after_help = format!("{IMPORT_NOTES}\n\n{EXIT_CODES}"))]
     Import(ImportArgs),
     /// Copy a key or a prefix
-    #[command(after_help = format!("{COPY_NOTES}\n\n{EXIT_CODES}"))]
     Cp(CopyArgs),
     /// Move a key or a prefix
-    #[command(after_help = format!("{COPY_NOTES}\n\n{EXIT_CODES}"))]
     Mv(CopyArgs),
     /// Watch keys: print each change, or run a command for it
-    #[command(after_help = format!("{WATCH_NOTES}\n\n{EXIT_CODES}"))]
     Watch(WatchArgs),
     /// List past changes of a key, a prefix or all keys, newest first
-    #[command(after_help = format!("{HISTORY_NOTES}\n\n{EXIT_CODES}"))]
     History(HistoryArgs),
     /// Compare two prefixes, or the same keys at two revisions
-    #[command(after_help = format!("{DIFF_NOTES}\n\n{EXIT_CODES}"))]
     Diff(DiffArgs),
     /// Revert recent changes of a key or a prefix, or the changes of one revision
-    #[command(after_help = format!("{UNDO_NOTES}\n\n{EXIT_CODES}"))]
     Undo(UndoArgs),
     /// Discard the history before a revision, including deleted values
-    #[command(after_help = format!("{COMPACT_NOTES}\n\n{EXIT_CODES}"))]
     Compact(CompactArgs),
     /// Grant, renew, list or revoke leases
-    #[command(subcommand, after_help = format!("{LEASE_NOTES}\n\n{EXIT_CODES}"))]
+    #[command(subcommand, after_help = LEASE_NOTES)]
     Lease(LeaseCommand),
     /// Acquire a distributed lock, and run a command while holding it
-    #[command(after_help = format!("{LOCK_NOTES}\n\n{EXIT_CODES}"))]
     #[command(mut_arg("command_timeout", |flag| flag.help(GIVE_UP)))]
     Lock(LockArgs),
     /// List locks and elections, each with its holder, age and waiters
-    #[command(after_help = format!("{LOCKS_NOTES}\n\n{EXIT_CODES}"))]
     Locks(LocksArgs),
     /// Campaign in a leader election, or observe its leader
-    #[command(after_help = format!("{ELECT_NOTES}\n\n{EXIT_CODES}"))]
     #[command(mut_arg("command_timeout", |flag| flag.help(GIVE_UP)))]
     Elect(ElectArgs),
     /// Keep a key in the store while a command runs, for service discovery
-    #[command(after_help = format!("{REGISTER_NOTES}\n\n{EXIT_CODES}"))]
     Register(RegisterArgs),
     /// Show a one-line verdict, then the status of every endpoint
-    #[command(after_help = EXIT_CODES)]
     Status(StatusArgs),
     /// Show whether every endpoint is ready and accepts writes
-    #[command(after_help = EXIT_CODES)]
     Health(HealthArgs),
     /// Show the busiest keys, prefixes, users and clients
-    #[command(after_help = format!("{TOP_NOTES}\n\n{EXIT_CODES}"))]
     Top(TopArgs),
     /// Show the largest prefixes and keys
-    #[command(after_help = format!("{DU_NOTES}\n\n{EXIT_CODES}"))]
     Du(DuArgs),
     /// Diagnose the cluster and a node's data directory and disk, and suggest fixes
-    #[command(after_help = format!("{DOCTOR_NOTES}\n\n{EXIT_CODES}"))]
     Doctor(DoctorArgs),
     /// Transfer leadership to another member; prints the new leader
-    #[command(after_help = format!("{MOVE_LEADER_NOTES}\n\n{EXIT_CODES}"))]
     MoveLeader(MoveLeaderArgs),
     /// List, add, remove or replace members
-    #[command(subcommand, after_help = format!("{MEMBER_NOTES}\n\n{EXIT_CODES}"))]
+    #[command(subcommand, after_help = MEMBER_NOTES)]
     Member(MemberCommand),
     /// Show the members' versions and the next step of an upgrade, or finalize it
-    #[command(after_help = format!("{UPGRADE_NOTES}\n\n{EXIT_CODES}"))]
     Upgrade(UpgradeArgs),
     /// Benchmark the cluster; prints throughput and latencies
-    #[command(after_help = format!("{BENCH_NOTES}\n\n{EXIT_CODES}"))]
     Bench(BenchArgs),
     /// Make a node write a snapshot now; prints its index, key count and size
-    #[command(after_help = format!("{SNAPSHOT_NOTES}\n\n{EXIT_CODES}"))]
+    #[command(after_help = SNAPSHOT_NOTES)]
     #[command(mut_arg("command_timeout", |flag| flag.help("Request timeout").default_value(LONG_TIMEOUT)))]
     Snapshot(ClientArgs),
     /// Download a backup of the cluster from a node
-    #[command(after_help = format!("{BACKUP_NOTES}\n\n{EXIT_CODES}"))]
     #[command(mut_arg("command_timeout", |flag| flag.help("Request timeout").default_value(LONG_TIMEOUT)))]
     Backup(BackupArgs),
     /// Show which times a continuous backup can restore
-    #[command(after_help = format!("{BACKUPS_NOTES}\n\n{EXIT_CODES}"))]
     Backups(BackupsArgs),
     /// Generate a key that encrypts backups
-    #[command(after_help = format!("{BACKUP_KEY_NOTES}\n\n{EXIT_CODES}"))]
     BackupKey(BackupKeyArgs),
     /// Create a data directory for a new cluster from a backup
-    #[command(after_help = format!("{RESTORE_NOTES}\n\n{EXIT_CODES}"))]
     Restore(RestoreArgs),
     /// Turn a survivor's data directory into a new one-member cluster, after the majority is lost
-    #[command(after_help = format!("{RECOVER_NOTES}\n\n{EXIT_CODES}"))]
     Recover(RecoverArgs),
     /// Check the integrity of running nodes, a data directory or a backup
-    #[command(after_help = format!("{VERIFY_NOTES}\n\n{EXIT_CODES}"))]
     Verify(VerifyArgs),
     /// Enable, disable or show authentication
-    #[command(subcommand, after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
+    #[command(subcommand, after_help = AUTH_NOTES)]
     Auth(AuthCommand),
     /// Manage roles and their permissions (RBAC)
-    #[command(subcommand, after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
+    #[command(subcommand, after_help = AUTH_NOTES)]
     Role(RoleCommand),
     /// Manage users
-    #[command(subcommand, after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
+    #[command(subcommand, after_help = AUTH_NOTES)]
     User(UserCommand),
     /// Create, list or revoke authentication tokens
-    #[command(subcommand, after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
+    #[command(subcommand, after_help = AUTH_NOTES)]
     Token(TokenCommand),
     /// Limit the requests and written bytes per second of a user or a client address
-    #[command(subcommand, after_help = format!("{LIMIT_NOTES}\n\n{EXIT_CODES}"))]
+    #[command(subcommand, after_help = LIMIT_NOTES)]
     Limit(LimitCommand),
     /// Generate TLS keys and certificates
-    #[command(subcommand, after_help = format!("{CERT_NOTES}\n\n{EXIT_CODES}"))]
+    #[command(subcommand, after_help = CERT_NOTES)]
     Cert(CertCommand),
     /// Print the log of a stopped node as JSON, one entry per line
-    #[command(after_help = EXIT_CODES)]
     Log(LogArgs),
     /// Print the configuration that `serve` would use, with the source of each value
     Config(ServeArgs),
@@ -335,15 +305,6 @@ const SNAPSHOT_NOTES: &str = "\
 The first endpoint that responds writes the snapshot, which contains all entries that it has applied.
 --command-timeout defaults to 10 minutes, because a large state takes time to write. The node finishes the
 snapshot even if the command times out or is interrupted.";
-
-const MOVE_LEADER_NOTES: &str = "\
-Examples:
-  lograft move-leader            to the up-to-date voter of highest priority
-  lograft move-leader n2         to member n2
-Writes are held during the transfer; none is lost. The transfer is rejected if the target is down, far behind
-or unable to write. The target has one election timeout to catch up, and another to take over. If it misses
-either deadline, the current leader continues and the exit code is 1. A leader that shuts down gracefully
-transfers leadership automatically. If another voter has a higher priority, the move lasts about a minute.";
 
 const COMPLETION_EXAMPLES: &str = "\
 Examples:

@@ -9,7 +9,9 @@ use crate::cli::exit::{Code, Failure};
 use lograft_bench::{Distribution, MAX_KEYS, Plan};
 use lograft_config::parse_duration;
 
-pub(super) const BENCH_NOTES: &str = "\
+/// The workload and the target cluster.
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft bench                                        write in a closed loop for 10 s
   lograft bench --fill 1000000 --keep                  write a million keys, each once, and keep them
@@ -24,10 +26,7 @@ completes. Errors are counted by outcome: writes not applied, writes with an unk
 the results so far.
 
 Keys have the prefix bench/. Those that the run creates are deleted afterwards, also after Ctrl-C, unless --keep
-is given. Concurrent runs share their keys, so they need --keep.";
-
-/// The workload and the target cluster.
-#[derive(Debug, Args)]
+is given. Concurrent runs share their keys, so they need --keep.")]
 pub struct BenchArgs {
     /// First write this many keys, once each
     #[arg(long, value_name = "KEYS", value_parser = value_parser!(u64).range(1..=MAX_KEYS))]

@@ -9,7 +9,8 @@ use crate::cli::args::{StatusArgs, unless_empty};
 use crate::cli::operate::backup_key::{KeyFileArgs, PlaintextArgs};
 use lograft_config::SETTINGS;
 
-pub(super) const BACKUP_NOTES: &str = "\
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft backup monday.db
   lograft --endpoints n2:2379 backup - | zstd > monday.db.zst
@@ -19,53 +20,7 @@ Examples:
 
 The backup contains every write acknowledged before it started. The file is created only once it is complete
 and verified; an existing file is never overwritten. A backup written to stdout is not verified: use
-`lograft verify`. --command-timeout limits how long the node may take to write its snapshot before sending it.";
-
-pub(super) const RESTORE_NOTES: &str = "\
-Examples:
-  lograft restore monday.db --name n1 --data-dir d1 \\
-      --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
-      restore one node of three; repeat for the other two
-  zstd -dc monday.db.zst | lograft restore - --name n1 --data-dir d1
-      restore a single-node cluster
-  lograft restore s3://bucket/prod --at 2026-12-30T14:05:00Z --name n1 --data-dir d1
-      restore a point in a continuous backup
-  lograft restore etcd.db --name n1 --data-dir d1
-      import a file from `etcdctl snapshot save`
-
-Restore the same file for every node of the new cluster, with the same --initial-cluster and
---initial-cluster-token, then start them with `lograft serve` and these flags. This creates a new
-cluster: nodes of the old cluster, and nodes that did not restore the file, cannot join it. Keys keep their
-values and revisions. The flags have the same meaning as for `serve`.
-
-With --if-new, the command can run before every start of a node. The cluster exists if
---initial-cluster-state is existing, or if a member in --initial-cluster responds that it does.";
-
-pub(super) const RECOVER_NOTES: &str = "\
-Examples:
-  lograft recover /var/lib/lograft           recover a stopped survivor in place
-  lograft recover d1 d2 --data-dir new       recover the most advanced survivor into an empty directory
-
-Use this only if a majority of the members is lost for good, and stop all survivors first. It
-applies the survivor's whole log, shows which writes may be missing, and asks for confirmation.
-The original files are kept. Then start the node with its usual flags, and add members with
-`lograft member add`. This creates a new cluster: members of the old cluster can join it only with
-an empty data directory.";
-
-pub(super) const VERIFY_NOTES: &str = "\
-Examples:
-  lograft verify --cluster                   the memory and the files of all running members
-  lograft verify monday.db
-  lograft verify s3://bucket/prod            replay a whole continuous backup
-  lograft verify etcd.db                     a file from `etcdctl snapshot save`
-  lograft verify /var/lib/lograft            the data directory of a stopped node
-  zstd -dc monday.db.zst | lograft verify -
-
-A running node repairs what it finds; a path is only read. The exit code is 0 if everything is
-intact, 1 if corruption is found, even if it is repaired, and 3 if the path is neither a data
-directory nor a backup or snapshot.";
-
-#[derive(Debug, Args)]
+`lograft verify`. --command-timeout limits how long the node may take to write its snapshot before sending it.")]
 pub struct BackupArgs {
     /// Output file ("-" for stdout)
     pub file: PathBuf,
@@ -94,6 +49,25 @@ pub enum BackupFormat {
 
 #[derive(Debug, Args)]
 #[command(mut_args(hide_unused_setting))]
+#[command(after_help = "\
+Examples:
+  lograft restore monday.db --name n1 --data-dir d1 \\
+      --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
+      restore one node of three; repeat for the other two
+  zstd -dc monday.db.zst | lograft restore - --name n1 --data-dir d1
+      restore a single-node cluster
+  lograft restore s3://bucket/prod --at 2026-12-30T14:05:00Z --name n1 --data-dir d1
+      restore a point in a continuous backup
+  lograft restore etcd.db --name n1 --data-dir d1
+      import a file from `etcdctl snapshot save`
+
+Restore the same file for every node of the new cluster, with the same --initial-cluster and
+--initial-cluster-token, then start them with `lograft serve` and these flags. This creates a new
+cluster: nodes of the old cluster, and nodes that did not restore the file, cannot join it. Keys keep their
+values and revisions. The flags have the same meaning as for `serve`.
+
+With --if-new, the command can run before every start of a node. The cluster exists if
+--initial-cluster-state is existing, or if a member in --initial-cluster responds that it does.")]
 pub struct RestoreArgs {
     /// Backup file or etcd snapshot, plain or gzip ("-" for stdin), or the URL of a continuous backup
     #[arg(value_name = "FILE|URL")]
@@ -114,6 +88,16 @@ pub struct RestoreArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  lograft recover /var/lib/lograft           recover a stopped survivor in place
+  lograft recover d1 d2 --data-dir new       recover the most advanced survivor into an empty directory
+
+Use this only if a majority of the members is lost for good, and stop all survivors first. It
+applies the survivor's whole log, shows which writes may be missing, and asks for confirmation.
+The original files are kept. Then start the node with its usual flags, and add members with
+`lograft member add`. This creates a new cluster: members of the old cluster can join it only with
+an empty data directory.")]
 pub struct RecoverArgs {
     /// Data directories of the stopped survivors
     #[arg(value_name = "DIR", required = true, value_parser = crate::cli::args::data_dir())]
@@ -127,6 +111,18 @@ pub struct RecoverArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  lograft verify --cluster                   the memory and the files of all running members
+  lograft verify monday.db
+  lograft verify s3://bucket/prod            replay a whole continuous backup
+  lograft verify etcd.db                     a file from `etcdctl snapshot save`
+  lograft verify /var/lib/lograft            the data directory of a stopped node
+  zstd -dc monday.db.zst | lograft verify -
+
+A running node repairs what it finds; a path is only read. The exit code is 0 if everything is
+intact, 1 if corruption is found, even if it is repaired, and 3 if the path is neither a data
+directory nor a backup or snapshot.")]
 pub struct VerifyArgs {
     /// Data directory, backup URL, or backup file, plain or gzip ("-" for stdin) [default: the running nodes at
     /// --endpoints]

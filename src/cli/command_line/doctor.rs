@@ -6,14 +6,13 @@ use clap::Args;
 
 use crate::cli::args::ClientArgs;
 
-pub(super) const DOCTOR_NOTES: &str = "\
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft doctor                          check the cluster
   lograft doctor --data-dir n1.lograft    also check this data directory and its disk
 Doctor queries the endpoints and then every member that they list, so one reachable endpoint is enough. Its
-only write is a small temporary file, used to measure flush latency. The exit code is 1 if any check fails.";
-
-#[derive(Debug, Args)]
+only write is a small temporary file, used to measure flush latency. The exit code is 1 if any check fails.")]
 pub struct DoctorArgs {
     /// Also check this data directory and its disk
     #[arg(long, value_name = "DIR", value_parser = crate::cli::args::data_dir())]

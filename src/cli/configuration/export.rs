@@ -19,7 +19,11 @@ use crate::cli::render::undo::count_keys;
 use crate::cli::subcommands::{client, run};
 use crate::cli::terminal::output;
 
-pub const EXPORT_NOTES: &str = "\
+/// How much jsonl output is collected before it is written.
+const FLUSH_BYTES: usize = 64 << 10;
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft export --prefix app/ > app.jsonl             every byte; `lograft import` reads it back
   lograft export --prefix app/ --format env > app.env  app/PORT becomes PORT=8080
@@ -27,12 +31,7 @@ Examples:
   lograft export --prefix app/ --revision 812          the keys as they were at revision 812
 
 All keys are read at one revision. Only keys and values are exported: leases and revisions are not.
-If a format cannot represent a key or its value, nothing is written, and the error names the key.";
-
-/// How much jsonl output is collected before it is written.
-const FLUSH_BYTES: usize = 64 << 10;
-
-#[derive(Debug, Args)]
+If a format cannot represent a key or its value, nothing is written, and the error names the key.")]
 pub struct ExportArgs {
     /// Export only keys with this prefix [default: all keys]
     #[arg(value_name = "PREFIX")]

@@ -8,7 +8,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use futures_util::future::join_all;
 
 use super::import::{Exclusions, copy};
-use crate::cli::args::{ClientArgs, EXIT_CODES, Format, parse_revision};
+use crate::cli::args::{ClientArgs, Format, parse_revision};
 use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::read_write::keys::{SMALL_PAGE, Target, bytes, not_empty};
 use crate::cli::render::history as render;
@@ -24,45 +24,6 @@ use lograft_os::clock::unix_time_ms;
 
 /// How long `history keep` waits for a member's snapshot by default, as `lograft snapshot` does.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
-
-pub const HISTORY_NOTES: &str = "\
-Examples:
-  lograft history app/limit                      who changed this key, and when
-  lograft history app/limit --diff --limit 3     what its last three changes did
-  lograft history --prefix app/ --since 1h       the changes of the last hour, including deletions
-  lograft history --prefix app/ --user bob       the changes that bob has made
-  lograft history --revision 812 --values        what revision 812 wrote
-  lograft history keep 1GiB                      set a fixed limit for the history
-  lograft history -- keep                        the changes of a key named keep
-
-Times are in UTC. The user is \"-\" if auth was disabled, or if a lease expired.";
-
-const KEEP_NOTES: &str = "\
-Examples:
-  lograft history keep            show the size of the history, and how far back it reaches
-  lograft history keep 1GiB       set a hard limit for the cluster, within what memory and the quota leave
-  lograft history keep default    keep the last ten minutes and some older changes: 288 MiB for small data
-
-At the limit, the prefix that uses the most loses its oldest changes first. With a lower limit, each
-member writes a snapshot, so that it can restart with less memory. The command waits for that, and warns
-about members that do not confirm it.";
-
-pub const DIFF_NOTES: &str = "\
-Examples:
-  lograft diff prod/ staging/                            what a copy of staging/ to prod/ would change
-  lograft diff --prefix app/ --since 10m                 what changed in the last ten minutes
-  lograft diff app/limit --from 812 --to 900             compare a key at two revisions
-  lograft diff --since 2027-01-21T08:30:00+01:00         compare all keys with their state at this time
-
-Text values are printed as a unified diff, binary values by their sizes.
-The exit code is 0 even if keys differ.";
-
-pub const COMPACT_NOTES: &str = "\
-Examples:
-  lograft compact              discard all history, for example to purge a deleted secret
-  lograft compact 812 --yes    discard the history before revision 812, without asking
-
-History is bounded automatically, so routine compaction is not needed. Compaction cannot be undone.";
 
 /// The keys whose history is read or reverted.
 #[derive(Debug, Args)]
@@ -176,6 +137,17 @@ pub(crate) fn parse_time_ms(text: &str) -> Option<u64> {
 
 #[derive(Debug, Args)]
 #[command(disable_help_subcommand = true)]
+#[command(after_help = "\
+Examples:
+  lograft history app/limit                      who changed this key, and when
+  lograft history app/limit --diff --limit 3     what its last three changes did
+  lograft history --prefix app/ --since 1h       the changes of the last hour, including deletions
+  lograft history --prefix app/ --user bob       the changes that bob has made
+  lograft history --revision 812 --values        what revision 812 wrote
+  lograft history keep 1GiB                      set a fixed limit for the history
+  lograft history -- keep                        the changes of a key named keep
+
+Times are in UTC. The user is \"-\" if auth was disabled, or if a lease expired.")]
 pub struct HistoryArgs {
     #[command(flatten)]
     pub selection: Selection,
@@ -208,11 +180,19 @@ pub struct HistoryArgs {
 #[derive(Debug, Subcommand)]
 pub enum HistoryCommand {
     /// Show or set how much history the cluster keeps
-    #[command(after_help = format!("{KEEP_NOTES}\n\n{EXIT_CODES}"))]
     Keep(KeepArgs),
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  lograft history keep            show the size of the history, and how far back it reaches
+  lograft history keep 1GiB       set a hard limit for the cluster, within what memory and the quota leave
+  lograft history keep default    keep the last ten minutes and some older changes: 288 MiB for small data
+
+At the limit, the prefix that uses the most loses its oldest changes first. With a lower limit, each
+member writes a snapshot, so that it can restart with less memory. The command waits for that, and warns
+about members that do not confirm it.")]
 pub struct KeepArgs {
     /// New limit, such as 256MiB, or "default"; if omitted, show the current one
     #[arg(value_name = "SIZE", value_parser = parse_limit)]
@@ -234,6 +214,15 @@ fn parse_limit(text: &str) -> Result<u64, String> {
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("start").args(["since", "from", "other"]).required(true))]
+#[command(after_help = "\
+Examples:
+  lograft diff prod/ staging/                            what a copy of staging/ to prod/ would change
+  lograft diff --prefix app/ --since 10m                 what changed in the last ten minutes
+  lograft diff app/limit --from 812 --to 900             compare a key at two revisions
+  lograft diff --since 2027-01-21T08:30:00+01:00         compare all keys with their state at this time
+
+Text values are printed as a unified diff, binary values by their sizes.
+The exit code is 0 even if keys differ.")]
 pub struct DiffArgs {
     #[command(flatten)]
     pub selection: Selection,
@@ -249,6 +238,12 @@ pub struct DiffArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  lograft compact              discard all history, for example to purge a deleted secret
+  lograft compact 812 --yes    discard the history before revision 812, without asking
+
+History is bounded automatically, so routine compaction is not needed. Compaction cannot be undone.")]
 pub struct CompactArgs {
     /// Oldest revision that stays readable [default: the current revision]
     #[arg(value_parser = parse_revision)]

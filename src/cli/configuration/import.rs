@@ -42,7 +42,8 @@ use plan::{Action, Plan, count};
 /// A transaction can compare two prefixes of this size, on any version of the cluster.
 const MAX_GUARDED_KEYS: usize = lograft_kv::MAX_TOUCHED_KEYS / 4;
 
-pub const IMPORT_NOTES: &str = "\
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft import app.jsonl --dry-run               print what would change
   lograft import app.json --prefix app/ --prune    also delete the keys of app/ that the file lacks
@@ -56,9 +57,7 @@ left alone, and the exit code is then 8. Up to 96 changes and 1 MiB are written 
 takes several transactions; if it is interrupted, run it again.
 
 A changed key keeps its lease, and --prune keeps keys that have a lease. Keys that had a lease in a backup or
-in etcd are not imported.";
-
-#[derive(Debug, Args)]
+in etcd are not imported.")]
 pub struct ImportArgs {
     /// File to import ("-" for stdin), or the URL of a continuous backup
     pub file: PathBuf,

@@ -16,7 +16,15 @@ use crate::cli::terminal::output::quoted_bytes;
 use lograft_client::v1::undo_key::Action;
 use lograft_client::{RawClient, v1};
 
-pub const UNDO_NOTES: &str = "\
+/// How many keys of a plan are shown before asking for confirmation.
+const PREVIEW_KEYS: usize = 20;
+
+/// A suggested command lists at most this many revisions, if it can name a period instead.
+const MAX_LISTED_REVISIONS: usize = 20;
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("start").args(["since", "from", "revision"]).required(true))]
+#[command(after_help = "\
 Examples:
   lograft undo --prefix app/ --since 10m    revert the last ten minutes
   lograft undo --revision 812               revert exactly this change
@@ -28,16 +36,7 @@ it can itself be undone. A key that changed after the period is left alone,
 and the exit code is then 1. A key whose lease has expired is reported, but
 not restored. If history lacks a value that is needed, nothing is changed.
 A large undo takes several transactions; if it is interrupted, it prints the
-command that continues it.";
-
-/// How many keys of a plan are shown before asking for confirmation.
-const PREVIEW_KEYS: usize = 20;
-
-/// A suggested command lists at most this many revisions, if it can name a period instead.
-const MAX_LISTED_REVISIONS: usize = 20;
-
-#[derive(Debug, Args)]
-#[command(group = ArgGroup::new("start").args(["since", "from", "revision"]).required(true))]
+command that continues it.")]
 pub struct UndoArgs {
     #[command(flatten)]
     pub selection: Selection,

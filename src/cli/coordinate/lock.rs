@@ -22,7 +22,14 @@ use crate::cli::subcommands::{client, run, run_to_completion, sleep_or_pend};
 use crate::cli::terminal::output;
 use lograft_client::v1;
 
-pub const LOCK_NOTES: &str = "\
+/// The help of `--command-timeout` for `lock` and `elect`, where it limits the total wait as well as each request.
+pub const GIVE_UP: &str = "Maximum time to wait [default: no limit]";
+
+/// How long to wait for an in-flight request before exiting.
+const LAST_REQUEST: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft lock cleanup -- ./cleanup.sh     run a command while holding the lock
   lograft lock cleanup                     hold the lock until Ctrl-C
@@ -41,25 +48,7 @@ A command may keep running briefly after losing the lock. To fence its writes, u
 key leaves the lease valid until the holder notices. A waiting client outlasts any outage, and joins the
 queue again if it has lost its place.
 
-The exit code is that of the command, or 128 plus the signal number.";
-
-pub const ELECT_NOTES: &str = "\
-Examples:
-  lograft elect jobs \"$HOSTNAME\"     campaign; once elected, print the key and value, and lead until Ctrl-C
-  lograft elect jobs \"$HOSTNAME\" -- ./run.sh
-                                     run a command once elected, and resign when it exits
-  lograft elect jobs                 print the leader whenever it changes
-
-The leader is the oldest candidate. If it dies or is partitioned, the next candidate takes over after the TTL.
-Delete the leader's key to force a new leader.";
-
-/// The help of `--command-timeout` for `lock` and `elect`, where it limits the total wait as well as each request.
-pub const GIVE_UP: &str = "Maximum time to wait [default: no limit]";
-
-/// How long to wait for an in-flight request before exiting.
-const LAST_REQUEST: Duration = Duration::from_secs(1);
-
-#[derive(Debug, Args)]
+The exit code is that of the command, or 128 plus the signal number.")]
 pub struct LockArgs {
     /// Lock name
     #[arg(value_parser = NonEmptyStringValueParser::new())]
@@ -75,6 +64,15 @@ pub struct LockArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  lograft elect jobs \"$HOSTNAME\"     campaign; once elected, print the key and value, and lead until Ctrl-C
+  lograft elect jobs \"$HOSTNAME\" -- ./run.sh
+                                     run a command once elected, and resign when it exits
+  lograft elect jobs                 print the leader whenever it changes
+
+The leader is the oldest candidate. If it dies or is partitioned, the next candidate takes over after the TTL.
+Delete the leader's key to force a new leader.")]
 pub struct ElectArgs {
     /// Election name
     #[arg(value_parser = NonEmptyStringValueParser::new())]

@@ -14,16 +14,15 @@ use crate::cli::render::locks::{Candidate, Queue};
 use crate::cli::subcommands::{raw_client, run};
 use crate::cli::terminal::output;
 
-pub const LOCKS_NOTES: &str = "\
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft locks                  list all locks and elections, including those of etcd's clients
   lograft locks jobs/ -w table   list those whose name begins with jobs/
   lograft lease revoke LEASE     break a lock, or remove a waiter
 
 Waiters are listed in the order in which they get the lock. The age is the time since a client asked for the lock.
-With auth enabled, a user sees the locks whose keys they may read or write.";
-
-#[derive(Debug, Args)]
+With auth enabled, a user sees the locks whose keys they may read or write.")]
 pub struct LocksArgs {
     /// List only locks whose name has this prefix
     #[arg(default_value = "", hide_default_value = true)]

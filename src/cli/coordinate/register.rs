@@ -17,7 +17,8 @@ use crate::cli::read_write::keys::bytes;
 use crate::cli::run::signals::Signals;
 use crate::cli::subcommands::{client, run_to_completion};
 
-pub const REGISTER_NOTES: &str = "\
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft register services/api/host-1 10.0.0.7:8080 -- ./api     keep the key while the command runs
   lograft register services/api/host-1 10.0.0.7:8080              keep the key until Ctrl-C
@@ -28,9 +29,7 @@ while the cluster is unreachable, or another process has registered the key; std
 On SIGTERM, SIGHUP or Ctrl-C, the key is deleted, and then the command gets SIGTERM. After a second signal, it
 has 5 seconds to exit. Send any other signal, such as for a reload, to the command itself.
 
-The exit code is that of the command, or 128 plus the signal number.";
-
-#[derive(Debug, Args)]
+The exit code is that of the command, or 128 plus the signal number.")]
 pub struct RegisterArgs {
     /// Key to register
     key: OsString,

@@ -29,13 +29,7 @@ pub fn man(subcommand: &[String]) -> Result<(), Failure> {
 }
 
 fn find_subcommand(program: &Command, name: &str) -> Result<Command, Failure> {
-    let subcommand = program
-        .get_subcommands()
-        .find(|subcommand| {
-            subcommand.get_name() == name || subcommand.get_all_aliases().any(|alias| alias == name)
-        })
-        .cloned();
-    subcommand.ok_or_else(|| {
+    program.find_subcommand(name).cloned().ok_or_else(|| {
         let names: Vec<&str> = program.get_subcommands().map(Command::get_name).collect();
         let message = format!("unknown subcommand {name:?}: the subcommands are {}", names.join(", "));
         Failure::new(Code::BadArguments, message)

@@ -13,14 +13,13 @@ use crate::cli::render::{cell, columns, line};
 use crate::cli::subcommands::{raw_client, run};
 use crate::cli::terminal::output;
 
-pub const DU_NOTES: &str = "\
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft du                   the largest prefixes of the first two levels, and the largest keys
   lograft du app/ --depth 1    only the prefixes directly below app/
 A prefix ends with a slash. Its size counts all of its keys and values, but not their history: see
-`lograft history keep` for that.";
-
-#[derive(Debug, Args)]
+`lograft history keep` for that.")]
 pub struct DuArgs {
     /// Count only keys with this prefix [default: all keys]
     #[arg(value_name = "PREFIX")]

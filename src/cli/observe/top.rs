@@ -13,15 +13,14 @@ use crate::cli::render::top::rankings;
 use crate::cli::subcommands::{raw_client, run};
 use crate::cli::terminal::output;
 
-pub const TOP_NOTES: &str = "\
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft top                  print the rankings once
   lograft top --interval 5s    print them every five seconds, until Ctrl-C
 Reads, writes and watch events of the last four to five minutes are counted over all members. Large counts are
 estimates. A * marks a prefix. Only keys that you may read are named.
-`lograft limit set` slows a client down. Limited clients are listed first, with their refused requests.";
-
-#[derive(Debug, Args)]
+`lograft limit set` slows a client down. Limited clients are listed first, with their refused requests.")]
 pub struct TopArgs {
     /// Print the rankings again after this time, until Ctrl-C (100ms to 1h)
     #[arg(short = 'n', long, value_name = "DURATION", value_parser = parse_interval)]

@@ -12,16 +12,15 @@ use crate::cli::args::unless_empty;
 use crate::cli::exit::Failure;
 use crate::cli::terminal::output;
 
-pub(crate) const BACKUP_KEY_NOTES: &str = "\
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft backup-key backup.key              create a key file
   lograft backup-key --add backup.key        add a key, to rotate
   age -d -i backup.key monday.db > plain.db  decrypt a backup without Lograft
 
 Pass the file as --backup-key-file to `serve`, `backup`, `restore`, `verify` and `import`. Keep a copy apart
-from the cluster and from the backup: without it, nothing can be restored.";
-
-#[derive(Debug, Args)]
+from the cluster and from the backup: without it, nothing can be restored.")]
 pub struct BackupKeyArgs {
     /// Key file to create ("-" for stdout)
     file: PathBuf,

@@ -19,15 +19,14 @@ use crate::cli::run::serve::adopt_budget;
 use crate::cli::subcommands::run_to_completion;
 use crate::cli::terminal::output;
 
-pub const BACKUPS_NOTES: &str = "\
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft backups s3://bucket/prod
   lograft backups file:///mnt/backups
 
 This lists what `lograft serve --backup-url` has written, and needs no running node. Each cluster that has used
-the URL has a series of its own. Only the names of the objects are read: `lograft verify URL` checks the contents.";
-
-#[derive(Debug, Args)]
+the URL has a series of its own. Only the names of the objects are read: `lograft verify URL` checks the contents.")]
 pub struct BackupsArgs {
     /// s3://BUCKET/PREFIX or file:///PATH
     #[arg(env = unless_empty("LOGRAFT_BACKUP_URL"))]

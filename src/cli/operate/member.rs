@@ -13,7 +13,7 @@ use lograft_client::RawClient;
 use lograft_client::v1;
 use lograft_client::v1::member_change::Change;
 
-use crate::cli::args::{ClientArgs, EXIT_CODES};
+use crate::cli::args::ClientArgs;
 use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::render;
 use crate::cli::subcommands::{client_endpoint, connect_to, raw_client, run};
@@ -31,30 +31,10 @@ Examples:
   lograft member update n3 --priority 0          n3 leads only while no other voter can
 `lograft help membership` explains how to grow, shrink and repair a cluster.";
 
-const ADD_NOTES: &str = "\
-The member joins as a learner, which receives the log but does not vote. Start it with the printed command;
-adjust the data directory and client port if needed, and add the flags that the other members use. It is
-promoted to a voter automatically once it has caught up. Repeating the command with the same name and URL
-changes nothing and prints the start command again.";
-
 const REMOVE_NOTES: &str = "\
 The command returns once the cluster no longer depends on the member. The member exits with code 6, and
 does not start again unless you add it again. If the member is the leader, it transfers leadership first.
 Removal is rejected for the last voter, or if the remaining running members would not be a majority.";
-
-const REPLACE_NOTES: &str = "\
-A member that has lost its data directory normally rejoins by itself. Use this if it does not, if it gets a new
-URL, or to discard its data. One atomic membership change removes the old member and adds a new one with the
-same name. If the old member is still running, it exits with code 6. Start the replacement with the printed
-command, or with the old flags: it then sets the old files aside.
-The change is rejected if the other running members are not a majority.";
-
-const UPDATE_NOTES: &str = "\
-The URLs replace the member's current peer URLs. Move the data directory to the new host, and start the member
-there with the same --name.
-To move a member without its data directory, use `member replace`.
-A leader hands over to a voter of higher priority once that voter has been healthy and up to date for 10
-seconds. Any voter can still win an election.";
 
 const PROMOTE_NOTES: &str = "\
 Promotes a learner that was added with --no-auto-promote. Fails if the learner has not caught up.";
@@ -63,25 +43,20 @@ Promotes a learner that was added with --no-auto-promote. Fails if the learner h
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
     /// List the members
-    #[command(after_help = EXIT_CODES)]
     List(ListArgs),
     /// Add a member; prints the command that starts it
-    #[command(after_help = format!("{ADD_NOTES}\n\n{EXIT_CODES}"))]
     Add(AddArgs),
     /// Promote a learner to a voter
-    #[command(after_help = format!("{PROMOTE_NOTES}\n\n{EXIT_CODES}"))]
+    #[command(after_help = PROMOTE_NOTES)]
     Promote(OneMemberArgs),
     /// Remove a member
-    #[command(after_help = format!("{REMOVE_NOTES}\n\n{EXIT_CODES}"), visible_alias = "rm")]
+    #[command(after_help = REMOVE_NOTES, visible_alias = "rm")]
     Remove(OneMemberArgs),
     /// Update a member's peer URLs or its leader priority
-    #[command(after_help = format!("{UPDATE_NOTES}\n\n{EXIT_CODES}"))]
     Update(UpdateArgs),
     /// Replace a member with an empty node; prints the command that starts the replacement
-    #[command(after_help = format!("{REPLACE_NOTES}\n\n{EXIT_CODES}"))]
     Replace(ReplaceArgs),
     /// Make the members equal to a list; does nothing if they are
-    #[command(after_help = format!("{}\n\n{EXIT_CODES}", set::NOTES))]
     Set(set::SetArgs),
 }
 
@@ -110,6 +85,11 @@ pub struct ListArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+The member joins as a learner, which receives the log but does not vote. Start it with the printed command;
+adjust the data directory and client port if needed, and add the flags that the other members use. It is
+promoted to a voter automatically once it has caught up. Repeating the command with the same name and URL
+changes nothing and prints the start command again.")]
 pub struct AddArgs {
     /// Name of the new member
     name: String,
@@ -131,6 +111,12 @@ pub struct OneMemberArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+The URLs replace the member's current peer URLs. Move the data directory to the new host, and start the member
+there with the same --name.
+To move a member without its data directory, use `member replace`.
+A leader hands over to a voter of higher priority once that voter has been healthy and up to date for 10
+seconds. Any voter can still win an election.")]
 pub struct UpdateArgs {
     /// Member name or ID
     member: String,
@@ -145,6 +131,12 @@ pub struct UpdateArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+A member that has lost its data directory normally rejoins by itself. Use this if it does not, if it gets a new
+URL, or to discard its data. One atomic membership change removes the old member and adds a new one with the
+same name. If the old member is still running, it exits with code 6. Start the replacement with the printed
+command, or with the old flags: it then sets the old files aside.
+The change is rejected if the other running members are not a majority.")]
 pub struct ReplaceArgs {
     /// Member name or ID
     member: String,

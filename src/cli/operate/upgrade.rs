@@ -15,20 +15,19 @@ use crate::cli::render::{line, table};
 use crate::cli::subcommands;
 use crate::cli::terminal::output;
 
-pub const UPGRADE_NOTES: &str = "\
+/// How long to wait until every member has learned of the finalization.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft upgrade                show each member's version, and the next step
   lograft upgrade --finalize     enable the new release's features
 
 To upgrade, restart one member at a time with the next minor release. Until the upgrade is finalized, every
 member can go back to the previous release. Finalizing needs all members to be running, and cannot be undone.
-It also happens automatically, by default after a day: see --auto-finalize-after of `lograft serve`.";
-
-/// How long to wait until every member has learned of the finalization.
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-#[derive(Debug, Args)]
+It also happens automatically, by default after a day: see --auto-finalize-after of `lograft serve`.")]
 pub struct UpgradeArgs {
     /// Raise the cluster's feature level. Afterwards, no member can go back to the previous release
     #[arg(long)]

@@ -20,7 +20,11 @@ use crate::cli::terminal::output;
 use crate::cli::terminal::output::quoted_bytes;
 use lograft_client::{Client, Error, v1};
 
-pub const DEL_NOTES: &str = "\
+/// Keys deleted per request. This is half the server's limit, because other clients may add keys concurrently.
+const DELETE_BATCH_KEYS: u32 = 50_000;
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft del greeting                        delete one key
   lograft del greeting --if-mod-revision 7    delete it only if it is unchanged since revision 7
@@ -28,12 +32,7 @@ Examples:
   lograft del --prefix job/                   delete them; `lograft del job/ --prefix` does the same
 
 On a terminal, --prefix shows the number of keys and asks for confirmation. It warns first, also with --yes
-or --dry-run, if the deletion could not be undone. Afterwards it prints the `undo` command on stderr.";
-
-/// Keys deleted per request. This is half the server's limit, because other clients may add keys concurrently.
-const DELETE_BATCH_KEYS: u32 = 50_000;
-
-#[derive(Debug, Args)]
+or --dry-run, if the deletion could not be undone. Afterwards it prints the `undo` command on stderr.")]
 pub struct DelArgs {
     /// Key to delete
     #[arg(required_unless_present = "prefix")]

@@ -19,7 +19,11 @@ use crate::cli::terminal::output;
 use crate::cli::terminal::output::quoted_bytes;
 use lograft_client::{Client, Entry, Error};
 
-pub const EDIT_NOTES: &str = "\
+/// How much of the end of a key is used in the name of its draft.
+const DRAFT_NAME_BYTES: usize = 40;
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft edit app/config.toml
   EDITOR='code --wait' lograft edit app/config.toml
@@ -28,12 +32,7 @@ The editor is $VISUAL, $EDITOR or vi. A missing key is created, and an existing 
 had no final newline, one that the editor adds is removed.
 
 Nothing is saved if the editor fails, or if the key was changed meanwhile (exit code 8). The draft is then kept
-in a file, which the error names.";
-
-/// How much of the end of a key is used in the name of its draft.
-const DRAFT_NAME_BYTES: usize = 40;
-
-#[derive(Debug, Args)]
+in a file, which the error names.")]
 pub struct EditArgs {
     /// Key to edit
     pub key: OsString,

@@ -21,42 +21,14 @@ use lograft_client::v1::op::Op;
 use lograft_client::v1::op_result::Result as OpResult;
 use lograft_client::{Client, Error, v1};
 
-pub const GET_NOTES: &str = "\
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft get greeting                     print the key, then the value
   lograft get greeting --revision 812      as it was at revision 812; see `lograft history`
   lograft get logo --value-file logo.png   write the value to a file
   lograft get greeting -w table            also print its mod_revision, for `set --if-mod-revision`
-  lograft get --prefix job/                print all keys that begin with job/; or: get job/ --prefix";
-
-pub const SET_NOTES: &str = "\
-Examples:
-  lograft set greeting hello
-  lograft set answer -- -42                      store a value that begins with a dash
-  printf hello | lograft set greeting            store the value from stdin, byte for byte
-  lograft set logo --value-file logo.png         store a file
-  lograft set banner 'back soon' --ttl 10m       delete the key after ten minutes
-  lograft set limit 20 --if-value 10             store it only if the value is still 10
-  lograft set limit 20 --if-mod-revision 7       store it only if the key was last changed at revision 7
-  lograft set lock mine --if-mod-revision 0      store it only if the key does not exist
-  lograft set empty ''                           store an empty value; empty stdin is rejected
-
-If the response is lost, the write is retried and applied only once. If no response arrives in time, the exit code is 1
-and stderr says \"outcome unknown\". With --request-id, you can safely rerun the command.";
-
-pub const LIST_NOTES: &str = "\
-Examples:
-  lograft ls job/                                        the keys that begin with job/, and their values
-  lograft list --prefix job/ --keys-only                 only the keys
-  lograft list --start 2026-01 --end 2026-04             the keys in this range
-  lograft list --sort mod-revision --reverse --limit 3   the three keys that changed last
-  lograft list --min-mod-revision 1000                   the keys that changed at revision 1000 or later
-  lograft list --count-only                              how many keys there are
-  lograft list --prefix job/ --revision 812              the keys as they were at revision 812
-
-All keys are read at one revision. Unless sorted by key, a list is limited to the keys that fit into one response.";
-
-#[derive(Debug, Args)]
+  lograft get --prefix job/                print all keys that begin with job/; or: get job/ --prefix")]
 pub struct GetArgs {
     /// Key to read
     #[arg(required_unless_present = "prefix")]
@@ -90,6 +62,20 @@ pub struct GetArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  lograft set greeting hello
+  lograft set answer -- -42                      store a value that begins with a dash
+  printf hello | lograft set greeting            store the value from stdin, byte for byte
+  lograft set logo --value-file logo.png         store a file
+  lograft set banner 'back soon' --ttl 10m       delete the key after ten minutes
+  lograft set limit 20 --if-value 10             store it only if the value is still 10
+  lograft set limit 20 --if-mod-revision 7       store it only if the key was last changed at revision 7
+  lograft set lock mine --if-mod-revision 0      store it only if the key does not exist
+  lograft set empty ''                           store an empty value; empty stdin is rejected
+
+If the response is lost, the write is retried and applied only once. If no response arrives in time, the exit code is 1
+and stderr says \"outcome unknown\". With --request-id, you can safely rerun the command.")]
 pub struct SetArgs {
     /// Key to set
     pub key: OsString,
@@ -131,6 +117,17 @@ pub struct SetArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  lograft ls job/                                        the keys that begin with job/, and their values
+  lograft list --prefix job/ --keys-only                 only the keys
+  lograft list --start 2026-01 --end 2026-04             the keys in this range
+  lograft list --sort mod-revision --reverse --limit 3   the three keys that changed last
+  lograft list --min-mod-revision 1000                   the keys that changed at revision 1000 or later
+  lograft list --count-only                              how many keys there are
+  lograft list --prefix job/ --revision 812              the keys as they were at revision 812
+
+All keys are read at one revision. Unless sorted by key, a list is limited to the keys that fit into one response.")]
 pub struct ListArgs {
     /// List only keys with this prefix
     #[arg(value_name = "PREFIX")]

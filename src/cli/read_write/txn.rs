@@ -26,7 +26,8 @@ use crate::cli::terminal::output;
 use lograft_client::v1;
 use lograft_proto::json::parse_txn;
 
-pub const TXN_NOTES: &str = "\
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft txn <<'END'
   version(\"lock\") = \"0\"
@@ -44,9 +45,7 @@ The input has three sections, separated by an empty line: the comparisons, the o
 comparisons succeed, and the operations to run otherwise.
 Comparisons: value, version, create, mod or lease of a key, then =, !=, < or >. Operations: put KEY VALUE, get KEY and del KEY;
 put takes --ttl DURATION, and get and del take --prefix.
-If a comparison fails, the output begins with FAILURE and the exit code is 8.";
-
-#[derive(Debug, Args)]
+If a comparison fails, the output begins with FAILURE and the exit code is 8.")]
 pub struct TxnArgs {
     /// File containing the transaction; stdin if omitted or "-"
     file: Option<PathBuf>,

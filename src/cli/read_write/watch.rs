@@ -23,7 +23,8 @@ use debounce::Burst;
 use lograft_client::v1::event::Type;
 use lograft_client::{RawWatch, v1};
 
-pub const WATCH_NOTES: &str = "\
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft watch greeting                        print each change of a key, until Ctrl-C
   lograft watch --prefix job/ --initial         print the current keys, then each change
@@ -41,9 +42,7 @@ With --debounce, the command runs once no key has changed for that time, or afte
 continue. It gets only the last change. With --initial, it also runs once at the start, however many keys exist.
 
 If a node fails, the watch resumes at the next endpoint without missing events. After a long disconnection,
-it may skip intermediate changes or deletions, and then prints a warning on stderr.";
-
-#[derive(Debug, Args)]
+it may skip intermediate changes or deletions, and then prints a warning on stderr.")]
 pub struct WatchArgs {
     /// Key to watch; if omitted, watch the given range or all keys
     pub key: Option<OsString>,

@@ -19,7 +19,8 @@ use crate::cli::render;
 use crate::cli::subcommands::{client, run, run_to_completion};
 use crate::cli::terminal::{hint, output};
 
-pub const COPY_NOTES: &str = "\
+#[derive(Debug, Args)]
+#[command(after_help = "\
 Examples:
   lograft cp staging/ prod/ --prefix --dry-run    print what would change; `lograft diff` shows the values
   lograft cp staging/ prod/ --prefix --delete     make prod/ equal to staging/
@@ -28,9 +29,7 @@ Examples:
 Up to 96 writes and 1 MiB are atomic; moving a key takes two writes, which are never separated. The command stops with
 exit code 8 if another client changes a key that the plan replaces or removes or, if it is atomic, sets a source key.
 Keys with a lease are not copied, moved or deleted. The output ends with the command that
-undoes it all.";
-
-#[derive(Debug, Args)]
+undoes it all.")]
 pub struct CopyArgs {
     /// Key or prefix to read
     #[arg(value_parser = not_empty())]

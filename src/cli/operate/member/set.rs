@@ -14,11 +14,6 @@ use crate::cli::render;
 use crate::cli::subcommands::{POLL_INTERVAL, Progress, client_endpoint, connect_to, raw_client, run};
 use crate::cli::terminal::output;
 
-pub(super) const NOTES: &str = "\
-The command adds the missing members, and waits until you have started them. Only then does it remove the members
-that are not listed. It prints each change, and can be interrupted and repeated. Keep the old members running until
-it has finished, because each change needs a quorum of them. The exit code is 5 if --wait ends first.";
-
 const NEEDS_QUORUM: &str = "a change needs a quorum of the current members, so start those that are down, even if \
                             they are not in the list. If they are lost, see `lograft help troubleshooting`";
 
@@ -26,6 +21,10 @@ const NEEDS_QUORUM: &str = "a change needs a quorum of the current members, so s
 const REJECTION_PERIOD: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+The command adds the missing members, and waits until you have started them. Only then does it remove the members
+that are not listed. It prints each change, and can be interrupted and repeated. Keep the old members running until
+it has finished, because each change needs a quorum of them. The exit code is 5 if --wait ends first.")]
 pub struct SetArgs {
     /// All members with their peer URLs, as in --initial-cluster
     #[arg(value_name = "NAME=URL,…", value_parser = parse_members)]
