@@ -149,20 +149,11 @@ pub fn members(format: Format, list: v1::MemberListResponse) -> String {
     }
 }
 
-/// The response to a MemberChange, and the command that starts the new member.
-#[derive(Serialize)]
-struct MemberChangeDoc {
-    #[serde(flatten)]
-    changed: v1::MemberChangeResponse,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    command: Option<String>,
-}
-
 /// Renders a MemberChange response. `command`, if any, starts the added member; the simple format then prints only that
 /// command, so that a shell can run it.
 pub fn members_changed(format: Format, changed: v1::MemberChangeResponse, command: Option<String>) -> String {
     if format == Format::Json {
-        return line(&MemberChangeDoc { changed, command });
+        return line_with(&changed, json!({"command": command}));
     }
     let v1::MemberChangeResponse { header, members: now, leader_id, last_index } = changed;
     let list = v1::MemberListResponse { header, members: now, leader_id, last_index };
@@ -177,17 +168,10 @@ pub fn members_changed(format: Format, changed: v1::MemberChangeResponse, comman
 
 /// Renders the end of `member set`, which has already printed its changes unless the format is JSON.
 pub fn members_set(format: Format, list: v1::MemberListResponse, changed: bool) -> String {
-    #[derive(Serialize)]
-    struct Doc {
-        #[serde(flatten)]
-        list: v1::MemberListResponse,
-        changed: bool,
-    }
-
     match format {
         Format::Simple if changed => "the members equal the list\n".to_owned(),
         Format::Simple => "the members equal the list; nothing was changed\n".to_owned(),
-        Format::Json => line(&Doc { list, changed }),
+        Format::Json => line_with(&list, json!({"changed": changed})),
         Format::Table => member_table(&list),
     }
 }
@@ -305,16 +289,10 @@ pub fn list(format: Format, answer: v1::ListResponse, keys_only: bool) -> Vec<u8
 
 /// Renders the keys that a deletion would remove, like [`list`]. The JSON also says whether it could be undone.
 pub fn deletion_plan(format: Format, keys: v1::ListResponse, keys_only: bool, irreversible: bool) -> Vec<u8> {
-    #[derive(Serialize)]
-    struct PlanDoc<T> {
-        #[serde(flatten)]
-        list: T,
-        undoable: bool,
-    }
-    let undoable = !irreversible;
+    let undoable = json!({"undoable": !irreversible});
     match format {
-        Format::Json if keys_only => line(&PlanDoc { list: json::keys_only(&keys), undoable }).into(),
-        Format::Json => line(&PlanDoc { list: keys, undoable }).into(),
+        Format::Json if keys_only => line_with(&json::keys_only(&keys), undoable).into(),
+        Format::Json => line_with(&keys, undoable).into(),
         Format::Simple | Format::Table => list(format, keys, keys_only),
     }
 }
@@ -662,4 +640,18 @@ pub fn table(head: &[&str], rows: impl IntoIterator<Item = impl Into<Row>>) -> S
 pub fn line(document: &impl Serialize) -> String {
     let json = serde_json::to_string(document).expect("output documents should serialize to JSON");
     json + "\n"
+}
+
+/// Like [`line()`], and appends the fields of the object `extra` that are not null.
+pub fn line_with(document: &impl Serialize, mut extra: Value) -> String {
+    #[derive(Serialize)]
+    struct Extended<T> {
+        #[serde(flatten)]
+        document: T,
+        #[serde(flatten)]
+        extra: Value,
+    }
+
+    extra.as_object_mut().expect("the extra fields should be an object").retain(|_, value| !value.is_null());
+    line(&Extended { document, extra })
 }

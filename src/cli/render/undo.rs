@@ -1,8 +1,8 @@
 //! Renders the plan and the outcome of an undo. Both take all responses of the undo, merged into one.
 
-use serde::Serialize;
+use serde_json::json;
 
-use super::{Format, cell, line, table};
+use super::{Format, cell, line, line_with, table};
 use lograft_client::v1;
 use lograft_client::v1::undo_key::Action;
 
@@ -54,16 +54,6 @@ pub fn plan(format: Format, plan: &v1::UndoResponse, max_keys: usize) -> String 
     format!("{text}plan to revert the changes of {revisions}: {counts}\n{atomicity}\n")
 }
 
-/// The JSON form of an outcome.
-#[derive(Serialize)]
-struct OutcomeDoc<'a> {
-    #[serde(flatten)]
-    report: &'a v1::UndoResponse,
-    complete: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    undo_command: Option<&'a str>,
-}
-
 /// Renders what an undo did: each skipped key, a summary, and the command that reverts it.
 pub fn outcome(
     format: Format,
@@ -72,7 +62,7 @@ pub fn outcome(
     undo_command: Option<&str>,
 ) -> String {
     if format == Format::Json {
-        return line(&OutcomeDoc { report, complete, undo_command });
+        return line_with(report, json!({"complete": complete, "undo_command": undo_command}));
     }
     if complete && report.total_keys == 0 {
         return nothing_to_undo(report);

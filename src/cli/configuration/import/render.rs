@@ -3,11 +3,12 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
+use serde_json::json;
 
 use super::apply::{Applied, batches};
 use super::plan::{Action, Change, Plan, count};
 use crate::cli::args::Format;
-use crate::cli::render::{line, table};
+use crate::cli::render::{line, line_with, table};
 use crate::cli::terminal::output::visible;
 
 /// The numbers of keys, as in the JSON documents.
@@ -96,19 +97,14 @@ pub(super) fn plan(format: Format, plan: &Plan, operation: &str, is_dry_run: boo
 
 /// Renders what an import did: each skipped key, a summary, and the command that reverts it.
 pub(super) fn outcome(format: Format, plan: &Plan, applied: &Applied, undo_command: Option<&str>) -> String {
-    #[derive(Serialize)]
-    struct OutcomeDoc<'a> {
-        #[serde(flatten)]
-        counts: Counts,
-        skipped: Vec<ChangeDoc<'a>>,
-        complete: bool,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        undo_command: Option<&'a str>,
-    }
     let counts = Counts::new(&applied.written, plan.unchanged);
     let complete = applied.failure.is_none();
     if format == Format::Json {
-        return line(&OutcomeDoc { counts, skipped: documents(&applied.conflicts), complete, undo_command });
+        let skipped = documents(&applied.conflicts);
+        return line_with(
+            &counts,
+            json!({"skipped": skipped, "complete": complete, "undo_command": undo_command}),
+        );
     }
     let Counts { added, changed, unchanged, removed } = counts;
     let mut text = keys(format, &applied.conflicts, |_| "skip");
