@@ -7,10 +7,8 @@ use std::path::Path;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use lograft_types::LARGEST_VALUE_BYTES;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::time::sleep;
 
 use lograft_client::{Client, Error, HttpUrl, RawClient, v1};
 use lograft_types::file::check_symlinks;
@@ -40,14 +38,6 @@ pub fn write_failure(error: Error, is_fenced: bool) -> Failure {
     match error {
         Error::LeaseExpired(why) if is_fenced => Failure::new(Code::ConditionFailed, why.message),
         error => error.into(),
-    }
-}
-
-/// Sleeps for `max_wait`, or forever if it is `None`.
-pub async fn sleep_or_pend(max_wait: Option<Duration>) {
-    match max_wait {
-        Some(max_wait) => sleep(max_wait).await,
-        None => std::future::pending().await,
     }
 }
 
@@ -97,20 +87,7 @@ pub fn run<T>(
     work: impl Future<Output = Result<T, Failure>>,
     interrupted: &'static str,
 ) -> Result<T, Failure> {
-    let mut result = None;
-    block_on_interruptible(pin!(work.map(|done| result = Some(done))), interrupted)?;
-    result.expect("the future should have run to completion")
-}
-
-/// The part of [`run`] that is compiled once, instead of for each subcommand.
-fn block_on_interruptible(
-    work: Pin<&mut dyn Future<Output = ()>>,
-    interrupted: &'static str,
-) -> Result<(), Failure> {
-    run_to_completion(async {
-        let mut ctrl_c = CtrlC::listen()?;
-        ctrl_c.interruptible(work.map(Ok), interrupted).await
-    })
+    run_to_completion(async { CtrlC::listen()?.interruptible(work, interrupted).await })
 }
 
 /// Listens for Ctrl-C. A subcommand keeps one listener for all its steps, because a signal is lost if it arrives while
@@ -149,7 +126,7 @@ pub fn run_to_completion<T>(work: impl Future<Output = Result<T, Failure>>) -> R
     result.expect("block_on should have run the future to completion")
 }
 
-/// Runs `work` to completion on a new single-threaded runtime.
+/// Runs `work` to completion on a new single-threaded runtime. It is compiled once, instead of for each subcommand.
 fn block_on(work: Pin<&mut dyn Future<Output = ()>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
     runtime.block_on(work);

@@ -18,7 +18,7 @@ use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::read_write::keys::bytes;
 use crate::cli::render;
 use crate::cli::run::signals::Signals;
-use crate::cli::subcommands::{client, run, run_to_completion, sleep_or_pend};
+use crate::cli::subcommands::{client, run, run_to_completion};
 use crate::cli::terminal::output;
 use lograft_client::v1;
 
@@ -226,7 +226,7 @@ pub fn elect(args: &ElectArgs) -> Result<(), Failure> {
 /// Prints each new leader until Ctrl-C or `--command-timeout`.
 async fn observe(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
     let max_wait = args.client.command_timeout;
-    let mut timed_out = pin!(sleep_or_pend(max_wait));
+    let mut timed_out = pin!(sleep(max_wait.unwrap_or(Duration::MAX)));
     let mut observer = client.raw().observe(&args.name);
     let mut is_led = None;
     loop {

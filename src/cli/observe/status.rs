@@ -12,7 +12,7 @@ use crate::cli::terminal::output;
 
 /// Shows the status of every endpoint.
 pub(crate) fn status(args: &StatusArgs) -> Result<(), Failure> {
-    let answers = query_each(args, async |client| client.statuses().await)?;
+    let answers = run(ask_each(args, RawClient::statuses), "interrupted")?;
     let diagnosed = for_diagnosis(&answers);
     let asked = Inquiry::named(&diagnosed);
     let findings = diagnose(&asked);
@@ -135,14 +135,7 @@ pub(crate) fn check_same_cluster<A>(
 }
 
 /// Queries each given endpoint or, with `--cluster`, each member of their cluster.
-pub(crate) fn query_each<A>(
-    args: &StatusArgs,
-    ask: impl AsyncFn(&RawClient) -> Answers<A>,
-) -> Result<Answers<A>, Failure> {
-    run(ask_each(args, ask), "interrupted")
-}
-
-async fn ask_each<A>(
+pub(crate) async fn ask_each<A>(
     args: &StatusArgs,
     ask: impl AsyncFn(&RawClient) -> Answers<A>,
 ) -> Result<Answers<A>, Failure> {

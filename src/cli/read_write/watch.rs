@@ -11,13 +11,13 @@ use std::time::Duration;
 use clap::Args;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::keys::{Target, bytes, not_empty};
 use crate::cli::args::{ClientArgs, parse_timeout};
 use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::render;
-use crate::cli::subcommands::{client, run, sleep_or_pend};
+use crate::cli::subcommands::{client, run};
 use crate::cli::terminal::output;
 use debounce::Burst;
 use lograft_client::v1::event::Type;
@@ -111,7 +111,7 @@ async fn follow(args: &WatchArgs, mut watch: RawWatch) -> Result<(), Failure> {
     let only_prints = args.command.is_empty() && !args.once;
     let mut reader_gone = pin!(output::reader_gone());
     let max_wait = args.client.command_timeout.filter(|_| args.once);
-    let mut timed_out = pin!(sleep_or_pend(max_wait));
+    let mut timed_out = pin!(sleep(max_wait.unwrap_or(Duration::MAX)));
     loop {
         let due = burst.as_ref().and_then(Burst::due);
         let response = tokio::select! {

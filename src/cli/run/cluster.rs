@@ -34,6 +34,7 @@ use crate::cli::DEBUG_BUILD_NOTE;
 use crate::cli::args::check_symlinks;
 use crate::cli::command_line::ClusterArgs;
 use crate::cli::exit::{Code, Failure, cannot_start, print_stderr};
+use crate::cli::subcommands::run_to_completion;
 use crate::cli::terminal::output;
 use crate::cli::terminal::output::quoted;
 use child::{Event, NodeSupervisor, Stop};
@@ -62,8 +63,7 @@ pub(crate) fn run(args: &ClusterArgs) -> Result<(), Failure> {
     plan.certify().map_err(Failure::error)?;
     let is_new = !plan.nodes.iter().any(|node| Directory::is_begun(&node.data_dir));
     plan.bootstrap().map_err(Failure::error)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
-    runtime.block_on(async {
+    run_to_completion(async {
         let signals = Signals::without_hangup().map_err(cannot_start)?;
         supervise(Arc::new(plan), is_new, !args.no_restart, signals).await
     })

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::{bar, render};
 use crate::cli::args::StatusArgs;
 use crate::cli::exit::Failure;
-use crate::cli::observe::status::query_each;
+use crate::cli::observe::status::ask_each;
 use crate::cli::subcommands::{connect_to, run};
 use crate::cli::terminal::output;
 
@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// Has each node run a scrub, one after another, so that at most one of them is restarting.
 pub(super) fn verify_nodes(args: &StatusArgs) -> Result<(), Failure> {
-    let statuses = query_each(args, RawClient::statuses)?;
+    let statuses = run(ask_each(args, RawClient::statuses), "interrupted")?;
     let mut answers = Vec::new();
     let verify_all = async {
         for (endpoint, status) in statuses {

@@ -25,6 +25,7 @@ use crate::cli::command_line::ClusterArgs;
 use crate::cli::exit::{Code, Failure, cannot_start, print_stderr};
 use crate::cli::run::serve;
 use crate::cli::run::signals::{BY_SIGNAL, Signals};
+use crate::cli::subcommands::run_to_completion;
 
 /// A shell's exit code for a command that cannot be executed.
 const NOT_EXECUTABLE: i32 = 126;
@@ -38,8 +39,7 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), Failure> {
                    LOGRAFT_LOG_LEVEL=debug";
         return Err(Failure::new(Code::BadArguments, why));
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
-    match runtime.block_on(run_cluster(args))? {
+    match run_to_completion(run_cluster(args))? {
         0 => Ok(()),
         code => std::process::exit(code),
     }
