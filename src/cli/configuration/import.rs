@@ -105,25 +105,16 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
     }
     let client = client(&args.client)?;
     let keys = args.plaintext.apply(args.keys.load()?);
-    let mut contents = match args.point.replay(&args.file, &keys, &[])? {
-        Some(state) => {
-            let mut contents = Contents {
-                name: args.file.display().to_string(),
-                prefix: prefix.unwrap_or_default().to_vec(),
-                exclusions: args.exclusions.clone(),
-                ..Contents::default()
-            };
-            contents.add_store(&state.store);
-            contents
-        }
-        None => Contents::read(args, &keys, prefix)?,
-    };
-    check_selection(&contents, args.prune)?;
+    let mut contents = Contents::new(args);
+    match args.point.replay(&args.file, &keys, &[])? {
+        Some(state) => contents.add_store(&state.store),
+        None => contents.read(args, &keys, prefix)?,
+    }
+    check_selection(&contents)?;
     contents.remove_excluded()?;
     let job = Job {
         operation: Operation::Import,
         source_guard: None,
-        prune: args.prune,
         dry_run: args.dry_run,
         yes: args.yes,
         args: &args.client,
@@ -136,12 +127,12 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
 }
 
 /// Rejects a file that has nothing for the prefix, and warns about what is not imported.
-fn check_selection(contents: &Contents, prune: bool) -> Result<(), Failure> {
+fn check_selection(contents: &Contents) -> Result<(), Failure> {
     let prefix = quote_key(&contents.prefix);
     if !contents.leased.is_empty() {
         print_stderr(&format!("ignoring {} that had a lease", count_keys(contents.leased.len())));
     }
-    if contents.records.is_empty() && prune {
+    if contents.records.is_empty() && contents.prunes {
         return Err(contents.failure(Invalid::new(format!(
             "it has no key with the prefix {prefix}, so --prune would delete them all; for that, use `lograft del \
              --prefix`, and to prepend the prefix to JSON names, --format nested-json"
@@ -174,7 +165,6 @@ struct Job<'a> {
     contents: Contents,
     /// Holds until someone writes to the source of a copy or move.
     source_guard: Option<v1::Compare>,
-    prune: bool,
     dry_run: bool,
     yes: bool,
     args: &'a ClientArgs,
@@ -214,8 +204,8 @@ impl Job<'_> {
         let contents = &self.contents;
         let format = self.args.write_out;
         let is_import = self.operation == Operation::Import;
-        let mut plan = Plan::new(&self.client, contents, self.prune).await?;
-        plan.is_indivisible = self.operation == Operation::Move && self.prune;
+        let mut plan = Plan::new(&self.client, contents).await?;
+        plan.is_indivisible = self.operation == Operation::Move && contents.prunes;
         if plan.is_indivisible && apply::batches(&plan.changes).len() > 1 {
             // After an interruption, a second run would delete the keys that the first has moved.
             let why = "a move with --delete must fit one transaction: use `cp --delete`, then `del --prefix`";
@@ -229,8 +219,9 @@ impl Job<'_> {
             && contents.records.len() + skipped <= MAX_GUARDED_KEYS
         {
             plan.guards.push(guard.clone());
-            plan.guards
-                .extend(self.prune.then(|| plan::not_written_after(&contents.prefix, true, plan.revision)));
+            if contents.prunes {
+                plan.guards.push(plan::not_written_after(&contents.prefix, true, plan.revision));
+            }
         }
         let change = v1::HistoryStatusRequest {
             prefix_bytes: contents.common_prefix().to_vec().into(),

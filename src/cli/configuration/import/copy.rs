@@ -67,6 +67,7 @@ pub fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
     run_to_completion(async {
         let mut contents = Contents {
             name: quote_key(source),
+            prunes: args.delete,
             prefix: target.to_vec(),
             source_prefix: source.to_vec(),
             exclusions: args.exclusions.clone(),
@@ -112,7 +113,6 @@ pub fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
             operation,
             contents,
             source_guard,
-            prune: args.delete,
             dry_run: args.dry_run,
             yes: args.yes,
             args: &args.client,

@@ -108,40 +108,47 @@ impl From<io::Error> for Invalid {
 }
 
 impl Contents {
-    /// Reads the keys with a prefix from a file, or from stdin if its name is "-".
-    pub(super) fn read(args: &ImportArgs, keys: &Keys, prefix: Option<&[u8]>) -> Result<Self, Failure> {
-        let path = args.file.as_path();
-        let format = args
-            .format
-            .or(path.extension().filter(|end| *end == "yaml" || *end == "yml").map(|_| ImportFormat::Yaml));
-        let path = Some(path).filter(|path| path.as_os_str() != "-");
-        let name = path.map_or_else(|| "stdin".to_owned(), |path| path.display().to_string());
-        let mut contents = Self {
-            name,
+    /// Returns the contents of an import, without any keys yet.
+    pub(super) fn new(args: &ImportArgs) -> Self {
+        Self {
+            name: if args.file.as_os_str() == "-" {
+                "stdin".to_owned()
+            } else {
+                args.file.display().to_string()
+            },
             is_lossy: args.lossy,
             prunes: args.prune,
             indexes_lists: args.indexed_lists,
             document: args.document,
             exclusions: args.exclusions.clone(),
-            prefix: prefix.unwrap_or_default().to_vec(),
+            prefix: args.prefix.clone().unwrap_or_default().into_encoded_bytes(),
             ..Self::default()
-        };
-        let unreadable = |contents: &Self, error: io::Error| contents.failure(error.into());
-        let input = open(path, keys).map_err(|error| unreadable(&contents, error))?;
-        if format.map_or_else(|| is_backup(&input.head), |format| format == ImportFormat::Backup) {
-            match path.filter(|path| path.is_file() && !input.is_packed) {
-                Some(path) => contents.read_backup(path)?,
-                None => {
-                    let copy = seekable(input.into_reader()).map_err(|error| unreadable(&contents, error))?;
-                    contents.read_backup(&path_of(&copy))?;
-                }
-            }
-        } else {
-            let mut bytes = Vec::new();
-            input.into_reader().read_to_end(&mut bytes).map_err(|error| unreadable(&contents, error))?;
-            contents.parse(&bytes, format, prefix).map_err(|invalid| contents.failure(invalid))?;
         }
-        Ok(contents)
+    }
+
+    /// Reads the keys with a prefix from a file, or from stdin if its name is "-".
+    pub(super) fn read(
+        &mut self,
+        args: &ImportArgs,
+        keys: &Keys,
+        prefix: Option<&[u8]>,
+    ) -> Result<(), Failure> {
+        let is_yaml = args.file.extension().is_some_and(|end| end == "yaml" || end == "yml");
+        let format = args.format.or(is_yaml.then_some(ImportFormat::Yaml));
+        let path = Some(args.file.as_path()).filter(|path| path.as_os_str() != "-");
+        let unreadable = |error: io::Error| self.failure(error.into());
+        let input = open(path, keys).map_err(unreadable)?;
+
+        if format.map_or_else(|| is_backup(&input.head), |format| format == ImportFormat::Backup) {
+            if let Some(path) = path.filter(|path| path.is_file() && !input.is_packed) {
+                return self.read_backup(path);
+            }
+            let copy = seekable(input.into_reader()).map_err(unreadable)?;
+            return self.read_backup(&path_of(&copy));
+        }
+        let mut bytes = Vec::new();
+        input.into_reader().read_to_end(&mut bytes).map_err(unreadable)?;
+        self.parse(&bytes, format, prefix).map_err(|invalid| self.failure(invalid))
     }
 
     /// The failure for a problem with this file.

@@ -71,28 +71,23 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Compares the records with the store. With `prune`, the other keys with the file's prefix are to be removed.
-    pub(super) async fn new(client: &Client, contents: &Contents, prune: bool) -> Result<Self, Failure> {
+    /// Compares the records with the store. If `contents` prunes, the other keys with its prefix are to be removed.
+    pub(super) async fn new(client: &Client, contents: &Contents) -> Result<Self, Failure> {
         if contents.records.is_empty() {
             return Ok(Self::default());
         }
         let revision = check_limits(client, contents).await?;
-        Ok(Self { revision, ..Self::at_revision(client, contents, prune, revision).await? })
+        Ok(Self { revision, ..Self::at_revision(client, contents, revision).await? })
     }
 
-    async fn at_revision(
-        client: &Client,
-        contents: &Contents,
-        prune: bool,
-        revision: u64,
-    ) -> Result<Self, Failure> {
-        if prune {
+    async fn at_revision(client: &Client, contents: &Contents, revision: u64) -> Result<Self, Failure> {
+        if contents.prunes {
             let stored = client.list(&contents.prefix).at_revision(revision);
-            return Ok(Self::compare(contents, stored, true).await?);
+            return Ok(Self::compare(contents, stored).await?);
         }
         if contents.records.len() > FEW_KEYS {
             let stored = client.list(contents.common_prefix()).at_revision(revision);
-            match Self::compare(contents, stored, false).await {
+            match Self::compare(contents, stored).await {
                 // The user may have permissions for several prefixes, but not for their common prefix.
                 Err(Error::Denied(_)) => {}
                 plan => return Ok(plan?),
@@ -100,14 +95,13 @@ impl Plan {
         }
         let reads = contents.records.keys().map(|key| client.get(key).at_revision(revision).into_future());
         let stored = stream::iter(reads).buffer_unordered(CONCURRENT_READS);
-        Ok(Self::compare(contents, stored.filter_map(|read| ready(read.transpose())), false).await?)
+        Ok(Self::compare(contents, stored.filter_map(|read| ready(read.transpose()))).await?)
     }
 
     /// Compares the records with `stored`, which has at least all of their keys that exist, in any order.
     async fn compare(
         contents: &Contents,
         mut stored: impl Stream<Item = Result<Entry, Error>> + Unpin,
-        prune: bool,
     ) -> Result<Self, Error> {
         let mut plan = Self::default();
         let mut missing: BTreeMap<&[u8], &Bytes> =
@@ -118,7 +112,7 @@ impl Plan {
                     plan.unchanged += 1
                 }
                 Some(value) => plan.replace(Action::Change, &entry, value),
-                None if !prune || contents.leased.contains(entry.key()) => {}
+                None if !contents.prunes || contents.leased.contains(entry.key()) => {}
                 None if contents.excludes(entry.key()) => {
                     plan.kept_excluded.push(Bytes::copy_from_slice(entry.key()))
                 }
