@@ -56,8 +56,8 @@ pub(crate) fn run(flags: &[String], colored: bool) -> Result<(), Failure> {
     }
     let Translation { config, log_outputs, ignored, warnings } = translate(flags, &env)?;
     let colored = colored && log_outputs.iter().all(|output| *output == LogOutput::Stderr);
-    let _log =
-        logging::start(logging::Tee::open(&log_outputs)?, config.log_level, config.log_format, colored);
+    let sinks = log_outputs.iter().map(logging::open).collect::<Result<_, _>>()?;
+    let _log = logging::start(sinks, config.log_level, config.log_format, colored);
     info!(version = env!("CARGO_PKG_VERSION"), data_dir = %config.data_dir.display(), "starting Lograft in place of etcd");
     if !ignored.is_empty() {
         warn!(settings = ignored.join(", "), "these settings of etcd have no effect in Lograft");

@@ -10,13 +10,12 @@
 //! # Caveats
 //! - Lines in the queue are lost if the process is killed. Call [`flush`] before an abort.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -62,42 +61,19 @@ impl Drop for LogGuard {
     }
 }
 
-/// Writes to several outputs. One that fails, such as a file on a full disk, does not affect the others.
-pub(crate) struct Tee(Vec<Box<dyn Write + Send>>);
+/// A destination of the log.
+pub type Sink = Box<dyn Write + Send>;
 
-impl Tee {
-    pub(crate) fn open(outputs: &BTreeSet<LogOutput>) -> Result<Self, Failure> {
-        let mut sinks: Vec<Box<dyn Write + Send>> = Vec::new();
-        for output in outputs {
-            match output {
-                LogOutput::Stdout => sinks.push(Box::new(std::io::stdout())),
-                LogOutput::Stderr => sinks.push(Box::new(std::io::stderr())),
-                LogOutput::File { path, creates_dirs } => {
-                    let file = open_file(path, *creates_dirs).map_err(|error| {
-                        let message = format!("--log-outputs: cannot open {}: {error}", path.display());
-                        Failure::error(message)
-                    })?;
-                    sinks.push(Box::new(file));
-                }
+pub(crate) fn open(output: &LogOutput) -> Result<Sink, Failure> {
+    match output {
+        LogOutput::Stdout => Ok(Box::new(std::io::stdout())),
+        LogOutput::Stderr => Ok(Box::new(std::io::stderr())),
+        LogOutput::File { path, creates_dirs } => match open_file(path, *creates_dirs) {
+            Ok(file) => Ok(Box::new(file)),
+            Err(error) => {
+                Err(Failure::error(format!("--log-outputs: cannot open {}: {error}", path.display())))
             }
-        }
-        Ok(Self(sinks))
-    }
-}
-
-impl Write for Tee {
-    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
-        for sink in &mut self.0 {
-            drop(sink.write_all(line));
-        }
-        Ok(line.len())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        for sink in &mut self.0 {
-            drop(sink.flush());
-        }
-        Ok(())
+        },
     }
 }
 
@@ -108,14 +84,9 @@ fn open_file(path: &Path, creates_dirs: bool) -> std::io::Result<File> {
     File::options().create(true).append(true).open(path)
 }
 
-/// Sends the program's log to `sink`, and panics into the log. A second call changes nothing.
-pub fn start(
-    sink: impl Write + Send + 'static,
-    level: LogLevel,
-    format: LogFormat,
-    colored: bool,
-) -> LogGuard {
-    let queue = QUEUE.get_or_init(|| LogQueue::start(sink, format)).clone();
+/// Sends the program's log to `sinks`, and panics into the log. A second call changes nothing.
+pub fn start(sinks: Vec<Sink>, level: LogLevel, format: LogFormat, colored: bool) -> LogGuard {
+    let queue = QUEUE.get_or_init(|| LogQueue::start(sinks, format)).clone();
     let (own, others) = match level {
         LogLevel::Error => (LevelFilter::ERROR, LevelFilter::ERROR),
         LogLevel::Warn => (LevelFilter::WARN, LevelFilter::WARN),
@@ -189,13 +160,13 @@ pub fn flush(timeout: Duration) {
 
 enum Message {
     Line(Vec<u8>),
-    Flush(SyncSender<()>),
+    Flush(Sender<()>),
 }
 
 /// The sending side of the log queue.
 #[derive(Clone)]
 struct LogQueue {
-    sender: SyncSender<Message>,
+    sender: Sender<Message>,
     shared: Arc<QueueCounters>,
     format: LogFormat,
 }
@@ -206,62 +177,60 @@ struct QueueCounters {
     queued_bytes: AtomicUsize,
 }
 
+/// The bytes that a line takes of the queue. A minimum makes the limit on bytes bound the number of lines too.
+fn charged_bytes(line: &[u8]) -> usize {
+    line.len().max(MAX_QUEUED_BYTES / MAX_QUEUED_LINES)
+}
+
 impl LogQueue {
-    fn start(sink: impl Write + Send + 'static, format: LogFormat) -> Self {
-        let (sender, receiver) = sync_channel(MAX_QUEUED_LINES);
+    fn start(sinks: Vec<Sink>, format: LogFormat) -> Self {
+        let (sender, receiver) = channel();
         let shared = Arc::new(QueueCounters::default());
         let writing = Arc::clone(&shared);
-        let write = move || write_lines(sink, &receiver, &writing, format);
-        // Without a thread the queue fills up and lines are dropped: a node without a log is better than no node.
+        let write = move || write_lines(sinks, &receiver, &writing, format);
+        // Without a thread, lines are dropped: a node without a log is better than no node.
         drop(std::thread::Builder::new().name("log-output".to_owned()).spawn(write));
         Self { sender, shared, format }
     }
 
     fn push(&self, line: &[u8]) {
-        let queued = self.shared.queued_bytes.fetch_add(line.len(), Ordering::Relaxed);
-        let fits = queued + line.len() <= MAX_QUEUED_BYTES;
-        if !fits || self.sender.try_send(Message::Line(line.to_vec())).is_err() {
-            self.shared.queued_bytes.fetch_sub(line.len(), Ordering::Relaxed);
+        let size_bytes = charged_bytes(line);
+        let queued = self.shared.queued_bytes.fetch_add(size_bytes, Ordering::Relaxed);
+        if queued + size_bytes > MAX_QUEUED_BYTES || self.sender.send(Message::Line(line.to_vec())).is_err() {
+            self.shared.queued_bytes.fetch_sub(size_bytes, Ordering::Relaxed);
             self.shared.dropped_lines.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Waits up to `timeout` for space in the queue, then up to `timeout` again for the writer to catch up.
+    /// Waits up to `timeout` for the writer to catch up.
     fn flush(&self, timeout: Duration) {
-        const PAUSE: Duration = Duration::from_millis(1);
-        let (done, wait) = sync_channel(1);
-        let mut message = Message::Flush(done);
-        for _ in 0..timeout.as_millis() {
-            match self.sender.try_send(message) {
-                Ok(()) => {
-                    let _ = wait.recv_timeout(timeout);
-                    return;
-                }
-                Err(TrySendError::Full(back)) => message = back,
-                Err(TrySendError::Disconnected(_)) => return,
-            }
-            std::thread::sleep(PAUSE);
-        }
+        let (done, wait) = channel();
+        // Without a writer, the message is dropped, which ends the wait.
+        drop(self.sender.send(Message::Flush(done)));
+        let _ = wait.recv_timeout(timeout);
     }
 }
 
+/// A sink that fails, such as a file on a full disk, does not affect the others.
 fn write_lines(
-    mut sink: impl Write,
+    mut sinks: Vec<Sink>,
     receiver: &Receiver<Message>,
     shared: &QueueCounters,
     format: LogFormat,
 ) {
+    // A failure to write the log cannot be reported anywhere.
+    let mut write = |line: &[u8]| {
+        for sink in &mut sinks {
+            drop(sink.write_all(line).and_then(|()| sink.flush()));
+        }
+    };
     while let Ok(message) = receiver.recv() {
         match message {
-            // A failure to write the log cannot be reported anywhere.
             Message::Line(line) => {
-                drop(sink.write_all(&line));
-                shared.queued_bytes.fetch_sub(line.len(), Ordering::Relaxed);
+                write(&line);
+                shared.queued_bytes.fetch_sub(charged_bytes(&line), Ordering::Relaxed);
             }
-            Message::Flush(done) => {
-                drop(sink.flush());
-                let _ = done.try_send(());
-            }
+            Message::Flush(done) => _ = done.send(()),
         }
         let dropped = shared.dropped_lines.swap(0, Ordering::Relaxed);
         if dropped > 0 {
@@ -270,7 +239,7 @@ fn write_lines(
                 LogFormat::Console => format!("WARN {text}\n"),
                 LogFormat::Json => format!("{{\"level\":\"WARN\",\"message\":\"{text}\"}}\n"),
             };
-            drop(sink.write_all(line.as_bytes()));
+            write(line.as_bytes());
         }
     }
 }
@@ -318,7 +287,7 @@ mod tests {
     fn a_blocked_log_pipe_blocks_no_caller_and_dropped_lines_are_counted() {
         let pipe = Pipe::default();
         let blocked = pipe.gate.lock().unwrap();
-        let queue = LogQueue::start(pipe.clone(), LogFormat::Console);
+        let queue = LogQueue::start(vec![Box::new(pipe.clone())], LogFormat::Console);
         let lines = 3 * MAX_QUEUED_LINES;
         for _ in 0..lines {
             queue.push(b"a line\n");
@@ -343,7 +312,7 @@ mod tests {
     fn no_field_can_forge_a_line_or_make_a_long_one() {
         for format in [LogFormat::Console, LogFormat::Json] {
             let pipe = Pipe::default();
-            let queue = LogQueue::start(pipe.clone(), format);
+            let queue = LogQueue::start(vec![Box::new(pipe.clone())], format);
             let subscriber = tracing_subscriber::registry().with(layer(queue.clone(), format, false));
             let text = format!("n2\nforged\r\x1b[2J{}", "x".repeat(100 * MAX_FIELD_BYTES));
             tracing::subscriber::with_default(subscriber, || {
@@ -361,7 +330,7 @@ mod tests {
     fn the_queue_is_bounded_in_bytes() {
         let pipe = Pipe::default();
         let blocked = pipe.gate.lock().unwrap();
-        let queue = LogQueue::start(pipe.clone(), LogFormat::Json);
+        let queue = LogQueue::start(vec![Box::new(pipe.clone())], LogFormat::Json);
         let line = vec![b'x'; MAX_QUEUED_BYTES / 4];
         for _ in 0..64 {
             queue.push(&line);

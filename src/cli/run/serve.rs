@@ -21,7 +21,8 @@ pub(crate) fn run(args: &ServeArgs, colored: bool) -> Result<(), Failure> {
         return Err(ConfigError::Contradiction(message).into());
     }
     let config = ServerConfig::from_layers(&layers(&args.settings.flags)?)?;
-    let _log = logging::start(std::io::stderr(), config.log_level, config.log_format, colored);
+    let _log =
+        logging::start(vec![Box::new(std::io::stderr())], config.log_level, config.log_format, colored);
     if args.exit_on_stdin_eof {
         parent::stop_on_stdin_eof();
     }
