@@ -1,7 +1,6 @@
 //! The failure of one attempt at one endpoint, and the error that the caller gets for it.
 
 use std::error::Error as _;
-use std::fmt;
 use std::time::Duration;
 
 use lograft_net::wording::{self, format_rounded};
@@ -18,21 +17,26 @@ impl From<&Status> for Cause {
 }
 
 /// Why a call to one endpoint failed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum Failure {
     /// Nothing was sent: there is no connection.
+    #[error("{why}")]
     NotConnected {
         why: String,
         /// Whether a server accepted the connection, and then closed it or stayed silent.
         is_interrupted: bool,
     },
     /// The call failed.
+    #[error("{}", wording::status_message(.0))]
     Status(Status),
     /// No response arrived within this time.
+    #[error("no response within {}", format_rounded(*.0))]
     Silent(Duration),
     /// The request was not sent within this time, because it was queued behind others of this client.
+    #[error("timed out after {} behind earlier requests of this client", format_rounded(*.0))]
     Queued(Duration),
     /// The request was not executed, because the login failed.
+    #[error("{0}")]
     NoToken(Error),
 }
 
@@ -113,24 +117,6 @@ impl Failure {
     /// Whether the failure arose on the client side, so that its message does not identify the endpoint.
     fn is_local(&self) -> bool {
         self.status().is_none_or(is_local)
-    }
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotConnected { why, .. } => f.write_str(why),
-            Self::Silent(waited) => write!(f, "no response within {}", format_rounded(*waited)),
-            Self::Queued(waited) => {
-                write!(
-                    f,
-                    "timed out after {} behind earlier requests of this client",
-                    format_rounded(*waited)
-                )
-            }
-            Self::NoToken(error) => error.fmt(f),
-            Self::Status(status) => f.write_str(&wording::status_message(status)),
-        }
     }
 }
 
