@@ -404,13 +404,8 @@ fn keep(args: &KeepArgs) -> Result<(), Failure> {
 /// Waits for the snapshots that the members write after a lower limit, and warns about those that it cannot confirm.
 async fn confirm_snapshots(client: &RawClient, args: &ClientArgs) -> Result<(), Failure> {
     let members = client.status().await?.members;
-    let results = if let [only] = &members[..] {
-        // Its advertised URL need not be reachable from here.
-        let endpoints = args.endpoints.urls().iter().map(|url| url.endpoint()).collect();
-        vec![confirm_snapshot(endpoints, only, args).await]
-    } else {
-        join_all(members.iter().map(|member| confirm_at_client_url(member, args))).await
-    };
+    let results =
+        join_all(members.iter().map(|member| confirm_snapshot(member, members.len() == 1, args))).await;
 
     for (member, result) in members.iter().zip(&results) {
         if let Err(failure) = result {
@@ -427,16 +422,13 @@ async fn confirm_snapshots(client: &RawClient, args: &ClientArgs) -> Result<(), 
     Ok(())
 }
 
-async fn confirm_at_client_url(member: &v1::Member, args: &ClientArgs) -> Result<(), Failure> {
-    let endpoint = client_endpoint(member).ok_or_else(|| Failure::error("its client URL is unknown"))?;
-    confirm_snapshot(vec![endpoint], member, args).await
-}
-
-async fn confirm_snapshot(
-    endpoints: Vec<String>,
-    member: &v1::Member,
-    args: &ClientArgs,
-) -> Result<(), Failure> {
+async fn confirm_snapshot(member: &v1::Member, is_alone: bool, args: &ClientArgs) -> Result<(), Failure> {
+    let endpoints = if is_alone {
+        // Its advertised URL need not be reachable from here.
+        args.endpoints.urls().iter().map(|url| url.endpoint()).collect()
+    } else {
+        vec![client_endpoint(member).ok_or_else(|| Failure::error("its client URL is unknown"))?]
+    };
     let options = args.options(endpoints)?;
     // A linearizable read waits until the member has applied the limit.
     RawClient::new(&options)?.member_list(false).await?;
