@@ -11,19 +11,11 @@ use super::settings::{Kind, SETTINGS, Setting};
 /// Renders the merged configuration as a valid TOML configuration file, with each value's source in a comment. If
 /// `config` is given, defaults derived from other settings are shown as comments too.
 pub fn render(layers: &Layers, config: Option<&ServerConfig>) -> String {
-    let mut out = String::new();
-    let mut group = "";
-    for setting in SETTINGS {
-        if setting.group != group {
-            group = setting.group;
-            out.push_str(if out.is_empty() { "# " } else { "\n# " });
-            out.push_str(group);
-            out.push('\n');
-        }
-        out.push_str(&line(layers, config, setting));
-        out.push('\n');
-    }
-    out
+    let group = |settings: &[Setting]| {
+        let lines: Vec<_> = settings.iter().map(|setting| line(layers, config, setting)).collect();
+        format!("# {}\n{}\n", settings[0].group, lines.join("\n"))
+    };
+    SETTINGS.chunk_by(|one, next| one.group == next.group).map(group).collect::<Vec<_>>().join("\n")
 }
 
 fn line(layers: &Layers, config: Option<&ServerConfig>, setting: &Setting) -> String {

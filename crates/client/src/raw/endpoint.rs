@@ -51,10 +51,8 @@ const PING_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct Endpoint {
     address: String,
-    authority: String,
+    url: HttpUrl,
     resolver: Resolver,
-    /// Whether the connection is safe from eavesdropping: it uses loopback or TLS.
-    is_private: bool,
     /// The server name to verify and the TLS files; `None` without TLS.
     tls: Option<(ServerName<'static>, TlsFiles)>,
     transport: transport::Endpoint,
@@ -104,14 +102,10 @@ impl Endpoint {
             .keep_alive_timeout(PING_TIMEOUT)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let address = address.to_owned();
-        let authority = url.authority();
-        let is_private = url.is_tls() || url.is_loopback();
         Ok(Self {
-            address,
-            authority,
+            address: address.to_owned(),
+            url,
             resolver: resolver.clone(),
-            is_private,
             tls,
             transport,
             dial_timeout,
@@ -124,7 +118,7 @@ impl Endpoint {
     pub(super) fn unconnected(&self, resolver: &Resolver) -> Self {
         Self {
             address: self.address.clone(),
-            authority: self.authority.clone(),
+            url: self.url.clone(),
             resolver: resolver.clone(),
             tls: self.tls.clone(),
             transport: self.transport.clone(),
@@ -148,7 +142,7 @@ impl Endpoint {
     /// # Errors
     /// Fails if the endpoint is remote and does not use TLS.
     pub(super) fn check_token_allowed(&self) -> Result<(), Error> {
-        if self.is_private {
+        if self.is_tls() || self.url.is_loopback() {
             return Ok(());
         }
         Err(Error::Invalid(format!(
@@ -197,7 +191,7 @@ impl Endpoint {
             Some((name, files)) => Some((name.clone(), files.connector()?)),
             None => None,
         };
-        let target = timeout_at(deadline, self.resolver.resolve(&self.authority)).await;
+        let target = timeout_at(deadline, self.resolver.resolve(&self.url.authority())).await;
         let target = target.map_err(|_| "the DNS lookup timed out")?.map_err(|error| error.to_string())?;
         let handshake = |stream| self.handshake(stream, tls.clone(), deadline, is_interrupted).boxed();
         let limit = self.stage_timeout(deadline);
