@@ -34,7 +34,9 @@ pub mod terminal;
 use std::process::ExitCode;
 
 use command_line::{Cli, CliCommand};
+use configuration::import::{Operation, copy::copy};
 pub use exit::{Code, Failure};
+use subcommands::run_to_completion;
 
 /// What a build with debug assertions says when it starts a node, a cluster or a benchmark.
 const DEBUG_BUILD_NOTE: &str = "this debug build is not for production or measurements: build with --release";
@@ -73,29 +75,25 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Cluster(args) => run::cluster::run(&args),
         CliCommand::Get(args) => read_write::keys::get(&args),
         CliCommand::Set(args) => read_write::keys::set(&args),
-        CliCommand::Edit(args) => read_write::edit::edit(&args),
+        CliCommand::Edit(args) => run_to_completion(read_write::edit::edit(&args)),
         CliCommand::Del(args) => read_write::del::del(&args),
         CliCommand::List(args) => read_write::keys::list(&args),
         CliCommand::Txn(args) => read_write::txn::run(&args),
         CliCommand::Export(args) => configuration::export::export(&args),
         CliCommand::Import(args) => configuration::import::import(&args),
         CliCommand::Du(args) => observe::du::du(&args),
-        CliCommand::Cp(args) => {
-            configuration::import::copy::copy(&args, configuration::import::Operation::Copy)
-        }
-        CliCommand::Mv(args) => {
-            configuration::import::copy::copy(&args, configuration::import::Operation::Move)
-        }
+        CliCommand::Cp(args) => run_to_completion(copy(&args, Operation::Copy)),
+        CliCommand::Mv(args) => run_to_completion(copy(&args, Operation::Move)),
         CliCommand::Watch(args) => read_write::watch::watch(&args),
         CliCommand::History(args) => configuration::history::history(&args),
         CliCommand::Diff(args) => configuration::history::diff(&args),
         CliCommand::Undo(args) => configuration::undo::undo(&args),
         CliCommand::Compact(args) => configuration::history::compact(&args),
         CliCommand::Lease(subcommand) => coordinate::lease::run_subcommand(&subcommand),
-        CliCommand::Lock(args) => coordinate::lock::lock(&args),
+        CliCommand::Lock(args) => run_to_completion(coordinate::lock::lock(&args)),
         CliCommand::Locks(args) => coordinate::lock_list::locks(&args),
-        CliCommand::Elect(args) => coordinate::lock::elect(&args),
-        CliCommand::Register(args) => coordinate::register::register(&args),
+        CliCommand::Elect(args) => run_to_completion(coordinate::lock::elect(&args)),
+        CliCommand::Register(args) => run_to_completion(coordinate::register::register(&args)),
         CliCommand::Status(args) => observe::status::status(&args),
         CliCommand::Health(args) => observe::status::health(&args),
         CliCommand::Top(args) => observe::top::top(&args),

@@ -18,7 +18,7 @@ use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::read_write::keys::bytes;
 use crate::cli::render;
 use crate::cli::run::signals::Signals;
-use crate::cli::subcommands::{client, run, run_to_completion};
+use crate::cli::subcommands::{CtrlC, client};
 use crate::cli::terminal::output;
 use lograft_client::v1;
 
@@ -90,18 +90,16 @@ pub struct ElectArgs {
 }
 
 /// Waits for a lock, and runs a command while it is held.
-pub fn lock(args: &LockArgs) -> Result<(), Failure> {
+pub async fn lock(args: &LockArgs) -> Result<(), Failure> {
     let client = &client(&args.client)?;
-    run_to_completion(async {
-        let mut stop = signals()?;
-        let request = client.lock(&args.name).ttl(args.ttl);
-        let lock = take(client, request, args.client.command_timeout, &mut stop).await?;
-        if let Some(command) = args.command.split_first() {
-            return run_command(client, lock, command, &mut stop).await;
-        }
-        output::print(&format!("{}\n", lock.key()))?;
-        hold(client, lock, &mut stop).await
-    })
+    let mut stop = signals()?;
+    let request = client.lock(&args.name).ttl(args.ttl);
+    let lock = take(client, request, args.client.command_timeout, &mut stop).await?;
+    if let Some(command) = args.command.split_first() {
+        return run_command(client, lock, command, &mut stop).await;
+    }
+    output::print(&format!("{}\n", lock.key()))?;
+    hold(client, lock, &mut stop).await
 }
 
 /// Runs a command while `lock` is held, and releases it. If the command fails, exits with its code.
@@ -200,27 +198,27 @@ async fn release(client: &Client, lock: Lock) {
 }
 
 /// Campaigns in an election or, without a value, observes it.
-pub fn elect(args: &ElectArgs) -> Result<(), Failure> {
+pub async fn elect(args: &ElectArgs) -> Result<(), Failure> {
     let client = &client(&args.client)?;
-    let Some(value) = &args.value else { return run(observe(client, args), "") };
-    run_to_completion(async {
-        let mut stop = signals()?;
-        let request = client.campaign(&args.name, bytes(value)).ttl(args.ttl);
-        let lock = take(client, request, args.client.command_timeout, &mut stop).await?;
-        if let Some(command) = args.command.split_first() {
-            return run_command(client, lock, command, &mut stop).await;
-        }
-        let own = v1::GetRequest { key: lock.key().to_owned(), ..Default::default() };
-        let printed = match client.raw().get(own).await {
-            Ok(own) => print_leader(args.client.write_out, own),
-            Err(error) => Err(error.into()),
-        };
-        if printed.is_err() {
-            release(client, lock).await;
-            return printed;
-        }
-        hold(client, lock, &mut stop).await
-    })
+    let Some(value) = &args.value else {
+        return CtrlC::listen()?.interruptible(observe(client, args), "").await;
+    };
+    let mut stop = signals()?;
+    let request = client.campaign(&args.name, bytes(value)).ttl(args.ttl);
+    let lock = take(client, request, args.client.command_timeout, &mut stop).await?;
+    if let Some(command) = args.command.split_first() {
+        return run_command(client, lock, command, &mut stop).await;
+    }
+    let own = v1::GetRequest { key: lock.key().to_owned(), ..Default::default() };
+    let printed = match client.raw().get(own).await {
+        Ok(own) => print_leader(args.client.write_out, own),
+        Err(error) => Err(error.into()),
+    };
+    if printed.is_err() {
+        release(client, lock).await;
+        return printed;
+    }
+    hold(client, lock, &mut stop).await
 }
 
 /// Prints each new leader until Ctrl-C or `--command-timeout`.

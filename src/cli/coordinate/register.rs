@@ -15,7 +15,7 @@ use crate::cli::args::ClientArgs;
 use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::read_write::keys::bytes;
 use crate::cli::run::signals::Signals;
-use crate::cli::subcommands::{client, run_to_completion};
+use crate::cli::subcommands::client;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -46,30 +46,28 @@ pub struct RegisterArgs {
 }
 
 /// Keeps a key in the store while a command runs.
-pub fn register(args: &RegisterArgs) -> Result<(), Failure> {
+pub async fn register(args: &RegisterArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
-    run_to_completion(async {
-        let mut stop = signals()?;
-        let served = serve(&client, args, &mut stop).await;
-        // The key is deleted first, so that no new clients find a command that is shutting down.
-        if let Err(error) = client.close().await {
-            print_stderr(&error.to_string());
-        }
+    let mut stop = signals()?;
+    let served = serve(&client, args, &mut stop).await;
+    // The key is deleted first, so that no new clients find a command that is shutting down.
+    if let Err(error) = client.close().await {
+        print_stderr(&error.to_string());
+    }
 
-        let ended = match &mut served? {
-            Ending::Signal(None) => ExitStatus::default(),
-            Ending::Signal(Some(child)) => {
-                // A service may need long to finish its requests. Its supervisor sets the limit.
-                let grace = async {
-                    stop.any().await;
-                    sleep(GRACE).await;
-                };
-                child.finish(grace).await?
-            }
-            Ending::Exit(child) => child.finish(sleep(GRACE)).await?,
-        };
-        exit_like(ended)
-    })
+    let ended = match &mut served? {
+        Ending::Signal(None) => ExitStatus::default(),
+        Ending::Signal(Some(child)) => {
+            // A service may need long to finish its requests. Its supervisor sets the limit.
+            let grace = async {
+                stop.any().await;
+                sleep(GRACE).await;
+            };
+            child.finish(grace).await?
+        }
+        Ending::Exit(child) => child.finish(sleep(GRACE)).await?,
+    };
+    exit_like(ended)
 }
 
 /// Why the registration ends, with the command.

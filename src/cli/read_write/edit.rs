@@ -14,7 +14,7 @@ use tokio::process::Command;
 use crate::cli::args::{ClientArgs, Format};
 use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::render;
-use crate::cli::subcommands::{CtrlC, client, input, run_to_completion};
+use crate::cli::subcommands::{CtrlC, client, input};
 use crate::cli::terminal::output;
 use crate::cli::terminal::output::quoted_bytes;
 use lograft_client::{Client, Entry, Error};
@@ -41,39 +41,37 @@ pub struct EditArgs {
 }
 
 /// Edits the value of a key.
-pub fn edit(args: &EditArgs) -> Result<(), Failure> {
+pub async fn edit(args: &EditArgs) -> Result<(), Failure> {
     let editor = editor()?;
     let client = client(&args.client)?;
-    run_to_completion(async {
-        let key = args.key.as_bytes();
-        let old = CtrlC::listen()?.interruptible(async { Ok(client.get(key).await?) }, "interrupted").await?;
-        let old_value = old.as_ref().map_or(&[][..], Entry::value);
-        let draft = create_draft(key, old_value)?;
-        let keep_draft = |failure: Failure| {
-            Failure::new(failure.code, format!("{failure}; the draft is kept in {}", draft.display()))
-        };
-        let edited = run_editor(editor, &draft).await;
-        let mut value = input(Some(&draft)).map_err(keep_draft)?;
-        if !old_value.ends_with(b"\n") && value.ends_with(b"\n") {
-            value.pop();
-            value.pop_if(|last| *last == b'\r' && !old_value.ends_with(b"\r"));
-            // `set --value-file` must store the same value if the draft is kept.
-            let truncated =
-                OpenOptions::new().write(true).open(&draft).and_then(|file| file.set_len(value.len() as u64));
-            truncated.map_err(|error| keep_draft(cannot_write(&draft, &error)))?;
-        }
-        if value == old_value {
-            drop(fs::remove_file(&draft));
-            edited?;
-            print_stderr("the value is unchanged: nothing was written");
-            return print_result(args.client.write_out, false, old.map_or(0, |old| old.revision()));
-        }
-        edited.map_err(keep_draft)?;
-        // Only the timeout ends the write, because a Ctrl-C that was meant for the editor may be noticed late.
-        let revision = save(&client, args, old.as_ref(), &value).await.map_err(keep_draft)?;
+    let key = args.key.as_bytes();
+    let old = CtrlC::listen()?.interruptible(async { Ok(client.get(key).await?) }, "interrupted").await?;
+    let old_value = old.as_ref().map_or(&[][..], Entry::value);
+    let draft = create_draft(key, old_value)?;
+    let keep_draft = |failure: Failure| {
+        Failure::new(failure.code, format!("{failure}; the draft is kept in {}", draft.display()))
+    };
+    let edited = run_editor(editor, &draft).await;
+    let mut value = input(Some(&draft)).map_err(keep_draft)?;
+    if !old_value.ends_with(b"\n") && value.ends_with(b"\n") {
+        value.pop();
+        value.pop_if(|last| *last == b'\r' && !old_value.ends_with(b"\r"));
+        // `set --value-file` must store the same value if the draft is kept.
+        let truncated =
+            OpenOptions::new().write(true).open(&draft).and_then(|file| file.set_len(value.len() as u64));
+        truncated.map_err(|error| keep_draft(cannot_write(&draft, &error)))?;
+    }
+    if value == old_value {
         drop(fs::remove_file(&draft));
-        print_result(args.client.write_out, true, revision)
-    })
+        edited?;
+        print_stderr("the value is unchanged: nothing was written");
+        return print_result(args.client.write_out, false, old.map_or(0, |old| old.revision()));
+    }
+    edited.map_err(keep_draft)?;
+    // Only the timeout ends the write, because a Ctrl-C that was meant for the editor may be noticed late.
+    let revision = save(&client, args, old.as_ref(), &value).await.map_err(keep_draft)?;
+    drop(fs::remove_file(&draft));
+    print_result(args.client.write_out, true, revision)
 }
 
 /// The shell command that starts the user's editor.

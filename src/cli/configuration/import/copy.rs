@@ -16,7 +16,7 @@ use crate::cli::args::ClientArgs;
 use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::read_write::keys::not_empty;
 use crate::cli::render;
-use crate::cli::subcommands::{client, run, run_to_completion};
+use crate::cli::subcommands::{client, run};
 use crate::cli::terminal::{hint, output};
 
 #[derive(Debug, Args)]
@@ -56,7 +56,7 @@ pub struct CopyArgs {
 }
 
 /// Copies or moves keys.
-pub fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
+pub async fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
     let source = args.source.as_bytes();
     let target = args.target.as_bytes();
     check_slashes(source, target, args.prefix)?;
@@ -64,63 +64,59 @@ pub fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
         return Err(Failure::invalid("the source and the target overlap"));
     }
     let client = client(&args.client)?;
-    run_to_completion(async {
-        let mut contents = Contents {
-            name: quote_key(source),
-            prunes: args.delete,
-            prefix: target.to_vec(),
-            source_prefix: source.to_vec(),
-            exclusions: args.exclusions.clone(),
-            ..Contents::default()
-        };
-        let entries = read(&client, source, args.prefix, 0).await?;
-        let newest = entries.iter().map(Entry::revision).max().unwrap_or(0);
-        let source_guard = Some(not_written_after(source, args.prefix, newest));
-        for entry in entries {
-            let key = Bytes::from([target, &entry.key()[source.len()..]].concat());
-            if entry.lease().is_some() {
-                contents.leased.insert(key);
-                continue;
-            }
-            if operation == Operation::Move {
-                contents.sources.insert(key.clone(), (Bytes::copy_from_slice(entry.key()), entry.revision()));
-            }
-            contents.records.insert(key, Record { value: entry.into_value(), line: None });
+    let mut contents = Contents {
+        name: quote_key(source),
+        prunes: args.delete,
+        prefix: target.to_vec(),
+        source_prefix: source.to_vec(),
+        exclusions: args.exclusions.clone(),
+        ..Contents::default()
+    };
+    let entries = read(&client, source, args.prefix, 0).await?;
+    let newest = entries.iter().map(Entry::revision).max().unwrap_or(0);
+    let source_guard = Some(not_written_after(source, args.prefix, newest));
+    for entry in entries {
+        let key = Bytes::from([target, &entry.key()[source.len()..]].concat());
+        if entry.lease().is_some() {
+            contents.leased.insert(key);
+            continue;
         }
-        if !contents.leased.is_empty() {
-            print_stderr(&format!("ignoring {} with a lease", count_keys(contents.leased.len())));
+        if operation == Operation::Move {
+            contents.sources.insert(key.clone(), (Bytes::copy_from_slice(entry.key()), entry.revision()));
         }
-        if contents.records.is_empty() {
-            if !hint::wildcard(source) && !args.prefix {
-                hint::keys_below(client.raw(), source).await;
-            }
-            return Err(Failure::invalid(format!("nothing was changed: {} selects no key", contents.name)));
+        contents.records.insert(key, Record { value: entry.into_value(), line: None });
+    }
+    if !contents.leased.is_empty() {
+        print_stderr(&format!("ignoring {} with a lease", count_keys(contents.leased.len())));
+    }
+    if contents.records.is_empty() {
+        if !hint::wildcard(source) && !args.prefix {
+            hint::keys_below(client.raw(), source).await;
         }
-        contents.remove_excluded()?;
-        let shared = &source[..source.iter().zip(target).take_while(|(one, other)| one == other).count()];
-        // One undo is atomic, but needs the permission for a prefix of both. The undo of a large move selects a period,
-        // in which others may have written to that prefix.
-        let scopes: &[_] = match operation {
-            Operation::Move
-                if 2 * contents.records.len() <= BATCH_KEYS && client.count(shared).await.is_ok() =>
-            {
-                &[shared]
-            }
-            Operation::Move => &[source, target],
-            Operation::Copy | Operation::Import => &[target],
-        };
-        Job {
-            operation,
-            contents,
-            source_guard,
-            dry_run: args.dry_run,
-            yes: args.yes,
-            args: &args.client,
-            client,
+        return Err(Failure::invalid(format!("nothing was changed: {} selects no key", contents.name)));
+    }
+    contents.remove_excluded()?;
+    let shared = &source[..source.iter().zip(target).take_while(|(one, other)| one == other).count()];
+    // One undo is atomic, but needs the permission for a prefix of both. The undo of a large move selects a period,
+    // in which others may have written to that prefix.
+    let scopes: &[_] = match operation {
+        Operation::Move if 2 * contents.records.len() <= BATCH_KEYS && client.count(shared).await.is_ok() => {
+            &[shared]
         }
-        .run(scopes)
-        .await
-    })
+        Operation::Move => &[source, target],
+        Operation::Copy | Operation::Import => &[target],
+    };
+    Job {
+        operation,
+        contents,
+        source_guard,
+        dry_run: args.dry_run,
+        yes: args.yes,
+        args: &args.client,
+        client,
+    }
+    .run(scopes)
+    .await
 }
 
 /// Prints how two keys or prefixes differ, at one revision.
