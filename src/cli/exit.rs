@@ -123,6 +123,15 @@ pub fn print_stderr(message: &str) {
     drop(writeln!(std::io::stderr(), "lograft: {line}"));
 }
 
+/// Prints the first few of `messages` on stderr, and the number of the others.
+pub fn print_first(messages: &[String]) {
+    const MAX_MESSAGES: usize = 20;
+    messages.iter().take(MAX_MESSAGES).for_each(|message| print_stderr(message));
+    if messages.len() > MAX_MESSAGES {
+        print_stderr(&format!("and {} more", messages.len() - MAX_MESSAGES));
+    }
+}
+
 /// Prints clap's output: help on stdout, or one line on stderr.
 pub fn bad_arguments(error: &clap::Error) -> ExitCode {
     match error.kind() {

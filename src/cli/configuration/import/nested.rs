@@ -12,9 +12,7 @@ use serde_json::Value;
 use super::file::{Contents, Invalid};
 use super::{json, quote_key, yaml};
 use crate::cli::configuration::history::prefix_flag;
-use crate::cli::exit::print_stderr;
-
-const MAX_LISTED_LOSSES: usize = 20;
+use crate::cli::exit::{print_first, print_stderr};
 
 /// A part of a document.
 #[derive(Clone, Debug)]
@@ -86,12 +84,7 @@ pub(super) fn flatten(document: Node, contents: &mut Contents) -> Result<(), Inv
     };
     let mut losses = Vec::new();
     add_folder(&contents.prefix.clone(), members, contents, &mut losses)?;
-    for loss in losses.iter().take(MAX_LISTED_LOSSES) {
-        print_stderr(loss);
-    }
-    if losses.len() > MAX_LISTED_LOSSES {
-        print_stderr(&format!("and {} more", losses.len() - MAX_LISTED_LOSSES));
-    }
+    print_first(&losses);
     if losses.is_empty() || contents.is_lossy {
         return Ok(());
     }

@@ -9,9 +9,7 @@ use lograft_client::Client;
 use super::file::Contents;
 use super::plan::{Action, FEW_KEYS, Plan};
 use super::quote_key;
-use crate::cli::exit::print_stderr;
-
-const MAX_LISTED_PARENTS: usize = 20;
+use crate::cli::exit::{print_first, print_stderr};
 
 /// Warns of each key of the file that has a parent or a child once the plan is applied.
 pub(super) async fn warn(client: &Client, contents: &Contents, plan: &Plan) {
@@ -32,16 +30,10 @@ pub(super) async fn warn(client: &Client, contents: &Contents, plan: &Plan) {
         return;
     }
 
-    for (parent, child) in parents.iter().take(MAX_LISTED_PARENTS) {
-        print_stderr(&format!(
-            "warning: {} is both a key and a folder of {}",
-            quote_key(parent),
-            quote_key(child)
-        ));
-    }
-    if parents.len() > MAX_LISTED_PARENTS {
-        print_stderr(&format!("and {} more", parents.len() - MAX_LISTED_PARENTS));
-    }
+    let warnings = parents.iter().map(|(parent, child)| {
+        format!("warning: {} is both a key and a folder of {}", quote_key(parent), quote_key(child))
+    });
+    print_first(&warnings.collect::<Vec<_>>());
     let prune = if contents.prunes || contents.prefix.is_empty() {
         ""
     } else {
