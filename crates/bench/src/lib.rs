@@ -161,11 +161,7 @@ impl<T: Target> Load<T> {
         self.each_client(&meter, |load, meter, client| {
             let next = Arc::clone(&next);
             async move {
-                while !load.is_stopped() {
-                    let key = next.fetch_add(1, Ordering::Relaxed);
-                    if key >= load.plan.fill {
-                        break;
-                    }
+                while let Some(key) = load.take_key(&next, load.plan.fill) {
                     load.write(client, key, Instant::now(), &meter).await;
                 }
             }
@@ -230,11 +226,7 @@ impl<T: Target> Load<T> {
                     .ledger
                     .as_ref()
                     .expect("the read-back check should run only if writes were recorded");
-                while !load.is_stopped() {
-                    let key = next.fetch_add(1, Ordering::Relaxed);
-                    if key >= ledger.keys() {
-                        break;
-                    }
+                while let Some(key) = load.take_key(&next, ledger.keys()) {
                     if !ledger.is_checked(key) {
                         continue;
                     }
@@ -263,6 +255,12 @@ impl<T: Target> Load<T> {
         }
         // Panics if a client has panicked.
         clients.join_all().await;
+    }
+
+    /// Hands out each number below `keys` once, until the load is stopped.
+    fn take_key(&self, next: &AtomicU64, keys: u64) -> Option<u64> {
+        let key = next.fetch_add(1, Ordering::Relaxed);
+        (key < keys && !self.is_stopped()).then_some(key)
     }
 
     fn connection(&self, number: usize) -> &T {
