@@ -115,19 +115,12 @@ impl NodeSupervisor {
             };
             self.report(died).await;
             let Some(down) = pause else { return };
-            if !self.sleep(down).await {
-                return;
+            tokio::select! {
+                () = time::sleep(down) => {}
+                _ = self.stop.wait_for(|stop| *stop > Stop::No) => return,
             }
             again = true;
             pause = Some((down * 2).min(MAX_RESTART_DELAY));
-        }
-    }
-
-    /// Sleeps for `pause`; returns false if shutdown is requested first.
-    async fn sleep(&mut self, pause: Duration) -> bool {
-        tokio::select! {
-            () = time::sleep(pause) => true,
-            _ = self.stop.wait_for(|stop| *stop > Stop::No) => false,
         }
     }
 
