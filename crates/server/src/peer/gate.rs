@@ -16,22 +16,19 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use axum::BoxError;
+use axum::body::Body;
 use axum::http::{Request, Response};
-use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use lograft_node::MAX_HANDSHAKE_BYTES;
 use lograft_node::config::limits::{KIB, MAX_PEER_MESSAGE_BYTES};
-use tonic::body::Body;
 use tonic::codegen::Service;
-use tonic::server::NamedService;
 
 use super::RaftService;
 use super::auth::PeerAuth;
 use crate::tls::Certificate;
-use lograft_proto::v1::raft_server::{RaftServer, SERVICE_NAME};
+use lograft_proto::v1::raft_server::RaftServer;
 
 /// The largest request that is decoded before its sender is authenticated. A usual handshake has under 5 KiB.
 pub(crate) const MAX_UNAUTHENTICATED_BYTES: usize = MAX_HANDSHAKE_BYTES + KIB;
@@ -57,7 +54,10 @@ impl Gate {
         }
     }
 
-    async fn serve(mut self, mut request: Request<Body>) -> Result<Response<Body>, Infallible> {
+    pub(super) async fn serve(
+        mut self,
+        mut request: Request<Body>,
+    ) -> Result<Response<tonic::body::Body>, Infallible> {
         let method = request.uri().path().rsplit('/').next().unwrap_or_default();
         if SMALL_CALLS.contains(&method) {
             return self.for_small_calls.call(request).await;
@@ -76,31 +76,13 @@ impl Gate {
 
 /// Wraps a request body so that it fails as soon as its sender is no longer a member.
 fn while_authenticated(body: Body, service: RaftService, auth: PeerAuth, must_be_known: bool) -> Body {
-    let state = (axum::body::Body::new(body).into_data_stream(), service, auth);
+    let state = (body.into_data_stream(), service, auth);
     let parts = stream::try_unfold(state, move |(mut parts, service, mut auth)| async move {
         let Some(part) = parts.try_next().await.map_err(axum::Error::into_inner)? else { return Ok(None) };
         service.authenticate(&mut auth, must_be_known).await?;
         Ok::<_, BoxError>(Some((part, (parts, service, auth))))
     });
-    Body::new(axum::body::Body::from_stream(parts.fuse()))
-}
-
-impl Service<Request<Body>> for Gate {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        Box::pin(self.clone().serve(request))
-    }
-}
-
-impl NamedService for Gate {
-    const NAME: &'static str = SERVICE_NAME;
+    Body::from_stream(parts.fuse())
 }
 
 #[cfg(test)]

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::routing::post;
+use axum::handler::Handler;
+use axum::routing::{any, post};
 use lograft_actor::NodeHandle;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_proto::v1::HandshakeRequest;
-use lograft_proto::v1::raft_server::{RaftServer, SERVICE_NAME};
+use lograft_proto::v1::raft_server::SERVICE_NAME;
 use lograft_proto::v1::repair_server::RepairServer;
 use prost::Message;
 use tokio::sync::watch;
@@ -47,8 +48,7 @@ pub(crate) fn repair_peer_router(
         }
         Status::unavailable(state.borrow().as_str()).into_http::<Body>()
     };
-    let raft = Router::new().route(&format!("/{SERVICE_NAME}/{{method}}"), post(refuse));
-    for_peers(tonic::service::Routes::from(raft).add_service(repair))
+    raft_router(Router::new(), refuse, Some(repair))
 }
 
 /// The peer port's routes while the node is bootstrapping. They accept only small unary requests, and no streams.
@@ -56,8 +56,7 @@ pub(crate) fn bootstrap_peer_router(
     service: JoiningNodeService,
     repair: Option<RepairServer<RepairService>>,
 ) -> Routes {
-    let raft = RaftServer::new(service).max_decoding_message_size(MAX_UNAUTHENTICATED_BYTES);
-    for_peers(repair.into_iter().fold(tonic::service::Routes::new(raft), tonic::service::Routes::add_service))
+    raft_router(Router::new(), move |call: Request| service.serve(call), repair)
 }
 
 /// The peer port of a node that has not chosen its first state yet.
@@ -71,6 +70,15 @@ pub(crate) fn peer_router(
     raft: Gate,
     repair: Option<RepairServer<RepairService>>,
 ) -> Routes {
-    let services = peer_port_services(handle).add_service(raft);
+    raft_router(peer_port_services(handle).into_axum_router(), move |call: Request| raft.serve(call), repair)
+}
+
+/// Adds the service `lograft.v1.Raft`, whose methods all go to `raft`, and the service `repair` to `others`.
+fn raft_router<T: 'static>(
+    others: Router,
+    raft: impl Handler<T, ()>,
+    repair: Option<RepairServer<RepairService>>,
+) -> Routes {
+    let services = others.route(&format!("/{SERVICE_NAME}/{{*method}}"), any(raft)).into();
     for_peers(repair.into_iter().fold(services, tonic::service::Routes::add_service))
 }

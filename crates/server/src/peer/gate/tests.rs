@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use rcgen::SanType;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::body::Body;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
@@ -34,6 +36,7 @@ use lograft_actor::{ClientMessage, PeerEvent, PeerHandle};
 use lograft_config::PortTls;
 use lograft_net::Listener;
 use lograft_os::clock::system_time;
+use lograft_proto::v1::raft_server::SERVICE_NAME;
 use lograft_proto::{DESCRIPTOR_SET, v1};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);

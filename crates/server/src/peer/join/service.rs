@@ -1,20 +1,27 @@
 //! The peer service of a new node, which answers join requests and takes note of the members that call.
 
+use std::future::ready;
 use std::slice::from_ref;
 use std::sync::Arc;
 
+use axum::body::Body;
+use axum::http;
 use lograft_node::{EmptyNode, InitialMemberInfo};
 use lograft_proto::v1;
-use lograft_proto::v1::raft_server::Raft;
 use lograft_runtime::rate_limited_log::RecentLines;
 use lograft_runtime::sanitize::sanitize;
 use lograft_types::{ClusterId, MAX_NAME_BYTES};
+use prost::Message;
 use tokio::sync::mpsc;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::server::Grpc;
+use tonic::{Request, Response, Status};
+use tonic_prost::ProstCodec;
+use tower::service_fn;
 use tracing::warn;
 
 use super::rejoin::record_dial;
 use super::{Caller, JoinAnswer, JoiningNode};
+use crate::peer::MAX_UNAUTHENTICATED_BYTES;
 use crate::peer::service::refused;
 use crate::peer::wire::{check_protocol, identity};
 use crate::tls::Certificate;
@@ -34,6 +41,15 @@ pub struct JoiningNodeService {
 impl JoiningNodeService {
     pub(crate) fn new(node: JoiningNode, callers: mpsc::Sender<Caller>) -> Self {
         Self { node, callers, ignored: Arc::default() }
+    }
+
+    /// Serves a call of the `Raft` service. Only two small requests are read, and no stream.
+    pub(in crate::peer) async fn serve(self, call: http::Request<Body>) -> axum::response::Response {
+        match call.uri().path().rsplit('/').next() {
+            Some("Join") => unary(call, |request| self.join(request)).await,
+            Some("Handshake") => unary(call, |request| self.handshake(request)).await,
+            Some(_) | None => Self::not_yet().into_http(),
+        }
     }
 
     /// Checks that the caller's certificate, if it has one, is for the member and the cluster in its request.
@@ -90,14 +106,12 @@ impl JoiningNodeService {
     fn not_yet() -> Status {
         Status::unavailable("this node has not bootstrapped or joined a cluster yet")
     }
-}
 
-type EmptyStream<T> = tokio_stream::Empty<Result<T, Status>>;
-
-#[tonic::async_trait]
-impl Raft for JoiningNodeService {
-    async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
-        Self::authenticate(&request, &request.get_ref().name, from_ref(&request.get_ref().url), None)?;
+    pub(super) fn join(
+        &self,
+        request: &Request<v1::JoinRequest>,
+    ) -> Result<Response<v1::JoinResponse>, Status> {
+        Self::authenticate(request, &request.get_ref().name, from_ref(&request.get_ref().url), None)?;
         check_protocol(request.get_ref().protocol).map_err(|refusal| refused(&refusal))?;
         if self.node.awaited_cluster().is_some() {
             return Err(Status::unavailable(REJOINING));
@@ -110,12 +124,10 @@ impl Raft for JoiningNodeService {
             .map(Response::new)
     }
 
-    async fn handshake(
-        &self,
-        request: Request<v1::HandshakeRequest>,
-    ) -> Result<Response<v1::HandshakeResponse>, Status> {
+    /// Takes note of the caller, and declines.
+    pub(super) fn handshake(&self, request: &Request<v1::HandshakeRequest>) -> Result<Response<()>, Status> {
         let hello = request.get_ref();
-        Self::authenticate(&request, &hello.name, &hello.peer_urls, Some(ClusterId::new(hello.cluster_id)))?;
+        Self::authenticate(request, &hello.name, &hello.peer_urls, Some(ClusterId::new(hello.cluster_id)))?;
         if let Some(state) = &self.node.rejoin {
             record_dial(state, hello);
         }
@@ -147,66 +159,15 @@ impl Raft for JoiningNodeService {
         }
         Err(declined)
     }
+}
 
-    async fn status(
-        &self,
-        _: Request<v1::MemberStatusRequest>,
-    ) -> Result<Response<v1::MemberStatusResponse>, Status> {
-        Err(Self::not_yet())
-    }
-
-    type AppendEntriesStream = EmptyStream<v1::AppendEntriesResponse>;
-
-    async fn append_entries(
-        &self,
-        _: Request<Streaming<v1::AppendEntriesRequest>>,
-    ) -> Result<Response<Self::AppendEntriesStream>, Status> {
-        Err(Self::not_yet())
-    }
-
-    async fn request_vote(
-        &self,
-        _: Request<v1::RequestVoteRequest>,
-    ) -> Result<Response<v1::RequestVoteResponse>, Status> {
-        Err(Self::not_yet())
-    }
-
-    async fn compare_hashes(
-        &self,
-        _: Request<v1::CompareHashesRequest>,
-    ) -> Result<Response<v1::CompareHashesResponse>, Status> {
-        Err(Self::not_yet())
-    }
-
-    async fn timeout_now(
-        &self,
-        _: Request<v1::TimeoutNowRequest>,
-    ) -> Result<Response<v1::TimeoutNowResponse>, Status> {
-        Err(Self::not_yet())
-    }
-
-    async fn liveness(
-        &self,
-        _: Request<Streaming<v1::LivenessRequest>>,
-    ) -> Result<Response<v1::LivenessResponse>, Status> {
-        Err(Self::not_yet())
-    }
-
-    type ForwardStream = EmptyStream<v1::ForwardResponse>;
-
-    async fn forward(
-        &self,
-        _: Request<Streaming<v1::ForwardRequest>>,
-    ) -> Result<Response<Self::ForwardStream>, Status> {
-        Err(Self::not_yet())
-    }
-
-    type InstallSnapshotStream = EmptyStream<v1::InstallSnapshotResponse>;
-
-    async fn install_snapshot(
-        &self,
-        _: Request<Streaming<v1::InstallSnapshotRequest>>,
-    ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
-        Err(Self::not_yet())
-    }
+/// Decodes the request of `call`, and encodes what `handler` makes of it.
+async fn unary<M: Message + Default + 'static, R: Message + 'static>(
+    call: http::Request<Body>,
+    handler: impl Fn(&Request<M>) -> Result<Response<R>, Status>,
+) -> axum::response::Response {
+    let mut grpc =
+        Grpc::new(ProstCodec::<R, M>::default()).max_decoding_message_size(MAX_UNAUTHENTICATED_BYTES);
+    let service = service_fn(move |request: Request<M>| ready(handler(&request)));
+    grpc.unary(service, call).await.map(Body::new)
 }

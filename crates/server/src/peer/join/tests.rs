@@ -2,7 +2,6 @@
 
 use lograft_node::InitialMemberInfo;
 use lograft_proto::v1::join_response::Answer;
-use lograft_proto::v1::raft_server::Raft;
 use lograft_types::{ClusterIdentity, Identity, Instance, LogIndex, Member, Membership, level};
 use tonic::Request;
 
@@ -162,7 +161,7 @@ async fn a_new_node_neither_joins_nor_bootstraps_with_a_peer_of_another_protocol
 
     let service = JoiningNodeService::new(joining_node(Some(CLUSTER)), mpsc::channel(1).0);
     let request = v1::JoinRequest { protocol: 0, ..joining_node(Some(CLUSTER)).request() };
-    let status = service.join(Request::new(request)).await.unwrap_err();
+    let status = service.join(&Request::new(request)).unwrap_err();
     assert!(status.message().contains("`lograft restore`"), "{status}");
 }
 
@@ -178,21 +177,21 @@ fn a_waiting_node_reports_a_missing_quorum_before_the_leaders_reason() {
     assert!(wait(false, "why").reason().contains("no quorum"));
 }
 
-#[tokio::test]
-async fn a_waiting_node_identifies_itself_only_to_its_cluster_and_agrees_to_no_bootstrap() {
+#[test]
+fn a_waiting_node_identifies_itself_only_to_its_cluster_and_agrees_to_no_bootstrap() {
     let state = RejoinState::default();
     let node = JoiningNode { rejoin: Some(state.clone()), ..joining_node(Some(CLUSTER)) };
     let service = JoiningNodeService::new(node, mpsc::channel(1).0);
-    let shown_to = async |cluster_id: u64| {
+    let shown_to = |cluster_id: u64| {
         let hello = Request::new(v1::HandshakeRequest { cluster_id, ..Default::default() });
-        identity::empty_node_in(&service.handshake(hello).await.unwrap_err()).map(|node| node.incarnation)
+        identity::empty_node_in(&service.handshake(&hello).unwrap_err()).map(|node| node.incarnation)
     };
-    assert_eq!(shown_to(CLUSTER.get()).await, None);
+    assert_eq!(shown_to(CLUSTER.get()), None);
 
     state.send_replace(Some(wait(true, "")));
-    assert_eq!(shown_to(CLUSTER.get()).await, Some(99));
-    assert_eq!(shown_to(77).await, None);
-    assert!(service.join(Request::new(joining_node(Some(CLUSTER)).request())).await.is_err());
+    assert_eq!(shown_to(CLUSTER.get()), Some(99));
+    assert_eq!(shown_to(77), None);
+    assert!(service.join(&Request::new(joining_node(Some(CLUSTER)).request())).is_err());
 }
 
 #[test]
