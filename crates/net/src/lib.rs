@@ -20,11 +20,10 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, TryFutureExt};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
 use tonic::transport::{self, Channel, Endpoint};
 
@@ -185,26 +184,10 @@ pub type ConnectFuture = BoxFuture<'static, io::Result<Box<dyn Duplex>>>;
 /// Fails if the first connection cannot be established.
 pub fn channel(
     endpoint: Endpoint,
-    connect: Box<dyn FnMut() -> ConnectFuture + Send>,
+    mut connect: Box<dyn FnMut() -> ConnectFuture + Send>,
 ) -> BoxFuture<'static, Result<Channel, transport::Error>> {
-    Box::pin(async move { endpoint.connect_with_connector(Connector(connect)).await })
-}
-
-struct Connector(Box<dyn FnMut() -> ConnectFuture + Send>);
-
-impl Service<Uri> for Connector {
-    type Response = TokioIo<Box<dyn Duplex>>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Self::Response>>;
-
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _uri: Uri) -> Self::Future {
-        let connecting = self.0();
-        Box::pin(async move { connecting.await.map(TokioIo::new) })
-    }
+    let connector = tower::service_fn(move |_: Uri| connect().map_ok(TokioIo::new));
+    Box::pin(async move { endpoint.connect_with_connector(connector).await })
 }
 
 /// A simulated network.
