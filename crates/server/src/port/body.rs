@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use lograft_node::config::limits::KIB;
 use lograft_service::{Reservation, ResponsePermit};
@@ -23,36 +24,14 @@ const UNPOLLED_BYTES: usize = KIB;
 /// The default flow-control window of an HTTP/2 stream. A response of at most this size is sent even if it is not read.
 const DEFAULT_WINDOW_BYTES: usize = 65_535;
 
-/// A request body. Receiving its data resets the connection's HTTP/2 frame flood counter, so that a large upload is not
-/// throttled as a flood.
-#[derive(Debug)]
-pub(super) struct IncomingBody {
-    pub(super) body: Incoming,
-    pub(super) usage: Arc<ConnectionUsage>,
-}
-
-impl Body for IncomingBody {
-    type Data = Bytes;
-    type Error = hyper::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        if matches!(&frame, Some(Ok(frame)) if frame.data_ref().is_some_and(|data| !data.is_empty())) {
-            self.usage.reset_flood_counter();
+/// Wraps a request body. Receiving its data resets the connection's HTTP/2 frame flood counter, so that a large upload
+/// is not throttled as a flood.
+pub(super) fn incoming(body: Incoming, usage: Arc<ConnectionUsage>) -> axum::body::Body {
+    axum::body::Body::new(body.inspect_frame(move |frame| {
+        if frame.data_ref().is_some_and(|data| !data.is_empty()) {
+            usage.reset_flood_counter();
         }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
+    }))
 }
 
 /// A response body. It keeps the request's memory reservation until its bytes are written to the connection. Until

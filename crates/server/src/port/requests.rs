@@ -25,7 +25,7 @@ use lograft_service::Error;
 use tonic::codegen::Service as _;
 
 use super::Port;
-use super::body::{IncomingBody, OutgoingBody};
+use super::body::{OutgoingBody, incoming};
 use super::request_filter::allow_origin;
 use super::starting::EarlyConnection;
 use super::usage::{ConnectionUsage, OpenRequest};
@@ -101,8 +101,7 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
     fn call(&self, request: Request<Incoming>) -> Responding {
         let is_http_2 = request.version() >= Version::HTTP_2;
         let is_grpc = is_grpc(&request);
-        let mut request =
-            request.map(|body| Body::new(IncomingBody { body, usage: Arc::clone(&self.usage) }));
+        let mut request = request.map(|body| incoming(body, Arc::clone(&self.usage)));
         let reject = |request: &Request<Body>, error: &Error| {
             ready(Served { response: lograft_etcd_api::error_response(request, error), reservation: None })
                 .boxed()
