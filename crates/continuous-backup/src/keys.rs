@@ -7,12 +7,12 @@
 mod cipher;
 
 use std::fmt;
-use std::io::{self, Read, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use cipher::Key;
 pub(crate) use cipher::MISSING_KEY_REMEDY;
-use cipher::{Key, StreamWriter};
 
 /// The most keys in a file. The name of an object lists their ids.
 pub const MAX_KEYS: usize = 8;
@@ -97,11 +97,11 @@ impl Keys {
     ///
     /// # Errors
     /// Fails if `output` does.
-    pub fn seal<W: Write>(&self, output: W) -> io::Result<Sealed<W>> {
+    pub fn seal<W: Write + Send + 'static>(&self, output: W) -> io::Result<Sealed<W>> {
         if self.keys.is_empty() {
-            return Ok(Sealed::Plain(output));
+            return Ok(Box::new(BufWriter::with_capacity(0, output)));
         }
-        Ok(Sealed::Encrypted(Box::new(cipher::encrypt(&self.keys, output)?)))
+        cipher::encrypt(&self.keys, output)
     }
 
     /// Returns a reader that decrypts `input`. It fails if the data is corrupt or truncated.
@@ -196,48 +196,21 @@ impl fmt::Display for KeyIds {
     }
 }
 
-/// See [`Keys::seal`]. The output is incomplete until [`Self::finish`].
-pub enum Sealed<W: Write> {
-    /// There are no keys.
-    Plain(W),
-    /// There are keys.
-    Encrypted(Box<StreamWriter<W>>),
-}
+/// See [`Keys::seal`]. The output is incomplete until [`Seal::finish`].
+pub type Sealed<W> = Box<dyn Seal<W>>;
 
-impl<W: Write> Sealed<W> {
-    /// Writes the end of the data.
+/// A writer that may hold data back from its output `W`.
+pub trait Seal<W>: Write + Send {
+    /// Writes the end of the data, and flushes the output.
     ///
     /// # Errors
     /// Fails if the output does.
-    pub fn finish(self) -> io::Result<W> {
-        let mut output = match self {
-            Self::Plain(output) => output,
-            Self::Encrypted(writer) => writer.finish()?,
-        };
-        output.flush()?;
-        Ok(output)
-    }
-
-    fn writer(&mut self) -> &mut dyn Write {
-        match self {
-            Self::Plain(output) => output,
-            Self::Encrypted(writer) => writer,
-        }
-    }
+    fn finish(self: Box<Self>) -> io::Result<W>;
 }
 
-impl<W: Write> Write for Sealed<W> {
-    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        self.writer().write(data)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.writer().flush()
-    }
-}
-
-impl<W: Write> fmt::Debug for Sealed<W> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Sealed").finish_non_exhaustive()
+impl<W: Write + Send> Seal<W> for BufWriter<W> {
+    fn finish(mut self: Box<Self>) -> io::Result<W> {
+        self.flush()?;
+        Ok((*self).into_inner()?)
     }
 }

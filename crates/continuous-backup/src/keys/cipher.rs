@@ -5,13 +5,12 @@
 use std::io::{self, Read, Write};
 
 use age::secrecy::ExposeSecret;
-use age::stream::StreamReader;
-pub(super) use age::stream::StreamWriter;
+use age::stream::{StreamReader, StreamWriter};
 use age::x25519::{Identity, Recipient};
 use age::{DecryptError, Decryptor, Encryptor};
 use twox_hash::XxHash3_64;
 
-use super::{KeyError, Keys};
+use super::{KeyError, Keys, Seal, Sealed};
 
 pub(crate) const MISSING_KEY_REMEDY: &str = "pass --backup-key-file";
 
@@ -47,10 +46,18 @@ impl Keys {
     }
 }
 
-pub(super) fn encrypt<W: Write>(keys: &[Key], output: W) -> io::Result<StreamWriter<W>> {
+pub(super) fn encrypt<W: Write + Send + 'static>(keys: &[Key], output: W) -> io::Result<Sealed<W>> {
     let recipients = keys.iter().map(|key| &key.recipient as &dyn age::Recipient);
     let encryptor = Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
-    encryptor.wrap_output(output)
+    Ok(Box::new(encryptor.wrap_output(output)?))
+}
+
+impl<W: Write + Send> Seal<W> for StreamWriter<W> {
+    fn finish(self: Box<Self>) -> io::Result<W> {
+        let mut output = StreamWriter::finish(*self)?;
+        output.flush()?;
+        Ok(output)
+    }
 }
 
 pub(super) fn decrypt<R: Read>(keys: &[Key], input: R) -> Result<StreamReader<R>, KeyError> {

@@ -1,10 +1,9 @@
 //! Replaces `cipher.rs` without the Cargo feature `backup-encryption`. No key can exist, so every key file is refused.
 
 use std::convert::Infallible;
-use std::io::{self, Write};
-use std::marker::PhantomData;
+use std::io;
 
-use super::KeyError;
+use super::{KeyError, Sealed};
 
 pub(crate) const MISSING_KEY_REMEDY: &str =
     "enable the Cargo feature `backup-encryption` and pass --backup-key-file";
@@ -21,26 +20,7 @@ impl Key {
     }
 }
 
-/// An encrypting writer, which cannot be constructed.
-pub struct StreamWriter<W>(Infallible, PhantomData<W>);
-
-impl<W> StreamWriter<W> {
-    pub(super) fn finish(self) -> io::Result<W> {
-        match self.0 {}
-    }
-}
-
-impl<W> Write for StreamWriter<W> {
-    fn write(&mut self, _data: &[u8]) -> io::Result<usize> {
-        match self.0 {}
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        match self.0 {}
-    }
-}
-
-pub(super) fn encrypt<W>(_keys: &[Key], _output: W) -> io::Result<StreamWriter<W>> {
+pub(super) fn encrypt<W>(_keys: &[Key], _output: W) -> io::Result<Sealed<W>> {
     Err(io::ErrorKind::Unsupported.into())
 }
 

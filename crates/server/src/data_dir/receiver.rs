@@ -125,7 +125,6 @@ impl PartSequence {
 }
 
 /// A backup that is being received. If it is dropped before [`Self::finish`], it removes its temporary file.
-#[derive(Debug)]
 pub struct IncomingBackup {
     path: PathBuf,
     temporary: PathBuf,

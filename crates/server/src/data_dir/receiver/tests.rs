@@ -115,7 +115,7 @@ fn the_temporary_file_of_a_killed_process_is_replaced() {
 fn an_unwritable_path_is_reported() {
     let bench = Bench::new();
     let missing =
-        IncomingBackup::create(&bench.dir.path().join("no/b.db"), Keys::default()).unwrap_err().to_string();
+        IncomingBackup::create(&bench.dir.path().join("no/b.db"), Keys::default()).err().unwrap().to_string();
     assert!(missing.starts_with("cannot create ") && missing.contains("No such file"), "{missing}");
     assert!(matches!(
         IncomingBackup::create(Path::new("/"), Keys::default()),
