@@ -15,7 +15,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error};
 
 pub use constraints::{Purpose, Violation};
-pub use trust::Trust;
+pub use trust::{ServerCheck, Trust};
 
 /// The phrase in every error about an expired certificate. Diagnostics match on it.
 pub const EXPIRED: &str = "certificate has expired";
@@ -75,7 +75,8 @@ impl TlsFiles {
                     .to_owned(),
             );
         }
-        let config = config.dangerous().with_custom_certificate_verifier(trust);
+        let config =
+            config.dangerous().with_custom_certificate_verifier(Arc::new(ServerCheck::TrustAndHost(trust)));
         let mut config = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => config
                 .with_client_auth_cert(certificates(cert)?, private_key(key)?)

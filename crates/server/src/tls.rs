@@ -14,7 +14,6 @@
 mod auto;
 pub mod ca;
 mod certificate;
-mod member;
 pub mod reload;
 pub(crate) mod revocable;
 mod revocation;
@@ -33,7 +32,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use axum::http;
-use lograft_net::tls::{self, EXPIRED, Purpose, Trust};
+use lograft_net::tls::{self, EXPIRED, Purpose, ServerCheck, Trust};
 use lograft_os::clock::system_time;
 use lograft_os::sync::lock;
 use lograft_types::{ClusterId, HttpUrl};
@@ -41,6 +40,7 @@ use ring::digest;
 use tokio::io::ReadBuf;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
+use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::NoServerSessionStorage;
@@ -55,7 +55,6 @@ pub(crate) use verify::Verifier;
 
 use auto::Generated;
 use certificate::date;
-use member::Issuers;
 use revocation::Revoked;
 use source::SourceCheck;
 
@@ -585,7 +584,7 @@ fn load_with(
     let parsed = parse(&files.cert, &cert)?;
     let (trust, cas) = match &files.trusted_ca {
         Some(file) => load_cas(file, &cert).map(|(trust, cas)| (Some(trust), cas))?,
-        None if files.policy.uses_system_cas => (Some(system_cas()?), Vec::new()),
+        None if files.policy.uses_system_cas => (Some(Trust::require_system()?), Vec::new()),
         None => (None, Vec::new()),
     };
     let revoked = files.crl.as_deref().map(Revoked::load).transpose()?.unwrap_or_default();
@@ -600,17 +599,24 @@ fn load_with(
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
 
-    let issuers = match &trust {
-        Some(trust) => Issuers::Trusted(Arc::clone(trust)),
-        None if files.auto.is_some() => Issuers::Any,
-        None => Issuers::System,
+    // A peer's certificate need not have the dialed host: `Tls::connect` checks which member it identifies.
+    let check = match &trust {
+        Some(trust) => ServerCheck::Trust(Arc::clone(trust)),
+        None if files.auto.is_some() => ServerCheck::Nothing,
+        None => ServerCheck::SystemTrust,
     };
     let (cert_file, key_file, outbound_chain, key) = match &files.outbound {
         Some((cert, key)) => (cert, key, tls::certificates(cert)?, tls::private_key(key)?),
         None => (&files.cert, &files.key, cert.clone(), key),
     };
-    let client = member::client(issuers, outbound_chain.clone(), key, &files.policy)
+    let mut client = with_policy(ClientConfig::builder_with_provider, &files.policy)
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(check))
+        .with_client_auth_cert(outbound_chain.clone(), key)
         .map_err(|error| tls::key_pair_error(cert_file, key_file, &error))?;
+    client.alpn_protocols = vec![b"h2".to_vec()];
+    client.resumption = Resumption::disabled();
+
     Ok(Credentials {
         trust,
         revoked,
@@ -647,14 +653,6 @@ fn load_cas(file: &Path, chain: &[CertificateDer<'_>]) -> Result<(Arc<Trust>, Ve
     cas.sort_by_cached_key(|ca| Reverse((chain.iter().any(|der| ca.has_issued(der)), ca.expires())));
     cas.retain(|ca| seen.insert((ca.subject.clone(), ca.public_key.clone())));
     Ok((trust, cas))
-}
-
-fn system_cas() -> Result<Arc<Trust>, String> {
-    let trust = Trust::system();
-    if trust.certificates().is_empty() {
-        return Err("no trusted CA file is given, and this system has no root certificates".to_owned());
-    }
-    Ok(trust)
 }
 
 fn parse(file: &Path, certificates: &[CertificateDer<'_>]) -> Result<Vec<Certificate>, String> {

@@ -137,11 +137,12 @@ fn speaks_for_n2(cluster: &mut Cluster, name: &str) -> Result<bool, Violation> {
         ..Default::default()
     };
     let written = "the files were written";
+    let trust = tls::Trust::load(Path::new(TRUSTED)).expect(written);
     let config = ClientConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions();
     let config = config
         .expect("the provider supports the TLS versions")
         .dangerous()
-        .with_custom_certificate_verifier(tls::Trust::load(Path::new(TRUSTED)).expect(written));
+        .with_custom_certificate_verifier(Arc::new(tls::ServerCheck::TrustAndHost(trust)));
     let cert = tls::certificates(Path::new(&format!("{name}.crt"))).expect(written);
     let key = tls::private_key(Path::new(&format!("{name}.key"))).expect(written);
     let connector = TlsConnector::from(Arc::new(config.with_client_auth_cert(cert, key).expect(written)));

@@ -25,6 +25,9 @@ use webpki::{EndEntityCert, VerifiedPath, anchor_from_trusted_cert};
 use super::constraints::{Constraints, Purpose, Violation};
 use super::{certificates, provider, unreadable};
 
+static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
+    LazyLock::new(|| provider().signature_verification_algorithms);
+
 /// A set of trusted certificates.
 #[derive(Debug)]
 pub struct Trust {
@@ -33,7 +36,6 @@ pub struct Trust {
     anchors: Vec<TrustAnchor<'static>>,
     subjects: Vec<DistinguishedName>,
     constraints: Vec<Constraints>,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Trust {
@@ -59,6 +61,18 @@ impl Trust {
         Arc::clone(&SYSTEM)
     }
 
+    /// Returns the system's CAs in place of a CA file.
+    ///
+    /// # Errors
+    /// Fails if there are none.
+    pub fn require_system() -> Result<Arc<Self>, String> {
+        let trust = Self::system();
+        if trust.certificates.is_empty() {
+            return Err("no trusted CA file is given, and this system has no root certificates".to_owned());
+        }
+        Ok(trust)
+    }
+
     /// Trusts those of `entries` that are well-formed.
     pub fn new(entries: Vec<CertificateDer<'static>>) -> Self {
         let mut trust = Self {
@@ -66,7 +80,6 @@ impl Trust {
             anchors: Vec::new(),
             subjects: Vec::new(),
             constraints: Vec::new(),
-            algorithms: provider().signature_verification_algorithms,
         };
         for der in entries {
             let Some(constraints) = Constraints::read(&der) else { continue };
@@ -124,7 +137,7 @@ impl Trust {
             })
         };
         let verified = parsed.verify_for_usage(
-            self.algorithms.all,
+            ALGORITHMS.all,
             &self.anchors,
             intermediates,
             now,
@@ -185,7 +198,20 @@ fn translate(error: webpki::Error, purpose: Purpose) -> Error {
     })
 }
 
-impl ServerCertVerifier for Trust {
+/// What a client requires of a server's certificate.
+#[derive(Debug)]
+pub enum ServerCheck {
+    /// It is trusted, and valid for the dialed host.
+    TrustAndHost(Arc<Trust>),
+    /// It is trusted. The caller must check whom it identifies.
+    Trust(Arc<Trust>),
+    /// Like [`Self::Trust`], with the system's CAs, which are not read until a server is dialed.
+    SystemTrust,
+    /// Nothing, because the server has generated it. The server is not authenticated.
+    Nothing,
+}
+
+impl ServerCertVerifier for ServerCheck {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -194,8 +220,15 @@ impl ServerCertVerifier for Trust {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.verify_at(Purpose::Server, leaf, intermediates, now)?;
-        verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
+        let trust = match self {
+            Self::TrustAndHost(trust) | Self::Trust(trust) => trust,
+            Self::SystemTrust => &Trust::require_system().map_err(Error::General)?,
+            Self::Nothing => return Ok(ServerCertVerified::assertion()),
+        };
+        trust.verify_at(Purpose::Server, leaf, intermediates, now)?;
+        if matches!(self, Self::TrustAndHost(_)) {
+            verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
+        }
         Ok(ServerCertVerified::assertion())
     }
 
@@ -205,7 +238,7 @@ impl ServerCertVerifier for Trust {
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, signed, &self.algorithms)
+        verify_tls12_signature(message, cert, signed, &ALGORITHMS)
     }
 
     fn verify_tls13_signature(
@@ -214,11 +247,11 @@ impl ServerCertVerifier for Trust {
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, signed, &self.algorithms)
+        verify_tls13_signature(message, cert, signed, &ALGORITHMS)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        ALGORITHMS.supported_schemes()
     }
 }
 
@@ -243,7 +276,7 @@ impl ClientCertVerifier for Trust {
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, signed, &self.algorithms)
+        verify_tls12_signature(message, cert, signed, &ALGORITHMS)
     }
 
     fn verify_tls13_signature(
@@ -252,11 +285,11 @@ impl ClientCertVerifier for Trust {
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, signed, &self.algorithms)
+        verify_tls13_signature(message, cert, signed, &ALGORITHMS)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        ALGORITHMS.supported_schemes()
     }
 }
 

@@ -123,7 +123,8 @@ fn tls_config() -> io::Result<ClientConfig> {
         // The system may have no CAs, but an http:// endpoint needs none.
         None => tls::Trust::system(),
     };
-    Ok(config.dangerous().with_custom_certificate_verifier(trust).with_no_client_auth())
+    let check = Arc::new(tls::ServerCheck::TrustAndHost(trust));
+    Ok(config.dangerous().with_custom_certificate_verifier(check).with_no_client_auth())
 }
 
 /// What a server might quote, and no log may contain. The longest come first, because one may contain another.

@@ -176,7 +176,7 @@ fn an_entry_stands_for_itself_while_it_is_current_and_names_the_host() {
     for is_ca in [IsCa::ExplicitNoCa, IsCa::Ca(BasicConstraints::Unconstrained)] {
         let listed = root(|new| new.is_ca = is_ca);
         let twin = issue("root", &listed, |_| {});
-        let trust = Trust::new(ders(&[&listed]));
+        let check = ServerCheck::TrustAndHost(Arc::new(Trust::new(ders(&[&listed]))));
         for (shown, host, year, is_valid) in [
             (&listed, "root", THIS_YEAR, true),
             (&twin, "root", THIS_YEAR, false),
@@ -185,7 +185,7 @@ fn an_entry_stands_for_itself_while_it_is_current_and_names_the_host() {
             (&listed, "root", 5000, false),
         ] {
             let verified =
-                trust.verify_server_cert(shown.der(), &[], &host.try_into().unwrap(), &[], start_of(year));
+                check.verify_server_cert(shown.der(), &[], &host.try_into().unwrap(), &[], start_of(year));
             assert_eq!(verified.is_ok(), is_valid, "{host} in {year}: {verified:?}");
         }
     }
