@@ -42,7 +42,6 @@ use tracing::{debug, info, warn};
 
 use super::dialer::Dialer;
 use super::handshake_info::LocalHandshakeInfo;
-use super::liveness::LivenessSender;
 use super::wire;
 use crate::etcd_log;
 use connect::BACKOFF;
@@ -193,18 +192,11 @@ impl Link {
     async fn deliver(&self, session: Session) -> Result<Session, LinkError> {
         let outstanding = OpenForwards::default();
         self.outbox.link_up();
-        let liveness = LivenessSender {
-            dialer: self.dialer.clone(),
-            peer: self.peer.name.clone(),
-            url: session.url.clone(),
-            urls: self.urls.clone(),
-            envelope: self.envelope(),
-            silence: self.silence,
-        };
+        let liveness = self.send_liveness(session.url.clone());
         let tunnels = self.offer_tunnels(session.url.clone(), session.handshake_info.clone()).boxed();
         let served = async {
             tokio::select! {
-                never = liveness.while_leading(self.actor.leads.subscribe()) => match never {},
+                never = liveness => match never {},
                 never = tunnels => match never {},
                 served = self.serve(session, &outstanding) => served,
             }
@@ -512,7 +504,7 @@ impl Link {
         Ok(())
     }
 
-    fn envelope(&self) -> Envelope {
+    pub(super) fn envelope(&self) -> Envelope {
         self.actor.envelope_to(self.peer.id)
     }
 }

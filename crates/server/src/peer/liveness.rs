@@ -19,15 +19,14 @@ use lograft_node::Envelope;
 use lograft_os::host::is_simulated;
 use lograft_runtime::shared_runtime::SharedRuntime;
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 use tokio_stream::wrappers::IntervalStream;
 use tonic::Status;
 use tracing::debug;
 
-use super::dialer::Dialer;
-use super::link::keep_alive;
+use super::link::Link;
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
 
@@ -48,24 +47,10 @@ static THREAD: SharedRuntime = SharedRuntime::new(|| {
 /// All intervals count from the same instant, so that the thread wakes up once for all peers.
 static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// Sends liveness heartbeats to one peer.
-#[derive(Clone, Debug)]
-pub(super) struct LivenessSender {
-    pub(super) dialer: Dialer,
-    /// The peer's name.
-    pub(super) peer: String,
-    /// The URL at which the link reached the peer.
-    pub(super) url: String,
-    pub(super) envelope: Envelope,
-    /// The peer's current URLs. A link can outlast its URL, which is then no longer dialed.
-    pub(super) urls: watch::Receiver<Vec<String>>,
-    /// The HTTP/2 keepalive interval and timeout. See [`keep_alive`].
-    pub(super) silence: Duration,
-}
-
-impl LivenessSender {
-    /// Sends liveness heartbeats whenever this node is the leader, until the future is dropped.
-    pub(super) async fn while_leading(self, mut leads: watch::Receiver<bool>) -> Infallible {
+impl Link {
+    /// Sends liveness heartbeats to `url` whenever this node is the leader, until the future is dropped.
+    pub(super) async fn send_liveness(&self, url: String) -> Infallible {
+        let mut leads = self.actor.leads.subscribe();
         while leads.wait_for(|leads| *leads).await.is_ok() {
             let guard = if is_simulated() { None } else { THREAD.acquire().ok() };
             let (thread, epoch) = match &guard {
@@ -74,7 +59,7 @@ impl LivenessSender {
             };
             // Dropping the set aborts the task.
             let mut sending = JoinSet::new();
-            sending.spawn_on(self.clone().run(epoch).boxed(), &thread);
+            sending.spawn_on(self.clone().keep_streaming(url.clone(), epoch).boxed(), &thread);
             if leads.wait_for(|leads| !*leads).await.is_err() {
                 break;
             }
@@ -82,23 +67,24 @@ impl LivenessSender {
         pending().await
     }
 
-    async fn run(self, epoch: Instant) {
+    async fn keep_streaming(self, url: String, epoch: Instant) {
         loop {
-            if let Err(status) = self.send(epoch).await {
-                debug!(peer = self.peer, status = wording::status_message(&status), "liveness stream failed");
+            if let Err(status) = self.stream_liveness(&url, epoch).await {
+                debug!(
+                    peer = self.peer.name,
+                    status = wording::status_message(&status),
+                    "liveness stream failed"
+                );
             }
             sleep(RETRY).await;
         }
     }
 
     /// Sends liveness heartbeats until the connection fails.
-    async fn send(&self, epoch: Instant) -> Result<(), Status> {
-        if !self.urls.borrow().contains(&self.url) {
-            return Err(Status::unavailable("the peer's URL has changed"));
-        }
-        let channel = self.dialer.connect_once(&self.peer, &self.url, keep_alive(self.silence)).await;
+    async fn stream_liveness(&self, url: &str, epoch: Instant) -> Result<(), Status> {
+        let channel = self.connect_beside(url).await;
         let channel = channel.map_err(|error| Status::unavailable(wording::root_cause(&error)))?;
-        let Envelope { cluster, from, to, incarnation } = self.envelope;
+        let Envelope { cluster, from, to, incarnation } = self.envelope();
         let request =
             v1::LivenessRequest { cluster_id: cluster.get(), from: from.get(), to: to.get(), incarnation };
         let mut ticks = interval_at(epoch, INTERVAL);

@@ -34,7 +34,7 @@ use tokio_util::io::{ReaderStream, StreamReader};
 use tonic::codegen::Service;
 use tracing::debug;
 
-use super::link::{Link, keep_alive};
+use super::link::Link;
 use crate::port::Routes;
 use crate::port::connection::serve_tunnel;
 
@@ -146,12 +146,7 @@ impl Link {
 
     /// Opens a tunnel, and waits until the peer uses it. Each has its own connection, so that none delays another.
     async fn open_tunnel(&self, url: &str) -> io::Result<Box<dyn Duplex>> {
-        if !self.urls.borrow().iter().any(|current| current == url) {
-            return Err(io::Error::other("the peer's URL has changed"));
-        }
-        let channel = self.dialer.connect_once(&self.peer.name, url, keep_alive(self.silence)).await;
-        let mut channel = channel.map_err(io::Error::other)?;
-
+        let mut channel = self.connect_beside(url).await?;
         let (writer, outgoing) = duplex(BUFFER_BYTES);
         let body =
             tonic::body::Body::new(Body::from_stream(ReaderStream::with_capacity(outgoing, BUFFER_BYTES)));

@@ -1,6 +1,7 @@
 //! Opens a link's sessions: dials the peer's URLs with backoff, and checks in a handshake who has answered.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -155,6 +156,18 @@ impl Link {
             return Err(Status::failed_precondition(refusal.to_string()).into());
         }
         Ok((client, answer))
+    }
+
+    /// Opens another connection to the `url` of a session. A session can outlast its URL, which is then no longer
+    /// dialed.
+    pub(in crate::peer) async fn connect_beside(&self, url: &str) -> io::Result<Channel> {
+        if !self.urls.borrow().iter().any(|current| current == url) {
+            return Err(io::Error::other("the peer's URL has changed"));
+        }
+        self.dialer
+            .connect_once(&self.peer.name, url, keep_alive(self.silence))
+            .await
+            .map_err(io::Error::other)
     }
 
     /// Waits until the connections to `url` should be replaced, because the peer has moved or must be authenticated
