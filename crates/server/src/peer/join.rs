@@ -54,7 +54,6 @@ use request::ask;
 
 pub use calls::Calls;
 pub(super) use decision::Conclusion;
-pub(crate) use probe::Probe;
 pub use rejoin::{RejoinState, RejoinWait};
 pub use request::AddressChange;
 pub(super) use request::join_request;

@@ -14,8 +14,9 @@ use super::StartError;
 use super::lifecycle::{Lifecycle, Phase};
 use super::ports::PortsTls;
 use crate::data_dir::admission::{former_peers, record_members, record_result, restored_with};
+use crate::data_dir::new_incarnation;
 use crate::peer::Dialer;
-use crate::peer::join::{Calls, JoiningNode, JoiningNodeService, MAX_CALLERS, Probe, RejoinState, Waiting};
+use crate::peer::join::{Calls, JoiningNode, JoiningNodeService, MAX_CALLERS, RejoinState, Waiting};
 use crate::peer::repair::agreement::Agreement;
 use crate::peer::routes::bootstrap_peer_router;
 
@@ -146,9 +147,17 @@ pub async fn find_existing_member(config: &ServerConfig) -> Result<Option<String
     Ok(probe(config, &PortsTls::open(config)?, config.others()).find_member().await)
 }
 
-fn probe(config: &ServerConfig, tls: &PortsTls, others: Vec<(String, String)>) -> Probe {
+/// Returns a node that only asks its peers about their cluster, before its data directory is changed.
+fn probe(config: &ServerConfig, tls: &PortsTls, others: Vec<(String, String)>) -> JoiningNode {
     let dialer = Dialer::new(tls.peers.clone(), None);
-    Probe { name: config.name.clone(), url: config.peer_url.clone(), others, dialer }
+    JoiningNode {
+        name: config.name.clone(),
+        url: config.peer_url.clone(),
+        incarnation: new_incarnation(),
+        others,
+        dialer,
+        ..JoiningNode::default()
+    }
 }
 
 fn peers_to_ask(config: &ServerConfig, meta: &Meta) -> Result<Vec<(String, String)>, ConfigError> {

@@ -5,20 +5,9 @@ use futures_util::stream::FuturesUnordered;
 use lograft_proto::v1;
 
 use super::request::ask;
-use super::{JoinAnswer, join_request};
-use crate::peer::Dialer;
+use super::{JoinAnswer, JoiningNode};
 
-/// A node that asks its peers about their cluster before it changes its data directory.
-#[derive(Debug)]
-pub(crate) struct Probe {
-    pub(crate) name: String,
-    pub(crate) url: String,
-    /// The other members by name, each with a peer URL.
-    pub(crate) others: Vec<(String, String)>,
-    pub(crate) dialer: Dialer,
-}
-
-impl Probe {
+impl JoiningNode {
     /// Returns the name of a peer that responds as a member of an existing cluster.
     pub(crate) async fn find_member(&self) -> Option<String> {
         self.find(|answer| !matches!(answer, JoinAnswer::New { .. })).await
@@ -33,12 +22,7 @@ impl Probe {
     async fn find(&self, is_wanted: impl Fn(&JoinAnswer) -> bool) -> Option<String> {
         let mut answers = FuturesUnordered::new();
         for (member, url) in &self.others {
-            let request = v1::JoinRequest {
-                name: self.name.clone(),
-                url: self.url.clone(),
-                incarnation: rand::random_range(1..=u64::MAX),
-                ..join_request()
-            };
+            let request = v1::JoinRequest { feature_level: 0, ..self.request() };
             answers.push(async move { (member, ask(&self.dialer, member, url, request).await) });
         }
         while let Some((member, answer)) = answers.next().await {
