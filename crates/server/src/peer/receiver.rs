@@ -142,8 +142,8 @@ impl Receiver {
         answers: Answers,
     ) -> Result<(), Status> {
         let Some(first) = next_message(&mut requests).await? else { return Ok(()) };
-        let (envelope, install) = self.read(&first).await?;
-        self.authenticate_sender(&mut auth, envelope).await?;
+        let (envelope, install) = self.require(wire::install_from_wire(&first)).await?;
+        self.require(auth.check(envelope.from).await).await?;
         // The node validates the cluster id, node ids, term and index before any file I/O.
         let asked = PeerRequest::Install(install.clone());
         match self.actor.call(envelope, asked).await.map_err(gone)? {
@@ -170,27 +170,13 @@ impl Receiver {
         result
     }
 
-    /// Decodes a snapshot message. A malformed message is refused, and counted in the metrics.
-    async fn read(&self, message: &v1::InstallSnapshotRequest) -> Result<(Envelope, InstallRequest), Status> {
-        match wire::install_from_wire(message) {
-            Ok(read) => Ok(read),
-            Err(refusal) => Err(self.refuse(&refusal).await),
+    /// Refuses a message unless its check has passed, and counts the refusal in the metrics.
+    async fn require<T>(&self, checked: Result<T, Refusal>) -> Result<T, Status> {
+        if checked.is_err() {
+            // Ignore the error: the actor may have stopped.
+            let _ = self.actor.refused().await;
         }
-    }
-
-    /// Authenticates the snapshot sender, which may have been removed during the transfer. A failure is counted as a
-    /// refused message.
-    async fn authenticate_sender(&self, auth: &mut PeerAuth, envelope: Envelope) -> Result<(), Status> {
-        match auth.check(envelope.from).await {
-            Ok(()) => Ok(()),
-            Err(refusal) => Err(self.refuse(&refusal).await),
-        }
-    }
-
-    async fn refuse(&self, refusal: &Refusal) -> Status {
-        // Count the refusal. Ignore the error: the actor may have stopped.
-        let _ = self.actor.refused().await;
-        refused(refusal)
+        checked.map_err(|refusal| refused(&refusal))
     }
 
     /// Converts the node's result into the final response of a snapshot stream.
@@ -256,8 +242,9 @@ impl Stream<'_> {
                 break;
             }
             let Some(next) = self.next_message().await? else { return Ok(()) };
-            self.check(&next).await?;
-            self.receiver.authenticate_sender(&mut self.auth, self.envelope).await?;
+            self.receiver.require(self.check(&next)).await?;
+            // The sender may have been removed during the transfer.
+            self.receiver.require(self.auth.check(peer).await).await?;
             message = next;
         }
         let SnapshotHeader { configuration, outline, .. } = self.repeating(self.finish(held)).await?;
@@ -309,7 +296,7 @@ impl Stream<'_> {
         let v1::InstallSnapshotRequest { offset, data, crc32c, .. } = message;
         if data.len() > MAX_CHUNK_BYTES {
             let refusal = format!("a chunk of {} bytes (the limit is {MAX_CHUNK_BYTES})", data.len());
-            return Err(self.receiver.refuse(&Refusal::Malformed(refusal)).await);
+            return self.receiver.require(Err(Refusal::Malformed(refusal))).await;
         }
         let written = blocking(move || {
             let IncomingFile::Part(part) = &mut *held else { return Ok((held, next_offset)) };
@@ -333,7 +320,7 @@ impl Stream<'_> {
         loop {
             // Authenticate the sender again before each step of verifying and renaming the snapshot. Verifying a large
             // snapshot takes long, and the sender may be removed from the cluster meanwhile.
-            self.receiver.authenticate_sender(&mut auth, self.envelope).await?;
+            self.receiver.require(auth.check(self.envelope.from).await).await?;
             if let IncomingFile::Whole(file, header) = &*held {
                 assert_eq!(
                     file.id, self.install.file.id,
@@ -355,15 +342,11 @@ impl Stream<'_> {
     }
 
     /// Checks that a message belongs to the transfer that this stream announced.
-    async fn check(&self, message: &v1::InstallSnapshotRequest) -> Result<(), Status> {
-        let (envelope, install) = self.receiver.read(message).await?;
-        if let Err(refusal) = envelope.check(self.receiver.actor.identity()) {
-            return Err(self.receiver.refuse(&refusal).await);
-        }
+    fn check(&self, message: &v1::InstallSnapshotRequest) -> Result<(), Refusal> {
+        let (envelope, install) = wire::install_from_wire(message)?;
+        envelope.check(self.receiver.actor.identity())?;
         if (envelope, &install) != (self.envelope, &self.install) {
-            let refusal =
-                Refusal::Malformed("the chunk does not belong to the announced snapshot".to_owned());
-            return Err(self.receiver.refuse(&refusal).await);
+            return Err(Refusal::Malformed("the chunk does not belong to the announced snapshot".to_owned()));
         }
         Ok(())
     }
