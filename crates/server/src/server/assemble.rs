@@ -183,7 +183,7 @@ impl Parts {
 
     fn client_service(&self, process: &Process, uploads: &Uploads) -> Service {
         let environment = ServerEnvironment {
-            exposure: exposure(&process.config, &process.lifecycle.tls),
+            exposures: exposures(&process.config, &process.lifecycle.tls),
             startup_warnings: startup_warnings(&process.config),
             neighbours: self.neighbours.clone(),
             backup: uploads.status.clone(),
@@ -311,14 +311,15 @@ fn startup_warnings(config: &ServerConfig) -> Vec<String> {
 }
 
 /// Collects the ports' URLs and TLS settings, and logs security warnings about them.
-fn exposure(config: &ServerConfig, tls: &PortsTls) -> Exposure {
-    let exposure = Exposure::default()
-        .with(Audience::Clients.as_str(), &config.urls_with_keys(), tls.clients.clone())
-        .with(Audience::Peers.as_str(), &config.listen_peer_urls, tls.peers.clone());
-    for warning in exposure.warnings() {
+fn exposures(config: &ServerConfig, tls: &PortsTls) -> [Exposure; 2] {
+    let exposures = [
+        Exposure { audience: Audience::Clients, urls: config.urls_with_keys(), tls: tls.clients.clone() },
+        Exposure { audience: Audience::Peers, urls: config.listen_peer_urls.clone(), tls: tls.peers.clone() },
+    ];
+    for warning in exposures.iter().flat_map(Exposure::warnings) {
         warn!("{warning}");
     }
-    exposure
+    exposures
 }
 
 /// Serves the peer port of a running member. Returns its client and metrics ports, which the caller must serve.

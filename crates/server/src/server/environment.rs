@@ -22,7 +22,7 @@ type Fetch<T> = BoxFuture<'static, Result<T, String>>;
 /// The server's implementation of the service layer's `Environment`.
 #[derive(Debug)]
 pub(super) struct ServerEnvironment {
-    pub(super) exposure: Exposure,
+    pub(super) exposures: [Exposure; 2],
     /// Warnings about unsafe settings that were found at startup.
     pub(super) startup_warnings: Vec<String>,
     pub(super) neighbours: Neighbours,
@@ -35,11 +35,11 @@ impl Environment for ServerEnvironment {
     }
 
     fn ports(&self) -> Vec<PortStatus> {
-        self.exposure.ports()
+        self.exposures.iter().map(Exposure::status).collect()
     }
 
     fn warnings(&self) -> Vec<String> {
-        [self.exposure.warnings(), self.startup_warnings.clone()].concat()
+        self.exposures.iter().flat_map(Exposure::warnings).chain(self.startup_warnings.clone()).collect()
     }
 
     fn probe(&self, own: Header, member: MemberStatus) -> Fetch<Vec<String>> {
@@ -90,63 +90,48 @@ impl PeerStatus for Neighbours {
     }
 }
 
-/// The listen URLs and TLS settings of a node's ports, for status and security warnings.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Exposure {
-    ports: Vec<AddressGroup>,
-}
-
-/// The listen URLs and TLS settings of one port.
-#[derive(Clone, Debug)]
-struct AddressGroup {
-    /// The port's name: `clients` or `peers`.
-    audience: &'static str,
-    urls: Vec<HttpUrl>,
-    tls: Option<Arc<Tls>>,
+/// The listen URLs and TLS settings of one port, for status and security warnings.
+#[derive(Debug)]
+pub(super) struct Exposure {
+    pub(super) audience: Audience,
+    pub(super) urls: Vec<HttpUrl>,
+    pub(super) tls: Option<Arc<Tls>>,
 }
 
 impl Exposure {
-    /// Adds a port.
-    pub(crate) fn with(mut self, audience: &'static str, urls: &[HttpUrl], tls: Option<Arc<Tls>>) -> Self {
-        self.ports.push(AddressGroup { audience, urls: urls.to_vec(), tls });
-        self
-    }
-
-    fn ports(&self) -> Vec<PortStatus> {
+    fn status(&self) -> PortStatus {
         let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-        let status = |port: &AddressGroup| PortStatus {
-            audience: port.audience,
-            is_tls: port.urls.iter().all(HttpUrl::is_tls),
-            certificate_expires_s: port.tls.as_deref().map(Tls::expires).map_or(0, seconds),
-            ca_expires_s: port.tls.as_deref().and_then(Tls::ca_expires).map_or(0, seconds),
-            ca_hash: port.tls.as_deref().and_then(Tls::ca_hash),
-        };
-        self.ports.iter().map(status).collect()
+        PortStatus {
+            audience: self.audience.as_str(),
+            is_tls: self.urls.iter().all(HttpUrl::is_tls),
+            certificate_expires_s: self.tls.as_deref().map(Tls::expires).map_or(0, seconds),
+            ca_expires_s: self.tls.as_deref().and_then(Tls::ca_expires).map_or(0, seconds),
+            ca_hash: self.tls.as_deref().and_then(Tls::ca_hash),
+        }
     }
 
-    /// Returns warnings about exposed plaintext ports and about TLS files, such as expiring certificates.
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        let port_warnings = |port: &AddressGroup| {
-            let audience = port.audience;
-            let despite = if audience == Audience::Peers.as_str() { ", even with auth enabled" } else { "" };
-            let open = port.urls.iter().find(|url| !url.is_tls() && !url.is_loopback()).map(|url| {
-                format!(
-                    "{url} for {audience} has no TLS: anyone who can reach the port can read and modify all \
-                     data{despite}; use https://"
-                )
-            });
-            let mut file_warnings = port.tls.as_ref().map(|tls| tls.warnings()).unwrap_or_default();
-            let is_open = port.tls.as_ref().is_some_and(|tls| !tls.requires_certificate());
-            if is_open && audience == Audience::Peers.as_str() && port.urls.iter().any(HttpUrl::is_tls) {
-                file_warnings.push(format!(
-                    "peers are not authenticated: anyone who can reach the port can read and modify all \
-                     data{despite}; set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
-                ));
-            }
-            open.into_iter()
-                .chain(file_warnings.into_iter().map(move |warning| format!("TLS for {audience}: {warning}")))
-        };
-        self.ports.iter().flat_map(port_warnings).collect()
+    /// Returns warnings about an exposed plaintext URL and about the TLS files, such as expiring certificates.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let audience = self.audience.as_str();
+        let despite = if self.audience == Audience::Peers { ", even with auth enabled" } else { "" };
+        let risk = format!("anyone who can reach the port can read and modify all data{despite}");
+        let mut warnings = Vec::new();
+        if let Some(url) = self.urls.iter().find(|url| !url.is_tls() && !url.is_loopback()) {
+            warnings.push(format!("{url} for {audience} has no TLS: {risk}; use https://"));
+        }
+
+        let Some(tls) = &self.tls else { return warnings };
+        warnings.extend(tls.warnings().iter().map(|warning| format!("TLS for {audience}: {warning}")));
+        if self.audience == Audience::Peers
+            && !tls.requires_certificate()
+            && self.urls.iter().any(HttpUrl::is_tls)
+        {
+            warnings.push(format!(
+                "TLS for {audience}: peers are not authenticated: {risk}; set --peer-cert-file, --peer-key-file and \
+                 --peer-trusted-ca-file"
+            ));
+        }
+        warnings
     }
 }
 
@@ -159,7 +144,8 @@ mod tests {
         let flags = ["--listen-peer-urls=https://127.0.0.1:2380", "--peer-auto-tls"].map(str::to_owned);
         let config = lograft_config::etcd::translate(&flags, &Default::default()).unwrap().config;
         let tls = crate::server::ports::PortsTls::open(&config).unwrap();
-        let warnings = Exposure::default().with("peers", &config.listen_peer_urls, tls.peers).warnings();
+        let warnings =
+            Exposure { audience: Audience::Peers, urls: config.listen_peer_urls, tls: tls.peers }.warnings();
         assert!(warnings.len() == 1 && warnings[0].contains("not authenticated"), "{warnings:?}");
     }
 
@@ -171,7 +157,7 @@ mod tests {
             (Audience::Peers, "https://0.0.0.0:2380", false),
             (Audience::Clients, "http://0.0.0.0:2379", false),
         ] {
-            let exposure = Exposure::default().with(audience.as_str(), &[HttpUrl::parse(url).unwrap()], None);
+            let exposure = Exposure { audience, urls: vec![HttpUrl::parse(url).unwrap()], tls: None };
             let count = exposure.warnings().iter().filter(|warning| warning.contains("auth enabled")).count();
             assert_eq!(count, usize::from(warns), "{url}");
         }
