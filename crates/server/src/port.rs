@@ -136,6 +136,16 @@ pub(crate) enum Routes {
     Starting(Arc<Starting>),
 }
 
+/// What may differ between the sockets of one port.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SocketSettings {
+    /// `None` means plaintext.
+    pub(crate) tls: Option<Arc<Tls>>,
+    /// Whether plaintext connections are served even with `tls`.
+    pub(crate) accepts_plaintext: bool,
+    pub(crate) filter: Arc<RequestFilter>,
+}
+
 /// The request handlers and limits of a port, shared by all of the port's listeners.
 #[derive(Clone)]
 pub(crate) struct Port {
@@ -147,10 +157,7 @@ pub(crate) struct Port {
     throttled: Arc<RateLimitedLog>,
     usage: Arc<PortUsage>,
     timeouts: Timeouts,
-    tls: Option<Arc<Tls>>,
-    /// Whether plaintext connections are served even with `tls`.
-    accepts_plaintext: bool,
-    request_filter: Arc<RequestFilter>,
+    socket: SocketSettings,
     handshakes: Arc<Handshakes>,
     /// Only the client port has one.
     handshake_gate: Option<HandshakeGate>,
@@ -209,9 +216,7 @@ impl Port {
             throttled: Arc::default(),
             usage: Arc::new(usage),
             timeouts,
-            tls: None,
-            accepts_plaintext: false,
-            request_filter: Arc::default(),
+            socket: SocketSettings::default(),
             handshakes: Arc::new(Handshakes::new(audience.as_str())),
             handshake_gate: None,
             audit: None,
@@ -292,8 +297,8 @@ impl Port {
             let message = format!("the request has more than {MAX_HEADERS} headers");
             return Err(Error::rejected(Reason::RequestTooLarge, message));
         }
-        self.request_filter.check(request, self.tls.is_some())?;
-        if self.tls.is_none() {
+        self.socket.filter.check(request, self.socket.tls.is_some())?;
+        if self.socket.tls.is_none() {
             self.hosts.check(request)?;
         }
         authority::check(request)?;
@@ -344,10 +349,7 @@ impl Port {
         let Some(successor) = self.starting().and_then(|starting| starting.successor()) else {
             return self.clone();
         };
-        Self { refusal: self.refusal.clone(), ..successor }
-            .with_tls(self.tls.clone())
-            .with_plaintext(self.accepts_plaintext)
-            .with_request_filter(Arc::clone(&self.request_filter))
+        Self { refusal: self.refusal.clone(), socket: self.socket.clone(), ..successor }
     }
 
     /// The version of HTTP for a TLS client that offers both. A probe must not wait in the handshake of HTTP/2.
@@ -355,19 +357,9 @@ impl Port {
         if self.refusal.is_some() { Version::HTTP_11 } else { Version::HTTP_2 }
     }
 
-    /// Sets the port's TLS configuration; `None` means plaintext.
-    pub(crate) fn with_tls(self, tls: Option<Arc<Tls>>) -> Self {
-        Self { tls, ..self }
-    }
-
-    /// Sets whether a port with TLS also serves plaintext connections.
-    pub(crate) fn with_plaintext(self, accepts_plaintext: bool) -> Self {
-        Self { accepts_plaintext, ..self }
-    }
-
-    /// Applies etcd's settings for one socket.
-    pub(crate) fn with_request_filter(self, request_filter: Arc<RequestFilter>) -> Self {
-        Self { request_filter, ..self }
+    /// Returns the port as one of its sockets serves it.
+    pub(crate) fn with_socket(self, socket: SocketSettings) -> Self {
+        Self { socket, ..self }
     }
 
     /// Overrides the connection timeouts.
@@ -429,7 +421,7 @@ pub(crate) async fn serve(
 /// Returns the task that serves a new connection.
 fn admit(port: &Port, stream: Stream, from: IpAddr, stopping: watch::Receiver<()>) -> BoxFuture<'static, ()> {
     let current = port.current();
-    let charge = current.memory.charge(from, port.tls.is_some());
+    let charge = current.memory.charge(from, port.socket.tls.is_some());
     match Arc::clone(&port.slots).take(from, charge) {
         SlotResult::Served(slot, charge) => {
             let served = charge.hold_during(Box::pin(connection::serve(current, stream, stopping)));

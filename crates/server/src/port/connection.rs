@@ -148,9 +148,9 @@ fn http(max_streams: u32, usage: &Arc<ConnectionUsage>, unread_timeout: Duration
 
 /// Serves a connection until it closes or times out. Once the sender of `stopping` is dropped, the connection
 /// finishes its open requests and closes.
-pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<()>) {
+pub(super) async fn serve(mut port: Port, stream: Stream, stopping: watch::Receiver<()>) {
     let from = stream.peer_addr().ok().map(|address| address.ip().to_canonical());
-    let Some(tls) = port.tls.clone() else {
+    let Some(tls) = port.socket.tls.clone() else {
         return serve_plaintext(port, stream, from, stopping).await;
     };
     let handshakes = Arc::clone(&port.handshakes);
@@ -170,8 +170,9 @@ pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<
             };
             serve_stream(port, stream, remote, certificate_invalidated, stopping).await;
         }
-        Some(Ok(AcceptedStream::Plain(stream))) if port.accepts_plaintext => {
-            serve_plaintext(port.with_tls(None), stream, from, stopping).await;
+        Some(Ok(AcceptedStream::Plain(stream))) if port.socket.accepts_plaintext => {
+            port.socket.tls = None;
+            serve_plaintext(port, stream, from, stopping).await;
         }
         Some(Ok(AcceptedStream::Plain(stream))) => {
             handshakes.failed("plaintext connection to a TLS port: the client must use https://");
@@ -288,7 +289,7 @@ async fn hold_handshake(port: &Port, stream: Box<dyn Duplex>) -> Option<Box<dyn 
 
 /// Builds the HTTP server of one connection, with the limits of `port`.
 fn http_for_port(port: &Port, usage: &Arc<ConnectionUsage>) -> Http {
-    let max_streams = port.audience.max_streams(&port.routes).min(port.request_filter.max_streams());
+    let max_streams = port.audience.max_streams(&port.routes).min(port.socket.filter.max_streams());
     let mut http = http(max_streams, usage, port.timeouts.unread);
     http.http1().header_read_timeout(HEAD.min(port.timeouts.idle));
     if let Routes::Api(front_end) = &port.routes {
@@ -548,7 +549,7 @@ pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 impl Preface {
     fn new(port: &Port, usage: Arc<ConnectionUsage>) -> Self {
-        let without_tls = port.tls.is_none().then(|| Arc::clone(&port.handshakes));
+        let without_tls = port.socket.tls.is_none().then(|| Arc::clone(&port.handshakes));
         Self { matched: 0, spoken: Arc::default(), without_tls, frames: None, usage }
     }
 

@@ -111,7 +111,7 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
         let port = self.target.port();
         let allowed_origin = match port {
             // A browser presents its certificate for any page, which must not act as its owner.
-            Some(port) if !self.has_certificate => port.request_filter.take_allowed_origin(&mut request),
+            Some(port) if !self.has_certificate => port.socket.filter.take_allowed_origin(&mut request),
             Some(_) | None => None,
         };
         let is_preflight = allowed_origin.is_some() && request.method() == Method::OPTIONS;

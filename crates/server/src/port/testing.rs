@@ -79,13 +79,18 @@ impl Port {
 
     /// Opens a port with TLS.
     pub(crate) async fn open_tls(tls: Arc<Tls>) -> Self {
-        Self::open_client(Limits::default(), ANY_ADDRESS, MAX_CONNECTIONS, |port| port.with_tls(Some(tls)))
-            .await
+        Self::open_client(Limits::default(), ANY_ADDRESS, MAX_CONNECTIONS, |port| {
+            port.with_socket(port::SocketSettings { tls: Some(tls), ..Default::default() })
+        })
+        .await
     }
 
     /// Opens a port with TLS on which every connection is beyond the limit.
     pub(crate) async fn open_full_tls(tls: Arc<Tls>) -> Self {
-        Self::open_client(Limits::default(), ANY_ADDRESS, 0, |port| port.with_tls(Some(tls))).await
+        Self::open_client(Limits::default(), ANY_ADDRESS, 0, |port| {
+            port.with_socket(port::SocketSettings { tls: Some(tls), ..Default::default() })
+        })
+        .await
     }
 
     /// Opens the client port of a service with this configuration.

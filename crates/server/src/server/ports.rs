@@ -23,7 +23,7 @@ use crate::port::handshake_gate::HandshakeGate;
 use crate::port::hosts::Hosts;
 use crate::port::request_filter::RequestFilter;
 use crate::port::starting::{Stage, Starting};
-use crate::port::{self, Audience, Grace, Port, Routes};
+use crate::port::{self, Audience, Grace, Port, Routes, SocketSettings};
 use crate::tls::{self, Tls, Verifier};
 use lograft_admission::connections::ConnectionLimits;
 use lograft_config::{HttpUrl, Listen, ListenAddress, PortTls, Purpose, ServerConfig};
@@ -116,9 +116,7 @@ struct Socket {
     audience: Audience,
     /// `None` for a Unix socket.
     address: Option<SocketAddr>,
-    tls: Option<Arc<Tls>>,
-    accepts_plaintext: bool,
-    request_filter: Arc<RequestFilter>,
+    settings: SocketSettings,
     /// The runtime that created the socket, and therefore drives it.
     runtime: Handle,
     /// Locked by the accept loop. A listener wakes only one task, so the next loop must wait for its turn.
@@ -176,12 +174,12 @@ impl Ports {
                 source,
             };
             let listener = done(runtime.spawn(listen(address.clone()))).await.map_err(failed)?;
+            let tls = if accepts_tls { tls.clone() } else { None };
+            let filter = Arc::new(RequestFilter::new(config, purpose));
             ports.sockets.push(Socket {
                 audience,
                 address: listener.local_addr().ok(),
-                tls: if accepts_tls { tls.clone() } else { None },
-                accepts_plaintext,
-                request_filter: Arc::new(RequestFilter::new(config, purpose)),
+                settings: SocketSettings { tls, accepts_plaintext, filter },
                 runtime,
                 listener: Arc::new(Mutex::new(listener)),
             });
@@ -253,11 +251,7 @@ impl Ports {
     pub(super) fn accept_after(&mut self, delay: Duration, port: &Port) {
         let stop = if port.audience == Audience::Peers { &self.stop_peers } else { &self.stop_clients };
         for socket in self.sockets.iter().filter(|socket| socket.audience == port.audience) {
-            let port = port
-                .clone()
-                .with_tls(socket.tls.clone())
-                .with_plaintext(socket.accepts_plaintext)
-                .with_request_filter(Arc::clone(&socket.request_filter));
+            let port = port.clone().with_socket(socket.settings.clone());
             let task = accept(Arc::clone(&socket.listener), port, delay, stop.subscribe());
             self.tasks.spawn_on(task.boxed(), &socket.runtime);
         }

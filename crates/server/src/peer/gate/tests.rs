@@ -27,7 +27,7 @@ use crate::peer::routes::{bootstrap_peer_router, peer_router, repair_peer_router
 use crate::peer::testing::{self, IDENTITY, TIMEOUT};
 use crate::peer::wire::PROTOCOL;
 use crate::peer::{Dialer, wire};
-use crate::port::{Audience, Grace, Port, Routes, serve};
+use crate::port::{Audience, Grace, Port, Routes, SocketSettings, serve};
 use crate::scripted_node;
 use crate::tls::ca::{CertificateAuthority, Pair, params};
 use crate::tls::{Tls, Verifier};
@@ -145,7 +145,7 @@ impl PeerPort {
         let port = Port::new(Audience::Peers, routes, 1000, Grace(TIMEOUT));
         tokio::spawn(serve(
             Box::new(listener),
-            port.with_tls(Some(tls(dir.path(), "n1"))),
+            port.with_socket(SocketSettings { tls: Some(tls(dir.path(), "n1")), ..Default::default() }),
             std::future::pending(),
         ));
         Self { dir, address }
