@@ -12,7 +12,7 @@ use lograft_node::{LoadLimit, load_within};
 use lograft_os::{process, threads};
 use lograft_runtime::tasks::blocking;
 use lograft_storage::{Directory, DirectoryState, HostOs, Meta, snapshot};
-use lograft_types::Member;
+use lograft_types::ConfiguredMember;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
@@ -32,6 +32,8 @@ const CONFLICT_LINGER: Duration = Duration::from_secs(2);
 /// How long a node waits for the connections that still share its offered state.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
+pub(super) const READING: &str = "reading this member's state";
+
 const MAJORITY_ADVICE: &str =
     "A majority of restored members continues without the others after a few seconds";
 const SUPERSEDED: &str = "the other members were restored from a snapshot, and this one has data from before that: move its \
@@ -46,9 +48,9 @@ pub(super) async fn settle(
     let own = directory.meta().expect("an initialized data directory should have metadata").clone();
     let dir = directory.path();
     let advice = "Restore the same URL with the same flags for every member, and start them";
-    let mut stage = Stage::open(config, lifecycle, Phase::Agreeing).await?;
+    lifecycle.enter(Phase::Agreeing, READING);
     let contents = load_restored(dir, &own, load_limit(config.budget)).await?;
-    let meta = match stage.agree(dir, own.clone(), contents, dir, advice).await? {
+    let meta = match agree(config, lifecycle, dir, own.clone(), contents, dir, advice).await? {
         Outcome::Own => Meta { state: DirectoryState::Restored(own.state.first()), ..own },
         Outcome::Other(meta) => *meta,
         Outcome::TooLarge { .. } => unreachable!("a restored state has no footprint"),
@@ -100,97 +102,71 @@ pub(super) enum Outcome {
     TooLarge { limit_bytes: u64 },
 }
 
-/// A node in one of the phases that choose its first state.
-pub(super) struct Stage<'a> {
-    config: &'a ServerConfig,
-    pub(super) lifecycle: &'a mut Lifecycle,
-    phase: Phase,
-}
-
-impl<'a> Stage<'a> {
-    pub(super) async fn open(
-        config: &'a ServerConfig,
-        lifecycle: &'a mut Lifecycle,
-        phase: Phase,
-    ) -> Result<Self, StartError> {
-        lifecycle.bind(config).await?;
-        lifecycle.enter(phase, "reading this member's state");
-        Ok(Self { config, lifecycle, phase })
-    }
-
-    /// Offers the snapshot in `dir` until the members have agreed. Another member's is copied to `copy_dir`.
-    pub(super) async fn agree(
-        &mut self,
-        dir: &Path,
-        meta: Meta,
-        contents: Contents,
-        copy_dir: &Path,
-        advice: &str,
-    ) -> Result<Outcome, StartError> {
-        let moved =
-            if meta.state.first().continues_etcd() { Vec::new() } else { restored_with(self.config, &meta)? };
-        let own = Agreement::open(dir, &meta, Some(contents), moved)?;
-        self.lifecycle.enter_with_peers(
-            self.phase,
-            "asking the other members",
-            agreement_peer_router(own.server()),
-        );
-        let dialer = Dialer::new(self.lifecycle.tls.peers.clone(), Some(meta.cluster_id));
-        let mut question = own.first_question();
-        let mut absence = self.config.policies.bootstraps_by_majority.then(Absence::default);
-        let advice = if absence.is_some() && !own.is_used(&own.candidate) { MAJORITY_ADVICE } else { advice };
-        let mut reminder = Instant::now() + 10 * PAUSE;
-        let copied = loop {
-            let round = own.round(&dialer, &mut question, absence.as_mut()).await;
-            let is_waiting = matches!(&round, Round::Waiting(missing) if !missing.is_empty());
-            let (text, reasons) = match round {
-                Round::Late => return Ok(Outcome::Other(Box::new(late_member_meta(meta)))),
-                Round::TooLarge(limit_bytes) => {
-                    self.lifecycle.enter(self.phase, "shortening the history");
-                    release(own).await;
-                    return Ok(Outcome::TooLarge { limit_bytes });
-                }
-                Round::Superseded => (SUPERSEDED.to_owned(), String::new()),
-                Round::Conflict(why) => {
-                    sleep(CONFLICT_LINGER).await;
-                    return Err(StartError::Disagreement(why));
-                }
-                Round::Chosen(chosen) if chosen.equals(&own.candidate) => break None,
-                Round::Chosen(chosen) => {
-                    snapshot::remove_leftovers(&HostOs, copy_dir)?;
-                    let Err(failure) = own.download(&dialer, &chosen, copy_dir).await else {
-                        break Some(chosen);
-                    };
-                    ("fetching the latest state from another member".to_owned(), failure.why)
-                }
-                Round::Waiting(missing) if missing.is_empty() => {
-                    ("comparing the members' data".to_owned(), String::new())
-                }
-                Round::Waiting(missing) => {
-                    let names: Vec<_> = missing.keys().map(String::as_str).collect();
-                    (format!("waiting for {}. {advice}", names.join(" and ")), format!("{missing:?}"))
-                }
-            };
-            let text = self.lifecycle.report(&text);
-            if Instant::now() >= reminder {
-                reminder = Instant::now() + REMINDER_INTERVAL;
-                warn!(reasons, "{text}");
-                if is_waiting {
-                    self.lifecycle.wait_for_members();
-                }
+/// Offers the snapshot in `dir` until the members have agreed. Another member's is copied to `copy_dir`.
+pub(super) async fn agree(
+    config: &ServerConfig,
+    lifecycle: &mut Lifecycle,
+    dir: &Path,
+    meta: Meta,
+    contents: Contents,
+    copy_dir: &Path,
+    advice: &str,
+) -> Result<Outcome, StartError> {
+    let phase = lifecycle.phase();
+    let moved = if meta.state.first().continues_etcd() { Vec::new() } else { restored_with(config, &meta)? };
+    let own = Agreement::open(dir, &meta, Some(contents), moved)?;
+    lifecycle.enter_with_peers(phase, "asking the other members", agreement_peer_router(own.server()));
+    let dialer = Dialer::new(lifecycle.tls.peers.clone(), Some(meta.cluster_id));
+    let mut question = own.first_question();
+    let mut absence = config.policies.bootstraps_by_majority.then(Absence::default);
+    let advice = if absence.is_some() && !own.is_used(&own.candidate) { MAJORITY_ADVICE } else { advice };
+    let mut reminder = Instant::now() + 10 * PAUSE;
+    let copied = loop {
+        let round = own.round(&dialer, &mut question, absence.as_mut()).await;
+        let is_waiting = matches!(&round, Round::Waiting(missing) if !missing.is_empty());
+        let (text, reasons) = match round {
+            Round::Late => return Ok(Outcome::Other(Box::new(late_member_meta(meta)))),
+            Round::TooLarge(limit_bytes) => {
+                lifecycle.enter(phase, "shortening the history");
+                release(own).await;
+                return Ok(Outcome::TooLarge { limit_bytes });
             }
-            sleep(PAUSE).await;
+            Round::Superseded => (SUPERSEDED.to_owned(), String::new()),
+            Round::Conflict(why) => {
+                sleep(CONFLICT_LINGER).await;
+                return Err(StartError::Disagreement(why));
+            }
+            Round::Chosen(chosen) if chosen.equals(&own.candidate) => break None,
+            Round::Chosen(chosen) => {
+                snapshot::remove_leftovers(&HostOs, copy_dir)?;
+                let Err(failure) = own.download(&dialer, &chosen, copy_dir).await else {
+                    break Some(chosen);
+                };
+                ("fetching the latest state from another member".to_owned(), failure.why)
+            }
+            Round::Waiting(missing) if missing.is_empty() => {
+                ("comparing the members' data".to_owned(), String::new())
+            }
+            Round::Waiting(missing) => {
+                let names: Vec<_> = missing.keys().map(String::as_str).collect();
+                (format!("waiting for {}. {advice}", names.join(" and ")), format!("{missing:?}"))
+            }
         };
-        self.lifecycle.enter(self.phase, "storing the chosen state");
-        release(own).await;
-        Ok(copied.map_or(Outcome::Own, |chosen| {
-            let state = DirectoryState::Restored(meta.state.first().replaced_by(Some(chosen.state_id())));
-            let members = chosen.membership().members.iter().cloned().map(|member| Member {
-                id: member.id,
-                name: member.name,
-                peer_urls: member.peer_urls,
-            });
-            Outcome::Other(Box::new(Meta { members: members.collect(), state, ..meta }))
-        }))
-    }
+        let text = lifecycle.report(&text);
+        if Instant::now() >= reminder {
+            reminder = Instant::now() + REMINDER_INTERVAL;
+            warn!(reasons, "{text}");
+            if is_waiting {
+                lifecycle.wait_for_members();
+            }
+        }
+        sleep(PAUSE).await;
+    };
+    lifecycle.enter(phase, "storing the chosen state");
+    release(own).await;
+    Ok(copied.map_or(Outcome::Own, |chosen| {
+        let state = DirectoryState::Restored(meta.state.first().replaced_by(Some(chosen.state_id())));
+        let members = chosen.membership().members.iter().map(ConfiguredMember::contact);
+        Outcome::Other(Box::new(Meta { members: members.collect(), state, ..meta }))
+    }))
 }

@@ -128,6 +128,10 @@ impl Lifecycle {
         Ok(())
     }
 
+    pub(super) const fn phase(&self) -> Phase {
+        self.phase
+    }
+
     pub(super) fn ports(&mut self) -> &mut Ports {
         self.ports.as_mut().expect("the ports should be bound before a phase uses them")
     }

@@ -33,17 +33,8 @@ pub fn check(config: &ServerConfig) -> Vec<Finding> {
     findings
 }
 
-/// Runs the checks of a takeover, with TLS files that are already loaded.
-pub(super) fn check_with(
-    config: &ServerConfig,
-    tls: Option<&PortsTls>,
-    progress: &mut dyn FnMut(u64, u64),
-) -> Vec<Finding> {
-    check_files(config, tls, &survey(config, progress))
-}
-
 /// Checks the settings, etcd's files and, with `tls`, the certificates.
-fn check_files(
+pub(super) fn check_files(
     config: &ServerConfig,
     tls: Option<&PortsTls>,
     survey: &Result<Survey, String>,

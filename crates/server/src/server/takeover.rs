@@ -7,10 +7,11 @@ use lograft_storage::Directory;
 use tracing::warn;
 
 use super::StartError;
-use super::first_state::{Outcome, Stage, on_own_thread};
+use super::first_state::{Outcome, READING, agree, on_own_thread};
 use super::lifecycle::{Lifecycle, Phase};
 use super::ports::PortsTls;
-use super::preflight::{self, Grade};
+use super::preflight::{Grade, check_files};
+use crate::data_dir::takeover::checks::survey;
 use crate::data_dir::takeover::{Takeover, convert, finish, refusal};
 
 /// Takes over etcd's files, if the data directory has any. This can wait for other members indefinitely.
@@ -30,9 +31,10 @@ async fn choose(
 ) -> Result<PathBuf, StartError> {
     let own_dir = takeover.staging_dir().join("own");
     let copy_dir = takeover.staging_dir().join("copy");
-    let mut stage = Stage::open(config, lifecycle, Phase::TakingOver).await?;
-    let checking = stage.lifecycle.progress("checking etcd's database");
-    check(config, stage.lifecycle.tls.clone(), checking).await?;
+    lifecycle.bind(config).await?;
+    lifecycle.enter(Phase::TakingOver, READING);
+    let checking = lifecycle.progress("checking etcd's database");
+    check(config, lifecycle.tls.clone(), checking).await?;
 
     let advice = "Lograft cannot join a running etcd cluster: stop etcd on every member, and start Lograft there, \
                   at a peer URL that this node can dial. Until then, etcd can still use this data directory. If a \
@@ -43,14 +45,14 @@ async fn choose(
         let mut settings = config.clone();
         settings.budget = budget;
         let target = own_dir.clone();
-        let reading = stage.lifecycle.progress("reading etcd's database");
-        let writing = stage.lifecycle.progress("writing the snapshot");
+        let reading = lifecycle.progress("reading etcd's database");
+        let writing = lifecycle.progress("writing the snapshot");
         let converted = on_own_thread(move || convert(&settings, &target, reading, writing)).await;
         let whose = if budget == config.budget { "" } else { "within the smallest member's memory: " };
         let (meta, contents) = converted.map_err(|why| refusal(config, format!("{whose}{why}")))?;
 
         let mut copy = Directory::open_for_restore(&copy_dir)?;
-        match stage.agree(&own_dir, meta, contents.within(budget), &copy_dir, advice).await {
+        match agree(config, lifecycle, &own_dir, meta, contents.within(budget), &copy_dir, advice).await {
             Ok(Outcome::Own) => return Ok(own_dir),
             Ok(Outcome::Other(meta)) => return Ok(copy.initialize(*meta).map(|()| copy_dir)?),
             Ok(Outcome::TooLarge { limit_bytes }) => budget.limit_bytes = limit_bytes,
@@ -72,7 +74,8 @@ async fn check(
 ) -> Result<(), StartError> {
     let settings = config.clone();
     let mut errors = Vec::new();
-    for finding in on_own_thread(move || preflight::check_with(&settings, Some(&tls), &mut progress)).await {
+    let run = move || check_files(&settings, Some(&tls), &survey(&settings, &mut progress));
+    for finding in on_own_thread(run).await {
         match finding.grade {
             Grade::Ok => {}
             Grade::Warning => warn!(check = finding.topic, "{}", finding.text),
