@@ -64,26 +64,14 @@ pub(super) struct OwnAddress {
     /// A random id that distinguishes this process from other runs of the same member.
     pub(super) run_id: u64,
     /// The peer URL that the settings claim for this member, if any.
-    stated: Option<AddressClaim>,
+    stated: Option<AddressChange>,
+    /// Whether that URL is from `--initial-advertise-peer-urls`. One from `--initial-cluster` is used only if the
+    /// member is reachable there, and unreachable at its URL in the cluster configuration.
+    is_given: bool,
     /// The peer listen URLs, comma-separated.
     listens: String,
     /// The peer URLs that this member advertises in handshakes.
     pub(super) peer_urls: Vec<String>,
-}
-
-#[derive(Clone, Debug)]
-struct AddressClaim {
-    moved: AddressChange,
-    source: Source,
-}
-
-/// The setting that a member's peer URL comes from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Source {
-    /// `--initial-advertise-peer-urls`.
-    Flag,
-    /// `--initial-cluster`. Its URL is used only if the member is unreachable at its URL in the cluster configuration.
-    List,
 }
 
 impl OwnAddress {
@@ -111,14 +99,10 @@ impl OwnAddress {
         let listed = config.listed_peer_url().cloned().or_else(same_address);
         let listed = listed.as_ref();
         let url = given.or(listed).or(first_url.as_ref().filter(means_this));
-        let source = if given.is_some() { Source::Flag } else { Source::List };
-        let stated = given.or(listed).map(|url| AddressClaim {
-            moved: AddressChange {
-                name: meta.name.clone(),
-                incarnation: meta.incarnation,
-                peer_url: url.to_string(),
-            },
-            source,
+        let stated = given.or(listed).map(|url| AddressChange {
+            name: meta.name.clone(),
+            incarnation: meta.incarnation,
+            peer_url: url.to_string(),
         });
         let mut peer_urls: Vec<_> = url.into_iter().map(HttpUrl::to_string).collect();
         if given.is_none() {
@@ -132,7 +116,8 @@ impl OwnAddress {
         // A stale flag must not invite peers to dial in plaintext.
         peer_urls.retain(|url| !is_downgrade(&listens, url));
         let run_id = rand::random_range(1..=u64::MAX);
-        Self { name: meta.name.clone(), run_id, stated, listens: listens.join(","), peer_urls }
+        let is_given = given.is_some();
+        Self { name: meta.name.clone(), run_id, stated, is_given, listens: listens.join(","), peer_urls }
     }
 
     /// Retries until the cluster configuration has this member's current peer URL, and returns that URL.
@@ -152,7 +137,7 @@ impl OwnAddress {
                 status.members.into_iter().partition(|member| member.id == header.node);
             // The URL from the settings may be stale, so announce it only if this member can connect to itself there.
             // Otherwise the peers try the URLs that this member sends in its handshakes.
-            if let Some(AddressClaim { moved, .. }) = &self.stated
+            if let Some(moved) = &self.stated
                 && self.is_only_at(&dialer, header, &own, &moved.peer_url).await
             {
                 for MemberStatus { name, peer_urls, .. } in others {
@@ -186,7 +171,7 @@ impl OwnAddress {
         let has_peers = status.members.len() > 1;
         let own = status.members.into_iter().find(|member| member.id == status.header.node);
         let configured = own.map(|own| own.peer_urls).unwrap_or_default();
-        let Some(AddressClaim { moved, source }) = &self.stated else {
+        let Some(moved) = &self.stated else {
             return Ok(configured.into_iter().next().unwrap_or_default());
         };
         let peer_url = moved.peer_url.clone();
@@ -195,7 +180,7 @@ impl OwnAddress {
         }
         for url in &configured {
             if self.is_here(dialer, status.header, url).await {
-                if *source == Source::Flag {
+                if self.is_given {
                     warn!(
                         configured = url,
                         ignored = peer_url,
@@ -210,7 +195,7 @@ impl OwnAddress {
             self.warn_of_missing_tls(&configured);
             return Ok(configured.into_iter().next().unwrap_or_default());
         }
-        if *source == Source::List && !self.is_here(dialer, status.header, &peer_url).await {
+        if !self.is_given && !self.is_here(dialer, status.header, &peer_url).await {
             // This member cannot connect to itself at either URL. But it knows the leader, so the leader evidently
             // reaches it. Leave the URL in the cluster configuration unchanged.
             return Ok(configured.into_iter().next().unwrap_or_default());
