@@ -67,23 +67,13 @@ impl From<RestoreError> for Failure {
     }
 }
 
-const fn source_code(error: &SourceError) -> Code {
-    match error {
-        SourceError::Unreadable { .. }
-        | SourceError::Archive {
-            source:
-                ArchiveError::Unsupported(_)
-                | ArchiveError::Key(
-                    KeyError::Missing | KeyError::Wrong | KeyError::Passphrase | KeyError::Plaintext,
-                ),
-            ..
-        } => Code::InvalidInput,
-        SourceError::Archive {
-            source:
-                ArchiveError::Truncated | ArchiveError::Corrupt(_) | ArchiveError::Key(KeyError::Corrupt(_)),
-            ..
-        }
-        | SourceError::Spool { .. } => Code::Error,
+fn source_code(error: &SourceError) -> Code {
+    let SourceError::Unreadable { source, .. } = error else { return Code::Error };
+    match ArchiveError::of(source) {
+        Some(
+            ArchiveError::Truncated | ArchiveError::Corrupt(_) | ArchiveError::Key(KeyError::Corrupt(_)),
+        ) => Code::Error,
+        Some(ArchiveError::Unsupported(_) | ArchiveError::Key(_)) | None => Code::InvalidInput,
     }
 }
 
@@ -339,7 +329,7 @@ pub(crate) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
                     "to check a running node, run `lograft verify --endpoints HOST:PORT` without a path";
                 return Failure::error(format!("{} is in use by another process: {advice}", path.display()));
             }
-            VerifyError::Neither { .. } | VerifyError::Io { .. } => Code::InvalidInput,
+            VerifyError::Neither { .. } => Code::InvalidInput,
             VerifyError::Directory(_) | VerifyError::Snapshot(_) => Code::Error,
             VerifyError::Source(error) => source_code(error),
         };

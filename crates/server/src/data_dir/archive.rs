@@ -28,6 +28,13 @@ pub enum ArchiveError {
     Corrupt(io::Error),
 }
 
+impl ArchiveError {
+    /// Returns the payload of `error`, if it is one of these.
+    pub fn of(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+}
+
 /// The contents of a file, decompressed if necessary.
 pub struct Unpacked {
     /// The first bytes: enough to recognize a format, unless the contents are shorter.

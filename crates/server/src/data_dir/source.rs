@@ -22,20 +22,12 @@ pub const STDIN: &str = "-";
 /// A backup cannot be made available as a seekable file.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    /// The backup cannot be unpacked.
-    #[error("cannot read {name}: {source}")]
-    Archive {
-        /// The source's name.
-        name: PathBuf,
-        /// What is wrong with it.
-        source: ArchiveError,
-    },
-    /// The backup cannot be opened or read.
+    /// The backup cannot be opened, read or unpacked.
     #[error("cannot read {name}: {source}")]
     Unreadable {
         /// The source's name.
         name: PathBuf,
-        /// The operating system's error.
+        /// The operating system's error, or one that holds an [`ArchiveError`].
         source: io::Error,
     },
     /// The backup cannot be copied to a temporary file.
@@ -101,22 +93,21 @@ impl Source {
                 HostOs.open(file).and_then(|file| Unpacked::new(Sequential { file, offset: 0 }, keys))
             }
         };
-        let unpacked = unpacked.map_err(|error| match error.downcast() {
-            Ok(source) => SourceError::Archive { name: name.clone(), source },
-            Err(source) => SourceError::Unreadable { name: name.clone(), source },
-        })?;
+        let unpacked = unpacked.map_err(|source| SourceError::Unreadable { name: name.clone(), source })?;
         let has_snapshot_prefix = has_snapshot_prefix(&unpacked.head);
         if !is_pipe && !unpacked.is_packed {
             return Ok(Self { path: file.to_owned(), name, has_snapshot_prefix, _spool: None });
         }
         let dir = spool_dir();
-        match spool(&dir, &mut unpacked.into_reader()).map_err(io::Error::downcast) {
+        match spool(&dir, &mut unpacked.into_reader()) {
             Ok(spool) => {
                 let path = path_of(&spool);
                 Ok(Self { path, name, has_snapshot_prefix, _spool: Some(spool) })
             }
-            Err(Ok(source)) => Err(SourceError::Archive { name, source }),
-            Err(Err(source)) => Err(SourceError::Spool { name, dir, source }),
+            Err(source) if ArchiveError::of(&source).is_some() => {
+                Err(SourceError::Unreadable { name, source })
+            }
+            Err(source) => Err(SourceError::Spool { name, dir, source }),
         }
     }
 

@@ -10,7 +10,6 @@
 //! Caveats: a node can start with a corrupt newest snapshot if the log reaches back to an older one, but verification
 //! reports any corruption. Nothing checks whether the commands in the log can be applied.
 
-use std::io;
 use std::path::{Path, PathBuf};
 
 use lograft_continuous_backup::keys::Keys;
@@ -47,14 +46,6 @@ pub enum VerifyError {
     /// The backup cannot be read, unpacked or copied to a temporary file.
     #[error(transparent)]
     Source(#[from] SourceError),
-    /// The path cannot be read.
-    #[error("cannot read {path}: {source}")]
-    Io {
-        /// The unreadable path.
-        path: PathBuf,
-        /// The operating system's error.
-        source: io::Error,
-    },
 }
 
 /// The result of verifying a data directory or a snapshot.
@@ -195,7 +186,9 @@ pub fn verify_with_progress(
     let source = Source::new(path, keys)?;
     if etcd::is_snapshot(&source.path) {
         let result = match etcd::import(&source.path, &Limits::default(), Budget::default(), &mut progress) {
-            Err(EtcdError::Io(error)) => return Err(VerifyError::Io { path: source.name, source: error }),
+            Err(EtcdError::Io(error)) => {
+                return Err(SourceError::Unreadable { name: source.name, source: error }.into());
+            }
             result => result.map(|(_, facts)| facts),
         };
         let etcd = Some(EtcdFindings { path: source.name, result });
