@@ -21,9 +21,9 @@ const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
 /// Returns the SHA-256 of the token in `--root-token-file`.
 pub(super) fn read_root_token(path: &Path) -> Result<String, StartError> {
-    let secret = token::read(path).map_err(StartError::RootToken)?;
-    token::digest(&secret)
-        .map_err(|why| StartError::RootToken(format!("{why}; make one with `lograft token generate`")))
+    let unusable = |why: String| StartError::Setting(format!("--root-token-file: {why}"));
+    let secret = token::read(path).map_err(unusable)?;
+    token::digest(&secret).map_err(|why| unusable(format!("{why}; make one with `lograft token generate`")))
 }
 
 /// Makes the token with this SHA-256 valid and enables authentication, as soon as the cluster accepts writes. Never

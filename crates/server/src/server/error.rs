@@ -15,12 +15,9 @@ pub enum StartError {
     /// An embedded node was corrupt too often.
     #[error("{0}")]
     OutOfService(String),
-    /// The file with the keys of the backup cannot be used.
+    /// A setting, or the file that it names, cannot be used. The message says which, and why.
     #[error("{0}")]
-    BackupKey(String),
-    /// The file with the token of the user `root` cannot be used.
-    #[error("--root-token-file: {0}")]
-    RootToken(String),
+    Setting(String),
     /// `--force-new-cluster` has failed.
     #[error("nothing was recovered: {0}")]
     Recovery(Box<RecoverError>),
@@ -59,14 +56,6 @@ pub enum StartError {
     /// The cluster already exists, and does not expect a node with this data directory.
     #[error(transparent)]
     NotAwaited(#[from] JoinRefusal),
-    /// The files for TLS cannot be used.
-    #[error("TLS for {audience}: {why}")]
-    Tls {
-        /// The port's name: `clients`, `peers` or `observers`.
-        audience: &'static str,
-        /// A message that names the TLS file and describes its problem.
-        why: String,
-    },
     /// The audit log cannot be opened.
     #[error("cannot open the audit log {path} (--audit-log): {source}")]
     AuditLog {
@@ -75,9 +64,6 @@ pub enum StartError {
         /// The error of the operating system.
         source: std::io::Error,
     },
-    /// The settings for the continuous backup are invalid.
-    #[error("cannot use --backup-url: {0}")]
-    BackupUrl(std::io::Error),
     /// A setting needs code that was not compiled.
     #[error(
         "{setting} needs the Cargo feature `{feature}`: enable it for the lograft dependency in Cargo.toml"
@@ -87,14 +73,6 @@ pub enum StartError {
         setting: &'static str,
         /// The feature's name.
         feature: &'static str,
-    },
-    /// Traces cannot be sent.
-    #[error("cannot send traces to {url} (--otlp-endpoint): {why}")]
-    Collector {
-        /// The collector's URL, from `--otlp-endpoint`.
-        url: String,
-        /// Why the exporter could not be created.
-        why: String,
     },
     /// An address cannot be listened on.
     #[error(

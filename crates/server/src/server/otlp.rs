@@ -10,6 +10,8 @@ use super::StartError;
 pub(super) fn open(collector: &HttpUrl, node: &str) -> Result<Traces, StartError> {
     match SpanExporter::builder().with_tonic().with_endpoint(collector.to_string()).build() {
         Ok(exporter) => Ok(Traces::new(exporter, node)),
-        Err(error) => Err(StartError::Collector { url: collector.to_string(), why: error.to_string() }),
+        Err(error) => {
+            Err(StartError::Setting(format!("cannot send traces to {collector} (--otlp-endpoint): {error}")))
+        }
     }
 }

@@ -56,7 +56,9 @@ impl PortsTls {
                 }
                 Ok(Arc::new(tls))
             });
-            opened.transpose().map_err(|why| StartError::Tls { audience: audience.as_str(), why })
+            opened
+                .transpose()
+                .map_err(|why| StartError::Setting(format!("TLS for {}: {why}", audience.as_str())))
         };
         Ok(Self {
             clients: open(config.client_tls.clone(), Audience::Clients)?,

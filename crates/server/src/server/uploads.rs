@@ -79,8 +79,9 @@ pub(super) fn open_target(
     config: &ServerConfig,
     url: &BackupUrl,
 ) -> Result<(Arc<dyn Bucket>, Keys), StartError> {
-    let bucket = bucket::open(url, Some(&config.data_dir)).map_err(StartError::BackupUrl)?;
-    let keys = Keys::load(config.backup_key_file.as_deref()).map_err(StartError::BackupKey)?;
+    let bucket = bucket::open(url, Some(&config.data_dir))
+        .map_err(|error| StartError::Setting(format!("cannot use --backup-url: {error}")))?;
+    let keys = Keys::load(config.backup_key_file.as_deref()).map_err(StartError::Setting)?;
     Ok((bucket, keys))
 }
 
