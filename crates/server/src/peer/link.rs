@@ -28,6 +28,7 @@ use futures_util::{FutureExt, StreamExt};
 use lograft_node::{DiskWatermark, Envelope, Event, ForwardFailure, ForwardId, HandshakeInfo, Payloads};
 use lograft_raft::{AppendEntries, RequestVote, Response, TimeoutNow};
 use lograft_runtime::tasks::{blocking, done, spawn};
+use lograft_storage::snapshot::SnapshotError;
 use lograft_storage::{HostOs, LogReader, ReadError};
 use lograft_telemetry::metrics::etcd::LinkMetrics;
 use lograft_types::{Entry, Member, NodeId};
@@ -104,9 +105,9 @@ struct Responses {
     forwards: Streaming<v1::ForwardResponse>,
 }
 
-/// Why a link broke.
+/// Why a link broke, or a snapshot transfer failed.
 #[derive(Debug, thiserror::Error)]
-enum LinkError {
+pub(super) enum LinkError {
     #[error("{}", wording::status_message(.0))]
     Status(#[from] Status),
     #[error("no connection: {}", wording::root_cause(.0))]
@@ -115,16 +116,13 @@ enum LinkError {
     Ended,
     #[error("the peer URL leads to node {node} instead: check the URLs in --initial-cluster")]
     OtherNode { node: NodeId },
-    #[error(
-        "the node at the peer URL has the expected name, but a different data directory (incarnation mismatch)"
-    )]
-    OtherIncarnation,
+    /// The peer has not responded as it should, for this reason.
+    #[error("{0}")]
+    Peer(String),
+    #[error("cannot read the snapshot: {0}")]
+    Snapshot(#[from] SnapshotError),
     #[error("the link to the peer is no longer needed")]
     Closed,
-    #[error("two different processes respond at the peer URL")]
-    TwoProcesses,
-    #[error("timed out waiting for responses on the old connection after reconnecting to the peer")]
-    NotDrained,
     #[error(transparent)]
     ActorGone(#[from] ActorGone),
 }
@@ -154,9 +152,8 @@ impl Link {
                 LinkError::Connect(_)
                 | LinkError::Ended
                 | LinkError::OtherNode { .. }
-                | LinkError::OtherIncarnation
-                | LinkError::TwoProcesses
-                | LinkError::NotDrained => {}
+                | LinkError::Peer(_)
+                | LinkError::Snapshot(_) => {}
             }
             warn!(peer = %self.peer.name, %broken, "no link to the peer; retrying");
             has_warned = true;
@@ -287,7 +284,8 @@ impl Link {
         let forwards = async {
             let answered =
                 timeout(DRAIN_TIMEOUT, self.receive_forward_responses(&mut forwards, &outstanding));
-            let Err(broken) = answered.await.unwrap_or(Err(LinkError::NotDrained));
+            let why = "timed out waiting for responses on the old connection after reconnecting to the peer";
+            let Err(broken) = answered.await.unwrap_or_else(|_| Err(LinkError::Peer(why.to_owned())));
             // Ignore the error: the actor has already stopped.
             let _ = self.fail_forwards(outstanding, &broken).await;
         };

@@ -16,24 +16,23 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use lograft_node::{Envelope, Event, Refusal, SnapshotInfo, Transfer};
+use lograft_node::{Envelope, Event, SnapshotInfo, Transfer};
 use lograft_raft::{InstallSnapshotResponse, Response};
 use lograft_runtime::tasks::blocking;
 use lograft_storage::HostOs;
-use lograft_storage::snapshot::{SnapshotError, SnapshotFile, SnapshotId};
-use lograft_types::{Member, NodeId};
+use lograft_storage::snapshot::{SnapshotFile, SnapshotId};
+use lograft_types::Member;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Streaming};
 use tracing::{debug, info, warn};
 
 use super::dialer::Dialer;
-use super::link;
+use super::link::{self, LinkError};
 use super::wire::{self, InstallAnswer};
 use lograft_actor::snapshot_files::{Pace, SnapshotFiles};
 use lograft_actor::{ActorGone, PeerHandle};
-use lograft_net::wording;
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
 
@@ -74,47 +73,6 @@ pub struct SnapshotSender {
     pub files: SnapshotFiles,
     /// The transfer that the node currently requests, if any.
     pub transfers: watch::Receiver<Option<Transfer>>,
-}
-
-/// Why a snapshot transfer failed.
-#[derive(Debug, thiserror::Error)]
-enum TransferError {
-    #[error("cannot read the snapshot: {0}")]
-    File(#[from] SnapshotError),
-    #[error("no connection: {}", wording::root_cause(.0))]
-    Connect(#[from] tonic::transport::Error),
-    #[error("{}", wording::status_message(.0))]
-    Status(#[from] Status),
-    #[error("the peer ended the stream")]
-    Ended,
-    #[error("the peer acknowledged no snapshot data for {} s", STALL_TIMEOUT.as_secs())]
-    Stalled,
-    #[error("the peer URL leads to node {node} instead: check the URLs in --initial-cluster")]
-    OtherNode { node: NodeId },
-    #[error("invalid response from the peer: {0}")]
-    Response(#[from] Refusal),
-    #[error("the peer acknowledged {next_offset} bytes of the snapshot, but only {sent} were sent")]
-    Unsent { next_offset: u64, sent: u64 },
-    #[error(transparent)]
-    ActorGone(#[from] ActorGone),
-}
-
-impl TransferError {
-    /// Whether the local snapshot may be corrupt: it is unreadable, or the peer reports that the received data is
-    /// corrupt.
-    fn is_about_the_file(&self) -> bool {
-        match self {
-            Self::File(_) => true,
-            Self::Status(status) => status.code() == Code::DataLoss,
-            Self::Connect(_)
-            | Self::Ended
-            | Self::Stalled
-            | Self::OtherNode { .. }
-            | Self::Response(_)
-            | Self::Unsent { .. }
-            | Self::ActorGone(_) => false,
-        }
-    }
 }
 
 /// The progress of a transfer, as offsets in the file.
@@ -163,7 +121,7 @@ impl SnapshotSender {
                 let response = Response::InstallSnapshot(response);
                 self.actor.report(Event::PeerResponse { envelope, response }).await
             }
-            Err(TransferError::ActorGone(gone)) => Err(gone),
+            Err(LinkError::ActorGone(gone)) => Err(gone),
             Err(failed) => {
                 // Warn only about the first of a series of failures.
                 if *failures == 0 {
@@ -171,7 +129,10 @@ impl SnapshotSender {
                 } else {
                     debug!(peer = %self.peer.name, %failed, "cannot send snapshot to peer");
                 }
-                if failed.is_about_the_file() {
+                // The snapshot may be corrupt if it is unreadable, or if the peer says so of the data it has received.
+                let is_data_loss =
+                    matches!(&failed, LinkError::Status(status) if status.code() == Code::DataLoss);
+                if is_data_loss || matches!(failed, LinkError::Snapshot(_)) {
                     self.check_file(transfer.id).await?;
                 }
                 let doublings = (*failures).min(16);
@@ -200,7 +161,7 @@ impl SnapshotSender {
         &self,
         transfer: Transfer,
         attempt: usize,
-    ) -> Result<(Envelope, InstallSnapshotResponse), TransferError> {
+    ) -> Result<(Envelope, InstallSnapshotResponse), LinkError> {
         let files = self.files.clone();
         let file = blocking(move || files.open_file(transfer.id)).await?;
         let info = SnapshotInfo::from(&file);
@@ -213,8 +174,7 @@ impl SnapshotSender {
         // Cannot fail: the new channel has capacity for one message.
         let _ = requests.try_send(announcement.clone());
         let opening = client.install_snapshot(ReceiverStream::new(queue));
-        let answers =
-            timeout(STALL_TIMEOUT, opening).await.map_err(|_| TransferError::Stalled)??.into_inner();
+        let answers = timeout(STALL_TIMEOUT, opening).await.map_err(|_| stalled())??.into_inner();
 
         let progress = watch::Sender::new(TransferProgress { begun: None, next_offset: 0 });
         let sent = watch::Sender::new(0);
@@ -245,16 +205,17 @@ impl SnapshotSender {
         mut answers: Streaming<v1::InstallSnapshotResponse>,
         progress: &watch::Sender<TransferProgress>,
         sent: &watch::Sender<u64>,
-    ) -> Result<(Envelope, InstallSnapshotResponse), TransferError> {
+    ) -> Result<(Envelope, InstallSnapshotResponse), LinkError> {
         let mut last_logged = Instant::now();
         let mut deadline = Instant::now() + STALL_TIMEOUT;
         loop {
             let answer = tokio::time::timeout_at(deadline, answers.message()).await;
-            let answer = answer.map_err(|_| TransferError::Stalled)??.ok_or(TransferError::Ended)?;
-            let (envelope, answer) = wire::install_response_from_wire(&answer, transfer.term)?;
+            let answer = answer.map_err(|_| stalled())??.ok_or(LinkError::Ended)?;
+            let (envelope, answer) = wire::install_response_from_wire(&answer, transfer.term)
+                .map_err(|refusal| LinkError::Peer(format!("invalid response from the peer: {refusal}")))?;
             if envelope.from != self.peer.id || envelope.check(self.actor.identity()).is_err() {
                 self.actor.refused().await?;
-                return Err(TransferError::OtherNode { node: envelope.from });
+                return Err(LinkError::OtherNode { node: envelope.from });
             }
             let next_offset = match answer {
                 InstallAnswer::Last(response) => return Ok((envelope, response)),
@@ -263,7 +224,10 @@ impl SnapshotSender {
             let TransferProgress { begun, next_offset: before } = *progress.borrow();
             let max_offset = if begun.is_none() { file.size_bytes } else { *sent.borrow() };
             if next_offset > max_offset {
-                return Err(TransferError::Unsent { next_offset, sent: max_offset });
+                let why = format!(
+                    "the peer acknowledged {next_offset} bytes of the snapshot, but only {max_offset} were sent"
+                );
+                return Err(LinkError::Peer(why));
             }
             if begun.is_none() {
                 info!(
@@ -289,6 +253,10 @@ impl SnapshotSender {
     }
 }
 
+fn stalled() -> LinkError {
+    LinkError::Peer(format!("the peer acknowledged no snapshot data for {} s", STALL_TIMEOUT.as_secs()))
+}
+
 /// Sends a snapshot's chunks, starting at the offset that the peer returned. Returns only on failure.
 async fn push(
     file: SnapshotFile<HostOs>,
@@ -297,7 +265,7 @@ async fn push(
     requests: &mpsc::Sender<v1::InstallSnapshotRequest>,
     acknowledged: &mut watch::Receiver<TransferProgress>,
     sent: &watch::Sender<u64>,
-) -> TransferError {
+) -> LinkError {
     loop {
         let offset = {
             let has_capacity = |now: &TransferProgress| {

@@ -106,7 +106,7 @@ impl Link {
     pub(super) async fn connect(&self, url: &str) -> Result<Session, LinkError> {
         let ((data, other), (control, answer)) = tokio::try_join!(self.dial(url), self.dial(url))?;
         if (other.incarnation, other.run_id) != (answer.incarnation, answer.run_id) {
-            return Err(LinkError::TwoProcesses);
+            return Err(LinkError::Peer("two different processes respond at the peer URL".to_owned()));
         }
         let watermark = wire::watermark_from_wire(answer.watermark);
         let handshake_info = wire::handshake_info!(answer);
@@ -136,26 +136,28 @@ impl Link {
             Request::new(v1::HandshakeRequest { is_search, cluster_identity, url: url.to_owned(), ..hello });
         hello.set_timeout(self.silence.max(HANDSHAKE_TIMEOUT));
         let answer = client.handshake(hello).await?.into_inner();
-        let envelope: Envelope = wire::envelope!(answer);
-        if let Err(refusal) = wire::check_protocol(answer.protocol).and(envelope.check(self.actor.identity()))
-        {
+        if let Err(refusal) = self.check_answer(&answer, peer_watermark.incarnation) {
             self.actor.refused().await?;
-            return Err(Status::failed_precondition(refusal.to_string()).into());
-        }
-        if envelope.from != self.peer.id {
-            self.actor.refused().await?;
-            return Err(LinkError::OtherNode { node: envelope.from });
-        }
-        if peer_watermark.incarnation != 0 && peer_watermark.incarnation != answer.incarnation {
-            self.actor.refused().await?;
-            return Err(LinkError::OtherIncarnation);
-        }
-        let needed = self.actor.committed_members.borrow().feature_level;
-        if let Err(refusal) = Refusal::check_level(&self.peer.name, answer.feature_level, needed) {
-            self.actor.refused().await?;
-            return Err(Status::failed_precondition(refusal.to_string()).into());
+            return Err(refusal);
         }
         Ok((client, answer))
+    }
+
+    /// Checks that a handshake was answered by the peer, with the data directory `incarnation` unless that is 0.
+    fn check_answer(&self, answer: &v1::HandshakeResponse, incarnation: u64) -> Result<(), LinkError> {
+        let refused = |refusal: Refusal| LinkError::Peer(refusal.to_string());
+        let envelope: Envelope = wire::envelope!(answer);
+        wire::check_protocol(answer.protocol).and(envelope.check(self.actor.identity())).map_err(refused)?;
+        if envelope.from != self.peer.id {
+            return Err(LinkError::OtherNode { node: envelope.from });
+        }
+        if incarnation != 0 && incarnation != answer.incarnation {
+            let why = "the node at the peer URL has the expected name, but a different data directory \
+                       (incarnation mismatch)";
+            return Err(LinkError::Peer(why.to_owned()));
+        }
+        let needed = self.actor.committed_members.borrow().feature_level;
+        Refusal::check_level(&self.peer.name, answer.feature_level, needed).map_err(refused)
     }
 
     /// Opens another connection to the `url` of a session. A session can outlast its URL, which is then no longer

@@ -8,9 +8,9 @@ use lograft_node::{Event, PeerMessage};
 use lograft_raft::AppendEntries;
 use lograft_storage::snapshot::snapshot_path;
 use lograft_storage::{Log, LogOptions};
-use lograft_types::{EntryId, Identity, LogIndex, Term};
+use lograft_types::{EntryId, Identity, LogIndex, NodeId, Term};
 use tokio::sync::oneshot;
-use tonic::{Request, Response as Answer};
+use tonic::{Request, Response as Answer, Status};
 
 use super::*;
 use crate::peer::Link;
