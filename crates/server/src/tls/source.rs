@@ -1,6 +1,7 @@
 //! Checks that a peer connects from a host in its certificate, so that a copy of its key is useless elsewhere.
 
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 
@@ -51,17 +52,12 @@ impl SourceCheck {
         hosts.retain(|host| covers(shown, host));
         hosts.extend(shown.dns_names.iter().filter(|name| !name.starts_with("*.")).cloned());
 
-        let mut lookups = FuturesUnordered::new();
+        let lookups = FuturesUnordered::new();
         for host in hosts {
             lookups.push(self.resolves_to(host, source).boxed());
         }
         lookups.push(async move { host_name(source).await.is_some_and(|host| covers(shown, &host)) }.boxed());
-        while let Some(is_match) = lookups.next().await {
-            if is_match {
-                return true;
-            }
-        }
-        false
+        lookups.any(ready).await
     }
 
     async fn resolves_to(&self, host: String, source: IpAddr) -> bool {
