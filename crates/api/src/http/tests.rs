@@ -237,7 +237,8 @@ proptest! {
         let key = decode("key", uri.path().strip_prefix("/v1/kv/").unwrap()).unwrap();
         prop_assert_eq!(&key, &text);
         let query = Query::parse(uri.query(), &["prefix"]).unwrap();
-        prop_assert_eq!(query.bytes("prefix"), text);
+        let request: lograft_proto::v1::ListRequest = query.request(&super::operations::LIST).unwrap();
+        prop_assert_eq!(request.prefix_bytes, text);
     }
 
     #[test]

@@ -67,7 +67,6 @@ impl StoredValue {
 
     /// Like `from`, for a caller that knows the length of the pair's snapshot line. Avoids scanning a large value.
     pub(crate) fn with_line(key: &[u8], versioned: VersionedValue, line_bytes: u64) -> Self {
-        // The parser rejects a line that is not in the canonical encoding only afterwards, and it may be shorter.
         Self::new(versioned, |versioned| {
             line_bytes.saturating_sub(line_bytes_without_value(key, Metadata::new(versioned)))
         })
