@@ -1,6 +1,7 @@
 //! Tests of the output formats: scripts read them.
 
 use super::*;
+use lograft_client::Error;
 
 fn kv(key: &str, value: &str) -> v1::KeyValue {
     v1::KeyValue {
