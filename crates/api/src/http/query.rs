@@ -176,3 +176,29 @@ impl Query {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::ROUTES;
+
+    /// A parameter that sets no field is ignored, which could drop the condition of a write.
+    #[test]
+    fn every_parameter_sets_a_field_unless_its_handler_converts_it() {
+        const CONVERTED: [&str; 4] = ["from", "since", "sort", "ttl"];
+        for operation in
+            ROUTES.iter().map(|route| route.operation).filter(|operation| !operation.request.is_empty())
+        {
+            for name in operation.parameters.iter().filter(|name| !CONVERTED.contains(name)) {
+                let query = Query::parse(Some(&format!("{name}=1")), operation.parameters).unwrap();
+                let is_converted = (operation.id, *name) == ("undo", "revision");
+                assert_eq!(
+                    query.encode(operation).unwrap().is_empty(),
+                    is_converted,
+                    "{name} of {}",
+                    operation.id
+                );
+            }
+        }
+    }
+}

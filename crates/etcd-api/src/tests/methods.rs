@@ -4,7 +4,7 @@ use axum::http::Request;
 use lograft_api::error::ToStatus;
 use lograft_api::grpc::reflection::DESCRIPTOR_SETS;
 use lograft_api::method::{Handler, Kind, Method};
-use lograft_service::{Error, Reason};
+use lograft_service::{Error, Metering, Reason};
 use prost_reflect::{DescriptorPool, Kind as FieldKind, MessageDescriptor};
 
 use crate::error::Failure;
@@ -83,4 +83,22 @@ fn only_a_write_that_was_not_applied_fails_with_too_many_requests() {
     };
     assert_eq!(message(lograft_service::WriteOutcome::NotApplied), "etcdserver: too many requests");
     assert_eq!(message(lograft_service::WriteOutcome::Unknown), "etcdserver: request timed out");
+}
+
+#[test]
+fn rate_limits_spare_leases_and_count_the_bytes_of_writes() {
+    let own = lograft_api::methods::METHODS.iter().map(|method| (method.label, method.metering));
+    let all: Vec<_> = own.chain(METHODS.iter().map(|method| (method.label, method.metering))).collect();
+    for (expected, labels) in [
+        (Metering::Request, "Kv/Get Kv/Delete etcd.KV/Range"),
+        (Metering::Exempt, "Lease/KeepAlive etcd.Lease/LeaseKeepAlive Kv/Pipeline etcd.Watch/Watch"),
+        (Metering::ExemptForOperators, "Auth/Show Auth/Change Cluster/Top Cluster/Samples"),
+        (Metering::Release, "Lease/Revoke etcd.Lease/LeaseRevoke etcd.Lock/Unlock etcd.Election/Resign"),
+        (Metering::Write, "Kv/Set Kv/Txn etcd.KV/Put etcd.KV/Txn"),
+        (Metering::MultiWrite, "History/Undo etcd.Lock/Lock etcd.Election/Campaign etcd.Election/Proclaim"),
+    ] {
+        for label in labels.split(' ') {
+            assert!(all.contains(&(label, expected)), "{label}");
+        }
+    }
 }

@@ -229,7 +229,7 @@ impl Txn {
         })
     }
 
-    /// Whether any branch has a List of several keys that its size may cut short.
+    /// Whether any branch has a List of a range that is not [complete](Selection::is_complete).
     pub(crate) fn lists_pages(&self) -> bool {
         self.operations().any(|operation| match operation {
             Op::List(selection) => !selection.is_complete && selection.range.key().is_none(),
