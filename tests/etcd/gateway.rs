@@ -91,7 +91,7 @@ async fn errors_have_etcds_status_code_and_text() {
     assert_eq!(get, (501, error(12, "Method Not Allowed")));
 
     let nested = |levels| r#"{"success":[{"request_txn":"#.repeat(levels) + "{}" + &"}]}".repeat(levels);
-    let wide = format!(r#"{{"compare":[{}{{}}]}}"#, "{},".repeat(20_000));
+    let wide = format!(r#"{{"compare":[{}{{}}]}}"#, "{},".repeat(300_000));
     for (path, body, status, part) in [
         ("/v3/kv/put", "garbage", 400, "cannot be read"),
         ("/v3/watch", "garbage", 400, "cannot be read"),

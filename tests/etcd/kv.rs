@@ -180,12 +180,14 @@ async fn a_range_larger_than_any_page_is_complete_in_every_form() {
         assert!(ranges(etcd.txn(txn).await.unwrap()) == [whole.clone(), whole]);
     }
 
-    // A transaction that writes returns up to 3 MiB, and is refused rather than cut short beyond that.
-    let writing =
-        |limit| always([put("w", ""), Request::RequestRange(pb::RangeRequest { limit, ..prefix("k/") })]);
-    assert!(etcd.txn(writing(0)).await.is_err());
+    // A transaction that writes returns up to 32 MiB, and is refused rather than cut short beyond that.
+    let writing = |ranges| {
+        let reads = std::iter::repeat_n(Request::RequestRange(prefix("k/")), ranges);
+        always([put("w", "")].into_iter().chain(reads))
+    };
+    assert!(etcd.txn(writing(7)).await.is_err());
     assert_eq!(etcd.list("w").await, []);
-    assert_eq!(ranges(etcd.txn(writing(1200)).await.unwrap())[0].kvs.len(), 1200);
+    assert_eq!(ranges(etcd.txn(writing(2)).await.unwrap())[1].kvs.len(), KEYS - 1);
 }
 
 /// Returns all messages of a RangeStream.

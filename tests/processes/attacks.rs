@@ -441,7 +441,7 @@ fn a_node_with_tls_withstands_handshake_floods() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_of_countless_empty_elements_is_not_decoded() {
     let cluster = Cluster::start(1).await;
-    let txn = v1::TxnRequest { success: vec![v1::Op::default(); 20_000], ..Default::default() };
+    let txn = v1::TxnRequest { success: vec![v1::Op::default(); 50_000], ..Default::default() };
     let refused =
         cluster.nodes[0].kv().await.expect("a connection").txn(txn).await.expect_err("too many operations");
     assert_eq!(refused.code(), tonic::Code::InvalidArgument);
