@@ -82,7 +82,7 @@ reasons! {
     LeaseExpired = "LEASE_EXPIRED",
     /// A lease with this id exists.
     LeaseExists = "LEASE_EXISTS",
-    /// The lease has the maximum number of keys, or is the TTL of another key.
+    /// The lease is the TTL of another key, or has 100,000 keys during an upgrade from 0.4.
     LeaseFull = "LEASE_FULL",
     /// The write would exceed `--quota-backend-bytes`, or a quota of one of the user's roles.
     QuotaExceeded = "QUOTA_EXCEEDED",

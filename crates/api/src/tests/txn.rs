@@ -73,19 +73,19 @@ async fn a_transaction_that_is_too_long_or_too_deep_is_refused() {
     let both = |operations: &str| format!(r#"{{"success":[{operations}],"failure":[{operations}]}}"#);
     let around = |inner: usize| both(&format!(r#"{{"txn":{}}}"#, both(&gets(inner))));
     let beside = |inner: usize| format!(r#"{{"success":[{},{{"txn":{}}}]}}"#, gets(99), both(&gets(inner)));
-    let in_total = |last: usize| {
-        let inner = |count| format!(r#"{{"txn":{{"success":[{}]}}}}"#, gets(count));
-        format!(r#"{{"success":[{},{}]}}"#, vec![inner(100); 5].join(","), inner(last))
-    };
-    for (longest, too_long) in [
-        (both(&gets(128)), both(&gets(129))),
-        (around(127), around(128)),
-        (beside(28), beside(29)),
-        (in_total(6), in_total(7)),
-    ] {
+    for (longest, too_long) in
+        [(both(&gets(128)), both(&gets(129))), (around(127), around(128)), (beside(28), beside(29))]
+    {
         submit(&longest).await.unwrap();
         assert_eq!(reason(submit(&too_long).await), Reason::TooManyOperations);
     }
+    // Each list is within its limit, so only the total can refuse these.
+    let in_total = |count: usize| {
+        let inner = format!(r#"{{"txn":{}}}"#, both(&gets(64)));
+        both(&vec![inner; count].join(","))
+    };
+    submit(&in_total(63)).await.unwrap();
+    assert_eq!(reason(submit(&in_total(64)).await), Reason::TooManyOperations);
     let nested = |levels: usize| {
         format!("{}{}{}", r#"{"success":[{"txn":"#.repeat(levels - 1), r#"{}"#, "}]}".repeat(levels - 1))
     };

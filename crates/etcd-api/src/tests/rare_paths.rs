@@ -221,3 +221,13 @@ async fn an_overloaded_node_responds_with_429_over_http_and_the_gateway() {
         assert_eq!(api.open(request).await.http_status(), 429, "{request}");
     }
 }
+
+#[tokio::test]
+async fn the_gateway_takes_a_request_that_needs_a_preflight_with_the_host_of_a_proxy() {
+    let client = Client::new();
+    for (content_type, status) in [("application/json", 200), ("text/plain", 403)] {
+        let headers =
+            [("origin", "http://10.0.0.9"), ("host", "lograft_http"), ("content-type", content_type)];
+        assert_eq!(client.open_with("POST /v3/kv/txn {}", &headers).await.http_status(), status);
+    }
+}

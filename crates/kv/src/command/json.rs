@@ -122,12 +122,11 @@ impl Command {
             Err(error) => malformed(error),
         };
 
-        match serde_json::from_slice(json) {
-            Ok(Named { command }) if !matches!(&*command, "SET" | "DELETE" | "TXN") => {
-                serde_json::from_slice::<Keyless>(json).map_err(malformed)?.into_command(command)
-            }
-            Ok(_) | Err(_) => Err(error),
+        let Named { command } = serde_json::from_slice(json).map_err(malformed)?;
+        if matches!(&*command, "SET" | "DELETE" | "TXN") {
+            return Err(error);
         }
+        serde_json::from_slice::<Keyless>(json).map_err(malformed)?.into_command(command)
     }
 }
 

@@ -119,11 +119,9 @@ async fn a_request_that_needs_a_preflight_is_accepted_with_the_host_of_a_proxy()
         ("PUT", "/v1/kv/k", "text/plain", 200),
         ("DELETE", "/v1/kv/k", "text/plain", 200),
         ("POST", "/v1/txn", "application/json; charset=utf-8", 200),
-        ("POST", "/v3/kv/txn", "application/json", 200),
         // Any site can send these without a preflight.
         ("POST", "/v1/txn", "text/plain; application/json", 403),
         ("POST", "/v1/txn", "application/x-www-form-urlencoded", 403),
-        ("POST", "/v3/kv/txn", "text/plain", 403),
     ] {
         let mut headers = [&proxied[..], &[("content-type", content_type)]].concat();
         assert_eq!(edge.with(method, path, &headers, "{}").await.status(), status, "{method} {path}");

@@ -348,7 +348,7 @@ fn odd_json_is_refused_with_a_reason() {
         (r#"{"command":"SET","key":"k","value":"v","if_mod_revision":1e999999999}"#, "out of range"),
         (r#"{"command":"SET","key":"k","value":"v","if_mod_revision":"7"}"#, "string"),
         (&nested, "expected"),
-        (&nested_elsewhere, "unknown field `x`"),
+        (&nested_elsewhere, "EOF"),
     ] {
         let reason = malformed_reason(json);
         assert!(reason.contains(part), "{:.80}: {reason}", json);

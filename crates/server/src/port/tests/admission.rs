@@ -199,7 +199,7 @@ async fn the_size_limit_and_the_decode_guard_apply_after_decompression() {
     // Without the decode guard, this transaction would be decoded and only then rejected for too many operations.
     let operation = v1::Op { op: Some(v1::op::Op::Get(get("k"))) };
     let many =
-        gzip(&v1::TxnRequest { success: vec![operation; 20_000], ..Default::default() }.encode_to_vec());
+        gzip(&v1::TxnRequest { success: vec![operation; 50_000], ..Default::default() }.encode_to_vec());
     for (case, request, reason) in [
         ("too large", compressed("Kv/Set", &too_large), Reason::RequestTooLarge),
         ("too many fields", compressed("Kv/Txn", &many), Reason::InvalidRequest),

@@ -95,7 +95,7 @@ async fn each_operation_has_its_own_result() {
             Operation::Set(v1::SetRequest { if_mod_revision: Some(0), ..set("old", "v") }),
             Operation::Get(get("")),
             Operation::Set(set("k", "v".repeat(64 * KIB))),
-            txn(vec![v1::Op::default(); 20_000]),
+            txn(vec![v1::Op::default(); 50_000]),
         ],
     );
     message.operations.push(v1::PipelineOperation { id: 9, ..Default::default() });

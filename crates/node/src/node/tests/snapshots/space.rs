@@ -118,24 +118,21 @@ fn accepted(bench: &mut Bench, commands: impl IntoIterator<Item = Command>) -> u
 }
 
 #[test]
-fn a_full_disk_takes_few_writes_that_free_nothing_and_still_takes_deletes() {
-    let padding =
-        ["0".to_owned(), "x".repeat(3000)].map(|key| Op::Delete { key: key.into(), prev_kv: false });
+fn a_full_disk_takes_few_writes_that_free_nothing_and_still_takes_the_deletes_of_operators() {
+    let missing = "x".repeat(3000);
+    let padded = Op::Delete { key: missing.clone().into(), prev_kv: false };
     for useless in [
-        delete("missing"),
-        delete("0"),
+        delete(&missing),
         Command::Delete { key: "1".into(), if_mod_revision: Some(Revision::new(1)) },
-        Command::Txn(Txn { success: padding.into(), ..Txn::default() }),
+        Command::Txn(Txn { success: vec![padded], ..Txn::default() }),
         Command::Revoke { lease: lograft_types::LeaseId::new(7), granted: None },
         Command::Compact { revision: Revision::new(1 << 40) },
-        Command::Access(AccessChange::RemoveUser { name: "nobody".to_owned() }),
     ] {
         for auth in [AccessChange::Enable, AccessChange::Disable] {
             let mut bench = nearly_full(auth);
-            let count = accepted(&mut bench, vec![by("eve", useless.clone()); 700]);
-            assert!((1..700).contains(&count), "{count} of {useless:?}");
-            assert_eq!(accepted(&mut bench, (1..1000).map(|key| by("eve", delete(&key.to_string())))), 999);
-            assert_eq!(accepted(&mut bench, [by("ann", delete("missing"))]), 1);
+            let count = accepted(&mut bench, vec![by("eve", useless.clone()); 8000]);
+            assert!((1..8000).contains(&count), "{count} of {useless:?}");
+            assert_eq!(accepted(&mut bench, (1..1000).map(|key| by("root", delete(&key.to_string())))), 999);
         }
     }
 }
