@@ -191,13 +191,7 @@ mod tests {
         {
             for name in operation.parameters.iter().filter(|name| !CONVERTED.contains(name)) {
                 let query = Query::parse(Some(&format!("{name}=1")), operation.parameters).unwrap();
-                let is_converted = (operation.id, *name) == ("undo", "revision");
-                assert_eq!(
-                    query.encode(operation).unwrap().is_empty(),
-                    is_converted,
-                    "{name} of {}",
-                    operation.id
-                );
+                assert!(!query.encode(operation).unwrap().is_empty(), "{name} of {}", operation.id);
             }
         }
     }

@@ -80,7 +80,7 @@ async fn end(results: &mut Results) -> (Reason, String) {
 
 #[tokio::test]
 async fn each_operation_has_its_own_result() {
-    let port = open(Limits { max_request_bytes: 64 * KIB, ..long_timeout_limits() }).await;
+    let port = open(Limits { max_request_bytes: 100 * KIB, ..long_timeout_limits() }).await;
     store(&port, "old", b"value".to_vec()).await;
     store(&port, "deleted", b"value".to_vec()).await;
     let (requests, mut results) = pipeline(&port, None).await;
@@ -94,12 +94,12 @@ async fn each_operation_has_its_own_result() {
             txn(vec![v1::Op { op: Some(v1::op::Op::Get(get("old"))) }]),
             Operation::Set(v1::SetRequest { if_mod_revision: Some(0), ..set("old", "v") }),
             Operation::Get(get("")),
-            Operation::Set(set("k", "v".repeat(64 * KIB))),
-            txn(vec![v1::Op::default(); 50_000]),
+            Operation::Set(set("k", "v".repeat(100 * KIB))),
         ],
     );
     message.operations.push(v1::PipelineOperation { id: 9, ..Default::default() });
     requests.send(message).unwrap();
+    requests.send(batch(8, [txn(vec![v1::Op::default(); 50_000])])).unwrap();
     drop(requests);
     let by_id = read(&mut results, 9).await;
     assert!(matches!(&by_id[&1], Response::Get(get) if get.kv.as_ref().unwrap().value == "value"));
