@@ -605,7 +605,7 @@ impl Reservation {
                 (&admission.keep_alives, "the quota of concurrent keep-alives per user", MAX_KEEP_ALIVES)
             }
         };
-        pool.wait(self.tenant(), 1, deadline).await.ok_or_else(|| RequestError::Overloaded { what, limit })
+        pool.wait(self.tenant(), 1, deadline).await.ok_or(RequestError::Overloaded { what, limit })
     }
 
     fn held(&self) -> MutexGuard<'_, Held> {

@@ -47,6 +47,7 @@ macro_rules! calls {
 }
 
 impl Client {
+    #[expect(clippy::new_without_default, reason = "it starts a node")]
     pub fn new() -> Self {
         Self::configured(Limits::default(), |_| {})
     }

@@ -336,7 +336,7 @@ fn serve_peers(
         Routes::Api(FrontEnd::new(
             service.clone(),
             Arc::new(neighbours.clone()),
-            lograft_etcd_api::describe(&service, &config.etcd_version),
+            lograft_etcd_api::describe(service, &config.etcd_version),
         ))
     };
     let observers = ports.port(Audience::Observers, api(), GRACE);
