@@ -6,6 +6,7 @@ import re
 import subprocess
 import time
 
+import pytest
 from selenium.webdriver import ActionChains
 from selenium.webdriver.common.keys import Keys
 
@@ -147,6 +148,18 @@ def test_charts_have_axes_and_values_on_hover(page, cluster):
         plot.send_keys(Keys.HOME, Keys.ARROW_RIGHT)
         page.wait_for_text(".tooltip", "303/s")
         assert page.all(".plot .line")[0].get_attribute("d").count("M") == 2, "a missing sample must leave a gap"
+
+
+@pytest.mark.parametrize("count", [6, 18, 100])
+def test_charts_of_a_new_cluster_begin_with_its_first_sample(page, cluster, count):
+    page.open("locks")
+    page.wait_for_text("h1", "Locks")
+    with page.answering("/v1/samples", samples_response(lambda name, at: {"reads": 50 + at}, count)):
+        open_with_samples(page)
+        line, axis = page.find(".plot .line").rect, page.find(".plot .grid").rect
+        assert line["width"] > 0.8 * axis["width"]
+        times = [label.text for label in page.all(".chart:first-child .plot text") if ":" in label.text]
+        assert len(set(times)) == len(times) >= 2, times
 
 
 def test_killed_leader_is_seen(page, cluster):

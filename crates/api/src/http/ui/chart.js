@@ -3,8 +3,11 @@
 import { h, patch, svg } from "./dom.js";
 
 const HEIGHT = 176;
-const MARGIN = { top: 10, right: 14, bottom: 24, left: 60 };
+const MARGIN = { top: 10, right: 26, bottom: 24, left: 60 };
 const COLORS = 6;
+/** The possible distances between the labels of the time axis. */
+const LABEL_STEPS_MS = [5, 10, 15, 30, 60, 120, 300, 600, 900, 1800].map((seconds) => seconds * 1000);
+const LABEL_WIDTH = 64;
 
 /** The distance between grid lines: 1, 2 or 5 times a power of ten. */
 function tickStep(max) {
@@ -51,11 +54,11 @@ export function createChart({ title, subtitle, format, emptyText }, signal) {
       svg("line.grid", { x1: MARGIN.left, x2: right, y1: y(at * step), y2: y(at * step) }),
       svg("text", { x: MARGIN.left - 8, y: y(at * step), dy: 4, "text-anchor": "end" }, at ? format(at * step) : "0"),
     ]);
-    const labelMs =
-      60_000 * [1, 2, 5, 10, 15, 30].find((minutes) => minutes === 30 || x(from + minutes * 60_000) - x(from) > 64);
+    const labelMs = LABEL_STEPS_MS.find((ms) => x(from + ms) - x(from) > LABEL_WIDTH) ?? LABEL_STEPS_MS.at(-1);
+    const precision = labelMs < 60_000 ? { second: "2-digit" } : {};
     const labels = [];
     for (let ms = Math.ceil(from / labelMs) * labelMs; ms <= to; ms += labelMs) {
-      labels.push(svg("text", { x: x(ms), y: HEIGHT - 6, "text-anchor": "middle" }, clock(ms)));
+      labels.push(svg("text", { x: x(ms), y: HEIGHT - 6, "text-anchor": "middle" }, clock(ms, precision)));
     }
     // A missing sample leaves a gap, and a lone one is a dash.
     const segment = (values) => (value, at) => {

@@ -274,14 +274,15 @@ export function overviewView(root, route, signal) {
   function drawCharts() {
     if (!latest) return;
     const { now_ms: to, interval_ms: intervalMs, nodes } = latest;
-    const from = to - minutes * 60_000;
     const byTime = Map.groupBy(
-      all("samples").filter(({ time_ms }) => time_ms > from),
+      all("samples").filter(({ time_ms }) => time_ms > to - minutes * 60_000),
       ({ time_ms }) => time_ms,
     );
     // The sum of a time for which some members have yet to report would look like a drop.
     const answering = nodes.filter(({ error }) => !error).length;
     const times = [...byTime.keys()].filter((ms) => ms < to - intervalMs || byTime.get(ms).length >= answering);
+    // The charts begin with the first sample, because a new cluster has too few for the whole period.
+    const from = Math.min(times[0] ?? to, to - intervalMs);
     const names = nodes.map(({ name }) => name);
     CHARTS.forEach((chart, at) => {
       const series = chart
