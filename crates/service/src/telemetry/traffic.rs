@@ -224,15 +224,22 @@ fn total(counts: &Counts) -> u64 {
     counts.iter().sum()
 }
 
+/// Estimates the accesses of one kind. Too few samples to extrapolate from count only for themselves.
+fn estimate(hits: &[&Hit], kind: usize) -> u64 {
+    let samples = hits.iter().filter(|hit| hit.counts[kind] > 0).count() as u64;
+    if samples < MIN_SAMPLES { samples } else { hits.iter().map(|hit| hit.counts[kind]).sum() }
+}
+
 /// Adds up the samples that have the same name, in the order of the names.
 fn group<'a>(named: impl Iterator<Item = ((&'a [u8], bool), &'a Hit)>) -> Vec<Hit> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     named.for_each(|(name, hit)| groups.entry(name).or_default().push(hit));
     let sum = |((name, is_prefix), hits): (_, Vec<&Hit>)| {
-        let counts = std::array::from_fn(|kind| hits.iter().map(|hit| hit.counts[kind]).sum());
-        if (hits.len() as u64) < total(&counts).min(MIN_SAMPLES) {
+        let is_exact = hits.iter().all(|hit| total(&hit.counts) <= 1);
+        if !is_exact && (hits.len() as u64) < MIN_SAMPLES {
             return None;
         }
+        let counts = std::array::from_fn(|kind| estimate(&hits, kind));
         let mut sources = BTreeMap::<_, u64>::new();
         hits.iter()
             .for_each(|hit| *sources.entry((&hit.user, &hit.client)).or_default() += total(&hit.counts));
@@ -288,5 +295,18 @@ mod tests {
         assert_eq!((&prefix.name[..], prefix.counts), (&b"a/b/"[..], [0, 500_000, 0]));
         traffic.end_period();
         assert_eq!(traffic.hits(), []);
+    }
+
+    #[test]
+    fn a_single_write_to_a_key_that_is_often_read_is_not_extrapolated() {
+        let hit = |counts: Counts| Hit {
+            name: "key".into(),
+            is_prefix: false,
+            user: String::new(),
+            client: String::new(),
+            counts,
+        };
+        let hits = [[10, 0, 0], [10, 0, 0], [10, 0, 0], [0, 6, 0]].map(hit);
+        assert_eq!(Top::new(&hits, |_| true).keys, [hit([30, 1, 0])]);
     }
 }
