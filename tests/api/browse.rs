@@ -113,6 +113,23 @@ async fn a_user_sees_the_locks_of_their_keys_but_not_the_leases_of_others() {
 }
 
 #[tokio::test]
+async fn only_a_user_who_may_read_a_candidate_sees_its_value() {
+    let mut cluster = Cluster::start(1, |_| {}).await;
+    cluster.enable_auth().await;
+    let root = &cluster.nodes[0];
+    root.expect::<()>(&call("Lease/Grant", "id:1 ttl_ms:3600000")).await;
+    root.expect::<()>(&call("Kv/Set", "key:'jobs/a/1' value:'leader' lease:1")).await;
+    for (user, role, expected) in
+        [("ann", "keys{prefix:'jobs/' read:true}", "leader"), ("bob", "keys{prefix:'jobs/' write:true}", "")]
+    {
+        let token = cluster.add_user(user, role).await;
+        let node = root.with_token(Some(&token));
+        let locks = ask::<v1::LocksResponse>(&node, "Lease/Locks", "").await.locks;
+        assert_eq!(locks[0].candidates[0].value, expected, "{user}");
+    }
+}
+
+#[tokio::test]
 async fn a_page_of_locks_ends_between_two_locks() {
     let cluster = Cluster::start(1, |_| {}).await;
     // One more than fits into a page.

@@ -318,11 +318,14 @@ async fn locks_lists_holders_and_waiters_in_order() {
 
     let shown = shell.ok("lograft locks").await;
     let lines: Vec<_> = shown.lines().map(|line| line.split_once(", age ").expect("an age").0).collect();
-    let own = format!(":{}, lease {}", std::process::id(), holder.lease().id());
-    assert!(lines[0].starts_with("jobs/a: held by ") && lines[0].ends_with(&own), "{shown}");
+    assert!(lines[0].starts_with(&format!("jobs/a: held by pid {}", std::process::id())), "{shown}");
+    assert!(lines[0].ends_with(&format!(", lease {}", holder.lease().id())), "{shown}");
     let first_waiter = format!("  waiter 1: lease {negative}");
     assert_eq!(lines[1..], [&first_waiter, "  waiter 2: lease 26", "other: held by lease 26"]);
     assert_contains(&shell.ok("lograft locks -w table").await, &["AGE", "| waiter 2 | 26 "]);
+
+    holder.proclaim("worker-1").await.expect("a write");
+    assert_contains(&shell.ok("lograft locks").await, &[", value worker-1\n"]);
 
     holder.unlock().await.expect("a write");
     let document = shell.json("lograft locks jobs/").await;

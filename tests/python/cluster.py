@@ -196,10 +196,10 @@ class Cluster:
         """Grants a lease, and returns its ID."""
         return self.http("POST", "/v1/leases", ttl_ms=ttl_s * 1000, name=name, **options)["id"]
 
-    def join_lock(self, lock, client):
+    def join_lock(self, lock, client, value=""):
         """Holds or waits for a lock as `lograft lock` does, and returns the ID of the lease."""
         lease = self.grant(client)
-        self.set(f"{lock}/{int(lease):x}", "", lease=lease)
+        self.set(f"{lock}/{int(lease):x}", value, lease=lease)
         return lease
 
     # Auth

@@ -175,14 +175,15 @@ impl Renewals {
     }
 }
 
-/// Builds a lease name from `purpose`, the hostname and the process id.
+/// Builds a lease name from `purpose`, the process id and the hostname: `cleanup, pid 4711 on web1`.
 fn name_for(purpose: &str) -> String {
-    // In a container, the hostname identifies the pod or container. Without a hostname, only the process id is shown.
+    // In a container, the hostname identifies the pod or container.
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let holder = match lograft_net::simulated() {
         // A simulation must be deterministic across processes.
         Some(_) => "simulated".to_owned(),
-        None => format!("{}:{}", host.trim(), std::process::id()),
+        None if host.is_empty() => format!("pid {}", std::process::id()),
+        None => format!("pid {} on {}", std::process::id(), host.trim()),
     };
     if purpose.is_empty() {
         return holder;

@@ -58,6 +58,7 @@ fn queue(lock: &v1::Lock) -> Option<Queue> {
     }
     let mut candidates = lock.candidates.iter().map(|candidate| Candidate {
         key: lossy(&candidate.key, &candidate.key_bytes),
+        value: lossy(&candidate.value, &candidate.value_bytes),
         create_revision: candidate.create_revision,
         lease: candidate.lease.to_string(),
         lease_name: candidate.lease_name.clone(),

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::lease::seconds;
-use super::{Format, cell, line, table, visible};
+use super::{Format, cell, line, table, value_cell, visible};
 
 /// The candidates of a lock or election.
 #[derive(Debug, Serialize)]
@@ -21,6 +21,9 @@ pub(in super::super) struct Queue {
 #[derive(Debug, Serialize)]
 pub(in super::super) struct Candidate {
     pub(in super::super) key: String,
+    /// The value that a candidate of an election publishes.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(in super::super) value: String,
     pub(in super::super) create_revision: u64,
     /// The lease ID, as text like all IDs in JSON.
     pub(in super::super) lease: String,
@@ -58,15 +61,16 @@ pub(in super::super) fn locks(format: Format, queues: &[Queue]) -> String {
                     candidate.client(name),
                     cell(candidate.owner.as_bytes()),
                     candidate.age_s.map(seconds).unwrap_or_default(),
+                    value_cell(candidate.value.as_bytes()),
                 ]
             });
-            table(&["LOCK", "STATE", "LEASE", "CLIENT", "OWNER", "AGE"], rows)
+            table(&["LOCK", "STATE", "LEASE", "CLIENT", "OWNER", "AGE", "VALUE"], rows)
         }
     }
 }
 
 impl Candidate {
-    /// The lease's name, without the name of the lock that Lograft's clients put before their host and process ID.
+    /// The lease's name, without the name of the lock that Lograft's clients put before their process ID and host.
     fn client(&self, lock: &str) -> String {
         visible(self.lease_name.strip_prefix(&format!("{lock}, ")).unwrap_or(&self.lease_name), "")
     }
@@ -77,6 +81,7 @@ impl Candidate {
             Some(format!("lease {}", self.lease)),
             (!self.owner.is_empty()).then(|| format!("user {}", cell(self.owner.as_bytes()))),
             self.age_s.map(|age_s| format!("age {}", seconds(age_s))),
+            (!self.value.is_empty()).then(|| format!("value {}", value_cell(self.value.as_bytes()))),
         ];
         known.into_iter().flatten().collect::<Vec<_>>().join(", ")
     }

@@ -7,7 +7,6 @@ FLAGS = ["dark-mode", "express-checkout", "gift-cards", "new-search", "recommend
 LOCKS = {
     "locks/db-migration": ["deploy-7f3a", "deploy-91bc", "deploy-c204"],
     "locks/nightly-report": ["cron-2"],
-    "elections/scheduler": ["scheduler-0", "scheduler-1"],
 }
 
 
@@ -43,3 +42,5 @@ def seed(cluster):
     for lock, clients in LOCKS.items():
         for client in clients:
             cluster.join_lock(lock, client)
+    for at in range(2):
+        cluster.join_lock("elections/scheduler", f"scheduler-{at}", f"http://10.0.9.{10 + at}:8080")

@@ -1,6 +1,7 @@
 """The view Locks and leases."""
 
 import contextlib
+import subprocess
 
 from .waiting import until
 
@@ -27,6 +28,22 @@ def test_holder_and_waiters_in_order(page, cluster):
     for lease in waiters:
         cluster.http("DELETE", f"/v1/leases/{lease}")
     page.wait_for_text("#locks", "No lock matches")
+
+
+def test_election_shows_the_process_and_the_value_of_its_leader(page, cluster):
+    cell = lambda column: page.text(f"#locks [data-label={column}]")
+    with subprocess.Popen(cluster.command("elect", "vote/jobs", "worker-1"), stdout=subprocess.DEVNULL) as elect:
+        try:
+            page.open("locks")
+            page.type("[aria-label='Search locks']", "worker-1")
+            until("the leader's value", lambda: cell("Value") == "worker-1")
+            assert f"pid {elect.pid}" in cell("Holder")
+            lease = cluster.join_lock("vote/jobs", "next", b"worker-1\xff" + b"x" * 5000)
+        finally:
+            elect.terminate()
+    until("the next leader's value", lambda: cell("Value").startswith("worker-1\ufffdx"))
+    assert cell("Value").endswith("x…") and len(cell("Value")) < 50
+    cluster.http("DELETE", f"/v1/leases/{lease}")
 
 
 def test_more_than_50_leases(page, cluster):

@@ -92,10 +92,13 @@ fn entry(entry: &TreeEntry) -> v1::TreeEntry {
 
 fn candidate(client: LockClient) -> v1::LockCandidate {
     let (key, key_bytes) = text_or_bytes(&client.key);
+    let (value, value_bytes) = text_or_bytes(&client.value);
     let (owner, label) = client.info.map(|info| (info.owner, info.label)).unwrap_or_default();
     v1::LockCandidate {
         key,
         key_bytes,
+        value,
+        value_bytes,
         create_revision: client.created.get(),
         since_ms: client.since_ms.unwrap_or_default(),
         lease: client.lease.get(),

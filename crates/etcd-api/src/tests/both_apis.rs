@@ -170,8 +170,9 @@ async fn the_candidates_of_both_apis_share_one_queue() {
         () = eventually(async || api.get(get("job/1a")).await.unwrap().kv.is_some()) => {}
     }
     let queue = "locks{name:'job' candidate_count:2 \
-                 candidates{key:'job/ff' create_revision:4 lease:255 owner:'root'} \
-                 candidates{key:'job/1a' create_revision:5 lease:26 owner:'root' lease_name:'worker'}}";
+                 candidates{key:'job/ff' value:'first' create_revision:4 lease:255 owner:'root'} \
+                 candidates{key:'job/1a' value:'second' create_revision:5 lease:26 owner:'root' \
+                 lease_name:'worker'}}";
     api.expect("Lease/Locks", queue).await;
     let mut leaders = api.open("Election/Observe name:'job'").await;
     leaders

@@ -63,6 +63,8 @@ pub struct LockCandidate<'a> {
     pub key: &'a [u8],
     /// The lease that the key is attached to.
     pub lease: LeaseId,
+    /// The key's value; empty unless the user may read the key.
+    pub value: &'a [u8],
 }
 
 impl Store {
@@ -169,10 +171,9 @@ impl Store {
         limit: usize,
     ) -> BTreeMap<&[u8], Vec<LockCandidate<'_>>> {
         let grants = user.map(|user| self.access().grants(user));
+        let is_readable = |key: &[u8]| grants.as_ref().is_none_or(|grants| grants.readable.contains(key));
         let is_visible = |key: &[u8]| {
-            grants
-                .as_ref()
-                .is_none_or(|grants| grants.readable.contains(key) || grants.writable.contains(key))
+            is_readable(key) || grants.as_ref().is_some_and(|grants| grants.writable.contains(key))
         };
         let mut locks = BTreeMap::<_, Vec<_>>::new();
         for (lease, _) in self.leases_after(LeaseId::NONE) {
@@ -185,6 +186,7 @@ impl Store {
                         created: stored.create_revision,
                         key,
                         lease,
+                        value: if is_readable(key) { stored.value() } else { &[] },
                     });
                     if locks.len() > limit {
                         locks.pop_last();

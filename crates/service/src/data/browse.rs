@@ -83,6 +83,8 @@ pub struct Lock {
 pub struct LockClient {
     /// The client's key in the queue.
     pub key: Bytes,
+    /// The key's value; empty unless the caller may read the key.
+    pub value: Bytes,
     /// The revision that created the key.
     pub created: Revision,
     /// When the client joined the queue, in milliseconds since the Unix epoch, if known.
@@ -120,7 +122,7 @@ fn entry_bytes(entry: &TreeEntry) -> usize {
 
 fn client_bytes(client: &LockClient) -> usize {
     // The lock's name is shorter than the key.
-    PAIR_OVERHEAD_BYTES + 2 * (client.key.len() + MAX_LEASE_NAME_BYTES)
+    PAIR_OVERHEAD_BYTES + 2 * (client.key.len() + MAX_LEASE_NAME_BYTES) + client.value.len()
 }
 
 impl Service {
@@ -277,13 +279,15 @@ impl Service {
 
 fn locks(store: &Store, user: Option<&str>, names: &KeyRange, mut budget: Budget) -> Listed<Lock> {
     let describe = describe_leases(store, user);
-    let client = |LockCandidate { created, key, lease }| {
+    let client = |LockCandidate { created, key, lease, value }| {
         let key = Bytes::copy_from_slice(key);
+        let value = Bytes::copy_from_slice(value);
         let info = store.lease_for(user, lease).map(|stored| describe(lease, stored));
         // An etcd session takes many locks with one lease, so the time of the grant is only the fallback.
         let granted_s = info.as_ref().and_then(|info| info.label.as_ref()).map(|label| label.since_s);
         let granted_ms = granted_s.filter(|time_s| *time_s > 0).map(|time_s| time_s.saturating_mul(1000));
-        LockClient { since_ms: store.time_of_change(&key, created).or(granted_ms), key, created, lease, info }
+        let since_ms = store.time_of_change(&key, created).or(granted_ms);
+        LockClient { key, value, created, since_ms, lease, info }
     };
     let mut items = Vec::new();
     for (name, queue) in store.locks(user, names, budget.items + 1) {

@@ -2,7 +2,7 @@
 
 import { get, href, poll, send } from "./api.js";
 import { h, icon, patch } from "./dom.js";
-import { count, keyOf, plural, showKey, span } from "./format.js";
+import { count, keyOf, plural, showKey, span, valueOf } from "./format.js";
 import { canRead } from "./session.js";
 import {
   button,
@@ -26,6 +26,7 @@ const ROWS = 20;
 /** How many of the server's pages a list loads at first, and with each "Load more". */
 const PAGES = 5;
 const MAX_WAITERS = 5;
+const MAX_VALUE_CHARS = 40;
 
 const leaseHref = (id) => href("locks", "", { lease: id });
 const ttl = (ms) => (ms < 1000 ? `${ms} ms` : span(ms));
@@ -123,25 +124,28 @@ function lockList(signal) {
     const { locks, more } = await get("/v1/locks", { start_after }, signal);
     const item = (lock) => {
       const name = showKey(keyOf(lock, "name"));
-      // Lograft's clients put the name of the lock before their host and process id.
+      // Lograft's clients put the name of the lock before their process id and host.
       const label = ({ lease, lease_name }) => lease_name?.replace(`${name}, `, "") || `Lease ${lease}`;
       const clients = lock.candidates.map((client) => ({ ...client, label: label(client) }));
+      const value = new TextDecoder().decode(valueOf(clients[0]));
       return {
         key: keyOf(lock, "name"),
         name,
+        value,
         clients,
         count: lock.candidate_count,
-        text: [name, ...clients.map((client) => client.label)].join("\n"),
+        text: [name, value, ...clients.map((client) => client.label)].join("\n"),
       };
     };
     return { items: locks.map(item), more };
   };
-  const cells = ({ name, clients: [holder, ...waiters], count: candidates }) => {
+  const cells = ({ name, value, clients: [holder, ...waiters], count: candidates }) => {
     const link = ({ lease, label }) => h("a", { href: leaseHref(lease) }, label);
     const unlisted = candidates - 1 - Math.min(waiters.length, MAX_WAITERS);
     return [
       h("code.key", name),
       [link(holder), holder.owner && h("small", ` ${holder.owner}`)],
+      value ? h("code", value.length > MAX_VALUE_CHARS ? `${value.slice(0, MAX_VALUE_CHARS)}…` : value) : "–",
       holder.since_ms ? time(holder.since_ms, true) : "–",
       waiters.length
         ? [
@@ -170,7 +174,7 @@ function lockList(signal) {
     {
       noun: "lock",
       title: "Locks",
-      columns: ["Name", "Holder", ">Age", "Waiters, in order", ">Actions"],
+      columns: ["Name", "Holder", "Value", ">Age", "Waiters, in order", ">Actions"],
       load,
       cells,
       none,
