@@ -431,7 +431,6 @@ async fn an_invalid_file_is_refused_before_the_first_write() {
     }
     for (flags, file, message) in [
         ("", &b"{\n\"a\": 1,\n\"a\": 2}"[..], "line 3: duplicate key a, first on line 2"),
-        ("", b"{\n\"a\": null}", "line 2: null cannot be stored"),
         ("", b"{\n\"a\": 1,\n}", "line 3: trailing comma"),
         ("--prefix app/", b"{\"b/a\": 1}", "no key with the prefix app/"),
         ("", b"[\n{\"key\":\"a\",\"value\":\"test\"}]", "line 2: not an entry of `consul kv export`"),

@@ -73,8 +73,8 @@ pub struct ImportArgs {
     /// File format [default: detected from the contents]
     #[arg(long, value_enum)]
     pub format: Option<ImportFormat>,
-    /// In a nested file, accept what an export would write differently, such as "8080", null, or a name with a slash
-    #[arg(long)]
+    /// Has no effect. It is accepted for scripts that were written for 0.4
+    #[arg(long, hide = true)]
     pub lossy: bool,
     /// Of a YAML file with several documents, import this one; the first is 1
     #[arg(long, value_name = "NUMBER")]
@@ -140,7 +140,8 @@ fn check_selection(contents: &Contents) -> Result<(), Failure> {
     }
     if contents.records.is_empty() && contents.leased.is_empty() && contents.outside > 0 {
         return Err(contents.failure(Invalid::new(format!(
-            "it has no key with the prefix {prefix}; --prefix selects keys, and is prepended only in nested and env files"
+            "it has no key with the prefix {prefix}; --prefix selects keys, and is prepended only in nested \
+             and env files: for nested JSON, add --format nested-json"
         ))));
     }
     if contents.outside > 0 {

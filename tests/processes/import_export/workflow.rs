@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nested_files_become_keys_and_what_would_not_come_back_is_refused() {
+async fn nested_files_become_keys_and_what_would_lose_data_is_refused() {
     let store = Store::start(&[]).await;
     store.ok(
         "import - --prefix a/",
@@ -25,11 +25,8 @@ async fn nested_files_become_keys_and_what_would_not_come_back_is_refused() {
     );
     let bomb: String = (1..40).map(|at| format!("k{at}: &a{at} [*a{0}, *a{0}]\n", at - 1)).collect();
     for (file, message) in [
-        ("a:\n  b/c: 1", "line 2: a/a/b/c: an export would split"),
-        ("a: '80'", "drop the quotes"),
-        ("a: 1.10", "would quote"),
-        ("a: 0x1F", "would quote"),
-        ("a:", "null cannot"),
+        ("a/b: 1\na: {b: 2}", "line 2: duplicate key a/a/b, first on line 1"),
+        ("a: {'': 1}", "a name is empty"),
         ("a: 1\na: {b: 1}", "twice"),
         ("a: !vault x", "a tag"),
         ("a: 1\n---\nb: 1", "several documents"),
@@ -41,6 +38,31 @@ async fn nested_files_become_keys_and_what_would_not_come_back_is_refused() {
     store.fails("import - --prefix shop/prod", "a: 1", INVALID_INPUT, "use --prefix shop/prod/");
     store.ok("import - --prefix a/ --lossy", "db: '80'");
     store.fails("export a/ --format yaml", "", INVALID_INPUT, "also a key");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_an_export_would_write_differently_is_stored_with_a_warning() {
+    let store = Store::start(&[]).await;
+    for (format, file, key, value, warning) in [
+        ("yaml", "port: '8080'", "app/port", "8080", "drop the quotes"),
+        ("yaml", "port: !!str 8080", "app/port", "8080", "drop the quotes"),
+        ("yaml", "version: 1.10", "app/version", "1.10", "would quote"),
+        ("yaml", "mask: 0x1F", "app/mask", "0x1F", "would quote"),
+        ("yaml", "proxy:", "app/proxy", "", "null is stored"),
+        ("yaml", "pod: {prometheus.io/scrape: on}", "app/pod/prometheus.io/scrape", "on", "split the name"),
+        ("nested-json", r#"{"db": {"proxy": null}}"#, "app/db/proxy", "", "null is stored"),
+        ("json", r#"{"app/proxy": null}"#, "app/proxy", "", "null is stored"),
+    ] {
+        store.reset(&Pairs::new()).await;
+        let (code, _, errors) =
+            finish(store.spawn(&format!("import - --prefix app/ --format {format}"), file));
+        assert_eq!(code, 0, "{file}: {errors}");
+        assert!(
+            errors.contains(&format!("warning: line 1: {key}: ")) && errors.contains(warning),
+            "{errors}"
+        );
+        assert_eq!(store.pairs("").await, pairs(&[(key, value)]));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -212,7 +234,7 @@ async fn lists_become_indexed_keys_and_come_back() {
     assert_eq!(serde_json::from_str::<Value>(&exported).unwrap(), file);
     let exported = store.ok("export t/ --format yaml --indexed-lists", "");
     assert!(store.ok(import, exported).contains("0 added, 0 changed, 17 unchanged"));
-    store.fails(import, "a: {0: x}", INVALID_INPUT, "as a list");
+    assert!(finish(store.spawn(import, "a: {0: x}")).2.contains("as a list"));
     assert!(finish(store.spawn(import, "tls: {}")).2.contains("write true"));
 }
 

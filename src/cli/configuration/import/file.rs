@@ -70,8 +70,6 @@ pub(super) struct Contents {
     pub(super) flagged: usize,
     /// Whether the file is YAML or nested JSON.
     pub(super) is_nested: bool,
-    /// Whether to accept nested values that an export would write differently.
-    pub(super) is_lossy: bool,
     /// Whether a nested list becomes a folder, and not one key.
     pub(super) indexes_lists: bool,
     /// The selected document of a YAML file.
@@ -116,7 +114,6 @@ impl Contents {
             } else {
                 args.file.display().to_string()
             },
-            is_lossy: args.lossy,
             prunes: args.prune,
             indexes_lists: args.indexed_lists,
             document: args.document,

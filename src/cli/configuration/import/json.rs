@@ -12,7 +12,9 @@ use serde::de::{Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::file::{Contents, ImportFormat, Invalid};
-use super::nested::{MAX_DEPTH, Member, Node};
+use super::nested::{MAX_DEPTH, Member, NULL_WARNING, Node};
+use super::quote_key;
+use crate::cli::exit::print_first;
 
 /// Recognizes the format of a file; `None` if it is not JSON.
 pub(super) fn detect(text: &str, prefix: &[u8], prunes: bool) -> Option<ImportFormat> {
@@ -93,11 +95,18 @@ pub(super) fn parse_object(text: &str, is_detected: bool, contents: &mut Content
         ));
     }
     let mut lines = Lines::new(text);
+    let mut warnings = Vec::new();
     for (key, value) in members {
         let line = lines.advance_to(value);
-        let value = stored_value(value).map_err(|why| Invalid::at(line, why))?;
+        let value = if value.get() == "null" {
+            warnings.push(format!("warning: line {line}: {}: {NULL_WARNING}", quote_key(key.as_bytes())));
+            Vec::new()
+        } else {
+            stored_value(value).map_err(|why| Invalid::at(line, why))?
+        };
         contents.add(line, key.into_bytes(), value)?;
     }
+    print_first(&warnings);
     Ok(())
 }
 

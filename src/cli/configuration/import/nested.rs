@@ -1,7 +1,7 @@
 //! Nested documents in YAML or JSON: a mapping is a folder, and everything else in it is a key.
 //!
 //! Stored values have no types. An export writes a value without quotes if it [is typed](is_typed), so an import
-//! refuses the scalars for which that guess would be wrong.
+//! warns of the scalars for which that guess would be wrong. It refuses only what would lose or merge data.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,9 @@ use serde_json::Value;
 use super::file::{Contents, Invalid};
 use super::{json, quote_key, yaml};
 use crate::cli::configuration::history::prefix_flag;
-use crate::cli::exit::{print_first, print_stderr};
+use crate::cli::exit::print_first;
+
+pub(super) const NULL_WARNING: &str = "null is stored as an empty value";
 
 /// A part of a document.
 #[derive(Clone, Debug)]
@@ -82,36 +84,33 @@ pub(super) fn flatten(document: Node, contents: &mut Contents) -> Result<(), Inv
     let Node::Map(members) = document else {
         return Err(Invalid::new("expected a mapping of names to values"));
     };
-    let mut losses = Vec::new();
-    add_folder(&contents.prefix.clone(), members, contents, &mut losses)?;
-    print_first(&losses);
-    if losses.is_empty() || contents.is_lossy {
-        return Ok(());
-    }
-    Err(Invalid::new("an export would differ from this file, as listed above; to accept that, pass --lossy"))
+    let mut warnings = Vec::new();
+    add_folder(&contents.prefix.clone(), members, contents, &mut warnings)?;
+    print_first(&warnings);
+    Ok(())
 }
 
 fn add_folder(
     folder: &[u8],
     members: Vec<Member>,
     contents: &mut Contents,
-    losses: &mut Vec<String>,
+    warnings: &mut Vec<String>,
 ) -> Result<(), Invalid> {
     let mut names = BTreeSet::new();
     for Member { name, line, value } in members {
         let key = [folder, name.as_bytes()].concat();
         let refuse = |why: &str| Err(Invalid::at(line, format!("{}: {why}", quote_key(&key))));
         let is_excluded = contents.excludes(&key);
-        let mut lose = |what: &str| {
+        let mut warn = |what: &str| {
             if !is_excluded {
-                losses.push(format!("line {line}: {}: {what}", quote_key(&key)));
+                warnings.push(format!("warning: line {line}: {}: {what}", quote_key(&key)));
             }
         };
         if name.is_empty() {
             return refuse("a name is empty");
         }
         if name.contains('/') {
-            lose("an export would split this name at its slash");
+            warn("the slash in this name makes a folder, so an export would split the name");
         }
         if !names.insert(name) {
             return refuse("the name occurs twice");
@@ -121,35 +120,32 @@ fn add_folder(
                 if contents.indexes_lists
                     && members.iter().all(|member| is_index(&member.name, members.len()))
                 {
-                    lose("an export would write this mapping as a list");
+                    warn("an export would write this mapping as a list");
                 }
-                add_folder(&[&key[..], b"/"].concat(), members, contents, losses)?;
+                add_folder(&[&key[..], b"/"].concat(), members, contents, warnings)?;
                 continue;
             }
             Node::List(items) if contents.indexes_lists && !items.is_empty() => {
                 let items = items.into_iter().enumerate();
                 let members = items.map(|(index, value)| Member { name: index.to_string(), line, value });
-                add_folder(&[&key[..], b"/"].concat(), members.collect(), contents, losses)?;
+                add_folder(&[&key[..], b"/"].concat(), members.collect(), contents, warnings)?;
                 continue;
             }
             Node::List(_) | Node::Map(_) if contents.indexes_lists => {
                 let text = value.to_json();
                 let advice = if text == "{}" { "write true to enable it" } else { "leave it out" };
-                print_stderr(&format!(
-                    "warning: line {line}: {} is stored as the text {text}; for Traefik, {advice}",
-                    quote_key(&key)
-                ));
+                warn(&format!("it is stored as the text {text}; for Traefik, {advice}"));
                 (text, false)
             }
             Node::Null => {
-                lose("null cannot be stored, so it becomes an empty value");
+                warn(NULL_WARNING);
                 (String::new(), true)
             }
             Node::Text(text) => (text, true),
             Node::Literal(_) | Node::List(_) | Node::Map(_) => (value.to_json(), false),
         };
         if is_text == is_typed(&text) {
-            lose(match is_text {
+            warn(match is_text {
                 true => "the text is stored exactly, but an export would drop the quotes",
                 false => "the text is stored exactly, but an export would quote it",
             });

@@ -6,7 +6,7 @@ use std::str::Chars;
 
 use serde_json::Value;
 use yaml_rust2::Yaml;
-use yaml_rust2::parser::{Event, Parser};
+use yaml_rust2::parser::{Event, Parser, Tag};
 use yaml_rust2::scanner::TScalarStyle;
 
 use super::file::Invalid;
@@ -104,10 +104,12 @@ impl Reader<'_> {
         let (event, marker) =
             self.parser.next_token().map_err(|error| Invalid::at(error.marker().line(), error.info()))?;
         self.line = marker.line();
-        if matches!(
-            event,
-            Event::Scalar(.., Some(_)) | Event::SequenceStart(_, Some(_)) | Event::MappingStart(_, Some(_))
-        ) {
+        let loses_a_tag = match &event {
+            Event::Scalar(.., Some(tag)) => !is_string_tag(tag),
+            Event::SequenceStart(_, tag) | Event::MappingStart(_, tag) => tag.is_some(),
+            _ => false,
+        };
+        if loses_a_tag {
             self.refuse(self.line, "a tag cannot be stored");
         }
         let (node, anchor) = match event {
@@ -124,7 +126,7 @@ impl Reader<'_> {
                 self.charge(&node, depth)?;
                 (node, 0)
             }
-            Event::Scalar(text, TScalarStyle::Plain, anchor, _) => (plain(text), anchor),
+            Event::Scalar(text, TScalarStyle::Plain, anchor, None) => (plain(text), anchor),
             Event::Scalar(text, _, anchor, _) => (Node::Text(text), anchor),
             Event::SequenceStart(anchor, _) => (
                 Node::List(
@@ -195,6 +197,11 @@ impl Reader<'_> {
     fn invalid(&self, why: &str) -> Invalid {
         Invalid::at(self.line, why)
     }
+}
+
+/// Whether a tag is `!!str`, which means the same as quotes.
+fn is_string_tag(tag: &Tag) -> bool {
+    tag.handle == "tag:yaml.org,2002:" && tag.suffix == "str"
 }
 
 fn plain(text: String) -> Node {
