@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::time::Duration;
 
 use lograft_client::{Options, RawClient, Reason, v1};
 use lograft_harness::TIMEOUT;
@@ -224,6 +225,70 @@ async fn past_values_are_read_listed_compared_and_restored() {
     assert_eq!(ok(three, "list --prefix app/"), "app/limit\n2500\n", "the undo is undone");
     assert_eq!(json(one, "undo --prefix app/ --since 10m --yes")["keys"][0]["action"], "DELETE");
     assert_eq!(ok(three, "list"), "keep\nother\n");
+}
+
+/// Runs a write at a later time than the latest change of `key`, and returns the time of that earlier change.
+fn write_later(node: &Node, key: &str, line: &str) -> String {
+    let time_ms = json(node, &format!("history {key}"))["changes"][0]["time_ms"].as_u64().expect("a time");
+    while lograft_os::clock::unix_time_ms() <= time_ms {
+        std::thread::yield_now();
+    }
+    ok(node, line);
+    humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + Duration::from_millis(time_ms)).to_string()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_are_read_as_they_were_at_a_time() {
+    let cluster = Cluster::start(1).await;
+    let node = &cluster.nodes[0];
+    ok(node, "set app/limit 100");
+    let created = write_later(node, "app/limit", "set app/limit 2500");
+    let raised = write_later(node, "app/limit", "del app/limit");
+
+    for (time, value) in [(&created, "100"), (&raised, "2500")] {
+        for read in
+            ["get app/limit", "get app/limit --serializable", "get app/ --prefix", "list", "list --start a"]
+        {
+            assert_eq!(ok(node, &format!("{read} --at {time}")), format!("app/limit\n{value}\n"), "{read}");
+        }
+        assert_eq!(ok(node, &format!("export app/ --format yaml --at {time}")), format!("limit: {value}\n"));
+        assert_eq!(json(node, &format!("get app/limit --at {time}"))["kv"]["value"], value);
+    }
+
+    ok(node, "set app/limit 7");
+    assert_eq!(ok(node, "get app/limit --at 10m"), "", "the cluster did not exist yet");
+    assert_eq!(ok(node, "get app/limit --at 2100-01-01T00:00:00+01:00"), "app/limit\n7\n");
+
+    ok(node, "compact --yes");
+    let refusal = fails(node, &format!("get app/limit --at {created}"), INVALID_INPUT);
+    assert_contains(&refusal, &["does not reach back", "use --revision"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_undo_without_a_period_reverts_the_last_change_of_a_key() {
+    let cluster = Cluster::start(1).await;
+    let node = &cluster.nodes[0];
+    ok(node, "set app/limit 100");
+    ok(node, "set app/limit 2500");
+    ok(node, "set app/mode fast");
+
+    assert_contains(&ok(node, "undo app/limit --dry-run"), &["restore  app/limit (3 B)"]);
+    assert_contains(&fails(node, "undo app/limit", INVALID_INPUT), &["--yes"]);
+    ok(node, "undo app/limit --yes");
+    assert_eq!(ok(node, "list"), "app/limit\n100\napp/mode\nfast\n");
+
+    ok(node, "del app/ --prefix --yes");
+    ok(node, "undo app/mode --yes");
+    assert_eq!(ok(node, "list"), "app/mode\nfast\n", "other keys of the same revision stay as they are");
+    ok(node, "undo app/mode --yes");
+    assert_eq!(ok(node, "list"), "", "the last change was the undo");
+
+    assert_contains(&fails(node, "undo app/ --yes", INVALID_INPUT), &["no change", "use --prefix app/"]);
+    ok(node, "set app/mode slow");
+    ok(node, "set app/mode safe");
+    ok(node, "compact --yes");
+    fails(node, "undo app/mode --yes", INVALID_INPUT);
+    assert_eq!(ok(node, "list"), "app/mode\nsafe\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,12 +7,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, ValueEnum};
 use lograft_client::nested::Document;
-use lograft_client::{Client, Entry};
+use lograft_client::{Client, Entry, v1};
 use serde_json::Value;
 
+use super::history::Past;
 use super::import::nested::{add_to_export, check_folder, may_be_misread, to_yaml};
 use super::import::{env, quote_key};
-use crate::cli::args::{ClientArgs, Format, parse_revision};
+use crate::cli::args::{ClientArgs, Format};
 use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::read_write::keys::Target;
 use crate::cli::render::undo::count_keys;
@@ -45,9 +46,8 @@ pub struct ExportArgs {
     /// In a nested format, write the keys NAME/0, NAME/1 and so on as a list
     #[arg(long)]
     pub indexed_lists: bool,
-    /// Export the keys as of this revision [default: the current revision]
-    #[arg(long, value_name = "REVISION", value_parser = parse_revision)]
-    pub revision: Option<u64>,
+    #[command(flatten)]
+    pub past: Past,
     #[command(flatten)]
     pub client: ClientArgs,
 }
@@ -91,7 +91,9 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
     let mut keys = 0;
     let mut leased = 0;
     let mut document = Document::default();
-    let mut entries = client.list(prefix).at_revision(args.revision.unwrap_or(0));
+    let selected = v1::DiffRequest { prefix_bytes: prefix.to_vec().into(), ..Default::default() };
+    let revision = args.past.revision(client.raw(), selected).await?;
+    let mut entries = client.list(prefix).at_revision(revision);
     while let Some(entry) = entries.next().await {
         let entry = entry.map_err(Failure::from).map_err(|failure| match keys {
             0 => failure,

@@ -1,4 +1,4 @@
-//! `lograft history`, `diff` and `compact`, and the arguments that they share with `undo`.
+//! `lograft history`, `diff` and `compact`, and the arguments that they share with `undo` and the reads.
 
 use std::ffi::OsString;
 use std::time::{Duration, UNIX_EPOCH};
@@ -88,15 +88,45 @@ pub struct Period {
 impl Period {
     /// The `since_ms` and `since_time_ms` of a request.
     pub fn since_fields(&self) -> (u64, u64) {
-        match self.since {
-            None => (0, 0),
-            Some(Since::Ago { duration_ms }) => (duration_ms, 0),
-            Some(Since::Time { unix_ms }) => (0, unix_ms),
+        self.since.map_or((0, 0), Since::fields)
+    }
+}
+
+/// The state that a read returns: by default the current one.
+#[derive(Debug, Args)]
+pub struct Past {
+    /// Read the state at this revision [default: the current revision]
+    #[arg(long, value_name = "REVISION", value_parser = parse_revision)]
+    revision: Option<u64>,
+    /// Read the state of this long ago (10m, 2h), or at an RFC 3339 time (2027-01-21T08:30:00Z)
+    #[arg(long, value_name = "WHEN", value_parser = Since::parse, conflicts_with = "revision")]
+    at: Option<Since>,
+}
+
+impl Past {
+    /// Returns the `revision` of a read; 0 for the current state. `keys` selects what will be read: the history and
+    /// the caller's permissions differ between keys.
+    pub async fn revision(&self, client: &RawClient, keys: v1::DiffRequest) -> Result<u64, Failure> {
+        let (since_ms, since_time_ms) = match self.at {
+            None => return Ok(self.revision.unwrap_or(0)),
+            // A period starts just before its time, but the state at a time includes the changes of that time.
+            Some(Since::Time { unix_ms }) => (0, unix_ms + 1),
+            Some(ago @ Since::Ago { .. }) => ago.fields(),
+        };
+        let mut request = v1::DiffRequest { since_ms, since_time_ms, keys_only: true, limit: 1, ..keys };
+        match client.diff_page(&mut request).await {
+            Ok(page) => Ok(page.from_revision),
+            Err(error) => match error.oldest_revision() {
+                Some(oldest) => {
+                    Err(with_hint(error, &format!("for the oldest state, use --revision {oldest}")))
+                }
+                None => Err(error.into()),
+            },
         }
     }
 }
 
-/// The value of `--since`. A duration is sent as such, so that only the server's clock matters.
+/// The value of `--since` or `--at`. A duration is sent as such, so that only the server's clock matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Since {
     Ago { duration_ms: u64 },
@@ -106,6 +136,13 @@ pub enum Since {
 impl Since {
     /// Ten years: longer than any history reaches back.
     const LONGEST: Duration = Duration::from_secs(10 * 31_557_600);
+
+    const fn fields(self) -> (u64, u64) {
+        match self {
+            Self::Ago { duration_ms } => (duration_ms, 0),
+            Self::Time { unix_ms } => (0, unix_ms),
+        }
+    }
 
     fn parse(text: &str) -> Result<Self, String> {
         if !text.contains([':', '-']) {

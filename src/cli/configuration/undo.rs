@@ -23,9 +23,10 @@ const PREVIEW_KEYS: usize = 20;
 const MAX_LISTED_REVISIONS: usize = 20;
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("start").args(["since", "from", "revision"]).required(true))]
+#[command(group = ArgGroup::new("start").args(["since", "from", "revision"]))]
 #[command(after_help = "\
 Examples:
+  lograft undo app/limit                    revert the last change of this key
   lograft undo --prefix app/ --since 10m    revert the last ten minutes
   lograft undo --revision 812               revert exactly this change
   lograft undo app/limit --from 790 -y      restore its state at revision 790
@@ -55,6 +56,13 @@ pub struct UndoArgs {
     pub client: ClientArgs,
 }
 
+impl UndoArgs {
+    /// Whether the flags say which changes to revert. Otherwise it is the last one of the key.
+    const fn has_start(&self) -> bool {
+        self.revision.is_some() || self.period.since.is_some() || self.period.from.is_some()
+    }
+}
+
 /// The progress of a confirmed undo.
 #[derive(Debug, Default)]
 struct Progress {
@@ -73,6 +81,10 @@ pub fn undo(args: &UndoArgs) -> Result<(), Failure> {
     args.selection.check()?;
     if args.selection.is_all() && args.revision.is_none() {
         let why = "specify a key or --prefix: only --revision can revert changes of any key";
+        return Err(Failure::new(Code::BadArguments, why));
+    }
+    if !args.has_start() && (args.selection.prefix.is_some() || args.period.to.is_some()) {
+        let why = "with --prefix or --to, specify which changes to revert: --since, --from or --revision";
         return Err(Failure::new(Code::BadArguments, why));
     }
     let client = raw_client(&args.client)?;
@@ -160,21 +172,37 @@ fn request(args: &UndoArgs) -> v1::UndoRequest {
 /// Makes a dry run, and merges its responses.
 async fn plan(client: &RawClient, args: &UndoArgs) -> Result<v1::UndoResponse, Failure> {
     let (since_ms, since_time_ms) = args.period.since_fields();
-    let mut dry_run = client.undo(v1::UndoRequest {
+    let mut request = v1::UndoRequest {
         from_revision: args.period.from.unwrap_or(0),
         to_revision: args.period.to.unwrap_or(0),
         since_ms,
         since_time_ms,
         dry_run: true,
         ..request(args)
-    });
-    let explain =
-        |error| if args.revision.is_some() { Failure::from(error) } else { suggest_oldest_revision(error) };
+    };
+    if !args.has_start() {
+        request.revision = last_change(client, &args.selection).await?;
+    }
+
+    let is_one_revision = request.revision > 0;
+    let explain = |error| if is_one_revision { Failure::from(error) } else { suggest_oldest_revision(error) };
+    let mut dry_run = client.undo(request);
     let mut plan = dry_run.next().await.map_err(explain)?.unwrap_or_default();
     while let Some(response) = dry_run.next().await.map_err(explain)? {
         plan.keys.extend(response.keys);
     }
     Ok(plan)
+}
+
+/// Returns the revision of the last change of the selected key, which may be its deletion.
+async fn last_change(client: &RawClient, selection: &Selection) -> Result<u64, Failure> {
+    let key = selection.key_bytes();
+    let mut request = v1::ChangesRequest { key_bytes: key.clone(), limit: 1, ..Default::default() };
+    if let Some(change) = client.changes_page(&mut request).await?.changes.first() {
+        return Ok(change.revision);
+    }
+    selection.suggest_prefix(client).await;
+    Err(Failure::invalid(format!("nothing was changed: the history has no change of {}", quoted_bytes(&key))))
 }
 
 impl Progress {

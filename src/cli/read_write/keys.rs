@@ -9,7 +9,8 @@ use bytes::Bytes;
 use clap::builder::{NonEmptyStringValueParser, OsStringValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 
-use crate::cli::args::{ClientArgs, Format, parse_revision};
+use crate::cli::args::{ClientArgs, Format};
+use crate::cli::configuration::history::Past;
 use crate::cli::coordinate::lease;
 use crate::cli::exit::{Code, Failure};
 use crate::cli::render;
@@ -25,6 +26,7 @@ use lograft_client::{Client, Error, v1};
 #[command(after_help = "\
 Examples:
   lograft get greeting                     print the key, then the value
+  lograft get greeting --at 10m            as it was ten minutes ago
   lograft get greeting --revision 812      as it was at revision 812; see `lograft history`
   lograft get logo --value-file logo.png   write the value to a file
   lograft get greeting -w table            also print its mod_revision, for `set --if-mod-revision`
@@ -33,9 +35,8 @@ pub struct GetArgs {
     /// Key to read
     #[arg(required_unless_present = "prefix")]
     pub key: Option<OsString>,
-    /// Read the key as of this revision [default: the current revision]
-    #[arg(long, value_name = "REVISION", value_parser = parse_revision)]
-    pub revision: Option<u64>,
+    #[command(flatten)]
+    pub past: Past,
     /// Read all keys with this prefix, like `list`
     #[arg(long, conflicts_with = "value_file")]
     pub prefix: Option<Option<OsString>>,
@@ -144,9 +145,8 @@ pub struct ListArgs {
     /// Resume the listing after this key
     #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
     pub start_after: OsString,
-    /// List the keys as of this revision [default: the current revision]
-    #[arg(long, value_name = "REVISION", value_parser = parse_revision)]
-    pub revision: Option<u64>,
+    #[command(flatten)]
+    pub past: Past,
     /// Sort field
     #[arg(long, value_name = "WHAT", value_enum, default_value_t = SortBy::Key)]
     pub sort: SortBy,
@@ -265,10 +265,12 @@ pub fn get(args: &GetArgs) -> Result<(), Failure> {
 /// Prints a key, and returns whether it exists.
 async fn get_key(client: &Client, args: &GetArgs, key: &OsStr) -> Result<bool, Failure> {
     let format = args.client.write_out;
-    let revision = args.revision.unwrap_or(0);
+    let serializable = args.serializable;
+    let keys = v1::DiffRequest { key_bytes: bytes(key), serializable, ..Default::default() };
+    let revision = args.past.revision(client.raw(), keys).await?;
+
     // JSON and tables show the whole response.
     if format != Format::Simple && args.value_file.is_none() {
-        let serializable = args.serializable;
         let request = v1::GetRequest { key_bytes: bytes(key), revision, serializable, ..Default::default() };
         let answer = client.raw().get(request).await?;
         let is_found = answer.kv.is_some();
@@ -290,10 +292,10 @@ async fn get_key(client: &Client, args: &GetArgs, key: &OsStr) -> Result<bool, F
 async fn get_prefix(client: &Client, args: &GetArgs, prefix: &OsStr) -> Result<bool, Failure> {
     let request = v1::ListRequest {
         prefix_bytes: bytes(prefix),
-        revision: args.revision.unwrap_or(0),
         serializable: args.serializable,
         ..Default::default()
     };
+    let request = at_past(client, request, &args.past).await?;
     let columns = match (args.keys_only, args.print_value_only) {
         (true, _) => Columns::Keys,
         (false, true) => Columns::Values,
@@ -387,8 +389,23 @@ pub fn list(args: &ListArgs) -> Result<(), Failure> {
     let columns = if args.keys_only { Columns::Keys } else { Columns::Both };
     let format = args.client.write_out;
     let render = |list| render::list(format, list, args.keys_only);
-    let printed = print_list(&client, first_page(args, prefix), args.limit, columns, format, render);
+    let printed = async {
+        let request = at_past(&client, first_page(args, prefix), &args.past).await?;
+        print_list(&client, request, args.limit, columns, format, render).await
+    };
     run(printed, "interrupted").map(drop)
+}
+
+/// Sets the revision of a list.
+async fn at_past(client: &Client, list: v1::ListRequest, past: &Past) -> Result<v1::ListRequest, Failure> {
+    let keys = v1::DiffRequest {
+        prefix_bytes: list.prefix_bytes.clone(),
+        start_bytes: list.start_bytes.clone(),
+        end_bytes: list.end_bytes.clone(),
+        serializable: list.serializable,
+        ..Default::default()
+    };
+    Ok(v1::ListRequest { revision: past.revision(client.raw(), keys).await?, ..list })
 }
 
 /// Prints at most `limit` keys (0 for no limit), page by page, all at one revision. Returns how many it printed.
@@ -460,7 +477,6 @@ fn first_page(args: &ListArgs, prefix: &OsStr) -> v1::ListRequest {
         start_bytes: args.start.as_deref().map(bytes).unwrap_or_default(),
         end_bytes: args.end.as_deref().map(bytes).unwrap_or_default(),
         start_after_bytes: bytes(&args.start_after),
-        revision: args.revision.unwrap_or(0),
         count_only: args.count_only,
         serializable: args.serializable,
         reverse: args.reverse,
