@@ -103,6 +103,36 @@ fn help_lists_and_prints_every_page_of_the_guide_and_the_reference() {
 }
 
 #[test]
+fn help_prints_the_security_policy_and_single_sections() {
+    assert_eq!(stdout(&run(&["help", "security"])), include_str!("../SECURITY.md"));
+
+    let section = stdout(&run(&["help", "errors", "Exit codes"]));
+    assert!(section.starts_with("## Exit codes\n") && !section.contains("\n## "), "{section}");
+    for arguments in [&["help", "errors", "exit", "codes"][..], &["help", "errors.md#exit-codes"]] {
+        assert_eq!(stdout(&run(arguments)), section);
+    }
+    assert_contains(&fails(lograft(&["help", "errors", "fly"]), BAD_ARGUMENTS), &["Exit codes"]);
+}
+
+#[test]
+fn the_connection_flags_are_listed_once() {
+    for subcommand in [&["get"][..], &["member", "add"], &["export"]] {
+        let help = stdout(&run(&[subcommand, &["--help"]].concat()));
+        assert!(help.lines().count() <= 60 && !help.contains("--dial-timeout"), "{help}");
+        assert_contains(&help, &["`lograft help flags client`", "--write-out"]);
+    }
+    assert_contains(&stdout(&run(&["help", "flags", "client"])), &["--endpoints", "--dial-timeout"]);
+    assert_contains(&stdout(&run(&["lock", "--help"])), &["--command-timeout <DURATION>"]);
+}
+
+#[test]
+fn the_short_help_of_serve_has_only_what_deployments_set() {
+    let help = stdout(&run(&["serve", "-h"]));
+    assert_contains(&help, &["--initial-cluster", "--peer-cert-file", "--backup-url", "--help lists all"]);
+    assert!(!help.contains("--max-txn-ops") && !help.contains("Timing"), "{help}");
+}
+
+#[test]
 fn without_arguments_the_help_is_shown() {
     assert_eq!(run(&[]), run(&["--help"]));
 }
@@ -145,6 +175,9 @@ fn bad_arguments_are_reported_in_one_line_with_code_128() {
         (&["undo", "--since", "1h"], &["a key or --prefix"]),
         (&["undo", "--prefix", "", "--since", "1h"], &["must not be empty"]),
         (&["undo", "--revision", "3", "--to", "4"], &["--revision", "--to"]),
+        (&["config", "--cors", "app.example"], &["cors", "not an origin"]),
+        (&["config", "--cors", "https://app.example/page"], &["cors", "not an origin"]),
+        (&["config", "--cors", "https://*.example"], &["cors", "not an origin"]),
         (&["cluster", "--nodes", "0"], &["1..=9"]),
         (&["cluster", "--nodes", "10"], &["1..=9"]),
         (&["cluster", "--base-client-port", "65535"], &["--base-client-port", "65530"]),

@@ -14,6 +14,7 @@ mod commands;
 mod compatibility;
 mod continuous_backup;
 pub(crate) mod corruption;
+mod cors;
 mod deploy;
 mod disk_full;
 mod etcd;

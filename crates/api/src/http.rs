@@ -359,8 +359,8 @@ pub fn is_foreign(method: &Method, headers: &HeaderMap, uri: &Uri) -> bool {
     // Browsers omit `Sec-Fetch-Site` for sites without TLS, which leaves only `Origin`.
     let Some(origin) = text(ORIGIN) else { return false };
     let Some((_, site)) = origin.split_once("://") else { return true };
-    // A browser sends these requests to another origin only after a CORS preflight, which a node never grants. So they
-    // are same-origin even if a proxy has replaced `Host`.
+    // A browser sends these requests to another origin only after a CORS preflight, which a node grants only to
+    // the origins of `--cors`. So they may be served even if a proxy has replaced `Host`.
     let is_json = text(CONTENT_TYPE).is_some_and(|kind| kind.split(';').next() == Some("application/json"));
     let needs_preflight = matches!(*method, Method::PUT | Method::DELETE) || is_json;
     !needs_preflight && Some(site) != uri.authority().map(Authority::as_str).or_else(|| text(HOST))
@@ -368,5 +368,5 @@ pub fn is_foreign(method: &Method, headers: &HeaderMap, uri: &Uri) -> bool {
 
 /// Returns the error with which a cross-origin browser request is rejected. See [`is_foreign`].
 pub fn foreign_origin() -> Error {
-    Error::rejected(Reason::ForbiddenOrigin, "cross-origin requests are not allowed")
+    Error::rejected(Reason::ForbiddenOrigin, "cross-origin requests are not allowed: see --cors")
 }

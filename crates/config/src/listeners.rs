@@ -83,8 +83,10 @@ pub struct PortOptions {
     pub disables_gateway: bool,
     /// Unless empty, the only hosts that a plaintext HTTP request may name. `*` matches all.
     pub host_whitelist: Vec<String>,
-    /// The origins of the web pages that may call etcd's HTTP paths. `*` matches all.
+    /// The origins of the web pages that may call the HTTP APIs. `*` matches all.
     pub cors_origins: Vec<String>,
+    /// Whether those pages may call only the paths that etcd has.
+    pub limits_cors_to_etcd_paths: bool,
     /// The limit of concurrent streams on a client's HTTP/2 connection, if one is set.
     pub max_streams: Option<u32>,
 }

@@ -69,7 +69,7 @@ impl Network {
             listen_client_urls,
             listen_metrics_urls,
             listen_peer_urls,
-            port_options: PortOptions::default(),
+            port_options: PortOptions { cors_origins: cors_origins(layers)?, ..PortOptions::default() },
             client_tls,
             peer_tls,
             advertise_client_urls,
@@ -87,6 +87,30 @@ pub(super) fn check_bindable(url: &HttpUrl) -> Result<(), String> {
         Some(_) => Ok(()),
         None => Err(format!("cannot listen on a host name: use this machine's IP address instead of {url}")),
     }
+}
+
+fn cors_origins(layers: &Layers) -> Result<Vec<String>, ConfigError> {
+    const NAME: &str = "cors";
+    let mut origins = Vec::new();
+    for text in layers.list(NAME) {
+        let why = format!("{text:?} is not an origin: write one like https://app.example.com:8443, or *");
+        origins.push(as_browsers_send(&text).ok_or_else(|| layers.invalid(NAME, why))?);
+    }
+    Ok(origins)
+}
+
+/// Spells an origin as in the `Origin` header (RFC 6454, section 6.2); `None` if it could never match one.
+fn as_browsers_send(origin: &str) -> Option<String> {
+    if origin == "*" {
+        return Some(origin.to_owned());
+    }
+    let origin = origin.trim_end_matches('/').to_ascii_lowercase();
+    let (scheme, authority) = origin.split_once("://")?;
+    if !authority.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte)) {
+        return None;
+    }
+    let default_port = if scheme == "https" { ":443" } else { ":80" };
+    Some(origin.trim_end_matches(default_port).to_owned())
 }
 
 fn listen_urls(layers: &Layers, name: &'static str) -> Result<Vec<HttpUrl>, ConfigError> {

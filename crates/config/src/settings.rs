@@ -25,8 +25,9 @@ impl Setting {
     /// that cluster's members, addresses, files or services, or depends on a setting that does.
     pub fn is_tuning(&self) -> bool {
         const GROUPS: [&str; 4] = [ALL_TLS, TIMING, LIMITS, ETCD_API];
-        const OTHERS: [&str; 11] = [
+        const OTHERS: [&str; 12] = [
             "allowed-host",
+            "cors",
             "client-threads",
             "auto-finalize-after",
             "auto-rejoin",
@@ -134,6 +135,14 @@ pub const SETTINGS: &[Setting] = &[
         kind: Kind::List,
         default: None,
         help: "Additional names accepted in the HTTP Host header; .example.com matches all subdomains, and * every name. IP addresses, names without a dot and the hosts in --advertise-client-urls are always allowed",
+    },
+    Setting {
+        group: NODE,
+        name: "cors",
+        value_name: "ORIGINS",
+        kind: Kind::List,
+        default: None,
+        help: "Origins of the web pages that may call the HTTP APIs, such as https://app.example.com; * allows every page. While auth is disabled, these pages can read and write all keys",
     },
     urls(
         NODE,

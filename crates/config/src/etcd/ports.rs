@@ -108,6 +108,8 @@ impl Translator<'_> {
             disables_gateway: self.layers.text("enable-grpc-gateway") == "false",
             host_whitelist: self.layers.list("host-whitelist"),
             cors_origins: self.layers.list("cors"),
+            // etcd's default allows every origin.
+            limits_cors_to_etcd_paths: true,
             ..PortOptions::default()
         })
     }

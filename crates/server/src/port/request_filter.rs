@@ -1,11 +1,11 @@
 //! Decides which protocols, hosts and web origins one socket serves.
 //!
 //! A restriction also covers Lograft's own API and its console, which reach the same keys. A permission for other web
-//! origins covers only the paths that etcd has.
+//! origins never covers gRPC or the console.
 
 use axum::http::header::{
-    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, HOST, ORIGIN,
-    VARY,
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
+    ACCESS_CONTROL_EXPOSE_HEADERS, HOST, ORIGIN, VARY,
 };
 use axum::http::{HeaderMap, HeaderValue, Request, Version};
 use lograft_api::grpc::is_grpc;
@@ -109,8 +109,12 @@ impl RequestFilter {
         let origins = &self.settings.cors_origins;
         let origin = request.headers().get(ORIGIN)?.to_str().ok()?;
         let segment = first_segment(request);
-        let is_etcd_path = matches!(segment, "v3" | "v3beta") || is_monitoring(segment);
-        if !is_etcd_path || !is_listed(origins, origin) {
+        let is_covered = match segment {
+            "v1" => !self.settings.limits_cors_to_etcd_paths,
+            "v3" | "v3beta" => true,
+            other => is_monitoring(other),
+        };
+        if !is_covered || !is_listed(origins, origin) {
             return None;
         }
         request.headers_mut().remove("sec-fetch-site");
@@ -122,8 +126,10 @@ impl RequestFilter {
 /// Adds the headers that let the pages of `origin` read a response.
 pub(super) fn allow_origin(headers: &mut HeaderMap, origin: HeaderValue) {
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST"));
-    headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("authorization, content-type"));
+    headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST, PUT, DELETE"));
+    // The wildcard does not include `Authorization`.
+    headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("authorization, *"));
+    headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));
     headers.append(VARY, HeaderValue::from_static("origin"));
 }
 
