@@ -49,8 +49,8 @@ pub fn main() -> ExitCode {
     if arguments.len() == 1 {
         arguments.push("--help".into());
     }
-    if let Some(page) = help::topics::requested(&arguments) {
-        return exit_code(terminal::output::print(page));
+    if let Some(text) = help::topics::requested(&arguments) {
+        return exit_code(text.and_then(|text| terminal::output::print(&text)));
     }
     let color = terminal::color::wanted(&arguments);
     let cli = match command_line::parse(arguments, color) {

@@ -239,12 +239,17 @@ fn advice_cites_help_topics_and_sections_that_exist() {
     for (name, text) in &texts {
         for citation in text.split("`lograft help ").skip(1) {
             let (topic, rest) = citation.split_once('`').expect("a closing backtick");
+            let (topic, section) = topic.split_once(' ').unwrap_or((topic, ""));
             if matches!(topic, "TOPIC" | "COMMAND") {
                 continue;
             }
             let page = fs::read_to_string(format!("docs/guide/{topic}.md"))
                 .or_else(|_| fs::read_to_string(format!("docs/reference/{topic}.md")))
                 .unwrap_or_else(|error| panic!("{name} cites {topic}: {error}"));
+            assert!(
+                page.to_lowercase().contains(&format!("# {section}")),
+                "{name}: {topic} has no {section:?}"
+            );
 
             let Some(quote) = ["\\\"", "'"].into_iter().find(|quote| rest.starts_with(&format!(", {quote}")))
             else {

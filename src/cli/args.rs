@@ -58,9 +58,9 @@ pub struct ClientArgs {
     /// Allow sending the token or password over http:// to remote hosts; use only if the network is otherwise encrypted
     #[arg(long, env = unless_empty("LOGRAFT_INSECURE_TOKEN"), value_parser = BoolishValueParser::new())]
     pub insecure_token: bool,
-    /// Output format
+    /// Output format: simple, json or table
     #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
-    #[arg(env = unless_empty("LOGRAFT_WRITE_OUT"))]
+    #[arg(env = unless_empty("LOGRAFT_WRITE_OUT"), hide_possible_values = true)]
     pub write_out: Format,
     /// Request timeout [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]

@@ -3,6 +3,7 @@
 mod bench;
 mod disaster_recovery;
 mod doctor;
+mod layout;
 mod overview;
 #[cfg(test)]
 mod reference_tests;
@@ -68,6 +69,7 @@ Examples:
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
       run one node of three; run the same on the other two with their names and addresses
 
+-h lists the settings that most deployments give, and --help lists all.
 Each setting is taken from the first source that defines it: the flag, the environment
 (LOGRAFT_ and the flag in upper case: LOGRAFT_DATA_DIR), the TOML file named by
 --config-file (the flags without dashes are its keys), the default. `lograft config`
@@ -102,13 +104,14 @@ fn with_exit_codes(command: Command) -> Command {
     command.after_help(notes + EXIT_CODES).mut_subcommands(with_exit_codes)
 }
 
-/// Builds the clap command. Client flags are also accepted before the subcommand, but only the help of client
-/// subcommands lists them, and only those read their environment variables.
+/// Builds the clap command. Client flags are also accepted before the subcommand, but only client subcommands read
+/// their environment variables.
 fn command() -> Command {
     let early = client_flags().map(|flag| flag.global(true).hide(true).env(None));
     // Only a terminal has a width. The notes below the flags are wrapped already.
     let width = rustix::termios::tcgetwinsize(std::io::stdout()).map_or(120, |size| size.ws_col.min(120));
     variables::hide_in_help(Cli::command())
+        .mut_subcommands(layout::shorten)
         .args(early)
         .term_width(width.into())
         .override_help(overview::styled())
@@ -146,8 +149,9 @@ fn check_client_flags(command: &mut Command, matches: &ArgMatches) -> Result<(),
         subcommand = [subcommand, vec![name]].concat();
     }
     let subcommand = subcommand.join(" ");
+    // Every subcommand inherits the global copies of the flags that it does not define itself.
     let takes = |flag: &Arg| {
-        definition.get_arguments().any(|own| own.get_id() == flag.get_id() && !own.is_hide_set())
+        definition.get_arguments().any(|own| own.get_id() == flag.get_id() && !own.is_global_set())
     };
     let given: Vec<Arg> = client_flags()
         .filter(|flag| flags.value_source(flag.get_id().as_str()) == Some(ValueSource::CommandLine))
@@ -412,6 +416,30 @@ impl Args for SettingFlags {
     }
 }
 
+/// The settings that most deployments give. `serve -h` lists only these, and `serve --help` all.
+const DEPLOYMENT_SETTINGS: [&str; 20] = [
+    "name",
+    "data-dir",
+    "listen-client-urls",
+    "advertise-client-urls",
+    "listen-peer-urls",
+    "listen-metrics-urls",
+    "root-token-file",
+    "initial-advertise-peer-urls",
+    "initial-cluster",
+    "initial-cluster-state",
+    "cert-file",
+    "key-file",
+    "trusted-ca-file",
+    "peer-cert-file",
+    "peer-key-file",
+    "peer-trusted-ca-file",
+    "log-level",
+    "backup-url",
+    "backup-key-file",
+    "memory-limit",
+];
+
 /// Builds the flag for a setting. The value stays a string and is parsed by `lograft_config`, because it may also come
 /// from the environment or a file.
 fn flag(setting: &Setting) -> Arg {
@@ -424,7 +452,9 @@ fn flag(setting: &Setting) -> Arg {
     };
     flag.long(setting.name)
         .value_name(setting.value_name)
-        .help(format!("{}{default} [env: {}]", setting.help, env_name(setting.name)))
+        .help(format!("{}{default}", setting.help))
+        .long_help(format!("{}{default} [env: {}]", setting.help, env_name(setting.name)))
+        .hide_short_help(!DEPLOYMENT_SETTINGS.contains(&setting.name))
         .help_heading(setting.group)
 }
 
@@ -544,6 +574,13 @@ mod tests {
         let CliCommand::Get(args) = cli.subcommand else { panic!("a get") };
         let shown: Vec<String> = args.client.endpoints.urls().iter().map(ToString::to_string).collect();
         assert_eq!(shown, ["http://a:1", "http://b:2"]);
+    }
+
+    #[test]
+    fn every_deployment_setting_exists() {
+        for name in DEPLOYMENT_SETTINGS {
+            assert!(SETTINGS.iter().any(|setting| setting.name == name), "{name}");
+        }
     }
 
     #[test]

@@ -7,8 +7,8 @@ use tokio::process::Command;
 async fn the_help_and_usage_errors_name_a_variable_without_its_value() {
     for (variable, arguments) in [
         ("LOGRAFT_BACKUP_URL", "backups --help"),
-        ("LOGRAFT_KEY", "help member add"),
-        ("LOGRAFT_ENDPOINTS", "get -h"),
+        ("LOGRAFT_WRITE_OUT", "help member add"),
+        ("LOGRAFT_WRITE_OUT", "get -h"),
         ("LOGRAFT_ENDPOINTS", "member list"),
         ("LOGRAFT_WRITE_OUT", "get k"),
     ] {

@@ -56,12 +56,13 @@ Examples:
   lograft undo --prefix prod/ --since 10m
   lograft lock cleanup -- ./cleanup.sh
 
-Clients read LOGRAFT_ENDPOINTS (default: 127.0.0.1:2379) and LOGRAFT_TOKEN."#;
+Clients read LOGRAFT_ENDPOINTS (default: 127.0.0.1:2379) and LOGRAFT_TOKEN.
+`lograft help flags client` lists the flags for endpoints, TLS, credentials and timeouts."#;
 
 /// The text and the topics, with headings in clap's style.
 pub(super) fn styled() -> String {
     let style = *Styles::default().get_header();
-    let text = format!("{TEXT}\n\nTopics of `lograft help TOPIC`:\n{}", topics::list());
+    let text = format!("{TEXT}\n\nTopics of `lograft help TOPIC [SECTION]`:\n{}", topics::list());
     text.lines()
         .map(
             |line| {
