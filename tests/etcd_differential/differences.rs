@@ -61,7 +61,7 @@ differences! {
             "etcd does not define the order.";
         REMAINING_TTL: "The remaining TTL of a lease may differ by the time between two requests.",
             "It depends on the clock.";
-        EVENT_BATCHES: "A watch response may hold more or fewer revisions, and its header follows from that.",
+        EVENT_BATCHES: "Events may be batched into watch responses differently, so header revisions may differ.",
             "Batching depends on timing in both servers. The events of each revision are the same.";
         PROGRESS_INTERVAL: "Only under `lograft serve`, `progress_notify` defaults to 10 seconds, not 10 minutes.",
             "A client that resumes from a recent revision is less likely to find it compacted.";
@@ -93,8 +93,8 @@ differences! {
         LAGGING_NODE: "A node that has been unable to apply committed entries for 3 seconds ends its watches, \
             keep-alives, waiting locks and observers as UNAVAILABLE, and refuses new ones.",
             "Its clients then move to a node that is up to date.";
-        UNAUTHENTICATED_WATCH: "A watch ends when its user loses the permission. If it loses its login, or auth is \
-            enabled, it fails as UNAVAILABLE, so that the client logs in and resumes.",
+        UNAUTHENTICATED_WATCH: "A watch ends when its user loses the permission. When its login expires, or when auth is \
+            turned on, it fails as UNAVAILABLE, so that the client logs in and resumes.",
             "etcd checks a watch only when it starts.";
         COMPARISONS_ARE_LINEARIZABLE: "A transaction that has only comparisons is linearizable.",
             "etcd evaluates it on possibly stale state, although the client did not ask for that.";
@@ -106,17 +106,17 @@ differences! {
         LOGINS: "Tokens are not JWTs, and a user's logins may share one. Beyond 256 waiting logins from one address, \
             Authenticate fails with `too many requests`.",
             "Logins are replicated, and must exhaust neither memory nor processors.";
-        NO_PASSWORD: "A user without a password gets the error for a wrong one, and `root` can give them one.",
+        NO_PASSWORD: "Logging in as a user without a password fails like a wrong password. `root` can set one later.",
             "A login must not reveal which users exist.";
         AUTH_SIZE: "The name of a user or a role may have 256 bytes. `authRevision` is always 1.",
             "Every change copies the auth state.";
-        STRICTER_PERMISSIONS: "With auth enabled, only Authenticate and AuthStatus need no user. Any user may call \
-            Status, and one who may write all keys Compact.",
+        STRICTER_PERMISSIONS: "With auth enabled, every call except Authenticate and AuthStatus needs a user. Any user \
+            may call Status. Compact needs the permission to write all keys.",
             "Older releases of etcd leave more calls open, and 3.5.30 reserves the last three for `root`.";
         SNAPSHOT: "A snapshot has no history. A node serves two at a time, and refuses more as `too many requests`.",
             "It is encoded from memory, which competes with other requests.";
-        BOOTSTRAP: "A majority bootstraps a cluster only after the other members were silent for 5 s. Those can \
-            join only while the cluster has a quorum.",
+        BOOTSTRAP: "If an initial member is unreachable, the majority waits 5 s before it bootstraps the cluster. \
+            That member can join later, while the cluster has a quorum.",
             "A member that has lost its disk must not be taken for a new one.";
         NEW_VOTER: "A member that is added as a voter is listed as one, but votes only once it has \
             caught up. Its name must be unique, and its peer URL spelled as it was added. If all members use TLS, it must too.",
@@ -137,8 +137,8 @@ differences! {
             "A message is buffered before it is admitted, and a browser sends cookies for any page.";
         LARGE_REVISION: "The gateway sends a revision of more than 2 MiB as one line, but in several HTTP chunks.",
             "The revision is never held whole.";
-        BROWSERS: "Under `lograft serve`, the gateway sends no `Access-Control-Allow-Origin: *`, answers OPTIONS with 501, and refuses plain \
-            HTTP to a host name that the node does not advertise, unless `--allowed-host` lists it.",
+        BROWSERS: "`lograft serve` refuses cross-origin requests unless `--cors` lists the origin, and plain HTTP to a \
+            host name that it does not advertise unless `--allowed-host` lists it.",
             "Otherwise any web page could read and write the keys of a cluster that its visitor can reach.";
     }
 }

@@ -33,7 +33,7 @@ impl WriteOutcome {
 pub enum Detail {
     /// With [`Reason::ConditionFailed`]: the key's mod_revision, or 0 if it does not exist.
     ModRevision(Revision),
-    /// With [`Reason::Compacted`]: the revision from which on the requested keys can be read. A watch can start at the
+    /// With [`Reason::Compacted`]: the oldest readable revision of the requested keys. A watch can start at the
     /// next one.
     OldestRevision(Revision),
     /// With [`Reason::WrongCluster`]: the id of the cluster that this node belongs to.

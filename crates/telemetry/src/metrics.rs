@@ -450,11 +450,11 @@ fn add_status(scrape: &Scrape, status: &Status) {
     scrape.gauge("lograft_disk_full", help, status.disk_full.into());
 
     scrape.gauge("lograft_memory_limit_bytes", "The node's memory limit.", memory.budget.limit_bytes);
-    let help = "The memory of the process, without pages of files.";
+    let help = "Memory used by the process, excluding file-backed pages.";
     scrape.gauge("lograft_memory_used_bytes", help, memory.used_bytes);
     let help = "What the cluster allows for data, history and records; 0 for no limit.";
     scrape.gauge("lograft_memory_capacity_bytes", help, memory.capacity.memory_bytes);
-    let help = "The memory of the data from which on it cannot grow; 0 for no limit.";
+    let help = "The memory limit for data; 0 for no limit.";
     scrape.gauge("lograft_memory_data_limit_bytes", help, memory.capacity.data_limit_bytes().unwrap_or(0));
 }
 

@@ -68,7 +68,7 @@ reasons! {
     /// A transaction would touch too many keys or return too many bytes.
     TxnTooLarge = "TXN_TOO_LARGE",
     /// The history no longer has a change or value that the request needs. The error's `oldest_revision` is the
-    /// revision from which on the requested keys can be read.
+    /// oldest readable revision of the requested keys.
     Compacted = "COMPACTED",
     /// The requested revision does not exist yet.
     FutureRevision = "FUTURE_REVISION",
@@ -82,7 +82,7 @@ reasons! {
     LeaseExpired = "LEASE_EXPIRED",
     /// A lease with this id exists.
     LeaseExists = "LEASE_EXISTS",
-    /// The lease is the TTL of another key, or has 100,000 keys during an upgrade from 0.4.
+    /// The lease belongs to another key's TTL, or has 100,000 keys during an upgrade from 0.4.
     LeaseFull = "LEASE_FULL",
     /// The write would exceed `--quota-backend-bytes`, or a quota of one of the user's roles.
     QuotaExceeded = "QUOTA_EXCEEDED",
@@ -126,7 +126,7 @@ reasons! {
     TooManyConnections = "TOO_MANY_CONNECTIONS",
     /// A disk that the write needs is full.
     DiskFull = "DISK_FULL",
-    /// The write would add data, and the memory of the smallest voter holds no more.
+    /// The data has reached the limit of the voter with the least memory.
     MemoryFull = "MEMORY_FULL",
     /// The required audit log cannot be written.
     AuditUnavailable = "AUDIT_UNAVAILABLE",

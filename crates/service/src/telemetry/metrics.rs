@@ -125,7 +125,7 @@ impl Service {
 fn add_backup(scrape: &Scrape, backup: Option<&BackupStatus>) {
     let gauge = |name, help, read: fn(&BackupStatus) -> u64| scrape.gauge(name, help, backup.map_or(0, read));
     gauge("lograft_backup_enabled", "Whether this node has --backup-url.", |_| 1);
-    let help = "For how long writes may have waited for the continuous backup; 0 unless this node uploads.";
+    let help = "How far the continuous backup lags; 0 unless this node uploads.";
     gauge("lograft_backup_lag_seconds", help, |status| status.lag_ms(unix_time_ms()) / 1000);
     let help = "The time of the newest write in the backup, in Unix time; 0 unless this node uploads.";
     gauge("lograft_backup_newest_write_timestamp_seconds", help, |status| status.newest_write_ms / 1000);

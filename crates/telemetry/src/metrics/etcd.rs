@@ -67,7 +67,7 @@ impl EtcdMetrics {
             ("etcd_disk_wal_fsync_duration_seconds", "Flushes of the log."),
             (
                 "etcd_disk_backend_commit_duration_seconds",
-                "Flushes of the log: no other flush delays a write.",
+                "Log flush latency; there is no separate backend commit.",
             ),
         ];
         Self {
@@ -177,7 +177,7 @@ impl EtcdMetrics {
         scrape.gauge("etcd_debugging_mvcc_keys_total", "The number of keys.", status.keys);
         let help = "The data and the history, as the quota counts them.";
         scrape.gauge("etcd_mvcc_db_total_size_in_bytes", help, used_bytes);
-        let help = "The total size, because nothing fragments.";
+        let help = "Always equal to the total size.";
         scrape.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, used_bytes);
         let help = "The space quota, or the total size plus the memory left for data if that is less.";
         let quota_bytes = status.memory.effective_quota_bytes(self.quota_bytes, used_bytes);
