@@ -27,7 +27,7 @@ use lograft_client::{Client, v1};
 
 use super::undo::revert_command;
 use crate::cli::args::{ClientArgs, Format};
-use crate::cli::exit::{Code, Failure, print_stderr};
+use crate::cli::exit::{Code, Failure, print_first, print_stderr};
 use crate::cli::render::undo::count_keys;
 use crate::cli::subcommands::{CtrlC, client, run_to_completion};
 use crate::cli::terminal::confirm::{confirm, warn_irreversible};
@@ -144,6 +144,7 @@ fn check_selection(contents: &Contents) -> Result<(), Failure> {
              and env files: for nested JSON, add --format nested-json"
         ))));
     }
+    print_first(&contents.nulls);
     if contents.outside > 0 {
         print_stderr(&format!("ignoring {} outside {prefix}", count_keys(contents.outside)));
     }

@@ -50,6 +50,7 @@ async fn what_an_export_would_write_differently_is_stored_with_a_warning() {
         ("yaml", "mask: 0x1F", "app/mask", "0x1F", "would quote"),
         ("yaml", "proxy:", "app/proxy", "", "null is stored"),
         ("yaml", "pod: {prometheus.io/scrape: on}", "app/pod/prometheus.io/scrape", "on", "split the name"),
+        ("yaml", "/api: x", "app//api", "x", "cannot export"),
         ("nested-json", r#"{"db": {"proxy": null}}"#, "app/db/proxy", "", "null is stored"),
         ("json", r#"{"app/proxy": null}"#, "app/proxy", "", "null is stored"),
     ] {
@@ -63,6 +64,10 @@ async fn what_an_export_would_write_differently_is_stored_with_a_warning() {
         );
         assert_eq!(store.pairs("").await, pairs(&[(key, value)]));
     }
+
+    let ports: String = (0..30).map(|number| format!("port{number}: '80'\n")).collect();
+    let errors = finish(store.spawn("import - --prefix app/ --exclude token", ports + "token:\npassword:")).2;
+    assert!(errors.contains("app/password: null") && !errors.contains("app/token"), "{errors}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -70,6 +70,8 @@ pub(super) struct Contents {
     pub(super) flagged: usize,
     /// Whether the file is YAML or nested JSON.
     pub(super) is_nested: bool,
+    /// A warning for each null. Only these change a value, so other warnings must not crowd them out.
+    pub(super) nulls: Vec<String>,
     /// Whether a nested list becomes a folder, and not one key.
     pub(super) indexes_lists: bool,
     /// The selected document of a YAML file.
@@ -201,6 +203,15 @@ impl Contents {
                 Err(Invalid::at(line, format!("duplicate key {}{place}", quote_key(first.key()))))
             }
         }
+    }
+
+    /// Adds a record with an empty value in place of a null.
+    pub(super) fn add_null(&mut self, line: usize, key: Vec<u8>) -> Result<(), Invalid> {
+        if key.starts_with(&self.prefix) && !self.excludes(&key) {
+            self.nulls
+                .push(format!("warning: line {line}: {}: null is stored as an empty value", quote_key(&key)));
+        }
+        self.add(line, key, Vec::new())
     }
 
     fn parse(

@@ -12,9 +12,7 @@ use serde::de::{Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::file::{Contents, ImportFormat, Invalid};
-use super::nested::{MAX_DEPTH, Member, NULL_WARNING, Node};
-use super::quote_key;
-use crate::cli::exit::print_first;
+use super::nested::{MAX_DEPTH, Member, Node};
 
 /// Recognizes the format of a file; `None` if it is not JSON.
 pub(super) fn detect(text: &str, prefix: &[u8], prunes: bool) -> Option<ImportFormat> {
@@ -79,7 +77,7 @@ fn parse_line(text: &str) -> Result<(Vec<u8>, Vec<u8>), String> {
     let value = match (line.value, line.value64) {
         (Some(value), None) => stored_value(value)?,
         (None, Some(value)) => decode("value64", &value)?,
-        _ => return Err(r#"a line of jsonl needs either "value" or "value64""#.to_owned()),
+        _ => return Err(r#"a line of jsonl needs either "value" or "value64", and not null"#.to_owned()),
     };
     Ok((key, value))
 }
@@ -95,18 +93,15 @@ pub(super) fn parse_object(text: &str, is_detected: bool, contents: &mut Content
         ));
     }
     let mut lines = Lines::new(text);
-    let mut warnings = Vec::new();
     for (key, value) in members {
         let line = lines.advance_to(value);
-        let value = if value.get() == "null" {
-            warnings.push(format!("warning: line {line}: {}: {NULL_WARNING}", quote_key(key.as_bytes())));
-            Vec::new()
-        } else {
-            stored_value(value).map_err(|why| Invalid::at(line, why))?
-        };
+        if value.get() == "null" {
+            contents.add_null(line, key.into_bytes())?;
+            continue;
+        }
+        let value = stored_value(value).map_err(|why| Invalid::at(line, why))?;
         contents.add(line, key.into_bytes(), value)?;
     }
-    print_first(&warnings);
     Ok(())
 }
 
@@ -213,7 +208,6 @@ pub(super) fn parse_etcd(text: &str, contents: &mut Contents) -> Result<(), Inva
 /// Returns the bytes to store for a value: the text of a string, or else the JSON without white space.
 fn stored_value(value: &RawValue) -> Result<Vec<u8>, String> {
     match value.get() {
-        "null" => Err(r#"null cannot be stored: use "" for an empty value"#.to_owned()),
         string if string.starts_with('"') => parse_part(string).map(String::into_bytes),
         json => {
             let mut in_string = false;

@@ -14,8 +14,6 @@ use super::{json, quote_key, yaml};
 use crate::cli::configuration::history::prefix_flag;
 use crate::cli::exit::print_first;
 
-pub(super) const NULL_WARNING: &str = "null is stored as an empty value";
-
 /// A part of a document.
 #[derive(Clone, Debug)]
 pub(super) enum Node {
@@ -109,7 +107,11 @@ fn add_folder(
         if name.is_empty() {
             return refuse("a name is empty");
         }
-        if name.contains('/') {
+        if name.split('/').any(str::is_empty) {
+            warn(
+                "a slash in this name makes a folder without a name, which YAML and nested JSON cannot export",
+            );
+        } else if name.contains('/') {
             warn("the slash in this name makes a folder, so an export would split the name");
         }
         if !names.insert(name) {
@@ -138,8 +140,8 @@ fn add_folder(
                 (text, false)
             }
             Node::Null => {
-                warn(NULL_WARNING);
-                (String::new(), true)
+                contents.add_null(line, key)?;
+                continue;
             }
             Node::Text(text) => (text, true),
             Node::Literal(_) | Node::List(_) | Node::Map(_) => (value.to_json(), false),
@@ -205,7 +207,14 @@ mod tests {
             for node in [yaml::parse(&to_yaml(&document, ""), None), json::parse_nested(&document.to_json())]
             {
                 let mut contents = Contents::default();
-                node.and_then(|node| flatten(node, &mut contents)).map_err(|invalid| invalid.why).unwrap();
+                let mut warnings = Vec::new();
+                let Node::Map(members) = node.map_err(|invalid| invalid.why).unwrap() else {
+                    panic!("a mapping")
+                };
+                add_folder(b"", members, &mut contents, &mut warnings)
+                    .map_err(|invalid| invalid.why)
+                    .unwrap();
+                assert_eq!([warnings, contents.nulls].concat(), [""; 0]);
                 let imported = contents.records.iter().map(|(key, record)| (&key[..], &record.value[..]));
                 assert!(imported.eq(pairs.iter().map(|(key, value)| (key.as_bytes(), value.as_bytes()))));
             }
