@@ -119,6 +119,8 @@ async fn only_a_user_who_may_read_a_candidate_sees_its_value() {
     let root = &cluster.nodes[0];
     root.expect::<()>(&call("Lease/Grant", "id:1 ttl_ms:3600000")).await;
     root.expect::<()>(&call("Kv/Set", "key:'jobs/a/1' value:'leader' lease:1")).await;
+    root.expect::<()>(&call("Lease/Grant", "id:2 ttl_ms:3600000")).await;
+    root.expect::<()>(&call("Kv/Set", &format!("key:'jobs/a/2' value:'{}' lease:2", "v".repeat(1025)))).await;
     for (user, role, expected) in
         [("ann", "keys{prefix:'jobs/' read:true}", "leader"), ("bob", "keys{prefix:'jobs/' write:true}", "")]
     {
@@ -126,6 +128,7 @@ async fn only_a_user_who_may_read_a_candidate_sees_its_value() {
         let node = root.with_token(Some(&token));
         let locks = ask::<v1::LocksResponse>(&node, "Lease/Locks", "").await.locks;
         assert_eq!(locks[0].candidates[0].value, expected, "{user}");
+        assert_eq!(locks[0].candidates[1].value, "", "a large value is omitted");
     }
 }
 

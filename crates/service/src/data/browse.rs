@@ -23,6 +23,9 @@ const ENTRY_COST_BYTES: usize = 4 * KEY_BYTES;
 /// The most levels of folders whose sizes one request can rank.
 const MAX_DEPTH: u32 = 32;
 
+/// A list of locks omits the larger values of candidates, which would leave no room on the page for the waiters.
+const MAX_LISTED_VALUE_BYTES: usize = 1024;
+
 /// Selects a page of a folder.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TreeQuery {
@@ -83,7 +86,7 @@ pub struct Lock {
 pub struct LockClient {
     /// The client's key in the queue.
     pub key: Bytes,
-    /// The key's value; empty unless the caller may read the key.
+    /// The key's value; empty if it is large, or if the caller may not read the key.
     pub value: Bytes,
     /// The revision that created the key.
     pub created: Revision,
@@ -281,7 +284,8 @@ fn locks(store: &Store, user: Option<&str>, names: &KeyRange, mut budget: Budget
     let describe = describe_leases(store, user);
     let client = |LockCandidate { created, key, lease, value }| {
         let key = Bytes::copy_from_slice(key);
-        let value = Bytes::copy_from_slice(value);
+        let value =
+            if value.len() <= MAX_LISTED_VALUE_BYTES { Bytes::copy_from_slice(value) } else { Bytes::new() };
         let info = store.lease_for(user, lease).map(|stored| describe(lease, stored));
         // An etcd session takes many locks with one lease, so the time of the grant is only the fallback.
         let granted_s = info.as_ref().and_then(|info| info.label.as_ref()).map(|label| label.since_s);
