@@ -177,6 +177,7 @@ fn bad_arguments_are_reported_in_one_line_with_code_128() {
         (&["undo", "--revision", "3", "--to", "4"], &["--revision", "--to"]),
         (&["config", "--cors", "app.example"], &["cors", "not an origin"]),
         (&["config", "--cors", "https://app.example/page"], &["cors", "not an origin"]),
+        (&["config", "--cors", "https://app.example:web"], &["cors", "not an origin"]),
         (&["config", "--cors", "https://*.example"], &["cors", "not an origin"]),
         (&["cluster", "--nodes", "0"], &["1..=9"]),
         (&["cluster", "--nodes", "10"], &["1..=9"]),

@@ -106,9 +106,10 @@ fn as_browsers_send(origin: &str) -> Option<String> {
     }
     let origin = origin.trim_end_matches('/').to_ascii_lowercase();
     let (scheme, authority) = origin.split_once("://")?;
-    if !authority.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte)) {
-        return None;
-    }
+    // An origin need not have a port, and the views of mobile apps have schemes of their own.
+    let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
+    HttpUrl::parse(&format!("http://{authority}{}", if has_port { "" } else { ":80" })).ok()?;
+
     let default_port = if scheme == "https" { ":443" } else { ":80" };
     Some(origin.trim_end_matches(default_port).to_owned())
 }
