@@ -119,9 +119,9 @@ fn the_connection_flags_are_listed_once() {
     for subcommand in [&["get"][..], &["member", "add"], &["export"]] {
         let help = stdout(&run(&[subcommand, &["--help"]].concat()));
         assert!(help.lines().count() <= 60 && !help.contains("--dial-timeout"), "{help}");
-        assert_contains(&help, &["`lograft help flags client`", "--write-out"]);
+        assert_contains(&help, &["`lograft help flags client-flags`", "--write-out"]);
     }
-    assert_contains(&stdout(&run(&["help", "flags", "client"])), &["--endpoints", "--dial-timeout"]);
+    assert_contains(&stdout(&run(&["help", "flags", "client-flags"])), &["--endpoints", "--dial-timeout"]);
     assert_contains(&stdout(&run(&["lock", "--help"])), &["--command-timeout <DURATION>"]);
 }
 

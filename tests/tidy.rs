@@ -247,7 +247,7 @@ fn advice_cites_help_topics_and_sections_that_exist() {
                 .or_else(|_| fs::read_to_string(format!("docs/reference/{topic}.md")))
                 .unwrap_or_else(|error| panic!("{name} cites {topic}: {error}"));
             assert!(
-                page.to_lowercase().contains(&format!("# {section}")),
+                page.to_lowercase().contains(&format!("# {}", section.replace('-', " "))),
                 "{name}: {topic} has no {section:?}"
             );
 

@@ -4,8 +4,7 @@ use clap::{Arg, Command};
 
 use super::client_flags;
 
-const CONNECTION_NOTE: &str =
-    "Connection flags, such as --endpoints, --cacert and --token-file: see `lograft help flags client`.";
+const CONNECTION_NOTE: &str = "Connection flags, such as --endpoints, --cacert and --token-file: see `lograft help flags client-flags`.";
 
 /// Replaces the connection flags with a note, in the help of `command` and of its subcommands.
 pub(super) fn shorten(command: Command) -> Command {

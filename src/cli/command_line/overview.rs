@@ -57,7 +57,7 @@ Examples:
   lograft lock cleanup -- ./cleanup.sh
 
 Clients read LOGRAFT_ENDPOINTS (default: 127.0.0.1:2379) and LOGRAFT_TOKEN.
-`lograft help flags client` lists the flags for endpoints, TLS, credentials and timeouts."#;
+`lograft help flags client-flags` lists those for endpoints, TLS, credentials and timeouts."#;
 
 /// The text and the topics, with headings in clap's style.
 pub(super) fn styled() -> String {

@@ -77,10 +77,10 @@ pub(crate) fn requested(arguments: &[OsString]) -> Option<Result<String, Failure
     let (topic, page) = PAGES.iter().find(|(topic, _)| name.eq_ignore_ascii_case(topic))?;
 
     let mut wanted = anchor.to_owned();
-    for word in words {
-        wanted += &word.to_string_lossy();
+    for word in words.iter().map(|word| word.to_string_lossy()).take_while(|word| !word.starts_with('-')) {
+        wanted += &word;
     }
-    if wanted.is_empty() {
+    if comparable(&wanted).is_empty() {
         return Some(Ok((*page).to_owned()));
     }
     Some(select(page, &wanted).ok_or_else(|| {
