@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 pub(super) use lograft_client::nested::MAX_DEPTH;
 use lograft_client::nested::{Document, is_exact, is_index, is_typed};
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::file::{Contents, Invalid};
@@ -33,23 +34,23 @@ pub(super) struct Member {
 }
 
 impl Node {
-    /// Whether it holds a number that a reader may change.
-    fn has_inexact_number(&self) -> bool {
+    /// Whether it holds a literal for which `test` is true.
+    fn has_literal(&self, test: fn(&str) -> bool) -> bool {
         match self {
             Self::Null | Self::Text(_) => false,
-            Self::Literal(text) => !is_exact(text),
-            Self::List(items) => items.iter().any(Self::has_inexact_number),
-            Self::Map(members) => members.iter().any(|member| member.value.has_inexact_number()),
+            Self::Literal(text) => test(text),
+            Self::List(items) => items.iter().any(|item| item.has_literal(test)),
+            Self::Map(members) => members.iter().any(|member| member.value.has_literal(test)),
         }
     }
 
-    /// Compact JSON, unless a literal has a spelling that only YAML knows.
+    /// Compact JSON. A literal that only YAML can spell becomes a string.
     fn to_json(&self) -> String {
         let member = |member: &Member| format!("{}:{}", Value::from(&*member.name), member.value.to_json());
         match self {
             Self::Null => "null".to_owned(),
-            Self::Text(text) => Value::from(&**text).to_string(),
-            Self::Literal(text) => text.clone(),
+            Self::Literal(text) if !is_yaml_only(text) => text.clone(),
+            Self::Text(text) | Self::Literal(text) => Value::from(&**text).to_string(),
             Self::List(items) => {
                 format!("[{}]", items.iter().map(Self::to_json).collect::<Vec<_>>().join(","))
             }
@@ -58,11 +59,16 @@ impl Node {
     }
 }
 
+/// Whether a literal is not valid JSON, such as `0644` or `True`.
+fn is_yaml_only(literal: &str) -> bool {
+    serde_json::from_str::<IgnoredAny>(literal).is_err()
+}
+
 /// Whether an export leaves a number unquoted that a reader may change. Within a list, quotes would become part of the
 /// value at the next import.
 pub(in crate::cli) fn may_be_misread(value: &[u8]) -> bool {
     let Ok(value) = str::from_utf8(value) else { return false };
-    is_typed(value) && json::parse_nested(value).is_ok_and(|node| node.has_inexact_number())
+    is_typed(value) && json::parse_nested(value).is_ok_and(|node| node.has_literal(|text| !is_exact(text)))
 }
 
 /// Checks that names can be appended to a prefix.
@@ -144,7 +150,15 @@ fn add_folder(
                 continue;
             }
             Node::Text(text) => (text, true),
-            Node::Literal(_) | Node::List(_) | Node::Map(_) => (value.to_json(), false),
+            Node::Literal(text) => (text, false),
+            Node::List(_) | Node::Map(_) => {
+                if value.has_literal(is_yaml_only) {
+                    warn(
+                        "a list is stored as JSON, so its values that JSON lacks, such as 0644, become strings",
+                    );
+                }
+                (value.to_json(), false)
+            }
         };
         if is_text == is_typed(&text) {
             warn(match is_text {
