@@ -368,5 +368,6 @@ pub fn is_foreign(method: &Method, headers: &HeaderMap, uri: &Uri) -> bool {
 
 /// Returns the error with which a cross-origin browser request is rejected. See [`is_foreign`].
 pub fn foreign_origin() -> Error {
-    Error::rejected(Reason::ForbiddenOrigin, "cross-origin requests are not allowed: see --cors")
+    let message = "this origin is not allowed: see `lograft help http-api`, \"Cross-origin requests\"";
+    Error::rejected(Reason::ForbiddenOrigin, message)
 }
