@@ -227,14 +227,16 @@ async fn past_values_are_read_listed_compared_and_restored() {
     assert_eq!(ok(three, "list"), "keep\nother\n");
 }
 
-/// Runs a write at a later time than the latest change of `key`, and returns the time of that earlier change.
+/// Runs a write at a later time than the latest change of `key`, and returns the time that `history` shows for that.
 fn write_later(node: &Node, key: &str, line: &str) -> String {
-    let time_ms = json(node, &format!("history {key}"))["changes"][0]["time_ms"].as_u64().expect("a time");
-    while lograft_os::clock::unix_time_ms() <= time_ms {
+    let history = ok(node, &format!("history {key}"));
+    let time = history.lines().nth(1).and_then(|row| row.split_whitespace().nth(1)).expect("a change");
+    let next = humantime::parse_rfc3339(time).expect("a time") + Duration::from_millis(1);
+    while lograft_os::clock::system_time() < next {
         std::thread::yield_now();
     }
     ok(node, line);
-    humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + Duration::from_millis(time_ms)).to_string()
+    time.to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -257,7 +259,8 @@ async fn keys_are_read_as_they_were_at_a_time() {
 
     ok(node, "set app/limit 7");
     assert_eq!(ok(node, "get app/limit --at 10m"), "", "the cluster did not exist yet");
-    assert_eq!(ok(node, "get app/limit --at 2100-01-01T00:00:00+01:00"), "app/limit\n7\n");
+    let (_, output, errors) = cli(node, "get app/limit --at 2100-01-01T00:00:00+01:00");
+    assert!(output == "app/limit\n7\n" && errors.contains("in the future"), "{output}{errors}");
 
     ok(node, "compact --yes");
     let refusal = fails(node, &format!("get app/limit --at {created}"), INVALID_INPUT);

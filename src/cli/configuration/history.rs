@@ -109,8 +109,15 @@ impl Past {
     pub async fn revision(&self, client: &RawClient, keys: v1::DiffRequest) -> Result<u64, Failure> {
         let (since_ms, since_time_ms) = match self.at {
             None => return Ok(self.revision.unwrap_or(0)),
-            // A period starts just before its time, but the state at a time includes the changes of that time.
-            Some(Since::Time { unix_ms }) => (0, unix_ms + 1),
+            Some(Since::Time { unix_ms }) => {
+                if unix_ms > unix_time_ms() {
+                    print_stderr(
+                        "warning: --at is in the future, so this is the current state: check the time zone",
+                    );
+                }
+                // A period starts just before its time, but the state at a time includes the changes of that time.
+                (0, unix_ms + 1)
+            }
             Some(ago @ Since::Ago { .. }) => ago.fields(),
         };
         let mut request = v1::DiffRequest { since_ms, since_time_ms, keys_only: true, limit: 1, ..keys };

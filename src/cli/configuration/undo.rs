@@ -202,7 +202,10 @@ async fn last_change(client: &RawClient, selection: &Selection) -> Result<u64, F
         return Ok(change.revision);
     }
     selection.suggest_prefix(client).await;
-    Err(Failure::invalid(format!("nothing was changed: the history has no change of {}", quoted_bytes(&key))))
+    Err(Failure::invalid(format!(
+        "nothing was changed: the history has no change of {}; the key never existed, or its changes were compacted",
+        quoted_bytes(&key)
+    )))
 }
 
 impl Progress {

@@ -7,7 +7,7 @@ use similar::TextDiff;
 
 use super::{Format, cell, id_text, line, number_table, table, visible};
 use lograft_client::v1;
-use lograft_os::clock::date;
+use lograft_continuous_backup::format_time;
 
 /// After this time, the diff of one value is approximated: it is still correct, but may not be minimal.
 const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
@@ -93,7 +93,7 @@ fn change_row(change: &v1::Change, with_keys: bool) -> Vec<String> {
     let after = change.after.as_ref();
     let cells = [
         Some(change.revision.to_string()),
-        (change.time_ms > 0).then(|| date(change.time_ms / 1000)),
+        (change.time_ms > 0).then(|| format_time(change.time_ms)),
         (!change.user.is_empty()).then(|| visible(&change.user, "")),
         Some(action(change.before.as_ref(), after).to_owned()),
         after.map(|after| after.size_bytes.to_string()),
@@ -209,7 +209,7 @@ fn multiline_cell(text: &str) -> String {
 /// Renders the status of the history.
 pub fn status(format: Format, answer: &v1::HistoryStatusResponse) -> String {
     let limit = size(answer.limit_bytes) + if answer.default_limit { " (default)" } else { "" };
-    let time = (answer.oldest_time_ms > 0).then(|| date(answer.oldest_time_ms / 1000));
+    let time = (answer.oldest_time_ms > 0).then(|| format_time(answer.oldest_time_ms));
     let used = size(answer.size_bytes);
     let oldest = answer.oldest_revision;
     match format {
@@ -293,8 +293,8 @@ mod tests {
             ..Default::default()
         };
         let mut lines = ChangeLines::new(true, Detail::Value);
-        let head = "REVISION  TIME                  USER  ACTION  SIZE  LEASE  KEY\n";
-        let row = "812       2001-09-09T01:46:40Z  ann   create  3     -      a\\nb\n    x\n    y\n";
+        let head = "REVISION  TIME                      USER  ACTION  SIZE  LEASE  KEY\n";
+        let row = "812       2001-09-09T01:46:40.000Z  ann   create  3     -      a\\nb\n    x\n    y\n";
         assert_eq!(lines.render(std::slice::from_ref(&change)), format!("{head}{row}"));
         assert_eq!(lines.render(&[change]), row);
     }
