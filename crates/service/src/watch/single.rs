@@ -39,7 +39,7 @@ pub struct WatchOptions {
     /// Whether to send an empty batch whenever nothing has changed for [`lograft_node::Tuning::watch_progress`].
     pub progress: bool,
     /// What to do if the changes that the watch needs were compacted. If true, send a coalesced diff, which has only
-    /// the latest change of each key. If false, fail with [`Reason::Compacted`].
+    /// the latest change of each key. If false, fail with [`crate::Reason::Compacted`].
     pub coalesce: bool,
 }
 
@@ -64,7 +64,7 @@ impl Service {
     ///
     /// # Errors
     /// Fails if the range is invalid, permission is denied, there are too many watches, the start revision was
-    /// compacted ([`Reason::Compacted`]), the node is lagging, or no leader responds in time.
+    /// compacted ([`crate::Reason::Compacted`]), the node is lagging, or no leader responds in time.
     pub async fn watch(
         &self,
         context: &RequestContext,
