@@ -50,7 +50,7 @@ async fn what_an_export_would_write_differently_is_stored_with_a_warning() {
         ("yaml", "mask: 0x1F", "app/mask", "0x1F", "would quote"),
         ("yaml", "proxy:", "app/proxy", "", "null is stored"),
         ("yaml", "pod: {prometheus.io/scrape: on}", "app/pod/prometheus.io/scrape", "on", "split the name"),
-        ("yaml", "modes: [{mode: 0644}, 1]", "app/modes", r#"[{"mode":"0644"},1]"#, "become strings"),
+        ("yaml", "modes: [{mode: 0644}, False]", "app/modes", r#"[{"mode":"0644"},false]"#, "become strings"),
         ("yaml", "/api: x", "app//api", "x", "cannot export"),
         ("nested-json", r#"{"db": {"proxy": null}}"#, "app/db/proxy", "", "null is stored"),
         ("json", r#"{"app/proxy": null}"#, "app/proxy", "", "null is stored"),

@@ -44,11 +44,12 @@ impl Node {
         }
     }
 
-    /// Compact JSON. A literal that only YAML can spell becomes a string.
+    /// Compact JSON. A number that only YAML can spell becomes a string.
     fn to_json(&self) -> String {
         let member = |member: &Member| format!("{}:{}", Value::from(&*member.name), member.value.to_json());
         match self {
             Self::Null => "null".to_owned(),
+            Self::Literal(text) if is_boolean(text) => text.to_ascii_lowercase(),
             Self::Literal(text) if !is_yaml_only(text) => text.clone(),
             Self::Text(text) | Self::Literal(text) => Value::from(&**text).to_string(),
             Self::List(items) => {
@@ -59,9 +60,13 @@ impl Node {
     }
 }
 
-/// Whether a literal is not valid JSON, such as `0644` or `True`.
+fn is_boolean(literal: &str) -> bool {
+    literal.eq_ignore_ascii_case("true") || literal.eq_ignore_ascii_case("false")
+}
+
+/// Whether a literal is a number that JSON cannot spell, such as `0644` or `.inf`.
 fn is_yaml_only(literal: &str) -> bool {
-    serde_json::from_str::<IgnoredAny>(literal).is_err()
+    !is_boolean(literal) && serde_json::from_str::<IgnoredAny>(literal).is_err()
 }
 
 /// Whether an export leaves a number unquoted that a reader may change. Within a list, quotes would become part of the
@@ -153,9 +158,7 @@ fn add_folder(
             Node::Literal(text) => (text, false),
             Node::List(_) | Node::Map(_) => {
                 if value.has_literal(is_yaml_only) {
-                    warn(
-                        "a list is stored as JSON, so its values that JSON lacks, such as 0644, become strings",
-                    );
+                    warn("a list is stored as JSON, so numbers such as 0644 or .5 become strings");
                 }
                 (value.to_json(), false)
             }
