@@ -27,7 +27,7 @@ fn requests() -> [Request; 5] {
 
 #[tokio::test]
 async fn only_a_listed_origin_may_call_the_http_apis() {
-    let cluster = start("http://localhost:3000, HTTPS://App.example:443/").await;
+    let cluster = start("http://localhost:3000, app://., HTTPS://App.example:443/").await;
     let port = cluster.nodes[0].client_port;
     for request in requests() {
         let response = request.headers(PAGE).send(port).await;

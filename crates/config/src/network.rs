@@ -106,11 +106,15 @@ fn as_browsers_send(origin: &str) -> Option<String> {
     }
     let origin = origin.trim_end_matches('/').to_ascii_lowercase();
     let (scheme, authority) = origin.split_once("://")?;
-    // An origin need not have a port, and the views of mobile apps have schemes of their own.
+    let default_port = match scheme {
+        "http" => ":80",
+        "https" => ":443",
+        "" => return None,
+        // Desktop and mobile apps have schemes of their own, whose hosts follow no rules.
+        _ => return Some(origin),
+    };
     let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
-    HttpUrl::parse(&format!("http://{authority}{}", if has_port { "" } else { ":80" })).ok()?;
-
-    let default_port = if scheme == "https" { ":443" } else { ":80" };
+    HttpUrl::parse(&format!("{origin}{}", if has_port { "" } else { default_port })).ok()?;
     Some(origin.trim_end_matches(default_port).to_owned())
 }
 
