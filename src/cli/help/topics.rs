@@ -77,8 +77,8 @@ pub(crate) fn requested(arguments: &[OsString]) -> Option<Result<String, Failure
     let (topic, page) = PAGES.iter().find(|(topic, _)| name.eq_ignore_ascii_case(topic))?;
 
     let mut wanted = anchor.to_owned();
-    for word in words.iter().map(|word| word.to_string_lossy()).take_while(|word| !word.starts_with('-')) {
-        wanted += &word;
+    for word in words.iter().filter(|word| *word != "-h" && *word != "--help") {
+        wanted += &word.to_string_lossy();
     }
     if comparable(&wanted).is_empty() {
         return Some(Ok((*page).to_owned()));
