@@ -289,6 +289,14 @@ impl World<'_> {
                 if let Some(node) = node.filter(|node| node.incidents().is_open(IncidentKind::Disagreement)) {
                     return index >= node.raft().first_index() && other.disk.has_record(entry);
                 }
+                // A member gives up the entries that do not lead to the majority's state, even if that state is the
+                // corrupt one, as it can be on a single voter.
+                if let Some(repairing) = &other.repairing
+                    && other.incidents.expected.is_some_and(|expected| expected.index >= index)
+                    && repairing.rounds.repair().missing().any(|range| range.contains(&index))
+                {
+                    return false;
+                }
                 other.disk.has_record(entry)
                     || other.disk.has_snapshot(index)
                     || node.is_some_and(|node| node.applied() >= index)
