@@ -66,6 +66,8 @@ pub(super) struct Disk {
     has_rolled: bool,
     /// The log's last index when `drop_entries` emptied it; zero if it never did.
     dropped: LogIndex,
+    /// The last index that was compacted since the log was opened. The ledger keeps those entries.
+    compacted: LogIndex,
     /// The bytes that were corrupted.
     corrupted: Vec<(PathBuf, Range<usize>)>,
     versions: Versions,
@@ -95,6 +97,7 @@ impl Disk {
             cache_survived: false,
             has_rolled: false,
             dropped: LogIndex::ZERO,
+            compacted: LogIndex::ZERO,
             corrupted: Vec::new(),
             versions: Versions::default(),
             is_suspect: false,
@@ -140,6 +143,7 @@ impl Disk {
     pub(super) fn compact(&mut self, through: LogIndex) {
         self.commit(through);
         self.log_mut().compact(through);
+        self.compacted = self.compacted.max(through);
     }
 
     pub(super) fn seal(&mut self) {
@@ -181,6 +185,7 @@ impl Disk {
         self.ledger.recovered(found);
         self.ledger.recommitted(recovered.committed);
         self.persisted = WriteSeq::ZERO;
+        self.compacted = LogIndex::ZERO;
         self.log = Some(log);
         self.prepare();
         Ok((snapshot, recovered, self.report(None)))

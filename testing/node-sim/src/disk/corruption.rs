@@ -44,9 +44,10 @@ impl Disk {
         })
     }
 
-    /// Whether the disk has an intact record of this entry.
+    /// Whether the disk has an intact record of this entry. A compacted one does not count, even while its segment
+    /// exists: the summary may have forgotten its term, and a repair then cannot tell it from a replaced entry.
     pub(crate) fn has_record(&self, entry: &Entry) -> bool {
-        self.durable().holds(entry.id) && self.find_record(entry).is_some()
+        entry.id.index > self.compacted && self.durable().holds(entry.id) && self.find_record(entry).is_some()
     }
 
     /// Whether the disk has an intact snapshot that covers this index.
