@@ -53,8 +53,8 @@ struct LastSeen {
     commit: LogIndex,
     applied: LogIndex,
     led: Option<Term>,
-    /// The last index of the node's log.
-    last: LogIndex,
+    /// The last entry of the node's log.
+    last: EntryId,
     /// On a leader: the match index of each node.
     matched: BTreeMap<NodeId, LogIndex>,
 }
@@ -280,7 +280,7 @@ impl Checks {
         let seen = self.seen(id);
         seen.commit = raft.commit();
         seen.applied = node.applied();
-        seen.last = log.last_index();
+        seen.last = log.last();
         Ok(())
     }
 

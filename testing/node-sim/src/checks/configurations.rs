@@ -284,15 +284,20 @@ impl Checks {
         Ok(self.configurations.at(self.in_force_at(id)?))
     }
 
-    /// Returns the configuration entries that were in force while a log grew from index `since` to `last`, newest
-    /// first.
-    pub(super) fn in_force_since(&self, since: LogIndex, last: EntryId) -> Result<Vec<EntryId>, Violation> {
+    /// Returns the configuration entries that were in force while the end of a log moved from `since` to `last`.
+    pub(super) fn in_force_since(&self, since: EntryId, last: EntryId) -> Result<Vec<EntryId>, Violation> {
         let mut all = vec![self.in_force_at(last)?];
-        while let Some(holder) = all.last().filter(|holder| holder.index > since)
+        while let Some(holder) = all.last().filter(|holder| holder.index > since.index)
             && let Some(written) = self.written.get(holder)
             && let Some(index) = holder.index.prev()
         {
             all.push(self.in_force_at(EntryId::new(written.before, index))?);
+        }
+
+        // In one turn, a leader can commit under a configuration, and then lose its entry to the next leader.
+        let before = self.in_force_at(since)?;
+        if !all.contains(&before) {
+            all.push(before);
         }
         Ok(all)
     }

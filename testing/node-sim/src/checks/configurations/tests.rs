@@ -69,8 +69,8 @@ impl Record {
         Ok(())
     }
 
-    fn counted(&self, since: u64, last: EntryId) -> Vec<EntryId> {
-        self.checks.in_force_since(LogIndex::new(since), last).expect("the data was written earlier")
+    fn counted(&self, since: EntryId, last: EntryId) -> Vec<EntryId> {
+        self.checks.in_force_since(since, last).expect("the data was written earlier")
     }
 
     fn may_commit(&self, counted: &[EntryId], nodes: &[u64]) -> bool {
@@ -159,7 +159,8 @@ fn a_configuration_is_in_force_in_the_logs_that_hold_its_entry() {
     // Node 1 replaces the entry, and with it the configuration.
     record.write(1, &[normal(2, 2), normal(2, 3)]).unwrap();
     assert_eq!(in_force(&record, id(2, 3)), EntryId::ORIGIN);
-    assert_eq!(record.counted(0, id(2, 3)), [EntryId::ORIGIN]);
+    assert_eq!(record.counted(EntryId::ORIGIN, id(2, 3)), [EntryId::ORIGIN]);
+    assert_eq!(record.counted(id(1, 3), id(2, 3)), [EntryId::ORIGIN, id(1, 2)]);
     record.checks.in_force_at(id(3, 3)).unwrap_err();
 }
 
@@ -184,19 +185,19 @@ fn a_commit_rests_on_a_majority_of_each_set_of_voters() {
     let mut record = Record::new();
     let joint = membership(2, &[1, 4, 5], &[1, 2, 3], &[6]);
     record.write(1, &[normal(1, 1), holds(1, &joint), normal(1, 3)]).unwrap();
-    let counted = record.counted(2, id(1, 3));
+    let counted = record.counted(id(1, 2), id(1, 3));
     assert_eq!(counted, [id(1, 2)]);
     assert!(record.may_commit(&counted, &[1, 2, 4]));
     for too_few in [&[1, 2, 3, 6][..], &[1, 4, 5, 6], &[2, 4, 6], &[2, 3, 6]] {
         assert!(!record.may_commit(&counted, too_few), "{too_few:?}");
     }
     // Entries committed before the joint configuration was appended need none of the new voters.
-    let counted = record.counted(1, id(1, 3));
+    let counted = record.counted(id(1, 1), id(1, 3));
     assert_eq!(counted, [id(1, 2), EntryId::ORIGIN]);
     assert!(record.may_commit(&counted, &[2, 3]));
     // Once the final configuration is in the leader's log, the old voters no longer count.
     record.write(1, &[holds(1, &membership(4, &[1, 4, 5], &[], &[6])), normal(1, 5)]).unwrap();
-    let counted = record.counted(4, id(1, 5));
+    let counted = record.counted(id(1, 4), id(1, 5));
     assert!(record.may_commit(&counted, &[4, 5]));
     assert!(!record.may_commit(&counted, &[1, 2, 3, 6]));
 }
