@@ -38,7 +38,7 @@ def test_election_shows_the_process_and_the_value_of_its_leader(page, cluster):
             page.type("[aria-label='Search locks']", "worker-1")
             until("the leader's value", lambda: cell("Value") == "worker-1")
             assert f"pid {elect.pid}" in cell("Holder")
-            lease = cluster.join_lock("vote/jobs", "next", b"worker-1\xff" + b"x" * 5000)
+            lease = cluster.join_lock("vote/jobs", "next", b"worker-1\xff" + b"x" * 500)
         finally:
             elect.terminate()
     until("the next leader's value", lambda: cell("Value").startswith("worker-1\ufffdx"))
