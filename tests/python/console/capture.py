@@ -29,4 +29,6 @@ def test_capture(page, cluster):
         if name == "history":
             page.click(".revision:nth-child(2) .change button")
             page.find(".diff")
+        if name == "locks":
+            page.wait_for_text("#leases [data-label='Time left']", "min")
         page.picture(name)
