@@ -23,7 +23,7 @@ const ENTRY_COST_BYTES: usize = 4 * KEY_BYTES;
 /// The most levels of folders whose sizes one request can rank.
 const MAX_DEPTH: u32 = 32;
 
-/// A list of locks omits the larger values of candidates, which would leave no room on the page for the waiters.
+/// A list of locks omits the larger values of candidates, which would push the waiters off the page.
 const MAX_LISTED_VALUE_BYTES: usize = 1024;
 
 /// Selects a page of a folder.
