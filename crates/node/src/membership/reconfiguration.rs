@@ -215,6 +215,12 @@ impl Reconfiguration {
                 if next.voters.contains(&member.id) {
                     return Ok(false);
                 }
+                if !next.learners.contains(&member.id) {
+                    return Err(format!(
+                        "member {} ({}) is being removed: only a learner can be promoted",
+                        member.id, member.name
+                    ));
+                }
                 if view.raft.is_full(member.id) {
                     return Err(format!(
                         "the disk of {} is full: free disk space before promoting it",

@@ -290,6 +290,7 @@ fn an_invalid_change_is_refused_with_a_remedy() {
         (vec![update("n2", "http://a:1"), remove("n3")], "cannot be combined with other changes"),
         (vec![remove("n1"), remove("n2"), remove("n3")], "the last voter cannot be removed"),
         (vec![promote("n4")], "n4 is too far behind to vote"),
+        (vec![remove("n3"), add("n3", "http://n3:1"), promote("3")], "member 3 (n3) is being removed"),
         ((5..100).map(|n| add(&format!("n{n}"), &format!("http://n{n}:1"))).collect(), "at most 64 members"),
     ];
     for (changes, expected_reason) in cases {
