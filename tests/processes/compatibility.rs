@@ -9,6 +9,8 @@ use std::process::Command;
 use lograft_harness::process::{Cluster, Node, run};
 use lograft_harness::{TIMEOUT, pause};
 use lograft_kv::{Store, with_time};
+use lograft_storage::{Directory, Meta};
+use lograft_types::level;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -91,11 +93,17 @@ async fn assert_serves_the_recorded_responses(node: &mut Node, version: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_starts_on_the_data_directory_of_every_version() {
+async fn a_node_starts_on_the_data_directory_of_the_previous_release_and_names_that_for_an_older_one() {
+    let previous = format!("format-{}.", level::release(level::PREVIOUS).expect("a release"));
     for version in versions() {
         let mut cluster = Cluster::new(1);
         let node = &mut cluster.nodes[0];
         unpack_data_dir(&version, node);
+        if version < Path::new(FIXTURES).join(&previous) {
+            let (code, _, errors) = run(&["verify", &node.data_dir.display().to_string()]);
+            assert!(code != 0 && errors.contains("cannot skip a release"), "{errors}");
+            continue;
+        }
         assert_intact(&node.data_dir);
         assert_serves_the_recorded_responses(node, &version).await;
     }
@@ -111,13 +119,26 @@ fn read_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     paths.map(|path| (path.clone(), fs::read(path).expect("a file"))).collect()
 }
 
-/// The directory has a supported format: its cluster was finalized at level 3, but has taken no snapshot since.
+/// Gives a directory the format that finalizing the previous release would have given it.
+fn raise_format(dir: &Path) {
+    let json = fs::read(dir.join("meta.json")).expect("the metadata exists");
+    let meta: Meta = serde_json::from_slice(&json).expect("metadata");
+    let other = tempfile::tempdir().expect("a directory");
+    let mut directory = Directory::open(other.path()).expect("an empty directory");
+    directory.initialize(meta.requiring(level::PREVIOUS)).expect("the metadata is written");
+    for name in ["meta.json", "meta.copy.json"] {
+        fs::copy(other.path().join(name), dir.join(name)).expect("the metadata is copied");
+    }
+}
+
+/// The directory has a supported format: its cluster was finalized, but has taken no snapshot since level 2.
 #[test]
 fn a_data_directory_that_needs_the_rules_of_a_lower_level_is_refused_and_not_changed() {
     for has_snapshots in [true, false] {
         let cluster = Cluster::new(1);
         let node = &cluster.nodes[0];
         unpack_data_dir(&Path::new(FIXTURES).join("too-old"), node);
+        raise_format(&node.data_dir);
         for path in read_files(&node.data_dir).keys() {
             if !has_snapshots && path.extension().is_some_and(|extension| extension == "db") {
                 fs::remove_file(path).expect("the snapshot is removed");

@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::processes::backup::restore;
 use crate::processes::compatibility::unpack_data_dir;
 
-const PREVIOUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-0.4.0");
+const PREVIOUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-0.5.0");
 
 /// Runs a subcommand as the operator. Returns its stdout and stderr, if it succeeds.
 fn admin(node: &Node, arguments: &[&str]) -> Result<String, String> {
@@ -62,21 +62,6 @@ async fn the_files_keep_their_format_until_the_operator_finalizes() {
     node.start();
     until("the node serves", async || admin(node, &["set", "after", "restart"]).is_ok()).await;
     assert!(!admin(node, &["doctor"]).unwrap().contains("upgrade"));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ttl_uses_a_granted_lease_until_the_upgrade_is_finalized() {
-    let cluster = start_upgraded("off").await;
-    let node = &cluster.nodes[0];
-    admin(node, &["set", "short", "v", "--ttl=100ms"]).unwrap();
-    until("the key expires", async || admin(node, &["get", "short", "--fail"]).is_err()).await;
-    let with_id = ["set", "long", "v", "--ttl=1h", "--request-id=once"];
-    assert!(admin(node, &with_id).unwrap_err().contains("needs feature level 4"));
-
-    admin(node, &["upgrade", "--finalize"]).unwrap();
-    admin(node, &with_id).unwrap();
-    admin(node, &["set", "long", "v", "--ttl=2h"]).unwrap();
-    assert_eq!(admin(node, &["lease", "list"]).unwrap().matches("key TTL").count(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -162,6 +162,17 @@ pub enum DirectoryError {
         /// Names the release to use.
         program: String,
     },
+    /// The directory's cluster has not finalized its upgrade to the previous release.
+    #[error(
+        "data directory {path} was not changed, because an upgrade cannot skip a release. Start the cluster with \
+         {program}, and run `lograft upgrade --finalize`"
+    )]
+    SkippedRelease {
+        /// The data directory's path.
+        path: PathBuf,
+        /// The release that upgrades the directory.
+        program: String,
+    },
     /// The directory has a format, a snapshot or a log that this version no longer supports.
     #[error("data directory {path} was not changed, because {why}")]
     TooOld {

@@ -23,7 +23,7 @@ pub const PREVIOUS: u32 = CURRENT - 1;
 pub const CURRENT: u32 = RELEASES.len() as u32;
 
 /// The release that introduced each level, from [`BASE`] on. The names are part of the state hash, and never change.
-const RELEASES: [&str; 4] = ["0.2", "0.3", "0.4", "0.5"];
+const RELEASES: [&str; 5] = ["0.2", "0.3", "0.4", "0.5", "0.6"];
 
 /// Returns the minor release that introduced `level`; `None` if this version does not know the level.
 pub fn release(level: u32) -> Option<&'static str> {

@@ -9,9 +9,9 @@ use super::{DirectoryError, Meta};
 /// The format of a new directory. The node may be joining a cluster that can still be rolled back.
 pub const FORMAT_VERSION: u32 = format_at(level::PREVIOUS);
 
-/// The format in which release 0.4 creates a directory, without naming a release. It keeps that until it learns its
-/// cluster's level.
-const NEW_FORMAT_OF_0_4: u64 = 7;
+/// The format in which the previous release creates a directory, without naming a release. It keeps that until it
+/// learns its cluster's level.
+const PREVIOUS_NEW_FORMAT: u64 = FORMAT_VERSION as u64 - 1;
 
 /// The format of a directory whose cluster has this feature level.
 const fn format_at(feature_level: u32) -> u32 {
@@ -44,8 +44,13 @@ pub(super) fn check_format(dir: &Path, found: u64, release: Option<&str>) -> Res
             program: level::program_name(release),
         });
     }
-    if found >= u64::from(FORMAT_VERSION) || (found == NEW_FORMAT_OF_0_4 && release.is_none()) {
+    if found >= u64::from(FORMAT_VERSION) || (found == PREVIOUS_NEW_FORMAT && release.is_none()) {
         return Ok(());
+    }
+    if found >= u64::from(format_at(level::OLDEST)) {
+        let next_level = found + 1 - u64::from(format_at(0));
+        let release = u32::try_from(next_level).ok().and_then(level::release);
+        return Err(DirectoryError::SkippedRelease { path, program: level::program_name(release) });
     }
     Err(DirectoryError::TooOld { path, why: TooOld })
 }

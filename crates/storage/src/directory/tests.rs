@@ -151,7 +151,7 @@ fn newer_broken_and_missing_meta_files_give_distinct_errors() {
     fs::write(&path, "{\"format_version\": 99, \"shape\": \"unknown\"}").unwrap();
     assert!(matches!(Directory::open(temporary.path()), Err(DirectoryError::NewerFormat { found: 99, .. })));
     let huge = vec![b' '; 2 << 20];
-    for broken in [&b"{"[..], b"", b"[]", b"{\"format_version\": 7}", b"\xff\xfe", &huge] {
+    for broken in [&b"{"[..], b"", b"[]", b"{\"format_version\": 9}", b"\xff\xfe", &huge] {
         fs::write(&path, broken).unwrap();
         assert!(matches!(Directory::open(temporary.path()), Err(DirectoryError::BrokenMeta { .. })));
     }
@@ -227,7 +227,7 @@ fn a_directory_of_an_older_format_is_refused_and_not_changed() {
 #[test]
 fn a_directory_that_the_previous_release_has_only_created_is_opened() {
     let temporary = tempfile::tempdir().unwrap();
-    let created = Meta { format_version: 7, ..meta() };
+    let created = Meta { format_version: 8, ..meta() };
     fs::write(temporary.path().join(META_FILE), encoded(&created)).unwrap();
     assert_eq!(Directory::open(temporary.path()).unwrap().meta(), Some(&created));
 }
@@ -238,7 +238,7 @@ fn the_format_rises_only_with_the_feature_level_and_never_falls() {
     let mut directory = Directory::open(temporary.path()).unwrap();
     directory.initialize(meta()).unwrap();
     for (feature_level, format_version, release) in
-        [(0, 8, None), (3, 8, None), (4, 9, Some("0.5")), (3, 9, Some("0.5"))]
+        [(0, 9, None), (4, 9, None), (5, 10, Some("0.6")), (4, 10, Some("0.6"))]
     {
         directory.update(directory.meta().unwrap().clone().requiring(feature_level)).unwrap();
         let stored = read_meta(temporary.path()).unwrap().unwrap();
@@ -248,9 +248,11 @@ fn the_format_rises_only_with_the_feature_level_and_never_falls() {
 
 #[test]
 fn the_refusal_of_another_format_names_the_release_to_use() {
-    for (format_version, release, advice) in
-        [(6, None, "only lograft 0.4"), (99, Some("7.1"), "use lograft 7.1")]
-    {
+    for (format_version, release, advice) in [
+        (6, None, "only lograft 0.4"),
+        (8, Some("0.4"), "with lograft 0.5"),
+        (99, Some("7.1"), "use lograft 7.1"),
+    ] {
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path();
         let json = encoded(&Meta { format_version, release: release.map(str::to_owned), ..meta() });
