@@ -113,6 +113,11 @@ struct Answer {
 }
 
 impl Responder {
+    /// Whether the caller has stopped waiting.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.is_closed()
+    }
+
     /// Sends the response, or drops it if the caller has stopped waiting.
     pub(crate) fn send(self, result: Result<ClientResponse, RequestError>) {
         self.send_with(result, Instant::now(), None);
@@ -185,6 +190,11 @@ pub struct ForwardResult {
 }
 
 impl ForwardResponder {
+    /// Whether the peer has disconnected.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.responses.is_closed()
+    }
+
     /// Sends the response, or drops it if the peer has disconnected.
     pub fn send(self, result: Result<ForwardResponse, RequestError>, batch: Option<&Batch>) {
         if let Some(trace) = &self.trace {

@@ -54,7 +54,7 @@ use log_outbox::LogOutbox;
 use lograft_admission::node_state::AdmissionState;
 use lograft_node::{
     AnnouncedLog, ClientResponse, ClientToken, Effects, Event, ForwardFailure, ForwardResponse, ForwardToken,
-    HaltReason, Node, NodeConfig, PeerResponse, ResponseBody, StartState, Transfer,
+    HaltReason, Node, NodeConfig, PeerResponse, RequestSource, ResponseBody, StartState, TenantId, Transfer,
 };
 use lograft_os::clock::unix_time_ms;
 use lograft_raft::ReplyTo;
@@ -446,6 +446,9 @@ impl Actor {
             let received = active.filter_map(|stream| stream.from).map(|from| Event::PeerActivity { from });
             turn.events.splice(before_clients..before_clients, received.chain([Event::Ticks(ticks)]));
             self.peer_queues.tick();
+            if self.node.is_backlogged() {
+                turn.events.extend(self.abandoned_requests());
+            }
             let measured = self.memory.tick(ticks, &self.node);
             if let Some(Event::Memory { budget, used_bytes }) = measured {
                 self.repacker.measured(budget, used_bytes, self.node.store().memory().total_bytes());
@@ -463,6 +466,16 @@ impl Actor {
         }
     }
 
+    /// Reports the open requests whose client or peer has disconnected, if there are any.
+    fn abandoned_requests(&self) -> Option<Event> {
+        let clients = self.requests.iter().filter(|(_, open)| open.respond.is_closed());
+        let peers = self.forwards.iter().filter(|(_, open)| open.respond.is_closed());
+        let clients = clients.map(|(token, _)| RequestSource::Client(ClientToken(token)));
+        let peers = peers.map(|(token, _)| RequestSource::Peer(ForwardToken(token)));
+        let sources: Vec<_> = clients.chain(peers).collect();
+        (!sources.is_empty()).then_some(Event::Abandoned(sources))
+    }
+
     fn take_report(&mut self, turn: &mut Turn) {
         turn.events.push(Event::Log(self.reports.borrow_and_update().clone()));
     }
@@ -478,17 +491,19 @@ impl Actor {
                 trace,
                 origin,
             }) => {
+                let tenant = TenantId(permit.tenant().get());
                 let timing = Timing::client(&request, origin, sent_at);
                 let open = OpenRequest { respond, permit, turn: self.turn, timing, trace };
                 let token = ClientToken(self.requests.insert(open));
                 turn.sent_at.push(sent_at);
-                turn.events.push(Event::Client { token, request, timeout_ms });
+                turn.events.push(Event::Client { token, tenant, request, timeout_ms });
             }
             ClientMessage::Forward(PendingForward { request, timeout_ms, respond, permit }) => {
+                let tenant = TenantId(permit.tenant().get());
                 let timing = Timing::forwarded(&request, respond.sent_at);
                 let open = OpenForward { respond, _permit: permit, turn: self.turn, timing };
                 let token = ForwardToken(self.forwards.insert(open));
-                turn.events.push(Event::Forwarded { token, request, timeout_ms });
+                turn.events.push(Event::Forwarded { token, tenant, request, timeout_ms });
             }
             ClientMessage::Status(request) => self.status_requests.push(request),
             ClientMessage::Repack(done, _slot) => self.repacker.request(&self.node, done),

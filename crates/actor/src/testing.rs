@@ -174,6 +174,7 @@ impl State {
                         _ => self.store.revision(),
                     };
                     ClientResponse {
+                        was_queued: false,
                         header: header(revision),
                         body,
                         auth_state: self.store.enabled_access().cloned(),
@@ -264,6 +265,7 @@ impl State {
             incidents: Default::default(),
             snapshot_size_bytes: self.file.map_or(0, |file| file.size_bytes),
             pending_requests: self.held.len() as u64,
+            queued_writes: 0,
             refused_messages: 0,
             disk_full: false,
             write_blockers: self.write_blockers.clone(),

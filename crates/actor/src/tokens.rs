@@ -63,6 +63,10 @@ impl<T> Tokens<T> {
         Some(self.slots.remove(slot_index(token)).1)
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
+        self.slots.iter().map(|(_, (token, value))| (*token, value))
+    }
+
     pub(super) fn len(&self) -> usize {
         self.slots.len()
     }

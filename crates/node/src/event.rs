@@ -15,7 +15,8 @@ use crate::health::halt::HaltReason;
 use crate::peers::handshakes::{HandshakeInfo, Process};
 use crate::peers::messages::{Envelope, PeerMessage, PeerRequest, PeerResponse};
 use crate::peers::stale_directory::DiskWatermark;
-use crate::requests::{ClientRequest, ClientResponse, ClientToken, LeaseTime, RequestError};
+use crate::requests::pending::RequestSource;
+use crate::requests::{ClientRequest, ClientResponse, ClientToken, LeaseTime, RequestError, TenantId};
 use crate::snapshots::file::SnapshotInfo;
 use crate::snapshots::{SnapshotOrder, Transfer};
 use crate::space::budget::{Budget, OutOfMemory};
@@ -113,6 +114,8 @@ pub enum Event {
     Client {
         /// Identifies the request in the response.
         token: ClientToken,
+        /// Whom the request counts for.
+        tenant: TenantId,
         /// The request.
         request: ClientRequest,
         /// The request timeout.
@@ -122,11 +125,15 @@ pub enum Event {
     Forwarded {
         /// Identifies the forwarded request in the response.
         token: ForwardToken,
+        /// Whom the request counts for.
+        tenant: TenantId,
         /// The request.
         request: ForwardRequest,
         /// The request timeout.
         timeout_ms: u64,
     },
+    /// The senders of these requests have stopped waiting. Those that are still queued are answered as not applied.
+    Abandoned(Vec<RequestSource>),
     /// The result of a request that this node forwarded.
     ForwardDone {
         /// The ID under which the request was forwarded.
@@ -263,7 +270,7 @@ pub enum Event {
 /// A request that a node forwards to the leader on behalf of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ForwardRequest {
-    /// An encoded command.
+    /// An encoded command. The leader refuses one that it cannot decode.
     Write(Bytes),
     /// Requests a read index for linearizable reads.
     ReadIndex,

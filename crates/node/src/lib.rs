@@ -5,8 +5,8 @@
 //! runtime. Requests carry a token ([`ClientToken`], [`ForwardToken`]). The node's owner (the actor, or a simulator)
 //! maps each token to its requester.
 //!
-//! The path of a Set: `on_event` queues ("parks") it. `dispatch` proposes all writes of the turn, whose entries go to
-//! the log and to the peers. The Raft core commits the entry, `apply_committed` applies it, and `answer_waiters`
+//! The path of a Set: `on_event` queues ("parks") it. `dispatch` proposes the writes that the write queue lets pass,
+//! whose entries go to the log and to the peers. The Raft core commits the entry, `apply_committed` applies it, and `answer_waiters`
 //! responds to the client.
 //!
 //! # Modules
@@ -16,7 +16,7 @@
 //! | Module | Concern |
 //! |---|---|
 //! | `event`, [`config`] | a turn's inputs and outputs; the settings and limits |
-//! | `requests` | client requests: those that are pending or forwarded, and why one fails |
+//! | `requests` | client requests: those that are pending, queued or forwarded, and why one fails |
 //! | `cache`, `applier` | the recent entries; the store, and the apply work in progress |
 //! | `leases` | when leases expire (the state machine has no clock) |
 //! | `peers` | the peers' messages and handshakes, and the checks of their identity and history |
@@ -31,7 +31,8 @@
 //! [`Repair`] runs instead of a node whose data directory is corrupt, until the directory is whole again.
 //!
 //! # Invariants
-//! - The writes of one turn form one batch; its linearizable reads share one leadership confirmation.
+//! - The writes that a turn proposes form one batch; its linearizable reads share one leadership confirmation.
+//! - The writes of clients that are in the log but not applied are bounded; see `requests/write_queue.rs`.
 //! - A request is answered exactly once.
 //! - Entries enter the log only while they fit in its preallocated space, the *credit*; see `space/log_credit.rs`.
 //! - The Raft core withholds each vote and acknowledgement until it is durable ([`lograft_raft`]).
@@ -80,10 +81,11 @@ pub use peers::messages::{
 };
 pub use peers::stale_directory::DiskWatermark;
 pub use repair::{NoOffer, Offer, Repair, RepairError, RepairRounds, RepairStep, Round};
+pub use requests::pending::RequestSource;
 pub use requests::write_blocker::WriteBlocker;
 pub use requests::{
     ClientRequest, ClientResponse, ClientToken, Consistency, Header, LeaseTime, MemberStatus, RequestError,
-    ResponseBody, Status,
+    ResponseBody, Status, TenantId,
 };
 pub use snapshots::encoded::{Encoded, Encoder};
 pub use snapshots::file::{

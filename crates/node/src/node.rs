@@ -158,7 +158,7 @@ impl Node {
             incidents,
             sealed_through: None,
             applier: Applier::new(store, compacted, recovered.committed, recovered.replay),
-            pending: Pending::new(config.tick_ms),
+            pending: Pending::new(config.tick_ms, config.tuning.write_window),
             forwarding: Forwarding::default(),
             memory: MemoryMonitor::new(config.budget),
             memberships,
@@ -186,8 +186,10 @@ impl Node {
     }
 
     /// Sets the wall-clock time, in milliseconds since the Unix epoch. The leader timestamps commands with it,
-    /// and derives the first revision of a restored cluster from it. No timeout depends on it.
-    pub const fn set_wall_clock(&mut self, time_ms: u64) {
+    /// and derives the first revision of a restored cluster from it. The write queue measures round trips with it. No
+    /// timeout depends on it.
+    pub fn set_wall_clock(&mut self, time_ms: u64) {
+        self.pending.set_wall_clock(time_ms);
         self.wall_clock_ms = time_ms;
     }
 
@@ -236,7 +238,10 @@ impl Node {
         if effects.halt.is_some() {
             return;
         }
+        self.pending.committed(self.applier.commit());
         self.apply_committed(effects);
+        self.pending.release_through(self.applied());
+        effects.unfinished |= self.pending.has_new_turn();
         self.cache.release(self.applied().min(self.raft.replicated_index()));
         self.end_changes(effects);
         self.check_removal(effects);
@@ -299,13 +304,14 @@ impl Node {
                 self.rejoins.heard_from(from, self.pending.now_ms());
                 self.on_handshake(from, handshake_info, &watermark, effects);
             }
-            Event::Client { token, request, timeout_ms } => {
-                self.on_client(token, request, timeout_ms, effects)
+            Event::Client { token, tenant, request, timeout_ms } => {
+                self.on_client(token, tenant, request, timeout_ms, effects)
             }
             // A peer forwards a request to this node as the leader.
-            Event::Forwarded { token, request, timeout_ms } => {
-                self.on_forwarded(token, request, timeout_ms, effects);
+            Event::Forwarded { token, tenant, request, timeout_ms } => {
+                self.on_forwarded(token, tenant, request, timeout_ms, effects);
             }
+            Event::Abandoned(sources) => self.on_abandoned(sources, effects),
             Event::ForwardDone { id, result } => self.on_forward_done(id, result, effects),
             Event::Loaded { entries } => self.on_loaded(entries, effects),
             // An entry was applied on another thread.
@@ -435,6 +441,11 @@ impl Node {
         self.lag_monitor.is_lagging()
     }
 
+    /// Whether writes wait for their turn. Only then is it worth reporting [`Event::Abandoned`].
+    pub const fn is_backlogged(&self) -> bool {
+        self.pending.is_backlogged()
+    }
+
     /// Whether this node is handing leadership over.
     pub fn is_handing_over(&self) -> bool {
         self.raft.handing_over_to().is_some()
@@ -552,6 +563,7 @@ impl Node {
             memory: self.memory.status(self.store()),
             incidents: self.incidents.clone(),
             pending_requests: self.pending.len() as u64,
+            queued_writes: self.pending.queued_writes().count() as u64,
             refused_messages: self.peers.refused_messages(),
             disk_full: self.credit.disk_full(),
             write_blockers: self.write_blockers(),

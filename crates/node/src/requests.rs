@@ -4,6 +4,7 @@ pub(crate) mod forwarding;
 pub(crate) mod outcome;
 pub(crate) mod pending;
 pub(crate) mod write_blocker;
+pub(crate) mod write_queue;
 
 use std::sync::Arc;
 
@@ -21,6 +22,10 @@ use crate::requests::write_blocker::WriteBlocker;
 /// Identifies a request from a client of this node. The caller chooses it and never uses it twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClientToken(pub u64);
+
+/// Identifies the user or client address that a request counts for. Writes of different tenants take turns.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TenantId(pub u64);
 
 /// A request from a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,6 +137,8 @@ pub struct ClientResponse {
     /// The users and roles as of the moment when the response's data was read from the store; `None` if auth is
     /// disabled. The server must check the client's permissions against this state before it sends the client any data.
     pub auth_state: Option<Arc<Access>>,
+    /// Whether the request is a write that had to wait for its turn on this node, for longer than a tick.
+    pub was_queued: bool,
 }
 
 /// Identifies the responding node and the point in the cluster's history that the response reflects.
@@ -224,6 +231,15 @@ pub enum RequestError {
         what: &'static str,
         /// The value of the limit that was reached.
         limit: usize,
+    },
+    /// The write's turn did not come in time.
+    #[error(
+        "not applied: the write was queued behind others for most of its {timeout_ms} ms: send fewer or smaller \
+         writes at once, and see `lograft top`"
+    )]
+    QueuedTooLong {
+        /// The request's timeout.
+        timeout_ms: u64,
     },
     /// Too many requests are pending on the leader.
     #[error("not applied: the leader is overloaded: {0}")]
@@ -367,6 +383,8 @@ pub struct Status {
     pub incidents: Incidents,
     /// The number of requests waiting for a response.
     pub pending_requests: u64,
+    /// The number of writes among them that wait for their turn, or for a leader.
+    pub queued_writes: u64,
     /// The number of peer messages rejected since the node started.
     pub refused_messages: u64,
     /// Whether writes are rejected because the disk is full.

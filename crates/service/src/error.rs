@@ -194,9 +194,9 @@ impl From<RequestError> for Error {
     fn from(error: RequestError) -> Self {
         use WriteOutcome::{NotApplied, Unknown};
         let (reason, outcome) = match &error {
-            RequestError::Overloaded { .. } | RequestError::LeaderOverloaded(_) => {
-                (Reason::Overloaded, Some(NotApplied))
-            }
+            RequestError::Overloaded { .. }
+            | RequestError::QueuedTooLong { .. }
+            | RequestError::LeaderOverloaded(_) => (Reason::Overloaded, Some(NotApplied)),
             RequestError::DiskFull { .. } => (Reason::DiskFull, Some(NotApplied)),
             RequestError::Corrupt => (Reason::Corrupt, Some(NotApplied)),
             RequestError::QuotaExceeded => (Reason::QuotaExceeded, Some(NotApplied)),
@@ -217,6 +217,8 @@ impl From<RequestError> for Error {
         };
         let limit = if let RequestError::Overloaded { what, .. } = &error {
             Some(*what)
+        } else if matches!(error, RequestError::QueuedTooLong { .. }) {
+            Some("the write queue")
         } else if reason == Reason::Overloaded {
             Some("the leader's limits on pending requests")
         } else {

@@ -37,7 +37,7 @@ use lograft_node::space::budget::Budget;
 use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_node::{
     ClientRequest, ClientToken, Envelope, Event, ForwardFailure, ForwardToken, HaltReason, NodeConfig,
-    RoleName,
+    RoleName, TenantId,
 };
 use lograft_node::{Limits, Tuning};
 use lograft_raft as raft;
@@ -47,6 +47,9 @@ use lograft_types::{ClusterId, Identity, LogIndex, Member, NodeId, Term, mark};
 pub(crate) use machines::Machine;
 use machines::machine_in;
 use members::Change;
+
+/// The requests are spread over this many tenants.
+const TENANTS: u64 = 3;
 
 /// A request timeout that is longer than any run.
 const LONG_TIMEOUT_MS: u64 = 3_600_000;
@@ -571,7 +574,7 @@ impl<'t> World<'t> {
         };
         self.note(|| format!("client {} asks n{}: {request:?}", token.0, at + 1));
         self.clients.ask(token, at, request.clone());
-        self.post(at, Event::Client { token, request, timeout_ms });
+        self.post(at, Event::Client { token, tenant: TenantId(token.0 % TENANTS), request, timeout_ms });
     }
 
     /// Whether peer authentication is on. Without it, a node does not halt on seeing two leaders in one term, and only
@@ -617,6 +620,8 @@ impl<'t> World<'t> {
                 max_log_growth_bytes: scenario.max_log_growth_bytes,
                 tombstone_retention_ms: scenario.tombstone_retention_ms,
                 long_entry_keys: 2,
+                // A window of a few writes keeps the write queue busy.
+                write_window: if scenario.seed % 4 == 1 { 2048 } else { Tuning::default().write_window },
                 clock_drift_percent: Holders::clock_drift_percent(scenario),
                 ..Tuning::default()
             },

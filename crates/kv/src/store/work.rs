@@ -23,6 +23,9 @@ const AUTH_BYTES: usize = 16;
 /// The cost of finding a key's past state in the history, in scanned keys.
 const REWIND_WORK: usize = 3;
 
+/// Writing or deleting a key costs as much as scanning this many.
+const CHANGE_WORK: usize = 16;
+
 /// How many times a large transaction may scan the whole store. Must never change.
 ///
 /// 8: a List of a past revision costs up to seven scans, and deleting its keys one more.
@@ -31,10 +34,36 @@ const LARGE_SCANS: u64 = 8;
 /// What a large transaction may cost in addition, so that it can scan a small store many times. Must never change.
 const LARGE_BASE_WORK: u64 = 1_000_000;
 
+impl Command {
+    /// Whether the command's [work](Store::work_for) depends on how many keys a range or a lease has.
+    pub fn visits_ranges(&self) -> bool {
+        match self.inner() {
+            Self::Txn(txn) => visits_ranges(txn),
+            command => matches!(command, Self::Revoke { .. }),
+        }
+    }
+}
+
+fn visits_ranges(txn: &Txn) -> bool {
+    let operation_visits = |operation: &Op| match operation {
+        Op::DeleteRange { range, .. } => range.key().is_none(),
+        Op::List(selection) => selection.range.key().is_none(),
+        Op::Txn(inner) => visits_ranges(inner),
+        Op::Set { .. } | Op::Delete { .. } | Op::Get { .. } => false,
+    };
+    txn.compare.iter().any(|compare| matches!(compare.keys, CompareTarget::Range(_)))
+        || txn.success.iter().chain(&txn.failure).any(operation_visits)
+}
+
 impl Store {
+    /// Returns the cost of applying a command, but at most `max_work`. It is 0 for a command that names a single key.
+    pub fn work_for(&self, command: &Command, max_work: usize) -> usize {
+        self.command_work(command, max_work, CHANGE_WORK).min(max_work)
+    }
+
     /// Whether a command changes, compares or compacts more than `keys` keys.
     pub fn is_long(&self, command: &Command, keys: usize) -> bool {
-        self.count_command_keys(command, keys + 1) > keys
+        self.command_work(command, keys + 1, 1) > keys
     }
 
     /// Returns the cost of any change of the auth state, in keys. Even a login hashes all roles and users again.
@@ -68,30 +97,31 @@ impl Store {
         usize::try_from(LARGE_BASE_WORK + LARGE_SCANS * scan).unwrap_or(usize::MAX)
     }
 
-    /// Returns how many keys a command may touch. Counting may stop once `max_keys` is reached.
-    fn count_command_keys(&self, command: &Command, max_keys: usize) -> usize {
+    /// Returns the cost of a command if each changed key costs `change_work`. Counting may stop at `max_work`.
+    fn command_work(&self, command: &Command, max_work: usize, change_work: usize) -> usize {
+        let max_changes = max_work.div_ceil(change_work);
         match command {
             // A compaction also scans the stored responses.
-            Command::Compact { .. } if self.requests.len() >= max_keys => max_keys,
+            Command::Compact { .. } if self.requests.len() >= max_work => max_work,
             // A lower capacity may expire most request records.
             Command::Publish(publication)
                 if publication.capacity.nominal_bytes != self.capacity().nominal_bytes =>
             {
-                self.requests.len()
+                change_work * self.requests.len()
             }
             Command::CompactTombstones { through } => {
-                self.tombstones.count_until(*through.min(&self.history.floor()), max_keys)
+                change_work * self.tombstones.count_until(*through.min(&self.history.floor()), max_changes)
             }
             // Assume that the command evicts the whole history.
             Command::Compact { .. } | Command::EvictHistory { .. } | Command::LimitHistory { .. } => {
-                let changesets = self.history.all_after(Revision::new(0)).take(max_keys);
-                changesets.map(|(_, changeset)| changeset.records().len()).sum()
+                let changesets = self.history.all_after(Revision::new(0)).take(max_changes);
+                change_work * changesets.map(|(_, changeset)| changeset.records().len()).sum::<usize>()
             }
             Command::Access(_) => self.auth_change_work(),
-            Command::Revoke { lease, .. } => self.leases.count_keys(*lease),
-            Command::Txn(txn) => self.count_txn_keys(txn, max_keys),
+            Command::Revoke { lease, .. } => change_work * self.leases.count_keys(*lease),
+            Command::Txn(txn) => self.txn_work(txn, max_work, change_work),
             Command::Authenticated(_, command) | Command::Idempotent(_, command) => {
-                self.count_command_keys(command, max_keys)
+                self.command_work(command, max_work, change_work)
             }
             Command::Noop
             | Command::Set { .. }
@@ -104,9 +134,9 @@ impl Store {
         }
     }
 
-    /// Returns how many keys a transaction may touch; counting may stop at `max_keys`. Counts both branches, because
-    /// evaluating the comparisons may be the most expensive part.
-    fn count_txn_keys(&self, txn: &Txn, max_keys: usize) -> usize {
+    /// Like [`Self::command_work`]. Counts both branches, because evaluating the comparisons may be the most expensive
+    /// part.
+    fn txn_work(&self, txn: &Txn, max_work: usize, change_work: usize) -> usize {
         let count = |range: &KeyRange, max_keys: usize| self.count_in(range).min(max_keys);
         let mut touched = 0;
         for compare in &txn.compare {
@@ -114,28 +144,28 @@ impl Store {
             let weight = 1 + compare.size_bytes() / COMPARED_BYTES;
             let keys = match &compare.keys {
                 CompareTarget::Key(_) => 1,
-                CompareTarget::Range(range) => count(range, max_keys / weight + 1),
+                CompareTarget::Range(range) => count(range, max_work / weight + 1),
             };
             touched += weight * keys;
-            if touched >= max_keys {
+            if touched >= max_work {
                 return touched;
             }
         }
         for operation in txn.success.iter().chain(&txn.failure) {
             touched += match operation {
-                Op::DeleteRange { range, .. } => count(range, max_keys),
-                Op::List(selection) if selection.is_search() => self.search_work(selection, max_keys),
+                Op::DeleteRange { range, .. } => change_work * count(range, max_work),
+                Op::List(selection) if selection.is_search() => self.search_work(selection, max_work),
                 Op::List(selection) => count(&selection.range, selection.limit as usize + 1),
                 Op::Set { key, value, .. } => {
                     let kept = || self.get(key).map_or(0, |stored| stored.value().len());
-                    1 + value.as_ref().map_or_else(kept, Bytes::len) / HASHED_BYTES
+                    change_work + value.as_ref().map_or_else(kept, Bytes::len) / HASHED_BYTES
                 }
                 Op::Delete { key, .. } | Op::Get { key } => {
-                    1 + self.get(key).map_or(0, |stored| stored.value().len()) / HASHED_BYTES
+                    change_work + self.get(key).map_or(0, |stored| stored.value().len()) / HASHED_BYTES
                 }
-                Op::Txn(inner) => self.count_txn_keys(inner, max_keys),
+                Op::Txn(inner) => self.txn_work(inner, max_work, change_work),
             };
-            if touched >= max_keys {
+            if touched >= max_work {
                 return touched;
             }
         }

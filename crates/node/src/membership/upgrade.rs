@@ -15,15 +15,13 @@ use lograft_types::{ConfiguredMember, level};
 
 use crate::cluster_view::ClusterView;
 use crate::health::operator_log;
-use crate::requests::pending::Operation;
 
 /// The longest pause after a failed automatic finalization. Each attempt appends an entry.
 const RETRY_MS: u64 = 60_000;
 
 /// Whether a write must wait until the first entries of a new cluster have raised its level. Before that, the releases
 /// could apply it differently, or it could prevent the [choice of the permission rules](crate::membership::permission_rules).
-pub(crate) fn awaits_first_level(store: &Store, operation: &Operation) -> bool {
-    let Operation::Write { payload, .. } = operation else { return false };
+pub(crate) fn awaits_first_level(store: &Store, payload: &[u8]) -> bool {
     !store.has_oldest_level() && Command::decode(payload).is_ok_and(|command| command.awaits_oldest_level())
 }
 

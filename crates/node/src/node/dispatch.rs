@@ -1,11 +1,13 @@
 //! Routes requests: into the log, to the leader, or directly to the store.
 //!
 //! Every request except a serializable read is queued ("parked") first. After each batch of events, all queued requests
-//! are dispatched together. On the leader, writes form one batch and reads share one leadership confirmation. Other
-//! nodes forward requests to the leader, one hop. Without a leader, requests wait for an election or time out.
+//! are dispatched together. On the leader, the writes whose turn it is form one batch, and reads share one leadership
+//! confirmation. Other nodes forward requests to the leader, one hop. Without a leader, requests wait for an election
+//! or time out.
 
 use std::collections::BTreeSet;
 
+use lograft_kv::Command;
 use lograft_raft::Input;
 use lograft_types::{MemberChange, Membership, mark};
 
@@ -13,9 +15,9 @@ use super::Node;
 use super::step::StepPayloads;
 use crate::event::{Effects, ForwardFailure, ForwardRequest, ForwardToken};
 use crate::membership::upgrade;
-use crate::requests::pending::{Kind, Operation, Read, RequestSource};
+use crate::requests::pending::{Kind, Operation, Read, RequestSource, Write};
 use crate::requests::write_blocker::WriteBlocker;
-use crate::requests::{ClientRequest, ClientToken, Consistency, RequestError, ResponseBody};
+use crate::requests::{ClientRequest, ClientToken, Consistency, RequestError, ResponseBody, TenantId};
 use crate::space::quota::is_quota_reached;
 
 /// The maximum number of ReadIndex rounds (leadership confirmations) in flight. No round completes until the leader has
@@ -28,6 +30,7 @@ impl Node {
     pub(super) fn on_client(
         &mut self,
         token: ClientToken,
+        tenant: TenantId,
         request: ClientRequest,
         timeout_ms: u64,
         effects: &mut Effects,
@@ -43,8 +46,11 @@ impl Node {
                     effects.client_responses.push((token, Err(error)));
                     return;
                 }
-                let payload = command.for_level(self.store().feature_level()).encode();
-                Operation::Write { payload, origin }
+                let command = command.for_level(self.store().feature_level());
+                Operation::Write {
+                    write: Write::new(command.encode(), &command, tenant, self.store()),
+                    origin,
+                }
             }
             ClientRequest::Lease { lease, keeps_alive } => Operation::Lease { lease, keeps_alive, origin },
             ClientRequest::HandOver { to } => Operation::HandOver { to, origin },
@@ -117,6 +123,7 @@ impl Node {
     pub(super) fn on_forwarded(
         &mut self,
         token: ForwardToken,
+        tenant: TenantId,
         request: ForwardRequest,
         timeout_ms: u64,
         effects: &mut Effects,
@@ -128,7 +135,16 @@ impl Node {
         }
         let origin = RequestSource::Peer(token);
         let operation = match request {
-            ForwardRequest::Write(payload) => Operation::Write { payload, origin },
+            ForwardRequest::Write(payload) => match Command::decode(&payload) {
+                Ok(command) => {
+                    Operation::Write { write: Write::new(payload, &command, tenant, self.store()), origin }
+                }
+                // In the log, it would stop every node.
+                Err(error) => {
+                    effects.forward_responses.push((token, Err(RequestError::Refused(error.to_string()))));
+                    return;
+                }
+            },
             ForwardRequest::ReadIndex => Operation::ReadIndex { token },
             ForwardRequest::Lease { lease, keeps_alive } => Operation::Lease { lease, keeps_alive, origin },
             ForwardRequest::HandOver(to) => Operation::HandOver { to, origin },
@@ -138,12 +154,25 @@ impl Node {
         self.pending.park(operation, timeout_ms);
     }
 
+    /// Drops the queued writes that no client waits for.
+    pub(super) fn on_abandoned(&mut self, mut sources: Vec<RequestSource>, effects: &mut Effects) {
+        sources.sort_unstable();
+        let abandoned = self.pending.all_parked().filter(|(_, waiter)| {
+            waiter.operation.kind() == Kind::Write
+                && sources.binary_search(&waiter.operation.origin()).is_ok()
+        });
+        let abandoned: Vec<_> = abandoned.map(|(id, waiter)| (id, waiter.timeout_ms)).collect();
+        for (id, timeout_ms) in abandoned {
+            self.fail(id, RequestError::QueuedTooLong { timeout_ms }, effects);
+        }
+    }
+
     /// Dispatches all queued requests: the leader proposes writes and confirms reads, and other nodes forward them.
     pub(super) fn dispatch(&mut self, effects: &mut Effects) {
         self.end_handovers(effects);
         self.take_back_forwards(effects);
         if self.has_alarm() {
-            let writes: Vec<_> = self.pending.parked(Kind::Write).map(|(id, _)| id).collect();
+            let writes: Vec<_> = self.pending.queued_writes().collect();
             writes.into_iter().for_each(|write| self.fail(write, RequestError::Corrupt, effects));
         }
         if self.raft.is_leader() {
@@ -152,7 +181,6 @@ impl Node {
             self.change_parked(effects);
             // During a handover, writes wait for the next leader.
             if self.raft.takes_proposals() && self.raise_revision(effects) {
-                self.refuse_over_quota(effects);
                 self.propose_parked(effects);
             }
             self.confirm_parked(effects);
@@ -161,13 +189,10 @@ impl Node {
                 self.fail(waiter, self.not_leader(), effects);
             }
             if let Some(leader) = self.raft.leader() {
-                effects.forwards.extend(self.forwarding.forward(
-                    leader,
-                    &mut self.pending,
-                    self.applier.store(),
-                ));
+                self.forwarding.forward(leader, &mut self.pending, self.applier.store(), effects);
             }
         }
+        self.pending.end_dispatch(self.raft.leader().is_some());
     }
 
     /// Gives up on the requests that were forwarded to a failed leader, as soon as another leader is elected. Otherwise

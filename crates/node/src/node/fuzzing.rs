@@ -159,7 +159,7 @@ impl Harness {
             11 => {
                 let token = ClientToken(self.token());
                 let timeout_ms = u64::from(choices.byte());
-                Event::Client { token, request: request(choices), timeout_ms }
+                Event::Client { token, tenant: TenantId(0), request: request(choices), timeout_ms }
             }
             12 => {
                 let token = ForwardToken(self.token());
@@ -169,7 +169,7 @@ impl Harness {
                     shape if shape & 1 == 1 => ForwardRequest::ReadIndex,
                     _ => ForwardRequest::Write(payload(choices)),
                 };
-                Event::Forwarded { token, request, timeout_ms }
+                Event::Forwarded { token, tenant: TenantId(0), request, timeout_ms }
             }
             13 => self.forward_done(choices),
             14 => self.loaded(choices),
@@ -189,17 +189,32 @@ impl Harness {
                     4 => {
                         let token = ForwardToken(self.token());
                         let request = ForwardRequest::HandOver(successor(choices));
-                        Event::Forwarded { token, request, timeout_ms: u64::from(choices.byte()) }
+                        Event::Forwarded {
+                            token,
+                            tenant: TenantId(0),
+                            request,
+                            timeout_ms: u64::from(choices.byte()),
+                        }
                     }
                     5 => {
                         let token = ClientToken(self.token());
                         let request = ClientRequest::HandOver { to: successor(choices) };
-                        Event::Client { token, request, timeout_ms: u64::from(choices.byte()) }
+                        Event::Client {
+                            token,
+                            tenant: TenantId(0),
+                            request,
+                            timeout_ms: u64::from(choices.byte()),
+                        }
                     }
                     6 => {
                         let token = ClientToken(self.token());
                         let request = ClientRequest::ChangeMembers(vec![change(choices)]);
-                        Event::Client { token, request, timeout_ms: u64::from(choices.byte()) }
+                        Event::Client {
+                            token,
+                            tenant: TenantId(0),
+                            request,
+                            timeout_ms: u64::from(choices.byte()),
+                        }
                     }
                     _ => Event::Leaving,
                 },

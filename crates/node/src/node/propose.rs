@@ -1,7 +1,7 @@
 //! Turns commands into log entries on the leader: the queued writes of clients, and the node's own commands.
 
 use bytes::Bytes;
-use lograft_kv::{Command, with_time};
+use lograft_kv::{Command, Store, with_time};
 use lograft_raft::Input;
 use lograft_types::{EntryId, mark};
 
@@ -9,50 +9,68 @@ use super::Node;
 use super::step::StepPayloads;
 use crate::event::Effects;
 use crate::membership::configurations::names;
-use crate::membership::upgrade;
+use crate::membership::upgrade::awaits_first_level;
 use crate::requests::RequestError;
-use crate::requests::pending::{Kind, Operation, WaiterId};
 use crate::requests::write_blocker::WriteBlocker;
 use crate::space::log_credit::Admission;
 use crate::space::log_space::LogSpace;
-use crate::space::quota::{exceeds_quota, is_quota_reached};
+use crate::space::quota::exceeds_quota;
+
+/// Begins a [`Batch`]. Like `view!`, it borrows only the fields that it needs.
+macro_rules! batch {
+    ($node:expr) => {{
+        let takes_commands = $node.space_blocker().is_none();
+        let store = $node.applier.store();
+        let term = $node.raft.term();
+        Batch {
+            space: LogSpace::new(&mut $node.credit, &mut $node.disk_reserve, store, term, takes_commands),
+            store,
+            payloads: Vec::new(),
+            last: EntryId::new(term, $node.raft.last().index),
+            time_ms: ($node.wall_clock_ms != store.time_ms()).then_some($node.wall_clock_ms),
+        }
+    }};
+}
 
 impl Node {
-    /// Proposes the queued writes as one batch, as many as fit in the log's available space.
+    /// Proposes the queued writes as one batch, as many as the write queue lets pass and the log has space for.
     pub(super) fn propose_parked(&mut self, effects: &mut Effects) {
-        let term = self.raft.term();
-        let mut batch = self.new_batch();
-        let takes_commands = self.space_blocker().is_none();
-        let store = self.applier.store();
-        let mut space = LogSpace::new(&mut self.credit, &mut self.disk_reserve, store, term, takes_commands);
+        let space_blocker = self.space_blocker();
+        let mut batch = batch!(self);
+        let store = batch.store;
 
-        let mut accepted = Vec::new();
-        let mut refused = Vec::new();
-        for (id, waiter) in self.pending.parked(Kind::Write) {
-            let Operation::Write { payload, .. } = &waiter.operation else { continue };
-            if upgrade::awaits_first_level(store, &waiter.operation) {
+        // A write that has to wait holds up only its own flow.
+        let mut blocked = Vec::new();
+        while let Some(turn) = self.pending.next_write(&blocked, store, effects) {
+            let write = self.pending.write(turn.id);
+            if exceeds_quota(&self.config.limits, store, &write.payload) {
+                self.pending.refuse(turn.id, RequestError::QuotaExceeded, effects);
                 continue;
             }
-            let payload = batch.next_payload(payload.clone());
-            match space.admit(&payload) {
-                Admission::Now => {
-                    accepted.push(id);
-                    batch.payloads.push(payload);
-                }
+            if awaits_first_level(store, &write.payload) {
+                blocked.push(turn.flow);
+                continue;
+            }
+            match batch.add_write(&write.payload) {
+                Admission::Now => self.pending.propose_write(turn, batch.last),
                 Admission::Soon => break,
-                Admission::Later => {}
-                Admission::Never => refused.push(id),
+                Admission::Later => blocked.push(turn.flow),
+                Admission::Never => {
+                    mark!(LogFull);
+                    let node = match &space_blocker {
+                        Some(WriteBlocker::QuorumDiskFull { nodes }) => nodes.clone(),
+                        _ => self.config.name.clone(),
+                    };
+                    self.pending.refuse(turn.id, RequestError::DiskFull { node }, effects);
+                }
             }
         }
-        if space.has_used_reserve() {
+
+        if batch.space.has_used_reserve() {
             self.history_trimmer.deleted_on_full_disk();
         }
-
-        refused.into_iter().for_each(|id| self.refuse_for_space(id, effects));
-        for (id, offset) in accepted.into_iter().zip(1..) {
-            self.pending.proposed(id, EntryId::new(term, self.raft.last().index.plus(offset)));
-        }
-        self.propose(batch, effects);
+        let payloads = batch.payloads;
+        self.propose(payloads, effects);
     }
 
     /// Proposes commands that the node itself generated, as many as fit in the log. Returns the number proposed.
@@ -64,37 +82,25 @@ impl Node {
         if !self.raft.takes_proposals() {
             return 0;
         }
-        let term = self.raft.term();
         let has_alarm = self.has_alarm();
-        let mut batch = self.new_batch();
-        let takes_commands = self.space_blocker().is_none();
-        let store = self.applier.store();
-        let mut space = LogSpace::new(&mut self.credit, &mut self.disk_reserve, store, term, takes_commands);
-
+        let mut batch = batch!(self);
         for command in commands {
             // A state that is in dispute must not decide which leases expire.
             if has_alarm && matches!(command, Command::Revoke { .. }) {
                 break;
             }
-            let command = command.for_level(store.feature_level());
-            let payload = batch.next_payload(command.encode());
-            if !space.admit_own(&command, &payload) {
+            if !batch.add_own(command) {
                 break;
             }
-            batch.payloads.push(payload);
         }
 
-        let count = batch.payloads.len();
-        self.propose(batch, effects);
+        let payloads = batch.payloads;
+        let count = payloads.len();
+        self.propose(payloads, effects);
         count
     }
 
-    fn new_batch(&self) -> Batch {
-        let is_time_known = self.wall_clock_ms == self.store().time_ms();
-        Batch { payloads: Vec::new(), time_ms: (!is_time_known).then_some(self.wall_clock_ms) }
-    }
-
-    fn propose(&mut self, Batch { payloads, .. }: Batch, effects: &mut Effects) {
+    fn propose(&mut self, payloads: Vec<Bytes>, effects: &mut Effects) {
         if payloads.is_empty() {
             return;
         }
@@ -115,45 +121,51 @@ impl Node {
         (!full.is_empty())
             .then(|| WriteBlocker::QuorumDiskFull { nodes: names(self.memberships.latest(), &full) })
     }
-
-    fn refuse_for_space(&mut self, write: WaiterId, effects: &mut Effects) {
-        mark!(LogFull);
-        let node = match self.space_blocker() {
-            Some(WriteBlocker::QuorumDiskFull { nodes }) => nodes,
-            _ => self.config.name.clone(),
-        };
-        self.fail(write, RequestError::DiskFull { node }, effects);
-    }
-
-    pub(super) fn refuse_over_quota(&mut self, effects: &mut Effects) {
-        let limits = &self.config.limits;
-        if limits.quota_bytes == 0 {
-            return;
-        }
-        let is_reached = is_quota_reached(limits, self.store());
-        let refused = self.pending.parked(Kind::Write).filter(|(_, waiter)| {
-            let Operation::Write { payload, .. } = &waiter.operation else { return false };
-            exceeds_quota(limits, is_reached, payload)
-        });
-        for waiter in refused.map(|(id, _)| id).collect::<Vec<_>>() {
-            self.fail(waiter, RequestError::QuotaExceeded, effects);
-        }
-    }
 }
 
-/// The payloads of entries that are proposed together.
-struct Batch {
+/// The entries that are proposed together.
+struct Batch<'a> {
+    space: LogSpace<'a>,
+    store: &'a Store,
     payloads: Vec<Bytes>,
+    /// The id of the entry that was added last.
+    last: EntryId,
     /// The leader's time, which the first entry carries; `None` if the log already has that time.
     time_ms: Option<u64>,
 }
 
-impl Batch {
+impl Batch<'_> {
+    /// Adds the encoded write of a client, if the answer is [`Admission::Now`].
+    fn add_write(&mut self, command: &Bytes) -> Admission {
+        let payload = self.next_payload(command.clone());
+        let admission = self.space.admit(&payload);
+        if admission == Admission::Now {
+            self.push(payload);
+        }
+        admission
+    }
+
+    /// Adds a command of the leader itself. Returns whether it fits.
+    fn add_own(&mut self, command: Command) -> bool {
+        let command = command.for_level(self.store.feature_level());
+        let payload = self.next_payload(command.encode());
+        let fits = self.space.admit_own(&command, &payload);
+        if fits {
+            self.push(payload);
+        }
+        fits
+    }
+
     /// Returns the payload that an encoded command has as the next entry.
     fn next_payload(&self, command: Bytes) -> Bytes {
         match self.time_ms {
             Some(time_ms) if self.payloads.is_empty() => with_time(&command, time_ms),
             Some(_) | None => command,
         }
+    }
+
+    fn push(&mut self, payload: Bytes) {
+        self.payloads.push(payload);
+        self.last.index = self.last.index.next();
     }
 }

@@ -11,7 +11,7 @@ use super::Node;
 use crate::event::{Effects, ForwardFailure, ForwardId, ForwardResponse};
 use crate::requests::forwarding::Reply;
 use crate::requests::outcome::{may_have_an_effect, refuse, timed_out, unknown_outcome};
-use crate::requests::pending::{Kind, Operation, Read, RequestSource, WaiterId};
+use crate::requests::pending::{Kind, Operation, Read, RequestSource, Waiter, WaiterId};
 use crate::requests::{ClientResponse, Header, RequestError, ResponseBody};
 
 impl Node {
@@ -28,7 +28,7 @@ impl Node {
             let Some(waiter) = self.pending.finish(waiter) else { continue };
             match outcome {
                 Some(outcome) if proposed == id => {
-                    self.respond_applied(waiter.operation.origin(), id, outcome.clone(), effects);
+                    self.respond_applied(&waiter, id, outcome.clone(), effects);
                 }
                 _ => {
                     mark!(WaiterReplaced);
@@ -39,11 +39,13 @@ impl Node {
     }
 
     /// Responds to a write that was applied as entry `id`.
-    fn respond_applied(&self, origin: RequestSource, id: EntryId, outcome: Outcome, effects: &mut Effects) {
-        match origin {
+    fn respond_applied(&self, waiter: &Waiter, id: EntryId, outcome: Outcome, effects: &mut Effects) {
+        match waiter.operation.origin() {
             RequestSource::Client(token) => {
                 let response = self.response(outcome.revision, ResponseBody::Applied(outcome));
-                effects.client_responses.push((token, Ok(response)));
+                effects
+                    .client_responses
+                    .push((token, Ok(ClientResponse { was_queued: waiter.was_queued, ..response })));
             }
             RequestSource::Peer(token) => {
                 effects.forward_responses.push((token, Ok(ForwardResponse::Applied { id, outcome })));
@@ -189,7 +191,8 @@ impl Node {
     /// or its outcome is unknown.
     pub(super) fn time_out_requests(&mut self, effects: &mut Effects) {
         for waiter in self.pending.tick() {
-            let error = timed_out(&waiter, self.applied(), self.applier.commit());
+            let error =
+                timed_out(&waiter, self.applied(), self.applier.commit(), self.pending.is_backlogged());
             refuse(&waiter, error, effects);
         }
     }
@@ -215,9 +218,7 @@ impl Node {
     }
 
     pub(super) fn fail(&mut self, waiter: WaiterId, error: RequestError, effects: &mut Effects) {
-        if let Some(waiter) = self.pending.finish(waiter) {
-            refuse(&waiter, error, effects);
-        }
+        self.pending.refuse(waiter, error, effects);
     }
 
     pub(super) fn not_leader(&self) -> RequestError {
@@ -230,6 +231,7 @@ impl Node {
             header: self.header(revision),
             body,
             auth_state: self.store().enabled_access().cloned(),
+            was_queued: false,
         }
     }
 

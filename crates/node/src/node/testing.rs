@@ -141,8 +141,12 @@ impl Bench {
     }
 
     pub(super) fn ask(&mut self, request: ClientRequest) -> ClientToken {
+        self.ask_as(TenantId(0), request)
+    }
+
+    pub(super) fn ask_as(&mut self, tenant: TenantId, request: ClientRequest) -> ClientToken {
         let token = self.token();
-        self.turn([Event::Client { token, request, timeout_ms: 5000 }]);
+        self.turn([Event::Client { token, tenant, request, timeout_ms: 5000 }]);
         token
     }
 
@@ -396,8 +400,14 @@ pub(super) fn with_files(members: &[NodeId], files: &[u64], log: (u64, u64), com
     Bench::started(state, recovered, default_config())
 }
 
+/// The write window is so large that no write waits for its turn.
 pub(super) fn default_config() -> NodeConfig {
-    NodeConfig { has_peer_tls: false, ..NodeConfig::new(Identity { cluster: CLUSTER, node: N1 }, 11, "n1") }
+    let tuning = Tuning { write_window: 1 << 40, ..Tuning::default() };
+    NodeConfig {
+        has_peer_tls: false,
+        tuning,
+        ..NodeConfig::new(Identity { cluster: CLUSTER, node: N1 }, 11, "n1")
+    }
 }
 
 pub(super) fn tuned(tuning: Tuning) -> NodeConfig {

@@ -16,6 +16,7 @@ mod replication;
 mod snapshots;
 mod stale_directory;
 mod tombstone_expiry;
+mod write_queue;
 
 use bytes::Bytes;
 use lograft_kv::Effect;
@@ -43,8 +44,12 @@ fn linearizable_reads_of_a_turn_share_one_round() {
     bench.messages.clear();
     let tokens: Vec<_> = (0..4).map(|_| bench.token()).collect();
     let request = || get("k", Consistency::Linearizable);
-    let events =
-        tokens.iter().map(|token| Event::Client { token: *token, request: request(), timeout_ms: 100 });
+    let events = tokens.iter().map(|token| Event::Client {
+        token: *token,
+        tenant: TenantId(0),
+        request: request(),
+        timeout_ms: 100,
+    });
     bench.turn(events.collect::<Vec<_>>());
     let heartbeats =
         bench.messages.iter().filter(|(_, message)| matches!(message, PeerMessage::Heartbeat(_)));
@@ -87,7 +92,7 @@ fn a_write_in_the_log_that_times_out_has_an_unknown_outcome() {
     let mut bench = three_nodes();
     bench.elect();
     let token = bench.token();
-    bench.turn([Event::Client { token, request: set("a", "1"), timeout_ms: 200 }]);
+    bench.turn([Event::Client { token, tenant: TenantId(0), request: set("a", "1"), timeout_ms: 200 }]);
     bench.ticks(20);
     assert!(matches!(bench.error(token), Some(RequestError::UnknownOutcome { .. })));
 }
@@ -109,7 +114,7 @@ fn a_node_that_was_busy_or_asleep_starts_no_election() {
 fn without_a_leader_a_write_waits_and_then_was_not_applied() {
     let mut bench = three_nodes();
     let token = bench.token();
-    bench.turn([Event::Client { token, request: set("a", "1"), timeout_ms: 200 }]);
+    bench.turn([Event::Client { token, tenant: TenantId(0), request: set("a", "1"), timeout_ms: 200 }]);
     bench.ticks(19);
     assert_eq!(bench.response_to(token), None);
     bench.ticks(1);
@@ -171,7 +176,7 @@ fn a_leader_that_has_handed_over_still_answers_forwarded_requests() {
 /// Sends a write through this follower. The leader n2 responds that it has applied the write as entry 9.
 fn applied_by_the_leader_only(bench: &mut Bench, timeout_ms: u64) -> ClientToken {
     let token = bench.token();
-    bench.turn([Event::Client { token, request: set("a", "1"), timeout_ms }]);
+    bench.turn([Event::Client { token, tenant: TenantId(0), request: set("a", "1"), timeout_ms }]);
     let forward = bench.forwards.pop().expect("a forward");
     let id = EntryId::new(Term::new(1), LogIndex::new(9));
     let outcome = lograft_kv::Outcome { revision: Revision::new(2), effect: Effect::Set { prev: None } };
@@ -219,7 +224,7 @@ fn a_write_that_the_leader_has_applied_does_not_wait_for_a_follower_whose_disk_i
 fn a_forwarded_request_carries_its_remaining_timeout() {
     let mut bench = three_nodes();
     let token = bench.token();
-    bench.turn([Event::Client { token, request: set("a", "1"), timeout_ms: 500 }]);
+    bench.turn([Event::Client { token, tenant: TenantId(0), request: set("a", "1"), timeout_ms: 500 }]);
     bench.ticks(30);
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     assert_eq!(bench.forwards.pop().expect("a forward").timeout_ms, 200);
@@ -276,7 +281,7 @@ fn a_confirmed_read_that_times_out_reports_that_this_node_is_behind() {
     bench.persist();
     let token = bench.token();
     let request = get("a", Consistency::Linearizable);
-    bench.turn([Event::Client { token, request, timeout_ms: 200 }]);
+    bench.turn([Event::Client { token, tenant: TenantId(0), request, timeout_ms: 200 }]);
     let forward = bench.forwards.pop().expect("the request is forwarded to the leader");
     bench
         .turn([Event::ForwardDone { id: forward.id, result: Ok(ForwardResponse::ReadAt(LogIndex::new(1))) }]);
@@ -292,7 +297,7 @@ fn a_request_that_times_out_in_any_stage_leaks_no_state() {
     let mut bench = three_nodes();
     let ask = |bench: &mut Bench, request: ClientRequest| {
         let token = bench.token();
-        bench.turn([Event::Client { token, request, timeout_ms: 50 }]);
+        bench.turn([Event::Client { token, tenant: TenantId(0), request, timeout_ms: 50 }]);
     };
     let read = || get("a", Consistency::Linearizable);
     bench.peer(N2, append(N2, 1, (0, 0), vec![entry(1, 1, payload("a", "1"))], 0));
@@ -357,7 +362,7 @@ fn a_node_that_does_not_lead_rejects_forwarded_requests() {
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     let token = ForwardToken(1);
     let request = ForwardRequest::Write(payload("a", "1"));
-    bench.turn([Event::Forwarded { token, request, timeout_ms: 100 }]);
+    bench.turn([Event::Forwarded { token, tenant: TenantId(0), request, timeout_ms: 100 }]);
     let refused = RequestError::NotLeader { node: N1, leader: Some(N2) };
     assert_eq!(bench.forward_responses, [(token, Err(refused))]);
     assert!(bench.forwards.is_empty(), "one hop");
@@ -372,7 +377,7 @@ fn forwarded_requests_are_rejected_if_leadership_is_lost_within_the_turn() {
     let token = ForwardToken(1);
     bench.turn([
         Event::PeerResponse { envelope, response: Response::RequestVote(elected) },
-        Event::Forwarded { token, request: ForwardRequest::ReadIndex, timeout_ms: 100 },
+        Event::Forwarded { token, tenant: TenantId(0), request: ForwardRequest::ReadIndex, timeout_ms: 100 },
         Event::PeerRequest {
             envelope: Envelope { from: N3, ..envelope },
             reply_to: ReplyTo(1),

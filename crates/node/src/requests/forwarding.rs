@@ -1,5 +1,6 @@
 //! Forwards requests to the leader and interprets its responses. A forwarded request is never forwarded a second hop.
 //!
+//! Writes take their turns as on the leader, so that a backlog fills neither the link nor this node's apply queue.
 //! Writes and control requests (leases, handovers, membership changes) are forwarded individually. Reads that arrive
 //! together share one read index request. If the leader is unreachable or no longer leads, the node sends only one
 //! write per tick, to find out when forwarding works again.
@@ -11,7 +12,7 @@ use lograft_kv::Outcome;
 use lograft_kv::Store;
 use lograft_types::{LogIndex, NodeId, mark};
 
-use crate::event::{Forward, ForwardFailure, ForwardId, ForwardRequest, ForwardResponse};
+use crate::event::{Effects, Forward, ForwardFailure, ForwardId, ForwardRequest, ForwardResponse};
 use crate::membership::upgrade::awaits_first_level;
 use crate::requests::RequestError;
 use crate::requests::outcome::unknown_outcome;
@@ -70,25 +71,46 @@ impl Forwarding {
         }
     }
 
-    /// Builds the messages that forward the queued requests to the leader `to`, and marks those requests as forwarded.
-    pub(crate) fn forward(&mut self, to: NodeId, pending: &mut Pending, store: &Store) -> Vec<Forward> {
-        let mut forwards = Vec::new();
-        let writes = pending.parked(Kind::Write);
-        let writes = writes.filter(|(_, waiter)| !awaits_first_level(store, &waiter.operation));
-        let writes: Vec<_> = writes.take(self.writes()).map(|(id, _)| id).collect();
-        forwards.extend(writes.into_iter().filter_map(|waiter| forward_one(to, waiter, pending)));
-
+    /// Forwards the queued requests to the leader `to`: the writes whose turn it is, and all others.
+    pub(crate) fn forward(
+        &mut self,
+        to: NodeId,
+        pending: &mut Pending,
+        store: &Store,
+        effects: &mut Effects,
+    ) {
         if let Some(timeout_ms) = pending.parked(Kind::Read).map(|(_, waiter)| pending.left_ms(waiter)).max()
         {
             let reads = pending.parked(Kind::Read).map(|(id, _)| id).collect();
             let id = pending.forward(ForwardedFor::Reads(reads));
-            forwards.push(Forward::new(to, id, ForwardRequest::ReadIndex, timeout_ms));
+            effects.forwards.push(Forward::new(to, id, ForwardRequest::ReadIndex, timeout_ms));
         }
 
         let others = [Kind::Lease, Kind::HandOver, Kind::Change].into_iter();
         let others: Vec<_> = others.flat_map(|kind| pending.parked(kind)).map(|(id, _)| id).collect();
-        forwards.extend(others.into_iter().filter_map(|waiter| forward_one(to, waiter, pending)));
-        forwards
+        effects.forwards.extend(others.into_iter().filter_map(|waiter| forward_control(to, waiter, pending)));
+
+        let mut left = self.writes();
+        let mut blocked = Vec::new();
+        while left > 0
+            && let Some(turn) = pending.next_write(&blocked, store, effects)
+        {
+            let payload = pending.write(turn.id).payload.clone();
+            if awaits_first_level(store, &payload) {
+                blocked.push(turn.flow);
+                continue;
+            }
+            let waiter = pending.get(turn.id).expect("a write whose turn it is must be pending");
+            let client = match waiter.operation.origin() {
+                RequestSource::Client(token) => Some(token),
+                RequestSource::Peer(_) => None,
+            };
+            let timeout_ms = pending.left_ms(waiter);
+            let forward =
+                Forward::new(to, pending.forward_write(turn), ForwardRequest::Write(payload), timeout_ms);
+            effects.forwards.push(Forward { client, ..forward });
+            left -= 1;
+        }
     }
 
     /// Handles the result of a forwarded request. Returns the reply for the requester, or `None` if the request keeps
@@ -126,25 +148,20 @@ impl Forwarding {
 }
 
 /// Builds the message that forwards the queued request `id` to the leader `to`, and marks the request as forwarded.
-/// Returns `None` for reads, which are forwarded as a batch.
-fn forward_one(to: NodeId, id: WaiterId, pending: &mut Pending) -> Option<Forward> {
+/// Returns `None` for reads and writes.
+fn forward_control(to: NodeId, id: WaiterId, pending: &mut Pending) -> Option<Forward> {
     let waiter = pending.get(id)?;
-    let control = |request| (request, ForwardedFor::Control(id), None);
-    let (request, purpose, client) = match &waiter.operation {
-        Operation::Write { payload, origin } => {
-            let client = match origin {
-                RequestSource::Client(token) => Some(*token),
-                RequestSource::Peer(_) => None,
-            };
-            (ForwardRequest::Write(payload.clone()), ForwardedFor::Write(id), client)
-        }
-        &Operation::Lease { lease, keeps_alive, .. } => control(ForwardRequest::Lease { lease, keeps_alive }),
-        Operation::HandOver { to, .. } => control(ForwardRequest::HandOver(*to)),
-        Operation::Change { changes, .. } => control(ForwardRequest::Change(changes.clone())),
-        Operation::Answered { .. } | Operation::Read { .. } | Operation::ReadIndex { .. } => return None,
+    let request = match &waiter.operation {
+        &Operation::Lease { lease, keeps_alive, .. } => ForwardRequest::Lease { lease, keeps_alive },
+        Operation::HandOver { to, .. } => ForwardRequest::HandOver(*to),
+        Operation::Change { changes, .. } => ForwardRequest::Change(changes.clone()),
+        Operation::Write { .. }
+        | Operation::Answered { .. }
+        | Operation::Read { .. }
+        | Operation::ReadIndex { .. } => return None,
     };
     let timeout_ms = pending.left_ms(waiter);
-    Some(Forward { client, ..Forward::new(to, pending.forward(purpose), request, timeout_ms) })
+    Some(Forward::new(to, pending.forward(ForwardedFor::Control(id)), request, timeout_ms))
 }
 
 fn write_done(

@@ -19,9 +19,18 @@ pub(crate) fn refuse(waiter: &Waiter, error: RequestError, effects: &mut Effects
     }
 }
 
-pub(crate) fn timed_out(waiter: &Waiter, applied: LogIndex, commit: LogIndex) -> RequestError {
+/// `is_backlogged` is whether the writes that are not dispatched wait for their turn, rather than for a leader.
+pub(crate) fn timed_out(
+    waiter: &Waiter,
+    applied: LogIndex,
+    commit: LogIndex,
+    is_backlogged: bool,
+) -> RequestError {
     let waited_ms = waiter.timeout_ms;
     match waiter.operation.kind() {
+        Kind::Write if is_backlogged && waiter.stage == Stage::Parked => {
+            RequestError::QueuedTooLong { timeout_ms: waiter.timeout_ms }
+        }
         Kind::Write => write_timed_out(waiter, applied, commit),
         Kind::Read | Kind::Lease if matches!(waiter.stage, Stage::Applying(_)) => {
             RequestError::ReadBehind { waited_ms, applied }

@@ -5,10 +5,14 @@
 //! - A write that entered the log waits for its entry, not for its leader. It does not fail when this node stops
 //!   leading, because another leader may commit it.
 //! - A request that is not dispatched yet ([`Stage::Parked`]) has had no effect, so its outcome is always known.
+//! - A write counts as in flight in the [`WriteQueue`] until its entry is applied, even if it times out first. A
+//!   forwarded write counts until it is answered or returned.
 //! - Each list holds exactly the requests in the corresponding stage. An answered request is removed from its list
 //!   immediately, because the event that the list waits for may never occur.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod writes;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use lograft_kv::{RequestMark, Selection};
@@ -17,7 +21,9 @@ use lograft_types::{EntryId, LeaseId, LogIndex, MemberChange, NodeId};
 use slab::Slab;
 
 use crate::event::{ForwardId, ForwardToken};
+use crate::requests::write_queue::{Charge, WriteQueue};
 use crate::requests::{ClientResponse, ClientToken};
+pub(crate) use writes::Write;
 
 /// A pending request.
 #[derive(Debug)]
@@ -27,13 +33,17 @@ pub(crate) struct Waiter {
     pub(crate) timeout_ms: u64,
     deadline_tick: u64,
     id: WaiterId,
+    /// See [`ClientResponse::was_queued`].
+    pub(crate) was_queued: bool,
+    /// Present while a forwarded write is in flight.
+    charge: Option<Charge>,
 }
 
 /// The operation that a request asks for, and its requester.
 #[derive(Clone, Debug)]
 pub(crate) enum Operation {
-    /// A write, with its encoded command.
-    Write { payload: Bytes, origin: RequestSource },
+    /// A write.
+    Write { write: Write, origin: RequestSource },
     /// A forwarded write that the leader has applied. The leader's response is held until this node has applied the
     /// write too, so that the client can read its own write from this node. The response is sent earlier if the request
     /// times out, the local disk fails or the node is lagging.
@@ -97,8 +107,8 @@ pub(crate) enum Read {
 }
 
 /// The sender of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RequestSource {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RequestSource {
     /// A client of this node.
     Client(ClientToken),
     /// A peer that considers this node the leader.
@@ -117,7 +127,7 @@ pub(crate) struct WaiterId {
 /// What a request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// Not dispatched yet: waiting for a leader, for log space, or for the rest of the current batch of events.
+    /// Not dispatched yet: waiting for a leader, for its turn, for log space, or for the rest of the current batch of events.
     Parked,
     /// Waiting to be retried at the next tick.
     Delayed,
@@ -146,7 +156,7 @@ pub(crate) enum ForwardedFor {
 }
 
 /// The table of all waiting requests.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Pending {
     /// Ticks since the node started.
     now_tick: u64,
@@ -155,7 +165,13 @@ pub(crate) struct Pending {
     /// A lower bound on the deadlines of all requests: none times out before this tick. Timeouts are rare, so this
     /// bound is kept instead of sorting the requests by deadline.
     next_deadline_tick: u64,
+    /// The requests other than writes that await dispatch.
     parked: BTreeMap<Kind, BTreeSet<WaiterId>>,
+    writes: WriteQueue<WaiterId>,
+    /// Whether the last dispatch has left writes waiting for their turn, rather than for a leader.
+    is_backlogged: bool,
+    /// The writes in flight that this node has proposed, in log order.
+    unapplied: VecDeque<(LogIndex, Charge)>,
     delayed: BTreeSet<WaiterId>,
     proposed: BTreeSet<(LogIndex, WaiterId)>,
     forwarded: BTreeMap<ForwardId, ForwardedFor>,
@@ -170,8 +186,27 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    pub(crate) fn new(tick_ms: u64) -> Self {
-        Self { tick_ms, next_deadline_tick: u64::MAX, next_forward: 1, ..Self::default() }
+    pub(crate) fn new(tick_ms: u64, write_window: u64) -> Self {
+        Self {
+            now_tick: 0,
+            tick_ms,
+            requests: Slab::new(),
+            next_deadline_tick: u64::MAX,
+            parked: BTreeMap::new(),
+            writes: WriteQueue::new(write_window),
+            is_backlogged: false,
+            unapplied: VecDeque::new(),
+            delayed: BTreeSet::new(),
+            proposed: BTreeSet::new(),
+            forwarded: BTreeMap::new(),
+            confirming: BTreeMap::new(),
+            applying: BTreeMap::new(),
+            handing_over: BTreeSet::new(),
+            changing: BTreeSet::new(),
+            next_waiter: 0,
+            next_forward: 1,
+            next_read: 0,
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -180,9 +215,17 @@ impl Pending {
 
     /// Queues a new request, to be dispatched after the current batch of events.
     pub(crate) fn park(&mut self, operation: Operation, timeout_ms: u64) {
-        let kind = operation.kind();
         let id = self.insert(operation, Stage::Parked, timeout_ms);
-        self.parked.entry(kind).or_default().insert(id);
+        self.enqueue(id);
+    }
+
+    fn enqueue(&mut self, id: WaiterId) {
+        match &self.requests[id.slot].operation {
+            Operation::Write { write, .. } => self.writes.push(write.flow, id, write.cost),
+            operation => {
+                self.parked.entry(operation.kind()).or_default().insert(id);
+            }
+        }
     }
 
     /// Adds a read that is served once the store has applied `index`.
@@ -195,7 +238,15 @@ impl Pending {
         let id = WaiterId { arrival: self.next_waiter, slot: self.requests.vacant_key() };
         self.next_waiter += 1;
         let deadline_tick = self.now_tick + timeout_ms.div_ceil(self.tick_ms).max(1);
-        self.requests.insert(Waiter { operation, stage, timeout_ms, deadline_tick, id });
+        self.requests.insert(Waiter {
+            operation,
+            stage,
+            timeout_ms,
+            deadline_tick,
+            id,
+            was_queued: false,
+            charge: None,
+        });
         self.next_deadline_tick = self.next_deadline_tick.min(deadline_tick);
         id
     }
@@ -204,8 +255,8 @@ impl Pending {
     pub(crate) fn tick(&mut self) -> Vec<Waiter> {
         self.now_tick += 1;
         for id in std::mem::take(&mut self.delayed) {
-            let kind = self.set_stage(id, Stage::Parked);
-            self.parked.entry(kind).or_default().insert(id);
+            self.set_stage(id, Stage::Parked);
+            self.enqueue(id);
         }
         let now = self.now_tick;
         if now < self.next_deadline_tick {
@@ -230,11 +281,15 @@ impl Pending {
     /// Removes and returns a pending request; `None` if it was already answered.
     pub(crate) fn finish(&mut self, id: WaiterId) -> Option<Waiter> {
         self.get(id)?;
+        self.release(id);
         let waiter = self.requests.remove(id.slot);
         match waiter.stage {
-            Stage::Parked => {
-                remove_from_list(&mut self.parked, waiter.operation.kind(), |waiters| remove(waiters, id))
-            }
+            Stage::Parked => match &waiter.operation {
+                Operation::Write { write, .. } => self.writes.remove(write.flow, id),
+                operation => {
+                    remove_from_list(&mut self.parked, operation.kind(), |waiters| remove(waiters, id))
+                }
+            },
             Stage::Delayed => drop(self.delayed.remove(&id)),
             Stage::Proposed(entry) => drop(self.proposed.remove(&(entry.index, id))),
             Stage::Forwarded(forward) => {
@@ -261,14 +316,15 @@ impl Pending {
         ids.into_iter().filter_map(|id| self.finish(id)).collect()
     }
 
-    /// The requests of one kind that await dispatch, in order of arrival.
+    /// The requests of one kind that await dispatch, in order of arrival. Writes have [their own queue](Self::next_write).
     pub(crate) fn parked(&self, kind: Kind) -> impl Iterator<Item = (WaiterId, &Waiter)> {
         self.parked.get(&kind).into_iter().flatten().map(|id| (*id, &self.requests[id.slot]))
     }
 
     /// All requests that await dispatch.
     pub(crate) fn all_parked(&self) -> impl Iterator<Item = (WaiterId, &Waiter)> {
-        self.parked.values().flatten().map(|id| (*id, &self.requests[id.slot]))
+        let others = self.parked.values().flatten().copied();
+        self.queued_writes().chain(others).map(|id| (id, &self.requests[id.slot]))
     }
 
     /// The milliseconds until a request times out. A forwarded request passes this to the leader as its timeout.
@@ -298,7 +354,7 @@ impl Pending {
         self.requests.iter().map(|(_, waiter)| waiter)
     }
 
-    /// Records that a queued request was proposed as `entry`.
+    /// Records that a queued request was proposed as `entry`. For a write, call [`Self::propose_write`].
     pub(crate) fn proposed(&mut self, id: WaiterId, entry: EntryId) {
         self.unpark(id, Stage::Proposed(entry));
         self.proposed.insert((entry.index, id));
@@ -386,9 +442,13 @@ impl Pending {
     /// Holds the leader's response to a forwarded write until `index` is applied locally. The caller must have removed
     /// the write from its previous wait list.
     pub(crate) fn answered(&mut self, id: WaiterId, response: ClientResponse, index: LogIndex) {
-        let Some(waiter) = self.get_mut(id) else { return };
+        let Some(waiter) = self.requests.get_mut(id.slot).filter(|waiter| waiter.id == id) else { return };
+        if let Some(charge) = &waiter.charge {
+            self.writes.arrived(charge);
+        }
         if let RequestSource::Client(token) = waiter.operation.origin() {
-            waiter.operation = Operation::Answered { response: Box::new(response), token };
+            let response = Box::new(ClientResponse { was_queued: waiter.was_queued, ..response });
+            waiter.operation = Operation::Answered { response, token };
             self.apply_first(BTreeSet::from([id]), index);
         }
     }
@@ -436,6 +496,7 @@ impl Pending {
     /// Schedules a retry after the next tick for a request that the leader did not accept. The delay avoids retrying an
     /// unreachable leader in a tight loop. The caller must have removed the request from its previous wait list.
     pub(crate) fn delay(&mut self, id: WaiterId) {
+        self.release(id);
         self.set_stage(id, Stage::Delayed);
         self.delayed.insert(id);
     }
@@ -444,6 +505,7 @@ impl Pending {
     pub(crate) fn is_idle(&self) -> bool {
         self.requests.is_empty()
             && self.parked.is_empty()
+            && self.queued_writes().next().is_none()
             && self.delayed.is_empty()
             && self.proposed.is_empty()
             && self.forwarded.is_empty()
@@ -455,7 +517,9 @@ impl Pending {
 
     fn unpark(&mut self, id: WaiterId, stage: Stage) {
         let kind = self.set_stage(id, stage);
-        remove_from_list(&mut self.parked, kind, |waiters| remove(waiters, id));
+        if kind != Kind::Write {
+            remove_from_list(&mut self.parked, kind, |waiters| remove(waiters, id));
+        }
     }
 
     /// Sets a request's stage, and returns the request's kind.
@@ -489,7 +553,7 @@ mod tests {
 
     #[test]
     fn each_request_times_out_at_its_own_tick_whatever_came_before_it() {
-        let mut pending = Pending::new(10);
+        let mut pending = Pending::new(10, 1);
         let read = || Operation::Read { read: Read::Barrier, token: ClientToken(1) };
         let answered = pending.insert(read(), Stage::Parked, 10);
         for timeout_ms in [50, 20, 50, 30] {
@@ -504,7 +568,7 @@ mod tests {
 
     #[test]
     fn the_id_of_a_request_that_was_answered_does_not_find_the_next_one_in_its_slot() {
-        let mut pending = Pending::new(10);
+        let mut pending = Pending::new(10, 1);
         let read = || Operation::Read { read: Read::Barrier, token: ClientToken(1) };
         let old = pending.insert(read(), Stage::Parked, 100);
         assert!(pending.finish(old).is_some());

@@ -12,7 +12,8 @@ pub(crate) fn is_quota_reached(limits: &Limits, store: &Store) -> bool {
 
 /// Whether the quota forbids an encoded command. The write that reaches the quota is accepted, so that refusals and the
 /// alarm begin together.
-pub(crate) fn exceeds_quota(limits: &Limits, is_reached: bool, payload: &[u8]) -> bool {
+pub(crate) fn exceeds_quota(limits: &Limits, store: &Store, payload: &[u8]) -> bool {
+    let is_reached = is_quota_reached(limits, store);
     let exceeds = |bytes: usize| is_reached || (1..bytes as u64).contains(&limits.quota_bytes);
     exceeds(payload.len())
         && Command::decode(payload).is_ok_and(|command| {

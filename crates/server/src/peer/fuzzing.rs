@@ -1,9 +1,6 @@
 //! Fuzz targets for `testing/fuzz-targets`: they decode arbitrary peer messages.
 
-use lograft_kv::Command;
-use lograft_node::{
-    AppendRequest, Envelope, Forward, ForwardId, ForwardRequest, ForwardResponse, PeerRequest,
-};
+use lograft_node::{AppendRequest, Envelope, Forward, ForwardId, ForwardResponse, PeerRequest};
 use lograft_raft as raft;
 use lograft_types::{ClusterId, EntryMeta, Identity, NodeId, Term};
 
@@ -104,9 +101,6 @@ pub(crate) fn forward(message: v1::ForwardRequest) -> &'static str {
     let Ok(request) = forwarded_request(message.clone()) else { return "refused" };
     if envelope.check(IDENTITY).is_err() {
         return "refused";
-    }
-    if let ForwardRequest::Write(payload) = &request {
-        Command::decode(payload).expect("what enters the log can be applied");
     }
     let traceparent = Some(message.traceparent.clone()).filter(|parent| !parent.is_empty());
     let tenant = message.tenant;

@@ -1,9 +1,11 @@
 //! Delivers messages from other nodes, and completes forwarded requests.
 
-use lograft_node::{Event, ForwardFailure, ForwardRequest, ForwardToken, PeerRequest, RequestError};
+use lograft_node::{
+    Event, ForwardFailure, ForwardRequest, ForwardToken, PeerRequest, RequestError, TenantId,
+};
 use lograft_raft::ReplyTo;
 
-use super::{Exchange, SimEvent, World};
+use super::{Exchange, SimEvent, TENANTS, World};
 use crate::checks::Named;
 use crate::network::{Body, Packet, Requester};
 use crate::scenario::ELECTION_US;
@@ -52,7 +54,10 @@ impl World<'_> {
                 if let ForwardRequest::Change(_) = request {
                     self.forwarded_changes.insert(token);
                 }
-                self.post(to, Event::Forwarded { token, request, timeout_ms });
+                self.post(
+                    to,
+                    Event::Forwarded { token, tenant: TenantId(token.0 % TENANTS), request, timeout_ms },
+                );
             }
             Body::ForwardResponse { requester, result } => {
                 self.forward_done(requester, result.map_err(as_failure));
@@ -89,6 +94,9 @@ fn as_failure(error: RequestError) -> ForwardFailure {
         | RequestError::Replaced
         | RequestError::NotHandedOver(_)
         | RequestError::NotChanged(_) => ForwardFailure::Refused(error),
+        RequestError::QueuedTooLong { .. } => {
+            ForwardFailure::Refused(RequestError::LeaderOverloaded(error.to_string()))
+        }
         RequestError::UnknownOutcome { reason } => ForwardFailure::Lost { reason },
         RequestError::Overloaded { .. }
         | RequestError::LeaderOverloaded(_)

@@ -3,7 +3,7 @@
 use lograft_mem_os::MemOs;
 use lograft_node::{
     ClientRequest, ClientResponse, ClientToken, Envelope, Event, InstallRequest, PeerRequest, RequestError,
-    ResponseBody, SnapshotInfo, SnapshotOrder, Transfer,
+    ResponseBody, SnapshotInfo, SnapshotOrder, TenantId, Transfer,
 };
 use lograft_raft::{ReplyTo, Response};
 use lograft_storage::snapshot::SnapshotHeader;
@@ -306,7 +306,7 @@ impl World<'_> {
         let token = ClientToken(self.number());
         self.snapshot_requests.insert(token, at);
         let request = ClientRequest::Snapshot;
-        self.post(at, Event::Client { token, request, timeout_ms: TRANSFER_TIMEOUT_MS });
+        self.post(at, Event::Client { token, tenant: TenantId(0), request, timeout_ms: TRANSFER_TIMEOUT_MS });
     }
 
     pub(super) fn check_snapshot_response(

@@ -96,7 +96,12 @@ fn a_turn_lists_a_bounded_number_of_keys_and_requests_another_turn() {
             consistency,
         };
         let events: Vec<_> = (0..250)
-            .map(|_| Event::Client { token: bench.token(), request: request.clone(), timeout_ms: 5000 })
+            .map(|_| Event::Client {
+                token: bench.token(),
+                tenant: TenantId(0),
+                request: request.clone(),
+                timeout_ms: 5000,
+            })
             .collect();
         bench.turn(events);
         let mut served = vec![bench.client_responses.len()];

@@ -77,7 +77,7 @@ fn writes_wait_while_leadership_is_handed_over_and_go_to_the_next_leader() {
     let own = bench.ask(set("a", "1"));
     let token = ForwardToken(bench.token().0);
     let request = ForwardRequest::Write(payload("a", "2"));
-    bench.turn([Event::Forwarded { token, request, timeout_ms: 1000 }]);
+    bench.turn([Event::Forwarded { token, tenant: TenantId(0), request, timeout_ms: 1000 }]);
     assert_eq!(bench.writes.len(), before, "nothing enters the log");
     assert_eq!(bench.response_to(own), None);
     take_over(&mut bench, N2);
@@ -184,7 +184,12 @@ fn a_follower_asks_the_leader_to_hand_over() {
 fn a_leader_that_hands_over_answers_the_follower_that_asked() {
     let mut bench = leading();
     let token = ForwardToken(bench.token().0);
-    bench.turn([Event::Forwarded { token, request: ForwardRequest::HandOver(Some(N2)), timeout_ms: 1000 }]);
+    bench.turn([Event::Forwarded {
+        token,
+        tenant: TenantId(0),
+        request: ForwardRequest::HandOver(Some(N2)),
+        timeout_ms: 1000,
+    }]);
     take_over(&mut bench, N2);
     let handed = ForwardResponse::HandedOver { leader: N2, term: bench.node.raft().term() };
     assert_eq!(bench.forward_responses, [(token, Ok(handed))]);

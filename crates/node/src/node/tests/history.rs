@@ -22,6 +22,7 @@ fn the_leader_adds_its_time_to_the_first_entry_of_a_batch() {
     bench.node.set_wall_clock(1000);
     let batch = ["a", "b"].map(|key| Event::Client {
         token: bench.token(),
+        tenant: TenantId(0),
         request: set(key, "v"),
         timeout_ms: 5000,
     });

@@ -123,7 +123,7 @@ fn a_read_that_waits_for_the_new_map_times_out() {
     receive(&mut bench, 9);
     let token = bench.token();
     let request = get("k", Consistency::Serializable);
-    bench.turn([Event::Client { token, request, timeout_ms: 100 }]);
+    bench.turn([Event::Client { token, tenant: TenantId(0), request, timeout_ms: 100 }]);
     bench.ticks(10);
     assert!(matches!(bench.error(token), Some(RequestError::ReadBehind { waited_ms: 100, .. })));
 }
@@ -422,7 +422,7 @@ fn a_write_that_times_out_before_it_is_applied_reports_that_it_is_committed() {
     bench.elect();
     let term = bench.node.raft().term().get();
     let token = bench.token();
-    bench.turn([Event::Client { token, request: set("a", "1"), timeout_ms: 300 }]);
+    bench.turn([Event::Client { token, tenant: TenantId(0), request: set("a", "1"), timeout_ms: 300 }]);
     bench.persist();
     // n2 leads, and n1 is still loading a snapshot through entry 1, so its store lacks the write.
     bench.node.applier.begin_replacing(info(id(1)).id, Default::default());

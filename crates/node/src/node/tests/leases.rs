@@ -142,7 +142,7 @@ fn a_paused_process_expires_no_lease_when_it_resumes() {
 fn a_keep_alive_that_waits_for_a_busy_leader_saves_its_lease() {
     let mut bench = leader_of_three(300);
     let token = bench.token();
-    let keep_alive = Event::Client { token, request: keep_alive(), timeout_ms: 5000 };
+    let keep_alive = Event::Client { token, tenant: TenantId(0), request: keep_alive(), timeout_ms: 5000 };
     bench.turn([Event::Ticks(40), keep_alive]);
     bench.acknowledge_heartbeat(N2);
     bench.persist();
@@ -194,6 +194,7 @@ fn a_forwarded_keep_alive_is_answered_or_rejected() {
     let mut bench = leader_of_three(1000);
     let forward = |token| Event::Forwarded {
         token: ForwardToken(token),
+        tenant: TenantId(0),
         request: ForwardRequest::Lease { lease: LEASE, keeps_alive: true },
         timeout_ms: 5000,
     };
@@ -403,6 +404,7 @@ fn the_remaining_ttl_survives_a_graceful_handover() {
     let orders = [
         Event::Client {
             token: ClientToken(1000),
+            tenant: TenantId(0),
             request: ClientRequest::HandOver { to: Some(N2) },
             timeout_ms: 5000,
         },

@@ -35,13 +35,13 @@ fn cost_of(key: &str, value: &str) -> u64 {
 }
 
 #[test]
-fn a_write_that_needs_a_larger_segment_holds_up_no_other() {
+fn a_write_that_needs_a_larger_segment_holds_up_no_other_tenant() {
     let mut bench = alone();
     let large = "x".repeat(1000);
     bench.report_credit(2 * cost_of("b", "2"), false);
     let waits = bench.ask(set("a", &large));
     assert_eq!(bench.wanted_credit_bytes.take(), Some(cost_of("a", &large)));
-    let small = bench.ask(set("b", "2"));
+    let small = bench.ask_as(TenantId(1), set("b", "2"));
     bench.persist();
     assert_eq!(bench.applied(small), Some(Revision::new(2)));
     assert_eq!(bench.wanted_credit_bytes, None, "the log is asked once");
@@ -195,7 +195,12 @@ fn a_lagging_follower_lets_no_read_wait_until_its_timeout() {
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 9));
     bench.persist();
     let token = bench.token();
-    bench.turn([Event::Client { token, request: get("k", Consistency::Linearizable), timeout_ms: 60_000 }]);
+    bench.turn([Event::Client {
+        token,
+        tenant: TenantId(0),
+        request: get("k", Consistency::Linearizable),
+        timeout_ms: 60_000,
+    }]);
     let forward = bench.forwards.pop().expect("the request is forwarded to the leader");
     let result = Ok(ForwardResponse::ReadAt(LogIndex::new(9)));
     bench.turn([Event::ForwardDone { id: forward.id, result }]);

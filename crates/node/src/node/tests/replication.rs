@@ -7,8 +7,12 @@ fn writes_of_a_turn_are_one_batch() {
     let mut bench = alone();
     let before = bench.writes.len();
     let tokens: Vec<_> = (0..5).map(|_| bench.token()).collect();
-    let events =
-        tokens.iter().map(|token| Event::Client { token: *token, request: set("k", "v"), timeout_ms: 100 });
+    let events = tokens.iter().map(|token| Event::Client {
+        token: *token,
+        tenant: TenantId(0),
+        request: set("k", "v"),
+        timeout_ms: 100,
+    });
     bench.turn(events.collect::<Vec<_>>());
     assert_eq!(bench.writes.len(), before + 1);
     assert_eq!(bench.writes[before].entries.len(), 5);

@@ -164,7 +164,7 @@ fn the_store_is_cloned_at_the_entry_that_made_the_snapshot_due() {
     let mut bench = alone_within(every(4));
     let sets = ["1", "2", "3", "4"].map(|value| {
         let token = bench.token();
-        Event::Client { token, request: set("k", value), timeout_ms: 100 }
+        Event::Client { token, tenant: TenantId(0), request: set("k", value), timeout_ms: 100 }
     });
     bench.turn(sets);
     bench.persist();

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lograft_admission::tenants::Tenant;
-use lograft_kv::Command;
 use lograft_node::config::limits::LARGEST_COMMAND_BYTES;
 use lograft_node::{ForwardRequest, ForwardResponse, RequestError};
 use lograft_runtime::tasks::blocking;
@@ -74,8 +73,7 @@ pub(super) async fn encode_response(ForwardResult { id, result }: ForwardResult)
     wire::forward_response_to_wire(id, result)
 }
 
-/// Decodes and validates a forwarded request. A command that cannot be applied must not enter the log, where it would
-/// stop every node.
+/// Decodes a forwarded request, except for its command, which the node validates.
 ///
 /// Only the absolute size limit is enforced here. The forwarding node has already applied its own configured limits.
 pub(in crate::peer) fn forwarded_request(
@@ -91,7 +89,6 @@ pub(in crate::peer) fn forwarded_request(
                     "the command has {size} bytes, the limit is {limit}"
                 )));
             }
-            Command::decode(&payload).map_err(|error| RequestError::Refused(error.to_string()))?;
             Ok(ForwardRequest::Write(payload))
         }
         Some(Request::ReadIndex(_)) => Ok(ForwardRequest::ReadIndex),

@@ -88,7 +88,9 @@ fn forward_error_to_wire(error: &RequestError) -> v1::ForwardError {
             leader_id = leader.map_or(0, NodeId::get);
             Reason::NotLeader
         }
-        RequestError::Overloaded { .. } | RequestError::LeaderOverloaded(_) => Reason::Overloaded,
+        RequestError::Overloaded { .. }
+        | RequestError::QueuedTooLong { .. }
+        | RequestError::LeaderOverloaded(_) => Reason::Overloaded,
         RequestError::DiskFull { .. } => Reason::DiskFull,
         RequestError::Corrupt => Reason::Corrupt,
         RequestError::QuotaExceeded => Reason::QuotaExceeded,

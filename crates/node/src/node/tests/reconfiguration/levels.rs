@@ -50,7 +50,7 @@ fn only_ordinary_writes_are_accepted_before_the_first_configuration() {
     let mut bench = three_nodes();
     bench.elect();
     let held = bench.ask(ClientRequest::Write(Command::Access(lograft_kv::AccessChange::Disable)));
-    let accepted = bench.ask(set("k", "v"));
+    let accepted = bench.ask_as(TenantId(1), set("k", "v"));
     replicate_to_all(&mut bench);
     assert_eq!(appended(&bench), []);
     assert!(matches!(bench.response_to(accepted), Some(Ok(_))));

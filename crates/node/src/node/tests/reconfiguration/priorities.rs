@@ -213,7 +213,12 @@ fn leases_are_checkpointed_before_the_handover() {
 #[test]
 fn every_choice_of_a_successor_prefers_a_running_voter_of_higher_priority() {
     for (is_running, expected) in [(true, N3), (false, N2)] {
-        let ask = |request| Event::Client { token: ClientToken(1000), request, timeout_ms: 5000 };
+        let ask = |request| Event::Client {
+            token: ClientToken(1000),
+            tenant: TenantId(0),
+            request,
+            timeout_ms: 5000,
+        };
         for order in
             [Event::Leaving, ask(ClientRequest::HandOver { to: None }), ask(change(vec![remove("n1")]))]
         {

@@ -81,7 +81,7 @@ fn a_follower_forwards_only_ordinary_writes_before_the_first_level() {
     super::priorities::follow(&mut bench, N3);
     bench.ask(ClientRequest::Write(Command::Access(AccessChange::Disable)));
     assert!(bench.forwards.is_empty());
-    bench.ask(set("k", "v"));
+    bench.ask_as(TenantId(1), set("k", "v"));
     assert_eq!(bench.forwards.len(), 1);
 }
 

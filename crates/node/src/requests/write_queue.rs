@@ -1,0 +1,247 @@
+//! Decides which waiting write is dispatched next, and when: into the log on the leader, and to the leader elsewhere.
+//!
+//! A committed entry can be neither refused nor overtaken, and reads and renewals wait for it too. So a backlog must
+//! stay in front of the log. The *window* bounds the cost of the writes that are dispatched but not applied, and the
+//! [flows](Flow) take turns for it.
+//!
+//! | The first write of a flow | The window | The write |
+//! |---|---|---|
+//! | is light: it keeps the flow's cost in flight within an eighth of the base window | any | goes first, beside the window |
+//! | is light, but such writes fill a base window of their own | any | counts as heavy |
+//! | is heavy | has any space | goes in its turn, whatever it costs |
+//! | is heavy | is full | waits |
+//!
+//! Turns follow self-clocked fair queueing (Golestani, 1994): each flow gets an equal share of the cost, as in deficit
+//! round robin. The [`Window`] covers the round trip, as in BBR (Cardwell et al., 2016).
+//!
+//! # Invariants
+//! - The writes of a flow are dispatched in the order of their ids.
+//! - A flow exists while it has writes that wait or are in flight. It has a turn while any of them wait.
+
+mod window;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lograft_kv::{AccessChange, Command, Store};
+
+use crate::requests::TenantId;
+use window::{Departure, Window};
+
+/// Costs are in bytes of entries. A [unit of work](Store::work_for) takes about as long as replicating this many.
+const WORK_COST: u64 = 16;
+
+/// The cost of an entry besides its bytes and its work: that of changing one key.
+const ENTRY_COST: u64 = 256;
+
+/// Estimates stop at this much work, which takes about a tenth of a second, because estimating takes time too.
+const MAX_ESTIMATED_WORK: usize = 1 << 20;
+
+/// A light flow may have this fraction of the base window in flight: dozens of small writes, or a few Kubernetes objects.
+const LIGHT_DIVISOR: u64 = 8;
+
+/// Writes that keep their order, and share one turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Flow {
+    /// A tenant's revocations and changes of rate limits. They do not wait for its other writes, but a flood of them
+    /// takes turns too.
+    Urgent(TenantId),
+    /// A tenant's other writes.
+    Ordinary(TenantId),
+}
+
+impl Flow {
+    pub(crate) fn new(tenant: TenantId, command: &Command) -> Self {
+        let is_urgent = matches!(
+            command.inner(),
+            Command::Revoke { .. }
+                | Command::Access(AccessChange::SetRateLimit(_) | AccessChange::RemoveRateLimit(_))
+        );
+        if is_urgent { Self::Urgent(tenant) } else { Self::Ordinary(tenant) }
+    }
+}
+
+/// Estimates what it costs to replicate a command whose encoding has `size_bytes`, and to apply it to `store`.
+pub(crate) fn cost(command: &Command, size_bytes: usize, store: &Store) -> u64 {
+    ENTRY_COST + size_bytes as u64 + WORK_COST * store.work_for(command, MAX_ESTIMATED_WORK) as u64
+}
+
+/// See the [module](self). `Id` identifies a write.
+#[derive(Debug)]
+pub(crate) struct WriteQueue<Id> {
+    flows: BTreeMap<Flow, FlowState<Id>>,
+    turns: BTreeSet<Position>,
+    /// The virtual time: the tag of the last turn that has used the window.
+    clock: u64,
+    window: Window,
+    /// The cost in flight beside the window.
+    bypassing: u64,
+}
+
+#[derive(Debug)]
+struct FlowState<Id> {
+    /// The waiting writes, with their costs.
+    waiting: BTreeMap<Id, u64>,
+    in_flight: u64,
+    /// The virtual time up to which the flow has used its share.
+    used_until: u64,
+    /// The flow's element of [`WriteQueue::turns`].
+    position: Option<Position>,
+}
+
+/// Light flows sort first, and then by the virtual time of their turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    is_heavy: bool,
+    tag: u64,
+    flow: Flow,
+}
+
+/// A write that may be dispatched now.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Turn<Id> {
+    pub(crate) id: Id,
+    pub(crate) flow: Flow,
+    /// The write's cost. The caller may replace it with a newer estimate.
+    pub(crate) cost: u64,
+    bypasses: bool,
+}
+
+/// A write in flight, which must be returned to [`WriteQueue::finish`].
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct Charge {
+    flow: Flow,
+    cost: u64,
+    bypasses: bool,
+    departure: Departure,
+}
+
+impl<Id: Copy + Ord> WriteQueue<Id> {
+    /// See [`Tuning::write_window`](crate::Tuning::write_window).
+    pub(crate) fn new(base_window: u64) -> Self {
+        Self {
+            flows: BTreeMap::new(),
+            turns: BTreeSet::new(),
+            clock: 0,
+            window: Window::new(base_window),
+            bypassing: 0,
+        }
+    }
+
+    /// Sets the time in milliseconds. The clock may jump, which misjudges the window for a moment.
+    pub(crate) fn set_time(&mut self, now_ms: u64) {
+        self.window.set_time(now_ms);
+    }
+
+    pub(crate) fn push(&mut self, flow: Flow, id: Id, cost: u64) {
+        let new = || FlowState { waiting: BTreeMap::new(), in_flight: 0, used_until: 0, position: None };
+        let state = self.flows.entry(flow).or_insert_with(new);
+        state.waiting.insert(id, cost);
+        if state.waiting.first_key_value().is_some_and(|(first, _)| *first == id) {
+            self.reschedule(flow);
+        }
+    }
+
+    /// Removes a write that will not be dispatched, if it is waiting.
+    pub(crate) fn remove(&mut self, flow: Flow, id: Id) {
+        if self.flows.get_mut(&flow).is_some_and(|state| state.waiting.remove(&id).is_some()) {
+            self.reschedule(flow);
+        }
+    }
+
+    /// Returns the write whose turn it is, among the flows that are not `blocked`; `None` if all must wait.
+    pub(crate) fn next(&self, blocked: &[Flow]) -> Option<Turn<Id>> {
+        let is_free = |position: &&Position| !blocked.contains(&position.flow);
+        let first = self.turns.iter().find(is_free)?;
+        if !first.is_heavy && self.bypassing < self.window.base() {
+            return Some(self.turn(first, true));
+        }
+        if !self.window.has_space() {
+            return None;
+        }
+        if first.is_heavy {
+            return Some(self.turn(first, false));
+        }
+
+        let heavy_flows = Position { is_heavy: true, tag: 0, flow: Flow::Urgent(TenantId(0)) }..;
+        let heavy = self.turns.range(heavy_flows).find(is_free);
+        Some(self.turn(heavy.filter(|heavy| heavy.tag < first.tag).unwrap_or(first), false))
+    }
+
+    fn turn(&self, position: &Position, bypasses: bool) -> Turn<Id> {
+        let first = self.flows[&position.flow].waiting.first_key_value();
+        let (&id, &cost) = first.expect("a flow with a turn must have a waiting write");
+        Turn { id, flow: position.flow, cost, bypasses }
+    }
+
+    /// Records that the write which [`Self::next`] has just returned is dispatched.
+    pub(crate) fn start(&mut self, Turn { id, flow, cost, bypasses }: Turn<Id>) -> Charge {
+        let state = self.flows.get_mut(&flow).expect("a flow with a turn must exist");
+        let estimate = state.waiting.remove(&id).expect("a dispatched write must be waiting");
+        let position = state.position.take().expect("a flow with a waiting write must have a turn");
+        self.turns.remove(&position);
+
+        state.in_flight += cost;
+        let bypasses = bypasses && cost <= self.window.base() / LIGHT_DIVISOR;
+        if bypasses {
+            self.bypassing += cost;
+        } else {
+            self.window.add(cost);
+            self.clock = self.clock.max(position.tag);
+            state.used_until = position.tag + cost.saturating_sub(estimate.min(self.window.base()));
+        }
+        self.reschedule(flow);
+        Charge { flow, cost, bypasses, departure: self.window.departure() }
+    }
+
+    /// Records that a write has completed its round trip, and waits only for this node.
+    pub(crate) fn arrived(&mut self, charge: &Charge) {
+        self.window.measure_round_trip(charge.departure);
+    }
+
+    /// Records that a write is applied, or is no longer this node's concern.
+    pub(crate) fn finish(&mut self, Charge { flow, cost, bypasses, departure }: Charge) {
+        if bypasses {
+            self.bypassing -= cost;
+        } else {
+            self.window.remove(cost, departure);
+        }
+        self.flows.get_mut(&flow).expect("a flow with a write in flight must exist").in_flight -= cost;
+        self.reschedule(flow);
+    }
+
+    /// Brings a flow's turn up to date, and removes the flow if it is idle.
+    fn reschedule(&mut self, flow: Flow) {
+        let state = self.flows.get_mut(&flow).expect("a flow that has changed must exist");
+        let base = self.window.base();
+        let begins = self.clock.max(state.used_until);
+        let position = state.waiting.first_key_value().map(|(_, &cost)| Position {
+            is_heavy: state.in_flight + cost > base / LIGHT_DIVISOR,
+            // A flow pays for the rest after its turn, so that a large write does not wait for as long as it takes.
+            tag: state.position.map_or(begins + cost.min(base), |position| position.tag),
+            flow,
+        });
+        if position != state.position {
+            if let Some(old) = std::mem::replace(&mut state.position, position) {
+                self.turns.remove(&old);
+            }
+            self.turns.extend(position);
+        }
+        if position.is_none() && state.in_flight == 0 {
+            self.flows.remove(&flow);
+        }
+    }
+
+    /// The waiting writes, in the order of their flows.
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = Id> {
+        self.flows.values().flat_map(|state| state.waiting.keys().copied())
+    }
+
+    /// Whether writes wait for the window.
+    pub(crate) fn is_backlogged(&self) -> bool {
+        !self.turns.is_empty() && self.next(&[]).is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,103 @@
+//! The bound on the cost of the writes that are dispatched but not applied.
+//!
+//! A write that is only on its way delays no other. So the window grows with what the cluster completes during a round
+//! trip, which includes the flush, and distant members or slow disks cost no throughput.
+
+/// How many round trips the window covers. With more than one, it grows until the cluster is the limit.
+const ROUND_TRIPS: u64 = 2;
+
+/// A longer round trip is an outage, or a jump of the clock.
+const MAX_ROUND_TRIP_MS: u64 = 1000;
+
+/// The shortest period of measurement.
+const MIN_PERIOD_MS: u64 = 1000;
+
+/// A period lasts at least this many round trips, because the window is idle for one of them.
+const PERIOD_ROUND_TRIPS: u64 = 32;
+
+/// See the [module](self).
+#[derive(Debug, Default)]
+pub(super) struct Window {
+    /// The size without any round trip.
+    base: u64,
+    now_ms: u64,
+    used: u64,
+    /// The cost of all writes that have left the window.
+    completed: u64,
+    period_began_ms: u64,
+    /// The current period, and the one before it.
+    periods: [Measurements; 2],
+    /// Each period begins by emptying the window. Otherwise a queue could pass for a longer round trip.
+    is_draining: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Measurements {
+    min_round_trip_ms: Option<u64>,
+    max_cost_per_ms: u64,
+}
+
+/// The state of the window when a write was dispatched.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Departure {
+    at_ms: u64,
+    completed: u64,
+}
+
+impl Window {
+    pub(super) fn new(base: u64) -> Self {
+        Self { base, ..Self::default() }
+    }
+
+    pub(super) const fn base(&self) -> u64 {
+        self.base
+    }
+
+    pub(super) fn set_time(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+        let period_ms = MIN_PERIOD_MS.max(PERIOD_ROUND_TRIPS * self.round_trip_ms());
+        // An idle node keeps what it has measured.
+        if self.periods[0].min_round_trip_ms.is_some() && now_ms.abs_diff(self.period_began_ms) >= period_ms {
+            self.period_began_ms = now_ms;
+            self.periods = [Measurements::default(), self.periods[0]];
+            self.is_draining = self.used > 0;
+        }
+    }
+
+    fn round_trip_ms(&self) -> u64 {
+        self.periods.iter().filter_map(|period| period.min_round_trip_ms).min().unwrap_or(0)
+    }
+
+    pub(super) fn has_space(&self) -> bool {
+        if self.is_draining {
+            return false;
+        }
+        let cost_per_ms = self.periods[0].max_cost_per_ms.max(self.periods[1].max_cost_per_ms);
+        self.used < self.base + ROUND_TRIPS * self.round_trip_ms() * cost_per_ms
+    }
+
+    pub(super) const fn departure(&self) -> Departure {
+        Departure { at_ms: self.now_ms, completed: self.completed }
+    }
+
+    pub(super) const fn add(&mut self, cost: u64) {
+        self.used += cost;
+    }
+
+    pub(super) fn measure_round_trip(&mut self, departure: Departure) {
+        let round_trip_ms = self.now_ms.saturating_sub(departure.at_ms).min(MAX_ROUND_TRIP_MS);
+        let shortest_ms = self.periods[0].min_round_trip_ms.get_or_insert(round_trip_ms);
+        *shortest_ms = round_trip_ms.min(*shortest_ms);
+    }
+
+    pub(super) fn remove(&mut self, cost: u64, departure: Departure) {
+        self.used -= cost;
+        self.completed += cost;
+        self.is_draining &= self.used > 0;
+
+        // A write that has failed early says nothing about a shorter time than the round trip.
+        let elapsed_ms = self.now_ms.saturating_sub(departure.at_ms).max(self.round_trip_ms()).max(1);
+        let cost_per_ms = (self.completed - departure.completed) / elapsed_ms;
+        self.periods[0].max_cost_per_ms = cost_per_ms.max(self.periods[0].max_cost_per_ms);
+    }
+}
