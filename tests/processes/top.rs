@@ -144,7 +144,7 @@ async fn traffic_and_slow_requests_of_all_members_name_only_keys_that_the_caller
     ok(2, &format!("ls app/ --token-file {token}"));
     let top = ok(0, &format!("top --token-file {token}")).split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(
-        top.contains("KEY 2 2 1 127.0.0.1 - app/k 1 0 0 127.0.0.1 ann app/* READS")
+        top.contains("KEY 2 2 1 0 127.0.0.1 - app/k 1 0 0 0 127.0.0.1 ann app/* READS")
             && !top.contains("secret"),
         "{top}"
     );

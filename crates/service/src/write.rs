@@ -5,8 +5,9 @@
 mod memory;
 mod refusals;
 
+use futures_util::FutureExt;
 use lograft_kv::{Command, Effect};
-use lograft_node::{ClientRequest, ResponseBody};
+use lograft_node::{ClientRequest, ClientResponse, RequestError, ResponseBody};
 
 use crate::audit::AuditEvent;
 use crate::{Error, Reply, RequestContext, Service};
@@ -44,7 +45,14 @@ impl Service {
         let memory = self.reserve_for_write(context, command).await?;
 
         let write = ClientRequest::Write(command.clone());
-        let request = self.0.node.request_for(context, write, command.first_keys());
+        let request = self.0.node.request_for(context, write, command.first_keys()).inspect(|result| {
+            if matches!(
+                result,
+                Ok(ClientResponse { was_queued: true, .. }) | Err(RequestError::QueuedTooLong { .. })
+            ) {
+                self.0.traffic.queued(context, command);
+            }
+        });
         let event = |effect: Option<&Effect>| AuditEvent::write(command, effect);
         let response = match self.0.audit.record_change(context, request, event).await {
             Ok(response) => response,

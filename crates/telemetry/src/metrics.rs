@@ -442,6 +442,11 @@ fn add_status(scrape: &Scrape, status: &Status) {
     let help = "The size of the newest snapshot.";
     scrape.gauge("lograft_snapshot_size_bytes", help, status.snapshot_size_bytes);
     scrape.gauge("lograft_pending_requests", "Requests awaiting a response.", status.pending_requests);
+    scrape.gauge(
+        "lograft_queued_writes",
+        "Writes that wait for their turn, or for a leader.",
+        status.queued_writes,
+    );
     let help = "Messages from peers that were refused.";
     scrape.counter("lograft_refused_messages_total", help, status.refused_messages);
     let help = "The cluster's feature level, which rises when an upgrade is finalized.";

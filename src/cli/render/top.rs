@@ -13,7 +13,9 @@ pub fn rankings(format: Format, top: &v1::TopResponse) -> String {
         let [user, client] = [&row.user, &row.client]
             .map(|name| if name.is_empty() { "-".to_owned() } else { cell(name.as_bytes()) });
         let name = cell(row.raw_name()) + if row.is_prefix { "*" } else { "" };
-        [row.reads.to_string(), row.writes.to_string(), row.events.to_string(), client, user, name]
+        let [reads, writes, events, queued] =
+            [row.reads, row.writes, row.events, row.queued].map(|count| count.to_string());
+        [reads, writes, events, queued, client, user, name]
     };
     let lists =
         [("KEY", &top.keys), ("PREFIX", &top.prefixes), ("USER", &top.users), ("CLIENT", &top.clients)];
@@ -28,7 +30,7 @@ pub fn rankings(format: Format, top: &v1::TopResponse) -> String {
     for (title, list) in lists.into_iter().filter(|(_, list)| !list.is_empty()) {
         parts.push(columns(
             format,
-            ["READS", "WRITES", "EVENTS", "MOSTLY FROM", "AS USER", title],
+            ["READS", "WRITES", "EVENTS", "QUEUED", "MOSTLY FROM", "AS USER", title],
             list.iter().map(row),
         ));
     }

@@ -60,16 +60,16 @@ pub fn rate_limit_rows(service: &Service) -> Vec<v1::RateLimit> {
 
 /// Converts samples or a ranking.
 pub fn top_rows(hits: Vec<Hit>) -> Vec<v1::TopRow> {
-    let row = |Hit { name, is_prefix, user, client, counts: [reads, writes, events] }| {
+    let row = |Hit { name, is_prefix, user, client, counts: [reads, writes, events, queued] }| {
         let (name, name_bytes) = text_or_bytes(&name);
-        v1::TopRow { name, name_bytes, is_prefix, reads, writes, events, client, user }
+        v1::TopRow { name, name_bytes, is_prefix, reads, writes, events, queued, client, user }
     };
     hits.into_iter().map(row).collect()
 }
 
 fn hit(row: v1::TopRow) -> Hit {
     // The bound keeps the sums from overflowing.
-    let counts = [row.reads, row.writes, row.events].map(|count| count.min(u32::MAX.into()));
+    let counts = [row.reads, row.writes, row.events, row.queued].map(|count| count.min(u32::MAX.into()));
     Hit {
         name: Bytes::copy_from_slice(row.raw_name()),
         is_prefix: row.is_prefix,

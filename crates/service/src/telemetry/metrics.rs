@@ -42,6 +42,7 @@ impl Service {
         }
         self.add_quotas(&scrape, context).await;
         self.add_rate_limits(&scrape);
+        self.add_queued_clients(&scrape);
         self.add_memory(&scrape, &status);
         self.add_activity(&scrape);
         add_backup(&scrape, self.0.environment.backup().as_ref());
@@ -83,6 +84,16 @@ impl Service {
                     rates.with_label_values(&[client.as_str(), resource]).set(rate as f64);
                 }
             }
+        }
+    }
+
+    fn add_queued_clients(&self, scrape: &Scrape) {
+        let help = "Writes of the last five minutes that waited for their turn, for the ten users or addresses with the most.";
+        let queued = scrape.gauges("lograft_client_queued_writes", help, &["client"]);
+        // A metric without any series is not exported.
+        queued.with_label_values(&[""]).set(0.0);
+        for (client, count) in self.0.traffic.most_queued() {
+            queued.with_label_values(&[client.replace(char::is_control, "?")]).set(count as f64);
         }
     }
 

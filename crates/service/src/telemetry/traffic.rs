@@ -1,4 +1,5 @@
-//! Who loads the cluster: a uniform sample of each node's reads, writes and watch events, and rankings from it.
+//! Who loads the cluster: a uniform sample of each node's reads, writes, watch events and queued writes, and
+//! rankings from it.
 //!
 //! Each minute has a reservoir for each kind (Vitter's algorithm R), so memory is fixed, light traffic is counted
 //! exactly, and an access that is not sampled costs one atomic addition. A sample keeps key, user and client together,
@@ -25,21 +26,25 @@ const PERIOD: Duration = Duration::from_secs(60);
 const PAST_PERIODS: usize = 4;
 const RESERVOIR: usize = 256;
 /// The typical size of all samples of a busy node.
-const NODE_BYTES: usize = 3 * (PAST_PERIODS + 1) * RESERVOIR * 128;
+const NODE_BYTES: usize = KINDS * (PAST_PERIODS + 1) * RESERVOIR * 128;
 /// A ranking has this many rows for each kind.
 const ROWS: usize = 10;
 /// Fewer samples are chance: each one stands for many accesses, even if its key was used once.
 const MIN_SAMPLES: u64 = 3;
 const MAX_PREFIX_DEPTH: usize = 8;
 
-/// Numbers of reads, writes and watch events, in that order.
-pub type Counts = [u64; 3];
+/// Numbers of reads, writes, watch events and queued writes, in that order.
+pub type Counts = [u64; KINDS];
+
+const KINDS: usize = 4;
 
 #[derive(Clone, Copy)]
 enum Kind {
     Read,
     Write,
     Event,
+    /// A write that had to wait for its turn. A transaction counts once.
+    Queued,
 }
 
 /// A sampled access.
@@ -59,8 +64,8 @@ pub struct Hit {
 
 #[derive(Debug, Default)]
 pub(crate) struct Traffic {
-    seen: [AtomicU64; 3],
-    reservoirs: Mutex<[Vec<Hit>; 3]>,
+    seen: [AtomicU64; KINDS],
+    reservoirs: Mutex<[Vec<Hit>; KINDS]>,
     past: Mutex<VecDeque<Vec<Hit>>>,
 }
 
@@ -86,6 +91,26 @@ impl Traffic {
         } else if let Some(key) = command.inner().single_key() {
             self.record(Kind::Write, context, || KeyRange::only(key));
         }
+    }
+
+    pub(crate) fn queued(&self, context: &RequestContext, command: &Command) {
+        self.record(Kind::Queued, context, || {
+            command.first_keys().map(|keys| keys.range()).unwrap_or_default()
+        });
+    }
+
+    /// The users and client addresses with the most queued writes, and how many each has had.
+    pub(crate) fn most_queued(&self) -> Vec<(String, u64)> {
+        let mut counts = BTreeMap::<_, u64>::new();
+        for Hit { user, client, counts: [.., queued], .. } in self.hits() {
+            if queued > 0 {
+                *counts.entry(if user.is_empty() { client } else { user }).or_default() += queued;
+            }
+        }
+        let mut counts: Vec<_> = counts.into_iter().collect();
+        counts.sort_by_key(|(_, queued)| Reverse(*queued));
+        counts.truncate(ROWS);
+        counts
     }
 
     pub(crate) fn events(&self, context: &RequestContext, changes: &[Change]) {
@@ -258,7 +283,7 @@ fn group<'a>(named: impl Iterator<Item = ((&'a [u8], bool), &'a Hit)>) -> Vec<Hi
 /// Keeps the busiest rows of each kind, so that many reads do not hide the writes.
 fn busiest(mut rows: Vec<Hit>) -> Vec<Hit> {
     let mut kept = Vec::new();
-    for kind in [Kind::Read, Kind::Write, Kind::Event] {
+    for kind in [Kind::Read, Kind::Write, Kind::Event, Kind::Queued] {
         rows.sort_by_key(|row| Reverse(row.counts[kind as usize]));
         kept.extend(rows.iter().take(ROWS).filter(|row| row.counts[kind as usize] > 0).cloned());
     }
@@ -281,7 +306,7 @@ mod tests {
                 is_prefix: false,
                 user: String::new(),
                 client: client.to_owned(),
-                counts: [0; 3],
+                counts: Counts::default(),
             });
         }
         (0..PAST_PERIODS).for_each(|_| traffic.end_period());
@@ -292,7 +317,7 @@ mod tests {
             key.name == "a/b/0" && key.client == "hammer" && key.counts[1].abs_diff(100_000) < 30_000,
             "{key:?}"
         );
-        assert_eq!((&prefix.name[..], prefix.counts), (&b"a/b/"[..], [0, 500_000, 0]));
+        assert_eq!((&prefix.name[..], prefix.counts), (&b"a/b/"[..], [0, 500_000, 0, 0]));
         traffic.end_period();
         assert_eq!(traffic.hits(), []);
     }
@@ -306,7 +331,7 @@ mod tests {
             client: String::new(),
             counts,
         };
-        let hits = [[10, 0, 0], [10, 0, 0], [10, 0, 0], [0, 6, 0]].map(hit);
-        assert_eq!(Top::new(&hits, |_| true).keys, [hit([30, 1, 0])]);
+        let hits = [[10, 0, 0, 0], [10, 0, 0, 0], [10, 0, 0, 0], [0, 6, 0, 0]].map(hit);
+        assert_eq!(Top::new(&hits, |_| true).keys, [hit([30, 1, 0, 0])]);
     }
 }

@@ -6,8 +6,8 @@ import { count, keyOf, showKey, size } from "./format.js";
 import { card, empty, heading, loading, notice, outdated, segmented, table } from "./widgets.js";
 
 const POLL_MS = 5000;
-const KINDS = ["reads", "writes", "events"];
-const ORDERS = { "": "All", reads: "Reads", writes: "Writes", events: "Watch events" };
+const KINDS = ["reads", "writes", "events", "queued"];
+const ORDERS = { "": "All", reads: "Reads", writes: "Writes", events: "Watch events", queued: "Queued writes" };
 
 function keyLink(row) {
   const key = keyOf(row, "name");
@@ -43,7 +43,8 @@ export function trafficView(root, route, signal) {
     const rows = kind ? all.filter((row) => row[kind]).sort((a, b) => b[kind] - a[kind]) : all;
     const source = ({ user, client }) => (user ? `${user} at ${client}` : client);
     const cells = (row) => ({ cells: [name(row), source(row), ...KINDS.map((one) => count(row[one]))] });
-    const list = table(title, ["Name", "Mostly from", ">Reads", ">Writes", ">Events"], rows.slice(0, 10).map(cells));
+    const titles = ["Name", "Mostly from", ">Reads", ">Writes", ">Events", ">Queued"];
+    const list = table(title, titles, rows.slice(0, 10).map(cells));
     return card(title, {}, null, rows.length ? list : empty("ok", "None stands out"));
   };
   const load = async () => {
