@@ -12,6 +12,7 @@
 //!   Any later leader therefore takes over after the keep-alive was sent. A new leader gives a full TTL to each lease
 //!   that has no deadline in the log.
 //! - If a lease has a deadline in the log, a keep-alive is acknowledged only after a new entry clears that deadline.
+//! - A keep-alive also postpones the deadline in memory as soon as it arrives, so it counts even if it times out.
 //!
 //! **An abandoned lease expires, however often leaders change.** The leader checkpoints a lease's deadline once the
 //! lease has gone without a keep-alive for half its TTL, or for [`MAX_UNLOGGED_MS`] if that is less. A new leader
@@ -303,6 +304,16 @@ impl LeaseClock {
                 mark!(LeaseCheckpointed);
                 tenure.insert(lease, Timer { unlogged: None, ..timer });
             }
+        }
+    }
+
+    /// Postpones the expiry of a lease whose keep-alive has just arrived. That promises its holder nothing, so the log
+    /// need not know.
+    pub(crate) fn protect(&mut self, id: LeaseId, config: &NodeConfig) {
+        let tenure = self.tenure_mut();
+        if let Some(&timer) = tenure.timers.get(&id) {
+            tenure
+                .insert(id, Timer { deadline_ms: deadline_ms(tenure.now_ms, timer.ttl_ms, config), ..timer });
         }
     }
 

@@ -183,6 +183,7 @@ impl Node {
             if self.raft.takes_proposals() && self.raise_revision(effects) {
                 self.propose_parked(effects);
             }
+            self.protect_leases();
             self.confirm_parked(effects);
         } else {
             for waiter in self.forwarding.stranded(&self.pending) {

@@ -9,7 +9,7 @@ use lograft_types::LogIndex;
 use super::Node;
 use crate::event::{Effects, ForwardResponse};
 use crate::leases::LeaseAnswer;
-use crate::requests::pending::{Operation, RequestSource, WaiterId};
+use crate::requests::pending::{Kind, Operation, RequestSource, WaiterId};
 use crate::space::history_trimmer::Trigger;
 
 impl Node {
@@ -49,6 +49,18 @@ impl Node {
         }
         self.lease_clock.checkpointed(checkpoint, index, &self.config);
         Some(index)
+    }
+
+    /// Protects the leases whose keep-alives have arrived, and await the confirmation of this node's leadership.
+    pub(super) fn protect_leases(&mut self) {
+        if self.pending.parked(Kind::Lease).next().is_none() || !self.runs_lease_timers() {
+            return;
+        }
+        for (_, waiter) in self.pending.parked(Kind::Lease) {
+            if let Operation::Lease { lease, keeps_alive: true, .. } = waiter.operation {
+                self.lease_clock.protect(lease, &self.config);
+            }
+        }
     }
 
     /// Answers a keep-alive or TTL query. Leadership must have been confirmed after the request arrived, and the

@@ -1,16 +1,19 @@
 //! Renewing leases, one at a time or on a stream.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesOrdered, Stream, StreamExt};
 use lograft_admission::reservations::Work;
 use lograft_admission::tenants::PoolPermit;
-use lograft_node::{Consistency, Header};
+use lograft_node::{Consistency, Header, RoleName};
 use lograft_runtime::tasks::spawn;
 use lograft_types::{LeaseId, Reason};
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use crate::access::authorizer::Permission;
 use crate::coordination::lease::reserve_scan;
@@ -22,6 +25,9 @@ use crate::{Error, Reply, RequestContext, Service, validate};
 /// How many keep-alives of one stream may be in flight. Pipelining spares a client with thousands of leases a
 /// sequential round trip to the leader for each lease.
 const MAX_IN_FLIGHT: usize = 64;
+
+/// How long a renewal waits for the auth state to be confirmed before it [protects](Service::protect) its lease.
+const PROTECTION_DELAY: Duration = Duration::from_millis(100);
 
 /// The result of a keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,8 +53,11 @@ impl Service {
 
     async fn renew(&self, context: &RequestContext, lease: LeaseId) -> KeepAliveResult {
         self.deny_unauthenticated(context)?;
-        self.check_current()?;
         let _work = context.reservation.reserve_work(Work::KeepAlive, context.deadline).await?;
+        if let Err(error) = self.check_current() {
+            Box::pin(self.protect(context, lease)).await;
+            return Err(error);
+        }
         let Reply { header, value } = match self.authorize_keep_alive(context, lease).await? {
             Some(header) => Reply { header, value: None },
             None => self.lease_time(context, lease, true).await?,
@@ -90,7 +99,15 @@ impl Service {
             return Ok(None);
         }
         // The leader does not authorize renewals, so this node must do it, and must not use a stale auth state.
-        let is_current = node.confirm().await.is_ok();
+        let mut confirmation = pin!(node.confirm());
+        let confirmed = match timeout(PROTECTION_DELAY, &mut confirmation).await {
+            Ok(confirmed) => confirmed,
+            Err(_) => {
+                Box::pin(self.protect(context, lease)).await;
+                confirmation.await
+            }
+        };
+        let is_current = confirmed.is_ok();
         let consistency = if is_current { Consistency::Serializable } else { Consistency::Linearizable };
         let (header, store, user) =
             self.authorized_view(context, Permission::Authenticated, consistency).await?;
@@ -105,6 +122,26 @@ impl Service {
             true => Ok(None),
             false => Err(self.deny_lease_keys(context)),
         }
+    }
+
+    /// On a leader that is too busy to confirm a renewal, passes it to the node all the same, which then keeps the
+    /// lease. The leader has applied every change of permissions that was acknowledged, but a follower may not have.
+    async fn protect(&self, context: &RequestContext, lease: LeaseId) {
+        if !self.handle().status().await.is_ok_and(|status| status.role == RoleName::Leader) {
+            return;
+        }
+        let Ok((_, store)) = self.0.node.view(context, Consistency::Serializable).await else { return };
+        let Ok(user) = Permission::Authenticated.check(context, store.enabled_access()) else { return };
+        if let Some(user) = user.map(str::to_owned) {
+            let cost_bytes = KEY_BYTES * store.count_attached(lease);
+            let is_allowed =
+                move || store.lease_for(Some(&user), lease).is_some() && store.may_keep_alive(&user, lease);
+            if !offload(context, cost_bytes, is_allowed).await {
+                return;
+            }
+        }
+        // The first poll submits the request, and nothing depends on its result.
+        let _ = self.lease_time(context, lease, true).now_or_never();
     }
 }
 

@@ -152,6 +152,28 @@ fn a_keep_alive_that_waits_for_a_busy_leader_saves_its_lease() {
 }
 
 #[test]
+fn a_keep_alive_that_times_out_at_the_leader_protects_its_lease_for_one_ttl() {
+    let mut bench = leader_of_three(500);
+    let pass = |bench: &mut Bench, ticks| {
+        for _ in 0..ticks {
+            bench.ticks(1);
+            bench.persist();
+            bench.acknowledge_everything(N2);
+        }
+    };
+    pass(&mut bench, 40);
+    let token = bench.token();
+    bench.turn([Event::Client { token, tenant: TenantId(0), request: keep_alive(), timeout_ms: 50 }]);
+    bench.ticks(5);
+    assert_eq!(bench.error(token), Some(&RequestError::ReadTimedOut { waited_ms: 50 }));
+
+    pass(&mut bench, 44);
+    assert!(exists(&bench));
+    pass(&mut bench, 5);
+    assert!(!exists(&bench));
+}
+
+#[test]
 fn a_keep_alive_counts_only_after_a_majority_has_confirmed_the_leader() {
     let mut bench = leader_of_three(1000);
     bench.ticks(20);
