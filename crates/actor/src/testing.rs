@@ -255,7 +255,7 @@ impl State {
             state_hash: 0xbeef,
             keys: self.store.len() as u64,
             data_bytes: self.store.usage(&lograft_kv::KeyRange::default()).bytes,
-            leases: self.store.lease_count() as u64,
+            leases: self.store.granted_leases() as u64,
             log_size_bytes: 1 << 20,
             snapshot_index: self.file.map_or(LogIndex::ZERO, |file| file.last.index),
             snapshots: Vec::new(),

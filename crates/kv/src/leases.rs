@@ -28,6 +28,7 @@ pub const MAX_LEASE_KEYS: usize = 100_000;
 /// # Invariants
 /// - `attached` lists each key under exactly the lease that its value refers to, and that lease exists.
 /// - Between commands, a [TTL lease](Lease::is_key_ttl) has exactly one key.
+/// - `schedule` lists each lease once.
 /// - `totals` has the sums over the snapshot lines of the leases and of the clock.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leases {
@@ -37,8 +38,13 @@ pub(crate) struct Leases {
     attached: OrderedMap<()>,
     /// The total length of the attached keys.
     attached_bytes: u64,
-    /// The number of leases per owner id. Leases without an owner are not counted.
-    owners: Arc<BTreeMap<u64, u64>>,
+    /// The ids of the leases, each prefixed with its big-endian [`Lease::key_deadline_ms`], or else with 0. It lets a
+    /// new leader start without visiting every key that has a TTL.
+    schedule: OrderedMap<()>,
+    /// The number of leases per owner id and [`Lease::is_key_ttl`]. Leases without an owner are not counted.
+    owners: Arc<BTreeMap<(u64, bool), u64>>,
+    /// The number of TTL leases.
+    key_ttls: usize,
     /// See [`Store::lease_clock_ms`](crate::Store::lease_clock_ms).
     clock_ms: u64,
     /// The TTL leases that the last command has created, or taken the key from. Not part of the replicated state.
@@ -77,7 +83,7 @@ impl Leases {
         self.by_id.get(&id.get().to_be_bytes()).map(|entry| &entry.lease)
     }
 
-    /// The estimated memory, including the leader's timers. It is part of the state machine's rules.
+    /// The estimated memory, including the schedule and the leader's timers. It is part of the state machine's rules.
     pub(crate) const fn memory_bytes(&self) -> u64 {
         let attached_bytes = self.attached.len() as u64 * Self::ATTACHMENT_BYTES + self.attached_bytes;
         self.by_id.len() as u64 * 224 + self.totals.size_bytes + attached_bytes
@@ -97,9 +103,25 @@ impl Leases {
         self.by_id.len()
     }
 
-    /// How many leases an owner has.
-    pub(crate) fn count_of(&self, owner: u64) -> u64 {
-        self.owners.get(&owner).copied().unwrap_or(0)
+    /// How many leases were granted, rather than created for a key's TTL.
+    pub(crate) const fn granted(&self) -> usize {
+        self.by_id.len() - self.key_ttls
+    }
+
+    /// How many leases were granted to an owner.
+    pub(crate) fn granted_to(&self, owner: u64) -> u64 {
+        self.owners.get(&(owner, false)).copied().unwrap_or(0)
+    }
+
+    /// How many TTL leases an owner has.
+    pub(crate) fn key_ttls_of(&self, owner: u64) -> u64 {
+        self.owners.get(&(owner, true)).copied().unwrap_or(0)
+    }
+
+    /// Returns the elements of `schedule` that follow `position`.
+    pub(crate) fn scheduled_after(&self, position: (u64, LeaseId)) -> impl Iterator<Item = (u64, LeaseId)> {
+        let scheduled = self.schedule.range_from(Bound::Excluded(&schedule_key(position)));
+        scheduled.map(|(key, ())| (first_number(key), LeaseId::new(first_number(&key[size_of::<u64>()..]))))
     }
 
     pub(crate) const fn totals(&self) -> Totals {
@@ -155,8 +177,10 @@ impl Leases {
     pub(crate) fn put(&mut self, id: LeaseId, lease: Lease) {
         let keys = self.unlink(id);
         if lease.owner != 0 {
-            *Arc::make_mut(&mut self.owners).entry(lease.owner).or_default() += 1;
+            *Arc::make_mut(&mut self.owners).entry((lease.owner, lease.is_key_ttl)).or_default() += 1;
         }
+        self.key_ttls += usize::from(lease.is_key_ttl);
+        self.schedule.insert(&schedule_key((lease.key_deadline_ms().unwrap_or(0), id)), ());
         self.totals.add(lease_totals(id, &lease));
         self.by_id.insert(&id.get().to_be_bytes(), LeaseRecord { lease, keys });
     }
@@ -193,15 +217,19 @@ impl Leases {
         assert_eq!(keys, 0, "attached keys must be deleted before their lease");
     }
 
-    /// Removes a lease from `by_id` and from the totals. Returns its number of attached keys.
+    /// Removes a lease from `by_id`, the indexes and the totals. Returns its number of attached keys.
     fn unlink(&mut self, id: LeaseId) -> usize {
         let Some(LeaseRecord { lease, keys }) = self.by_id.remove(&id.get().to_be_bytes()) else { return 0 };
-        if let Entry::Occupied(mut leases) = Arc::make_mut(&mut self.owners).entry(lease.owner) {
+        if let Entry::Occupied(mut leases) =
+            Arc::make_mut(&mut self.owners).entry((lease.owner, lease.is_key_ttl))
+        {
             *leases.get_mut() -= 1;
             if *leases.get() == 0 {
                 leases.remove();
             }
         }
+        self.key_ttls -= usize::from(lease.is_key_ttl);
+        self.schedule.remove(&schedule_key((lease.key_deadline_ms().unwrap_or(0), id)));
         self.totals.subtract(lease_totals(id, &lease));
         keys
     }
@@ -235,6 +263,10 @@ impl Leases {
 
 fn lease_totals(id: LeaseId, lease: &Lease) -> Totals {
     Totals { hash_sum: lease_hash(id, lease), size_bytes: lease_line_bytes(id, lease) }
+}
+
+fn schedule_key((deadline_ms, id): (u64, LeaseId)) -> [u8; 16] {
+    (u128::from(deadline_ms) << 64 | u128::from(id.get())).to_be_bytes()
 }
 
 fn attachment_key(id: LeaseId, key: &[u8]) -> Vec<u8> {

@@ -297,14 +297,19 @@ impl Store {
         self.leases.clock_ms()
     }
 
-    /// How many leases there are.
+    /// How many leases there are, including those of keys with a TTL.
     pub const fn lease_count(&self) -> usize {
         self.leases.len()
     }
 
-    /// Returns the number of leases that a user owns.
-    pub fn lease_count_of(&self, user: &str) -> usize {
-        self.leases.count_of(owner_id(user)) as usize
+    /// How many leases were granted, rather than created for a key's TTL.
+    pub const fn granted_leases(&self) -> usize {
+        self.leases.granted()
+    }
+
+    /// How many leases were granted to a user.
+    pub fn leases_granted_to(&self, user: &str) -> usize {
+        self.leases.granted_to(owner_id(user)) as usize
     }
 
     /// Returns the leases with an id above `id`, in order. Pass 0 for all leases.

@@ -21,11 +21,14 @@
 //! `keeps_lease_deadlines` gives up this guarantee, as etcd does. It still writes and clears deadlines, because
 //! the next leader may use them.
 //!
+//! **Keys with a TTL cost a new leader nothing.** Their deadlines are in the log from their write on, and the store keeps
+//! them in order. Such a key gets a timer only when its deadline is near, or when it is renewed.
+//!
 //! A holder that was paused may not notice that its lease has expired. The `if_lease` condition fences its writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lograft_kv::{Checkpoint, Command, Effect, RemainingTtl, Store};
+use lograft_kv::{Checkpoint, Command, Effect, Lease, RemainingTtl, Store};
 use lograft_raft::Raft;
 use lograft_types::{LeaseId, LogIndex, Term, mark};
 
@@ -35,7 +38,8 @@ use crate::config::tuning::Tuning;
 use crate::requests::LeaseTime;
 use crate::requests::pending::Pending;
 
-/// The most leases that one tick revokes, and the most deadlines in one checkpoint. The rest wait for the next tick.
+/// The most leases that one tick revokes, the most timers that it starts, and the most deadlines in one checkpoint. The
+/// rest wait for the next tick.
 ///
 /// 1,000 is no more work than a busy node already does for its clients in one tick.
 const MAX_PER_TICK: usize = 1_000;
@@ -54,6 +58,9 @@ const UNLOGGED_TERM_PARTS: u64 = 4;
 /// Five minutes, as in etcd. Without this bound, a crash could extend a long lease by hours.
 const MAX_UNLOGGED_MS: u64 = 300_000;
 
+/// Replaces [`MAX_UNLOGGED_MS`] for a key with a TTL, because there may be millions of them.
+const MAX_UNLOGGED_KEY_MS: u64 = 1000;
+
 /// The lease clock and the timers of all leases, on the leader.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseClock {
@@ -67,7 +74,8 @@ pub(crate) struct LeaseClock {
 ///
 /// # Invariants
 /// - `deadlines` has one element per timer. `unlogged` has one element per timer whose deadline is not in the log.
-/// - A lease whose revocation is in the log has no timer.
+/// - A lease has a timer, unless its revocation is in the log, or it has a [`Lease::key_deadline_ms`] after
+///   `loaded_through`.
 #[derive(Debug)]
 struct Tenure {
     term: Term,
@@ -79,8 +87,10 @@ struct Tenure {
     /// The lease clock value in the last proposed checkpoint, which may be uncommitted.
     logged_ms: u64,
     timers: BTreeMap<LeaseId, Timer>,
-    /// When each lease expires.
-    deadlines: BTreeSet<(u64, LeaseId)>,
+    /// When each lease expires: first the granted leases, and then those of keys with a TTL.
+    deadlines: [BTreeSet<(u64, LeaseId)>; 2],
+    /// The last of the store's [key deadlines](Store::key_deadlines_after) that was given a timer in their order.
+    loaded_through: (u64, LeaseId),
     /// For each lease whose deadline is not in the log, the time at which to checkpoint that deadline.
     unlogged: BTreeSet<(u64, LeaseId)>,
 }
@@ -89,6 +99,7 @@ struct Tenure {
 struct Timer {
     granted: LogIndex,
     ttl_ms: u64,
+    is_key_ttl: bool,
     deadline_ms: u64,
     /// When to write the lease's deadline to the log; `None` if the deadline is already in the log.
     unlogged: Option<Unlogged>,
@@ -109,40 +120,78 @@ impl Tenure {
     fn resume(term: Term, store: &Store, node_ms: u64, config: &NodeConfig) -> Self {
         // Start the lease clock at 1, because a checkpoint with clock value 0 encodes a lease renewal.
         let now_ms = store.lease_clock_ms().max(1);
-        let timers = store.leases_after(LeaseId::NONE).map(|(id, lease)| {
-            mark!(LeaseTakenOver);
-            let unlogged =
-                (!lease.is_checkpointed()).then_some(Unlogged { since: LogIndex::ZERO, due_ms: now_ms });
-            let from_ms = if unlogged.is_some() { now_ms } else { lease.measured_at_ms };
-            let deadline_ms = if config.settings.keeps_lease_deadlines {
-                deadline_ms(from_ms, lease.left_ms, config)
-            } else {
-                deadline_ms(now_ms, lease.ttl_ms, config)
-            };
-            (id, Timer { granted: lease.granted, ttl_ms: lease.ttl_ms, deadline_ms, unlogged })
-        });
-        let timers: BTreeMap<_, _> = timers.collect();
-        Self {
+        let mut tenure = Self {
             term,
             resumed_ms: now_ms,
             resumed_node_ms: node_ms,
             now_ms,
             logged_ms: now_ms,
-            deadlines: timers.iter().map(|(id, timer)| (timer.deadline_ms, *id)).collect(),
-            unlogged: timers.iter().filter_map(|(id, timer)| Some((timer.unlogged?.due_ms, *id))).collect(),
-            timers,
+            timers: BTreeMap::new(),
+            deadlines: Default::default(),
+            loaded_through: (0, LeaseId::NONE),
+            unlogged: BTreeSet::new(),
+        };
+        for id in store.leases_without_key_deadline() {
+            mark!(LeaseTakenOver);
+            tenure.load(id, store, config);
+        }
+        tenure
+    }
+
+    /// Gives a lease the timer that the log implies, unless it has one.
+    fn load(&mut self, id: LeaseId, store: &Store, config: &NodeConfig) {
+        let Some(lease) = store.lease(id).filter(|_| !self.timers.contains_key(&id)) else { return };
+        let &Lease { granted, ttl_ms, is_key_ttl, .. } = lease;
+        let keeps_deadline = lease.is_checkpointed() && (is_key_ttl || config.settings.keeps_lease_deadlines);
+        let deadline_ms = if keeps_deadline {
+            deadline_ms(lease.measured_at_ms, lease.left_ms, config)
+        } else {
+            deadline_ms(self.now_ms, ttl_ms, config)
+        };
+        let unlogged =
+            (!lease.is_checkpointed()).then_some(Unlogged { since: LogIndex::ZERO, due_ms: self.now_ms });
+        self.insert(id, Timer { granted, ttl_ms, is_key_ttl, deadline_ms, unlogged });
+    }
+
+    /// Returns a lease's timer, which a key with a TTL may only now get; `None` if the lease has ended.
+    fn timer(&mut self, id: LeaseId, store: &Store, config: &NodeConfig) -> Option<Timer> {
+        if !self.timers.contains_key(&id) && store.lease(id).is_some_and(|lease| self.awaits_timer(id, lease))
+        {
+            self.load(id, store, config);
+        }
+        self.timers.get(&id).copied()
+    }
+
+    /// Whether [`LeaseClock::load_due`] has yet to reach a lease.
+    fn awaits_timer(&self, id: LeaseId, lease: &Lease) -> bool {
+        lease.key_deadline_ms().is_some_and(|deadline_ms| (deadline_ms, id) > self.loaded_through)
+    }
+
+    /// Starts the timer of a lease that the last entry has created, unless that can wait.
+    fn start(&mut self, id: LeaseId, lease: &Lease, store: &Store, config: &NodeConfig) {
+        if self.awaits_timer(id, lease) {
+            return;
+        }
+        self.remove(id);
+        self.load(id, store, config);
+        if !lease.is_checkpointed() {
+            self.restart(id, lease.granted, config);
         }
     }
 
     /// Restarts a lease's timer with a full TTL. `since` is the log index from which the log holds no deadline for the
     /// lease.
-    fn restart(&mut self, id: LeaseId, granted: LogIndex, ttl_ms: u64, since: LogIndex, config: &NodeConfig) {
+    fn restart(&mut self, id: LeaseId, since: LogIndex, config: &NodeConfig) {
+        let timer = self.timers[&id];
         // Write the deadline to the log if no keep-alive arrives within half the TTL, or five minutes if that is less.
         // Clients renew after a third of the TTL, so a live holder causes at most one such write every five minutes.
-        let due_ms = self.now_ms.saturating_add((ttl_ms / 2).min(MAX_UNLOGGED_MS));
+        let max_unlogged_ms = if timer.is_key_ttl { MAX_UNLOGGED_KEY_MS } else { MAX_UNLOGGED_MS };
+        let due_ms = self.now_ms.saturating_add((timer.ttl_ms / 2).min(max_unlogged_ms));
         let unlogged = Some(Unlogged { since, due_ms });
-        let deadline_ms = deadline_ms(self.now_ms, ttl_ms, config);
-        self.insert(id, Timer { granted, ttl_ms, deadline_ms, unlogged });
+        self.insert(
+            id,
+            Timer { deadline_ms: deadline_ms(self.now_ms, timer.ttl_ms, config), unlogged, ..timer },
+        );
     }
 
     /// How long the holder may still rely on a lease. Rounded up, so that a deadline recomputed from the result is
@@ -154,13 +203,13 @@ impl Tenure {
     fn insert(&mut self, id: LeaseId, timer: Timer) {
         self.remove(id);
         self.timers.insert(id, timer);
-        self.deadlines.insert((timer.deadline_ms, id));
+        self.deadlines[usize::from(timer.is_key_ttl)].insert((timer.deadline_ms, id));
         self.unlogged.extend(timer.unlogged.map(|unlogged| (unlogged.due_ms, id)));
     }
 
     fn remove(&mut self, id: LeaseId) {
         let Some(timer) = self.timers.remove(&id) else { return };
-        self.deadlines.remove(&(timer.deadline_ms, id));
+        self.deadlines[usize::from(timer.is_key_ttl)].remove(&(timer.deadline_ms, id));
         if let Some(unlogged) = timer.unlogged {
             self.unlogged.remove(&(unlogged.due_ms, id));
         }
@@ -170,13 +219,15 @@ impl Tenure {
     ///
     /// If no deadline is due, returns `None` unless the clock itself needs a checkpoint. It needs one if some lease has
     /// a deadline in the log, and the last logged clock value is more than `max_lag_ms` old.
-    fn checkpoint(&self, due_ms: u64, max_lag_ms: u64, tuning: &Tuning) -> Option<Checkpoint> {
+    fn checkpoint(&self, due_ms: u64, max_lag_ms: u64, store: &Store, tuning: &Tuning) -> Option<Checkpoint> {
         let remaining = |lease| {
             let timer = self.timers[&lease];
             RemainingTtl { lease, granted: timer.granted, left_ms: self.left_ms(timer, tuning) }
         };
         let leases: Vec<_> = due_by(&self.unlogged, due_ms).take(MAX_PER_TICK).map(remaining).collect();
-        let lags = self.unlogged.len() < self.timers.len() && self.now_ms - self.logged_ms > max_lag_ms;
+        let has_logged_deadline = self.unlogged.len() < self.timers.len()
+            || store.key_deadlines_after(self.loaded_through).next().is_some();
+        let lags = has_logged_deadline && self.now_ms - self.logged_ms > max_lag_ms;
         (lags || !leases.is_empty()).then_some(Checkpoint { clock_ms: self.now_ms, leases })
     }
 }
@@ -230,9 +281,7 @@ impl LeaseClock {
         let Some(tenure) = &mut self.tenure else { return };
         for &id in &command.ttl_changes {
             match store.lease(id) {
-                Some(lease) if lease.granted == store.applied() => {
-                    tenure.restart(id, lease.granted, lease.ttl_ms, lease.granted, config);
-                }
+                Some(lease) if lease.granted == store.applied() => tenure.start(id, lease, store, config),
                 // The key has returned to its lease.
                 Some(_) => {}
                 None => tenure.remove(id),
@@ -241,30 +290,51 @@ impl LeaseClock {
         match command.outcome.effect {
             Effect::Granted { lease: id } => {
                 let lease = store.lease(id).expect("a lease that was just granted must be in the store");
-                tenure.restart(id, lease.granted, lease.ttl_ms, lease.granted, config);
+                tenure.start(id, lease, store, config);
             }
             Effect::Revoked { lease, .. } => tenure.remove(lease),
             _ => {}
         }
     }
 
-    /// The time until the next lease expires, or its deadline must be logged; `None` if no lease has a timer.
-    pub(crate) fn next_due_in_ms(&self) -> Option<u64> {
+    /// The time until the next lease expires, or its deadline must be logged; `None` if there is no lease.
+    pub(crate) fn next_due_in_ms(&self, store: &Store) -> Option<u64> {
         let tenure = self.tenure.as_ref()?;
-        let (due_ms, _) = tenure.deadlines.first().into_iter().chain(tenure.unlogged.first()).min()?;
+        let timers = tenure.deadlines.iter().chain([&tenure.unlogged]).filter_map(BTreeSet::first).copied();
+        let (due_ms, _) = timers.chain(store.key_deadlines_after(tenure.loaded_through).next()).min()?;
         Some(due_ms.saturating_sub(tenure.now_ms))
     }
 
-    /// Returns up to [`MAX_PER_TICK`] expired leases. Skips leases with a keep-alive awaiting leadership confirmation:
-    /// if this node was busy, the keep-alive may have arrived in time.
-    pub(crate) fn expired(&self, pending: &Pending) -> Vec<LeaseId> {
-        let tenure = self.tenure();
-        let mut over = due_by(&tenure.deadlines, tenure.now_ms).peekable();
+    /// Starts the timers of up to [`MAX_PER_TICK`] keys whose TTL has passed. They still have the margin for drift.
+    pub(crate) fn load_due(&mut self, store: &Store, config: &NodeConfig) {
+        let tenure = self.tenure_mut();
+        for (deadline_ms, id) in store.key_deadlines_after(tenure.loaded_through).take(MAX_PER_TICK) {
+            if deadline_ms > tenure.now_ms {
+                break;
+            }
+            tenure.load(id, store, config);
+            tenure.loaded_through = (deadline_ms, id);
+        }
+    }
+
+    /// Returns up to [`MAX_PER_TICK`] granted leases that have expired.
+    pub(crate) fn expired_leases(&self, pending: &Pending) -> Vec<LeaseId> {
+        self.expired(&self.tenure().deadlines[0], MAX_PER_TICK, pending)
+    }
+
+    /// Returns the leases of up to `limit` keys whose TTL has expired.
+    pub(crate) fn expired_keys(&self, limit: usize, pending: &Pending) -> Vec<LeaseId> {
+        self.expired(&self.tenure().deadlines[1], limit, pending)
+    }
+
+    /// Skips leases with a keep-alive awaiting leadership confirmation, which may take longer than their TTL.
+    fn expired(&self, deadlines: &BTreeSet<(u64, LeaseId)>, limit: usize, pending: &Pending) -> Vec<LeaseId> {
+        let mut over = due_by(deadlines, self.tenure().now_ms).peekable();
         if over.peek().is_none() {
             return Vec::new();
         }
         let kept_alive = pending.kept_alive();
-        over.filter(|id| !kept_alive.contains(id)).take(MAX_PER_TICK).collect()
+        over.filter(|id| !kept_alive.contains(id)).take(limit).collect()
     }
 
     /// Returns the command that revokes an expired lease.
@@ -279,55 +349,63 @@ impl LeaseClock {
     }
 
     /// The lease checkpoint to propose in this tick, if one is due.
-    pub(crate) fn due_checkpoint(&self, tuning: &Tuning) -> Option<Checkpoint> {
+    pub(crate) fn due_checkpoint(&self, store: &Store, tuning: &Tuning) -> Option<Checkpoint> {
         let tenure = self.tenure();
         let max_lag_ms = ((tenure.now_ms - tenure.resumed_ms) / UNLOGGED_TERM_PARTS).min(MAX_UNLOGGED_MS);
-        tenure.checkpoint(tenure.now_ms, max_lag_ms, tuning)
+        tenure.checkpoint(tenure.now_ms, max_lag_ms, store, tuning)
     }
 
     /// Returns the next checkpoint to propose before a leadership handover, even if none is due. `None` once the log
     /// has all lease deadlines and the current lease clock.
-    pub(crate) fn final_checkpoint(&self, tuning: &Tuning) -> Option<Checkpoint> {
-        self.tenure().checkpoint(u64::MAX, 0, tuning)
+    pub(crate) fn final_checkpoint(&self, store: &Store, tuning: &Tuning) -> Option<Checkpoint> {
+        self.tenure().checkpoint(u64::MAX, 0, store, tuning)
+    }
+
+    /// Returns the checkpoint that must precede a write with a TTL, which counts from the lease clock in the log.
+    ///
+    /// None is needed until the timers run, because the clock then resumes from the log.
+    pub(crate) fn clock_checkpoint(&self) -> Option<Checkpoint> {
+        let tenure = self.tenure.as_ref()?;
+        (tenure.logged_ms < tenure.now_ms)
+            .then_some(Checkpoint { clock_ms: tenure.now_ms, leases: Vec::new() })
     }
 
     /// Records that `checkpoint` was appended to the log at `index`.
     pub(crate) fn checkpointed(&mut self, checkpoint: &Checkpoint, index: LogIndex, config: &NodeConfig) {
         let tenure = self.tenure_mut();
         tenure.logged_ms = tenure.logged_ms.max(checkpoint.clock_ms);
-        for &RemainingTtl { lease, granted, .. } in &checkpoint.leases {
-            let timer = tenure.timers[&lease];
+        for &RemainingTtl { lease, .. } in &checkpoint.leases {
             if checkpoint.is_renewal() {
                 mark!(LeaseCheckpointCleared);
-                tenure.restart(lease, granted, timer.ttl_ms, index, config);
+                tenure.restart(lease, index, config);
             } else {
                 mark!(LeaseCheckpointed);
-                tenure.insert(lease, Timer { unlogged: None, ..timer });
+                tenure.insert(lease, Timer { unlogged: None, ..tenure.timers[&lease] });
             }
         }
     }
 
     /// Postpones the expiry of a lease whose keep-alive has just arrived. That promises its holder nothing, so the log
     /// need not know.
-    pub(crate) fn protect(&mut self, id: LeaseId, config: &NodeConfig) {
+    pub(crate) fn protect(&mut self, id: LeaseId, store: &Store, config: &NodeConfig) {
         let tenure = self.tenure_mut();
-        if let Some(&timer) = tenure.timers.get(&id) {
+        if let Some(timer) = tenure.timer(id, store, config) {
             tenure
                 .insert(id, Timer { deadline_ms: deadline_ms(tenure.now_ms, timer.ttl_ms, config), ..timer });
         }
     }
 
-    /// Handles a keep-alive or TTL query. Leadership must have been confirmed after the request arrived, and `applied`
-    /// must be at least the commit index at the time of that confirmation.
+    /// Handles a keep-alive or TTL query. Leadership must have been confirmed after the request arrived, and `store`
+    /// must have applied the commit index at the time of that confirmation.
     pub(crate) fn answer(
         &mut self,
         id: LeaseId,
         keeps_alive: bool,
-        applied: LogIndex,
+        store: &Store,
         config: &NodeConfig,
     ) -> LeaseAnswer {
         let tenure = self.tenure_mut();
-        let Some(timer @ Timer { granted, ttl_ms, unlogged, .. }) = tenure.timers.get(&id).copied() else {
+        let Some(timer @ Timer { granted, ttl_ms, unlogged, .. }) = tenure.timer(id, store, config) else {
             return LeaseAnswer::Time(None);
         };
         if !keeps_alive {
@@ -335,8 +413,8 @@ impl LeaseClock {
             return LeaseAnswer::Time(Some(LeaseTime { ttl_ms, left_ms }));
         }
         match unlogged {
-            Some(Unlogged { since, .. }) if since <= applied => {
-                tenure.restart(id, granted, ttl_ms, since, config);
+            Some(Unlogged { since, .. }) if since <= store.applied() => {
+                tenure.restart(id, since, config);
                 LeaseAnswer::Time(Some(LeaseTime { ttl_ms, left_ms: ttl_ms }))
             }
             Some(Unlogged { since, .. }) => LeaseAnswer::After(since),

@@ -521,7 +521,7 @@ impl Node {
         if self.applied() < self.raft.last().index || self.unfinished().is_some() {
             return None;
         }
-        let lease_ticks = self.lease_clock.next_due_in_ms().map(|ms| ms / self.config.tick_ms);
+        let lease_ticks = self.lease_clock.next_due_in_ms(self.store()).map(|ms| ms / self.config.tick_ms);
         let lease_ticks = lease_ticks.and_then(|ticks| u32::try_from(ticks).ok()).unwrap_or(u32::MAX);
         Some(heartbeat_ticks.min(lease_ticks).max(1))
     }
@@ -553,7 +553,7 @@ impl Node {
             state_hash: self.store().state_hash(),
             keys: self.store().len() as u64,
             data_bytes: self.store().total_usage().bytes,
-            leases: self.store().lease_count() as u64,
+            leases: self.store().granted_leases() as u64,
             log_size_bytes: self.credit.log_size_bytes(),
             snapshot_index: self.snapshots.newest().map_or(LogIndex::ZERO, |file| file.last.index),
             snapshot_size_bytes: self.snapshots.newest().map_or(0, |file| file.size_bytes),

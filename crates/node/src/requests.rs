@@ -363,7 +363,7 @@ pub struct Status {
     pub keys: u64,
     /// The total size of the keys and their values.
     pub data_bytes: u64,
-    /// The number of leases in the store.
+    /// The number of leases in the store, without those of keys with a TTL.
     pub leases: u64,
     /// The total size of the log's files.
     pub log_size_bytes: u64,

@@ -27,11 +27,6 @@ impl Service {
 
         self.charge_write(context, &command)?;
         self.0.traffic.write(context, &command);
-        if let Command::Txn(txn) = command.inner()
-            && txn.has_ttl()
-        {
-            Box::pin(self.admit_ttls(context, txn)).await?;
-        }
 
         let reply = self.propose(context, &command).await?;
         match reply.value {

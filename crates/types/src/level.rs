@@ -83,6 +83,10 @@ pub enum Feature {
     EveryTxnIsLarge,
     /// The command `NOOP`.
     Noop,
+    /// A key with a TTL does not count towards a quota of leases.
+    TtlOutsideLeaseQuota,
+    /// The write that gives a key a TTL also sets its deadline.
+    TtlStartsAtWrite,
 }
 
 impl Feature {
@@ -90,6 +94,7 @@ impl Feature {
     pub const fn level(self) -> u32 {
         match self {
             Self::HistoryLeavesHalf | Self::KeyTtl | Self::EveryTxnIsLarge | Self::Noop => 4,
+            Self::TtlOutsideLeaseQuota | Self::TtlStartsAtWrite => 5,
         }
     }
 

@@ -33,6 +33,13 @@ impl Lease {
     pub const fn is_checkpointed(&self) -> bool {
         self.left_ms < self.ttl_ms || self.measured_at_ms > 0
     }
+
+    /// For a [TTL lease](Self::is_key_ttl) that [is checkpointed](Self::is_checkpointed): its deadline on the lease
+    /// clock, which is never 0.
+    pub fn key_deadline_ms(&self) -> Option<u64> {
+        (self.is_key_ttl && self.is_checkpointed())
+            .then(|| self.measured_at_ms.saturating_add(self.left_ms).max(1))
+    }
 }
 
 /// A human-readable description of a lease. The cluster does not interpret it.

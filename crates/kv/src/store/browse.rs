@@ -163,7 +163,7 @@ impl Store {
     }
 
     /// Returns the first `limit` locks or elections whose name is in `names`, each with its candidates, holder first. A
-    /// user sees only the keys whose metadata they may read. Visits every key that is attached to a lease.
+    /// user sees only the keys whose metadata they may read. Visits every key that is attached to a granted lease.
     pub fn locks(
         &self,
         user: Option<&str>,
@@ -176,7 +176,7 @@ impl Store {
             is_readable(key) || grants.as_ref().is_some_and(|grants| grants.writable.contains(key))
         };
         let mut locks = BTreeMap::<_, Vec<_>>::new();
-        for (lease, _) in self.leases_after(LeaseId::NONE) {
+        for lease in self.leases_without_key_deadline() {
             for key in self.attached_keys(lease) {
                 if let Some(name) = lock_name(key, lease)
                     .filter(|name| !name.is_empty() && names.contains(name) && is_visible(key))

@@ -439,7 +439,18 @@ impl Model {
             |id| self.map.iter().filter(move |(_, stored)| stored.lease == id).map(|(key, _)| &key[..]);
         leases.eq(self.leases.iter().map(|(id, lease)| (*id, lease)))
             && self.lease_clock_ms == store.lease_clock_ms()
+            && self.has_schedule_of(store)
             && self.leases.keys().all(|id| store.attached_keys(*id).eq(keys(*id)))
+    }
+
+    fn has_schedule_of(&self, store: &Store) -> bool {
+        let mut expected: Vec<_> =
+            self.leases.iter().map(|(id, lease)| (lease.key_deadline_ms(), *id)).collect();
+        expected.sort_unstable();
+        let without = store.leases_without_key_deadline().map(|id| (None, id));
+        let with = store.key_deadlines_after((0, LeaseId::NONE)).map(|(at_ms, id)| (Some(at_ms), id));
+        without.chain(with).eq(expected)
+            && store.granted_leases() == self.leases.values().filter(|lease| !lease.is_key_ttl).count()
     }
 
     fn run_txn(&mut self, user: Option<&str>, txn: &Txn, before: &Self) -> TxnEffect {
@@ -503,6 +514,7 @@ impl Model {
             granted_revision: self.revision(),
             ttl_ms,
             left_ms: ttl_ms,
+            measured_at_ms: self.lease_clock_ms.max(1),
             owner: if self.auth.access().enabled { user.map_or(0, owner_id) } else { 0 },
             is_key_ttl: true,
             ..Lease::default()

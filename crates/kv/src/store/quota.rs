@@ -31,6 +31,8 @@ pub(super) struct Growth<'c> {
     removed: Vec<KeyRange>,
     /// The number of leases that the command creates.
     leases: u64,
+    /// Whether it grants them, rather than creating them for TTLs.
+    is_grant: bool,
     /// The number of TTL leases that it ends, by owner. Counted only if it can create any.
     ended_leases: BTreeMap<u64, u64>,
     /// The memory for attaching keys that have no lease yet.
@@ -103,7 +105,9 @@ impl Quota {
     }
 
     fn leases(&self, store: &Store) -> u64 {
-        self.owners.iter().map(|owner| store.leases.count_of(*owner)).sum()
+        let key_ttls =
+            |owner| if store.counts_ttls_as_leases() { store.leases.key_ttls_of(owner) } else { 0 };
+        self.owners.iter().map(|owner| store.leases.granted_to(*owner) + key_ttls(*owner)).sum()
     }
 
     /// Like [`Self::exceeded_by_data`], for the number of leases.
@@ -114,7 +118,8 @@ impl Quota {
         work: &mut usize,
     ) -> Option<(&'static str, u64)> {
         let Self { limit, owners, .. } = self;
-        if growth.leases == 0 || limit.leases == 0 {
+        let is_counted = growth.is_grant || store.counts_ttls_as_leases();
+        if growth.leases == 0 || limit.leases == 0 || !is_counted {
             return None;
         }
         *work += owners.len();
@@ -164,7 +169,7 @@ impl Quota {
 impl<'c> Growth<'c> {
     /// Returns the growth from granting one lease.
     pub(super) fn for_lease() -> Self {
-        Self { leases: 1, ..Self::default() }
+        Self { leases: 1, is_grant: true, ..Self::default() }
     }
 
     /// Returns the growth from setting a key to a value of `value_bytes` bytes.

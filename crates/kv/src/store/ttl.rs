@@ -2,10 +2,13 @@
 //!
 //! Every write with a TTL creates a new lease, so an expiry or a checkpoint that was proposed for the previous write
 //! cannot affect it. The previous lease ends in the same command, and limits count only the difference.
+//!
+//! The TTL counts from the lease clock of the write, which the leader brings up to date in the entry before it.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use lograft_types::level::Feature;
 use lograft_types::{LeaseId, LogIndex, Revision};
 use twox_hash::XxHash3_128;
 
@@ -77,14 +80,20 @@ impl Store {
         self.leases.take_ttl_changes()
     }
 
-    /// An upper bound on how much a transaction raises the number of leases, whichever comparisons hold.
-    pub fn max_added_leases(&self, txn: &Txn) -> usize {
-        let added = |operation: &Op| match operation {
-            Op::Set { key, lease: Attachment::Ttl { .. }, .. } => usize::from(self.ttl_lease(key).is_none()),
-            Op::Txn(inner) => self.max_added_leases(inner),
-            Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } | Op::Get { .. } | Op::List(_) => 0,
-        };
-        usize::max(txn.success.iter().map(added).sum(), txn.failure.iter().map(added).sum())
+    /// Returns the leases without a [`Lease::key_deadline_ms`], which include all that were granted.
+    pub fn leases_without_key_deadline(&self) -> impl Iterator<Item = LeaseId> {
+        let scheduled = self.leases.scheduled_after((0, LeaseId::NONE));
+        scheduled.take_while(|(deadline_ms, _)| *deadline_ms == 0).map(|(_, id)| id)
+    }
+
+    /// Returns the leases with a [`Lease::key_deadline_ms`], ordered by that and by their id, from after `position`.
+    pub fn key_deadlines_after(&self, position: (u64, LeaseId)) -> impl Iterator<Item = (u64, LeaseId)> {
+        self.leases.scheduled_after(position.max((1, LeaseId::NONE)))
+    }
+
+    /// Whether keys with a TTL count towards the quotas of leases.
+    pub(super) fn counts_ttls_as_leases(&self) -> bool {
+        !self.is_enabled(Feature::TtlOutsideLeaseQuota)
     }
 
     fn ttl_lease(&self, key: &[u8]) -> Option<LeaseId> {
@@ -101,12 +110,16 @@ impl Store {
         next: Revision,
     ) -> LeaseId {
         let id = ttl_lease_id(self.applied, key, |id| self.lease(id).is_some());
+        // A leader's clock starts at 1.
+        let starts_now = self.is_enabled(Feature::TtlStartsAtWrite);
+        let measured_at_ms = if starts_now { self.lease_clock_ms().max(1) } else { 0 };
         let lease = Lease {
             granted: self.applied,
             // An earlier operation of the transaction may have raised the store's revision already.
             granted_revision: Revision::new(next.get() - 1),
             ttl_ms,
             left_ms: ttl_ms,
+            measured_at_ms,
             owner: self.lease_owner(user),
             ..Lease::default()
         };

@@ -29,7 +29,7 @@ pub struct Limits {
     /// The most watches of a user or client address on this node. The limit for all together is 4/3 of this value.
     pub max_watches: usize,
     /// The most leases that a single user may hold. The limit for all users together is 4/3 of this value. A new leader
-    /// starts the timers of all leases at once, which blocks its event loop.
+    /// starts the timers of all leases at once, which blocks its event loop. Keys with a TTL do not count.
     pub max_leases: usize,
     /// The longest TTL of a lease, in milliseconds.
     pub max_lease_ttl_ms: u64,

@@ -12,33 +12,51 @@ use crate::leases::LeaseAnswer;
 use crate::requests::pending::{Kind, Operation, RequestSource, WaiterId};
 use crate::space::history_trimmer::Trigger;
 
+/// The most checkpoints before a handover, with a thousand deadlines each. The successor must copy them while writes
+/// wait. The leases that were renewed last are left out, and get a full TTL.
+const MAX_FINAL_CHECKPOINTS: usize = 10;
+
 impl Node {
-    /// Advances the lease clock, revokes the expired leases, and proposes a checkpoint if one is due.
+    /// Advances the lease clock, revokes the expired leases, and proposes a checkpoint if one is due. Expired keys wait
+    /// for their turn among the writes.
     pub(super) fn tick_leases(&mut self, effects: &mut Effects) {
         self.lease_clock.advance(self.pending.now_ms(), &self.config);
         if !self.runs_lease_timers() {
             return;
         }
-        let expired = self.lease_clock.expired(&self.pending);
+        self.lease_clock.load_due(self.applier.store(), &self.config);
+        if !self.lease_clock.expired_keys(1, &self.pending).is_empty() {
+            self.pending.queue_expiry();
+        }
+
+        let expired = self.lease_clock.expired_leases(&self.pending);
         let revocations: Vec<_> = expired.iter().map(|id| self.lease_clock.revocation(*id)).collect();
         let proposed = self.propose_own(revocations, effects);
         expired[..proposed].iter().for_each(|id| self.lease_clock.revoked(*id));
-        if let Some(checkpoint) = self.lease_clock.due_checkpoint(&self.config.tuning) {
+        if let Some(checkpoint) = self.lease_clock.due_checkpoint(self.store(), &self.config.tuning) {
             self.checkpoint(&checkpoint, effects);
         }
     }
 
-    fn runs_lease_timers(&mut self) -> bool {
+    pub(super) fn runs_lease_timers(&mut self) -> bool {
         self.lease_clock.follow_role(&self.raft, &self.applier, &self.config)
     }
 
-    /// Before a leadership handover: writes the lease clock (the time base of lease deadlines) and all lease deadlines
+    /// Before a leadership handover: writes the lease clock (the time base of lease deadlines) and the lease deadlines
     /// to the log, as far as log space allows. The next leader then resumes the timers instead of extending the leases.
     pub(super) fn checkpoint_before_handover(&mut self, effects: &mut Effects) {
-        while self.runs_lease_timers()
-            && let Some(checkpoint) = self.lease_clock.final_checkpoint(&self.config.tuning)
-            && self.checkpoint(&checkpoint, effects).is_some()
-        {}
+        if !self.runs_lease_timers() {
+            return;
+        }
+        for _ in 0..MAX_FINAL_CHECKPOINTS {
+            let Some(checkpoint) = self.lease_clock.final_checkpoint(self.store(), &self.config.tuning)
+            else {
+                return;
+            };
+            if self.checkpoint(&checkpoint, effects).is_none() {
+                return;
+            }
+        }
     }
 
     /// Proposes a lease checkpoint and returns its index; `None` if the log does not accept it now.
@@ -58,7 +76,7 @@ impl Node {
         }
         for (_, waiter) in self.pending.parked(Kind::Lease) {
             if let Operation::Lease { lease, keeps_alive: true, .. } = waiter.operation {
-                self.lease_clock.protect(lease, &self.config);
+                self.lease_clock.protect(lease, self.applier.store(), &self.config);
             }
         }
     }
@@ -78,7 +96,7 @@ impl Node {
             }
             return;
         }
-        match self.lease_clock.answer(id, keeps_alive, self.applied(), &self.config) {
+        match self.lease_clock.answer(id, keeps_alive, self.applier.store(), &self.config) {
             LeaseAnswer::Time(time) => self.respond(waiter, Ok(ForwardResponse::Lease(time)), effects),
             LeaseAnswer::After(index) => self.pending.apply_first(BTreeSet::from([waiter]), index),
             LeaseAnswer::Renew(checkpoint) => match self.checkpoint(&checkpoint, effects) {

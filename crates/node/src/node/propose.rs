@@ -7,11 +7,15 @@ use lograft_types::{EntryId, mark};
 
 use super::Node;
 use super::step::StepPayloads;
+use crate::config::NodeConfig;
 use crate::event::Effects;
+use crate::leases::LeaseClock;
 use crate::membership::configurations::names;
 use crate::membership::upgrade::awaits_first_level;
 use crate::requests::RequestError;
+use crate::requests::pending::{EXPIRED_KEYS_PER_TURN, Pending, Write};
 use crate::requests::write_blocker::WriteBlocker;
+use crate::requests::write_queue::Flow;
 use crate::space::log_credit::Admission;
 use crate::space::log_space::LogSpace;
 use crate::space::quota::exceeds_quota;
@@ -36,12 +40,21 @@ impl Node {
     /// Proposes the queued writes as one batch, as many as the write queue lets pass and the log has space for.
     pub(super) fn propose_parked(&mut self, effects: &mut Effects) {
         let space_blocker = self.space_blocker();
+        // A state that is in dispute must not decide which keys expire.
+        let may_expire = self.runs_lease_timers() && !self.has_alarm();
         let mut batch = batch!(self);
         let store = batch.store;
 
         // A write that has to wait holds up only its own flow.
         let mut blocked = Vec::new();
         while let Some(turn) = self.pending.next_write(&blocked, store, effects) {
+            if turn.flow == Flow::Expiry {
+                let count =
+                    if may_expire { batch.add_expired_keys(&mut self.lease_clock, &self.pending) } else { 0 };
+                self.pending.end_expiry(turn, count, batch.last.index);
+                continue;
+            }
+
             let write = self.pending.write(turn.id);
             if exceeds_quota(&self.config.limits, store, &write.payload) {
                 self.pending.refuse(turn.id, RequestError::QuotaExceeded, effects);
@@ -51,7 +64,7 @@ impl Node {
                 blocked.push(turn.flow);
                 continue;
             }
-            match batch.add_write(&write.payload) {
+            match batch.add_write(write, &mut self.lease_clock, &self.config) {
                 Admission::Now => self.pending.propose_write(turn, batch.last),
                 Admission::Soon => break,
                 Admission::Later => blocked.push(turn.flow),
@@ -135,9 +148,22 @@ struct Batch<'a> {
 }
 
 impl Batch<'_> {
-    /// Adds the encoded write of a client, if the answer is [`Admission::Now`].
-    fn add_write(&mut self, command: &Bytes) -> Admission {
-        let payload = self.next_payload(command.clone());
+    /// Adds the write of a client, if the answer is [`Admission::Now`].
+    fn add_write(&mut self, write: &Write, lease_clock: &mut LeaseClock, config: &NodeConfig) -> Admission {
+        if write.has_ttl
+            && let Some(checkpoint) = lease_clock.clock_checkpoint()
+        {
+            let admission = self.add_for_client(Command::Checkpoint(checkpoint.clone()).encode());
+            if admission != Admission::Now {
+                return admission;
+            }
+            lease_clock.checkpointed(&checkpoint, self.last.index, config);
+        }
+        self.add_for_client(write.payload.clone())
+    }
+
+    fn add_for_client(&mut self, command: Bytes) -> Admission {
+        let payload = self.next_payload(command);
         let admission = self.space.admit(&payload);
         if admission == Admission::Now {
             self.push(payload);
@@ -154,6 +180,19 @@ impl Batch<'_> {
             self.push(payload);
         }
         fits
+    }
+
+    /// Adds the deletions of the next expired keys. Returns how many fit.
+    fn add_expired_keys(&mut self, lease_clock: &mut LeaseClock, pending: &Pending) -> usize {
+        let mut count = 0;
+        for lease in lease_clock.expired_keys(EXPIRED_KEYS_PER_TURN, pending) {
+            if !self.add_own(lease_clock.revocation(lease)) {
+                break;
+            }
+            lease_clock.revoked(lease);
+            count += 1;
+        }
+        count
     }
 
     /// Returns the payload that an encoded command has as the next entry.

@@ -3,7 +3,7 @@
 use lograft_raft as raft;
 use lograft_raft::{Input, NewEntries, Outgoing, ReplyTo};
 use lograft_storage::{LogOutline, LogReport};
-use lograft_types::{Entry, EntryId, EntryKind, LogIndex, LogWrite, Membership, NodeId, mark};
+use lograft_types::{Entry, EntryId, EntryKind, LogWrite, Membership, NodeId, mark};
 
 use super::Node;
 use crate::event::Effects;
@@ -66,9 +66,8 @@ impl Node {
             operator_log::entries_lost(view!(self), loss);
         }
         if stepped.changed {
-            // The entries of a former leader may never be applied.
             if !self.raft.is_leader() {
-                self.pending.release_through(LogIndex::new(u64::MAX));
+                self.pending.step_down();
             }
             self.reconfiguration.role_changed(self.pending.now_ms());
             self.operator_log.role_changed(view!(self));

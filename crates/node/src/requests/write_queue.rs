@@ -47,6 +47,8 @@ pub(crate) enum Flow {
     Urgent(TenantId),
     /// A tenant's other writes.
     Ordinary(TenantId),
+    /// The deletion of keys whose TTL has expired.
+    Expiry,
 }
 
 impl Flow {
@@ -63,6 +65,11 @@ impl Flow {
 /// Estimates what it costs to replicate a command whose encoding has `size_bytes`, and to apply it to `store`.
 pub(crate) fn cost(command: &Command, size_bytes: usize, store: &Store) -> u64 {
     ENTRY_COST + size_bytes as u64 + WORK_COST * store.work_for(command, MAX_ESTIMATED_WORK) as u64
+}
+
+/// The cost of deleting `count` keys whose TTL has expired. Each has an entry of its own.
+pub(crate) const fn expiry_cost(count: usize) -> u64 {
+    count as u64 * 2 * ENTRY_COST
 }
 
 /// See the [module](self). `Id` identifies a write.

@@ -6,11 +6,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use lograft_admission::reservations::Work;
 use lograft_admission::tenants::{Pool, PoolPermit, is_fair};
-use lograft_kv::{Command, Effect, KeyValue, Label, Lease, PermissionRules, Store, Txn, owner_id};
+use lograft_kv::{Command, Effect, KeyValue, Label, Lease, PermissionRules, Store, owner_id};
 use lograft_node::config::limits::MAX_LIST_BYTES;
 use lograft_node::{ClientRequest, Consistency, Header, LeaseTime, ResponseBody};
 use lograft_os::clock::now_s;
-use lograft_types::level::Feature;
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Reason};
 
 use crate::access::authorizer::Permission;
@@ -295,18 +294,7 @@ impl Service {
         Ok(Reply { header: response.header, value })
     }
 
-    /// Checks the lease limit for a transaction that gives keys a TTL.
-    pub(crate) async fn admit_ttls(&self, context: &RequestContext, txn: &Txn) -> Result<(), Error> {
-        let mut view = self.0.node.view(context, Consistency::Serializable).await;
-        // A node that is starting or lagging catches up first, or it would ask for an upgrade that is already complete.
-        if !view.as_ref().is_ok_and(|(_, store)| store.is_enabled(Feature::KeyTtl)) {
-            view = self.0.node.view(context, Consistency::Linearizable).await;
-        }
-        let (_, store) = view.map_err(Error::not_applied)?;
-        self.check_lease_count(context, &store, store.max_added_leases(txn))
-    }
-
-    /// Checks the lease limit for a grant.
+    /// Checks that a grant keeps the user within a fair share of the lease limit. Grants in flight do not count.
     async fn admit_grant(&self, context: &RequestContext, lease: LeaseId) -> Result<(), Error> {
         let view = ClientRequest::View { consistency: Consistency::Serializable };
         // Skip the check if the local store cannot be read, for example while a snapshot is loading. The leader can
@@ -315,19 +303,17 @@ impl Service {
         let Ok(ResponseBody::Viewed(store)) = response else { return Ok(()) };
         // Do not enforce the limit if the lease already exists. The request is then probably a retry, and the client
         // must learn that its lease exists.
-        self.check_lease_count(context, &store, usize::from(store.lease(lease).is_none()))
-    }
+        if store.lease(lease).is_some() {
+            return Ok(());
+        }
 
-    /// Checks that `added` more leases keep the user within a fair share of the lease limit. Writes that are in flight
-    /// do not count.
-    fn check_lease_count(&self, context: &RequestContext, store: &Store, added: usize) -> Result<(), Error> {
         let limit = self.limits().max_leases;
-        let all = store.lease_count();
+        let all = store.granted_leases();
         let own = context
             .principal
             .known_user(store.enabled_access())
-            .map_or(all, |user| store.lease_count_of(user));
-        if added == 0 || is_fair(Pool::size(limit), all + added, own + added) {
+            .map_or(all, |user| store.leases_granted_to(user));
+        if is_fair(Pool::size(limit), all + 1, own + 1) {
             return Ok(());
         }
         Err(Error::overloaded("the quota of leases per user", limit))

@@ -29,8 +29,12 @@ fn grant(lease: LeaseId) -> Command {
 
 /// A store in which the key `a` has a TTL, and that key's lease.
 fn with_ttl() -> (Store, LeaseId) {
+    with_ttl_at(level::CURRENT)
+}
+
+fn with_ttl_at(feature_level: u32) -> (Store, LeaseId) {
     let mut store = Store::new();
-    apply(&mut store, &Command::Upgrade { feature_level: level::CURRENT });
+    apply(&mut store, &Command::Upgrade { feature_level });
     apply(&mut store, &txn([put("a", TTL)]));
     let lease = store.get(b"a").unwrap().lease();
     (store, lease)
@@ -95,8 +99,19 @@ fn an_id_that_a_client_has_taken_is_skipped() {
 }
 
 #[test]
-fn a_quota_counts_the_leases_that_its_role_gains() {
-    let (mut store, _) = with_ttl();
+fn a_ttl_counts_from_the_lease_clock_of_its_write_from_its_feature_level_on() {
+    let feature_level = level::Feature::TtlStartsAtWrite.level();
+    for (feature_level, deadline_ms) in [(feature_level - 1, None), (feature_level, Some(1700))] {
+        let (mut store, _) = with_ttl_at(feature_level);
+        apply(&mut store, &Command::Checkpoint(crate::Checkpoint { clock_ms: 700, leases: Vec::new() }));
+        apply(&mut store, &txn([put("a", TTL)]));
+        assert_eq!(store.lease(store.get(b"a").unwrap().lease()).unwrap().key_deadline_ms(), deadline_ms);
+    }
+}
+
+/// A store with the key `a`, in which ann and bob may each have three keys and one lease.
+fn with_quotas(feature_level: u32) -> Store {
+    let (mut store, _) = with_ttl_at(feature_level);
     let quota = Resources { keys: 3, leases: 1, ..Resources::default() };
     let role = Role {
         keys: vec![KeyPermission::for_prefix("", true, true)],
@@ -109,23 +124,55 @@ fn a_quota_counts_the_leases_that_its_role_gains() {
         apply(&mut store, &Command::Access(AccessChange::SetUser { roles: [name.clone()].into(), name }));
     }
     apply(&mut store, &Command::Access(AccessChange::Enable));
+    store
+}
 
-    for (user, command, exceeded) in [
-        ("ann", txn([put("b", TTL), put("c", TTL)]), Some("leases")),
-        ("ann", txn([put("b", TTL)]), None),
-        ("ann", txn([put("b", TTL)]), None),
-        ("ann", txn([put("a", TTL)]), Some("leases")),
-        ("ann", txn([remove("b"), put("c", TTL)]), None),
-        ("bob", txn([put("c", Attachment::Kept)]), None),
-        ("ann", txn([put("b", TTL)]), Some("leases")),
-        ("bob", txn([put("c", TTL)]), None),
-        ("ann", txn([put("b", TTL), put("d", Attachment::None)]), Some("keys")),
-        ("ann", txn([put("b", TTL)]), None),
-    ] {
+/// Applies each command as a user, and checks which of the user's quotas it exceeds.
+fn check_quotas<const N: usize>(store: &mut Store, cases: [(&str, Command, Option<&str>); N]) {
+    for (user, command, exceeded) in cases {
         let command = Command::Authenticated(UserRef::User(user.to_owned()), Box::new(command));
-        match apply(&mut store, &command) {
+        match apply(store, &command) {
             Effect::Refused(Refusal::OverQuota { resource, .. }) => assert_eq!(Some(&*resource), exceeded),
-            effect => assert!(effect.is_change() && exceeded.is_none(), "{command:?}: {effect:?}"),
+            effect => assert!(
+                !matches!(effect, Effect::Refused(_)) && exceeded.is_none(),
+                "{command:?}: {effect:?}"
+            ),
         }
     }
+}
+
+#[test]
+fn a_key_with_a_ttl_counts_as_a_key_and_not_as_a_lease() {
+    let mut store = with_quotas(level::CURRENT);
+    check_quotas(
+        &mut store,
+        [
+            ("ann", txn([put("b", TTL), put("c", TTL)]), None),
+            ("ann", txn([put("d", TTL)]), Some("keys")),
+            ("ann", grant(LeaseId::new(1)), None),
+            ("ann", grant(LeaseId::new(2)), Some("leases")),
+            ("ann", txn([put("a", TTL)]), None),
+        ],
+    );
+    assert_eq!((store.resources_of("ann").leases, store.leases_granted_to("ann")), (1, 1));
+}
+
+#[test]
+fn below_its_feature_level_a_quota_counts_the_ttls_that_its_role_gains() {
+    check_quotas(
+        &mut with_quotas(level::Feature::TtlOutsideLeaseQuota.level() - 1),
+        [
+            ("ann", txn([put("b", TTL), put("c", TTL)]), Some("leases")),
+            ("ann", txn([put("b", TTL)]), None),
+            ("ann", txn([put("b", TTL)]), None),
+            ("ann", txn([put("a", TTL)]), Some("leases")),
+            ("ann", txn([remove("b"), put("c", TTL)]), None),
+            ("bob", txn([put("c", Attachment::Kept)]), None),
+            ("ann", txn([put("b", TTL)]), Some("leases")),
+            ("bob", txn([put("c", TTL)]), None),
+            ("ann", txn([put("b", TTL), put("d", Attachment::None)]), Some("keys")),
+            ("ann", txn([put("b", TTL)]), None),
+            ("ann", grant(LeaseId::new(1)), Some("leases")),
+        ],
+    );
 }

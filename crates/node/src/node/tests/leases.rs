@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lograft_kv::{Attachment, Command, Op, Outcome, Refusal, Txn};
-use lograft_types::LeaseId;
+use lograft_types::{LeaseId, level};
 
 use super::*;
 
@@ -549,7 +549,7 @@ fn a_ttl_does_not_reach_the_log_below_its_feature_level() {
 #[test]
 fn a_key_has_the_timer_of_its_last_ttl_and_no_other() {
     let mut bench = Bench::new(&[N1]);
-    bench.node.config.feature_level = lograft_types::level::CURRENT;
+    bench.node.config.feature_level = level::CURRENT;
     pass(&mut bench, 200);
     for lease in [
         Attachment::Ttl { ttl_ms: 60_000 },
@@ -564,5 +564,111 @@ fn a_key_has_the_timer_of_its_last_ttl_and_no_other() {
     }
     pass(&mut bench, 3);
     assert!(bench.node.store().get(b"k").is_none());
-    assert_eq!(bench.node.lease_clock.next_due_in_ms(), None);
+    assert_eq!(bench.node.lease_clock.next_due_in_ms(bench.node.store()), None);
+}
+
+/// A single node at `feature_level`, with a write window of the usual size.
+fn at_level(feature_level: u32) -> Bench {
+    let mut bench = Bench::recovered(&[N1], recovered(0, &[]), tuned(Tuning::default()));
+    bench.node.config.feature_level = feature_level;
+    pass(&mut bench, 200);
+    bench.report_credit(1 << 30, false);
+    bench
+}
+
+/// Writes `count` keys with a TTL.
+fn fill(bench: &mut Bench, count: usize, ttl_ms: u64) {
+    let put = |number| {
+        let key = Bytes::from(format!("{ttl_ms}/{number}"));
+        Op::Set { key, value: Some(Bytes::new()), lease: Attachment::Ttl { ttl_ms }, prev_kv: false }
+    };
+    let token = bench.ask(ClientRequest::Write(Command::Txn(Txn {
+        success: (0..count).map(put).collect(),
+        ..Txn::default()
+    })));
+    bench.persist();
+    if let Some(entry) = bench.long_entry.take() {
+        bench.turn([Event::Applied(entry.apply())]);
+    }
+    assert!(bench.applied(token).is_some());
+}
+
+/// Makes the node forget its timers, as a new leader has none.
+fn forget_timers(bench: &mut Bench) {
+    bench.node.lease_clock = crate::leases::LeaseClock::default();
+    bench.node.lease_clock.advance(bench.node.pending.now_ms(), &bench.node.config);
+}
+
+#[test]
+fn a_handover_logs_no_deadline_of_a_key_and_extends_none() {
+    let mut bench = at_level(level::CURRENT);
+    pass(&mut bench, 300);
+    fill(&mut bench, 3000, 1000);
+    pass(&mut bench, 60);
+    let mut effects = Effects::default();
+    bench.node.checkpoint_before_handover(&mut effects);
+    let entries = effects.writes.iter().flat_map(|write| &write.entries);
+    assert!(entries.map(|entry| entry.payload.len()).sum::<usize>() < 100);
+    bench.writes.extend(effects.writes);
+    bench.persist();
+
+    forget_timers(&mut bench);
+    pass(&mut bench, 40);
+    assert_eq!(bench.node.store().len(), 3000);
+    pass(&mut bench, 15);
+    assert_eq!(bench.node.store().len(), 0);
+}
+
+#[test]
+fn a_handover_logs_a_bounded_number_of_deadlines() {
+    let mut bench = at_level(level::PREVIOUS);
+    fill(&mut bench, 30_000, 60_000);
+    let last = bench.node.raft().last().index;
+    bench.node.checkpoint_before_handover(&mut Effects::default());
+    assert_eq!(bench.node.raft().last().index, last.plus(10));
+}
+
+#[test]
+fn a_key_can_be_renewed_and_then_expires_at_either_level() {
+    for feature_level in [level::PREVIOUS, level::CURRENT] {
+        let mut bench = at_level(feature_level);
+        fill(&mut bench, 1, 3000);
+        let lease = bench.node.store().get(b"3000/0").unwrap().lease();
+        pass(&mut bench, 200);
+        let left_ms = ask(&mut bench, ClientRequest::Lease { lease, keeps_alive: false }).unwrap().left_ms;
+        assert!((1000..1050).contains(&left_ms), "{left_ms}");
+        assert_eq!(ask(&mut bench, ClientRequest::Lease { lease, keeps_alive: true }).unwrap().left_ms, 3000);
+
+        pass(&mut bench, 300);
+        assert_eq!(bench.node.store().len(), 1);
+        pass(&mut bench, 6);
+        assert_eq!(bench.node.store().len(), 0);
+    }
+}
+
+#[test]
+fn a_short_ttl_does_not_wait_for_the_drift_margin_of_a_long_one() {
+    let mut bench = at_level(level::CURRENT);
+    fill(&mut bench, 1, 60_000);
+    pass(&mut bench, 6001);
+    fill(&mut bench, 1, 100);
+    pass(&mut bench, 13);
+    assert!(bench.node.store().get(b"60000/0").is_some() && bench.node.store().get(b"100/0").is_none());
+}
+
+#[test]
+fn expiring_keys_take_turns_and_a_granted_lease_expires_first() {
+    let mut bench = at_level(level::CURRENT);
+    fill(&mut bench, 4000, 100);
+    bench.ask(grant(200));
+    bench.persist();
+    let applied = bench.node.applied();
+    bench.ticks(25);
+    let quiet = bench.ask_as(TenantId(1), set("quiet", "v"));
+    assert!(bench.node.raft().last().index < applied.plus(1000));
+
+    bench.persist();
+    assert!(bench.applied(quiet).is_some() && !exists(&bench) && bench.node.store().len() > 3000);
+    pass(&mut bench, 10);
+    assert_eq!(bench.node.store().len(), 1);
 }

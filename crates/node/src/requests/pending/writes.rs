@@ -14,6 +14,12 @@ use crate::requests::{RequestError, TenantId};
 /// Under overload, that would be the fate of every write.
 const DISPATCH_MARGIN_DIVISOR: u64 = 10;
 
+/// How many expired keys are deleted in one turn.
+pub(crate) const EXPIRED_KEYS_PER_TURN: usize = 128;
+
+/// The only id in [`Flow::Expiry`]. It names no request.
+const EXPIRY: WaiterId = WaiterId { arrival: u64::MAX, slot: usize::MAX };
+
 /// An encoded command, and what the node must know about it to dispatch it.
 #[derive(Clone, Debug)]
 pub(crate) struct Write {
@@ -22,6 +28,8 @@ pub(crate) struct Write {
     /// The cost, as estimated when the write arrived.
     pub(super) cost: u64,
     visits_ranges: bool,
+    /// Whether the command may give a key a TTL.
+    pub(crate) has_ttl: bool,
 }
 
 impl Write {
@@ -31,6 +39,7 @@ impl Write {
             flow: Flow::new(tenant, command),
             cost: write_queue::cost(command, payload.len(), store),
             visits_ranges: command.visits_ranges(),
+            has_ttl: matches!(command.inner(), Command::Txn(txn) if txn.has_ttl()),
             payload,
         }
     }
@@ -54,7 +63,35 @@ impl Pending {
 
     /// The writes that await dispatch.
     pub(crate) fn queued_writes(&self) -> impl Iterator<Item = WaiterId> {
-        self.writes.waiting()
+        self.writes.waiting().filter(|id| *id != EXPIRY)
+    }
+
+    /// Gives [`Flow::Expiry`] a turn, unless it has one.
+    pub(crate) fn queue_expiry(&mut self) {
+        self.writes.push(Flow::Expiry, EXPIRY, write_queue::expiry_cost(EXPIRED_KEYS_PER_TURN));
+    }
+
+    /// Ends a turn of [`Flow::Expiry`], in which `count` keys were proposed for deletion, in entries up to `last`.
+    pub(crate) fn end_expiry(&mut self, mut turn: Turn<WaiterId>, count: usize, last: LogIndex) {
+        if count == 0 {
+            return self.cancel_expiry();
+        }
+        turn.cost = write_queue::expiry_cost(count);
+        let charge = self.writes.start(turn);
+        self.unapplied.push_back((last, charge));
+        if count == EXPIRED_KEYS_PER_TURN {
+            self.queue_expiry();
+        }
+    }
+
+    fn cancel_expiry(&mut self) {
+        self.writes.remove(Flow::Expiry, EXPIRY);
+    }
+
+    /// Forgets what this node has proposed as the leader, because those entries may never be applied.
+    pub(crate) fn step_down(&mut self) {
+        self.cancel_expiry();
+        self.release_through(LogIndex::new(u64::MAX));
     }
 
     /// Returns the write that may be dispatched next, among the flows that are not `blocked`. Refuses those whose turn
@@ -67,7 +104,7 @@ impl Pending {
     ) -> Option<Turn<WaiterId>> {
         loop {
             let mut turn = self.writes.next(blocked)?;
-            if !self.is_backlogged {
+            if !self.is_backlogged || turn.flow == Flow::Expiry {
                 return Some(turn);
             }
 
