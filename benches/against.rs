@@ -21,6 +21,8 @@
 mod bare;
 #[path = "against/chart.rs"]
 mod chart;
+#[path = "support/grpc.rs"]
+mod grpc;
 #[path = "against/kubernetes.rs"]
 mod kubernetes;
 #[path = "against/state.rs"]

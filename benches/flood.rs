@@ -1,136 +1,138 @@
-//! A quiet client's latency alone, beside a flood, and beside that flood with a rate limit.
+//! What one heavy client costs a quiet one, on three members and through etcd's API.
 //!
-//!     scripts/bench flood [--nodes 3] [--callers 256] [--seconds 5]
+//!     scripts/bench flood [PROGRAM...] [--loads alone,batches] [--follower] [--seconds 8] [--round-trip-ms 40]
 //!
-//! The flood's callers write in a closed loop, and retry at once. They connect from 127.0.0.2, which is then limited to a
-//! tenth of the rate that it has reached. The nodes run the binary named by LOGRAFT, or by default this build.
+//! It measures the binary named by LOGRAFT, or by default this build, and then each PROGRAM: another build of Lograft,
+//! or a binary named etcd. Each row has a new cluster with 100,000 keys of 500 bytes, and no configured limits.
+//!
+//! The two clients have different addresses, and send to the same member. [`heavy`] defines the loads, and [`quiet`]
+//! what is measured beside them. Times are the median and the maximum.
 
+#[path = "support/grpc.rs"]
+mod grpc;
+#[path = "flood/heavy.rs"]
+mod heavy;
+#[path = "flood/quiet.rs"]
+mod quiet;
 #[expect(dead_code, reason = "nothing here measures what the nodes use")]
 mod support;
 
-use std::env;
-use std::net::{IpAddr, Ipv4Addr};
-use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
-use clap::Parser;
-use lograft::bench::Target;
-use lograft::client::RawClient;
-use lograft::proto::v1;
-use lograft::proto::v1::change_auth_request::Change;
-use lograft::proto::v1::kv_client::KvClient;
-use lograft_harness::set_request;
-use tokio::time::{Instant, sleep};
-use tonic::transport::Channel;
+use clap::{Parser, ValueEnum};
+use lograft_harness::process;
+use tokio::runtime::{Builder, Runtime};
+use tokio::time::Instant;
 
-use support::{Cluster, Node, PROGRAM, leader, ready};
+use heavy::Load;
+use quiet::{Latencies, QuietClient};
+use support::etcd::Etcd;
+use support::{PROGRAM, leader, ready};
 
 #[derive(Parser, Debug)]
 struct Arguments {
-    /// Number of nodes.
-    #[arg(long, default_value_t = 3)]
-    nodes: usize,
-    /// Number of the flood's concurrent callers.
-    #[arg(long, default_value_t = 256)]
-    callers: usize,
-    /// Duration of each measurement.
-    #[arg(long, default_value_t = 5)]
+    /// Other lograft binaries, or binaries named etcd.
+    others: Vec<PathBuf>,
+    /// The lograft binary under test; by default, the one built with this benchmark.
+    #[arg(long, env = "LOGRAFT", default_value = PROGRAM)]
+    this: PathBuf,
+    /// The loads to run.
+    #[arg(long, value_delimiter = ',', default_values_t = Load::value_variants().to_vec(), value_enum)]
+    loads: Vec<Load>,
+    /// Send both clients to a follower, instead of the leader.
+    #[arg(long)]
+    follower: bool,
+    /// Duration of each load.
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
+    /// The round trip to add between the members.
+    #[arg(long, default_value_t = 0)]
+    round_trip_ms: u64,
     /// Cargo adds this to the arguments of a benchmark.
     #[arg(long, hide = true)]
     bench: bool,
 }
 
-const FLOOD_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
-const FLOOD_CONNECTIONS: usize = 4;
-
-/// Long enough for a new limit's burst to be used up.
-const WARM_UP: Duration = Duration::from_secs(1);
-
-/// The quiet client's pause before each request.
-const PAUSE: Duration = Duration::from_millis(5);
-
-#[derive(Default)]
-struct Counts {
-    written: AtomicU64,
-    refused: AtomicU64,
+/// Returns a runtime with a thread of its own. The proxies and each client have one, so that none of them queues behind
+/// the tasks of another.
+fn new_runtime() -> Runtime {
+    Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
 }
 
-/// Floods until the process ends. It has its own runtime, so that the quiet client does not queue behind its tasks.
-#[tokio::main(flavor = "current_thread")]
-async fn flood(endpoint: String, callers: usize, counts: Arc<Counts>) {
-    let endpoint = Channel::from_shared(endpoint).expect("a URL").local_address(Some(FLOOD_ADDRESS));
-    let channels: Vec<_> = (0..FLOOD_CONNECTIONS).map(|_| endpoint.connect_lazy()).collect();
-    for (caller, channel) in channels.into_iter().cycle().take(callers).enumerate() {
-        tokio::spawn(write_forever(channel, format!("flood/{caller}"), Arc::clone(&counts)));
-    }
-    std::future::pending::<()>().await;
-}
-
-async fn write_forever(channel: Channel, key: String, counts: Arc<Counts>) {
-    let mut client = KvClient::new(channel);
-    let request = set_request(&key, &"v".repeat(256));
-    loop {
-        let is_written = KvClient::set(&mut client, request.clone()).await.is_ok();
-        let count = if is_written { &counts.written } else { &counts.refused };
-        count.fetch_add(1, Ordering::Relaxed);
+/// Starts all members with etcd's flags.
+fn start(cluster: &mut process::Cluster, program: &Path) {
+    for node in &mut cluster.nodes {
+        // Nothing compacts the history during a run, so it could reach the default quota of 2 GiB.
+        node.add_flags(&[("quota-backend-bytes", "8000000000"), ("log-level", "error")]);
+        let mut command = Command::new(program);
+        if !program.ends_with("etcd") {
+            command.arg("etcd");
+        }
+        command.args(node.etcd_arguments());
+        node.start_as(command);
     }
 }
 
-async fn time<T, E: std::fmt::Debug>(request: impl Future<Output = Result<T, E>>) -> Duration {
-    sleep(PAUSE).await;
-    let begun = Instant::now();
-    request.await.expect("the quiet client is served");
-    begun.elapsed()
-}
+/// Fills the cluster, and returns the endpoint that the clients use.
+async fn prepare(cluster: &process::Cluster, uses_follower: bool) -> String {
+    let endpoints: Vec<_> = cluster.endpoints().iter().map(|endpoint| format!("http://{endpoint}")).collect();
+    ready::<Etcd>(&endpoints).await;
+    heavy::fill(&leader::<Etcd>(&endpoints).await).await;
+    ready::<Etcd>(&endpoints).await;
 
-fn median_ms(mut times: Vec<Duration>) -> f64 {
-    times.sort_unstable();
-    times[times.len() / 2].as_secs_f64() * 1000.0
-}
-
-/// Prints a row, and returns the flood's writes per second.
-async fn measure(name: &str, quiet: &RawClient, counts: &Counts, seconds: u64) -> u64 {
-    sleep(WARM_UP).await;
-    counts.written.store(0, Ordering::Relaxed);
-    counts.refused.store(0, Ordering::Relaxed);
-    let end = Instant::now() + Duration::from_secs(seconds);
-    let mut writes = Vec::new();
-    let mut reads = Vec::new();
-    while Instant::now() < end {
-        writes.push(time(Target::set(quiet, "quiet".to_owned(), "v".to_owned())).await);
-        reads.push(time(Target::get(quiet, "quiet".to_owned(), false)).await);
+    let leader = leader::<Etcd>(&endpoints).await;
+    if !uses_follower {
+        return leader;
     }
-
-    let written = counts.written.load(Ordering::Relaxed) / seconds;
-    let refused = counts.refused.load(Ordering::Relaxed) / seconds;
-    println!("| {name} | {:.2} | {:.2} | {written} | {refused} |", median_ms(writes), median_ms(reads));
-    written
+    endpoints.into_iter().find(|endpoint| *endpoint != leader).expect("a follower")
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() {
+fn format_latencies(latencies: &Latencies) -> String {
+    let [median_ms, max_ms] = [latencies.median(), latencies.max()].map(|time| time.as_secs_f64() * 1000.0);
+    format!("{median_ms:.1} / {max_ms:.0}")
+}
+
+/// Runs a load on a new cluster, and prints its row.
+fn measure(arguments: &Arguments, load: Load, program: &Path) {
+    let [proxy_runtime, heavy_runtime, quiet_runtime] = [(); 3].map(|()| new_runtime());
+    let mut cluster = process::Cluster::new(3).with_default_threads();
+    if arguments.round_trip_ms > 0 {
+        proxy_runtime.block_on(cluster.delay_peers(Duration::from_millis(arguments.round_trip_ms)));
+    }
+    start(&mut cluster, program);
+    let endpoint = heavy_runtime.block_on(prepare(&cluster, arguments.follower));
+    let client = quiet_runtime.block_on(QuietClient::connect(&endpoint));
+
+    let end = Instant::now() + Duration::from_secs(arguments.seconds);
+    let heavy = heavy_runtime.spawn(heavy::send(endpoint, load, end));
+    let quiet = quiet_runtime.block_on(quiet_runtime.spawn(client.measure(end))).expect("no client panics");
+    let heavy = heavy_runtime.block_on(heavy).expect("no client panics");
+
+    let cells = [
+        load.to_possible_value().expect("each load has a name").get_name().to_owned(),
+        program.file_name().unwrap_or_default().display().to_string(),
+        format_latencies(&quiet.writes),
+        format_latencies(&quiet.reads),
+        format_latencies(&quiet.renewals),
+        (quiet.writes.failed + quiet.reads.failed + quiet.renewals.failed).to_string(),
+        quiet.lease.to_owned(),
+        format!("{:.1}", heavy.succeeded),
+        format!("{:.1}", heavy.failed),
+    ];
+    println!("| {} |", cells.join(" | "));
+}
+
+fn main() {
     let arguments = Arguments::parse();
-    let seconds = arguments.seconds.max(1);
-    let program = env::var("LOGRAFT").unwrap_or_else(|_| PROGRAM.to_owned());
-    let cluster = Cluster::start(arguments.nodes, Path::new(&program), &[]);
-    ready::<RawClient>(&cluster.endpoints).await;
-    let endpoint = leader::<RawClient>(&cluster.endpoints).await;
-    let quiet = <RawClient as Node>::dial(&endpoint).await.expect("an endpoint");
-    let counts = Arc::new(Counts::default());
-
-    println!("| quiet client | median write, ms | median read, ms | flood's writes/s | refusals/s |");
-    println!("|---|---|---|---|---|");
-    measure("alone", &quiet, &counts, seconds).await;
-
-    let flood_counts = Arc::clone(&counts);
-    std::thread::spawn(move || flood(endpoint, arguments.callers, flood_counts));
-    let capacity = measure("beside a flood", &quiet, &counts, seconds).await;
-
-    let requests_per_s = (capacity / 10).max(1);
-    let limit = v1::RateLimit { address: FLOOD_ADDRESS.to_string(), requests_per_s, ..Default::default() };
-    quiet.change_auth(Change::SetRateLimit(limit)).await.expect("the limit is set");
-    measure("beside the limited flood", &quiet, &counts, seconds).await;
+    println!(
+        "| load | program | write, ms | read, ms | renewal, ms | failed | lease | heavy requests/s | heavy failures/s |"
+    );
+    println!("|---|---|--:|--:|--:|--:|---|--:|--:|");
+    for &load in &arguments.loads {
+        for program in [&arguments.this].into_iter().chain(&arguments.others) {
+            measure(&arguments, load, program);
+        }
+    }
 }

@@ -11,24 +11,21 @@
 //! Caveat: unlike a packet filter, a held gate still passes the HTTP/2 preface and the server's settings. A delay
 //! applies only after a connection's first message, and the timer adds about a millisecond to it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lograft::proto::v1::{HandshakeRequest, JoinRequest};
+use lograft_harness::delay::DelayedReader;
 use lograft_harness::free_ports;
 use prost::Message as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::tcp::WriteHalf;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout_at};
-
-/// The most bytes that one direction of a connection reads at a time.
-const BUFFER_BYTES: usize = 64 << 10;
 
 /// What happens to bytes on their way from one node to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -225,46 +222,6 @@ async fn identify(
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         dialled.write_all(&settings).await?;
-    }
-}
-
-/// Returns the result of each read after a delay. It keeps reading meanwhile, so that the delays do not add up.
-struct DelayedReader<'a> {
-    source: ReadHalf<'a>,
-    delay: &'a Mutex<Duration>,
-    buffer: Vec<u8>,
-    /// Each result with the time at which it is due, oldest first.
-    in_flight: VecDeque<(Instant, io::Result<Vec<u8>>)>,
-    has_ended: bool,
-}
-
-impl<'a> DelayedReader<'a> {
-    fn new(source: ReadHalf<'a>, delay: &'a Mutex<Duration>) -> Self {
-        Self { source, delay, buffer: vec![0; BUFFER_BYTES], in_flight: VecDeque::new(), has_ended: false }
-    }
-
-    /// Returns the next bytes, which are empty at EOF.
-    async fn read(&mut self) -> io::Result<Vec<u8>> {
-        if self.in_flight.is_empty() {
-            self.receive().await;
-        }
-        let (due, read) = self.in_flight.pop_front().expect("a result was received");
-        while Instant::now() < due {
-            if self.has_ended {
-                sleep_until(due).await;
-            } else {
-                // A read that times out has consumed nothing.
-                let _ = timeout_at(due, self.receive()).await;
-            }
-        }
-        read
-    }
-
-    async fn receive(&mut self) {
-        let read = self.source.read(&mut self.buffer).await;
-        self.has_ended = matches!(read, Ok(0) | Err(_));
-        let due = Instant::now() + *self.delay.lock().expect("no proxy panicked");
-        self.in_flight.push_back((due, read.map(|count| self.buffer[..count].to_vec())));
     }
 }
 

@@ -17,7 +17,7 @@ use crate::copy::Contents;
 use crate::etcd::Etcd;
 use crate::http::Request;
 use crate::ports::{endpoint, url};
-use crate::{TIMEOUT, Wait, free_ports, until};
+use crate::{TIMEOUT, Wait, delay, free_ports, until};
 
 /// How a node runs: as a [`Thread`](crate::in_process::Thread) or as a [`Process`](crate::process::Process).
 pub trait Runner: Default {
@@ -71,6 +71,8 @@ pub struct Node<R> {
     /// both modes on every machine.
     pub(crate) client_threads: &'static str,
     pub(crate) log_path: PathBuf,
+    /// The port of the proxy from [`Cluster::delay_peers`].
+    pub(crate) proxy_port: Option<u16>,
     /// The value of `--initial-cluster`.
     pub members: String,
     pub(crate) runner: R,
@@ -111,6 +113,7 @@ impl<R: Runner> Cluster<R> {
             has_initial_cluster: true,
             client_threads: if at % 2 == 0 { "2" } else { "0" },
             log_path: layout.log_path,
+            proxy_port: None,
             members: members.join(","),
             runner: R::default(),
         });
@@ -129,11 +132,27 @@ impl<R: Runner> Cluster<R> {
     /// Assigns new peer ports to the stopped nodes, and updates every node's `--initial-cluster`.
     pub fn move_peers(&mut self) {
         let ports = free_ports(self.nodes.len());
-        let urls = self.nodes.iter().zip(&ports);
-        let members: Vec<_> =
-            urls.map(|(node, port)| format!("{}=http://127.0.0.1:{port}", node.name)).collect();
         for (node, port) in self.nodes.iter_mut().zip(ports) {
             node.peer_port = port;
+            node.proxy_port = None;
+        }
+        self.list_members();
+    }
+
+    /// Makes the nodes, which must not have started yet, reach each other through proxies that add this round trip. The
+    /// proxies stop with the runtime.
+    pub async fn delay_peers(&mut self, round_trip: Duration) {
+        for node in &mut self.nodes {
+            node.proxy_port = Some(delay::start_proxy(node.peer_port, round_trip / 2).await);
+        }
+        self.list_members();
+    }
+
+    /// Updates every node's `--initial-cluster`.
+    fn list_members(&mut self) {
+        let members: Vec<_> =
+            self.nodes.iter().map(|node| format!("{}={}", node.name, node.peer_url())).collect();
+        for node in &mut self.nodes {
             node.members = members.join(",");
         }
     }
@@ -248,6 +267,11 @@ impl<R: Runner> Node<R> {
         }
         arguments.extend(self.flags.iter().cloned());
         arguments
+    }
+
+    /// The URL of the peer port, or of its proxy from [`Cluster::delay_peers`].
+    pub(crate) fn peer_url(&self) -> String {
+        url(self.proxy_port.unwrap_or(self.peer_port))
     }
 
     /// The file that collects the node's log output across restarts.

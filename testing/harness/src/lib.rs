@@ -11,6 +11,7 @@ pub mod auth;
 pub mod balancer;
 pub mod cluster;
 pub mod copy;
+pub mod delay;
 pub mod etcd;
 pub mod http;
 pub mod in_process;

@@ -77,6 +77,7 @@ impl Node {
             data_dir,
             client_port: ports[0],
             peer_port: ports[1],
+            proxy_port: None,
             flags: self.flags.clone(),
             has_initial_cluster: self.has_initial_cluster,
             client_threads: self.client_threads,
@@ -103,7 +104,7 @@ impl Node {
     pub fn etcd_arguments(&self) -> Vec<String> {
         let mut arguments = self.arguments().split_off(1);
         arguments.push(format!("--advertise-client-urls={}", url(self.client_port)));
-        arguments.push(format!("--initial-advertise-peer-urls={}", url(self.peer_port)));
+        arguments.push(format!("--initial-advertise-peer-urls={}", self.peer_url()));
         arguments
     }
 
