@@ -444,6 +444,12 @@ impl Cluster {
         machine
     }
 
+    /// Adds a machine whose process the caller starts and kills. It has its own address, or that of the shared client
+    /// machine: then it must not lose power.
+    pub fn add_second_client_machine(&mut self, name: &str, shares_address: bool) -> MachineId {
+        self.simulation.add_machine(name, address(self.network, 1, if shares_address { 1 } else { 2 }))
+    }
+
     /// Spawns a task on the shared client machine.
     pub fn spawn<T: Send + 'static>(&mut self, task: impl Future<Output = T> + Send + 'static) -> Task<T> {
         self.simulation.spawn(self.client_machines[0], task)

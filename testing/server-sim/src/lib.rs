@@ -10,12 +10,13 @@
 //! - [`cluster`]: starting and stopping nodes, and cluster-wide invariants
 //! - [`faults`]: fault injection
 //! - the workloads: [`lifecycle`], [`keys`], [`locks`], [`auth`], [`certificates`], [`liveness`], [`backup`],
-//!   [`majority`], [`takeover`], [`recovery`], [`identity`], [`rejoin`], [`rollout`], [`services`]
+//!   [`majority`], [`takeover`], [`recovery`], [`identity`], [`rejoin`], [`rollout`], [`services`], [`neighbors`]
 //! - [`play`]: running one seed, and minimizing a failure
 //! - [`cost`]: a load without faults, whose instructions are counted
 //!
 //! Limitations: threads switch only where they block, so data races are not detected; `scripts/soak-parts/schedules`
-//! looks for those. Computation takes no simulated time, unless a machine is paused or slow.
+//! looks for those. Computation takes no simulated time, unless a machine is paused or slow, or a workload sets a
+//! duration for blocking jobs.
 
 pub mod auth;
 pub mod backup;
@@ -32,6 +33,7 @@ pub mod lifecycle;
 pub mod liveness;
 pub mod locks;
 pub mod majority;
+pub mod neighbors;
 pub mod network;
 pub mod play;
 pub mod recovery;

@@ -18,8 +18,8 @@ use crate::faults::Fault;
 use crate::network::Profile;
 use crate::trace::{Lines, Trace};
 use crate::{
-    Violation, auth, backup, certificates, identity, keys, lifecycle, liveness, locks, majority, recovery,
-    rejoin, rollout, services, takeover,
+    Violation, auth, backup, certificates, identity, keys, lifecycle, liveness, locks, majority, neighbors,
+    recovery, rejoin, rollout, services, takeover,
 };
 
 /// Real time after which a seed counts as hung. A seed normally takes seconds.
@@ -60,11 +60,13 @@ pub enum Workload {
     Rollout,
     /// Services keep a registration, a mirror and a wait for a lock through long outages
     Services,
+    /// A heavy tenant overloads the cluster, and a quiet one must keep its latency and its lease
+    Neighbors,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Lifecycle,
         Self::Keys,
         Self::Locks,
@@ -81,6 +83,7 @@ impl Workload {
         Self::Rejoin,
         Self::Rollout,
         Self::Services,
+        Self::Neighbors,
     ];
 
     /// The workload's name on the command line.
@@ -102,6 +105,7 @@ impl Workload {
             Self::Rejoin => "rejoin",
             Self::Rollout => "rollout",
             Self::Services => "services",
+            Self::Neighbors => "neighbors",
         }
     }
 
@@ -124,6 +128,7 @@ impl Workload {
             Self::Rejoin => rejoin::run(cluster, chance),
             Self::Rollout => rollout::run(cluster, chance),
             Self::Services => services::run(cluster, chance),
+            Self::Neighbors => neighbors::run(cluster, chance),
         }
     }
 }
@@ -168,7 +173,8 @@ impl Scenario {
         let Self { workload, seed, faults } = self.clone();
         let log = lines.clone();
         let run = move || {
-            let network = if workload == Workload::Auth { ONE_MACHINE } else { NETWORK };
+            let uses_tokens = matches!(workload, Workload::Auth | Workload::Neighbors);
+            let network = if uses_tokens { ONE_MACHINE } else { NETWORK };
             let mut cluster = Cluster::new(seed, Trace::new(log), network);
             if network != ONE_MACHINE {
                 cluster.set_profile(Profile::draw(&mut Chance::new(seed, 6)));

@@ -36,6 +36,9 @@ const DRIFT_PERMILLE: u32 = 4;
 /// The longest that a turn of a slow machine takes, in milliseconds.
 const SLOW_TURN_MS: u64 = 120;
 
+/// The name of the threads that `tasks::blocking` starts.
+const JOB_THREAD: &str = "lograft-blocking";
+
 /// The name in the log for actions outside any machine's turn.
 const OPERATOR: &str = "operator";
 
@@ -46,6 +49,8 @@ struct World {
     disks: Disks,
     /// Threads newly spawned by the currently running process.
     started: RefCell<Vec<Thread>>,
+    /// The simulated time that each blocking job takes.
+    job_duration: Cell<Duration>,
 }
 
 impl Host for World {
@@ -54,7 +59,12 @@ impl Host for World {
     }
 
     fn spawn(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) {
-        self.started.borrow_mut().push(Thread::new(name, work));
+        let duration = if name == JOB_THREAD { self.job_duration.get() } else { Duration::ZERO };
+        let work = move || {
+            lograft_os::threads::sleep(duration);
+            work();
+        };
+        self.started.borrow_mut().push(Thread::new(name, Box::new(work)));
     }
 
     fn yield_now(&self) {
@@ -171,8 +181,12 @@ impl Simulation {
     pub fn new(seed: u64, trace: Trace) -> Self {
         interpose::simulate(seed);
         let network = Network::new(seed);
-        let world =
-            World { now: Cell::new(Duration::ZERO), disks: Disks::new(seed), started: RefCell::default() };
+        let world = World {
+            now: Cell::new(Duration::ZERO),
+            disks: Disks::new(seed),
+            started: RefCell::default(),
+            job_duration: Cell::default(),
+        };
         let world = Rc::new(world);
         host::simulate(Rc::clone(&world) as Rc<dyn Host>);
         lograft_net::simulate(Rc::new(network.clone()));
@@ -286,6 +300,11 @@ impl Simulation {
     /// Makes each turn of a process take simulated time, for `duration`.
     pub fn slow_down(&mut self, machine: MachineId, duration: Duration) {
         self.machines[machine.0].slow_until = self.now() + duration;
+    }
+
+    /// Makes each blocking job on any machine take this long from now on. Applying a long entry is such a job.
+    pub fn set_job_duration(&mut self, duration: Duration) {
+        self.world.job_duration.set(duration);
     }
 
     /// Ends all pauses and slowdowns.

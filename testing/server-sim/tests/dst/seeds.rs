@@ -101,6 +101,11 @@ fn a_minor_disturbance_causes_no_election() {
 }
 
 #[test]
+fn a_heavy_tenant_costs_a_quiet_one_neither_time_nor_its_lease() {
+    pass("neighbors");
+}
+
+#[test]
 #[ignore = "slow without optimization: scripts/soak --only coverage"]
 fn further_seeds_pass_with_overflow_checks() {
     let printed = run(&["--seed", "1", "--seeds", "3", "--plain"]);
