@@ -52,6 +52,10 @@ pub trait Connection: Duplex {
     /// # Errors
     /// Fails if the connection is broken.
     fn poll_peek(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<usize>>;
+
+    /// Makes writes wait while the kernel holds about `max_bytes` that it has not sent yet. Bytes in flight do not
+    /// count, so this does not limit the throughput of a long link. It has an effect only for TCP on Linux.
+    fn limit_unsent(&self, _max_bytes: u32) {}
 }
 
 impl Connection for TcpStream {
@@ -61,6 +65,12 @@ impl Connection for TcpStream {
 
     fn poll_peek(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<usize>> {
         Self::poll_peek(self, context, buffer)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn limit_unsent(&self, max_bytes: u32) {
+        // The connection also works without the option.
+        let _ = socket2::SockRef::from(self).set_tcp_notsent_lowat(max_bytes);
     }
 }
 

@@ -122,6 +122,11 @@ const MAX_LATE_FRAMES: usize = 16 << 10;
 /// 64 KiB adds up to 625 MiB if ten thousand clients stop reading their watches. The library's default is 400 KiB.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 
+/// How many unsent bytes the kernel buffers for a client. The rest of a response waits in the node, which counts it.
+///
+/// By default, the kernel takes up to 4 MiB per socket. A cgroup counts that memory, but the node cannot measure it.
+const KERNEL_UNSENT_BYTES: u32 = 32 << 10;
+
 type Http = auto::Builder<StreamExecutor>;
 type HttpConnection<'a> = auto::Connection<'a, TokioIo<Box<dyn Duplex>>, Handler, StreamExecutor>;
 
@@ -149,6 +154,11 @@ fn http(max_streams: u32, usage: &Arc<ConnectionUsage>, unread_timeout: Duration
 /// Serves a connection until it closes or times out. Once the sender of `stopping` is dropped, the connection
 /// finishes its open requests and closes.
 pub(super) async fn serve(mut port: Port, stream: Stream, stopping: watch::Receiver<()>) {
+    match port.audience {
+        Audience::Clients | Audience::Observers => stream.limit_unsent(KERNEL_UNSENT_BYTES),
+        Audience::Peers => {}
+    }
+
     let from = stream.peer_addr().ok().map(|address| address.ip().to_canonical());
     let Some(tls) = port.socket.tls.clone() else {
         return serve_plaintext(port, stream, from, stopping).await;

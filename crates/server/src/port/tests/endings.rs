@@ -299,3 +299,27 @@ async fn an_error_without_a_body_is_counted_until_it_is_written() {
     drop(unread);
     released(&port).await;
 }
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs TCP_NOTSENT_LOWAT")]
+async fn an_unread_response_waits_in_the_node_and_not_in_the_kernel() {
+    let port = open().await;
+    store(&port, "large", vec![b'v'; 2 * VALUE_BYTES]).await;
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(16 << 10).unwrap();
+    let mut client = socket.connect(port.address).await.unwrap();
+    client
+        .write_all(b"GET /v1/kv/large HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        .await
+        .unwrap();
+    client.readable().await.unwrap();
+
+    // The round trips give the server time to fill the socket.
+    for _ in 0..20 {
+        RawRequest::set(Protocol::Http1, 1).send(&port).await.read().await.unwrap();
+    }
+    assert!(port.reserved_bytes() >= VALUE_BYTES, "{}", port.reserved_bytes());
+
+    assert!(client.read_to_end(&mut Vec::new()).await.unwrap() > 2 * VALUE_BYTES);
+    released(&port).await;
+}
