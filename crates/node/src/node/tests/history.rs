@@ -4,6 +4,7 @@ use lograft_kv::{Attachment, Command, MIN_OLD_HISTORY_BYTES, Op, RECENT_HISTORY_
 use lograft_types::LeaseId;
 
 use super::*;
+use crate::config::settings::AutoCompaction;
 
 /// Returns the payloads of all commands that the node has appended.
 fn commands(bench: &Bench) -> Vec<Bytes> {
@@ -143,4 +144,21 @@ fn an_idle_leader_proposes_an_entry_only_when_history_has_become_old() {
     assert_eq!(idle_at(1000 + RECENT_HISTORY_MS), (0, false));
     assert_eq!(idle_at(1001 + RECENT_HISTORY_MS), (1, true));
     assert_eq!(idle_at(100 * RECENT_HISTORY_MS), (0, true));
+}
+
+#[test]
+fn the_first_automatic_compaction_waits_for_the_replay() {
+    let stored: Vec<_> = (1..=9).map(|index| entry(1, index, payload("k", "v"))).collect();
+    let mut config = default_config();
+    config.settings.auto_compaction = Some(AutoCompaction::Revisions(2));
+    let mut bench = Bench::recovered(&[N1, N2, N3], recovered(1, &stored), config);
+    bench.elect();
+    assert!(bench.node.raft().takes_changes() && bench.node.applied() == LogIndex::ZERO);
+
+    bench.turn([Event::Loaded { entries: Ok(stored) }]);
+    bench.ticks(1);
+    let compact = Command::Compact { revision: Revision::new(8) };
+    assert!(
+        commands(&bench).iter().any(|payload| Command::decode(payload).is_ok_and(|found| found == compact))
+    );
 }
