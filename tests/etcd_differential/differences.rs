@@ -35,6 +35,9 @@ differences! {
             "Lograft serves from memory, and keeps a log and snapshots on disk.";
         HISTORY_LIMIT: "Near the [quota](limits.md#space-quota) or the memory limit, the oldest revisions are compacted without a Compact.",
             "etcd would stop all writes with NOSPACE.";
+        OLD_HISTORY: "Without `--auto-compaction-retention`, `lograft etcd` discards \
+            [old revisions](limits.md#space-quota) after a day.",
+            "etcd keeps them on disk, but here they would fill the memory.";
         ALARMS: "NOSPACE and CORRUPT clear themselves with their cause. A client cannot activate an alarm.",
             "Writes resume without an operator.";
         UNREAD_RESPONSE: "If a client pauses within a large range or revision that is then compacted, its call fails \

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use lograft_node::config::limits::MIB;
-use lograft_node::config::settings::PermissionRules;
+use lograft_node::config::settings::{AutoCompaction, PermissionRules};
 use lograft_storage::etcd_layout::Database;
 use lograft_storage::{Directory, ETCD_SNAP_DIR, MEMBER_DIR};
 
@@ -180,8 +180,9 @@ impl Translator<'_> {
             config.limits.max_key_bytes = MIB;
         }
 
+        let has_retention = values.has_retention || config.is_set("auto-compaction-retention");
         values.apply(&mut config);
-        choose_policies(&mut config);
+        choose_policies(&mut config, has_retention);
         config.validated(layers)
     }
 
@@ -207,7 +208,7 @@ impl Translator<'_> {
 }
 
 /// Selects the behaviors that etcd's clients, installers and monitors count on.
-fn choose_policies(config: &mut ServerConfig) {
+fn choose_policies(config: &mut ServerConfig, has_retention: bool) {
     config.policies = Policies {
         bootstraps_by_majority: true,
         replaces_etcd_files: true,
@@ -220,6 +221,10 @@ fn choose_policies(config: &mut ServerConfig) {
     config.settings.initial_permission_rules = PermissionRules::Etcd;
     config.api.has_public_metrics = true;
     config.api.has_strict_readiness = true;
+    // etcd keeps a history that no client compacts on its disk. Here it would fill the memory.
+    if !has_retention {
+        config.settings.auto_compaction = Some(AutoCompaction::AtLeast(24 * 3_600_000));
+    }
 }
 
 /// Milvus's start script runs etcdctl with the peer URLs. That must not bypass the TLS of either port, nor expose a

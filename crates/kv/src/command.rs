@@ -56,7 +56,7 @@ pub enum Command {
         /// precede a restore.
         revision: Revision,
     },
-    /// Evicts the history up to a revision, as its limit would. Proposed by the leader on a full disk.
+    /// Evicts the history up to a revision, as its limit would. Proposed by the leader, as on a full disk.
     EvictHistory {
         /// The last revision to evict (inclusive).
         through: Revision,

@@ -50,6 +50,21 @@ fn flags_override_variables_in_every_spelling() {
 }
 
 #[test]
+fn old_history_is_bounded_unless_a_retention_is_given() {
+    let a_day = Some(AutoCompaction::AtLeast(86_400_000));
+    for (line, expected) in [
+        ("", a_day),
+        ("--auto-compaction-mode revision ETCD_AUTO_COMPACTION_RETENTION=", a_day),
+        ("--auto-compaction-retention 0", None),
+        ("--auto-compaction-retention 0s", None),
+        ("--auto-compaction-mode revision --auto-compaction-retention 0", None),
+        ("LOGRAFT_AUTO_COMPACTION_RETENTION=48", Some(AutoCompaction::Periodic(2 * 86_400_000))),
+    ] {
+        assert_eq!(run(line).unwrap().config.settings.auto_compaction, expected, "{line}");
+    }
+}
+
+#[test]
 fn any_progress_interval_is_accepted() {
     for (text, ms) in [("1ms", 10), ("-1s", 600_000), ("0ms", 600_000)] {
         let config = run(&format!("--watch-progress-notify-interval={text}")).unwrap().config;

@@ -32,6 +32,8 @@ pub(super) struct Values {
     jwt_ttl_s: Option<u64>,
     progress_notify_ms: Option<u64>,
     slow_request_ms: Option<u64>,
+    /// Whether `--auto-compaction-retention` is given, even as 0.
+    pub(super) has_retention: bool,
     auto_compaction: Option<AutoCompaction>,
     log_level: Option<LogLevel>,
 }
@@ -39,6 +41,7 @@ pub(super) struct Values {
 impl Values {
     /// Takes the values out of `settings`. Any that it cannot read stays, for `lograft serve`'s parser and its errors.
     pub(super) fn take(settings: &mut Layers, warnings: &mut Vec<String>) -> Result<Self, ConfigError> {
+        let has_retention = settings.given("auto-compaction-retention").is_some();
         let mut reader = Reader { settings, warnings };
         Ok(Self {
             heartbeat_interval_ms: reader.timing("heartbeat-interval", 10..=10_000),
@@ -54,6 +57,7 @@ impl Values {
             jwt_ttl_s: reader.jwt_ttl_s()?,
             progress_notify_ms: reader.progress_notify_ms(),
             slow_request_ms: reader.slow_request_ms(),
+            has_retention,
             auto_compaction: reader.auto_compaction(),
             log_level: reader.log_level()?,
         })

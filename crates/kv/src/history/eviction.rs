@@ -233,6 +233,27 @@ impl History {
         self.accounts.with_values.get(&group)?.get(0).copied().filter(|revision| *revision <= last)
     }
 
+    /// See [`Store::excess_history`](crate::Store::excess_history).
+    pub(crate) fn excess(&self, data: DataSize, before_ms: u64, max_records: usize) -> Option<Revision> {
+        if !data.has_quota || self.settings.limit_bytes > 0 {
+            return None;
+        }
+
+        let mut size_bytes = self.size_bytes();
+        let mut records = 0;
+        let mut through = None;
+        for (revision, changeset) in self.all_after(Revision::new(0)) {
+            let is_excess = size_bytes > data.old_limit_bytes() && changeset.author.time_ms < before_ms;
+            if !is_excess || records >= max_records {
+                break;
+            }
+            size_bytes -= changeset.size().total_bytes();
+            records += changeset.records().len();
+            through = Some(revision);
+        }
+        through
+    }
+
     /// Evicts the changesets up to and including a revision. Returns the number of their records.
     pub(crate) fn evict(&mut self, through: Revision) -> usize {
         let mut work = 0;

@@ -135,6 +135,13 @@ impl Store {
             || self.tombstones.is_over_limit() && self.has_tombstones_until(self.revision)
     }
 
+    /// Returns the last of the oldest revisions that only a space quota keeps: they exceed the default limit for old
+    /// revisions, and no other limit is set. It considers those written before a time, in milliseconds since the Unix
+    /// epoch, and stops after about `max_records` changes.
+    pub fn excess_history(&self, before_ms: u64, max_records: usize) -> Option<Revision> {
+        self.history.excess(self.data_size(), before_ms, max_records)
+    }
+
     /// Returns the revision from which to read the changes since a time, in milliseconds since the Unix epoch. Below
     /// the floor, it may be earlier than needed; a read from there fails unless that makes no difference. O(log n).
     ///

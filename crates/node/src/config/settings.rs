@@ -46,4 +46,7 @@ pub enum AutoCompaction {
     Periodic(u64),
     /// This many revisions before the current one.
     Revisions(u64),
+    /// The revisions of this many milliseconds, and older ones within the default limit. It has no effect if the
+    /// history has a limit of its own, or if there is no space quota.
+    AtLeast(u64),
 }

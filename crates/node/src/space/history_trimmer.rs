@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | tick | tombstones are past their retention | `CompactTombstones` |
 //! | tick | automatic compaction is due | `Compact` |
+//! | tick | revisions are older than [`AutoCompaction::AtLeast`] keeps | `EvictHistory` |
 //! | tick | the store has history to evict, but no entry to apply | a no-op, which carries the time |
 //! | disk | keys were deleted on a full disk, and their values fill the history | `EvictHistory`, all of it |
 //! | disk | space is short, and recent revisions make the history large | `EvictHistory`, the older half |
@@ -28,6 +29,12 @@ const MAX_PERIOD_MS: u64 = 3_600_000;
 
 /// The time between two compactions by revision, as in etcd.
 const REVISIONS_PERIOD_MS: u64 = 300_000;
+
+/// The time between two evictions of excess history.
+const EXCESS_PERIOD_MS: u64 = 60_000;
+
+/// One such eviction covers about this many changes at most, so that a large backlog does not stall the node.
+const MAX_EXCESS_RECORDS: usize = 100_000;
 
 /// A smaller history is kept after deletions, because evicting it would free too little space to matter.
 const MIN_EVICTED_BYTES: u64 = MIB as u64;
@@ -81,9 +88,9 @@ impl HistoryTrimmer {
                 }
                 if may_compact
                     && let Some(kept) = leader.auto_compaction
-                    && let Some(revision) = self.compaction(store, kept, now_ms, wall_clock_ms)
+                    && let Some(command) = self.compaction(store, kept, now_ms, wall_clock_ms)
                 {
-                    return Some(as_operator(store, Command::Compact { revision }));
+                    return Some(command);
                 }
                 (is_idle && store.is_eviction_due(wall_clock_ms)).then_some(Command::Noop)
             }
@@ -107,30 +114,34 @@ impl HistoryTrimmer {
         store.has_tombstones_until(through).then_some(through)
     }
 
-    /// Returns the revision to compact at, once per period.
+    /// Returns the command that discards what is not `kept`, once per period.
     fn compaction(
         &mut self,
         store: &Store,
         kept: AutoCompaction,
         now_ms: u64,
         wall_clock_ms: u64,
-    ) -> Option<Revision> {
+    ) -> Option<Command> {
         if now_ms < self.compaction_due_ms {
             return None;
         }
-        let (period_ms, revision) = match kept {
-            AutoCompaction::Periodic(kept_ms) => (
-                kept_ms.min(MAX_PERIOD_MS),
-                store.revision_before(wall_clock_ms.saturating_sub(kept_ms)).ok(),
-            ),
-            AutoCompaction::Revisions(kept) => {
-                (REVISIONS_PERIOD_MS, store.revision().get().checked_sub(kept).map(Revision::new))
+        match kept {
+            AutoCompaction::Periodic(kept_ms) => {
+                self.compaction_due_ms = now_ms + kept_ms.min(MAX_PERIOD_MS);
+                compact_at(store, store.revision_before(wall_clock_ms.saturating_sub(kept_ms)).ok()?)
             }
-        };
-        self.compaction_due_ms = now_ms + period_ms;
-        let history = store.history_status();
-        let done = history.compacted.max(history.restored).max(Revision::EMPTY_STORE);
-        revision.filter(|revision| *revision > done)
+            AutoCompaction::Revisions(kept) => {
+                self.compaction_due_ms = now_ms + REVISIONS_PERIOD_MS;
+                compact_at(store, Revision::new(store.revision().get().checked_sub(kept)?))
+            }
+            // Unlike a compaction, an eviction does not make a client's own `Compact` at an earlier revision fail.
+            AutoCompaction::AtLeast(kept_ms) => {
+                self.compaction_due_ms = now_ms + EXCESS_PERIOD_MS;
+                let through =
+                    store.excess_history(wall_clock_ms.saturating_sub(kept_ms), MAX_EXCESS_RECORDS)?;
+                Some(Command::EvictHistory { through })
+            }
+        }
     }
 
     /// Returns the revision to evict through. The history is part of every snapshot, so without this, deleting would
@@ -152,6 +163,13 @@ impl HistoryTrimmer {
     }
 }
 
+/// Returns the command that compacts at `revision`, unless that would discard nothing.
+fn compact_at(store: &Store, revision: Revision) -> Option<Command> {
+    let history = store.history_status();
+    let done = history.compacted.max(history.restored).max(Revision::EMPTY_STORE);
+    (revision > done).then(|| as_operator(store, Command::Compact { revision }))
+}
+
 /// Clients compact too, so the store accepts that command only from an operator.
 fn as_operator(store: &Store, command: Command) -> Command {
     match store.enabled_access().and_then(|access| access.operators().next()) {
@@ -162,7 +180,7 @@ fn as_operator(store: &Store, command: Command) -> Command {
 
 #[cfg(test)]
 mod tests {
-    use lograft_kv::with_time;
+    use lograft_kv::{Capacity, Publication, with_time};
 
     use super::*;
 
@@ -194,6 +212,38 @@ mod tests {
             assert_eq!(tick(0, false), None);
             let ticks = [0, period_ms - 1, period_ms].map(|now_ms| tick(now_ms, true));
             assert_eq!(ticks, [expected.clone(), None, expected], "{kept:?}");
+        }
+    }
+
+    #[test]
+    fn only_revisions_that_are_both_old_and_beyond_the_default_limit_are_evicted() {
+        let leader =
+            NodeSettings { auto_compaction: Some(AutoCompaction::AtLeast(100)), ..NodeSettings::default() };
+        let due = |store: &Store, wall_clock_ms| {
+            let trigger = Trigger::Tick { now_ms: 0, wall_clock_ms, may_compact: true, is_idle: false };
+            HistoryTrimmer::default().due(trigger, store, &leader, &Tuning::default())
+        };
+        let evict = |through| Some(Command::EvictHistory { through: Revision::new(through) });
+        let quota = |quota_bytes| {
+            let capacity = Capacity { quota_bytes, ..Capacity::default() };
+            Command::Publish(Publication { members: Vec::new(), capacity })
+        };
+
+        // Revisions 3 to 42 each replace a value of 1 MiB. The default limit holds 31 of them.
+        let mut store = Store::new();
+        apply(&mut store, &Command::Upgrade { feature_level: lograft_types::level::CURRENT }, 1);
+        apply(&mut store, &quota(2 << 30), 1);
+        (2..=42).for_each(|revision| apply(&mut store, &set(MIB), revision));
+        assert_eq!(
+            [0, 102, 106, 1000].map(|time_ms| due(&store, time_ms)),
+            [None, None, evict(5), evict(11)]
+        );
+        assert_eq!(store.excess_history(1000, 3), Some(Revision::new(4)));
+
+        for command in [evict(11).unwrap(), Command::LimitHistory { limit_bytes: 1 << 30 }, quota(0)] {
+            let mut store = store.clone();
+            apply(&mut store, &command, 42);
+            assert_eq!(due(&store, 1000), None, "{command:?}");
         }
     }
 
