@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{
-    CERTIFICATE_EXPIRED, DISK_SLOW, Finding, Grade, Inquiry, NO_LEADER, NO_MAJORITY, SLOW_FLUSH, see,
+    CERTIFICATE_EXPIRED, DISK_SLOW, Finding, Grade, Inquiry, NO_LEADER, NO_MAJORITY, SLOW_FLUSH, not_ready,
+    see,
 };
 use crate::{Error, Upgrade, rejoin, v1};
 use lograft_net::tls::EXPIRED;
@@ -180,6 +181,28 @@ impl<'a> Cluster<'a> {
         findings.extend(Upgrade::new(self).finding());
         let running: Vec<_> = members.iter().filter_map(|member| self.member_status(member.id)).collect();
         findings.extend(super::uploads::findings(&running));
+        // Without a leader and a quorum, no member is ready.
+        if leader.is_some() && !voters.is_lost() {
+            findings.extend(self.check_readiness(&findings));
+        }
+        findings
+    }
+
+    /// Reports the members that are not ready, except those for which an error was `found`, which names the cause.
+    fn check_readiness(&self, found: &[Finding]) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        for member in self.members() {
+            let name = &member.name;
+            let is_explained = found
+                .iter()
+                .any(|finding| finding.grade == Grade::Error && finding.member.as_ref() == Some(name));
+            if !is_explained && let Some(why) = self.member_status(member.id).and_then(not_ready) {
+                let text = format!(
+                    "{name} is not ready ({why}): if this lasts, check its log, disk, CPU and network"
+                );
+                findings.push(Finding::error(text).for_member(name));
+            }
+        }
         findings
     }
 
@@ -398,7 +421,8 @@ impl<'a> Cluster<'a> {
         let mut findings = Vec::new();
         let committed = self.statuses().map(|status| status.commit_index).max().unwrap_or_default();
         let lag = committed.max(status.last_index).saturating_sub(status.applied_index);
-        if lag > MAX_LAG_ENTRIES {
+        // A member that is not ready gets an error with the same advice.
+        if lag > MAX_LAG_ENTRIES && not_ready(status).is_none() {
             findings.push(Finding::warning(format!(
                 "{name} lags by {lag} entries: check its disk, CPU and network"
             )));

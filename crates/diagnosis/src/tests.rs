@@ -62,6 +62,23 @@ fn a_healthy_cluster_has_no_problems() {
 }
 
 #[test]
+fn a_member_that_is_not_ready_is_reported_once() {
+    let not_ready = |status| v1::StatusResponse { not_ready: "why".to_owned(), ..status };
+    for (third, expected) in [
+        (not_ready(node(3)), "Error n3 is not ready (why)"),
+        (v1::StatusResponse { starting: "why".to_owned(), ..node(3) }, "Error n3 is not ready (why)"),
+        (v1::StatusResponse { last_index: 1_000_000, ..not_ready(node(3)) }, "Error n3 is not ready (why)"),
+        (not_ready(without_leader(3)), "Error n3 knows no leader"),
+        (not_ready(blocked(3, Reason::ShuttingDown)), "Error n3 rejects writes"),
+    ] {
+        let found = found(&[at_home(node(1)), at_home(node(2)), at_home(third)]);
+        assert!(found.starts_with(expected) && found.lines().count() == 1, "{found}");
+    }
+    let leaderless = [1, 2, 3].map(|id| at_home(not_ready(without_leader(id))));
+    assert!(!found(&leaderless).contains("not ready"), "{}", found(&leaderless));
+}
+
+#[test]
 fn nodes_of_two_clusters_are_distinguished() {
     let mut other = node(1);
     other.header.as_mut().unwrap().cluster_id = 8;

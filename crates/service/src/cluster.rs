@@ -81,6 +81,8 @@ pub struct NodeStatus {
     pub node: Status,
     /// Why the node has not finished starting; `None` once it has.
     pub starting: Option<NotReady>,
+    /// Why the node is not ready; `None` if it is.
+    pub not_ready: Option<NotReady>,
     /// The size and extent of the history.
     pub history: HistoryStatus,
     /// The memory besides that of the state.
@@ -170,6 +172,7 @@ impl Service {
         let history = self.handle().feed().history();
         Ok(NodeStatus {
             starting: self.unfinished_start(&node),
+            not_ready: self.not_ready(&node),
             node,
             history,
             memory,

@@ -111,7 +111,10 @@ async fn query_all_members(args: &ClientArgs) -> Result<(usize, Statuses), Failu
         let asked = asked(given.len(), &answers);
         let found = diagnosis::unasked(&asked);
         if found.is_empty() {
-            if elections == ELECTIONS || diagnosis::is_settled(&asked) {
+            // A member that has just started or joined is usually ready within the same time.
+            let mut statuses = answers.iter().filter_map(|(_, status)| status.as_ref().ok());
+            let are_ready = statuses.all(|status| diagnosis::not_ready(status).is_none());
+            if elections == ELECTIONS || diagnosis::is_settled(&asked) && are_ready {
                 break;
             }
             elections += 1;

@@ -229,6 +229,7 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
         auto_finalize_in_ms: node.auto_finalize_in_ms,
         finalizing: node.is_finalizing,
         starting: status.starting.map(|why| why.to_string()).unwrap_or_default(),
+        not_ready: status.not_ready.map(|why| why.to_string()).unwrap_or_default(),
         all_pinned: node.all_pinned,
         configuration_index: node.configuration_index.get(),
         ports: status.ports.into_iter().map(port).collect(),

@@ -213,7 +213,7 @@ fn a_status_has_its_latencies_by_stage() {
            "all_pinned":false,"configuration_index":0,
            "ports":[{"audience":"peers","tls":true,"certificate_expires":5},{"audience":"","tls":false}],
            "warnings":[],"leases":0,"p99_us":{"flush":2,"mailbox":1},"clock_ms":0,"disk_stuck":false,
-           "feature_level":0,"finalizing":false,"starting":""}"#,
+           "feature_level":0,"finalizing":false,"starting":"","not_ready":""}"#,
     );
     let silent = v1::OtherMember { name: "n3".into(), status: None, error: "down".into() };
     assert_written(&silent, r#"{"name":"n3","error":"down"}"#);

@@ -63,12 +63,16 @@ impl Service {
         }
     }
 
-    /// Why the node has not [finished starting](ends_start); `None` once it has. To be prompt, it trusts a known
-    /// leader instead of attempting a read.
+    /// Why the node has not [finished starting](ends_start); `None` once it has.
     pub(crate) fn unfinished_start(&self, status: &Status) -> Option<NotReady> {
         if self.0.has_started.load(Ordering::Relaxed) {
             return None;
         }
+        self.not_ready(status)
+    }
+
+    /// Why the node is not ready. To be prompt, it trusts a known leader instead of attempting a read.
+    pub(crate) fn not_ready(&self, status: &Status) -> Option<NotReady> {
         let quorum = match self.handle().feed().leader_state() {
             LeaderState::Known => Quorum::Confirmed,
             LeaderState::Electing | LeaderState::Missing => Quorum::Unconfirmed,
