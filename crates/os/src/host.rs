@@ -189,4 +189,12 @@ impl ReadFile for Box<dyn ReadFile> {
     fn read_ahead(&self) {
         (**self).read_ahead();
     }
+
+    fn disable_read_ahead(&self) {
+        (**self).disable_read_ahead();
+    }
+
+    fn prefetch(&self, offset: u64, len: u64) {
+        (**self).prefetch(offset, len);
+    }
 }

@@ -306,6 +306,13 @@ pub trait ReadFile: Debug + Send + Sync + 'static {
     /// Asks the kernel to start reading the whole file, so that later reads wait less. This is only a hint.
     fn read_ahead(&self);
 
+    /// Stops the kernel from reading ahead by itself. It does so in large folios, and the flush of a small write to one
+    /// of them writes the whole folio. This is only a hint.
+    fn disable_read_ahead(&self) {}
+
+    /// Asks the kernel to start reading the `len` bytes at `offset`, in single pages. This is only a hint.
+    fn prefetch(&self, _offset: u64, _len: u64) {}
+
     /// Maps the file, which must not change meanwhile. `None` if it cannot be mapped, or a part of it cannot be read.
     ///
     /// Caveat: a page that is evicted and only then becomes unreadable raises SIGBUS.

@@ -403,6 +403,14 @@ impl ReadFile for RealFile {
         platform::read_ahead(&self.0);
     }
 
+    fn disable_read_ahead(&self) {
+        platform::disable_read_ahead(&self.0);
+    }
+
+    fn prefetch(&self, offset: u64, len: u64) {
+        platform::prefetch(&self.0, offset, len);
+    }
+
     fn view(&self) -> Option<crate::FileView> {
         // Through the mapping, a bad sector would end the process.
         let size_bytes = self.size_bytes().ok()?;

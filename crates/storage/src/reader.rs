@@ -136,7 +136,12 @@ impl<F> Index<F> {
     }
 
     /// Segments are added in the order of their ids.
-    pub(super) fn add_segment(&mut self, id: u32, seed: u32, file: Arc<F>) {
+    pub(super) fn add_segment(&mut self, id: u32, seed: u32, file: Arc<F>)
+    where
+        F: ReadFile,
+    {
+        // A read near the end of the log must not leave large folios where the next records go.
+        file.disable_read_ahead();
         if self.segments.is_empty() {
             self.first_segment = id;
         }
@@ -276,6 +281,8 @@ impl<O: Os> LogReader<O> {
         let mut buffer =
             vec![0; usize::try_from(span.end() - start).expect("a segment should fit into memory")];
         span.file.read_at(start, &mut buffer).map_err(io)?;
+        // A replay, or a follower that catches up, reads the next entries soon.
+        span.file.prefetch(span.end(), span.end() - start);
         let bytes = Bytes::from(buffer);
         let mut at = 0;
         let mut index = span.first;

@@ -378,7 +378,7 @@ fn probe<O: Os>(os: &O, dir: &Path, id: u64, identity: Identity) -> Result<Probe
 }
 
 /// Reads the records of a started segment. The snapshot holds the entries up to `covered`.
-fn replay<F>(
+fn replay<F: ReadFile>(
     found: &mut Scan<F>,
     image: &Image<F>,
     later: &[Probe],

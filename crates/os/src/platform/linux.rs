@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
@@ -38,6 +39,16 @@ pub(crate) fn drop_cache(file: &File) -> io::Result<()> {
 
 pub(crate) fn read_ahead(file: &File) {
     let _ = fadvise(file, 0, None, Advice::WillNeed);
+}
+
+pub(crate) fn disable_read_ahead(file: &File) {
+    let _ = fadvise(file, 0, None, Advice::Random);
+}
+
+pub(crate) fn prefetch(file: &File, offset: u64, len: u64) {
+    if let Some(len) = NonZeroU64::new(len) {
+        let _ = fadvise(file, offset, Some(len), Advice::WillNeed);
+    }
 }
 
 /// Maps pages for writing.

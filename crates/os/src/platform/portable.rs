@@ -29,6 +29,10 @@ pub(crate) fn drop_cache(_: &File) -> io::Result<()> {
 
 pub(crate) fn read_ahead(_: &File) {}
 
+pub(crate) fn disable_read_ahead(_: &File) {}
+
+pub(crate) fn prefetch(_: &File, _: u64, _: u64) {}
+
 pub(crate) fn populate(_: &MmapMut, _: Range<usize>) -> io::Result<()> {
     Ok(())
 }

@@ -553,3 +553,35 @@ fn segments_stop_growing_on_a_small_disk() {
         assert_eq!(log.segment_bytes(), segment_bytes, "with {free_bytes} bytes free");
     }
 }
+
+/// This can fail only on a file system with large folios, such as XFS.
+#[test]
+fn a_replay_does_not_enlarge_later_flushes() {
+    let written_bytes = || {
+        let text = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+        text.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok()).unwrap_or(0_u64)
+    };
+    let temporary = tempfile::tempdir().unwrap();
+    let options = LogOptions { min_segment_bytes: 16 << 20, max_segment_bytes: 16 << 20, ..SMALL };
+    let open = || Log::open(RealOs, temporary.path(), IDENTITY, options, EntryId::ORIGIN).unwrap().0;
+    let mut log = open();
+    log.append_write(&write(1, None, (1..=40).map(|index| entry(index, 1, &[7; 100_000])).collect()))
+        .unwrap();
+    log.flush().unwrap();
+    drop(log);
+
+    let mut log = open();
+    for index in (1..=40).map(LogIndex::new) {
+        log.reader().read(index, index, usize::MAX).unwrap();
+    }
+    let before = written_bytes();
+    for seq in 1..=100 {
+        log.append_write(&write(seq, None, vec![entry(40 + seq, 1, &[7; 3000])])).unwrap();
+        log.flush().unwrap();
+    }
+    let bytes_per_flush = (written_bytes() - before) / 100;
+    assert!(
+        !lograft_os::IS_LINUX || bytes_per_flush < 10 * rustix::param::page_size() as u64,
+        "{bytes_per_flush}"
+    );
+}
