@@ -12,8 +12,8 @@ const MAX_ROUND_TRIP_MS: u64 = 1000;
 /// The shortest period of measurement.
 const MIN_PERIOD_MS: u64 = 1000;
 
-/// A period lasts at least this many round trips, because the window is idle for one of them.
-const PERIOD_ROUND_TRIPS: u64 = 32;
+/// A period lasts at least this many round trips, because two of them go to its first [phases](Phase).
+const PERIOD_ROUND_TRIPS: u64 = 64;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
@@ -27,8 +27,17 @@ pub(super) struct Window {
     period_began_ms: u64,
     /// The current period, and the one before it.
     periods: [Measurements; 2],
-    /// Each period begins by emptying the window. Otherwise a queue could pass for a longer round trip.
-    is_draining: bool,
+    phase: Phase,
+}
+
+/// Under load, each period begins by sending one write alone. Otherwise a queue, or the size of a batch, could pass for
+/// a longer round trip, and the window would grow without end.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Phase {
+    Draining,
+    Probing,
+    #[default]
+    Open,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -60,7 +69,7 @@ impl Window {
         if self.periods[0].min_round_trip_ms.is_some() && now_ms.abs_diff(self.period_began_ms) >= period_ms {
             self.period_began_ms = now_ms;
             self.periods = [Measurements::default(), self.periods[0]];
-            self.is_draining = self.used > 0;
+            self.phase = if self.used > 0 { Phase::Draining } else { Phase::Open };
         }
     }
 
@@ -69,8 +78,8 @@ impl Window {
     }
 
     pub(super) fn has_space(&self) -> bool {
-        if self.is_draining {
-            return false;
+        if self.phase != Phase::Open {
+            return self.used == 0;
         }
         let cost_per_ms = self.periods[0].max_cost_per_ms.max(self.periods[1].max_cost_per_ms);
         self.used < self.base + ROUND_TRIPS * self.round_trip_ms() * cost_per_ms
@@ -93,7 +102,9 @@ impl Window {
     pub(super) fn remove(&mut self, cost: u64, departure: Departure) {
         self.used -= cost;
         self.completed += cost;
-        self.is_draining &= self.used > 0;
+        if self.used == 0 {
+            self.phase = if self.phase == Phase::Draining { Phase::Probing } else { Phase::Open };
+        }
 
         // A write that has failed early says nothing about a shorter time than the round trip.
         let elapsed_ms = self.now_ms.saturating_sub(departure.at_ms).max(self.round_trip_ms()).max(1);
