@@ -34,6 +34,7 @@ mod member_commands;
 mod member_set;
 mod members;
 mod memory;
+mod neighbors;
 mod port_zero;
 mod priorities;
 mod quorum;

@@ -26,16 +26,19 @@ async fn lease_ttls_ms(client: &Client) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rewrites_succeed_at_the_lease_limit_and_new_leases_do_not() {
+async fn keys_with_a_ttl_leave_the_lease_limit_to_grants() {
     let cluster = Cluster::start(1, &[("max-leases", "1")]).await;
     let client = connect(&cluster).await;
-    let two = client.txn().set_with_ttl("a", "", HOUR).set_with_ttl("b", "", HOUR);
-    assert_eq!(two.await.unwrap_err().reason(), Some(Reason::Overloaded));
-
     // Concurrent writes share a pipeline.
     try_join_all((0..100).map(|_| client.set("a", "").ttl(HOUR).into_future())).await.unwrap();
     assert_eq!(lease_ttls_ms(&client).await, [3_600_000]);
-    assert_eq!(client.set("b", "").ttl(HOUR).await.unwrap_err().reason(), Some(Reason::Overloaded));
+    client.txn().set_with_ttl("c", "", HOUR).set_with_ttl("d", "", HOUR).await.unwrap();
+
+    let node = &cluster.nodes[0];
+    assert_eq!(node.http("POST", "/v1/leases?ttl_ms=3600000", "").await.0, 200);
+    assert_eq!(node.http("POST", "/v1/leases?ttl_ms=3600000", "").await.0, 429);
+    assert_eq!(node.status().await.unwrap().leases, 1);
+
     let lease = client.get("a").await.unwrap().unwrap().lease().unwrap();
     assert_eq!(client.set("b", "").lease(lease).await.unwrap_err().reason(), Some(Reason::LeaseFull));
 

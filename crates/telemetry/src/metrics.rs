@@ -437,7 +437,7 @@ fn add_status(scrape: &Scrape, status: &Status) {
     scrape.gauge("lograft_commit_index", "The last committed log index.", status.commit_index.get());
     scrape.gauge("lograft_applied_index", "The last applied log index.", status.applied_index.get());
     scrape.gauge("lograft_keys", "The number of keys.", status.keys);
-    scrape.gauge("lograft_leases", "The number of leases.", status.leases);
+    scrape.gauge("lograft_leases", "The number of leases, without those of keys with a TTL.", status.leases);
     scrape.gauge("lograft_log_size_bytes", "The size of the log's files.", status.log_size_bytes);
     let help = "The size of the newest snapshot.";
     scrape.gauge("lograft_snapshot_size_bytes", help, status.snapshot_size_bytes);

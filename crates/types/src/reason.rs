@@ -116,7 +116,7 @@ reasons! {
     /// Leadership was not transferred.
     TransferFailed = "TRANSFER_FAILED",
 
-    /// A limit on memory or concurrency is reached.
+    /// A limit on memory or concurrency is reached, or a write's turn did not come in time.
     Overloaded = "OVERLOADED",
     /// The user or the client address has exceeded its rate limit.
     RateLimited = "RATE_LIMITED",
