@@ -26,6 +26,9 @@ const REWIND_WORK: usize = 3;
 /// Writing or deleting a key costs as much as scanning this many.
 const CHANGE_WORK: usize = 16;
 
+/// An estimate visits at most this many revisions, which already make a command [long](Store::is_long).
+const MAX_COUNTED_REVISIONS: usize = 8192;
+
 /// How many times a large transaction may scan the whole store. Must never change.
 ///
 /// 8: a List of a past revision costs up to seven scans, and deleting its keys one more.
@@ -114,7 +117,8 @@ impl Store {
             }
             // Assume that the command evicts the whole history.
             Command::Compact { .. } | Command::EvictHistory { .. } | Command::LimitHistory { .. } => {
-                let changesets = self.history.all_after(Revision::new(0)).take(max_changes);
+                let changesets =
+                    self.history.all_after(Revision::new(0)).take(max_changes.min(MAX_COUNTED_REVISIONS));
                 change_work * changesets.map(|(_, changeset)| changeset.records().len()).sum::<usize>()
             }
             Command::Access(_) => self.auth_change_work(),
@@ -154,6 +158,12 @@ impl Store {
         for operation in txn.success.iter().chain(&txn.failure) {
             touched += match operation {
                 Op::DeleteRange { range, .. } => change_work * count(range, max_work),
+                // Counting the changes since that revision would take as long as the List.
+                Op::List(selection) if selection.revision.is_some() => {
+                    let keys =
+                        count(&selection.range, max_work) + self.tombstones_in(&selection.range) as usize;
+                    (1 + 2 * REWIND_WORK) * keys
+                }
                 Op::List(selection) if selection.is_search() => self.search_work(selection, max_work),
                 Op::List(selection) => count(&selection.range, selection.limit as usize + 1),
                 Op::Set { key, value, .. } => {
