@@ -113,6 +113,7 @@ impl Node {
 
     /// Passes a command's result to the lease timers and to the request that proposed it.
     fn command_applied(&mut self, entry: &Entry, command: &AppliedCommand, effects: &mut Effects) {
+        self.pending.applied(entry, command.keys);
         self.lease_clock.applied(command, self.applier.store(), &self.config);
         self.answer_waiters(entry.id, Some(&command.outcome), effects);
         self.snapshots.count_applied(entry, view!(self), &self.applier);

@@ -119,8 +119,20 @@ pub(crate) struct Turn<Id> {
 pub(crate) struct Charge {
     flow: Flow,
     cost: u64,
+    /// The part of the cost that counts as throughput.
+    completed: u64,
     bypasses: bool,
     departure: Departure,
+}
+
+impl Charge {
+    /// Records that the write has `size_bytes`, and has changed or compared `keys`. Its cost is only an upper bound, and
+    /// work that was not done must not enlarge the window.
+    pub(crate) fn applied(&mut self, size_bytes: usize, keys: usize) {
+        if self.flow != Flow::Expiry {
+            self.completed = self.cost.min(size_bytes as u64 + ENTRY_COST * (1 + keys as u64));
+        }
+    }
 }
 
 impl<Id: Copy + Ord> WriteQueue<Id> {
@@ -198,7 +210,7 @@ impl<Id: Copy + Ord> WriteQueue<Id> {
             state.used_until = position.tag + cost.saturating_sub(estimate.min(self.window.base()));
         }
         self.reschedule(flow);
-        Charge { flow, cost, bypasses, departure: self.window.departure() }
+        Charge { flow, cost, completed: cost, bypasses, departure: self.window.departure() }
     }
 
     /// Records that a write has completed its round trip, and waits only for this node.
@@ -207,11 +219,11 @@ impl<Id: Copy + Ord> WriteQueue<Id> {
     }
 
     /// Records that a write is applied, or is no longer this node's concern.
-    pub(crate) fn finish(&mut self, Charge { flow, cost, bypasses, departure }: Charge) {
+    pub(crate) fn finish(&mut self, Charge { flow, cost, completed, bypasses, departure }: Charge) {
         if bypasses {
             self.bypassing -= cost;
         } else {
-            self.window.remove(cost, departure);
+            self.window.remove(cost, completed, departure);
         }
         self.flows.get_mut(&flow).expect("a flow with a write in flight must exist").in_flight -= cost;
         self.reschedule(flow);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lograft_kv::{Command, Store};
-use lograft_types::{EntryId, LogIndex};
+use lograft_types::{Entry, EntryId, LogIndex};
 
 use super::{ForwardedFor, Operation, Pending, WaiterId};
 use crate::event::{Effects, ForwardId};
@@ -91,7 +91,9 @@ impl Pending {
     /// Forgets what this node has proposed as the leader, because those entries may never be applied.
     pub(crate) fn step_down(&mut self) {
         self.cancel_expiry();
-        self.release_through(LogIndex::new(u64::MAX));
+        for (_, charge) in self.unapplied.drain(..) {
+            self.writes.finish(charge);
+        }
     }
 
     /// Returns the write that may be dispatched next, among the flows that are not `blocked`. Refuses those whose turn
@@ -179,10 +181,11 @@ impl Pending {
         }
     }
 
-    /// Returns the window's share of the writes that this node has proposed up to `index`.
-    pub(crate) fn release_through(&mut self, index: LogIndex) {
-        let is_released = |(proposed, _): &mut (LogIndex, Charge)| *proposed <= index;
-        while let Some((_, charge)) = self.unapplied.pop_front_if(is_released) {
+    /// Records that `entry` was applied, and has changed or compared `keys`.
+    pub(crate) fn applied(&mut self, entry: &Entry, keys: usize) {
+        let is_entry = |(index, _): &mut (LogIndex, Charge)| *index == entry.id.index;
+        if let Some((_, mut charge)) = self.unapplied.pop_front_if(is_entry) {
+            charge.applied(entry.payload.len(), keys);
             self.writes.finish(charge);
         }
     }

@@ -112,6 +112,19 @@ fn tenants_with_one_large_write_each_do_not_starve_a_backlog() {
 }
 
 #[test]
+fn work_that_was_estimated_but_not_done_does_not_enlarge_the_window() {
+    let mut bench = Bench::new();
+    bench.push(flow(1), 1, 16 * LARGE);
+    let (_, mut charge) = bench.dispatch().remove(0);
+    bench.queue.set_time(2);
+    bench.queue.arrived(&charge);
+    charge.applied(200, 1);
+    bench.queue.finish(charge);
+    bench.push(flow(1), 100, LARGE);
+    assert_eq!(bench.dispatch().len(), 1);
+}
+
+#[test]
 fn nothing_remains_of_an_idle_flow() {
     let mut bench = Bench::new();
     bench.push(flow(1), 2, LARGE);

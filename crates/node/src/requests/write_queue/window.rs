@@ -22,7 +22,7 @@ pub(super) struct Window {
     base: u64,
     now_ms: u64,
     used: u64,
-    /// The cost of all writes that have left the window.
+    /// The total throughput of the writes that have left the window.
     completed: u64,
     period_began_ms: u64,
     /// The current period, and the one before it.
@@ -99,9 +99,10 @@ impl Window {
         *shortest_ms = round_trip_ms.min(*shortest_ms);
     }
 
-    pub(super) fn remove(&mut self, cost: u64, departure: Departure) {
+    /// Frees `cost`, of which `completed` counts as throughput.
+    pub(super) fn remove(&mut self, cost: u64, completed: u64, departure: Departure) {
         self.used -= cost;
-        self.completed += cost;
+        self.completed += completed;
         if self.used == 0 {
             self.phase = if self.phase == Phase::Draining { Phase::Probing } else { Phase::Open };
         }
