@@ -46,6 +46,7 @@ pub struct ChangeFeed {
     leader: watch::Sender<LeaderState>,
     /// Whether the node cannot keep up with the committed entries.
     is_lagging: watch::Sender<bool>,
+    leads: AtomicBool,
     has_caught_up: AtomicBool,
     slots: Arc<Pool>,
     /// Cancelled when the node is about to stop.
@@ -179,6 +180,7 @@ impl ChangeFeed {
             auth_changes: watch::Sender::default(),
             leader: watch::Sender::new(LeaderState::Known),
             is_lagging: watch::Sender::default(),
+            leads: AtomicBool::new(false),
             has_caught_up: AtomicBool::new(false),
             slots: Pool::new(max_watches),
             closing: CancellationToken::new(),
@@ -292,6 +294,16 @@ impl ChangeFeed {
     /// Whether the node is lagging, as last recorded.
     pub fn is_lagging(&self) -> bool {
         *self.is_lagging.borrow()
+    }
+
+    /// Records whether the node [leads](Self::leads).
+    pub fn set_leads(&self, leads: bool) {
+        self.leads.store(leads, Ordering::Relaxed);
+    }
+
+    /// Whether the node is the leader, and has applied all entries of earlier leaders, as last recorded.
+    pub fn leads(&self) -> bool {
+        self.leads.load(Ordering::Relaxed)
     }
 
     /// Waits until the node is lagging.

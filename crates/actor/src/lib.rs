@@ -550,6 +550,7 @@ impl Actor {
         if let Some(store) = self.node.loaded_store() {
             self.admission.rate_limiter.follow(store.access());
         }
+        self.feed.set_leads(leads && self.node.has_applied_earlier_terms());
         self.feed.set_lagging(self.node.is_lagging());
         let is_near_limit = self.node.memory_pressure() > lograft_node::space::budget::Pressure::None;
         // During an install, any clone of the store is a second state.

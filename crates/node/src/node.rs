@@ -240,7 +240,6 @@ impl Node {
         }
         self.pending.committed(self.applier.commit());
         self.apply_committed(effects);
-        self.pending.release_through(self.applied());
         effects.unfinished |= self.pending.has_new_turn();
         self.cache.release(self.applied().min(self.raft.replicated_index()));
         self.end_changes(effects);
@@ -439,6 +438,11 @@ impl Node {
     /// Whether this node has been unable to apply committed entries for several seconds.
     pub const fn is_lagging(&self) -> bool {
         self.lag_monitor.is_lagging()
+    }
+
+    /// Whether this node has applied an entry of the current term, and so all that earlier leaders have committed.
+    pub fn has_applied_earlier_terms(&self) -> bool {
+        self.raft.term_at(self.applied()) == Ok(self.raft.term())
     }
 
     /// Whether writes wait for their turn. Only then is it worth reporting [`Event::Abandoned`].

@@ -26,6 +26,8 @@ use crate::{Error, RequestContext, Service, WriteOutcome};
 /// The permission that a stream needs for as long as it lasts.
 pub(crate) enum StreamPermission {
     Authenticated,
+    /// Like `Authenticated`. A lagging leader keeps such a stream, because any other node would forward to it.
+    KeepAlive,
     Read(KeyRange),
     Backup,
 }
@@ -79,10 +81,18 @@ impl Service {
         let context = context.next_step();
         until(items, async move {
             let feed = service.handle().feed();
+            let stays_on_leader = matches!(permission, StreamPermission::KeepAlive);
+            let lagging = async {
+                let error = service.fallen_behind().await;
+                if stays_on_leader && feed.leads() {
+                    std::future::pending::<()>().await;
+                }
+                error
+            };
             tokio::select! {
                 biased;
                 error = service.revoked(&context, permission) => error,
-                error = service.fallen_behind() => error,
+                error = lagging => error,
                 _ = feed.await_leader(|state| *state == LeaderState::Lost), if context.requires_leader => {
                     Error::leader_required()
                 }
@@ -106,7 +116,7 @@ impl Service {
 
     async fn revoked(&self, context: &RequestContext, permission: StreamPermission) -> Error {
         let permission = match &permission {
-            StreamPermission::Authenticated => Permission::Authenticated,
+            StreamPermission::Authenticated | StreamPermission::KeepAlive => Permission::Authenticated,
             StreamPermission::Read(range) => Permission::Read(range),
             StreamPermission::Backup => Permission::Backup,
         };

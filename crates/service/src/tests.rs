@@ -347,6 +347,20 @@ async fn a_lagging_node_ends_and_refuses_every_call_that_follows_its_state() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lagging_leader_keeps_its_keep_alive_streams() {
+    let fixture = Fixture::new(LONG_MS).await;
+    let feed = fixture.service.handle().feed();
+    let context = fixture.context("").await;
+    let open = async || fixture.service.keep_alive_stream(&context, stream::pending().boxed()).await.unwrap();
+    let earlier = open().await;
+    feed.set_leads(true);
+    feed.set_lagging(true);
+    for mut stream in [earlier, open().await] {
+        timeout(Duration::from_secs(60), stream.next()).await.expect_err("the stream stays open");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_request_that_requires_a_leader_waits_for_a_failover() {
     let fixture = Fixture::new(LONG_MS).await;
     let feed = fixture.service.handle().feed();

@@ -108,7 +108,7 @@ impl Node {
 
     pub(super) fn tick_history(&mut self, effects: &mut Effects) {
         // A new leader may still be applying the entries of earlier terms, as it does after a start.
-        let is_current = self.raft.term_at(self.applied()) == Ok(self.raft.term()) && !self.is_lagging();
+        let is_current = self.has_applied_earlier_terms() && !self.is_lagging();
         let trigger = Trigger::Tick {
             now_ms: self.pending.now_ms(),
             wall_clock_ms: self.wall_clock_ms,

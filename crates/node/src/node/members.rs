@@ -172,10 +172,9 @@ impl Node {
     /// Called every tick: runs [`Self::propose_cluster_state`] on a leader that has applied all earlier such proposals.
     pub(super) fn update_cluster_state(&mut self, effects: &mut Effects) {
         let term = self.raft.term();
-        let has_applied_earlier_terms = self.raft.term_at(self.applied()) == Ok(term);
         let is_in_flight =
             self.cluster_state_entry.term == term && self.cluster_state_entry.index > self.applied();
-        if self.raft.is_leader() && has_applied_earlier_terms && !is_in_flight {
+        if self.raft.is_leader() && self.has_applied_earlier_terms() && !is_in_flight {
             self.propose_cluster_state(effects);
         }
     }

@@ -4,12 +4,11 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesOrdered, Stream, StreamExt};
 use lograft_admission::reservations::Work;
 use lograft_admission::tenants::PoolPermit;
-use lograft_node::{Consistency, Header, RoleName};
+use lograft_node::{Consistency, Header};
 use lograft_runtime::tasks::spawn;
 use lograft_types::{LeaseId, Reason};
 use tokio::sync::oneshot;
@@ -44,20 +43,26 @@ impl Service {
     /// Renews a lease.
     ///
     /// # Errors
-    /// Fails if permission is denied, the node is lagging, or no leader responds in time. An expired lease yields a
+    /// Fails if permission is denied, the node is a lagging follower, or no leader responds in time. An expired lease yields a
     /// [`KeptAlive::ttl_ms`] of 0.
     pub async fn keep_alive(&self, context: &RequestContext, lease: LeaseId) -> KeepAliveResult {
         validate::lease(lease)?;
         self.renew(context, lease).await
     }
 
+    /// Refuses renewals on a node that is not current, so that their client moves on. A leader takes them even if it
+    /// lags, because their arrival protects the lease.
+    fn check_renewable(&self) -> Result<(), Error> {
+        if self.handle().feed().leads() && self.0.node.has_caught_up() {
+            return Ok(());
+        }
+        self.check_current()
+    }
+
     async fn renew(&self, context: &RequestContext, lease: LeaseId) -> KeepAliveResult {
         self.deny_unauthenticated(context)?;
+        self.check_renewable()?;
         let _work = context.reservation.reserve_work(Work::KeepAlive, context.deadline).await?;
-        if let Err(error) = self.check_current() {
-            Box::pin(self.protect(context, lease)).await;
-            return Err(error);
-        }
         let Reply { header, value } = match self.authorize_keep_alive(context, lease).await? {
             Some(header) => Reply { header, value: None },
             None => self.lease_time(context, lease, true).await?,
@@ -69,13 +74,13 @@ impl Service {
     /// The id 0 counts as a lease that does not exist.
     ///
     /// # Errors
-    /// Fails if the client is not authenticated, or the node is lagging, or has just started and finds no leader.
+    /// Fails if the client is not authenticated, or the node is a lagging follower, or has just started and finds no leader.
     pub async fn keep_alive_stream(
         &self,
         context: &RequestContext,
         leases: BoxStream<'static, Result<LeaseId, Error>>,
     ) -> Result<BoxStream<'static, KeepAliveResult>, Error> {
-        self.check_current()?;
+        self.check_renewable()?;
         self.authorize_stream(context).await?;
         let stream = KeepAliveStream {
             service: self.clone(),
@@ -84,7 +89,7 @@ impl Service {
             leases: Some(leases),
             in_flight: FuturesOrdered::new(),
         };
-        Ok(self.while_current(context, StreamPermission::Authenticated, stream.boxed()))
+        Ok(self.while_current(context, StreamPermission::KeepAlive, stream.boxed()))
     }
 
     /// Checks that the caller may renew a lease, and returns `None` if the renewal may proceed. If the lease does not
@@ -100,12 +105,13 @@ impl Service {
         }
         // The leader does not authorize renewals, so this node must do it, and must not use a stale auth state.
         let mut confirmation = pin!(node.confirm());
-        let confirmed = match timeout(PROTECTION_DELAY, &mut confirmation).await {
+        let prompt = timeout(PROTECTION_DELAY, &mut confirmation).await;
+        if !matches!(prompt, Ok(Ok(()))) && self.handle().feed().leads() {
+            Box::pin(self.protect(context, lease)).await;
+        }
+        let confirmed = match prompt {
             Ok(confirmed) => confirmed,
-            Err(_) => {
-                Box::pin(self.protect(context, lease)).await;
-                confirmation.await
-            }
+            Err(_) => confirmation.await,
         };
         let is_current = confirmed.is_ok();
         let consistency = if is_current { Consistency::Serializable } else { Consistency::Linearizable };
@@ -124,12 +130,9 @@ impl Service {
         }
     }
 
-    /// On a leader that is too busy to confirm a renewal, passes it to the node all the same, which then keeps the
-    /// lease. The leader has applied every change of permissions that was acknowledged, but a follower may not have.
+    /// On a leader that cannot confirm its auth state in time: passes a renewal to the node all the same, without
+    /// acknowledging it. Unlike a follower's, that state is stale only for as long as a deposed leader takes to notice.
     async fn protect(&self, context: &RequestContext, lease: LeaseId) {
-        if !self.handle().status().await.is_ok_and(|status| status.role == RoleName::Leader) {
-            return;
-        }
         let Ok((_, store)) = self.0.node.view(context, Consistency::Serializable).await else { return };
         let Ok(user) = Permission::Authenticated.check(context, store.enabled_access()) else { return };
         if let Some(user) = user.map(str::to_owned) {
@@ -140,8 +143,9 @@ impl Service {
                 return;
             }
         }
-        // The first poll submits the request, and nothing depends on its result.
-        let _ = self.lease_time(context, lease, true).now_or_never();
+        let service = self.clone();
+        let context = context.clone();
+        spawn(async move { drop(service.lease_time(&context, lease, true).await) });
     }
 }
 
