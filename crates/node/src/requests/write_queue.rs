@@ -67,9 +67,10 @@ pub(crate) fn cost(command: &Command, size_bytes: usize, store: &Store) -> u64 {
     ENTRY_COST + size_bytes as u64 + WORK_COST * store.work_for(command, MAX_ESTIMATED_WORK) as u64
 }
 
-/// The cost of deleting `count` keys whose TTL has expired. Each has an entry of its own.
+/// The cost of deleting `count` keys whose TTL has expired. Each has an entry and a revision of its own, and is
+/// removed from five indexes, at random positions.
 pub(crate) const fn expiry_cost(count: usize) -> u64 {
-    count as u64 * 2 * ENTRY_COST
+    count as u64 * 8 * ENTRY_COST
 }
 
 /// See the [module](self). `Id` identifies a write.

@@ -15,7 +15,7 @@ use crate::requests::{RequestError, TenantId};
 const DISPATCH_MARGIN_DIVISOR: u64 = 10;
 
 /// How many expired keys are deleted in one turn.
-pub(crate) const EXPIRED_KEYS_PER_TURN: usize = 128;
+pub(crate) const EXPIRED_KEYS_PER_TURN: usize = 32;
 
 /// The only id in [`Flow::Expiry`]. It names no request.
 const EXPIRY: WaiterId = WaiterId { arrival: u64::MAX, slot: usize::MAX };

@@ -12,8 +12,13 @@ const MAX_ROUND_TRIP_MS: u64 = 1000;
 /// The shortest period of measurement.
 const MIN_PERIOD_MS: u64 = 1000;
 
-/// A period lasts at least this many round trips, because two of them go to its first [phases](Phase).
+/// A period lasts at least this many round trips, because its [`DRAINS`] leave the window almost empty.
 const PERIOD_ROUND_TRIPS: u64 = 64;
+
+/// Under load, each period begins by emptying the window, and then sends two writes alone. The first may still wait for
+/// followers that apply the backlog. Otherwise a queue would pass for a longer round trip, and enlarge the window, which
+/// would lengthen the queue.
+const DRAINS: u32 = 3;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
@@ -27,17 +32,8 @@ pub(super) struct Window {
     period_began_ms: u64,
     /// The current period, and the one before it.
     periods: [Measurements; 2],
-    phase: Phase,
-}
-
-/// Under load, each period begins by sending one write alone. Otherwise a queue, or the size of a batch, could pass for
-/// a longer round trip, and the window would grow without end.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Phase {
-    Draining,
-    Probing,
-    #[default]
-    Open,
+    /// How often the window must become empty before it takes more than one write again.
+    drains_left: u32,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -69,7 +65,7 @@ impl Window {
         if self.periods[0].min_round_trip_ms.is_some() && now_ms.abs_diff(self.period_began_ms) >= period_ms {
             self.period_began_ms = now_ms;
             self.periods = [Measurements::default(), self.periods[0]];
-            self.phase = if self.used > 0 { Phase::Draining } else { Phase::Open };
+            self.drains_left = if self.used > 0 { DRAINS } else { 0 };
         }
     }
 
@@ -78,7 +74,7 @@ impl Window {
     }
 
     pub(super) fn has_space(&self) -> bool {
-        if self.phase != Phase::Open {
+        if self.drains_left > 0 {
             return self.used == 0;
         }
         let cost_per_ms = self.periods[0].max_cost_per_ms.max(self.periods[1].max_cost_per_ms);
@@ -104,7 +100,7 @@ impl Window {
         self.used -= cost;
         self.completed += completed;
         if self.used == 0 {
-            self.phase = if self.phase == Phase::Draining { Phase::Probing } else { Phase::Open };
+            self.drains_left = self.drains_left.saturating_sub(1);
         }
 
         // A write that has failed early says nothing about a shorter time than the round trip.
