@@ -36,10 +36,16 @@ use lograft_actor::{ActorGone, ForwardResult, NodeHandle, PeerHandle, RequestOpt
 use lograft_proto::v1;
 use lograft_proto::v1::raft_server::Raft;
 
-/// The most unanswered requests on one peer stream. Further requests stay unread in the connection.
+/// The most unanswered requests on one stream of appends. Further requests stay unread in the connection.
 ///
-/// 1024: far more appends than a leader keeps in flight, and a quarter of the requests that a node may forward.
+/// 1024: far more than a leader keeps in flight.
 const MAX_STREAM_REQUESTS: usize = 1024;
+
+/// The most unanswered requests on one stream of forwarded requests.
+///
+/// 8192: more than a node has pending by default. Otherwise one tenant's writes, which wait for their turn on the
+/// leader, would keep those of others unread.
+const MAX_FORWARDED_REQUESTS: usize = 8192;
 
 /// Implements the `lograft.v1.Raft` gRPC service on the peer port.
 #[derive(Clone, Debug)]
@@ -408,9 +414,8 @@ impl Raft for RaftService {
         &self,
         request: Request<Streaming<v1::ForwardRequest>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
-        let max_requests = self.max_stream_requests;
-        let (answers, answered) = mpsc::channel::<ForwardResult>(max_requests);
-        let slots = Arc::new(Semaphore::new(max_requests));
+        let (answers, answered) = mpsc::channel::<ForwardResult>(MAX_FORWARDED_REQUESTS);
+        let slots = Arc::new(Semaphore::new(MAX_FORWARDED_REQUESTS));
         let auth = self.auth(request.extensions());
         spawn(forwards::receive(self.clone(), auth, request.into_inner(), answers, Arc::clone(&slots)));
         let responses = ReceiverStream::new(answered).then(move |reply| {
