@@ -29,7 +29,7 @@ async fn a_queued_write_is_reported_and_is_dropped_with_its_client() {
     followers.iter().for_each(|node| node.freeze());
 
     // Whichever of the two arrives first fills the window.
-    let large = "v".repeat(1_000_000);
+    let large = "v".repeat(1_200_000);
     let queued = async |count| {
         until("writes are queued", async || leader.metric("lograft_queued_writes").await == count).await
     };

@@ -621,7 +621,7 @@ impl<'t> World<'t> {
                 tombstone_retention_ms: scenario.tombstone_retention_ms,
                 long_entry_keys: 2,
                 // A window of a few writes keeps the write queue busy.
-                write_window: if scenario.seed % 4 == 1 { 2048 } else { Tuning::default().write_window },
+                write_window: if scenario.seed % 4 == 1 { 4096 } else { Tuning::default().write_window },
                 clock_drift_percent: Holders::clock_drift_percent(scenario),
                 ..Tuning::default()
             },

@@ -29,10 +29,10 @@ pub struct Tuning {
     ///
     /// 1 MiB takes a few milliseconds, so a node that is catching up does not delay its heartbeats.
     pub max_turn_bytes: usize,
-    /// The cost of the writes that may be proposed but not applied, besides those that are only on their way. Costs
-    /// are in bytes of entries.
+    /// The cost of the writes that may be proposed but not applied, unless a long round trip needs more. Costs are in
+    /// bytes of entries.
     ///
-    /// 256 KiB: a few milliseconds of work.
+    /// 1 MiB: a few milliseconds of work. With less, batches are too small for a busy client.
     pub write_window: u64,
     /// The size limit of the cache of entries that a peer or the state machine still needs.
     ///
@@ -60,7 +60,7 @@ impl Default for Tuning {
             min_snapshot_bytes: 16 * MIB as u64,
             max_log_growth_bytes: 64 * MIB as u64,
             max_turn_bytes: MIB,
-            write_window: 256 * KIB as u64,
+            write_window: MIB as u64,
             entry_cache_bytes: 16 * MIB,
             tombstone_retention_ms: 7 * 24 * 3_600_000,
             clock_drift_percent: 1,

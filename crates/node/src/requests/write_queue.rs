@@ -6,7 +6,7 @@
 //!
 //! | The first write of a flow | The window | The write |
 //! |---|---|---|
-//! | is light: it keeps the flow's cost in flight within an eighth of the base window | any | goes first, beside the window |
+//! | is light: it keeps the flow's cost in flight small | any | goes first, beside the window |
 //! | is light, but such writes fill a base window of their own | any | counts as heavy |
 //! | is heavy | has any space | goes in its turn, whatever it costs |
 //! | is heavy | is full | waits |
@@ -30,14 +30,17 @@ use window::{Departure, Window};
 /// Costs are in bytes of entries. A [unit of work](Store::work_for) takes about as long as replicating this many.
 const WORK_COST: u64 = 16;
 
-/// The cost of an entry besides its bytes and its work: that of changing one key.
-const ENTRY_COST: u64 = 256;
+/// The cost of an entry besides its bytes and its work, which includes one key and the response.
+const ENTRY_COST: u64 = 1024;
+
+/// The most that one changed or compared key costs.
+const KEY_COST: u64 = 256;
 
 /// Estimates stop at this much work, which takes about a tenth of a second, because estimating takes time too.
 const MAX_ESTIMATED_WORK: usize = 1 << 20;
 
 /// A light flow may have this fraction of the base window in flight: dozens of small writes, or a few Kubernetes objects.
-const LIGHT_DIVISOR: u64 = 8;
+const LIGHT_DIVISOR: u64 = 32;
 
 /// Writes that keep their order, and share one turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,7 +73,7 @@ pub(crate) fn cost(command: &Command, size_bytes: usize, store: &Store) -> u64 {
 /// The cost of deleting `count` keys whose TTL has expired. Each has an entry and a revision of its own, and is
 /// removed from five indexes, at random positions.
 pub(crate) const fn expiry_cost(count: usize) -> u64 {
-    count as u64 * 8 * ENTRY_COST
+    count as u64 * 4 * ENTRY_COST
 }
 
 /// See the [module](self). `Id` identifies a write.
@@ -131,7 +134,7 @@ impl Charge {
     /// work that was not done must not enlarge the window.
     pub(crate) fn applied(&mut self, size_bytes: usize, keys: usize) {
         if self.flow != Flow::Expiry {
-            self.completed = self.cost.min(size_bytes as u64 + ENTRY_COST * (1 + keys as u64));
+            self.completed = self.cost.min(size_bytes as u64 + ENTRY_COST + KEY_COST * keys as u64);
         }
     }
 }
@@ -194,8 +197,8 @@ impl<Id: Copy + Ord> WriteQueue<Id> {
         Turn { id, flow: position.flow, cost, bypasses }
     }
 
-    /// Records that the write which [`Self::next`] has just returned is dispatched.
-    pub(crate) fn start(&mut self, Turn { id, flow, cost, bypasses }: Turn<Id>) -> Charge {
+    /// Records that the write which [`Self::next`] has just returned is dispatched. Its encoding has `size_bytes`.
+    pub(crate) fn start(&mut self, Turn { id, flow, cost, bypasses }: Turn<Id>, size_bytes: usize) -> Charge {
         let state = self.flows.get_mut(&flow).expect("a flow with a turn must exist");
         let estimate = state.waiting.remove(&id).expect("a dispatched write must be waiting");
         let position = state.position.take().expect("a flow with a waiting write must have a turn");
@@ -211,7 +214,7 @@ impl<Id: Copy + Ord> WriteQueue<Id> {
             state.used_until = position.tag + cost.saturating_sub(estimate.min(self.window.base()));
         }
         self.reschedule(flow);
-        Charge { flow, cost, completed: cost, bypasses, departure: self.window.departure() }
+        Charge { flow, cost, completed: cost, bypasses, departure: self.window.departure(size_bytes) }
     }
 
     /// Records that a write has completed its round trip, and waits only for this node.

@@ -669,6 +669,6 @@ fn expiring_keys_take_turns_and_a_granted_lease_expires_first() {
 
     bench.persist();
     assert!(bench.applied(quiet).is_some() && !exists(&bench) && bench.node.store().len() > 3000);
-    pass(&mut bench, 10);
+    pass(&mut bench, 20);
     assert_eq!(bench.node.store().len(), 1);
 }

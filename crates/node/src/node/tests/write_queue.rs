@@ -10,7 +10,7 @@ const QUIET: TenantId = TenantId(2);
 
 /// A write that fills the window alone.
 fn large() -> ClientRequest {
-    set("large", &"v".repeat(300_000))
+    set("large", &"v".repeat(1_100_000))
 }
 
 fn send(bench: &mut Bench, tenant: TenantId, request: ClientRequest) -> ClientToken {
@@ -20,7 +20,9 @@ fn send(bench: &mut Bench, tenant: TenantId, request: ClientRequest) -> ClientTo
 }
 
 fn one_of_three() -> Bench {
-    Bench::recovered(&[N1, N2, N3], recovered(0, &[]), tuned(Tuning::default()))
+    let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), tuned(Tuning::default()));
+    bench.report_credit(64 << 20, false);
+    bench
 }
 
 fn unapplied(bench: &Bench) -> u64 {
@@ -45,14 +47,16 @@ fn a_backlog_stays_out_of_the_log_and_is_overtaken() {
     let revoke = send(&mut bench, HEAVY, revoke);
     bench.ticks(2);
     bench.persist();
+    bench.turn([]);
     assert!(bench.applied(quiet).is_some() && bench.applied(revoke).is_some());
     assert_eq!(bench.applied(own), None);
 
-    while bench.applied(own).is_none() {
+    for _ in 0..2 {
+        bench.persist();
         assert!(bench.unfinished, "the next write needs no further event");
         bench.turn([]);
-        bench.persist();
     }
+    bench.persist();
     assert!(bench.applied(second) < bench.applied(third) && bench.applied(third) < bench.applied(own));
     let was_queued = |token| bench.response_to(token).unwrap().as_ref().unwrap().was_queued;
     assert_eq!([quiet, second].map(was_queued), [false, true]);
@@ -98,7 +102,7 @@ fn a_range_that_grows_while_its_writes_wait_is_charged_as_it_is() {
         let key = Bytes::from(format!("range/{number}"));
         Op::Set { key, value: Some(Bytes::new()), lease: Default::default(), prev_kv: false }
     };
-    let fill = send(&mut bench, HEAVY, txn((0..2000).map(put).collect()));
+    let fill = send(&mut bench, HEAVY, txn((0..4500).map(put).collect()));
     for _ in 0..5 {
         let range = KeyRange::prefix(&"range/".into());
         send(&mut bench, HEAVY, txn(vec![Op::DeleteRange { range, prev_kv: false }]));

@@ -77,7 +77,7 @@ impl Pending {
             return self.cancel_expiry();
         }
         turn.cost = write_queue::expiry_cost(count);
-        let charge = self.writes.start(turn);
+        let charge = self.writes.start(turn, 0);
         self.unapplied.push_back((last, charge));
         if count == EXPIRED_KEYS_PER_TURN {
             self.queue_expiry();
@@ -140,14 +140,14 @@ impl Pending {
 
     /// Records that the write whose turn it is was proposed as `entry`.
     pub(crate) fn propose_write(&mut self, turn: Turn<WaiterId>, entry: EntryId) {
-        let charge = self.writes.start(turn);
+        let charge = self.writes.start(turn, self.write(turn.id).payload.len());
         self.unapplied.push_back((entry.index, charge));
         self.proposed(turn.id, entry);
     }
 
     /// Marks the write whose turn it is as forwarded to the leader. Returns the ID of the forwarded message.
     pub(crate) fn forward_write(&mut self, turn: Turn<WaiterId>) -> ForwardId {
-        self.requests[turn.id.slot].charge = Some(self.writes.start(turn));
+        self.requests[turn.id.slot].charge = Some(self.writes.start(turn, self.write(turn.id).payload.len()));
         self.forward(ForwardedFor::Write(turn.id))
     }
 

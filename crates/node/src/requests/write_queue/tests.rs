@@ -31,7 +31,7 @@ impl Bench {
     fn dispatch(&mut self) -> Vec<(usize, Charge)> {
         let mut started = Vec::new();
         while let Some(turn) = self.queue.next(&[]) {
-            started.push((turn.id, self.queue.start(turn)));
+            started.push((turn.id, self.queue.start(turn, 0)));
         }
         started
     }
@@ -43,7 +43,7 @@ fn beside_a_full_window_only_a_light_write_of_another_flow_passes() {
         (flow(1), 1, SMALL, 0),
         (Flow::Urgent(TenantId(1)), 1, SMALL, 1),
         (flow(2), 1, SMALL, 1),
-        (flow(2), 1000, SMALL, 64),
+        (flow(2), 1000, SMALL, 16),
         (flow(2), 1, LARGE, 0),
     ] {
         let mut bench = Bench::new();
@@ -121,6 +121,17 @@ fn work_that_was_estimated_but_not_done_does_not_enlarge_the_window() {
     charge.applied(200, 1);
     bench.queue.finish(charge);
     bench.push(flow(1), 100, LARGE);
+    assert_eq!(bench.dispatch().len(), 1);
+}
+
+#[test]
+fn the_time_to_transmit_a_large_write_does_not_enlarge_the_window() {
+    let mut bench = Bench::new();
+    bench.push(flow(1), 100, LARGE);
+    let charge = bench.queue.start(bench.queue.next(&[]).unwrap(), LARGE as usize);
+    bench.queue.set_time(8);
+    bench.queue.arrived(&charge);
+    bench.queue.finish(charge);
     assert_eq!(bench.dispatch().len(), 1);
 }
 

@@ -9,6 +9,9 @@ const ROUND_TRIPS: u64 = 2;
 /// A longer round trip is an outage, or a jump of the clock.
 const MAX_ROUND_TRIP_MS: u64 = 1000;
 
+/// The time that a write needs to pass a link of 1 Gbit/s is no part of the round trip: others would wait for it.
+const LINK_BYTES_PER_MS: u64 = 125_000;
+
 /// The shortest period of measurement.
 const MIN_PERIOD_MS: u64 = 1000;
 
@@ -23,7 +26,7 @@ const DRAINS: u32 = 3;
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(super) struct Window {
-    /// The size without any round trip.
+    /// The smallest size.
     base: u64,
     now_ms: u64,
     used: u64,
@@ -47,6 +50,7 @@ struct Measurements {
 pub(super) struct Departure {
     at_ms: u64,
     completed: u64,
+    transmission_ms: u64,
 }
 
 impl Window {
@@ -78,11 +82,15 @@ impl Window {
             return self.used == 0;
         }
         let cost_per_ms = self.periods[0].max_cost_per_ms.max(self.periods[1].max_cost_per_ms);
-        self.used < self.base + ROUND_TRIPS * self.round_trip_ms() * cost_per_ms
+        self.used < self.base.max(ROUND_TRIPS * self.round_trip_ms() * cost_per_ms)
     }
 
-    pub(super) const fn departure(&self) -> Departure {
-        Departure { at_ms: self.now_ms, completed: self.completed }
+    pub(super) const fn departure(&self, size_bytes: usize) -> Departure {
+        Departure {
+            at_ms: self.now_ms,
+            completed: self.completed,
+            transmission_ms: size_bytes as u64 / LINK_BYTES_PER_MS,
+        }
     }
 
     pub(super) const fn add(&mut self, cost: u64) {
@@ -90,7 +98,10 @@ impl Window {
     }
 
     pub(super) fn measure_round_trip(&mut self, departure: Departure) {
-        let round_trip_ms = self.now_ms.saturating_sub(departure.at_ms).min(MAX_ROUND_TRIP_MS);
+        let round_trip_ms = self
+            .now_ms
+            .saturating_sub(departure.at_ms.saturating_add(departure.transmission_ms))
+            .min(MAX_ROUND_TRIP_MS);
         let shortest_ms = self.periods[0].min_round_trip_ms.get_or_insert(round_trip_ms);
         *shortest_ms = round_trip_ms.min(*shortest_ms);
     }
