@@ -54,7 +54,8 @@ use log_outbox::LogOutbox;
 use lograft_admission::node_state::AdmissionState;
 use lograft_node::{
     AnnouncedLog, ClientResponse, ClientToken, Effects, Event, ForwardFailure, ForwardResponse, ForwardToken,
-    HaltReason, Node, NodeConfig, PeerResponse, RequestSource, ResponseBody, StartState, TenantId, Transfer,
+    HaltReason, Node, NodeConfig, PeerResponse, RequestError, RequestSource, ResponseBody, StartState,
+    TenantId, Transfer,
 };
 use lograft_os::clock::unix_time_ms;
 use lograft_raft::ReplyTo;
@@ -557,8 +558,11 @@ impl Actor {
         self.admission.set_short_of_memory(is_near_limit || self.node.loaded_store().is_none());
         self.publish_leader(now);
         for (token, result) in take(&mut effects.client_responses) {
-            let request =
+            let mut request =
                 self.requests.remove(token.0).expect("the node must respond to each request only once");
+            if matches!(result, Err(RequestError::QueuedTooLong { .. })) {
+                request.timing.dequeued_at = Some(now);
+            }
             let is_write = matches!(&result, Ok(ClientResponse { body: ResponseBody::Applied(_), .. }));
             let batch = if is_write { self.timeline.batch_for_turn(request.turn).cloned() } else { None };
             self.slow.finish(&request.timing, batch.as_ref(), &self.node, now);
@@ -577,6 +581,7 @@ impl Actor {
             let id = forward.id;
             if let Some(client) = forward.client.and_then(|token| self.requests.get_mut(token.0)) {
                 forward.traceparent = client.trace.as_ref().map(Trace::traceparent);
+                client.timing.dequeued_at = Some(now);
                 forward.tenant = client.permit.tenant().get();
             }
             if self.peer_queues.push_forward(forward).is_err() {

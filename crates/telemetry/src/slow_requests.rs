@@ -49,6 +49,8 @@ pub struct Timing {
     origin: Option<Arc<RequestDetails>>,
     sent_at: Instant,
     taken_at: Instant,
+    /// For a write that this node does not propose: when it was forwarded, or refused because its turn did not come.
+    pub dequeued_at: Option<Instant>,
     /// For a forwarded write: when the leader's response arrived. The write then waits until this node has applied it.
     pub leader_done_at: Option<Instant>,
 }
@@ -96,7 +98,14 @@ pub fn method_name(request: &ClientRequest) -> &'static str {
 impl Timing {
     /// Starts timing a client's request that entered the mailbox at `sent_at`.
     pub fn client(request: &ClientRequest, origin: Option<Arc<RequestDetails>>, sent_at: Instant) -> Self {
-        Self { method: Method::new(request), origin, sent_at, taken_at: Instant::now(), leader_done_at: None }
+        Self {
+            method: Method::new(request),
+            origin,
+            sent_at,
+            taken_at: Instant::now(),
+            dequeued_at: None,
+            leader_done_at: None,
+        }
     }
 
     fn origin(&self) -> Option<Arc<RequestDetails>> {
@@ -115,7 +124,14 @@ impl Timing {
             ForwardRequest::HandOver(_) => Method::Quorum("TransferLeadership"),
             ForwardRequest::Change(_) => Method::Quorum("MemberChange"),
         };
-        Self { method, origin: None, sent_at, taken_at: Instant::now(), leader_done_at: None }
+        Self {
+            method,
+            origin: None,
+            sent_at,
+            taken_at: Instant::now(),
+            dequeued_at: None,
+            leader_done_at: None,
+        }
     }
 }
 
@@ -193,6 +209,9 @@ impl SlowRequests {
             return stages;
         }
         stages.push(("election", self.leader.map_or(now, |(_, since)| since), None));
+        if let Some(dequeued_at) = timing.dequeued_at {
+            stages.push(local("admission", dequeued_at));
+        }
         if let Some(batch) = batch {
             stages.push(local("admission", batch.left_at));
             stages.push(("majority", batch.left_at + batch.majority, Some(batch.completed_by.to_string())));
