@@ -36,7 +36,7 @@ differences! {
         HISTORY_LIMIT: "Near the [quota](limits.md#space-quota) or the memory limit, the oldest revisions are compacted without a Compact.",
             "etcd would stop all writes with NOSPACE.";
         OLD_HISTORY: "Without `--auto-compaction-retention`, `lograft etcd` discards \
-            [old revisions](limits.md#space-quota) after a day.",
+            [old revisions](limits.md#space-quota) after a day, if the history is large.",
             "etcd keeps them on disk, but here they would fill the memory.";
         ALARMS: "NOSPACE and CORRUPT clear themselves with their cause. A client cannot activate an alarm.",
             "Writes resume without an operator.";

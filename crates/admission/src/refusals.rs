@@ -76,8 +76,8 @@ impl Refusals {
         let mut warnings = Vec::new();
         for ((refused, limit), Series { count, last }) in recent.iter() {
             warnings.push(format!(
-                "{} were refused because of {limit} ({count} so far, the last {} s ago): reduce the load, or \
-                 raise the limit (`lograft help troubleshooting`, \"Clients are refused\")",
+                "{} were refused because of {limit} ({count} so far, the last {} s ago): reduce the load, or see \
+                 the other remedies (`lograft help troubleshooting`, \"Clients are refused\")",
                 refused.plural(),
                 last.elapsed().as_secs()
             ));

@@ -498,7 +498,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "RETENTION",
         kind: Kind::Text,
         default: Some("0"),
-        help: "Discard the history that is older than this; 0 for never. A periodic compaction runs once per retention and at least hourly, a compaction by revision every five minutes",
+        help: "Discard the history that is older than this; 0 for never. Unless it is set, `lograft etcd` trims a large history after a day. A periodic compaction runs once per retention and at least hourly, a compaction by revision every five minutes",
     },
     Setting {
         group: LIMITS,
