@@ -38,8 +38,7 @@ use crate::config::tuning::Tuning;
 use crate::requests::LeaseTime;
 use crate::requests::pending::Pending;
 
-/// The most leases that one tick revokes, the most timers that it starts, and the most deadlines in one checkpoint. The
-/// rest wait for the next tick.
+/// The most timers that one tick starts, and the most deadlines in one checkpoint. The rest wait for the next tick.
 ///
 /// 1,000 is no more work than a busy node already does for its clients in one tick.
 const MAX_PER_TICK: usize = 1_000;
@@ -91,6 +90,8 @@ struct Tenure {
     deadlines: [BTreeSet<(u64, LeaseId)>; 2],
     /// The last of the store's [key deadlines](Store::key_deadlines_after) that was given a timer in their order.
     loaded_through: (u64, LeaseId),
+    /// The lease clock at the last [`LeaseClock::load_due`].
+    last_load_ms: u64,
     /// For each lease whose deadline is not in the log, the time at which to checkpoint that deadline.
     unlogged: BTreeSet<(u64, LeaseId)>,
 }
@@ -129,6 +130,7 @@ impl Tenure {
             timers: BTreeMap::new(),
             deadlines: Default::default(),
             loaded_through: (0, LeaseId::NONE),
+            last_load_ms: now_ms,
             unlogged: BTreeSet::new(),
         };
         for id in store.leases_without_key_deadline() {
@@ -305,36 +307,47 @@ impl LeaseClock {
         Some(due_ms.saturating_sub(tenure.now_ms))
     }
 
-    /// Starts the timers of up to [`MAX_PER_TICK`] keys whose TTL has passed. They still have the margin for drift.
+    /// Starts the timers of keys whose TTL has passed, which still have the margin for drift: of the oldest, and of those
+    /// since the last call. Keys that are due together then do not hold up later ones.
     pub(crate) fn load_due(&mut self, store: &Store, config: &NodeConfig) {
         let tenure = self.tenure_mut();
-        for (deadline_ms, id) in store.key_deadlines_after(tenure.loaded_through).take(MAX_PER_TICK) {
-            if deadline_ms > tenure.now_ms {
-                break;
-            }
+        let now_ms = tenure.now_ms;
+        let due_after = |position| {
+            store.key_deadlines_after(position).take_while(|(at_ms, _)| *at_ms <= now_ms).take(MAX_PER_TICK)
+        };
+        for (deadline_ms, id) in due_after(tenure.loaded_through) {
             tenure.load(id, store, config);
             tenure.loaded_through = (deadline_ms, id);
         }
+
+        let last_load = (std::mem::replace(&mut tenure.last_load_ms, now_ms), LeaseId::new(u64::MAX));
+        for (_, id) in due_after(tenure.loaded_through.max(last_load)) {
+            tenure.load(id, store, config);
+        }
     }
 
-    /// Returns up to [`MAX_PER_TICK`] granted leases that have expired.
-    pub(crate) fn expired_leases(&self, pending: &Pending) -> Vec<LeaseId> {
-        self.expired(&self.tenure().deadlines[0], MAX_PER_TICK, pending)
+    /// Whether the deadline of any lease has passed: of a key with a TTL, or else of a granted one.
+    pub(crate) fn has_expired(&self, is_key_ttl: bool) -> bool {
+        let tenure = self.tenure();
+        due_by(&tenure.deadlines[usize::from(is_key_ttl)], tenure.now_ms).next().is_some()
     }
 
-    /// Returns the leases of up to `limit` keys whose TTL has expired.
-    pub(crate) fn expired_keys(&self, limit: usize, pending: &Pending) -> Vec<LeaseId> {
-        self.expired(&self.tenure().deadlines[1], limit, pending)
-    }
-
-    /// Skips leases with a keep-alive awaiting leadership confirmation, which may take longer than their TTL.
-    fn expired(&self, deadlines: &BTreeSet<(u64, LeaseId)>, limit: usize, pending: &Pending) -> Vec<LeaseId> {
-        let mut over = due_by(deadlines, self.tenure().now_ms).peekable();
-        if over.peek().is_none() {
+    /// Returns up to `limit` such leases, except those with a keep-alive that awaits the confirmation of leadership.
+    ///
+    /// If there are more, it alternates between the last and the first to have expired, so that a lease does not wait
+    /// for a million before it.
+    pub(crate) fn expired(&self, is_key_ttl: bool, limit: usize, pending: &Pending) -> Vec<LeaseId> {
+        if !self.has_expired(is_key_ttl) {
             return Vec::new();
         }
+        let tenure = self.tenure();
         let kept_alive = pending.kept_alive();
-        over.filter(|id| !kept_alive.contains(id)).take(limit).collect()
+        let over = due_by(&tenure.deadlines[usize::from(is_key_ttl)], tenure.now_ms);
+        let mut over = over.filter(|id| !kept_alive.contains(id));
+        if over.clone().nth(limit).is_none() {
+            return over.collect();
+        }
+        (0..limit).map_while(|number| if number % 2 == 0 { over.next_back() } else { over.next() }).collect()
     }
 
     /// Returns the command that revokes an expired lease.
@@ -432,8 +445,11 @@ impl LeaseClock {
 }
 
 /// Returns the leases in `schedule` that are due at or before `until_ms`, earliest first.
-fn due_by(schedule: &BTreeSet<(u64, LeaseId)>, until_ms: u64) -> impl Iterator<Item = LeaseId> {
-    schedule.iter().take_while(move |(at_ms, _)| *at_ms <= until_ms).map(|(_, id)| *id)
+fn due_by(
+    schedule: &BTreeSet<(u64, LeaseId)>,
+    until_ms: u64,
+) -> impl DoubleEndedIterator<Item = LeaseId> + Clone {
+    schedule.range(..=(until_ms, LeaseId::new(u64::MAX))).map(|(_, id)| *id)
 }
 
 /// Returns the time at which the leader expires a lease that has `left_ms` remaining at `now_ms`.

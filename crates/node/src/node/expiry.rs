@@ -10,6 +10,7 @@ use super::Node;
 use crate::event::{Effects, ForwardResponse};
 use crate::leases::LeaseAnswer;
 use crate::requests::pending::{Kind, Operation, RequestSource, WaiterId};
+use crate::requests::write_queue::Flow;
 use crate::space::history_trimmer::Trigger;
 
 /// The most checkpoints before a handover, with a thousand deadlines each. The successor must copy them while writes
@@ -17,22 +18,18 @@ use crate::space::history_trimmer::Trigger;
 const MAX_FINAL_CHECKPOINTS: usize = 10;
 
 impl Node {
-    /// Advances the lease clock, revokes the expired leases, and proposes a checkpoint if one is due. Expired keys wait
-    /// for their turn among the writes.
+    /// Advances the lease clock, gives expired leases a turn in the write queue, and proposes a checkpoint if one is due.
     pub(super) fn tick_leases(&mut self, effects: &mut Effects) {
         self.lease_clock.advance(self.pending.now_ms(), &self.config);
         if !self.runs_lease_timers() {
             return;
         }
         self.lease_clock.load_due(self.applier.store(), &self.config);
-        if !self.lease_clock.expired_keys(1, &self.pending).is_empty() {
-            self.pending.queue_expiry();
+        for is_key_ttl in [false, true] {
+            if self.lease_clock.has_expired(is_key_ttl) {
+                self.pending.queue_expiry(Flow::Expiry { is_key_ttl });
+            }
         }
-
-        let expired = self.lease_clock.expired_leases(&self.pending);
-        let revocations: Vec<_> = expired.iter().map(|id| self.lease_clock.revocation(*id)).collect();
-        let proposed = self.propose_own(revocations, effects);
-        expired[..proposed].iter().for_each(|id| self.lease_clock.revoked(*id));
         if let Some(checkpoint) = self.lease_clock.due_checkpoint(self.store(), &self.config.tuning) {
             self.checkpoint(&checkpoint, effects);
         }

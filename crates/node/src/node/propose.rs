@@ -13,12 +13,15 @@ use crate::leases::LeaseClock;
 use crate::membership::configurations::names;
 use crate::membership::upgrade::awaits_first_level;
 use crate::requests::RequestError;
-use crate::requests::pending::{EXPIRED_KEYS_PER_TURN, Pending, Write};
+use crate::requests::pending::{Pending, Write};
 use crate::requests::write_blocker::WriteBlocker;
-use crate::requests::write_queue::Flow;
+use crate::requests::write_queue::{Flow, expiry_cost};
 use crate::space::log_credit::Admission;
 use crate::space::log_space::LogSpace;
 use crate::space::quota::exceeds_quota;
+
+/// The most expired leases that are revoked in one turn of the write queue. They are fewer if they have many keys.
+const EXPIRED_PER_TURN: usize = 32;
 
 /// Begins a [`Batch`]. Like `view!`, it borrows only the fields that it needs.
 macro_rules! batch {
@@ -40,7 +43,7 @@ impl Node {
     /// Proposes the queued writes as one batch, as many as the write queue lets pass and the log has space for.
     pub(super) fn propose_parked(&mut self, effects: &mut Effects) {
         let space_blocker = self.space_blocker();
-        // A state that is in dispute must not decide which keys expire.
+        // A state that is in dispute must not decide which leases expire.
         let may_expire = self.runs_lease_timers() && !self.has_alarm();
         let mut batch = batch!(self);
         let store = batch.store;
@@ -48,10 +51,13 @@ impl Node {
         // A write that has to wait holds up only its own flow.
         let mut blocked = Vec::new();
         while let Some(turn) = self.pending.next_write(&blocked, store, effects) {
-            if turn.flow == Flow::Expiry {
-                let count =
-                    if may_expire { batch.add_expired_keys(&mut self.lease_clock, &self.pending) } else { 0 };
-                self.pending.end_expiry(turn, count, batch.last.index);
+            if let Flow::Expiry { is_key_ttl } = turn.flow {
+                let cost = if may_expire {
+                    batch.add_expired(is_key_ttl, &mut self.lease_clock, &self.pending)
+                } else {
+                    0
+                };
+                self.pending.end_expiry(turn, cost, batch.last.index);
                 continue;
             }
 
@@ -95,13 +101,8 @@ impl Node {
         if !self.raft.takes_proposals() {
             return 0;
         }
-        let has_alarm = self.has_alarm();
         let mut batch = batch!(self);
         for command in commands {
-            // A state that is in dispute must not decide which leases expire.
-            if has_alarm && matches!(command, Command::Revoke { .. }) {
-                break;
-            }
             if !batch.add_own(command) {
                 break;
             }
@@ -182,17 +183,18 @@ impl Batch<'_> {
         fits
     }
 
-    /// Adds the deletions of the next expired keys. Returns how many fit.
-    fn add_expired_keys(&mut self, lease_clock: &mut LeaseClock, pending: &Pending) -> usize {
-        let mut count = 0;
-        for lease in lease_clock.expired_keys(EXPIRED_KEYS_PER_TURN, pending) {
-            if !self.add_own(lease_clock.revocation(lease)) {
+    /// Adds the revocations of the next expired leases, of keys with a TTL or else granted ones. Returns their cost.
+    fn add_expired(&mut self, is_key_ttl: bool, lease_clock: &mut LeaseClock, pending: &Pending) -> u64 {
+        let max_cost = EXPIRED_PER_TURN as u64 * expiry_cost(1);
+        let mut cost = 0;
+        for lease in lease_clock.expired(is_key_ttl, EXPIRED_PER_TURN, pending) {
+            if cost >= max_cost || !self.add_own(lease_clock.revocation(lease)) {
                 break;
             }
             lease_clock.revoked(lease);
-            count += 1;
+            cost += expiry_cost(self.store.count_attached(lease));
         }
-        count
+        cost
     }
 
     /// Returns the payload that an encoded command has as the next entry.

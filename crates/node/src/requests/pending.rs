@@ -23,7 +23,7 @@ use slab::Slab;
 use crate::event::{ForwardId, ForwardToken};
 use crate::requests::write_queue::{Charge, WriteQueue};
 use crate::requests::{ClientResponse, ClientToken};
-pub(crate) use writes::{EXPIRED_KEYS_PER_TURN, Write};
+pub(crate) use writes::Write;
 
 /// A pending request.
 #[derive(Debug)]

@@ -7,7 +7,7 @@
 //! | The first write of a flow | The window | The write |
 //! |---|---|---|
 //! | is light: it keeps the flow's cost in flight small | any | goes first, beside the window |
-//! | is light, but such writes fill a base window of their own | any | counts as heavy |
+//! | is light, but such writes already fill an eighth of the base window | any | counts as heavy |
 //! | is heavy | has any space | goes in its turn, whatever it costs |
 //! | is heavy | is full | waits |
 //!
@@ -22,7 +22,7 @@ mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lograft_kv::{AccessChange, Command, Store};
+use lograft_kv::{AccessChange, Attachment, Command, Op, Store};
 
 use crate::requests::TenantId;
 use window::{Departure, Window};
@@ -33,14 +33,28 @@ const WORK_COST: u64 = 16;
 /// The cost of an entry besides its bytes and its work, which includes one key and the response.
 const ENTRY_COST: u64 = 1024;
 
-/// The most that one changed or compared key costs.
+/// The cost of changing a key.
 const KEY_COST: u64 = 256;
+
+/// The further cost of giving a key a TTL.
+const TTL_COST: u64 = 2048;
+
+/// The cost of revoking an expired lease, besides its keys. It has an entry and a revision of its own, and leaves several
+/// indexes at random positions.
+const EXPIRY_COST: u64 = 4096;
+
+/// Expiry gets this many times the share of all other flows together, and so is faster than they can create keys.
+/// Otherwise, overdue keys would fill the memory.
+const EXPIRY_WEIGHT: u64 = 2 * EXPIRY_COST / TTL_COST;
 
 /// Estimates stop at this much work, which takes about a tenth of a second, because estimating takes time too.
 const MAX_ESTIMATED_WORK: usize = 1 << 20;
 
 /// A light flow may have this fraction of the base window in flight: dozens of small writes, or a few Kubernetes objects.
 const LIGHT_DIVISOR: u64 = 32;
+
+/// All light flows together may have this fraction of the base window in flight.
+const BYPASS_DIVISOR: u64 = 8;
 
 /// Writes that keep their order, and share one turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,8 +64,8 @@ pub(crate) enum Flow {
     Urgent(TenantId),
     /// A tenant's other writes.
     Ordinary(TenantId),
-    /// The deletion of keys whose TTL has expired.
-    Expiry,
+    /// The revocation of expired leases. Those that were granted do not wait for those of keys with a TTL.
+    Expiry { is_key_ttl: bool },
 }
 
 impl Flow {
@@ -67,13 +81,24 @@ impl Flow {
 
 /// Estimates what it costs to replicate a command whose encoding has `size_bytes`, and to apply it to `store`.
 pub(crate) fn cost(command: &Command, size_bytes: usize, store: &Store) -> u64 {
-    ENTRY_COST + size_bytes as u64 + WORK_COST * store.work_for(command, MAX_ESTIMATED_WORK) as u64
+    let work = store.work_for(command, MAX_ESTIMATED_WORK) as u64;
+    ENTRY_COST + size_bytes as u64 + WORK_COST * work + TTL_COST * count_ttls(command)
 }
 
-/// The cost of deleting `count` keys whose TTL has expired. Each has an entry and a revision of its own, and is
-/// removed from five indexes, at random positions.
-pub(crate) const fn expiry_cost(count: usize) -> u64 {
-    count as u64 * 4 * ENTRY_COST
+/// The most keys that a command gives a TTL.
+pub(crate) fn count_ttls(command: &Command) -> u64 {
+    let mut count = 0;
+    if let Command::Txn(txn) = command.inner() {
+        txn.for_each_operation(&mut |operation| {
+            count += u64::from(matches!(operation, Op::Set { lease: Attachment::Ttl { .. }, .. }));
+        });
+    }
+    count
+}
+
+/// The cost of revoking an expired lease with this many keys.
+pub(crate) const fn expiry_cost(keys: usize) -> u64 {
+    EXPIRY_COST + KEY_COST * keys as u64
 }
 
 /// See the [module](self). `Id` identifies a write.
@@ -133,8 +158,9 @@ impl Charge {
     /// Records that the write has `size_bytes`, and has changed or compared `keys`. Its cost is only an upper bound, and
     /// work that was not done must not enlarge the window.
     pub(crate) fn applied(&mut self, size_bytes: usize, keys: usize) {
-        if self.flow != Flow::Expiry {
-            self.completed = self.cost.min(size_bytes as u64 + ENTRY_COST + KEY_COST * keys as u64);
+        if !matches!(self.flow, Flow::Expiry { .. }) {
+            self.completed =
+                self.cost.min(size_bytes as u64 + ENTRY_COST + (KEY_COST + TTL_COST) * keys as u64);
         }
     }
 }
@@ -176,7 +202,7 @@ impl<Id: Copy + Ord> WriteQueue<Id> {
     pub(crate) fn next(&self, blocked: &[Flow]) -> Option<Turn<Id>> {
         let is_free = |position: &&Position| !blocked.contains(&position.flow);
         let first = self.turns.iter().find(is_free)?;
-        if !first.is_heavy && self.bypassing < self.window.base() {
+        if !first.is_heavy && self.bypassing < self.window.base() / BYPASS_DIVISOR {
             return Some(self.turn(first, true));
         }
         if !self.window.has_space() {
@@ -211,7 +237,12 @@ impl<Id: Copy + Ord> WriteQueue<Id> {
         } else {
             self.window.add(cost);
             self.clock = self.clock.max(position.tag);
-            state.used_until = position.tag + cost.saturating_sub(estimate.min(self.window.base()));
+            let weight = match flow {
+                Flow::Expiry { .. } => EXPIRY_WEIGHT * self.turns.len().max(1) as u64,
+                Flow::Urgent(_) | Flow::Ordinary(_) => 1,
+            };
+            state.used_until =
+                position.tag + (cost / weight).saturating_sub(estimate.min(self.window.base()));
         }
         self.reschedule(flow);
         Charge { flow, cost, completed: cost, bypasses, departure: self.window.departure(size_bytes) }

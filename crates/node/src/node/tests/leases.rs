@@ -672,3 +672,61 @@ fn expiring_keys_take_turns_and_a_granted_lease_expires_first() {
     pass(&mut bench, 20);
     assert_eq!(bench.node.store().len(), 1);
 }
+
+#[test]
+fn keys_that_expire_together_hold_up_no_later_key() {
+    let mut bench = at_level(level::CURRENT);
+    fill(&mut bench, 40_000, 100);
+    fill(&mut bench, 1, 200);
+    pass(&mut bench, 25);
+    assert!(bench.node.store().get(b"200/0").is_none() && bench.node.store().len() > 20_000);
+}
+
+#[test]
+fn keys_expire_faster_than_busy_tenants_can_write_them() {
+    let mut bench = at_level(level::CURRENT);
+    fill(&mut bench, 20_000, 10);
+    bench.ticks(25);
+    let mut keys = 0..;
+    for tenant in 0..20 {
+        for _ in 0..50 {
+            let put = |number| Op::Set {
+                key: Bytes::from(format!("{number}")),
+                value: Some(Bytes::new()),
+                lease: Attachment::Ttl { ttl_ms: 60_000 },
+                prev_kv: false,
+            };
+            let txn = Txn { success: keys.by_ref().take(10).map(put).collect(), ..Txn::default() };
+            bench.ask_as(TenantId(tenant), ClientRequest::Write(Command::Txn(txn)));
+        }
+    }
+    for _ in 0..30 {
+        bench.persist();
+    }
+    assert!(bench.node.store().get(b"0").is_some() && bench.node.status().queued_writes > 0);
+    assert!(bench.node.store().len() < 19_000, "{}", bench.node.store().len());
+}
+
+#[test]
+fn granted_leases_with_many_keys_expire_within_the_window() {
+    let mut bench = at_level(level::CURRENT);
+    for lease in (1..=20).map(LeaseId::new) {
+        bench.ask(ClientRequest::Write(Command::Grant { lease, ttl_ms: 100, label: None }));
+        let put = |number| Op::Set {
+            key: Bytes::from(format!("{lease}/{number}")),
+            value: Some(Bytes::new()),
+            lease: Attachment::To(lease),
+            prev_kv: false,
+        };
+        bench.ask(ClientRequest::Write(Command::Txn(Txn {
+            success: (0..2100).map(put).collect(),
+            ..Txn::default()
+        })));
+        bench.persist();
+    }
+    bench.ticks(15);
+    bench.persist();
+    assert_eq!(bench.node.store().lease_count(), 18);
+    pass(&mut bench, 10);
+    assert_eq!(bench.node.store().len(), 0);
+}

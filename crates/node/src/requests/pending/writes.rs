@@ -14,10 +14,7 @@ use crate::requests::{RequestError, TenantId};
 /// Under overload, that would be the fate of every write.
 const DISPATCH_MARGIN_DIVISOR: u64 = 10;
 
-/// How many expired keys are deleted in one turn.
-pub(crate) const EXPIRED_KEYS_PER_TURN: usize = 32;
-
-/// The only id in [`Flow::Expiry`]. It names no request.
+/// The only id in a [`Flow::Expiry`]. It names no request.
 const EXPIRY: WaiterId = WaiterId { arrival: u64::MAX, slot: usize::MAX };
 
 /// An encoded command, and what the node must know about it to dispatch it.
@@ -39,7 +36,7 @@ impl Write {
             flow: Flow::new(tenant, command),
             cost: write_queue::cost(command, payload.len(), store),
             visits_ranges: command.visits_ranges(),
-            has_ttl: matches!(command.inner(), Command::Txn(txn) if txn.has_ttl()),
+            has_ttl: write_queue::count_ttls(command) > 0,
             payload,
         }
     }
@@ -66,31 +63,29 @@ impl Pending {
         self.writes.waiting().filter(|id| *id != EXPIRY)
     }
 
-    /// Gives [`Flow::Expiry`] a turn, unless it has one.
-    pub(crate) fn queue_expiry(&mut self) {
-        self.writes.push(Flow::Expiry, EXPIRY, write_queue::expiry_cost(EXPIRED_KEYS_PER_TURN));
+    /// Gives a [`Flow::Expiry`] a turn, unless it has one. What it costs is known only then, so it is light until it
+    /// has much in flight.
+    pub(crate) fn queue_expiry(&mut self, flow: Flow) {
+        self.writes.push(flow, EXPIRY, 0);
     }
 
-    /// Ends a turn of [`Flow::Expiry`], in which `count` keys were proposed for deletion, in entries up to `last`.
-    pub(crate) fn end_expiry(&mut self, mut turn: Turn<WaiterId>, count: usize, last: LogIndex) {
-        if count == 0 {
-            return self.cancel_expiry();
+    /// Ends the turn of a [`Flow::Expiry`], which has proposed revocations of this `cost`, in entries up to `last`.
+    pub(crate) fn end_expiry(&mut self, mut turn: Turn<WaiterId>, cost: u64, last: LogIndex) {
+        if cost == 0 {
+            self.writes.remove(turn.flow, EXPIRY);
+            return;
         }
-        turn.cost = write_queue::expiry_cost(count);
+        turn.cost = cost;
         let charge = self.writes.start(turn, 0);
         self.unapplied.push_back((last, charge));
-        if count == EXPIRED_KEYS_PER_TURN {
-            self.queue_expiry();
-        }
-    }
-
-    fn cancel_expiry(&mut self) {
-        self.writes.remove(Flow::Expiry, EXPIRY);
+        self.queue_expiry(turn.flow);
     }
 
     /// Forgets what this node has proposed as the leader, because those entries may never be applied.
     pub(crate) fn step_down(&mut self) {
-        self.cancel_expiry();
+        for is_key_ttl in [false, true] {
+            self.writes.remove(Flow::Expiry { is_key_ttl }, EXPIRY);
+        }
         for (_, charge) in self.unapplied.drain(..) {
             self.writes.finish(charge);
         }
@@ -106,7 +101,7 @@ impl Pending {
     ) -> Option<Turn<WaiterId>> {
         loop {
             let mut turn = self.writes.next(blocked)?;
-            if !self.is_backlogged || turn.flow == Flow::Expiry {
+            if !self.is_backlogged || turn.id == EXPIRY {
                 return Some(turn);
             }
 

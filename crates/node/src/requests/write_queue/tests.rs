@@ -59,7 +59,7 @@ fn beside_a_full_window_only_a_light_write_of_another_flow_passes() {
 fn many_light_flows_are_bounded_too() {
     let mut bench = Bench::new();
     (0..5000).for_each(|tenant| bench.push(flow(tenant), 1, SMALL));
-    assert_eq!(bench.dispatch().len() as u64, 2 * WINDOW / SMALL);
+    assert_eq!(bench.dispatch().len() as u64, (WINDOW + WINDOW / 8) / SMALL);
 }
 
 #[test]
