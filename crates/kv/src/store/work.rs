@@ -162,7 +162,9 @@ impl Store {
                 Op::List(selection) if selection.revision.is_some() => {
                     let keys =
                         count(&selection.range, max_work) + self.tombstones_in(&selection.range) as usize;
-                    (1 + 2 * REWIND_WORK) * keys
+                    let compared =
+                        if selection.sort == Sort::Value { self.usage(&selection.range).bytes } else { 0 };
+                    (1 + 2 * REWIND_WORK) * keys + compared as usize / HASHED_BYTES
                 }
                 Op::List(selection) if selection.is_search() => self.search_work(selection, max_work),
                 Op::List(selection) => count(&selection.range, selection.limit as usize + 1),
