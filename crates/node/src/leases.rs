@@ -347,7 +347,11 @@ impl LeaseClock {
         if over.clone().nth(limit).is_none() {
             return over.collect();
         }
-        (0..limit).map_while(|number| if number % 2 == 0 { over.next_back() } else { over.next() }).collect()
+        // A caller that revokes only the first of them gets the other end next time.
+        let first = tenure.deadlines[usize::from(is_key_ttl)].len() % 2;
+        (first..first + limit)
+            .map_while(|number| if number % 2 == 0 { over.next_back() } else { over.next() })
+            .collect()
     }
 
     /// Returns the command that revokes an expired lease.

@@ -245,7 +245,9 @@ impl<Id: Copy + Ord> WriteQueue<Id> {
                 position.tag + (cost / weight).saturating_sub(estimate.min(self.window.base()));
         }
         self.reschedule(flow);
-        Charge { flow, cost, completed: cost, bypasses, departure: self.window.departure(size_bytes) }
+        // Only the leader learns what work was done.
+        let completed = cost.min(size_bytes as u64 + self.window.base());
+        Charge { flow, cost, completed, bypasses, departure: self.window.departure(size_bytes) }
     }
 
     /// Records that a write has completed its round trip, and waits only for this node.
@@ -269,8 +271,10 @@ impl<Id: Copy + Ord> WriteQueue<Id> {
         let state = self.flows.get_mut(&flow).expect("a flow that has changed must exist");
         let base = self.window.base();
         let begins = self.clock.max(state.used_until);
+        // Expiry does not know its cost in advance, so it is light only while it has not used more than its share.
+        let is_in_debt = matches!(flow, Flow::Expiry { .. }) && state.used_until > self.clock;
         let position = state.waiting.first_key_value().map(|(_, &cost)| Position {
-            is_heavy: state.in_flight + cost > base / LIGHT_DIVISOR,
+            is_heavy: is_in_debt || state.in_flight + cost > base / LIGHT_DIVISOR,
             // A flow pays for the rest after its turn, so that a large write does not wait for as long as it takes.
             tag: state.position.map_or(begins + cost.min(base), |position| position.tag),
             flow,

@@ -136,6 +136,35 @@ fn the_time_to_transmit_a_large_write_does_not_enlarge_the_window() {
 }
 
 #[test]
+fn a_forwarded_write_enlarges_the_window_little_whatever_its_estimate() {
+    let mut bench = Bench::new();
+    bench.push(flow(1), 1, 16 * LARGE);
+    let (_, charge) = bench.dispatch().remove(0);
+    bench.queue.set_time(2);
+    bench.queue.arrived(&charge);
+    bench.queue.finish(charge);
+    bench.push(flow(1), 100, LARGE);
+    assert_eq!(bench.dispatch().len(), 1);
+}
+
+#[test]
+fn large_revocations_of_expired_leases_leave_turns_to_a_backlog() {
+    let expiry = Flow::Expiry { is_key_ttl: false };
+    let mut bench = Bench::new();
+    bench.push(flow(1), 100, LARGE);
+    bench.queue.push(expiry, usize::MAX, 0);
+    let mut backlog_served = 0;
+    for _ in 0..50 {
+        let turn = bench.queue.next(&[]).unwrap();
+        let charge = bench.queue.start(Turn { cost: LARGE, ..turn }, 0);
+        bench.queue.push(expiry, usize::MAX, 0);
+        bench.queue.finish(charge);
+        backlog_served += u64::from(turn.flow != expiry);
+    }
+    assert_eq!(backlog_served, 50 / (1 + EXPIRY_WEIGHT));
+}
+
+#[test]
 fn nothing_remains_of_an_idle_flow() {
     let mut bench = Bench::new();
     bench.push(flow(1), 2, LARGE);
