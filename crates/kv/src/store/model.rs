@@ -80,6 +80,7 @@ pub(crate) struct Model {
     map: BTreeMap<Bytes, VersionedValue>,
     leases: BTreeMap<LeaseId, Lease>,
     lease_clock_ms: u64,
+    feature_level: u32,
     /// The applied requests, keyed by user and request id.
     requests: BTreeMap<(Option<String>, String), (Command, Outcome)>,
     auth: AuthState,
@@ -233,7 +234,11 @@ impl Model {
                 self.past.was_limited = true;
                 Effect::Noted
             }
-            Command::Upgrade { .. } | Command::Publish(_) => Effect::Noted,
+            Command::Upgrade { feature_level } => {
+                self.feature_level = self.feature_level.max(*feature_level);
+                Effect::Noted
+            }
+            Command::Publish(_) => Effect::Noted,
             Command::Bump { revision } => {
                 self.changes = self.changes.max(revision.get().saturating_sub(1));
                 self.past.restored = self.revision();
@@ -508,13 +513,14 @@ impl Model {
 
     fn start_ttl(&mut self, user: Option<&str>, key: &Bytes, ttl_ms: u64) -> LeaseId {
         let granted = LogIndex::new(self.commands);
+        let starts_now = lograft_types::level::Feature::TtlStartsAtWrite.is_enabled_at(self.feature_level);
         let id = super::ttl::ttl_lease_id(granted, key, |id| self.leases.contains_key(&id));
         let lease = Lease {
             granted,
             granted_revision: self.revision(),
             ttl_ms,
             left_ms: ttl_ms,
-            measured_at_ms: self.lease_clock_ms.max(1),
+            measured_at_ms: if starts_now { self.lease_clock_ms.max(1) } else { 0 },
             owner: if self.auth.access().enabled { user.map_or(0, owner_id) } else { 0 },
             is_key_ttl: true,
             ..Lease::default()
