@@ -45,6 +45,9 @@ const LONG_ENTRY_KEYS: usize = 100;
 /// How long it takes to apply a long entry.
 const JOB_DURATION: Duration = Duration::from_millis(20);
 
+/// The simulated links and jobs are much slower than the real ones for which the default window is sized.
+const WRITE_WINDOW: u64 = 128 << 10;
+
 /// Runs a seed. Returns the number of responses verified.
 ///
 /// # Errors
@@ -98,7 +101,8 @@ fn start_nodes(cluster: &mut Cluster, chance: &mut Chance) -> Result<usize, Viol
     let nodes = Path { bytes_per_second: Some(BYTES_PER_SECOND), ..Profile::draw(chance).nodes };
     cluster.set_profile(Profile { nodes, clients: Path::LOCAL, ..Profile::PLAIN });
     cluster.settings = NodeSettings { max_segment_bytes: 4 << 20, ..NodeSettings::default() };
-    cluster.tuning = Tuning { long_entry_keys: LONG_ENTRY_KEYS, ..Tuning::default() };
+    cluster.tuning =
+        Tuning { long_entry_keys: LONG_ENTRY_KEYS, write_window: WRITE_WINDOW, ..Tuning::default() };
 
     let nodes = [(); 3].map(|()| cluster.add_node());
     for node in &mut cluster.nodes {
