@@ -123,7 +123,7 @@ async fn a_new_member_answers_no_read_before_it_has_the_data() {
     cluster.nodes[1].add_flags(&[("initial-advertise-peer-urls", &url)]);
     change_members(&cluster.nodes[0], &["add", "n2", &url]).await;
     systemd.start(&mut cluster.nodes[1]);
-    systemd.wait_for_message("received the cluster's data");
+    systemd.wait_for_message("has not received the cluster's data");
     assert_starting(&cluster, 1).await;
 
     let node = &cluster.nodes[1];

@@ -74,7 +74,7 @@ pub enum NotReady {
     #[error("the node is shutting down")]
     Stopping,
     /// The node's state says nothing about the cluster's keys, users or permissions.
-    #[error("this member has not loaded or received the cluster's data yet")]
+    #[error("this member has not received the cluster's data yet, or is still loading it")]
     Empty,
     /// The node's state is behind the leader's.
     #[error("this member has not caught up with a leader yet")]
