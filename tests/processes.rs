@@ -44,6 +44,7 @@ mod recover;
 mod refused;
 mod rejoin;
 mod repair;
+mod restore_if_new;
 mod root_token;
 mod silent;
 mod start_scripts;

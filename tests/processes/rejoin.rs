@@ -50,9 +50,11 @@ pub(super) async fn rejoined(cluster: &Cluster, index: usize, old: &v1::Member) 
     listed(cluster, index, |member| member.id != old.id && !member.learner).await
 }
 
-/// Kills a node, and deletes its data directory.
+/// Kills a node if it runs, and deletes its data directory.
 pub(super) fn wipe(node: &mut Node) {
-    node.kill();
+    if node.is_started() {
+        node.kill();
+    }
     fs::remove_dir_all(&node.data_dir).unwrap();
 }
 

@@ -79,7 +79,9 @@ pub struct ServerConfig {
     pub backup_key_file: Option<PathBuf>,
     /// For how long every point of that backup stays restorable.
     pub backup_retention: Duration,
-    /// The file with a token that the user `root` gets at the start, before auth is enabled.
+    /// Whether a restore yields to a cluster that the node finds when it starts.
+    pub restores_tentatively: bool,
+    /// The file with a token that the user `root` gets once, when auth is enabled.
     pub root_token_file: Option<PathBuf>,
     /// Whether to disable auth for the whole cluster, to recover from lost operator credentials.
     pub disable_auth: bool,
@@ -355,6 +357,7 @@ impl ServerConfig {
                 "backup-retention",
                 Duration::from_secs(1)..=Duration::from_hours(100 * 8766),
             )?),
+            restores_tentatively: false,
             root_token_file: file(layers, "root-token-file"),
             disable_auth: layers.is_on("disable-auth")?,
             notifies_systemd: true,

@@ -67,7 +67,8 @@ cluster: nodes of the old cluster, and nodes that did not restore the file, cann
 values and revisions. The flags have the same meaning as for `serve`.
 
 With --if-new, the command can run before every start of a node. The cluster exists if
---initial-cluster-state is existing, or if a member in --initial-cluster responds that it does.")]
+--initial-cluster-state is existing, or if a member in --initial-cluster responds that it does. If `serve`
+then finds the cluster after all, it drops the restored data and rejoins.")]
 pub struct RestoreArgs {
     /// Backup file or etcd snapshot, plain or gzip ("-" for stdin), or the URL of a continuous backup
     #[arg(value_name = "FILE|URL")]

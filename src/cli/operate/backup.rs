@@ -244,7 +244,8 @@ fn stdout_failure(error: impl std::fmt::Display) -> Failure {
 /// Makes a data directory from a backup.
 pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let layers = serve::layers(&args.settings.flags)?;
-    let config = ServerConfig::for_restore(&layers)?;
+    let mut config = ServerConfig::for_restore(&layers)?;
+    config.restores_tentatively = args.if_new;
     check_symlinks(&config.data_dir)?;
     if args.if_new {
         if let Some(reason) = why_not_new(&ServerConfig::from_layers(&layers)?)? {

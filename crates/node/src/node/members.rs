@@ -467,7 +467,7 @@ impl Node {
     /// members. This node halts only if it bootstrapped a single-node cluster, because only such a cluster can be
     /// created by accident.
     pub(super) fn on_displaced(&self, why: String, effects: &mut Effects) {
-        let is_initial_member = self.config.added_index == LogIndex::ZERO && !self.config.is_restored;
+        let is_initial_member = self.config.added_index == LogIndex::ZERO;
         if is_initial_member && self.memberships.members().len() == 1 {
             effects.halt = Some(HaltReason::Displaced(why));
         }

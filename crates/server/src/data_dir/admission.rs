@@ -64,7 +64,14 @@ fn initial_member_meta(
     if meta.members.len() == 1 && first == FirstState::Empty {
         first = alone_from_now();
     }
-    Ok(Meta { state: DirectoryState::Admitted(first), initial_members: initial_members.collect(), ..meta })
+    // Only a lone node has no other member's word that the cluster is new.
+    let stays_tentative = meta.members.len() == 1 && meta.tentative_since_s.is_some();
+    Ok(Meta {
+        state: DirectoryState::Admitted(first),
+        initial_members: initial_members.collect(),
+        tentative_since_s: stays_tentative.then(now_s),
+        ..meta
+    })
 }
 
 /// The first state of a node that bootstraps a single-node cluster now. See [`probation_left`].
@@ -82,16 +89,20 @@ pub(crate) fn is_displaced(meta: &Meta) -> bool {
 ///
 /// The bootstrap time is stored across restarts, so it needs the wall clock. A wrong clock only shortens the period.
 pub(crate) fn probation_left(meta: &Meta) -> Option<Duration> {
-    let FirstState::Alone { since_s } = meta.state.first() else { return None };
+    let since_s = match meta.state.first() {
+        FirstState::Alone { since_s } => since_s,
+        FirstState::Empty | FirstState::Backup(_) | FirstState::Etcd(_) => meta.tentative_since_s?,
+    };
     let lasted_s = now_s().saturating_sub(since_s);
     PROBATION_S.checked_sub(lasted_s).map(Duration::from_secs)
 }
 
-/// Returns the metadata of a restored member without which the cluster has started. Nothing proves that the others were
-/// restored with the same state, so it joins like an empty node, and receives the leader's.
+/// Returns the metadata of a restored member without which the cluster has started. Nothing proves that the others have
+/// the same state, so it joins like an empty node, and receives the leader's.
 pub(crate) fn late_member_meta(restored: Meta) -> Meta {
     warn!("the cluster has started without this member: replacing the restored data with the cluster's");
     Meta {
+        tentative_since_s: None,
         cluster_id: ClusterId::new(0),
         node_id: NodeId::new(0),
         state: DirectoryState::Joining(restored.state.first().replaced_by(None)),
@@ -190,6 +201,7 @@ fn member_meta(
         JoinResult::Joined(joined) if is_restored && joined.identity == new.identity() => Meta {
             state: DirectoryState::Admitted(new.state.first()),
             initial_members: joined.initial_members,
+            tentative_since_s: None,
             ..new
         },
         JoinResult::Joined(_) if is_restored => {

@@ -30,6 +30,7 @@ use lograft_etcd_files::{self as etcd, EtcdError, EtcdFacts, IMPORT_ENTRY};
 use lograft_kv::{Rebuild, Store};
 use lograft_node::LoadError;
 use lograft_node::space::budget::Budget;
+use lograft_os::clock::now_s;
 use lograft_storage::snapshot::{
     self, BackupStamp, Lines, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId,
 };
@@ -222,6 +223,7 @@ fn restored_meta(config: &ServerConfig, backup: SnapshotId) -> Result<Meta, Conf
         state: DirectoryState::Restored(FirstState::Backup(backup)),
         members: restored.members,
         cluster_token: Some(config.cluster_token().to_owned()),
+        tentative_since_s: config.restores_tentatively.then(now_s),
         ..new_meta(&config.name)
     })
 }

@@ -114,6 +114,8 @@ pub struct JoiningNode {
     /// The checksum of the node's state, if it was restored from a backup. A refusal from a surviving node of the old
     /// cluster is then not final: this node keeps retrying.
     pub restored_crc32c: Option<u32>,
+    /// Whether the node gives up that state if it finds a cluster, because it comes from `restore --if-new`.
+    pub is_tentative: bool,
     /// Whether the node bootstraps only with all initial members, and not with a majority.
     pub waits_for_all: bool,
     /// The members that are calling this node.

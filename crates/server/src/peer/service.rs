@@ -190,11 +190,12 @@ impl RaftService {
     /// Refuses a caller of another cluster, which has dialed `url`.
     ///
     /// A predecessor is asked to stop only if that URL is this member's own. A rehearsal can get a member's former
-    /// address, to which a stale DNS record or a cached lookup still leads.
+    /// address, to which a stale DNS record or a cached lookup still leads. A node on probation stops no other.
     pub(super) async fn refuse_cluster(&self, peer: NodeId, refusal: &Refusal, url: &str) -> Status {
         let status = self.refuse(peer, refusal).await;
         if let Refusal::Predecessor { ours, branch, .. } = *refusal
             && self.handshake_info.is_own_url(&self.actor, url)
+            && Instant::now() >= self.probation_ends
         {
             let name = self.handshake_info.fixed().name.clone();
             return with_dismissal(status, &Dismissal::Superseded { name, successor: ours, branch });
@@ -264,8 +265,8 @@ impl Raft for RaftService {
         let hello = request.into_inner();
         let peer = NodeId::new(hello.from);
         let same_cluster = check_cluster(&self.cluster(), &wire::identity::from_handshake(&hello));
-        // A rehearsal on a copy of this node lists this address too, so only an unrelated cluster can claim it.
-        if matches!(same_cluster, Err(Refusal::OtherCluster { .. })) {
+        // A rehearsal on a copy of this node lists this address too, so a successor cannot claim it.
+        if matches!(same_cluster, Err(Refusal::OtherCluster { .. } | Refusal::Predecessor { .. })) {
             self.check_displacement(&hello, &auth);
         }
         if let Err(refusal) = wire::check_protocol(hello.protocol).and(same_cluster) {

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::StartError;
+use super::joining::probe;
 use super::lifecycle::{Lifecycle, Phase};
 use crate::data_dir::admission::{late_member_meta, restored_with};
 use crate::fingerprint::Contents;
@@ -154,6 +155,12 @@ pub(super) async fn agree(
         };
         let text = lifecycle.report(&text);
         if Instant::now() >= reminder {
+            // The members may have been down during the restore, and belong to a cluster.
+            if meta.tentative_since_s.is_some()
+                && probe(config, &lifecycle.tls, config.others()).find_member().await.is_some()
+            {
+                return Ok(Outcome::Other(Box::new(late_member_meta(meta))));
+            }
             reminder = Instant::now() + REMINDER_INTERVAL;
             warn!(reasons, "{text}");
             if is_waiting {

@@ -39,6 +39,8 @@ pub(super) async fn become_member(
 ) -> Result<(), StartError> {
     let new = directory.meta().expect("an initialized data directory should have metadata").clone();
     let is_restored = new.state.is_restored();
+    let is_tentative = new.tentative_since_s.is_some();
+    let replaces_cluster = is_restored && !is_tentative;
     // The other members may still need the state that this node has chosen.
     let agreement =
         is_restored.then(|| Agreement::open(directory.path(), &new, None, Vec::new())).transpose()?;
@@ -60,13 +62,14 @@ pub(super) async fn become_member(
         bootstrap_cluster,
         cluster_token: bootstrap_cluster.and(config.given_cluster_token()).map(str::to_owned),
         others: peers_to_ask(config, &new)?,
-        // A node with a fixed address waits to be dialed by an existing cluster before it bootstraps. A restored node
-        // skips that wait, because members of the cluster that it replaces may still dial its address.
-        has_lasting_address: !is_restored && config.listen_peer_urls.iter().any(|url| url.port() != 0),
+        // A node with a fixed address waits to be dialed by an existing cluster before it bootstraps. One that is to
+        // replace a cluster skips that wait, because the old members may still dial its address.
+        has_lasting_address: !replaces_cluster && config.listen_peer_urls.iter().any(|url| url.port() != 0),
         is_local: config.listen_peer_urls.iter().all(HttpUrl::is_loopback),
         restored_crc32c,
+        is_tentative,
         waits_for_all: is_used || !config.policies.bootstraps_by_majority,
-        calls: watch_calls(config, &new, bootstrap_cluster),
+        calls: if replaces_cluster { Calls::default() } else { watch_calls(config, &new, bootstrap_cluster) },
         rejoin: (config.settings.auto_rejoin && !is_restored).then_some(rejoin),
         dialer: Dialer::new(lifecycle.tls.peers.clone(), None),
     };
@@ -148,7 +151,7 @@ pub async fn find_existing_member(config: &ServerConfig) -> Result<Option<String
 }
 
 /// Returns a node that only asks its peers about their cluster, before its data directory is changed.
-fn probe(config: &ServerConfig, tls: &PortsTls, others: Vec<(String, String)>) -> JoiningNode {
+pub(super) fn probe(config: &ServerConfig, tls: &PortsTls, others: Vec<(String, String)>) -> JoiningNode {
     let dialer = Dialer::new(tls.peers.clone(), None);
     JoiningNode {
         name: config.name.clone(),
@@ -179,11 +182,10 @@ fn report_rejoining(lifecycle: &Lifecycle, reason: &str) {
 /// Returns the record of the calls that keep this node from bootstrapping `cluster`.
 fn watch_calls(config: &ServerConfig, meta: &Meta, cluster: Option<ClusterId>) -> Calls {
     match cluster {
-        Some(id) if meta.state.is_joining() && !config.others().is_empty() => {
+        Some(id) if !config.others().is_empty() => {
             let node = node_id(id, &meta.name);
             Calls::new(Instance { node, pins: [(node, meta.incarnation)].into(), ..Instance::new(id) }.into())
         }
-        // A restore is meant to replace what the others have.
         Some(_) | None => Calls::default(),
     }
 }

@@ -55,6 +55,10 @@ pub struct Meta {
     /// The member's earlier id, if its files were [set aside](super::Directory::set_aside) in this directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_node_id: Option<NodeId>,
+    /// Set by `restore --if-new`, whose result yields to a cluster that already exists: the time of the restore, in
+    /// Unix seconds. A node that then bootstraps alone keeps the time of its bootstrap here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tentative_since_s: Option<u64>,
 }
 
 impl Meta {
@@ -77,6 +81,7 @@ impl Meta {
             reached_at: None,
             cluster_token: None,
             former_node_id: None,
+            tentative_since_s: None,
         }
     }
 

@@ -491,6 +491,7 @@ async fn a_callers_response_counts_only_for_the_cluster_that_both_certificates_f
             has_lasting_address: true,
             is_local: true,
             restored_crc32c: None,
+            is_tentative: false,
             waits_for_all: true,
             calls: Default::default(),
             rejoin: None,

@@ -113,9 +113,11 @@ pub(super) fn interpret(node: &JoiningNode, from: &str, answer: Result<JoinAnswe
         | JoinAnswer::Late { reason, .. }
         | JoinAnswer::Vacant { reason, .. }
         | JoinAnswer::Refused { reason, .. } => {
-            // A restored node keeps retrying. The refusing cluster may come from an earlier restore of the same backup,
-            // which gives it the same cluster id. The operator may want both clusters to keep running.
-            if node.is_restored() {
+            if node.is_tentative {
+                Finding::Conclusive(Conclusion::Late)
+            } else if node.is_restored() {
+                // Keep retrying. The refusing cluster may come from an earlier restore of the same backup, which gives
+                // it the same cluster id. The operator may want both clusters to keep running.
                 Finding::Occupied(reason)
             } else {
                 Finding::Conclusive(refusal(from, reason))
@@ -172,10 +174,10 @@ pub(super) fn interpret_caller(
     let wants = caller.wants;
     let bootstraps_alone = node.others.is_empty() && node.bootstrap_cluster.is_some();
     match conclusion {
-        Conclusion::Late => None,
+        Conclusion::Late if !node.is_tentative => None,
         _ if member.node == wants => Some(conclusion),
-        // After a bootstrap, the clients of the expected member would connect to a new, empty cluster.
-        Conclusion::Refused(_) | Conclusion::AwaitReplacement(_) if bootstraps_alone => {
+        // After a bootstrap, the clients of the expected member would connect to a new cluster.
+        Conclusion::Refused(_) | Conclusion::AwaitReplacement(_) | Conclusion::Late if bootstraps_alone => {
             let reason = format!(
                 "the existing cluster expects member {wants} at this address, but that member is not named {} like \
                  this node: start this node with the name that `lograft member list` shows for member {wants}, or \
@@ -184,7 +186,10 @@ pub(super) fn interpret_caller(
             );
             Some(refusal(&caller.name, reason))
         }
-        Conclusion::Joined(_) | Conclusion::Refused(_) | Conclusion::AwaitReplacement(_) => None,
+        Conclusion::Joined(_)
+        | Conclusion::Refused(_)
+        | Conclusion::AwaitReplacement(_)
+        | Conclusion::Late => None,
     }
 }
 

@@ -17,6 +17,10 @@ fn restored() -> JoiningNode {
     JoiningNode { restored_crc32c: Some(1), ..joining_node(Some(CLUSTER)) }
 }
 
+fn tentative() -> JoiningNode {
+    JoiningNode { is_tentative: true, ..restored() }
+}
+
 fn new(cluster: Option<ClusterId>, restored_crc32c: Option<u32>) -> JoinAnswer {
     JoinAnswer::New { name: "n1".to_owned(), cluster, info: INFO, restored_crc32c }
 }
@@ -84,6 +88,8 @@ fn each_answer_has_its_finding() {
         (restored(), late(N3), "Conclusive(Late", ""),
         (restored(), late(foreign), "Occupied", "why"),
         (restored(), refused(N3), "Occupied", "why"),
+        (tentative(), refused(foreign), "Conclusive", "Late"),
+        (tentative(), joined(N3), "Conclusive", "Joined"),
     ];
     for (node, answer, kind, phrase) in cases {
         let finding = format!("{:?}", interpret(&node, "n1", Ok(answer.clone())));
@@ -121,6 +127,9 @@ fn a_callers_answer_counts_only_for_the_member_that_it_expects() {
         (listing(), refused(namesake), "None"),
         (joining_node(None), refused(namesake), "None"),
         (restored(), late(N3), "None"),
+        (restored(), refused(N3), "None"),
+        (tentative(), refused(N3), "Some(Late"),
+        (tentative(), refused(namesake), "is not named n3"),
     ];
     for (node, answer, phrase) in cases {
         let conclusion = format!("{:?}", interpret_caller(&node, &caller, answer.clone()));
