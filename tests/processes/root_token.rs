@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use lograft_harness::process::{Cluster, Node, run};
 use lograft_harness::until;
 
+use super::systemd::Systemd;
+
 /// Writes a new token for the nodes' next start, and returns its file.
 fn give_token(cluster: &mut Cluster, name: &str) -> PathBuf {
     let file = cluster.nodes[0].data_dir.with_file_name(name);
@@ -66,6 +68,62 @@ async fn an_existing_cluster_gets_authentication_and_a_second_token_at_a_restart
     let node = &cluster.nodes[0];
     assert_eq!(run_as(node, &tokens[1], &["auth", "disable"]).0, 0);
     node.set("k", "open").await.expect("the flag applies only to a start");
+}
+
+/// Returns the id of the token in `file`.
+fn token_id(file: &std::path::Path) -> String {
+    let secret = lograft_types::token::read(file).unwrap();
+    lograft_types::token::digest(&secret).unwrap()[..lograft_types::token::ID_CHARS].to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_is_rotated_in_its_file_and_stays_revoked_at_a_restart() {
+    let mut cluster = Cluster::new(1);
+    let file = give_token(&mut cluster, "root.token");
+    let [old, new] = ["old", "new"].map(|end| file.with_extension(end));
+    fs::copy(&file, &old).unwrap();
+    fs::write(&new, run(&["token", "generate"]).1).unwrap();
+    let node = &mut cluster.nodes[0];
+    node.start();
+    until("the first token is valid", async || run_as(node, &old, &["set", "k", "v"]).0 == 0).await;
+
+    fs::write(&file, "hunter2").unwrap();
+    node.eventually_logs("the root token file is unusable").await;
+    assert_eq!(run_as(node, &old, &["get", "k"]).0, 0);
+    fs::copy(&new, &file).unwrap();
+    until("the new token is valid", async || run_as(node, &new, &["get", "k"]).0 == 0).await;
+    assert_eq!(run_as(node, &new, &["token", "revoke", &token_id(&old)]).0, 0);
+
+    // A snapshot must remember the token too.
+    assert_eq!(run_as(node, &new, &["snapshot"]).0, 0);
+    node.kill();
+    fs::copy(&old, &file).unwrap();
+    node.start();
+    node.eventually_logs("its token was revoked").await;
+    assert_ne!(run_as(node, &old, &["get", "k"]).0, 0);
+    assert_eq!(run_as(node, &new, &["get", "k"]).0, 0);
+    assert!(node.logged("hunter2").is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_serve_and_boot_one_after_another_once_authentication_was_disabled() {
+    let mut cluster = Cluster::new(2);
+    let token = give_token(&mut cluster, "root.token");
+    cluster.nodes.iter_mut().for_each(Node::start);
+    until("auth is disabled", async || run_as(&cluster.nodes[0], &token, &["auth", "disable"]).0 == 0).await;
+    cluster.heal("k", "open").await;
+
+    for node in &mut cluster.nodes {
+        node.terminate();
+    }
+    for node in &mut cluster.nodes {
+        let dir = tempfile::tempdir().unwrap();
+        let systemd = Systemd::new(dir.path());
+        systemd.start(node);
+        systemd.wait_for_message("READY=1");
+    }
+    cluster.nodes[1].eventually_logs("authentication was disabled after its token was added").await;
+    cluster.heal("k", "still open").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

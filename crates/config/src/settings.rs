@@ -201,7 +201,7 @@ pub const SETTINGS: &[Setting] = &[
     file(
         NODE,
         "root-token-file",
-        "File with a token from `lograft token generate`. At each start, the node gives it to the user root unless the cluster has it, and enables authentication before it serves any request",
+        "File with a token from `lograft token generate`. The node gives it to the user root and enables authentication before it serves any request, once for each token. The file is read again when it changes",
     ),
     switch(
         NODE,

@@ -81,6 +81,9 @@ pub struct Access {
     /// The rate limits, ordered by client. Those of addresses also apply while auth is disabled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rate_limits: Vec<RateLimit>,
+    /// The SHA-256 of each token that [`AccessChange::AddRootToken`] must not add again, even if it was revoked.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub root_tokens: BTreeSet<String>,
 }
 
 /// A token that a user has received in exchange for their current password.
@@ -207,8 +210,18 @@ impl Access {
 
     /// Whether the states differ at most in rate limits, and in logins that were stored, have expired or were evicted.
     pub fn has_same_permissions(&self, other: &Self) -> bool {
-        let Self { enabled, roles, users, logins: _, rules, logouts, base_epoch, cache: _, rate_limits: _ } =
-            self;
+        let Self {
+            enabled,
+            roles,
+            users,
+            logins: _,
+            rules,
+            logouts,
+            base_epoch,
+            cache: _,
+            rate_limits: _,
+            root_tokens: _,
+        } = self;
         (*enabled, *rules, *base_epoch) == (other.enabled, other.rules, other.base_epoch)
             && (roles, users, logouts) == (&other.roles, &other.users, &other.logouts)
     }

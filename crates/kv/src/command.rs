@@ -189,6 +189,7 @@ impl Command {
             Self::Idempotent(_, command) | Self::Authenticated(_, command) => command.feature(),
             Self::Txn(txn) if txn.has_ttl() => Some(Feature::KeyTtl),
             Self::Noop => Some(Feature::Noop),
+            Self::Access(AccessChange::AddRootToken { .. }) => Some(Feature::RootTokenOnce),
             Self::Set { .. }
             | Self::Delete { .. }
             | Self::Txn(_)

@@ -54,6 +54,7 @@ use tokio::time::Instant;
 
 pub use access::login::TokenSharing;
 pub use access::management::{AuthOverview, Caller};
+pub use access::root_token::RootToken;
 pub use cluster::maintenance::{NodeSummary, PairsHash};
 pub use cluster::readiness::START_WAIT;
 pub use cluster::scrub::{Pass, RewriteMeta};

@@ -1,6 +1,7 @@
 //! The service's access to the actor, and the tracking of whether the node's state is up to date.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lograft_actor::change_feed::LeaderState;
@@ -29,7 +30,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct NodeClient {
     handle: NodeHandle,
-    requires_auth: bool,
+    requires_auth: AtomicBool,
     confirmation: SingleFlight<bool>,
     quorum_check: SingleFlight<bool>,
 }
@@ -38,7 +39,7 @@ impl NodeClient {
     pub(crate) fn new(handle: NodeHandle, requires_auth: bool) -> Self {
         Self {
             handle,
-            requires_auth,
+            requires_auth: AtomicBool::new(requires_auth),
             confirmation: SingleFlight::default(),
             quorum_check: SingleFlight::default(),
         }
@@ -59,7 +60,12 @@ impl NodeClient {
 
     /// Whether the node must behave as if it had no data, because its start has yet to enable auth.
     pub(crate) fn awaits_auth(&self) -> bool {
-        self.requires_auth && !self.has_caught_up() && self.auth().is_none()
+        self.requires_auth.load(Ordering::Relaxed) && !self.has_caught_up() && self.auth().is_none()
+    }
+
+    /// Lets the node serve without auth, because an operator has disabled it since a start enabled it.
+    pub(crate) fn stop_awaiting_auth(&self) {
+        self.requires_auth.store(false, Ordering::Relaxed);
     }
 
     /// Fails until the node has caught up. A request would otherwise time out, while other members could serve it.

@@ -87,6 +87,8 @@ pub enum Feature {
     TtlOutsideLeaseQuota,
     /// The write that gives a key a TTL also sets its deadline.
     TtlStartsAtWrite,
+    /// The state remembers the tokens that `--root-token-file` has added.
+    RootTokenOnce,
 }
 
 impl Feature {
@@ -94,7 +96,7 @@ impl Feature {
     pub const fn level(self) -> u32 {
         match self {
             Self::HistoryLeavesHalf | Self::KeyTtl | Self::EveryTxnIsLarge | Self::Noop => 4,
-            Self::TtlOutsideLeaseQuota | Self::TtlStartsAtWrite => 5,
+            Self::TtlOutsideLeaseQuota | Self::TtlStartsAtWrite | Self::RootTokenOnce => 5,
         }
     }
 

@@ -325,6 +325,7 @@ impl Model {
             AccessChange::RemoveRole { .. }
             | AccessChange::RemoveUser { .. }
             | AccessChange::AddToken { .. }
+            | AccessChange::AddRootToken { .. }
             | AccessChange::RemoveToken { .. }
             | AccessChange::AddUser { .. }
             | AccessChange::SetPassword { .. }

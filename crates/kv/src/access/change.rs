@@ -139,6 +139,14 @@ pub enum AccessChange {
     SetRateLimit(RateLimit),
     /// Removes a client's rate limit.
     RemoveRateLimit(LimitedClient),
+    /// Gives a token and the role [`ROOT`] to the user of that name, unless any user has the token, and enables auth.
+    /// Does nothing for one of the [`Access::root_tokens`].
+    AddRootToken {
+        /// The token's SHA-256, in hexadecimal.
+        sha256: String,
+        /// The creation time in Unix seconds.
+        created_s: u64,
+    },
 }
 
 impl Access {
@@ -233,6 +241,7 @@ impl Access {
                     return Err(Refusal::PermissionNotGranted);
                 }
             }
+            AccessChange::AddRootToken { sha256, created_s } => self.add_root_token(sha256, *created_s),
             AccessChange::SetRateLimit(limit) => self.set_rate_limit(limit)?,
             AccessChange::RemoveRateLimit(client) => {
                 self.remove_rate_limit(client).ok_or(Refusal::NoRateLimit)?;
@@ -255,6 +264,19 @@ impl Access {
             return Err(Refusal::NoOperator);
         }
         Ok(self)
+    }
+
+    fn add_root_token(&mut self, sha256: &str, created_s: u64) {
+        let is_new = self.root_tokens.insert(sha256.to_owned());
+        if !is_new {
+            return;
+        }
+        if self.token(sha256).is_none() {
+            let root = self.users.entry(ROOT.to_owned()).or_default();
+            root.roles.insert(ROOT.to_owned());
+            root.tokens.insert(sha256.to_owned(), Token { created_s, expires_s: 0 });
+        }
+        self.enabled = true;
     }
 
     fn user_mut(&mut self, name: &str) -> Result<&mut User, Refusal> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::access::{
-    Access, AccessChange, GrantCache, MAX_ACCESS_BYTES, PermissionRules, Resources, Role, owner_id,
+    Access, AccessChange, GrantCache, MAX_ACCESS_BYTES, PermissionRules, ROOT, Resources, Role, owner_id,
 };
 use crate::command::effect::Refusal;
 use crate::command::selection::KeyRange;
@@ -62,6 +62,15 @@ impl AuthState {
             && !matches!(change, AccessChange::Disable | AccessChange::SetRules(_))
             && changed.limited_bytes() > self.limited_bytes().max(MAX_ACCESS_BYTES);
         if is_full { Err(Refusal::AccessFull) } else { Ok(changed) }
+    }
+
+    /// Returns the state in which the present tokens of the user [`ROOT`] count as added by a file.
+    pub(crate) fn with_root_tokens_recorded(&self) -> Self {
+        let mut access = Access::clone(&self.access);
+        if let Some(root) = access.users.get(ROOT) {
+            access.root_tokens.extend(root.tokens.keys().cloned());
+        }
+        Self::new(access)
     }
 
     /// The size without the logins, their epochs and the rate limits, which have their own bounds.

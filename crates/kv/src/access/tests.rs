@@ -108,6 +108,49 @@ fn a_write_is_refused_if_its_token_was_removed_before_it_applies() {
 }
 
 #[test]
+fn a_root_token_is_added_once_and_those_before_the_upgrade_count_as_added() {
+    let mut store = Store::new();
+    let mut run = |command: Command| {
+        let command = if store.access().enabled && !command.is_leader_only() {
+            Command::Authenticated(UserRef::User(ROOT.to_owned()), Box::new(command))
+        } else {
+            command
+        };
+        let effect = store.apply_command(store.applied().next(), &command).effect;
+        let tokens =
+            store.access().users.get(ROOT).map(|root| root.tokens.keys().cloned().collect::<String>());
+        (effect, store.access().enabled, tokens.unwrap_or_default())
+    };
+    let user = || ROOT.to_owned();
+    let add = |sha256: &str| {
+        Command::Access(AccessChange::AddRootToken { sha256: sha256.to_owned(), created_s: 1 })
+    };
+    let revoke =
+        |sha256: &str| Command::Access(AccessChange::RemoveToken { user: user(), sha256: sha256.to_owned() });
+    let noted = |is_enabled, tokens: &str| (Effect::Noted, is_enabled, tokens.to_owned());
+
+    run(Command::Upgrade { feature_level: 4 });
+    assert_eq!(run(add("a")).0, Effect::Refused(Refusal::UpgradeRequired));
+    run(Command::Access(AccessChange::SetUser { name: user(), roles: Default::default() }));
+    run(Command::Access(AccessChange::AddToken {
+        user: user(),
+        sha256: "a".to_owned(),
+        created_s: 0,
+        expires_s: 0,
+    }));
+    run(Command::Upgrade { feature_level: 5 });
+    run(revoke("a"));
+    assert_eq!(run(add("a")), noted(false, ""));
+
+    assert_eq!(run(add("b")), noted(true, "b"));
+    run(revoke("b"));
+    assert_eq!(run(add("b")), noted(true, ""));
+    run(Command::Access(AccessChange::Disable));
+    assert_eq!(run(add("b")), noted(false, ""));
+    assert_eq!(run(add("c")), noted(true, "c"));
+}
+
+#[test]
 fn attaching_a_key_cannot_block_keep_alives_of_an_unowned_lease() {
     let mut bench = Bench::new();
     let lease = LeaseId::new(7);

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lograft_types::level::Feature;
 use lograft_types::{LeaseId, LogIndex, Revision, mark};
 
 use super::Store;
@@ -241,6 +242,10 @@ impl Store {
                 Effect::Noted
             }
             Command::Upgrade { feature_level } => {
+                let feature = Feature::RootTokenOnce;
+                if !self.is_enabled(feature) && feature.is_enabled_at(feature_level) {
+                    self.auth = self.auth.with_root_tokens_recorded();
+                }
                 self.cluster.upgrade(feature_level);
                 Effect::Noted
             }

@@ -235,6 +235,9 @@ impl Model {
                 Effect::Noted
             }
             Command::Upgrade { feature_level } => {
+                if self.feature_level < 5 && *feature_level >= 5 {
+                    self.auth = self.auth.with_root_tokens_recorded();
+                }
                 self.feature_level = self.feature_level.max(*feature_level);
                 Effect::Noted
             }

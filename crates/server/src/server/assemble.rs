@@ -259,8 +259,8 @@ impl Parts {
         if config.disable_auth {
             tasks.spawn(auth_flags::disable(service.clone()).map(drop).boxed());
         }
-        if let Some(sha256) = &process.root_token {
-            tasks.spawn(auth_flags::enable(service.clone(), sha256.clone()).map(drop).boxed());
+        if let (Some(path), Some(sha256)) = (&config.root_token_file, &process.root_token) {
+            tasks.spawn(auth_flags::enable(service.clone(), path.clone(), sha256.clone()).map(drop).boxed());
         }
 
         let mut moving = JoinSet::new();

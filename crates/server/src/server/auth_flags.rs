@@ -1,12 +1,13 @@
-//! The flags that change a cluster's auth state when a node starts: `--root-token-file` and `--disable-auth`.
+//! The flags that change a cluster's auth state: `--root-token-file` and `--disable-auth`.
 //!
 //! They grant no new access: a person who can start a member can already read all keys from its disk.
 
 use std::convert::Infallible;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use lograft_service::{Error, MethodPolicy, Remote, RequestContext, RequestHead, Service};
+use lograft_runtime::tasks::blocking;
+use lograft_service::{Error, MethodPolicy, Remote, RequestContext, RequestHead, RootToken, Service};
 use lograft_types::token;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -15,6 +16,9 @@ use super::StartError;
 
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(200);
+
+/// How often `--root-token-file` is read again.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Failures are not logged for this long, because they are normal until a leader is elected.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
@@ -26,15 +30,50 @@ pub(super) fn read_root_token(path: &Path) -> Result<String, StartError> {
     token::digest(&secret).map_err(|why| unusable(format!("{why}; make one with `lograft token generate`")))
 }
 
-/// Makes the token with this SHA-256 valid and enables authentication, as soon as the cluster accepts writes. Never
-/// returns.
-pub(super) async fn enable(service: Service, sha256: String) -> Infallible {
+/// Adds the token with this SHA-256 as soon as the cluster accepts writes, and then each new one in the file at `path`.
+/// Never returns.
+pub(super) async fn enable(service: Service, path: PathBuf, mut sha256: String) -> Infallible {
+    loop {
+        sha256 = tokio::select! {
+            never = add_root_token(&service, &sha256) => match never {},
+            next = next_root_token(&path, &sha256) => next,
+        };
+    }
+}
+
+async fn add_root_token(service: &Service, sha256: &str) -> Infallible {
     let attempt =
-        || async { service.ensure_root_token(&context(&service, "--root-token-file").await?, &sha256).await };
-    if retry("--root-token-file: the token is not confirmed yet; retrying", attempt).await {
-        info!("--root-token-file: the token is now valid, and authentication is enabled");
+        || async { service.ensure_root_token(&context(service, "--root-token-file").await?, sha256).await };
+    match retry("--root-token-file: the token is not confirmed yet; retrying", attempt).await {
+        RootToken::Valid => info!("--root-token-file: the token is valid, and authentication is enabled"),
+        RootToken::Revoked => warn!(
+            "--root-token-file: ignoring the file, because its token was revoked; a new token from \
+             `lograft token generate` takes effect without a restart"
+        ),
+        RootToken::AuthDisabled => warn!(
+            "--root-token-file: ignoring the file, because authentication was disabled after its token was added, \
+             and every client has full access; run `lograft auth enable`"
+        ),
     }
     std::future::pending().await
+}
+
+/// Waits until the file has another valid token than `current`, and returns its SHA-256.
+async fn next_root_token(path: &Path, current: &str) -> String {
+    let mut logged = None;
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let path = path.to_owned();
+        let error = match blocking(move || read_root_token(&path)).await {
+            Ok(sha256) if sha256 != current => return sha256,
+            Ok(_) => None,
+            Err(error) => Some(error.to_string()),
+        };
+        if error.is_some() && error != logged {
+            warn!(error, "the root token file is unusable: correct it before the node restarts");
+        }
+        logged = error;
+    }
 }
 
 /// Disables authentication as soon as the cluster accepts writes, to recover access after the tokens and certificates
@@ -51,12 +90,12 @@ pub(super) async fn disable(service: Service) -> Infallible {
 }
 
 /// Repeats `attempt` until it succeeds, and logs each new error with `message`.
-async fn retry<F: Future<Output = Result<bool, Error>>>(message: &str, attempt: impl Fn() -> F) -> bool {
+async fn retry<T, F: Future<Output = Result<T, Error>>>(message: &str, attempt: impl Fn() -> F) -> T {
     let begun = Instant::now();
     let mut logged = None;
     loop {
         let error = match attempt().await {
-            Ok(has_changed) => return has_changed,
+            Ok(result) => return result,
             Err(error) => error.to_string(),
         };
         if begun.elapsed() >= QUIET_PERIOD && logged.as_ref() != Some(&error) {

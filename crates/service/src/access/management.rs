@@ -181,6 +181,7 @@ impl Service {
             | AccessChange::SetRateLimit(_)
             | AccessChange::RemoveRateLimit(_)
             | AccessChange::SetRules(_)
+            | AccessChange::AddRootToken { .. }
             | AccessChange::Logout { .. }
             | AccessChange::Login { .. } => {}
         }
@@ -273,6 +274,7 @@ impl Service {
             }
             AccessChange::Logout { .. } => Err(Error::invalid("a logout needs the login's token")),
             AccessChange::Login { .. } => Err(Error::invalid("a login needs the user's password")),
+            AccessChange::AddRootToken { .. } => Err(Error::invalid("only a node can add a root token")),
             AccessChange::SetUser { name, .. }
             | AccessChange::AddUser { name, .. }
             | AccessChange::AddRole { name } => validate::auth_name(name),

@@ -1,53 +1,107 @@
 //! `--root-token-file`: a cluster whose auth is enabled from its first request.
 //!
-//! The node makes the ordinary changes that an operator would make. Until it has seen auth enabled, it does not count
-//! as caught up, so it is not ready and serves no client.
+//! Until the node has seen auth enabled, it does not count as caught up, so it is not ready and serves no client. A
+//! token is added once in the life of the cluster. After that, the operators decide: the file neither brings back a
+//! revoked token nor enables auth again.
+//!
+//! Below [`Feature::RootTokenOnce`], the state cannot remember a token, and every start makes the ordinary changes that
+//! an operator would make.
 
 use lograft_actor::RequestOptions;
-use lograft_kv::{Access, AccessChange, Command, Effect, Outcome, ROOT, UserRef};
+use lograft_kv::{Access, AccessChange, Command, Effect, Outcome, ROOT, Store, UserRef};
 use lograft_node::{ClientRequest, Consistency, ResponseBody};
 use lograft_os::clock::now_s;
+use lograft_types::level::Feature;
 
 use crate::audit::AuditEvent;
 use crate::{Error, RequestContext, Service};
 
+/// What has become of the token in `--root-token-file`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RootToken {
+    /// It is valid, and auth is enabled.
+    Valid,
+    /// It was added earlier, and has been revoked.
+    Revoked,
+    /// It was added earlier, and auth has been disabled.
+    AuthDisabled,
+}
+
+impl RootToken {
+    fn new(access: &Access, sha256: &str) -> Self {
+        if !access.enabled {
+            Self::AuthDisabled
+        } else if access.token(sha256).is_none() {
+            Self::Revoked
+        } else {
+            Self::Valid
+        }
+    }
+}
+
 impl Service {
-    /// Gives the user `root` the token with this SHA-256, unless any user has it, and enables auth. Returns whether
-    /// anything was changed.
+    /// Gives the user `root` the token with this SHA-256 and enables auth, unless that was done before.
     ///
     /// This method checks no credentials, so it must never be exposed to clients.
     ///
     /// # Errors
     /// Fails without a leader, or if another member makes the same changes. The caller retries.
-    pub async fn ensure_root_token(&self, context: &RequestContext, sha256: &str) -> Result<bool, Error> {
-        // The usual path of a request would wait for the node to catch up.
-        let request = |request| self.handle().request(request, RequestOptions::default());
-        let mut has_changed = false;
-        loop {
-            let view = request(ClientRequest::View { consistency: Consistency::Linearizable }).await?;
-            let ResponseBody::Viewed(store) = view.body else { return Err(Error::unexpected_response()) };
-            let Some(command) = next_command(store.access(), sha256) else { break };
+    pub async fn ensure_root_token(
+        &self,
+        context: &RequestContext,
+        sha256: &str,
+    ) -> Result<RootToken, Error> {
+        // A member that finds no quorum must still be able to finish its start.
+        self.view_for_root_token(sha256, Consistency::Serializable).await?;
+
+        let state = loop {
+            let store = self.view_for_root_token(sha256, Consistency::Linearizable).await?;
+            let Some(command) = next_command(&store, sha256) else {
+                break RootToken::new(store.access(), sha256);
+            };
             drop(store);
 
-            let write = request(ClientRequest::Write(command.clone()));
+            let write =
+                self.handle().request(ClientRequest::Write(command.clone()), RequestOptions::default());
             let describe = |effect: Option<&Effect>| AuditEvent::write(&command, effect);
             let response = self.0.audit.record_change(context, write, describe).await?;
             if let ResponseBody::Applied(Outcome { effect: Effect::Refused(refusal), .. }) = response.body {
                 return Err((&refusal).into());
             }
-            has_changed = true;
-        }
+        };
 
-        // An operator may disable auth again, and then only a node that has caught up keeps serving.
+        // An operator may disable auth right now, and then only a node that has caught up keeps serving.
         self.0.node.check_quorum().await;
         self.0.node.check_caught_up()?;
-        Ok(has_changed)
+        Ok(state)
+    }
+
+    /// Reads the state. Lets the node serve if that shows that auth was disabled after the token had been added.
+    async fn view_for_root_token(&self, sha256: &str, consistency: Consistency) -> Result<Store, Error> {
+        // The usual path of a request would wait for the node to catch up.
+        let view =
+            self.handle().request(ClientRequest::View { consistency }, RequestOptions::default()).await?;
+        let ResponseBody::Viewed(store) = view.body else { return Err(Error::unexpected_response()) };
+        if store.access().root_tokens.contains(sha256) && !store.access().enabled {
+            self.0.node.stop_awaiting_auth();
+        }
+        Ok(*store)
     }
 }
 
 /// Returns the next command that is necessary. While auth is enabled, it is made in the name of an operator.
-fn next_command(access: &Access, sha256: &str) -> Option<Command> {
-    let command = Command::Access(next_change(access, sha256)?);
+fn next_command(store: &Store, sha256: &str) -> Option<Command> {
+    let access = store.access();
+    if access.root_tokens.contains(sha256) {
+        return None;
+    }
+
+    let change = if store.is_enabled(Feature::RootTokenOnce) {
+        AccessChange::AddRootToken { sha256: sha256.to_owned(), created_s: now_s() }
+    } else {
+        next_ordinary_change(access, sha256)?
+    };
+    let command = Command::Access(change);
     match access.operators().next() {
         Some((operator, _)) if access.enabled => {
             Some(Command::Authenticated(UserRef::User(operator.clone()), Box::new(command)))
@@ -56,7 +110,7 @@ fn next_command(access: &Access, sha256: &str) -> Option<Command> {
     }
 }
 
-fn next_change(access: &Access, sha256: &str) -> Option<AccessChange> {
+fn next_ordinary_change(access: &Access, sha256: &str) -> Option<AccessChange> {
     if access.token(sha256).is_some() {
         return (!access.enabled).then_some(AccessChange::Enable);
     }

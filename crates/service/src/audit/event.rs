@@ -1,6 +1,6 @@
 //! The contents of one audit log line. A line never contains a value or a token.
 
-use lograft_kv::{AccessChange, Command, Effect, KeyPermission, KeyRange, Op, Privilege, Txn};
+use lograft_kv::{AccessChange, Command, Effect, KeyPermission, KeyRange, Op, Privilege, ROOT, Txn};
 use lograft_types::{ConfiguredMember, MemberChange, is_default};
 use serde::Serialize;
 
@@ -280,6 +280,7 @@ impl AuditEvent {
             }
             AccessChange::RemoveUser { name } => on("user remove", name),
             AccessChange::AddToken { user, .. } => on("token new", user),
+            AccessChange::AddRootToken { .. } => on("root token", ROOT),
             AccessChange::RemoveToken { user, .. } => on("token remove", user),
             AccessChange::AddUser { name, .. } => on("user add", name),
             AccessChange::SetPassword { user, .. } => on("user passwd", user),
