@@ -45,6 +45,7 @@ mod refused;
 mod rejoin;
 mod repair;
 mod restore_if_new;
+mod rollout;
 mod root_token;
 mod silent;
 mod start_scripts;

@@ -71,7 +71,7 @@ async fn the_doctor_queries_the_whole_cluster_and_reports_what_to_start() {
 }
 
 /// Replaces the certificate of a node by one that has expired.
-fn expire(certs: &std::path::Path, node: &str) {
+pub(super) fn expire(certs: &std::path::Path, node: &str) {
     let read =
         |name: &str| fs::read_to_string(certs.join(name)).expect("`lograft cluster --tls` creates the file");
     let signing = KeyPair::from_pem(&read("ca.key")).expect("a key");

@@ -24,13 +24,17 @@ impl Systemd {
     }
 
     pub(super) fn start(&self, node: &mut Node) {
+        self.start_with(node, &node.arguments());
+    }
+
+    pub(super) fn start_with(&self, node: &mut Node, arguments: &[String]) {
         let mut command = Command::new(program());
-        command.args(node.arguments()).env("NOTIFY_SOCKET", &self.path);
+        command.args(arguments).env("NOTIFY_SOCKET", &self.path);
         node.start_as(command);
     }
 
     /// Whether any notification so far has reported readiness.
-    fn has_heard_ready(&self) -> bool {
+    pub(super) fn has_heard_ready(&self) -> bool {
         self.socket.set_nonblocking(true).expect("a valid socket");
         let mut buffer = [0; 4096];
         while let Ok(length) = self.socket.recv(&mut buffer) {

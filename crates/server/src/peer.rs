@@ -4,9 +4,10 @@
 //! peer, sends the messages in its outbox and returns the responses. The `Raft` service handles inbound streams once
 //! `gate` and `auth` have authenticated them. `liveness` sends the leader's liveness heartbeats. `wire` converts
 //! messages to and from protobuf. `repair` serves and fetches what a member has lost to corruption. `tunnel` lets
-//! a member without certificates reach members with TLS.
+//! a member without certificates reach members with TLS. `contacts` records who has reached whom.
 
 mod auth;
+mod contacts;
 mod dialer;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
@@ -30,6 +31,7 @@ mod tunnel;
 mod wire;
 
 pub(crate) use auth::Listed;
+pub(crate) use contacts::Contacts;
 pub use dialer::Dialer;
 pub(crate) use gate::{Gate, MAX_UNAUTHENTICATED_BYTES};
 pub use handshake_info::LocalHandshakeInfo;
@@ -39,3 +41,4 @@ pub use service::RaftService;
 
 pub use supervisor::Supervisor;
 pub use transfer::SnapshotSender;
+pub(crate) use tunnel::tunneled;

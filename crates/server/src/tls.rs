@@ -32,7 +32,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use axum::http;
-use lograft_net::tls::{self, EXPIRED, Purpose, ServerCheck, Trust};
+use lograft_net::tls::{self, EXPIRED, Purpose, ServerCheck, Trust, Violation};
 use lograft_os::clock::system_time;
 use lograft_os::sync::lock;
 use lograft_types::{ClusterId, HttpUrl};
@@ -45,7 +45,8 @@ use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::NoServerSessionStorage;
 use tokio_rustls::rustls::{
-    ClientConfig, ConfigBuilder, ConfigSide, ServerConfig, WantsVerifier, WantsVersions,
+    CertificateError, ClientConfig, ConfigBuilder, ConfigSide, Error, ServerConfig, WantsVerifier,
+    WantsVersions,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 use tracing::{info, warn};
@@ -162,6 +163,11 @@ impl PeerCertificate {
         Ok(certificate.map(|certificate| Self { certificate, chain: chain.to_vec(), ends, verified_with }))
     }
 }
+
+/// The error of a dial to a peer whose certificate, or whose CA, has expired.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct ExpiredPeer(String);
 
 /// An accepted connection on a TLS port.
 pub(crate) enum AcceptedStream {
@@ -327,8 +333,8 @@ impl Tls {
         // rustls requires a server name, but the certificate verifier ignores it. Pass the peer's IP address, so that
         // no SNI is sent.
         let name = stream.peer_addr()?.ip().into();
-        let stream =
-            TlsConnector::from(config).connect(name, stream).await.map_err(tls::client_handshake_error)?;
+        let stream = TlsConnector::from(config).connect(name, stream).await;
+        let stream = stream.map_err(|error| self.explain_dial_error(error))?;
         if self.files.auto.is_some() {
             return Ok(stream);
         }
@@ -350,6 +356,27 @@ impl Tls {
             self.sources.add_member_host(url.host());
         }
         Ok(stream)
+    }
+
+    /// Rewords the error of an outgoing handshake, and marks it as an [`ExpiredPeer`] if it is one.
+    fn explain_dial_error(&self, error: io::Error) -> io::Error {
+        let has_expired = match error.get_ref().and_then(|error| error.downcast_ref()) {
+            Some(Error::InvalidCertificate(
+                CertificateError::Expired | CertificateError::ExpiredContext { .. },
+            )) => true,
+            // If this node's own certificate fails too, its CA file may be the one that is outdated.
+            Some(other) if Violation::of(other) == Some(Violation::CaExpired) => {
+                let own = self.loaded();
+                own.accepts(&own.outbound_chain)
+            }
+            Some(_) | None => false,
+        };
+        let error = tls::client_handshake_error(error);
+        if has_expired {
+            io::Error::new(io::ErrorKind::InvalidData, ExpiredPeer(error.to_string()))
+        } else {
+            error
+        }
     }
 
     /// The earliest expiry of the port's certificate and its intermediates.

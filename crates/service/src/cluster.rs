@@ -10,6 +10,7 @@ pub(crate) mod replacements;
 pub(crate) mod scrub;
 pub(crate) mod snapshots;
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::time::Duration;
 
@@ -54,9 +55,28 @@ pub trait Environment: Debug + Send + Sync {
         None
     }
 
+    /// Returns what keeps this node and its running peers from reaching each other.
+    fn reachability(&self) -> Reachability {
+        Reachability::default()
+    }
+
+    /// Whether no client can connect, because the certificate for clients has expired.
+    fn is_refused_by_clients(&self) -> bool {
+        false
+    }
+
     /// Asks `member` for its reasons to reject forwarded writes; an empty list means that it accepts them. `own`
     /// identifies this node. Fails if the member does not respond at its peer URLs.
     fn probe(&self, own: Header, member: MemberStatus) -> BoxFuture<'static, Result<Vec<String>, String>>;
+}
+
+/// What keeps a node and its running peers from reaching each other.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reachability {
+    /// The peers that run, but with which a connection fails in either direction, and why.
+    pub refusals: BTreeMap<NodeId, String>,
+    /// Why the node cannot be dialed at its own peer URL, although peers without TLS still reach it through tunnels.
+    pub unreached: Option<String>,
 }
 
 /// The TLS state of a port.
@@ -170,9 +190,11 @@ impl Service {
         let version = self.version();
         let ports = self.0.environment.ports();
         let history = self.handle().feed().history();
+        let not_ready = self.not_ready(&node);
+        warnings.extend(not_ready.and_then(|why| self.cause(why, &node)));
         Ok(NodeStatus {
             starting: self.unfinished_start(&node),
-            not_ready: self.not_ready(&node),
+            not_ready,
             node,
             history,
             memory,

@@ -59,7 +59,7 @@ pub use cluster::maintenance::{NodeSummary, PairsHash};
 pub use cluster::readiness::START_WAIT;
 pub use cluster::scrub::{Pass, RewriteMeta};
 pub use cluster::snapshots::{Backup, BackupOptions, MAX_BACKUPS};
-pub use cluster::{Environment, Members, NodeStatus, PortStatus, Survey};
+pub use cluster::{Environment, Members, NodeStatus, PortStatus, Reachability, Survey};
 pub use context::rate_limit::{DelayedRefusal, Metering};
 pub use context::{MethodPolicy, RequestContext, RequestHead};
 pub use coordination::election::Candidate;

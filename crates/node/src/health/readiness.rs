@@ -25,6 +25,12 @@ pub struct Facts {
     pub vote: Vote,
     /// Whether a new cluster is about to commit its first configuration, and rejects some requests until then.
     pub awaits_first_configuration: bool,
+    /// Whether so many running voters refuse the node, or are refused by it, that the others form no majority.
+    pub is_refused: bool,
+    /// Whether the node has peers, but neither they nor the node have reached it at its peer URL.
+    pub is_unreached: bool,
+    /// Whether the node has not ended its start, and its certificate for clients has expired.
+    pub starts_with_expired_certificate: bool,
 }
 
 /// Whether a node reaches a quorum.
@@ -82,6 +88,18 @@ pub enum NotReady {
     /// The node has done all that it can do without the other members.
     #[error("no leader: is a majority of the cluster running?")]
     NoQuorum,
+    /// No absent member could give the node a quorum.
+    #[error(
+        "no leader, because too many running members refuse this one or cannot connect to it: check its \
+         certificates and peer URL"
+    )]
+    Refused,
+    /// The node works only as long as some peers have no TLS.
+    #[error("this member has not been reached at its peer URL: check that URL and its certificate")]
+    Unreached,
+    /// No client can connect to the node.
+    #[error("the certificate for clients has expired: replace its file")]
+    ExpiredCertificate,
     /// The node has its data, but neither a quorum nor a vote.
     #[error("no leader, and this member does not vote yet")]
     IsolatedLearner,
@@ -107,6 +125,9 @@ pub fn decide(facts: Facts) -> Result<(), NotReady> {
     if !facts.has_data && !facts.is_caught_up {
         return Err(NotReady::Empty);
     }
+    if facts.quorum == Quorum::Lost && facts.is_refused {
+        return Err(NotReady::Refused);
+    }
     if facts.quorum == Quorum::Lost {
         // Without a quorum, a member cannot learn that its promotion was committed, and the others may need its vote.
         return Err(if facts.vote == Vote::Awaited { NotReady::IsolatedLearner } else { NotReady::NoQuorum });
@@ -123,6 +144,12 @@ pub fn decide(facts: Facts) -> Result<(), NotReady> {
     if facts.awaits_first_configuration {
         return Err(NotReady::Bootstrapping);
     }
+    if facts.is_unreached {
+        return Err(NotReady::Unreached);
+    }
+    if facts.starts_with_expired_certificate {
+        return Err(NotReady::ExpiredCertificate);
+    }
 
     assert!(facts.is_caught_up && facts.quorum == Quorum::Confirmed, "a ready node must be up to date");
     Ok(())
@@ -130,7 +157,8 @@ pub fn decide(facts: Facts) -> Result<(), NotReady> {
 
 /// Whether a node has finished starting, given a result of [`decide`].
 ///
-/// A voter that has its data but finds no quorum has finished too, so that machines can boot one after another.
+/// A voter that has its data but finds no quorum has finished too, so that machines can boot one after another. One
+/// that is [refused](NotReady::Refused) has not, so that a rollout of its settings stops.
 pub const fn ends_start(readiness: Result<(), NotReady>) -> bool {
     matches!(readiness, Ok(()) | Err(NotReady::NoQuorum))
 }
@@ -139,7 +167,17 @@ pub const fn ends_start(readiness: Result<(), NotReady>) -> bool {
 ///
 /// It must during an outage, because those clients also read and back up what may be the last copy of the data.
 pub const fn accepts_clients(readiness: Result<(), NotReady>) -> bool {
-    matches!(readiness, Ok(()) | Err(NotReady::NoQuorum | NotReady::IsolatedLearner))
+    match readiness {
+        Ok(()) => true,
+        Err(why) => matches!(
+            why,
+            NotReady::NoQuorum
+                | NotReady::Refused
+                | NotReady::IsolatedLearner
+                | NotReady::Unreached
+                | NotReady::ExpiredCertificate
+        ),
+    }
 }
 
 #[cfg(test)]

@@ -15,8 +15,8 @@ use tonic::transport::{Channel, Endpoint, Error};
 use super::preface;
 use super::tunnel::Tunnels;
 use crate::port::{Port, Routes};
-use crate::tls::Tls;
 use crate::tls::revocable::Revocable;
+use crate::tls::{ExpiredPeer, Tls};
 use lograft_config::HttpUrl;
 use lograft_net::{self as net, Duplex, Resolver, Stream, wording};
 
@@ -50,12 +50,23 @@ pub(crate) struct NoAnswer {
 }
 
 impl From<Error> for NoAnswer {
-    /// Converts a failure to connect. Of those, only a problem with TLS leaves open that a peer runs.
     fn from(error: Error) -> Self {
-        let mut causes = wording::causes(&error).filter_map(|cause| cause.downcast_ref::<io::Error>());
-        let is_silent = causes.all(|cause| cause.kind() != io::ErrorKind::InvalidData);
-        Self { why: wording::root_cause(&error), is_silent }
+        Self { why: wording::root_cause(&error), is_silent: is_silent(&error) }
     }
+}
+
+/// Whether a failure to connect shows no sign of a peer. Only a problem with TLS leaves open that one runs.
+pub(super) fn is_silent(error: &Error) -> bool {
+    io_causes(error).all(|cause| cause.kind() != io::ErrorKind::InvalidData)
+}
+
+/// Whether a connection has failed because the peer's certificate has expired.
+pub(super) fn has_expired_certificate(error: &Error) -> bool {
+    io_causes(error).filter_map(io::Error::get_ref).any(|cause| cause.is::<ExpiredPeer>())
+}
+
+fn io_causes(error: &Error) -> impl Iterator<Item = &io::Error> {
+    wording::causes(error).filter_map(|cause| cause.downcast_ref())
 }
 
 impl From<Status> for NoAnswer {
@@ -215,7 +226,7 @@ impl Dialer {
             .await
         {
             Ok(Ok(stream)) => Ok(Box::new(Revocable::new(stream, Arc::clone(tls)))),
-            // Not an error of the connection: see `NoAnswer::from`.
+            // Not an error of the connection: see `is_silent`.
             Ok(Err(error)) if error.kind() == io::ErrorKind::Other => {
                 Err(io::Error::new(io::ErrorKind::InvalidData, error))
             }

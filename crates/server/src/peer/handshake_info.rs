@@ -15,6 +15,8 @@ use tokio::sync::watch;
 
 use lograft_config::HttpUrl;
 
+use super::Contacts;
+
 /// This node's handshake information, shared by all clones.
 #[derive(Clone, Debug)]
 pub struct LocalHandshakeInfo {
@@ -26,6 +28,8 @@ pub struct LocalHandshakeInfo {
     first_identity: ClusterIdentity,
     /// The checksum of the state that this node was restored with.
     pub(super) restored_crc32c: Option<u32>,
+    /// How the handshakes of this process have ended.
+    pub(crate) contacts: Contacts,
 }
 
 impl LocalHandshakeInfo {
@@ -38,6 +42,7 @@ impl LocalHandshakeInfo {
             is_address_confirmed: Arc::default(),
             first_identity: ClusterIdentity::default(),
             restored_crc32c: None,
+            contacts: Contacts::default(),
         }
     }
 

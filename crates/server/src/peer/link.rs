@@ -20,6 +20,7 @@
 mod connect;
 
 use std::collections::BTreeSet;
+use std::error::Error as _;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -38,10 +39,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status, Streaming};
+use tonic::{Code, Request, Status, Streaming};
 use tracing::{debug, info, warn};
 
-use super::dialer::Dialer;
+use super::dialer::{Dialer, has_expired_certificate, is_silent};
 use super::handshake_info::LocalHandshakeInfo;
 use super::wire;
 use crate::etcd_log;
@@ -127,6 +128,22 @@ pub(super) enum LinkError {
     ActorGone(#[from] ActorGone),
 }
 
+impl LinkError {
+    /// Whether a failed attempt to connect shows a peer that runs, and with which this node cannot work.
+    ///
+    /// A peer that is starting or stopping counts as absent. So does one whose own certificate has expired, because
+    /// only a restart of that peer may be able to replace it.
+    fn is_refusal(&self) -> bool {
+        match self {
+            Self::Connect(error) => !is_silent(error) && !has_expired_certificate(error),
+            // A status with a source is local. With TLS 1.3, a refused certificate just breaks the connection.
+            Self::Status(status) => status.code() != Code::Unavailable || status.source().is_some(),
+            Self::OtherNode { .. } | Self::Peer(_) => true,
+            Self::Ended | Self::Snapshot(_) | Self::Closed | Self::ActorGone(_) => false,
+        }
+    }
+}
+
 /// The request id and send time of the latest heartbeat.
 type LastHeartbeat = Mutex<(u64, Instant)>;
 
@@ -142,6 +159,7 @@ impl Link {
         let mut has_warned = false;
         loop {
             let Err(broken) = self.connect_and_deliver(&mut has_warned).await;
+            self.handshake_info.contacts.unlinked(self.peer.id);
             match &broken {
                 LinkError::ActorGone(_) => return,
                 LinkError::Closed => {
@@ -168,6 +186,7 @@ impl Link {
         let mut session = self.unless_closed(self.find(has_warned).map(Ok)).await?;
         loop {
             info!(peer = %self.peer.name, url = session.url, "{}", etcd_log::CONNECTED);
+            self.handshake_info.contacts.linked(self.peer.id);
             self.actor.handshake(self.peer.id, session.handshake_info.clone(), session.watermark).await?;
             session = self.deliver(session).await?;
         }

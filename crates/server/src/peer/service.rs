@@ -13,9 +13,10 @@ use lograft_api::{node_samples, rate_limit_rows, status_response, top_rows};
 use lograft_node::{ClientRequest, Dismissal, Envelope, Event, HandshakeInfo, Refusal, check_cluster};
 use lograft_raft as raft;
 use lograft_runtime::rate_limited_log::RecentLines;
+use lograft_runtime::sanitize::sanitize;
 use lograft_runtime::tasks::{done, spawn};
 use lograft_service::Service;
-use lograft_types::{ClusterId, ClusterIdentity, NodeId};
+use lograft_types::{ClusterId, ClusterIdentity, MAX_URL_BYTES, NodeId};
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
@@ -28,6 +29,7 @@ use super::auth::{Listed, PeerAuth, Registry, UNNAMED};
 use super::dialer::Dialer;
 use super::handshake_info::LocalHandshakeInfo;
 use super::receiver::Receiver;
+use super::tunnel::Tunneled;
 use super::wire;
 use super::wire::identity::with_dismissal;
 use crate::peer::join::{Caller, Conclusion, JoiningNode};
@@ -262,6 +264,7 @@ impl Raft for RaftService {
         request: Request<v1::HandshakeRequest>,
     ) -> Result<Response<v1::HandshakeResponse>, Status> {
         let mut auth = self.auth(request.extensions());
+        let is_tunneled = request.extensions().get::<Tunneled>().is_some();
         let hello = request.into_inner();
         let peer = NodeId::new(hello.from);
         let same_cluster = check_cluster(&self.cluster(), &wire::identity::from_handshake(&hello));
@@ -291,7 +294,12 @@ impl Raft for RaftService {
         debug!(%peer, version, handshake_info.name, handshake_info.feature_level, "handshake");
         let accepted = self.actor.accept_handshake(peer, handshake_info, watermark).await.map_err(gone)?;
         let watermark = self.require(peer, accepted).await?;
-        self.handshake_info.reached(url);
+        if is_tunneled {
+            self.handshake_info.contacts.called(peer, None);
+        } else {
+            self.handshake_info.contacts.called(peer, Some(sanitize(&url, MAX_URL_BYTES)));
+            self.handshake_info.reached(url);
+        }
         let envelope = self.actor.envelope_to(peer);
         let handshake_info = self.handshake_info.with_log(&self.actor);
         Ok(Response::new(wire::handshake_response_to_wire(envelope, handshake_info, watermark)))

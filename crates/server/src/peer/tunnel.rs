@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fmt, io};
 
+use axum::Extension;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{StatusCode, Version};
@@ -54,6 +55,10 @@ const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pause after a tunnel could not be opened.
 const RETRY: Duration = Duration::from_millis(200);
+
+/// The extension of a request that has come through a tunnel.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Tunneled;
 
 /// The unused tunnel of each member, by name; `None` from when it is taken until it is replaced.
 type Unused = BTreeMap<String, Option<Box<dyn Duplex>>>;
@@ -118,6 +123,12 @@ impl Tunnels {
         };
         timeout(REPLACEMENT_TIMEOUT, next).await.ok().flatten()
     }
+}
+
+/// Returns the routes of a peer port for the requests that come through this node's tunnels.
+pub(crate) fn tunneled(routes: Routes) -> Routes {
+    let Routes::Router(router) = routes else { return routes };
+    Routes::Router(router.layer(Extension(Tunneled)))
 }
 
 impl Link {

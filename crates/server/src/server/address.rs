@@ -1,9 +1,9 @@
 //! Keeps this member's peer URL in the cluster configuration up to date, so that the other members can reach it.
 //!
 //! The check runs at every start, because the member may have moved, or an operator may have changed its URL meanwhile.
-//! The current URL comes from `--initial-advertise-peer-urls`, or from the member's entry in `--initial-cluster`. That
-//! entry may be years out of date. It is therefore used only if the member is reachable there, and is not reachable at
-//! the URL in the cluster configuration.
+//! The current URL comes from `--initial-advertise-peer-urls`, or from the member's entry in `--initial-cluster`. It
+//! may be mistyped or years out of date, and the old settings must still work after a mistake. It is therefore used
+//! only once the member or a peer has reached the member there, and not at the URL in the cluster configuration.
 //!
 //! Without either flag, the member offers its listen URL in handshakes, as a fallback, but does not write it to the
 //! cluster configuration. Its own copy of the configuration may be stale and its DNS may be down, so it cannot tell
@@ -12,25 +12,29 @@
 //! A member that knows the leader sends the new URL to the leader. If a member knows no leader, the reason may be that
 //! the leader cannot reach it. The member then asks each of the other members to forward the new URL.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tracing::{info, warn};
 
 use crate::data_dir::admission::{alone_from_now, is_displaced};
-use crate::peer::Dialer;
 use crate::peer::join::AddressChange;
+use crate::peer::{Contacts, Dialer};
 use lograft_actor::{NodeHandle, RequestOptions};
 use lograft_config::{HttpUrl, ServerConfig};
+use lograft_net::wording;
 use lograft_node::{ClientRequest, Header, MemberStatus, Refusal, RequestError};
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
 use lograft_storage::{DirectoryState, Meta};
-use lograft_types::{MemberChange, is_downgrade};
+use lograft_types::{MemberChange, is_downgrade, is_tls_url};
 
 /// The timeout for a response from the leader, or from a probed peer URL.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two rounds of attempts to announce this member's peer URL.
 const PAUSE: Duration = Duration::from_millis(500);
+/// That pause for a member without peers, once it has warned.
+const LONE_PAUSE: Duration = Duration::from_secs(3);
 /// The member warns after this many failed rounds of announcing its address, and again every [`ROUNDS_TO_REMINDER`].
 const ROUNDS_TO_WARNING: usize = 2;
 /// The number of rounds between repeated warnings that the cluster has not confirmed this member's address.
@@ -65,13 +69,15 @@ pub(super) struct OwnAddress {
     pub(super) run_id: u64,
     /// The peer URL that the settings claim for this member, if any.
     stated: Option<AddressChange>,
-    /// Whether that URL is from `--initial-advertise-peer-urls`. One from `--initial-cluster` is used only if the
-    /// member is reachable there, and unreachable at its URL in the cluster configuration.
+    /// Whether that URL is from `--initial-advertise-peer-urls`, and not from `--initial-cluster`. The member then keeps
+    /// testing it, and warns if it is not used.
     is_given: bool,
     /// The peer listen URLs, comma-separated.
     listens: String,
     /// The peer URLs that this member advertises in handshakes.
     pub(super) peer_urls: Vec<String>,
+    /// Where the peers have reached this process.
+    pub(super) contacts: Contacts,
 }
 
 impl OwnAddress {
@@ -117,7 +123,34 @@ impl OwnAddress {
         peer_urls.retain(|url| !is_downgrade(&listens, url));
         let run_id = rand::random_range(1..=u64::MAX);
         let is_given = given.is_some();
-        Self { name: meta.name.clone(), run_id, stated, is_given, listens: listens.join(","), peer_urls }
+        let name = meta.name.clone();
+        let contacts = Contacts::default();
+        Self { name, run_id, stated, is_given, listens: listens.join(","), peer_urls, contacts }
+    }
+
+    /// Dials this member's own URLs while its peers reach it only through tunnels, until one works.
+    pub(super) async fn test_urls(self, handle: NodeHandle, dialer: Dialer) {
+        loop {
+            self.contacts.until_unreached().await;
+            let Ok(status) = handle.status().await else { return };
+            let own = status.members.iter().filter(|member| member.id == status.header.node);
+            let configured = own.flat_map(|own| &own.peer_urls);
+            let urls: BTreeSet<_> =
+                self.peer_urls.iter().chain(configured).filter(|url| is_tls_url(url)).collect();
+
+            let mut failures = Vec::new();
+            for url in urls {
+                match self.dial_itself(&dialer, status.header, url).await {
+                    Ok(()) => return self.contacts.dialed_itself(Ok(())),
+                    Err(why) => failures.push(format!("{url}: {why}")),
+                }
+            }
+            if failures.is_empty() {
+                failures.push("it has no https:// peer URL: set --initial-advertise-peer-urls".to_owned());
+            }
+            self.contacts.dialed_itself(Err(failures.join("; ")));
+            tokio::time::sleep(PAUSE).await;
+        }
     }
 
     /// Retries until the cluster configuration has this member's current peer URL, and returns that URL.
@@ -126,7 +159,8 @@ impl OwnAddress {
         loop {
             let mut refusals = Vec::new();
             match self.ask_the_leader(&handle, &dialer).await {
-                Ok(peer_url) => return peer_url,
+                Ok(Announcement::Done(peer_url)) => return peer_url,
+                Ok(Announcement::Unreached(why)) => refusals.push(why),
                 // The node is shutting down, so there is no need to announce its address.
                 Err(RequestError::ShuttingDown) => return std::future::pending().await,
                 Err(why) => refusals.push(why.to_string()),
@@ -135,8 +169,9 @@ impl OwnAddress {
             let header = status.header;
             let (own, others): (Vec<_>, Vec<_>) =
                 status.members.into_iter().partition(|member| member.id == header.node);
-            // The URL from the settings may be stale, so announce it only if this member can connect to itself there.
-            // Otherwise the peers try the URLs that this member sends in its handshakes.
+            // Nothing depends on the URL of a lone member, so one warning is enough.
+            let is_urgent = !others.is_empty() || rounds < ROUNDS_TO_WARNING;
+            // Until this member is reached at the new URL, the peers try those that it sends in its handshakes.
             if let Some(moved) = &self.stated
                 && self.is_only_at(&dialer, header, &own, &moved.peer_url).await
             {
@@ -152,7 +187,7 @@ impl OwnAddress {
                 }
             }
             rounds += 1;
-            if rounds % ROUNDS_TO_REMINDER == ROUNDS_TO_WARNING {
+            if is_urgent && rounds % ROUNDS_TO_REMINDER == ROUNDS_TO_WARNING {
                 self.warn_if_unreachable(&dialer, header, own, status.leader.is_some()).await;
                 let why = refusals.join("; ");
                 warn!(
@@ -160,26 +195,29 @@ impl OwnAddress {
                     why, "the cluster has not confirmed this member's address yet"
                 );
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(if is_urgent { PAUSE } else { LONE_PAUSE }).await;
         }
     }
 
-    /// Updates this member's peer URL through the leader, if it has changed. Returns the URL now in the configuration.
-    async fn ask_the_leader(&self, handle: &NodeHandle, dialer: &Dialer) -> Result<String, RequestError> {
+    /// Updates this member's peer URL through the leader, if it has changed.
+    async fn ask_the_leader(
+        &self,
+        handle: &NodeHandle,
+        dialer: &Dialer,
+    ) -> Result<Announcement, RequestError> {
         handle.request(ClientRequest::Barrier, RequestOptions::with_timeout(LEADER_TIMEOUT)).await?;
         let status = handle.status().await.map_err(|_| RequestError::ShuttingDown)?;
         let has_peers = status.members.len() > 1;
         let own = status.members.into_iter().find(|member| member.id == status.header.node);
         let configured = own.map(|own| own.peer_urls).unwrap_or_default();
-        let Some(moved) = &self.stated else {
-            return Ok(configured.into_iter().next().unwrap_or_default());
-        };
+        let unchanged = Announcement::Done(configured.first().cloned().unwrap_or_default());
+        let Some(moved) = &self.stated else { return Ok(unchanged) };
         let peer_url = moved.peer_url.clone();
         if configured.is_empty() || configured.contains(&peer_url) {
-            return Ok(peer_url);
+            return Ok(Announcement::Done(peer_url));
         }
         for url in &configured {
-            if self.is_here(dialer, status.header, url).await {
+            if self.reach(dialer, status.header, url).await.is_ok() {
                 if self.is_given {
                     warn!(
                         configured = url,
@@ -188,17 +226,18 @@ impl OwnAddress {
                          URL in the cluster configuration"
                     );
                 }
-                return Ok(url.clone());
+                return Ok(Announcement::Done(url.clone()));
             }
         }
         if has_peers && is_downgrade(&configured, &peer_url) {
             self.warn_of_missing_tls(&configured);
-            return Ok(configured.into_iter().next().unwrap_or_default());
+            return Ok(unchanged);
         }
-        if !self.is_given && !self.is_here(dialer, status.header, &peer_url).await {
-            // This member cannot connect to itself at either URL. But it knows the leader, so the leader evidently
-            // reaches it. Leave the URL in the cluster configuration unchanged.
-            return Ok(configured.into_iter().next().unwrap_or_default());
+        match self.reach(dialer, status.header, &peer_url).await {
+            Ok(()) => {}
+            Err(why) if self.is_given => return Ok(Announcement::Unreached(format!("{peer_url}: {why}"))),
+            // This member knows the leader, so the leader evidently reaches it.
+            Err(_) => return Ok(unchanged),
         }
         info!(peer_url, "this member has moved: updating its peer URL in the cluster configuration");
         let peer_urls = vec![peer_url.clone()];
@@ -206,7 +245,7 @@ impl OwnAddress {
             MemberChange::Update { member: status.header.node.to_string(), peer_urls, priority: None };
         handle.request(ClientRequest::ChangeMembers(vec![change]), RequestOptions::default()).await?;
         info!(peer_url, "peer URL updated in the cluster configuration");
-        Ok(peer_url)
+        Ok(Announcement::Done(peer_url))
     }
 
     fn warn_of_missing_tls(&self, configured: &[String]) {
@@ -237,8 +276,8 @@ impl OwnAddress {
         looked_for.dedup();
         for url in &looked_for {
             match self.who_is_at(dialer, header, url).await {
-                Some(Occupant::This) => return,
-                Some(Occupant::Copy) => {
+                Ok(Occupant::This) => return,
+                Ok(Occupant::Copy) => {
                     warn!(
                         url,
                         "another process runs with a copy of this data directory, and the cluster uses that process: \
@@ -246,7 +285,7 @@ impl OwnAddress {
                     );
                     return;
                 }
-                None => {}
+                Err(_) => {}
             }
         }
         warn!(
@@ -261,21 +300,32 @@ impl OwnAddress {
     /// Whether this member is reachable at `url`, and at none of its URLs in the cluster configuration.
     async fn is_only_at(&self, dialer: &Dialer, header: Header, own: &[MemberStatus], url: &str) -> bool {
         for configured in own.iter().flat_map(|own| &own.peer_urls) {
-            if self.is_here(dialer, header, configured).await {
+            if self.reach(dialer, header, configured).await.is_ok() {
                 return false;
             }
         }
-        self.is_here(dialer, header, url).await
+        self.reach(dialer, header, url).await.is_ok()
     }
 
-    async fn is_here(&self, dialer: &Dialer, own: Header, url: &str) -> bool {
-        self.who_is_at(dialer, own, url).await == Some(Occupant::This)
+    /// Checks that a peer has reached this process at `url`, or that it reaches itself there.
+    async fn reach(&self, dialer: &Dialer, own: Header, url: &str) -> Result<(), String> {
+        if self.contacts.was_reached_at(url) {
+            return Ok(());
+        }
+        self.dial_itself(dialer, own, url).await
+    }
+
+    async fn dial_itself(&self, dialer: &Dialer, own: Header, url: &str) -> Result<(), String> {
+        match self.who_is_at(dialer, own, url).await? {
+            Occupant::This => Ok(()),
+            Occupant::Copy => Err("another process runs there with a copy of this data directory".to_owned()),
+        }
     }
 
     /// Determines which process listens at `url`: this one, or another with a copy of this member's data directory.
     /// Sends a request with this member's own id as the sender. The two processes reject it with different errors.
-    async fn who_is_at(&self, dialer: &Dialer, own: Header, url: &str) -> Option<Occupant> {
-        let channel = dialer.connect(&self.name, url).await.ok()?;
+    async fn who_is_at(&self, dialer: &Dialer, own: Header, url: &str) -> Result<Occupant, String> {
+        let channel = dialer.connect(&self.name, url).await.map_err(|error| wording::root_cause(&error))?;
         let asked = async {
             let node = own.node.get();
             let request = v1::MemberStatusRequest {
@@ -288,13 +338,26 @@ impl OwnAddress {
             };
             RaftClient::new(channel).status(request).await.err()
         };
-        let refusal = tokio::time::timeout(LEADER_TIMEOUT, asked).await.ok().flatten()?;
+        let Ok(Some(refusal)) = tokio::time::timeout(LEADER_TIMEOUT, asked).await else {
+            return Err("this member does not respond there".to_owned());
+        };
         let is_refusal = |what: Refusal| refusal.message() == what.to_string();
         if is_refusal(Refusal::ImpossibleSender(own.node)) {
-            return Some(Occupant::This);
+            Ok(Occupant::This)
+        } else if is_refusal(Refusal::DuplicateProcess { name: self.name.clone() }) {
+            Ok(Occupant::Copy)
+        } else {
+            Err(wording::status_message(&refusal))
         }
-        is_refusal(Refusal::DuplicateProcess { name: self.name.clone() }).then_some(Occupant::Copy)
     }
+}
+
+/// The result of an attempt to bring this member's peer URL up to date.
+enum Announcement {
+    /// The cluster configuration has this URL, and needs no change.
+    Done(String),
+    /// The member was not reached at its new URL, for this reason.
+    Unreached(String),
 }
 
 /// Which process of this member listens at a probed URL.

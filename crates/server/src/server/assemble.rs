@@ -33,7 +33,7 @@ use crate::data_dir::in_memory_warning;
 use crate::data_dir::open::OpenDirectory;
 use crate::peer::repair::{RepairService, Source};
 use crate::peer::routes::peer_router;
-use crate::peer::{Dialer, Gate, Listed, LocalHandshakeInfo, Neighbours, RaftService, Supervisor};
+use crate::peer::{Dialer, Gate, Listed, LocalHandshakeInfo, Neighbours, RaftService, Supervisor, tunneled};
 use crate::port::{Audience, Port, Routes};
 
 /// How long a restarted node waits for its cluster before it reports its status.
@@ -149,9 +149,10 @@ fn create_actor(
 
     let node = node_config(config, meta);
     let own_address = OwnAddress::from_config(config, meta);
-    let handshake_info =
+    let mut handshake_info =
         LocalHandshakeInfo::new(handshake_info(&node, &own_address), address::reached_at(meta))
             .with_origin(meta);
+    handshake_info.contacts = own_address.contacts.clone();
 
     let OpenDirectory { files, start_state, log, recovered, .. } = opened;
     let metrics = open_metrics(config)?;
@@ -186,6 +187,8 @@ impl Parts {
             exposures: exposures(&process.config, &process.lifecycle.tls),
             startup_warnings: startup_warnings(&process.config),
             neighbours: self.neighbours.clone(),
+            contacts: self.own_address.contacts.clone(),
+            starts_with_expired_certificate: process.config.policies.starts_with_expired_certificate,
             backup: uploads.status.clone(),
         };
         Service::new(ServiceConfig {
@@ -234,7 +237,7 @@ impl Parts {
         let mut dialer = self.dialer.clone();
         if config.listen_peer_urls.iter().any(HttpUrl::is_tls) {
             // This port has no listener, and so needs no connection slots.
-            dialer = dialer.with_tunnel_port(Port::new(Audience::Peers, routes.clone(), 0, GRACE));
+            dialer = dialer.with_tunnel_port(Port::new(Audience::Peers, tunneled(routes.clone()), 0, GRACE));
         }
         Supervisor {
             peer_queues,
@@ -263,6 +266,7 @@ impl Parts {
             tasks.spawn(auth_flags::enable(service.clone(), path.clone(), sha256.clone()).map(drop).boxed());
         }
 
+        tasks.spawn(self.own_address.clone().test_urls(self.handle.clone(), self.dialer.clone()).boxed());
         let mut moving = JoinSet::new();
         let announced = self.own_address.clone().announce(self.handle.clone(), self.dialer.clone());
         let handshake_info = self.handshake_info.clone();

@@ -3,16 +3,17 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::peer::Neighbours;
+use crate::peer::{Contacts, Neighbours};
 use crate::port::Audience;
 use crate::tls::Tls;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 use lograft_api::PeerStatus;
 use lograft_config::HttpUrl;
 use lograft_node::{Header, MemberStatus};
+use lograft_os::clock::system_time;
 use lograft_proto::v1;
 use lograft_proto::v1::write_blocker::Reason;
-use lograft_service::{Environment, PortStatus};
+use lograft_service::{Environment, PortStatus, Reachability};
 use lograft_types::uploads::BackupStatus;
 use tokio::sync::watch;
 
@@ -26,12 +27,25 @@ pub(super) struct ServerEnvironment {
     /// Warnings about unsafe settings that were found at startup.
     pub(super) startup_warnings: Vec<String>,
     pub(super) neighbours: Neighbours,
+    pub(super) contacts: Contacts,
+    /// See [`lograft_config::Policies::starts_with_expired_certificate`].
+    pub(super) starts_with_expired_certificate: bool,
     pub(super) backup: Option<watch::Receiver<BackupStatus>>,
 }
 
 impl Environment for ServerEnvironment {
     fn backup(&self) -> Option<BackupStatus> {
         self.backup.as_ref().map(|status| status.borrow().clone())
+    }
+
+    fn reachability(&self) -> Reachability {
+        self.contacts.reachability()
+    }
+
+    fn is_refused_by_clients(&self) -> bool {
+        let [clients, _] = &self.exposures;
+        let has_expired = clients.tls.as_ref().is_some_and(|tls| tls.expires() < system_time());
+        has_expired && clients.urls.iter().all(HttpUrl::is_tls) && !self.starts_with_expired_certificate
     }
 
     fn ports(&self) -> Vec<PortStatus> {

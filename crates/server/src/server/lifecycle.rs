@@ -220,7 +220,10 @@ impl Lifecycle {
                 let status = match readiness {
                     Ok(()) => etcd_log::READY.to_owned(),
                     Err(NotReady::Stopping) => return,
-                    Err(why) => format!("not ready: {why}"),
+                    Err(why) => match service.explain_readiness(why).await {
+                        Some(cause) => format!("not ready: {why}. {cause}"),
+                        None => format!("not ready: {why}"),
+                    },
                 };
                 info!("{status}");
                 if accepts_clients(readiness) {

@@ -18,7 +18,7 @@ use lograft_node::{RequestError, Status};
 use lograft_types::LogIndex;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::{Error, Reason, RequestContext, Service};
+use crate::{Error, Reachability, Reason, RequestContext, Service};
 
 /// How long a request waits for a starting node.
 ///
@@ -81,11 +81,40 @@ impl Service {
         decide(self.facts(status, quorum)).err()
     }
 
+    /// Returns the details of `why` that only operators may see, if there are any.
+    pub async fn explain_readiness(&self, why: NotReady) -> Option<String> {
+        self.cause(why, &self.handle().status().await.ok()?)
+    }
+
+    pub(crate) fn cause(&self, why: NotReady, status: &Status) -> Option<String> {
+        let Reachability { refusals, unreached } = self.0.environment.reachability();
+        if why == NotReady::Unreached {
+            return Some(format!("this member cannot dial itself: {}", unreached?));
+        }
+        if why != NotReady::Refused {
+            return None;
+        }
+        let mut causes = Vec::new();
+        for member in &status.members {
+            if let Some(refusal) = refusals.get(&member.id) {
+                causes.push(format!("{} runs, but cannot be used ({refusal})", member.name));
+            }
+        }
+        Some(causes.join("; "))
+    }
+
     fn facts(&self, status: &Status, quorum: Quorum) -> Facts {
         // The first configuration needs the feature level of every initial member. While one has not started, a
         // majority serves without it.
         let have_all_started = status.members.iter().all(|member| member.feature_level > 0);
+        let Reachability { refusals, unreached } = self.0.environment.reachability();
+        let voters: Vec<_> = status.members.iter().filter(|member| !member.learner).collect();
+        let possible = voters.iter().filter(|voter| !refusals.contains_key(&voter.id)).count();
+        let is_starting = !self.0.has_started.load(Ordering::Relaxed);
         Facts {
+            is_refused: !refusals.is_empty() && 2 * possible <= voters.len(),
+            is_unreached: unreached.is_some(),
+            starts_with_expired_certificate: is_starting && self.0.environment.is_refused_by_clients(),
             is_stopping: self.handle().is_leaving(),
             has_data: self.has_data(status),
             is_caught_up: self.0.node.has_caught_up() && !self.handle().feed().is_lagging(),
@@ -131,8 +160,14 @@ impl Service {
 pub(crate) const fn reason(why: NotReady) -> Reason {
     match why {
         NotReady::Stopping => Reason::ShuttingDown,
-        NotReady::Empty | NotReady::AwaitsVote | NotReady::Bootstrapping => Reason::Bootstrapping,
+        NotReady::Empty
+        | NotReady::AwaitsVote
+        | NotReady::Bootstrapping
+        | NotReady::Unreached
+        | NotReady::ExpiredCertificate => Reason::Bootstrapping,
         NotReady::CatchingUp => Reason::NodeLagging,
-        NotReady::NoQuorum | NotReady::IsolatedLearner | NotReady::Unconfirmed => Reason::NoLeader,
+        NotReady::NoQuorum | NotReady::Refused | NotReady::IsolatedLearner | NotReady::Unconfirmed => {
+            Reason::NoLeader
+        }
     }
 }

@@ -12,6 +12,9 @@ const READY: Facts = Facts {
     quorum: Confirmed,
     vote: Voter,
     awaits_first_configuration: false,
+    is_refused: false,
+    is_unreached: false,
+    starts_with_expired_certificate: false,
 };
 const RESTARTED: Facts = Facts { is_caught_up: false, quorum: Quorum::Unconfirmed, ..READY };
 const NEW: Facts = Facts { has_data: false, vote: Awaited, ..RESTARTED };
@@ -35,6 +38,11 @@ fn each_case_has_its_readiness_and_only_two_end_a_start() {
         ("a promoted learner, alone", Facts { quorum: Lost, vote: BeingPromoted, ..RESTARTED }, Err(NoQuorum), true),
         ("a learner, alone", Facts { quorum: Lost, vote: Awaited, ..RESTARTED }, Err(IsolatedLearner), false),
 
+        ("a refused voter", Facts { quorum: Lost, is_refused: true, ..RESTARTED }, Err(Refused), false),
+        ("a voter that some peers have yet to dial", Facts { is_refused: true, ..READY }, Ok(()), true),
+        ("a voter behind tunnels", Facts { is_unreached: true, ..READY }, Err(Unreached), false),
+        ("an expired certificate", Facts { starts_with_expired_certificate: true, ..READY }, Err(ExpiredCertificate), false),
+
         ("a new member", NEW, Err(Empty), false),
         ("a new member, alone", Facts { quorum: Lost, ..NEW }, Err(Empty), false),
         ("an empty initial member, alone", Facts { quorum: Lost, vote: Voter, ..NEW }, Err(Empty), false),
@@ -44,7 +52,8 @@ fn each_case_has_its_readiness_and_only_two_end_a_start() {
     for (case, facts, readiness, has_started) in cases {
         assert_eq!(decide(facts), readiness, "{case}");
         assert_eq!(ends_start(readiness), has_started, "{case}");
-        assert_eq!(accepts_clients(readiness), has_started || readiness == Err(IsolatedLearner), "{case}");
+        let has_data = matches!(readiness, Err(IsolatedLearner | Refused | Unreached | ExpiredCertificate));
+        assert_eq!(accepts_clients(readiness), has_started || has_data, "{case}");
     }
 }
 

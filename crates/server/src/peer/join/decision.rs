@@ -215,7 +215,7 @@ impl Round {
         let mut round = Self::default();
         let mut all_recorded = BTreeMap::new();
         for (member, finding) in findings {
-            round.occupied += usize::from(matches!(finding, Finding::Occupied(_)));
+            round.occupied += usize::from(matches!(finding, Finding::Occupied(_) | Finding::Disagrees(_)));
             round.silent += usize::from(matches!(finding, Finding::Silent(_)));
             match finding {
                 Finding::Conclusive(new) => {
@@ -271,7 +271,7 @@ pub(super) struct Facts {
     pub(super) is_called: bool,
     /// Whether one has done so at any time since the start.
     pub(super) was_called: bool,
-    /// Whether any finding was [`Finding::Occupied`].
+    /// Whether any finding was [`Finding::Occupied`] or [`Finding::Disagrees`].
     pub(super) is_any_occupied: bool,
 }
 
@@ -280,7 +280,7 @@ pub(super) enum Decision {
     Bootstrap,
     /// Ask again. There is no sign of a cluster, and the node lacks only the other initial members.
     AwaitInitialMembers,
-    /// Ask again. The cluster may exist.
+    /// Ask again. The cluster may exist, or the settings of a running member prevent the bootstrap.
     Retry,
 }
 

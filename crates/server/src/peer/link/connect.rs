@@ -59,6 +59,10 @@ impl Link {
                 learn_of_removal(&self.actor, status).await;
                 learn_of_dismissal(&self.actor, self.peer.id, url, status).await;
             }
+            // A fallback URL may lead to any other node by now.
+            if *url == urls[0] && broken.is_refusal() {
+                self.handshake_info.contacts.refused(self.peer.id, format!("{url}: {broken}"));
+            }
             debug!(peer = %self.peer.name, url, %broken, "no link to the peer");
             self.etcd_metrics.iter().for_each(|metrics| metrics.failures.inc());
             failures.insert(url, format!("{url}: {broken}"));

@@ -168,7 +168,7 @@ fn a_round_prefers_recorded_directories_and_counts_the_absent() {
     ];
     let round = Round::tally(findings.map(|(name, finding)| (name.to_owned(), finding)));
     assert_eq!((&round.conclusion, round.initial_members["n2"]), (&None, INFO));
-    assert_eq!((round.missing.len(), round.occupied), (3, 1));
+    assert_eq!((round.missing.len(), round.occupied), (3, 2));
 
     for (node, absent) in [(empty(), 1), (restored(), 3)] {
         let attendance = round.attendance(&JoiningNode { others: vec![Default::default(); 5], ..node });
