@@ -38,6 +38,13 @@ pub(super) fn findings(name: &str, status: &v1::StatusResponse) -> Vec<Finding> 
                 blocker.message,
                 see(COMMIT_STALLED)
             ),
+            Reason::Corrupt if has_sole_voter(status) => format!(
+                "the state of the learner {name} differs from that of the only voter, so {name} is not promoted. Either \
+                 may be wrong: back up both, and restart them one at a time, which rebuilds each state from its files. \
+                 If they still differ, keep the voter's state with `lograft member replace {name}`, or the learner's \
+                 with `lograft recover`{}",
+                see(STATES_DIFFER)
+            ),
             Reason::Corrupt => format!(
                 "{rejects}, so nothing is repaired automatically. Start any member that is down: it may decide. \
                  Otherwise back up each member and restart them one at a time, which rebuilds each state from its \
@@ -52,6 +59,10 @@ pub(super) fn findings(name: &str, status: &v1::StatusResponse) -> Vec<Finding> 
         }))
     };
     status.write_blockers.iter().filter_map(finding).collect()
+}
+
+fn has_sole_voter(status: &v1::StatusResponse) -> bool {
+    status.members.iter().filter(|member| !member.learner).count() == 1
 }
 
 /// Returns advice for a full disk. Deleting keys is suggested only if the node's data takes most of the used space.

@@ -539,7 +539,7 @@ impl Node {
             .iter()
             .map(|member| MemberStatus {
                 rejoin_waits_for: self.rejoins.waits_for(view!(self), member.id, self.wall_clock_ms),
-                ..member_status(view!(self), self.store(), &self.memory, member, latest)
+                ..member_status(view!(self), self.store(), &self.memory, &self.comparison, member, latest)
             })
             .collect();
         // Sort by name. A member that is being removed precedes its replacement of the same name.

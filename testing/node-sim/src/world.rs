@@ -434,11 +434,8 @@ impl<'t> World<'t> {
                 return Ok(());
             }
             Some(halt) => {
-                let Machine { incidents, is_tainted, disk, node, .. } = &mut self.machines[at];
-                // A learner follows a single voter even if that is the corrupt one.
-                let has_one_voter =
-                    node.as_ref().is_some_and(|node| node.raft().configuration().voters().len() == 1);
-                let may_differ = *is_tainted || has_one_voter && self.clients.flipped_key.is_some();
+                let Machine { incidents, is_tainted, disk, .. } = &mut self.machines[at];
+                let may_differ = *is_tainted;
                 let has_cause = halt
                     .record(incidents, 0)
                     .is_some_and(|kind| if kind.needs_rebuild() { may_differ } else { disk.is_suspect() });

@@ -4,6 +4,9 @@
 //! index that is an odd multiple of 2^k. Two members that are d entries apart then share an index at most 4d entries
 //! back, and idle members share their last one. Each member sends these hashes to all others, and judges only itself.
 //! No log entry is written for this.
+//!
+//! A sole voter is a majority by itself, but it is as likely to be wrong as a learner. So it keeps serving, and neither
+//! takes the other's state. It promotes a learner only once they agree, because two voters that differ refuse writes.
 
 use std::collections::BTreeMap;
 
@@ -48,6 +51,8 @@ pub(crate) struct Comparison {
     reports: BTreeMap<NodeId, (u64, Vec<IndexedHash>)>,
     /// The index of an undecided difference, and when it was found.
     dispute: Option<(LogIndex, u64)>,
+    /// On a sole voter: the latest index that it has compared with each learner, and whether they agreed.
+    learners: BTreeMap<NodeId, (LogIndex, bool)>,
 }
 
 impl Comparison {
@@ -63,6 +68,7 @@ impl Comparison {
             own,
             reports: BTreeMap::new(),
             dispute,
+            learners: BTreeMap::new(),
         };
         comparison.applied(store, store.applied());
         comparison
@@ -106,8 +112,38 @@ impl Comparison {
         self.dispute.is_some()
     }
 
+    /// Whether this node is the sole voter, and the state of `learner` differs from its own.
+    pub(crate) fn differs_from(&self, learner: NodeId) -> bool {
+        self.learners.get(&learner).is_some_and(|(_, agrees)| !agrees)
+    }
+
+    /// Whether this node is the sole voter, and has yet to agree with `learner` at the index `since` or a later one.
+    pub(crate) fn awaits_agreement(&self, voters: &Configuration, learner: NodeId, since: LogIndex) -> bool {
+        let has_agreed =
+            self.learners.get(&learner).is_some_and(|(index, agrees)| *agrees && *index >= since);
+        is_sole_voter(voters, self.id) && !has_agreed
+    }
+
+    fn compare_learners(&mut self, voters: &Configuration) {
+        if !is_sole_voter(voters, self.id) {
+            self.learners.clear();
+            return;
+        }
+
+        self.learners.retain(|learner, _| voters.learners().contains(learner));
+        for (peer, (_, hashes)) in self.reports.iter().filter(|(peer, _)| voters.learners().contains(peer)) {
+            for own in self.own.iter().flatten() {
+                let Some(theirs) = hashes.iter().find(|theirs| theirs.index == own.index) else { continue };
+                if self.learners.get(peer).is_none_or(|(compared, _)| *compared <= own.index) {
+                    self.learners.insert(*peer, (own.index, own.hash == theirs.hash));
+                }
+            }
+        }
+    }
+
     /// Compares the hashes up to `persisted`, which the node could rebuild. The latest index with a majority decides.
     pub(crate) fn judge(&mut self, voters: &Configuration, persisted: LogIndex, now_ms: u64) -> Verdict {
+        self.compare_learners(voters);
         let grace_ms = GRACE_INTERVALS * self.interval_ms;
         self.reports
             .retain(|peer, (arrived_ms, _)| voters.is_voter(*peer) && now_ms < *arrived_ms + grace_ms);
@@ -123,6 +159,10 @@ impl Comparison {
                 voters.vote_result(|voter| Some(hashes.get(&voter) == Some(*hash))) == VoteResult::Won
             };
             match hashes.values().find(has_majority) {
+                Some(&agreed) if agreed != hash && hashes.keys().any(|peer| is_sole_voter(voters, *peer)) => {
+                    differs_at = Some(index);
+                    break;
+                }
                 Some(&agreed) if agreed != hash => {
                     return Verdict::Diverged(IndexedHash { index, hash: agreed });
                 }
@@ -141,6 +181,10 @@ impl Comparison {
             Some((index, _)) => Verdict::NoMajority(index),
         }
     }
+}
+
+fn is_sole_voter(voters: &Configuration, id: NodeId) -> bool {
+    voters.vote_result(|voter| Some(voter == id)) == VoteResult::Won
 }
 
 #[cfg(test)]
@@ -192,6 +236,35 @@ mod tests {
         assert_eq!(judge(&mut after(8), &[(4, 8, 1)], 0), Verdict::Undisputed);
         assert_eq!(judge(&mut after(8), &[(2, 8, 1), (4, 8, 1)], 0), Verdict::Pending);
         assert_eq!(judge(&mut after(8), &[(2, 8, 1), (3, 8, 2)], 0), Verdict::Pending);
+    }
+
+    #[test]
+    fn a_learner_does_not_yield_to_a_sole_voter_until_they_agree() {
+        let voters = Configuration::new([NodeId::new(2)]).with_learners([NodeId::new(1)]);
+        let mut comparison = after(8);
+        let mut judge = |error, now_ms| {
+            comparison.received(NodeId::new(2), report(8, error), now_ms);
+            comparison.judge(&voters, LogIndex::new(u64::MAX), now_ms)
+        };
+        let later_ms = GRACE_INTERVALS * INTERVAL_MS;
+        assert_eq!(judge(1, 0), Verdict::Pending);
+        assert!(matches!(judge(1, later_ms), Verdict::NoMajority(_)));
+        assert_eq!(judge(0, later_ms), Verdict::Undisputed);
+    }
+
+    #[test]
+    fn a_sole_voter_keeps_serving_and_remembers_a_learner_that_differs() {
+        let learner = NodeId::new(2);
+        let voters = Configuration::new([NodeId::new(1)]).with_learners([learner]);
+        let mut comparison = after(8);
+        for (entries, error, differs, awaits) in
+            [(4, 0, false, true), (8, 1, true, true), (4, 0, true, true), (8, 0, false, false)]
+        {
+            comparison.received(learner, report(entries, error), 0);
+            assert_eq!(comparison.judge(&voters, LogIndex::new(u64::MAX), 0), Verdict::Undisputed);
+            assert_eq!(comparison.differs_from(learner), differs);
+            assert_eq!(comparison.awaits_agreement(&voters, learner, LogIndex::new(6)), awaits);
+        }
     }
 
     #[test]

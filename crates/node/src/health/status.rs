@@ -4,6 +4,7 @@ use lograft_kv::Store;
 use lograft_types::{ConfiguredMember, Membership};
 
 use crate::cluster_view::ClusterView;
+use crate::health::state_hashes::Comparison;
 use crate::membership::client_urls::client_urls;
 use crate::membership::reconfiguration::vote_waits_for;
 use crate::requests::MemberStatus;
@@ -15,6 +16,7 @@ pub(crate) fn member_status(
     view: ClusterView<'_>,
     store: &Store,
     memory: &MemoryMonitor,
+    comparison: &Comparison,
     member: &ConfiguredMember,
     membership: &Membership,
 ) -> MemberStatus {
@@ -24,6 +26,8 @@ pub(crate) fn member_status(
     let learner = membership.learners.contains(&id);
     let waits_for = if !learner {
         None
+    } else if comparison.differs_from(id) {
+        Some("its state differs from the voter's: run `lograft doctor`".to_owned())
     } else if memory.is_too_small(view, id, store) {
         Some(format!("more memory: it needs {} MiB", Budget::needed_bytes(store.memory()) >> 20))
     } else {

@@ -333,14 +333,15 @@ impl Reconfiguration {
     }
 
     /// Called every tick. Returns the joint configuration that promotes the learners that have caught up, and for which
-    /// `has_memory` holds.
+    /// `is_eligible` holds.
     pub(crate) fn promotion(
         &mut self,
         view: ClusterView<'_>,
-        has_memory: impl Fn(NodeId) -> bool,
+        is_eligible: impl Fn(NodeId) -> bool,
         mut has_credit_for: impl FnMut(&Membership) -> bool,
     ) -> Option<Membership> {
-        let due = view.latest().learners.iter().filter(|id| self.may_promote(view, **id) && has_memory(**id));
+        let due =
+            view.latest().learners.iter().filter(|id| self.may_promote(view, **id) && is_eligible(**id));
         let changes: Vec<_> = due.map(|id| MemberChange::Promote { member: id.to_string() }).collect();
         // Try to promote all learners at once. If that could lose the quorum, try each learner alone. If none can be
         // promoted, the next tick retries.

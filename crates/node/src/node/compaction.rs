@@ -99,8 +99,9 @@ impl Node {
     /// Starts a snapshot transfer to each of `peers`.
     pub(super) fn send_snapshots(&mut self, peers: Vec<NodeId>, effects: &mut Effects) {
         for to in peers {
-            // A copy of a disputed state would give it a majority.
-            match self.snapshots.snapshot_to_send(&self.raft).filter(|_| !self.comparison.is_disputed()) {
+            // A copy of a disputed state would give it a majority, or replace the intact one.
+            let is_disputed = self.comparison.is_disputed() || self.comparison.differs_from(to);
+            match self.snapshots.snapshot_to_send(&self.raft).filter(|_| !is_disputed) {
                 Some(file) => effects.transfers.push(self.snapshots.start_transfer(to, file, view!(self))),
                 // No snapshot is available yet. The Raft core will request the transfer again.
                 None => self.on_transfer_failed(to, self.raft.term(), effects),

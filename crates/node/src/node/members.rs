@@ -58,7 +58,12 @@ impl Node {
         let view = view!(self);
         let has_memory =
             |id| !self.memory.awaits_report(id, store) && !self.memory.is_too_small(view, id, store);
-        if let Some(membership) = self.reconfiguration.promotion(view, has_memory, has_credit_for)
+        let has_agreed = |id| {
+            let added = view.latest().member(id).map_or(LogIndex::ZERO, |member| member.added_index);
+            !self.comparison.awaits_agreement(self.raft.configuration(), id, added)
+        };
+        let is_eligible = |id| has_memory(id) && has_agreed(id);
+        if let Some(membership) = self.reconfiguration.promotion(view, is_eligible, has_credit_for)
             && self.probe_disks(ChangeCause::Promotion, &membership, effects) == ProbeResult::Passed
         {
             mark!(AutoPromoted);
@@ -159,6 +164,11 @@ impl Node {
             return Err(
                 "a learner has too little memory to become a voter: see `lograft member list`".to_owned()
             );
+        }
+        if let Plan::Change(next) = &plan
+            && next.voters.iter().any(|id| self.comparison.differs_from(*id))
+        {
+            return Err("a learner's state differs from the voter's: run `lograft doctor`".to_owned());
         }
         Ok(plan)
     }

@@ -1,6 +1,7 @@
 //! Tests of membership changes and their responses.
 
 use lograft_kv::Command;
+use lograft_storage::incidents::IndexedHash;
 use lograft_types::{Entry, EntryId, EntryKind, MemberChange, Membership, Term, level};
 
 use super::*;
@@ -409,6 +410,33 @@ fn a_voter_that_has_only_just_failed_defers_a_promotion() {
     let n4 = add_caught_up_learner(&mut bench);
     assert!(!is_promoted_with(&mut bench, &[N2, n4]), "n1 and n2 are not a majority of four");
     assert!(is_promoted_with(&mut bench, &[N3]));
+}
+
+#[test]
+fn a_sole_voter_promotes_a_learner_only_once_their_states_agree() {
+    let mut bench = alone();
+    replicate_to_all(&mut bench);
+    let n4 = add_caught_up_learner(&mut bench);
+    assert!(!is_promoted_with(&mut bench, &[n4]), "nothing was compared");
+
+    let report = |bench: &mut Bench, error: u128| {
+        let store = bench.node.store();
+        let hashes = vec![IndexedHash { index: store.applied(), hash: store.state_hash() ^ error }];
+        let envelope = Envelope { incarnation: 7, ..bench.envelope_from(n4) };
+        bench.turn([Event::Hashes { envelope, hashes }]);
+    };
+    report(&mut bench, 1);
+    assert!(!is_promoted_with(&mut bench, &[n4]));
+    let promoted = bench.ask(change(vec![promote("n4")]));
+    assert!(refusal_reason(&bench, promoted).contains("state differs"));
+    let waits_for = bench.node.status().members.pop().and_then(|member| member.waits_for);
+    assert!(waits_for.is_some_and(|why| why.contains("state differs")));
+    let write = bench.ask(set("k", "v"));
+    flush_probe(&mut bench, &[n4]);
+    assert!(bench.applied(write).is_some());
+
+    report(&mut bench, 0);
+    assert!(is_promoted_with(&mut bench, &[n4]));
 }
 
 #[test]
