@@ -152,6 +152,34 @@ async fn a_url_with_tls_is_announced_only_once_it_was_reached() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_second_member_with_tls_is_not_ready_if_the_first_refuses_it() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.heal("k", "v").await;
+    let [certs, other] = ["certs", "other"].map(|name| certificates(&cluster, name));
+    cluster.nodes.iter_mut().for_each(|node| node.has_initial_cluster = false);
+    restart_with_own_certificate(&mut cluster.nodes[0], &certs).systemd.wait_for_message("READY=1");
+    let has_tls =
+        async || peer_url_of(&cluster.nodes[2], "n1").await.is_some_and(|url| url.starts_with("https:"));
+    until("the new URL is announced", has_tls).await;
+
+    for leader in ["n1", "n3"] {
+        let transfer = || run(&["move-leader", leader, "--endpoints", &cluster.nodes[2].endpoint()]);
+        until("the leader has moved", async || transfer().0 == 0).await;
+        let node = &mut cluster.nodes[1];
+        let unit = restart_with_own_certificate(node, &other);
+        unit.systemd.wait_for_message("has not been reached at its peer URL");
+        let warnings = async || node.eventually_status().await.warnings.concat();
+        until("the status names the refusal", async || warnings().await.contains("only members without TLS"))
+            .await;
+        assert!(!unit.systemd.has_heard_ready());
+
+        let old = node.arguments();
+        restart(node, &old).systemd.wait_for_message("READY=1");
+        node.eventually_sets("k", "w").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lone_member_is_ready_but_keeps_its_url_if_the_new_one_leads_nowhere() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
@@ -180,7 +208,7 @@ async fn a_member_with_an_expired_certificate_for_clients_is_ready_once_that_is_
     arguments.push(format!("--key-file={}", certs.join("n1.key").display()));
 
     let unit = restart(node, &arguments);
-    unit.systemd.wait_for_message("the certificate for clients has expired");
+    unit.systemd.wait_for_message("is expired, revoked or unsuitable");
     assert_eq!(run(&["cert", "node", "n1", "--dir", certs.to_str().unwrap()]).0, 0);
     unit.systemd.wait_for_message("READY=1");
 }

@@ -216,7 +216,7 @@ fn choose_policies(config: &mut ServerConfig, has_retention: bool) {
         exports_etcd_metrics: true,
         binds_both_ip_versions: true,
         restricts_metrics_port: true,
-        starts_with_expired_certificate: true,
+        tolerates_unusable_certificates: true,
         peer_port_extras: peer_port_extras(config),
     };
     config.settings.initial_permission_rules = PermissionRules::Etcd;

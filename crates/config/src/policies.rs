@@ -18,8 +18,9 @@ pub struct Policies {
     pub binds_both_ip_versions: bool,
     /// Whether the metrics port serves nothing but metrics and health checks, and needs the client port's certificates.
     pub restricts_metrics_port: bool,
-    /// Whether the node becomes ready although its certificate for clients has expired, since they may not verify it.
-    pub starts_with_expired_certificate: bool,
+    /// Whether the node becomes ready with a certificate that fails verification, unless its peer URL is new. Clients
+    /// may not verify it, and peers without TLS never see it.
+    pub tolerates_unusable_certificates: bool,
     /// What the peer port serves to callers that are not members.
     pub peer_port_extras: PeerPortExtras,
 }

@@ -161,15 +161,15 @@ fn unreadable(path: &Path, error: &impl fmt::Display) -> String {
     format!("{}: {error}", path.display())
 }
 
-/// Rewords a client's TLS handshake error as an actionable message.
-pub fn client_handshake_error(error: io::Error) -> io::Error {
+/// Rewords a client's TLS handshake error as an actionable message. `ca_flag` names the setting for its CAs.
+pub fn client_handshake_error(error: io::Error, ca_flag: &str) -> io::Error {
     let message = match error.get_ref().and_then(|error| error.downcast_ref()) {
         Some(Error::InvalidMessage(_)) => {
             "the port does not speak TLS: restart that node with certificates, or use http://".to_owned()
         }
         // `BadSignature` occurs if a trusted CA has the same name as the actual issuer.
         Some(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
-            "the node's certificate is signed by an untrusted CA (--cacert)".to_owned()
+            format!("the node's certificate is signed by an untrusted CA ({ca_flag})")
         }
         Some(Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },

@@ -371,7 +371,7 @@ impl Tls {
             }
             Some(_) | None => false,
         };
-        let error = tls::client_handshake_error(error);
+        let error = tls::client_handshake_error(error, "--peer-trusted-ca-file");
         if has_expired {
             io::Error::new(io::ErrorKind::InvalidData, ExpiredPeer(error.to_string()))
         } else {
@@ -446,6 +446,19 @@ impl Tls {
     /// Whether the other side will refuse the port's certificate, for a reason other than its expiry.
     pub(crate) fn has_defects(&self) -> bool {
         !lock(&self.current).defects.is_empty()
+    }
+
+    /// Whether the port's certificate has expired, or all CAs that it trusts.
+    pub(crate) fn has_expired(&self) -> bool {
+        let loaded = self.loaded();
+        let last_ca_expiry = loaded.cas.iter().map(Certificate::expires).max();
+        loaded.expires() < system_time() || last_ca_expiry.is_some_and(|expiry| expiry < system_time())
+    }
+
+    /// Whether the port's own revocation list has its certificate.
+    pub(crate) fn is_revoked(&self) -> bool {
+        let loaded = self.loaded();
+        loaded.revoked.check(&loaded.chain).is_err() || loaded.revoked.check(&loaded.outbound_chain).is_err()
     }
 
     fn log_warnings(&self) {

@@ -60,8 +60,8 @@ pub trait Environment: Debug + Send + Sync {
         Reachability::default()
     }
 
-    /// Whether no client can connect, because the certificate for clients has expired.
-    fn is_refused_by_clients(&self) -> bool {
+    /// Whether the node's own TLS files show that no client can connect, or that its peer certificate is revoked.
+    fn has_unusable_certificate(&self) -> bool {
         false
     }
 

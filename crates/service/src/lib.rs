@@ -100,6 +100,8 @@ struct Parts {
     start_deadline: Instant,
     /// See [`lograft_node::health::readiness::ends_start`].
     has_started: AtomicBool,
+    /// Whether the node has ever been ready.
+    was_ready: AtomicBool,
     authorizer: Authorizer,
     audit: Arc<Audit>,
     files: SnapshotFiles,
@@ -175,6 +177,7 @@ impl Service {
             node,
             start_deadline: Instant::now() + START_WAIT,
             has_started: AtomicBool::new(false),
+            was_ready: AtomicBool::new(false),
             audit,
             files,
             environment,

@@ -216,7 +216,7 @@ impl Endpoint {
         is_interrupted.store(true, Ordering::Relaxed);
         let tls_error = |error: io::Error| {
             is_interrupted.store(error.kind() != io::ErrorKind::InvalidData, Ordering::Relaxed);
-            tls::client_handshake_error(error)
+            tls::client_handshake_error(error, "--cacert")
         };
         let limit = self.stage_timeout(deadline);
         let handshake = async {

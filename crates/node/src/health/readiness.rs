@@ -27,10 +27,10 @@ pub struct Facts {
     pub awaits_first_configuration: bool,
     /// Whether so many running voters refuse the node, or are refused by it, that the others form no majority.
     pub is_refused: bool,
-    /// Whether the node has peers, but neither they nor the node have reached it at its peer URL.
+    /// Whether the node has never been ready, and only tunnels lead to it, but not its peer URL.
     pub is_unreached: bool,
-    /// Whether the node has not ended its start, and its certificate for clients has expired.
-    pub starts_with_expired_certificate: bool,
+    /// Whether the node has never been ready, and its own TLS files show that clients or peers must refuse it.
+    pub has_unusable_certificate: bool,
 }
 
 /// Whether a node reaches a quorum.
@@ -97,9 +97,9 @@ pub enum NotReady {
     /// The node works only as long as some peers have no TLS.
     #[error("this member has not been reached at its peer URL: check that URL and its certificate")]
     Unreached,
-    /// No client can connect to the node.
-    #[error("the certificate for clients has expired: replace its file")]
-    ExpiredCertificate,
+    /// The node's own TLS files show that clients or peers must refuse it.
+    #[error("a certificate or CA of this member is expired, revoked or unsuitable: its log names the file")]
+    UnusableCertificate,
     /// The node has its data, but neither a quorum nor a vote.
     #[error("no leader, and this member does not vote yet")]
     IsolatedLearner,
@@ -128,6 +128,9 @@ pub fn decide(facts: Facts) -> Result<(), NotReady> {
     if facts.quorum == Quorum::Lost && facts.is_refused {
         return Err(NotReady::Refused);
     }
+    if facts.quorum == Quorum::Lost && facts.is_unreached {
+        return Err(NotReady::Unreached);
+    }
     if facts.quorum == Quorum::Lost {
         // Without a quorum, a member cannot learn that its promotion was committed, and the others may need its vote.
         return Err(if facts.vote == Vote::Awaited { NotReady::IsolatedLearner } else { NotReady::NoQuorum });
@@ -147,8 +150,8 @@ pub fn decide(facts: Facts) -> Result<(), NotReady> {
     if facts.is_unreached {
         return Err(NotReady::Unreached);
     }
-    if facts.starts_with_expired_certificate {
-        return Err(NotReady::ExpiredCertificate);
+    if facts.has_unusable_certificate {
+        return Err(NotReady::UnusableCertificate);
     }
 
     assert!(facts.is_caught_up && facts.quorum == Quorum::Confirmed, "a ready node must be up to date");
@@ -175,7 +178,7 @@ pub const fn accepts_clients(readiness: Result<(), NotReady>) -> bool {
                 | NotReady::Refused
                 | NotReady::IsolatedLearner
                 | NotReady::Unreached
-                | NotReady::ExpiredCertificate
+                | NotReady::UnusableCertificate
         ),
     }
 }

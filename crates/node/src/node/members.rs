@@ -13,9 +13,11 @@ use lograft_types::{EntryId, LogIndex, MemberChange, Membership, NodeId, level, 
 
 use super::Node;
 use super::step::StepPayloads;
+use crate::cluster_view::ClusterView;
 use crate::event::{Effects, ForwardResponse};
 use crate::health::halt::HaltReason;
 use crate::health::operator_log;
+use crate::health::state_hashes::Comparison;
 use crate::leadership::handover;
 use crate::membership::configurations::configuration;
 use crate::membership::disk_probe::{ChangeCause, DiskProbe, ProbeResult};
@@ -58,11 +60,7 @@ impl Node {
         let view = view!(self);
         let has_memory =
             |id| !self.memory.awaits_report(id, store) && !self.memory.is_too_small(view, id, store);
-        let has_agreed = |id| {
-            let added = view.latest().member(id).map_or(LogIndex::ZERO, |member| member.added_index);
-            !self.comparison.awaits_agreement(self.raft.configuration(), id, added)
-        };
-        let is_eligible = |id| has_memory(id) && has_agreed(id);
+        let is_eligible = |id| has_memory(id) && !awaits_agreement(view, &self.comparison, id);
         if let Some(membership) = self.reconfiguration.promotion(view, is_eligible, has_credit_for)
             && self.probe_disks(ChangeCause::Promotion, &membership, effects) == ProbeResult::Passed
         {
@@ -165,10 +163,16 @@ impl Node {
                 "a learner has too little memory to become a voter: see `lograft member list`".to_owned()
             );
         }
-        if let Plan::Change(next) = &plan
-            && next.voters.iter().any(|id| self.comparison.differs_from(*id))
-        {
-            return Err("a learner's state differs from the voter's: run `lograft doctor`".to_owned());
+        if let Plan::Change(next) = &plan {
+            let learners = &self.memberships.latest().learners;
+            for &promoted in next.voters.iter().filter(|id| learners.contains(id)) {
+                if self.comparison.differs_from(promoted) {
+                    return Err("a learner's state differs from the voter's: run `lograft doctor`".to_owned());
+                }
+                if awaits_agreement(view!(self), &self.comparison, promoted) {
+                    return Ok(Plan::Wait);
+                }
+            }
         }
         Ok(plan)
     }
@@ -482,4 +486,10 @@ impl Node {
             effects.halt = Some(HaltReason::Displaced(why));
         }
     }
+}
+
+/// Whether this node is the sole voter, and has not agreed with `learner` on a state since that was added.
+fn awaits_agreement(view: ClusterView<'_>, comparison: &Comparison, learner: NodeId) -> bool {
+    let added = view.latest().member(learner).map_or(LogIndex::ZERO, |member| member.added_index);
+    comparison.awaits_agreement(view.raft.configuration(), learner, added)
 }

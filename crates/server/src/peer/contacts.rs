@@ -37,6 +37,16 @@ struct Record {
 }
 
 impl Record {
+    fn current_refusals(&self) -> BTreeMap<NodeId, String> {
+        let mut refusals = BTreeMap::new();
+        for (peer, (at, why)) in &self.refusals {
+            if at.elapsed() < REFUSAL_LIFETIME && !self.linked.contains(peer) {
+                refusals.insert(*peer, why.clone());
+            }
+        }
+        refusals
+    }
+
     /// Whether the peers reach this node only through tunnels, which end once they have TLS themselves.
     fn is_unreached(&self) -> bool {
         !self.was_reached && !self.callers.is_empty()
@@ -88,6 +98,15 @@ impl Contacts {
         self.0.borrow().callers.values().flatten().any(|dialed| dialed == url)
     }
 
+    /// Why a peer refuses this node, unless another has reached it without a tunnel.
+    pub(crate) fn uncontradicted_refusal(&self) -> Option<String> {
+        let record = self.0.borrow();
+        if record.callers.values().any(Option::is_some) {
+            return None;
+        }
+        record.current_refusals().into_values().next()
+    }
+
     /// Waits until only a dial of its own URL can show that this node is reachable.
     pub(crate) async fn until_unreached(&self) {
         // This cannot fail, because `self` owns the sender.
@@ -97,18 +116,23 @@ impl Contacts {
     /// Returns the facts for the node's readiness.
     pub(crate) fn reachability(&self) -> Reachability {
         let record = self.0.borrow();
-        let mut refusals = BTreeMap::new();
-        for (peer, (at, why)) in &record.refusals {
-            if at.elapsed() < REFUSAL_LIFETIME && !record.linked.contains(peer) {
-                refusals.insert(*peer, why.clone());
-            }
-        }
+        let mut refusals = record.current_refusals();
         for peer in record.linked.iter().filter(|peer| !record.callers.contains_key(peer)) {
             refusals.insert(*peer, NEVER_DIALED.to_owned());
         }
 
-        let failure = record.own_failure.as_deref().unwrap_or("it has not tried yet");
-        let unreached = record.is_unreached().then(|| failure.to_owned());
+        let has_tunnels = record.callers.values().any(Option::is_none);
+        let unreached = if record.is_unreached() {
+            Some(format!(
+                "it cannot dial itself: {}",
+                record.own_failure.as_deref().unwrap_or("it has not tried yet")
+            ))
+        } else if has_tunnels && !refusals.is_empty() {
+            // The peers without TLS accept any certificate, and will stop doing so.
+            Some("only members without TLS accept it".to_owned())
+        } else {
+            None
+        };
         Reachability { refusals, unreached }
     }
 }
@@ -144,10 +168,13 @@ mod tests {
         assert_eq!(unreached(), None, "a lone node needs no peer URL");
         contacts.called(N2, None);
         contacts.dialed_itself(Err("why".to_owned()));
-        assert_eq!(unreached().as_deref(), Some("why"));
+        assert_eq!(unreached().as_deref(), Some("it cannot dial itself: why"));
 
         contacts.called(NodeId::new(3), Some("https://n1:2380".to_owned()));
         assert_eq!(unreached(), None);
         assert!(contacts.was_reached_at("https://n1:2380") && !contacts.was_reached_at("http://n1:2380"));
+
+        contacts.refused(NodeId::new(4), "another CA".to_owned());
+        assert!(unreached().is_some(), "a member with TLS refuses it");
     }
 }

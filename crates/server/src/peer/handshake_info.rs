@@ -90,12 +90,16 @@ impl LocalHandshakeInfo {
         self.is_address_confirmed.store(true, Ordering::Relaxed);
     }
 
+    pub(crate) fn is_address_confirmed(&self) -> bool {
+        self.is_address_confirmed.load(Ordering::Relaxed)
+    }
+
     /// Whether `url` is this member's peer URL in the cluster configuration.
     ///
     /// A recovered copy begins with the URL of its original. So the settings must agree until the address is confirmed.
     pub(super) fn is_own_url(&self, actor: &PeerHandle, url: &str) -> bool {
         let is_preferred = self.fixed.peer_urls.first().is_some_and(|preferred| preferred == url);
-        if !is_preferred && !self.is_address_confirmed.load(Ordering::Relaxed) {
+        if !is_preferred && !self.is_address_confirmed() {
             return false;
         }
 

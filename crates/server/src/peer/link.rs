@@ -137,7 +137,8 @@ impl LinkError {
         match self {
             Self::Connect(error) => !is_silent(error) && !has_expired_certificate(error),
             // A status with a source is local. With TLS 1.3, a refused certificate just breaks the connection.
-            Self::Status(status) => status.code() != Code::Unavailable || status.source().is_some(),
+            Self::Status(status) if status.source().is_some() => true,
+            Self::Status(status) => !matches!(status.code(), Code::Unavailable | Code::Unimplemented),
             Self::OtherNode { .. } | Self::Peer(_) => true,
             Self::Ended | Self::Snapshot(_) | Self::Closed | Self::ActorGone(_) => false,
         }

@@ -169,8 +169,7 @@ impl OwnAddress {
             let header = status.header;
             let (own, others): (Vec<_>, Vec<_>) =
                 status.members.into_iter().partition(|member| member.id == header.node);
-            // Nothing depends on the URL of a lone member, so one warning is enough.
-            let is_urgent = !others.is_empty() || rounds < ROUNDS_TO_WARNING;
+            let is_alone = others.is_empty();
             // Until this member is reached at the new URL, the peers try those that it sends in its handshakes.
             if let Some(moved) = &self.stated
                 && self.is_only_at(&dialer, header, &own, &moved.peer_url).await
@@ -187,7 +186,12 @@ impl OwnAddress {
                 }
             }
             rounds += 1;
-            if is_urgent && rounds % ROUNDS_TO_REMINDER == ROUNDS_TO_WARNING {
+            // Nothing depends on the URL of a lone member, so one warning is enough.
+            if is_alone && rounds > ROUNDS_TO_WARNING {
+                tokio::time::sleep(LONE_PAUSE).await;
+                continue;
+            }
+            if rounds % ROUNDS_TO_REMINDER == ROUNDS_TO_WARNING {
                 self.warn_if_unreachable(&dialer, header, own, status.leader.is_some()).await;
                 let why = refusals.join("; ");
                 warn!(
@@ -195,7 +199,7 @@ impl OwnAddress {
                     why, "the cluster has not confirmed this member's address yet"
                 );
             }
-            tokio::time::sleep(if is_urgent { PAUSE } else { LONE_PAUSE }).await;
+            tokio::time::sleep(PAUSE).await;
         }
     }
 
@@ -233,10 +237,13 @@ impl OwnAddress {
             self.warn_of_missing_tls(&configured);
             return Ok(unchanged);
         }
+        let turns_on_tls = is_tls_url(&peer_url) && !configured.iter().any(|url| is_tls_url(url));
         match self.reach(dialer, status.header, &peer_url).await {
             Ok(()) => {}
-            Err(why) if self.is_given => return Ok(Announcement::Unreached(format!("{peer_url}: {why}"))),
-            // This member knows the leader, so the leader evidently reaches it.
+            Err(why) if self.is_given || turns_on_tls => {
+                return Ok(Announcement::Unreached(format!("{peer_url}: {why}")));
+            }
+            // The list is out of date, and the leader evidently reaches this member elsewhere.
             Err(_) => return Ok(unchanged),
         }
         info!(peer_url, "this member has moved: updating its peer URL in the cluster configuration");
@@ -312,7 +319,9 @@ impl OwnAddress {
         if self.contacts.was_reached_at(url) {
             return Ok(());
         }
-        self.dial_itself(dialer, own, url).await
+        self.dial_itself(dialer, own, url).await?;
+        // That the member accepts its own certificate does not show that the other members with TLS do.
+        self.contacts.uncontradicted_refusal().map_or(Ok(()), Err)
     }
 
     async fn dial_itself(&self, dialer: &Dialer, own: Header, url: &str) -> Result<(), String> {

@@ -187,8 +187,8 @@ impl Parts {
             exposures: exposures(&process.config, &process.lifecycle.tls),
             startup_warnings: startup_warnings(&process.config),
             neighbours: self.neighbours.clone(),
-            contacts: self.own_address.contacts.clone(),
-            starts_with_expired_certificate: process.config.policies.starts_with_expired_certificate,
+            handshake_info: self.handshake_info.clone(),
+            tolerates_unusable_certificates: process.config.policies.tolerates_unusable_certificates,
             backup: uploads.status.clone(),
         };
         Service::new(ServiceConfig {

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::peer::{Contacts, Neighbours};
+use crate::peer::{LocalHandshakeInfo, Neighbours};
 use crate::port::Audience;
 use crate::tls::Tls;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 use lograft_api::PeerStatus;
 use lograft_config::HttpUrl;
 use lograft_node::{Header, MemberStatus};
-use lograft_os::clock::system_time;
 use lograft_proto::v1;
 use lograft_proto::v1::write_blocker::Reason;
 use lograft_service::{Environment, PortStatus, Reachability};
@@ -27,9 +26,9 @@ pub(super) struct ServerEnvironment {
     /// Warnings about unsafe settings that were found at startup.
     pub(super) startup_warnings: Vec<String>,
     pub(super) neighbours: Neighbours,
-    pub(super) contacts: Contacts,
-    /// See [`lograft_config::Policies::starts_with_expired_certificate`].
-    pub(super) starts_with_expired_certificate: bool,
+    pub(super) handshake_info: LocalHandshakeInfo,
+    /// See [`lograft_config::Policies::tolerates_unusable_certificates`].
+    pub(super) tolerates_unusable_certificates: bool,
     pub(super) backup: Option<watch::Receiver<BackupStatus>>,
 }
 
@@ -39,13 +38,21 @@ impl Environment for ServerEnvironment {
     }
 
     fn reachability(&self) -> Reachability {
-        self.contacts.reachability()
+        let mut reachability = self.handshake_info.contacts.reachability();
+        if self.tolerates_unusable_certificates && self.handshake_info.is_address_confirmed() {
+            reachability.unreached = None;
+        }
+        reachability
     }
 
-    fn is_refused_by_clients(&self) -> bool {
-        let [clients, _] = &self.exposures;
-        let has_expired = clients.tls.as_ref().is_some_and(|tls| tls.expires() < system_time());
-        has_expired && clients.urls.iter().all(HttpUrl::is_tls) && !self.starts_with_expired_certificate
+    fn has_unusable_certificate(&self) -> bool {
+        let [clients, peers] = &self.exposures;
+        let needs_tls = clients.urls.iter().all(HttpUrl::is_tls);
+        let refuses_clients =
+            needs_tls && clients.tls.as_ref().is_some_and(|tls| tls.has_defects() || tls.has_expired());
+        // The members that have not got the same list yet still accept this node.
+        let is_revoked = peers.tls.as_deref().is_some_and(Tls::is_revoked);
+        !self.tolerates_unusable_certificates && (refuses_clients || is_revoked)
     }
 
     fn ports(&self) -> Vec<PortStatus> {

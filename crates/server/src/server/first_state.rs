@@ -123,8 +123,15 @@ pub(super) async fn agree(
     let advice = if absence.is_some() && !own.is_used(&own.candidate) { MAJORITY_ADVICE } else { advice };
     let mut reminder = Instant::now() + 10 * PAUSE;
     let copied = loop {
-        let round = own.round(&dialer, &mut question, absence.as_mut()).await;
+        let mut round = own.round(&dialer, &mut question, absence.as_mut()).await;
         let is_waiting = matches!(&round, Round::Waiting(missing) if !missing.is_empty());
+        // The members may have been down during a tentative restore, and belong to a cluster.
+        if is_waiting
+            && meta.tentative_since_s.is_some()
+            && probe(config, &lifecycle.tls, config.others()).find_member().await.is_some()
+        {
+            round = Round::Late;
+        }
         let (text, reasons) = match round {
             Round::Late => return Ok(Outcome::Other(Box::new(late_member_meta(meta)))),
             Round::TooLarge(limit_bytes) => {
@@ -155,12 +162,6 @@ pub(super) async fn agree(
         };
         let text = lifecycle.report(&text);
         if Instant::now() >= reminder {
-            // The members may have been down during the restore, and belong to a cluster.
-            if meta.tentative_since_s.is_some()
-                && probe(config, &lifecycle.tls, config.others()).find_member().await.is_some()
-            {
-                return Ok(Outcome::Other(Box::new(late_member_meta(meta))));
-            }
             reminder = Instant::now() + REMINDER_INTERVAL;
             warn!(reasons, "{text}");
             if is_waiting {

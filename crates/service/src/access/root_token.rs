@@ -9,7 +9,8 @@
 
 use lograft_actor::RequestOptions;
 use lograft_kv::{Access, AccessChange, Command, Effect, Outcome, ROOT, Store, UserRef};
-use lograft_node::{ClientRequest, Consistency, ResponseBody};
+use lograft_node::health::readiness::NotReady;
+use lograft_node::{ClientRequest, Consistency, RequestError, ResponseBody};
 use lograft_os::clock::now_s;
 use lograft_types::level::Feature;
 
@@ -59,7 +60,13 @@ impl Service {
             let Some(command) = next_command(&store, sha256) else {
                 break RootToken::new(store.access(), sha256);
             };
+            let is_ordinary = !store.is_enabled(Feature::RootTokenOnce);
+            let feature_level = store.feature_level();
             drop(store);
+            // A rise of the level between two ordinary changes would count the token as added while auth is disabled.
+            if is_ordinary && self.handle().status().await?.feature_level != feature_level {
+                return Err(RequestError::Starting(NotReady::Bootstrapping).into());
+            }
 
             let write =
                 self.handle().request(ClientRequest::Write(command.clone()), RequestOptions::default());

@@ -49,6 +49,9 @@ impl Service {
         if ends_start(readiness) {
             self.0.has_started.store(true, Ordering::Relaxed);
         }
+        if readiness.is_ok() {
+            self.0.was_ready.store(true, Ordering::Relaxed);
+        }
         readiness
     }
 
@@ -88,13 +91,12 @@ impl Service {
 
     pub(crate) fn cause(&self, why: NotReady, status: &Status) -> Option<String> {
         let Reachability { refusals, unreached } = self.0.environment.reachability();
+        let mut causes = Vec::new();
         if why == NotReady::Unreached {
-            return Some(format!("this member cannot dial itself: {}", unreached?));
-        }
-        if why != NotReady::Refused {
+            causes.extend(unreached);
+        } else if why != NotReady::Refused {
             return None;
         }
-        let mut causes = Vec::new();
         for member in &status.members {
             if let Some(refusal) = refusals.get(&member.id) {
                 causes.push(format!("{} runs, but cannot be used ({refusal})", member.name));
@@ -110,11 +112,12 @@ impl Service {
         let Reachability { refusals, unreached } = self.0.environment.reachability();
         let voters: Vec<_> = status.members.iter().filter(|member| !member.learner).collect();
         let possible = voters.iter().filter(|voter| !refusals.contains_key(&voter.id)).count();
-        let is_starting = !self.0.has_started.load(Ordering::Relaxed);
+        // A problem with a certificate stops a rollout, but must not take a node away from the clients that it has.
+        let was_ready = self.0.was_ready.load(Ordering::Relaxed);
         Facts {
             is_refused: !refusals.is_empty() && 2 * possible <= voters.len(),
-            is_unreached: unreached.is_some(),
-            starts_with_expired_certificate: is_starting && self.0.environment.is_refused_by_clients(),
+            is_unreached: !was_ready && unreached.is_some(),
+            has_unusable_certificate: !was_ready && self.0.environment.has_unusable_certificate(),
             is_stopping: self.handle().is_leaving(),
             has_data: self.has_data(status),
             is_caught_up: self.0.node.has_caught_up() && !self.handle().feed().is_lagging(),
@@ -164,7 +167,7 @@ pub(crate) const fn reason(why: NotReady) -> Reason {
         | NotReady::AwaitsVote
         | NotReady::Bootstrapping
         | NotReady::Unreached
-        | NotReady::ExpiredCertificate => Reason::Bootstrapping,
+        | NotReady::UnusableCertificate => Reason::Bootstrapping,
         NotReady::CatchingUp => Reason::NodeLagging,
         NotReady::NoQuorum | NotReady::Refused | NotReady::IsolatedLearner | NotReady::Unconfirmed => {
             Reason::NoLeader

@@ -14,7 +14,7 @@ const READY: Facts = Facts {
     awaits_first_configuration: false,
     is_refused: false,
     is_unreached: false,
-    starts_with_expired_certificate: false,
+    has_unusable_certificate: false,
 };
 const RESTARTED: Facts = Facts { is_caught_up: false, quorum: Quorum::Unconfirmed, ..READY };
 const NEW: Facts = Facts { has_data: false, vote: Awaited, ..RESTARTED };
@@ -41,7 +41,8 @@ fn each_case_has_its_readiness_and_only_two_end_a_start() {
         ("a refused voter", Facts { quorum: Lost, is_refused: true, ..RESTARTED }, Err(Refused), false),
         ("a voter that some peers have yet to dial", Facts { is_refused: true, ..READY }, Ok(()), true),
         ("a voter behind tunnels", Facts { is_unreached: true, ..READY }, Err(Unreached), false),
-        ("an expired certificate", Facts { starts_with_expired_certificate: true, ..READY }, Err(ExpiredCertificate), false),
+        ("one whose leader has TLS", Facts { quorum: Lost, is_unreached: true, ..RESTARTED }, Err(Unreached), false),
+        ("an expired certificate", Facts { has_unusable_certificate: true, ..READY }, Err(UnusableCertificate), false),
 
         ("a new member", NEW, Err(Empty), false),
         ("a new member, alone", Facts { quorum: Lost, ..NEW }, Err(Empty), false),
@@ -52,7 +53,7 @@ fn each_case_has_its_readiness_and_only_two_end_a_start() {
     for (case, facts, readiness, has_started) in cases {
         assert_eq!(decide(facts), readiness, "{case}");
         assert_eq!(ends_start(readiness), has_started, "{case}");
-        let has_data = matches!(readiness, Err(IsolatedLearner | Refused | Unreached | ExpiredCertificate));
+        let has_data = matches!(readiness, Err(IsolatedLearner | Refused | Unreached | UnusableCertificate));
         assert_eq!(accepts_clients(readiness), has_started || has_data, "{case}");
     }
 }

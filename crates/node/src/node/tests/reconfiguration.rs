@@ -412,6 +412,14 @@ fn a_voter_that_has_only_just_failed_defers_a_promotion() {
     assert!(is_promoted_with(&mut bench, &[N3]));
 }
 
+/// Has `learner` report the node's own state hash, changed by `error`.
+fn report_hash(bench: &mut Bench, learner: NodeId, error: u128) {
+    let store = bench.node.store();
+    let hashes = vec![IndexedHash { index: store.applied(), hash: store.state_hash() ^ error }];
+    let envelope = Envelope { incarnation: 7, ..bench.envelope_from(learner) };
+    bench.turn([Event::Hashes { envelope, hashes }]);
+}
+
 #[test]
 fn a_sole_voter_promotes_a_learner_only_once_their_states_agree() {
     let mut bench = alone();
@@ -419,13 +427,7 @@ fn a_sole_voter_promotes_a_learner_only_once_their_states_agree() {
     let n4 = add_caught_up_learner(&mut bench);
     assert!(!is_promoted_with(&mut bench, &[n4]), "nothing was compared");
 
-    let report = |bench: &mut Bench, error: u128| {
-        let store = bench.node.store();
-        let hashes = vec![IndexedHash { index: store.applied(), hash: store.state_hash() ^ error }];
-        let envelope = Envelope { incarnation: 7, ..bench.envelope_from(n4) };
-        bench.turn([Event::Hashes { envelope, hashes }]);
-    };
-    report(&mut bench, 1);
+    report_hash(&mut bench, n4, 1);
     assert!(!is_promoted_with(&mut bench, &[n4]));
     let promoted = bench.ask(change(vec![promote("n4")]));
     assert!(refusal_reason(&bench, promoted).contains("state differs"));
@@ -435,7 +437,7 @@ fn a_sole_voter_promotes_a_learner_only_once_their_states_agree() {
     flush_probe(&mut bench, &[n4]);
     assert!(bench.applied(write).is_some());
 
-    report(&mut bench, 0);
+    report_hash(&mut bench, n4, 0);
     assert!(is_promoted_with(&mut bench, &[n4]));
 }
 

@@ -104,6 +104,7 @@ async fn a_revoked_leaf_or_intermediate_is_refused_in_both_directions() {
         assert_eq!(connects(&port, &other).await, is_accepted, "{serials:?}");
         assert_eq!(port.loaded().accepts(&other.loaded().chain), is_accepted, "an open connection");
         assert_ne!(port.warnings().concat().contains("is revoked"), is_accepted);
+        assert_ne!(port.is_revoked(), is_accepted);
 
         fs::write(&list, &lists[..lists.len() - 40]).unwrap();
         assert!(load_port(files.clone()).unwrap_err().contains("truncated"));

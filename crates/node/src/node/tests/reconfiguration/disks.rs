@@ -42,6 +42,7 @@ fn a_learner_whose_disk_hangs_unnoticed_gets_no_vote_that_a_majority_would_need(
     let n2 = bench.node.memberships.latest().learners[0];
     bench.conflict(n2, EntryId::ORIGIN);
     bench.acknowledge_everything(n2);
+    report_hash(&mut bench, n2, 0);
     let pass = |bench: &mut Bench, answer: fn(&mut Bench, NodeId)| {
         for _ in 0..80 {
             bench.ticks(10);
