@@ -6,9 +6,13 @@ use super::rejoin::{peer_url, voter};
 
 /// Runs the command at one node, with the members at these indexes.
 fn set(cluster: &Cluster, at: usize, wanted: &[usize], wait: &str) -> (i32, String, String) {
+    set_with(cluster, at, wanted, &["--wait", wait])
+}
+
+fn set_with(cluster: &Cluster, at: usize, wanted: &[usize], flags: &[&str]) -> (i32, String, String) {
     let entry = |node: &Node| format!("{}={}", node.name, peer_url(node));
     let list: Vec<_> = wanted.iter().map(|index| entry(&cluster.nodes[*index])).collect();
-    run(&["member", "set", &list.join(","), "--wait", wait, "--endpoints", &cluster.nodes[at].endpoint()])
+    run(&[&["member", "set", &list.join(","), "--endpoints", &cluster.nodes[at].endpoint()], flags].concat())
 }
 
 /// Runs the command until the members match, and returns its output.
@@ -51,7 +55,8 @@ async fn grown_to_three(count: usize) -> Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_grows_shrinks_through_a_removed_member_and_grows_onto_the_old_directories() {
     let mut cluster = grown_to_three(3).await;
-    converge(&cluster, 2, &[0]);
+    let (code, _, errors) = set_with(&cluster, 2, &[0], &["--yes"]);
+    assert_eq!(code, 0, "{errors}");
     assert_eq!(voters(&cluster.nodes[0]).await, ["n1"]);
     for node in &mut cluster.nodes[1..] {
         assert_eq!(node.wait().code(), Some(6));
@@ -63,6 +68,20 @@ async fn a_cluster_grows_shrinks_through_a_removed_member_and_grows_onto_the_old
     }
     converge(&cluster, 0, &[0, 1, 2]);
     cluster.nodes[2].eventually_gets("kept", |value| value == Some("yes")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removing_half_of_the_voters_needs_a_confirmation() {
+    let cluster = Cluster::start(3).await;
+    let endpoint = cluster.nodes[0].endpoint();
+    let (code, output, errors) = run(&["member", "set", "n3=http://127.0.0.1:1", "--endpoints", &endpoint]);
+    assert!(code == 3 && output.is_empty(), "{code}: {output}{errors}");
+    assert!(errors.contains("removes 2 of 3 voters: n1, n2") && errors.contains("--yes"), "{errors}");
+    assert!(converge(&cluster, 0, &[0, 1, 2]).contains("nothing was changed"));
+
+    assert!(converge(&cluster, 0, &[0, 1]).contains("removed n3"));
+    assert_eq!(set(&cluster, 0, &[0], "1m").0, 3);
+    assert_eq!(voters(&cluster.nodes[0]).await, ["n1", "n2"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

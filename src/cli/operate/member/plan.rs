@@ -118,6 +118,21 @@ pub(super) fn next_step(wanted: &Wanted, members: &[v1::Member]) -> Step {
     Step::Done
 }
 
+/// Returns a warning if the list leaves out half of the voters or more, as does one that was meant as an update.
+pub(super) fn large_removal(wanted: &Wanted, members: &[v1::Member]) -> Option<String> {
+    let voters: Vec<_> = members.iter().filter(|member| !member.learner).collect();
+    let removed: Vec<_> = voters.iter().copied().filter(|voter| !wanted.contains_key(&voter.name)).collect();
+    if removed.len() * 2 < voters.len() {
+        return None;
+    }
+    Some(format!(
+        "warning: this removes {} of {} voters: {}; to change one member's URL, use `lograft member update`",
+        removed.len(),
+        voters.len(),
+        names(&removed)
+    ))
+}
+
 /// Explains why no step leads from this member to the list.
 fn refusal(wanted: &Wanted, member: &v1::Member) -> Option<String> {
     let name = &member.name;

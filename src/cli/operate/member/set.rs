@@ -7,11 +7,12 @@ use lograft_client::{Error, HttpUrl, RawClient, v1};
 use lograft_config::parse_members;
 use tokio::time::{Instant, sleep};
 
-use super::plan::{Edit, Step, Wanted, next_step};
+use super::plan::{Edit, Step, Wanted, large_removal, next_step};
 use crate::cli::args::{ClientArgs, Format, parse_timeout};
-use crate::cli::exit::{Code, Failure};
+use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::render;
 use crate::cli::subcommands::{POLL_INTERVAL, Progress, client_endpoint, connect_to, raw_client, run};
+use crate::cli::terminal::confirm::confirm;
 use crate::cli::terminal::output;
 
 const NEEDS_QUORUM: &str = "a change needs a quorum of the current members, so start those that are down, even if \
@@ -24,7 +25,8 @@ const REJECTION_PERIOD: Duration = Duration::from_secs(10);
 #[command(after_help = "\
 The command adds the missing members, and waits until you have started them. Only then does it remove the members
 that are not listed. It prints each change, and can be interrupted and repeated. Keep the old members running until
-it has finished, because each change needs a quorum of them. The exit code is 5 if --wait ends first.")]
+it has finished, because each change needs a quorum of them. The exit code is 5 if --wait ends first.
+It asks for a confirmation if the list leaves out half of the voters or more.")]
 pub struct SetArgs {
     /// All members with their peer URLs, as in --initial-cluster
     #[arg(value_name = "NAME=URL,…", value_parser = parse_members)]
@@ -32,13 +34,15 @@ pub struct SetArgs {
     /// How long to wait for the cluster, and for new members to start and catch up
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout, default_value = "1m")]
     wait: Duration,
+    /// Do not ask before removing half of the voters or more
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     pub(super) client: ClientArgs,
 }
 
 pub(super) fn set(args: &SetArgs) -> Result<(), Failure> {
-    let mut setter =
-        Setter { args, client: raw_client(&args.client)?, changes: Vec::new(), rejected_since: None };
+    let mut setter = Setter::new(args)?;
     let members = run(setter.converge(), "interrupted: repeat the command to continue")?;
     output::print(&render::members_set(args.client.write_out, members, !setter.changes.is_empty()))
 }
@@ -49,6 +53,9 @@ struct Setter<'a> {
     /// The edits that this command has made.
     changes: Vec<Edit>,
     rejected_since: Option<Instant>,
+    /// Whether the command may remove half of the voters or more.
+    is_confirmed: bool,
+    deadline: Instant,
 }
 
 /// How one step has ended, unless it has ended the command.
@@ -59,15 +66,20 @@ enum Attempt {
     Blocked(Failure),
 }
 
-impl Setter<'_> {
+impl<'a> Setter<'a> {
+    fn new(args: &'a SetArgs) -> Result<Self, Failure> {
+        let client = raw_client(&args.client)?;
+        let deadline = Instant::now() + args.wait;
+        Ok(Self { args, client, changes: Vec::new(), rejected_since: None, is_confirmed: args.yes, deadline })
+    }
+
     async fn converge(&mut self) -> Result<v1::MemberListResponse, Failure> {
-        let deadline = Instant::now() + self.args.wait;
         let mut progress = Progress::default();
         loop {
             match self.attempt().await? {
                 Attempt::Done(members) => return Ok(members),
                 Attempt::Changed => self.rejected_since = None,
-                Attempt::Blocked(Failure { code, message }) if Instant::now() >= deadline => {
+                Attempt::Blocked(Failure { code, message }) if Instant::now() >= self.deadline => {
                     return Err(Failure::new(
                         code,
                         format!("the members do not equal the list yet: {message}"),
@@ -98,6 +110,17 @@ impl Setter<'_> {
     }
 
     async fn change(&mut self, edits: Vec<Edit>, members: &[v1::Member]) -> Result<Attempt, Failure> {
+        if !self.is_confirmed
+            && let Some(warning) = large_removal(&self.args.members, members)
+        {
+            print_stderr(&warning);
+            confirm("Remove them?").await?;
+            self.is_confirmed = true;
+            // The answer may have taken long, so the edits are planned again.
+            self.deadline = Instant::now() + self.args.wait;
+            return Ok(Attempt::Changed);
+        }
+
         // Two commands with different lists would otherwise undo each other's changes forever.
         if let Some(edit) = edits.iter().find(|edit| self.changes.contains(edit)) {
             let why = format!(
