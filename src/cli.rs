@@ -115,6 +115,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Token(subcommand) => operate::auth::token(&subcommand),
         CliCommand::Limit(subcommand) => operate::limit::run(&subcommand),
         CliCommand::Cert(subcommand) => operate::cert::run(&subcommand),
+        CliCommand::Chart(subcommand) => operate::chart::run(&subcommand),
         CliCommand::Log(args) => observe::log::run(&args),
         CliCommand::Completions { shell } => help::generated::completions(shell),
         CliCommand::Man { subcommand } => help::generated::man(&subcommand),

@@ -41,6 +41,7 @@ use super::observe::du::DuArgs;
 use super::observe::top::TopArgs;
 use super::operate::auth::{AUTH_NOTES, AuthCommand, RoleCommand, TokenCommand, UserCommand};
 use super::operate::cert::{CERT_NOTES, CertCommand};
+use super::operate::chart::ChartCommand;
 use super::operate::limit::{LIMIT_NOTES, LimitCommand};
 use super::operate::member::{MEMBER_NOTES, MemberCommand};
 use super::read_write::del::DelArgs;
@@ -277,6 +278,9 @@ pub enum CliCommand {
     /// Generate TLS keys and certificates
     #[command(subcommand, after_help = CERT_NOTES)]
     Cert(CertCommand),
+    /// Run a Job of the Helm chart; not a stable interface
+    #[command(subcommand, hide = true)]
+    Chart(ChartCommand),
     /// Print the log of a stopped node as JSON, one entry per line
     Log(LogArgs),
     /// Print the configuration that `serve` would use, with the source of each value

@@ -78,6 +78,7 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         | CliCommand::BackupKey(_)
         | CliCommand::Recover(_)
         | CliCommand::Cert(_)
+        | CliCommand::Chart(_)
         | CliCommand::Doctor(_) => "log",
         CliCommand::Completions { .. }
         | CliCommand::Man { .. }

@@ -4,6 +4,7 @@ pub mod auth;
 pub(crate) mod backup;
 pub(crate) mod backup_key;
 pub mod cert;
+pub mod chart;
 pub mod continuous_backup;
 pub mod limit;
 pub mod member;

@@ -83,7 +83,8 @@ mod tests {
         let rows = TEXT.lines().filter_map(|line| line.strip_prefix("  ")?.split_once("  "));
         let listed: BTreeSet<_> = rows.flat_map(|(names, _)| names.split(", ")).collect();
         let command = super::super::command();
-        assert_eq!(listed, command.get_subcommands().map(clap::Command::get_name).chain(["help"]).collect());
+        let visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+        assert_eq!(listed, visible.map(clap::Command::get_name).chain(["help"]).collect());
         assert!(TEXT.lines().count() <= 60);
     }
 }

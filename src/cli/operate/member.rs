@@ -13,6 +13,9 @@ use lograft_client::RawClient;
 use lograft_client::v1;
 use lograft_client::v1::member_change::Change;
 
+pub(super) use plan::Wanted;
+pub(super) use set::advance;
+
 use crate::cli::args::ClientArgs;
 use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::render;

@@ -9,7 +9,7 @@ use lograft_client::{HttpUrl, v1};
 use v1::member_change::Change;
 
 /// The peer URL of each wanted member, by name.
-pub(super) type Wanted = BTreeMap<String, HttpUrl>;
+pub(crate) type Wanted = BTreeMap<String, HttpUrl>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {

@@ -47,6 +47,12 @@ pub(super) fn set(args: &SetArgs) -> Result<(), Failure> {
     output::print(&render::members_set(args.client.write_out, members, !setter.changes.is_empty()))
 }
 
+/// Makes the changes that are possible now, without a question. The error says what the next one waits for.
+pub(crate) async fn advance(members: &Wanted, client: &ClientArgs) -> Result<(), Failure> {
+    let args = SetArgs { members: members.clone(), wait: Duration::ZERO, yes: true, client: client.clone() };
+    Setter::new(&args)?.converge().await.map(drop)
+}
+
 struct Setter<'a> {
     args: &'a SetArgs,
     client: RawClient,

@@ -1,0 +1,73 @@
+//! Reads and deletes objects in the pod's own namespace, with the pod's service account.
+
+use std::time::Duration;
+use std::{env, fs};
+
+use hyper::header::AUTHORIZATION;
+use hyper::{Method, Request, StatusCode};
+use lograft_net::HttpUrl;
+use lograft_net::tls::TlsFiles;
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::PAUSE;
+use super::http::{HttpError, send};
+use crate::cli::exit::Failure;
+
+/// A kind of object: the path of its API group, and its plural name.
+pub(super) type Kind = (&'static str, &'static str);
+
+pub(super) const CLAIMS: Kind = ("api/v1", "persistentvolumeclaims");
+pub(super) const CONFIG_MAPS: Kind = ("api/v1", "configmaps");
+pub(super) const JOBS: Kind = ("apis/batch/v1", "jobs");
+pub(super) const PODS: Kind = ("api/v1", "pods");
+pub(super) const STATEFUL_SETS: Kind = ("apis/apps/v1", "statefulsets");
+
+const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a request is repeated. Even a denial may pass, because the role of a hook has just been created.
+const RETRY_PERIOD: Duration = Duration::from_secs(30);
+
+/// Returns an object, or null if it does not exist or is being deleted.
+pub(super) async fn get(kind: Kind, name: &str) -> Result<Value, Failure> {
+    let object = request(Method::GET, kind, name).await?;
+    Ok(if object["metadata"]["deletionTimestamp"].is_null() { object } else { Value::Null })
+}
+
+/// Deletes an object if it exists, and the pods that it owns.
+pub(super) async fn delete(kind: Kind, name: &str) -> Result<(), Failure> {
+    request(Method::DELETE, kind, &format!("{name}?propagationPolicy=Background")).await.map(drop)
+}
+
+async fn request(method: Method, kind: Kind, name: &str) -> Result<Value, Failure> {
+    let deadline = Instant::now() + RETRY_PERIOD;
+    loop {
+        match attempt(&method, kind, name).await {
+            Ok(object) => return Ok(object),
+            Err(_) if Instant::now() < deadline => sleep(PAUSE).await,
+            Err(error) => return Err(Failure::error(format!("Kubernetes API: {method} {name}: {error}"))),
+        }
+    }
+}
+
+async fn attempt(method: &Method, (group, plural): Kind, name: &str) -> Result<Value, HttpError> {
+    let host = env::var("KUBERNETES_SERVICE_HOST")?;
+    let host = if host.contains(':') { format!("[{host}]") } else { host };
+    let server = HttpUrl::parse(&format!("https://{host}:{}", env::var("KUBERNETES_SERVICE_PORT")?))?;
+    let tls = TlsFiles { cacert: Some(format!("{ACCOUNT_DIR}/ca.crt").into()), ..TlsFiles::default() };
+    let namespace = fs::read_to_string(format!("{ACCOUNT_DIR}/namespace"))?;
+    let token = fs::read_to_string(format!("{ACCOUNT_DIR}/token"))?;
+
+    let request = Request::builder()
+        .method(method)
+        .uri(format!("/{group}/namespaces/{namespace}/{plural}/{name}"))
+        .header(AUTHORIZATION, format!("Bearer {token}"))
+        .body(String::new())?;
+    let response = send(&server, &tls, request, REQUEST_TIMEOUT).await?;
+    match response.status() {
+        StatusCode::NOT_FOUND => Ok(Value::Null),
+        status if status.is_success() => Ok(serde_json::from_slice(response.body())?),
+        status => Err(format!("{status}: {}", String::from_utf8_lossy(response.body())).into()),
+    }
+}
