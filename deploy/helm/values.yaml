@@ -1,11 +1,18 @@
-# `lograft help kubernetes` explains these values by task. The chart needs Kubernetes 1.30 or later.
+# `lograft help kubernetes` and `lograft help helm-chart` explain these values.
+# The chart needs Kubernetes 1.30 or later.
 
 # Number of members: 3 or 5 for production. A Job adds or removes members when you change it.
 replicas: 3
 
-# The name of the objects, and their label `app`; empty means the release's name. Set it in a subchart.
-# Never change it later, because that starts a new, empty cluster.
+# How long a change waits until the members equal `replicas`. Keep it below Helm's --timeout, which is 5m by default.
+membersTimeout: 4m
+
+# The name of the objects, and their label app.kubernetes.io/instance; empty means the release's name. Set it in a
+# subchart. Never change it later, because that starts a new, empty cluster.
 fullnameOverride: ""
+
+# Select the pods by the label `app`. A release that the chart of 0.5 or earlier has installed needs this.
+legacySelector: false
 
 image:
   repository: lograft
@@ -13,7 +20,7 @@ image:
   tag: ""
   pullPolicy: IfNotPresent
 
-# Each node has its own persistent volume. Kubernetes does not let an upgrade change these values.
+# Each node has its own persistent volume. An upgrade alone cannot change these values.
 storage:
   size: 10Gi
   # Storage class; empty means the default class. It must honor fsync, with low latency.
@@ -61,7 +68,13 @@ recoverFrom: ""
 # Any other setting of `lograft serve`, for example `max-request-bytes: 4MiB`.
 settings: {}
 
-# Further fields of every pod, such as tolerations, affinity, imagePullSecrets or serviceAccountName.
+# Further volumes, mounts and variables of the nodes, as in a pod's spec: for example, for a CRL or a private CA.
+extraVolumes: []
+extraVolumeMounts: []
+extraEnv: []
+
+# Further fields of every pod, such as tolerations, affinity, imagePullSecrets or serviceAccountName. The Jobs that use
+# the Kubernetes API keep their own service accounts.
 podSpec:
   # imagePullSecrets: [{name: registry}]
   # tolerations: [{key: dedicated, operator: Exists}]
@@ -76,6 +89,14 @@ podSpec:
 # Further metadata of every pod.
 podLabels: {}
 podAnnotations: {}
+
+# The Service for clients.
+service:
+  type: ClusterIP
+  annotations: {}
+
+# Of the disruption budget. AlwaysAllow lets a drain evict a pod that is not ready, even if others are down too.
+unhealthyPodEvictionPolicy: IfHealthyBudget
 
 # A PodMonitor, for the Prometheus Operator.
 podMonitor:

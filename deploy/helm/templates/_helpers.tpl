@@ -30,9 +30,28 @@
 {{- end }}
 {{- end }}
 
+{{/* The labels of every object and pod, in JSON. Takes the root context, and optionally a component. */}}
+{{- define "lograft.labels" -}}
+{{- $labels := dict "app.kubernetes.io/name" "lograft" "app.kubernetes.io/instance" (include "lograft.name" (first .)) }}
+{{- with rest . }}
+{{- $_ := set $labels "app.kubernetes.io/component" (first .) }}
+{{- end }}
+{{- toJson $labels }}
+{{- end }}
+
+{{/* The labels that select the nodes, and no other pod, in JSON. Their volume claims get them too. */}}
+{{- define "lograft.selector" -}}
+{{- if .Values.legacySelector }}
+{{- dict "app" (include "lograft.name" .) | toJson }}
+{{- else }}
+{{- include "lograft.labels" (list . "node") }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the same list as "lograft.labels". */}}
 {{- define "lograft.metadata" -}}
-namespace: {{ quote .Release.Namespace }}
-labels: {app: {{ include "lograft.name" . | quote }}}
+namespace: {{ quote (first .).Release.Namespace }}
+labels: {{ include "lograft.labels" . }}
 {{- end }}
 
 {{/* The fields that all containers share. */}}
@@ -105,12 +124,48 @@ containers:
   - name: lograft
     {{- include "lograft.container" $root | nindent 4 }}
     {{- include "lograft.smallResources" $root | nindent 4 }}
-    args: {{ rest . | toJson }}
+    args: {{ last . | toJson }}
     env:
       - {name: LOGRAFT_ENDPOINTS, value: {{ include "lograft.endpoints" $root | quote }}}
       {{- include "lograft.clientVariables" $root | indent 6 }}
     volumeMounts: {{ include "lograft.mounts" $secrets | fromYamlArray | toJson }}
 volumes: {{ include "lograft.volumes" $secrets | fromYamlArray | toJson }}
+{{- end }}
+
+{{/* The arguments of `lograft chart`, in YAML. Takes the root context, the subcommand and its flags. */}}
+{{- define "lograft.chartArguments" -}}
+{{- $root := first . }}
+{{- $members := include "lograft.members" (list $root (include "lograft.scheme" $root)) }}
+{{- concat (list "chart") (rest .) (list (include "lograft.name" $root) (include "lograft.domain" $root) $members) | toYaml }}
+{{- end }}
+
+{{/* The fields of a pod that uses the Kubernetes API. Takes the name of its service account. */}}
+{{- define "lograft.apiAccess" -}}
+serviceAccountName: {{ . }}
+automountServiceAccountToken: true
+{{- end }}
+
+{{/* A service account with a role. Takes the root context, a component, the annotations and the rules in YAML. */}}
+{{- define "lograft.account" -}}
+{{- $root := first . }}
+{{- $name := printf "%s-%s" (include "lograft.name" $root) (index . 1) }}
+{{- range $kind := list "ServiceAccount" "Role" "RoleBinding" }}
+---
+apiVersion: {{ eq $kind "ServiceAccount" | ternary "v1" "rbac.authorization.k8s.io/v1" }}
+kind: {{ $kind }}
+metadata:
+  name: {{ $name }}
+  {{- include "lograft.metadata" (slice $ 0 2) | nindent 2 }}
+  {{- with index $ 2 }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+{{- if eq $kind "Role" }}
+rules: {{- last $ | trim | nindent 2 }}
+{{- else if eq $kind "RoleBinding" }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
+subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote $root.Release.Namespace }}}]
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{/* The fields of `podSpec` for a pod that is not a node. Rules that spread the nodes could leave it no machine. */}}
@@ -124,33 +179,29 @@ volumes: {{ include "lograft.volumes" $secrets | fromYamlArray | toJson }}
 {{- mustMergeOverwrite $defaults $spec | toYaml }}
 {{- end }}
 
-{{/* The spec of a Job that retries until it succeeds. Takes the same list as "lograft.job". */}}
-{{- define "lograft.jobSpec" -}}
-{{- $root := first . }}
-{{- $task := printf "%s-%s" (include "lograft.name" $root) (index . 1) -}}
-backoffLimit: 1000
-template:
-  metadata:
-    labels: {{ merge (dict "task" $task) $root.Values.podLabels | toJson }}
-    annotations: {{ toJson $root.Values.podAnnotations }}
-  spec:
-    restartPolicy: OnFailure
-    {{- include "lograft.taskSpec" $root | nindent 4 }}
-    {{- last . | trim | nindent 4 }}
+{{/* The pod template of a Job. Takes the root context, a component, and the pod's own fields in YAML. */}}
+{{- define "lograft.taskTemplate" -}}
+{{- $root := first . -}}
+metadata:
+  labels: {{ merge (include "lograft.labels" (initial .) | fromJson) $root.Values.podLabels | toJson }}
+  annotations: {{ toJson $root.Values.podAnnotations }}
+spec:
+  {{- mustMergeOverwrite (include "lograft.taskSpec" $root | fromYaml) (last . | fromYaml) | toYaml | nindent 2 }}
 {{- end }}
 
 {{/*
-An ordinary Job. Takes the root context, a word for its name, and its containers and volumes. A Job is immutable, so its
-name has a hash of its content: a change replaces it, and nothing else runs it again.
+An ordinary Job, which retries until it succeeds. Takes the same list as "lograft.taskTemplate". A Job is immutable, so
+its name has a hash of its content.
 */}}
 {{- define "lograft.job" -}}
-{{- $root := first . }}
-{{- $spec := include "lograft.jobSpec" . -}}
+{{- $template := include "lograft.taskTemplate" . -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ trunc 46 (include "lograft.name" $root) }}-{{ index . 1 }}-{{ sha256sum $spec | trunc 8 }}
-  {{- include "lograft.metadata" $root | nindent 2 }}
+  name: {{ trunc 46 (include "lograft.name" (first .)) }}-{{ index . 1 }}-{{ sha256sum $template | trunc 8 }}
+  {{- include "lograft.metadata" (initial .) | nindent 2 }}
 spec:
-  {{- $spec | nindent 2 }}
+  backoffLimit: 1000
+  template:
+    {{- $template | nindent 4 }}
 {{- end }}

@@ -4,20 +4,37 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "lograft.name" . }}-members
-  {{- include "lograft.metadata" . | nindent 2 }}
+  {{- include "lograft.metadata" (list .) | nindent 2 }}
 data:
   http: {{ include "lograft.members" (list . "http") }}
   https: {{ include "lograft.members" (list . "https") }}
-  first_argument: health
+{{- include "lograft.account" (list . "members" dict (include "lograft.membersRules" .)) }}
 ---
 {{- if .Values.recoverFrom }}
 {{ include "lograft.job" (list . "recover" (include "lograft.recover" .)) }}
 {{- else }}
-{{- $members := include "lograft.members" (list . (include "lograft.scheme" .)) }}
-{{ include "lograft.job" (list . "members" (include "lograft.client" (list . "member" "set" $members "--wait=1h"))) }}
+{{ include "lograft.membersJob" . }}
+{{- end }}
+
+{{- /* For the Job that sets the members, and for the hook that verifies them. */}}
+{{- define "lograft.membersRules" }}
+- {verbs: [get], apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ include "lograft.name" . | quote }}]}
+- {verbs: [get], apiGroups: [""], resources: [configmaps], resourceNames: [{{ include "lograft.name" . }}-state]}
+{{- end }}
+
+{{- /* This is not a hook, because new pods become ready only once they are members. */}}
+{{- define "lograft.membersJob" -}}
+{{ include "lograft.job" (list . "members" (include "lograft.setMembers" .)) }}
+{{- end }}
+
+{{- define "lograft.setMembers" }}
+restartPolicy: OnFailure
+{{ include "lograft.apiAccess" (printf "%s-members" (include "lograft.name" .)) }}
+{{- include "lograft.client" (list . (include "lograft.chartArguments" (list . "members") | fromYamlArray)) }}
 {{- end }}
 
 {{- define "lograft.recover" }}
+restartPolicy: OnFailure
 containers:
   - name: lograft
     {{- include "lograft.container" . | nindent 4 }}

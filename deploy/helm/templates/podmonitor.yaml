@@ -4,12 +4,12 @@ kind: PodMonitor
 metadata:
   name: {{ include "lograft.name" . }}
   namespace: {{ quote .Release.Namespace }}
-  labels: {{ merge (dict "app" (include "lograft.name" .)) .Values.podMonitor.labels | toJson }}
+  labels: {{ merge (include "lograft.labels" (list .) | fromJson) .Values.podMonitor.labels | toJson }}
 spec:
   selector:
-    matchLabels: {app: {{ include "lograft.name" . | quote }}}
+    matchLabels: {{ include "lograft.selector" . }}
   # The job is the name of the objects. The alerts in deploy/prometheus expect `lograft`.
-  jobLabel: app
+  jobLabel: {{ if .Values.legacySelector }}app{{ else }}app.kubernetes.io/instance{{ end }}
   podMetricsEndpoints:
     - port: metrics
 {{- end }}

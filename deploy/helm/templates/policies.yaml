@@ -2,27 +2,30 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ include "lograft.name" . }}
-  {{- include "lograft.metadata" . | nindent 2 }}
+  {{- include "lograft.metadata" (list .) | nindent 2 }}
 spec:
   # Evict one pod at a time, so that the cluster keeps its quorum.
   maxUnavailable: 1
+  {{- with .Values.unhealthyPodEvictionPolicy }}
+  unhealthyPodEvictionPolicy: {{ . }}
+  {{- end }}
   selector:
-    matchLabels: {app: {{ include "lograft.name" . | quote }}}
+    matchLabels: {{ include "lograft.selector" . }}
 {{- if .Values.networkPolicy }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: {{ include "lograft.name" . }}
-  {{- include "lograft.metadata" . | nindent 2 }}
+  {{- include "lograft.metadata" (list .) | nindent 2 }}
 spec:
   podSelector:
-    matchLabels: {app: {{ include "lograft.name" . | quote }}}
+    matchLabels: {{ include "lograft.selector" . }}
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: 2379}, {port: 2381}]
     - ports: [{port: 2380}]
       from:
         - podSelector:
-            matchLabels: {app: {{ include "lograft.name" . | quote }}}
+            matchLabels: {{ include "lograft.selector" . }}
 {{- end }}

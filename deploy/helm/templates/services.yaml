@@ -2,9 +2,13 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "lograft.name" . }}
-  {{- include "lograft.metadata" . | nindent 2 }}
+  {{- include "lograft.metadata" (list .) | nindent 2 }}
+  {{- with (.Values.service).annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
-  selector: {app: {{ include "lograft.name" . | quote }}}
+  type: {{ (.Values.service).type | default "ClusterIP" }}
+  selector: {{ include "lograft.selector" . }}
   ports:
     - {name: client, port: 2379}
 ---
@@ -13,11 +17,11 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "lograft.name" . }}-nodes
-  {{- include "lograft.metadata" . | nindent 2 }}
+  {{- include "lograft.metadata" (list .) | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app: {{ include "lograft.name" . | quote }}}
+  selector: {{ include "lograft.selector" . }}
   ports:
     - {name: client, port: 2379}
     - {name: peer, port: 2380}

@@ -4,62 +4,30 @@
 {{- if and .Values.auth.secretName (not .Values.tls.secretName) (not (get .Values.settings "allow-plaintext-auth")) }}
 {{- fail "auth.secretName needs TLS: set tls.secretName or, on an encrypted network, settings.allow-plaintext-auth=true" }}
 {{- end }}
-{{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381" "prometheus.io/scheme" "http" }}
-{{- $_ := set $annotations "kubectl.kubernetes.io/default-container" "lograft" -}}
+{{- $pods := list "" }}
+{{- range until (int .Values.replicas) }}
+{{- $pods = printf "%s-%d" (include "lograft.name" $) . | append $pods }}
+{{- end }}
+{{- if not (has .Values.recoverFrom $pods) }}
+{{- fail (printf "recoverFrom must be one of the pods: %s" (rest $pods | join ", ")) }}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ include "lograft.name" . }}
-  {{- include "lograft.metadata" . | nindent 2 }}
+  {{- include "lograft.metadata" (list .) | nindent 2 }}
+  annotations:
+    # From this, the hook before the next change learns whether that restarts the pods.
+    lograft/template-hash: {{ include "lograft.nodeTemplate" . | sha256sum | quote }}
 spec:
   serviceName: {{ include "lograft.name" . }}-nodes
   replicas: {{ if .Values.recoverFrom }}0{{ else }}{{ .Values.replicas }}{{ end }}
   # Start all pods at once: bootstrap needs every initial member.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {app: {{ include "lograft.name" . | quote }}}
+    matchLabels: {{ include "lograft.selector" . }}
   template:
-    metadata:
-      labels: {{ merge (dict "app" (include "lograft.name" .)) .Values.podLabels | toJson }}
-      annotations: {{ mustMergeOverwrite $annotations .Values.podAnnotations | toJson }}
-    spec:
-      {{- mustMergeOverwrite (include "lograft.nodeDefaults" . | fromYaml) .Values.podSpec | toYaml | nindent 6 }}
-      {{- if .Values.restore.url }}
-      initContainers:
-        - name: restore
-          args:
-            - restore
-            - --if-new
-            - {{ quote .Values.restore.url }}
-            {{- with .Values.restore.at }}
-            - --at={{ . }}
-            {{- end }}
-            {{- with .Values.restore.series }}
-            - --series={{ . }}
-            {{- end }}
-          {{- include "lograft.node" . | nindent 10 }}
-      {{- end }}
-      containers:
-        - name: lograft
-          args: [serve]
-          {{- include "lograft.node" . | nindent 10 }}
-          ports:
-            - {name: client, containerPort: 2379}
-            - {name: peer, containerPort: 2380}
-            - {name: metrics, containerPort: 2381}
-          readinessProbe:
-            httpGet: {path: /readyz, port: metrics}
-            periodSeconds: 2
-            timeoutSeconds: 2
-          livenessProbe:
-            httpGet: {path: /livez, port: metrics}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
-          # The node keeps serving until the Service has stopped sending it new connections.
-          lifecycle:
-            preStop: {sleep: {seconds: 5}}
-      volumes: {{ include "lograft.volumes" (include "lograft.nodeSecrets" . | fromYaml) | fromYamlArray | toJson }}
+    {{- include "lograft.nodeTemplate" . | nindent 4 }}
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -70,6 +38,54 @@ spec:
         {{- end }}
         resources:
           requests: {storage: {{ .Values.storage.size }}}
+
+{{- define "lograft.nodeTemplate" -}}
+{{- $labels := include "lograft.labels" (list . "node") | fromJson }}
+{{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381" "prometheus.io/scheme" "http" }}
+{{- $_ := set $annotations "kubectl.kubernetes.io/default-container" "lograft" -}}
+metadata:
+  labels: {{ merge $labels (include "lograft.selector" . | fromJson) .Values.podLabels | toJson }}
+  annotations: {{ mustMergeOverwrite $annotations .Values.podAnnotations | toJson }}
+spec:
+  {{- mustMergeOverwrite (include "lograft.nodeDefaults" . | fromYaml) .Values.podSpec | toYaml | nindent 2 }}
+  {{- if .Values.restore.url }}
+  initContainers:
+    - name: restore
+      args:
+        - restore
+        - --if-new
+        - {{ quote .Values.restore.url }}
+        {{- with .Values.restore.at }}
+        - --at={{ . }}
+        {{- end }}
+        {{- with .Values.restore.series }}
+        - --series={{ . }}
+        {{- end }}
+      {{- include "lograft.node" . | nindent 6 }}
+  {{- end }}
+  containers:
+    - name: lograft
+      args: [serve]
+      {{- include "lograft.node" . | nindent 6 }}
+      ports:
+        - {name: client, containerPort: 2379}
+        - {name: peer, containerPort: 2380}
+        - {name: metrics, containerPort: 2381}
+      readinessProbe:
+        httpGet: {path: /readyz, port: metrics}
+        periodSeconds: 2
+        timeoutSeconds: 2
+      livenessProbe:
+        httpGet: {path: /livez, port: metrics}
+        periodSeconds: 10
+        timeoutSeconds: 5
+        failureThreshold: 6
+      # The node keeps serving until the Service has stopped sending it new connections.
+      lifecycle:
+        preStop: {sleep: {seconds: 5}}
+  {{- $secrets := include "lograft.volumes" (include "lograft.nodeSecrets" . | fromYaml) | fromYamlArray }}
+  volumes: {{ concat $secrets (.Values.extraVolumes | default list) | default list | toJson }}
+{{- end }}
 
 {{- define "lograft.nodeDefaults" -}}
 terminationGracePeriodSeconds: 60
@@ -82,7 +98,7 @@ affinity:
         podAffinityTerm:
           topologyKey: kubernetes.io/hostname
           labelSelector:
-            matchLabels: {app: {{ include "lograft.name" . | quote }}}
+            matchLabels: {{ include "lograft.selector" . }}
 {{- end }}
 
 {{- define "lograft.nodeSecrets" -}}
@@ -101,6 +117,9 @@ resources: {{ toJson .Values.resources }}
 volumeMounts:
   - {name: data, mountPath: /var/lib/lograft}
   {{- include "lograft.mounts" (include "lograft.nodeSecrets" . | fromYaml) | indent 2 }}
+  {{- range .Values.extraVolumeMounts }}
+  - {{ toJson . }}
+  {{- end }}
 {{- with .Values.backup.secretName }}
 envFrom: [{secretRef: {name: {{ quote . }}}}]
 {{- end }}
@@ -150,4 +169,7 @@ env:
   # For `kubectl exec POD -- /lograft …`.
   - {name: LOGRAFT_ENDPOINTS, value: "{{ if .Values.tls.secretName }}{{ $url }}{{ else }}http://127.0.0.1{{ end }}:2379"}
   {{- include "lograft.clientVariables" . | indent 2 }}
+  {{- range .Values.extraEnv }}
+  - {{ toJson . }}
+  {{- end }}
 {{- end }}

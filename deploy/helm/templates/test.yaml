@@ -3,8 +3,7 @@ kind: Pod
 metadata:
   name: {{ include "lograft.name" . }}-test
   namespace: {{ quote .Release.Namespace }}
-  # Without the label `app`, by which the Service selects the nodes.
-  labels: {{ toJson .Values.podLabels }}
+  labels: {{ merge (include "lograft.labels" (list . "test") | fromJson) .Values.podLabels | toJson }}
   annotations:
     helm.sh/hook: test
     {{- range $name, $value := .Values.podAnnotations }}
@@ -13,4 +12,4 @@ metadata:
 spec:
   restartPolicy: Never
   {{- include "lograft.taskSpec" . | nindent 2 }}
-  {{- include "lograft.client" (list . "health" "--wait=1m") | trim | nindent 2 }}
+  {{- include "lograft.client" (list . (list "health" "--wait=1m")) | trim | nindent 2 }}

@@ -55,6 +55,7 @@ static PAGES: &[(&str, &str)] = &[
     page!("reference", "cluster-operations"),
     page!("reference", "access-control"),
     page!("reference", "recovery"),
+    page!("reference", "helm-chart"),
     page!("reference", "flags"),
     page!("reference", "etcd-settings"),
     page!("reference", "metrics"),

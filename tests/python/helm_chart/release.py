@@ -7,9 +7,12 @@ import secrets
 import ssl
 import subprocess
 
+import pytest
+
 from ..sandbox import REPO, STEP_LIMIT_S, Failure, run, wait_for
 
 CHART = REPO / "deploy/helm"
+LABELS = "app.kubernetes.io/name=lograft,app.kubernetes.io/instance=lograft"
 S3_URL = "http://10.244.0.1:8333"
 
 
@@ -54,6 +57,19 @@ class Release:
         self.wait_for_jobs()
         return self
 
+    def refusal(self, values, hook="check"):
+        """Tries values that a hook must fail on, and returns that hook's log. The values do not stay."""
+        before = dict(self.values)
+        with pytest.raises(subprocess.CalledProcessError):
+            self.apply(values)
+        self.values = before
+        return self.kubectl("logs", f"job/lograft-{hook}-members")
+
+    def start_over(self):
+        """Deletes all data, as the guide does."""
+        self.uninstall()
+        self.kubectl("delete", "pvc", f"--selector={LABELS}")
+
     def uninstall(self):
         """Keeps the volumes."""
         self.helm("uninstall", "lograft")
@@ -62,7 +78,8 @@ class Release:
     # Observing
 
     def pods(self):
-        return json.loads(self.kubectl("get", "pods", "--selector=app=lograft", "--output=json"))["items"]
+        """The pods of the StatefulSet, whichever chart has made it."""
+        return json.loads(self.kubectl("get", "pods", "--selector=controller-revision-hash", "--output=json"))["items"]
 
     def runs(self):
         """Identifies the current process of each pod."""
@@ -84,7 +101,8 @@ class Release:
         wait_for("the pods to be ready", self.is_settled, limit_s=300, pause_s=2)
 
     def wait_for_jobs(self):
-        self.kubectl("wait", "job", "--selector=app=lograft", "--for=condition=Complete", "--timeout=115s")
+        selector = f"--selector={LABELS},app.kubernetes.io/component in (members,recover)"
+        self.kubectl("wait", "job", selector, "--for=condition=Complete", "--timeout=115s")
 
     def wait_for_log(self, pod, text):
         def has_logged():
@@ -208,17 +226,22 @@ class RenderedRelease(Release):
     def apply(self, values=(), hook_timeout_s=STEP_LIMIT_S):
         self.values.update(values)
         documents = self.helm("template", *self.chart_arguments()).split("\n---\n")
+        self.run_hooks(documents, "pre", hook_timeout_s)
         plain = "\n---\n".join(document for document in documents if "helm.sh/hook" not in document)
         prune = ["--prune", "--applyset=synced", "--filename=-"]
         run("env", "KUBECTL_APPLYSET=true", "kubectl", "--namespace", self.namespace, "apply", *prune, stdin=plain)
+        # Argo CD runs these hooks once the application is healthy. Running them at once is the harder case.
+        self.run_hooks(documents, "post", hook_timeout_s)
 
-        # Argo CD runs its hooks once the application is healthy. Running them at once is the harder case.
-        hooks = [document for document in documents if re.search("helm.sh/hook: .*post-", document)]
+    def run_hooks(self, documents, phase, timeout_s):
+        hooks = [document for document in documents if f"helm.sh/hook: {phase}-" in document]
         for hook in sorted(hooks, key=weight):
             self.kubectl("replace", "--force", "--filename=-", stdin=hook)
             if "kind: Job" in hook:
-                condition = ["--for=condition=Complete", f"--timeout={hook_timeout_s}s"]
-                self.kubectl("wait", *condition, "--filename=-", stdin=hook)
+                wait = ["wait", "--filename=-"]
+                # A Job gets its first condition when it succeeds or fails.
+                self.kubectl(*wait, "--for=jsonpath={.status.conditions[0]}", f"--timeout={timeout_s}s", stdin=hook)
+                self.kubectl(*wait, "--for=jsonpath={.status.succeeded}=1", "--timeout=3s", stdin=hook)
 
     def uninstall(self):
         self.kubectl("delete", "statefulsets,services,jobs", "--all")

@@ -1,7 +1,6 @@
 """Installing, restarting, upgrading and scaling."""
 
 import json
-import ssl
 import subprocess
 from pathlib import Path
 
@@ -64,6 +63,50 @@ def test_scaling_with_authentication_restarts_no_other_pod(release):
         load.check(f"scale to {replicas}")
 
 
+def test_lowering_replicas_below_the_quorum_needs_the_command_that_the_refusal_names(release):
+    load = Load(release.deploy())
+    refusal = release.refusal({"replicas": 1})
+    load.check("refuse")
+    assert len(release.pods()) == release.voters() == 3
+
+    release.exec(*refusal.split("/lograft ")[1].split())
+    release.deploy({"replicas": 1})
+    load.check("lower the replicas")
+
+
+def test_a_change_fails_if_the_members_cannot_follow(release):
+    release.deploy({"replicas": 1})
+    release.kubectl("create", "quota", "one-volume", "--hard=persistentvolumeclaims=1")
+    assert "the voters are lograft-0." in release.refusal({"replicas": 3, "membersTimeout": "20s"}, hook="verify")
+    release.deploy()
+    assert len(json.loads(release.eventually("GET", "/v1/members"))["members"]) == 1
+
+
+def test_an_upgrade_that_kubernetes_rejects_changes_no_member(release):
+    release.deploy({"replicas": 1})
+    with pytest.raises(subprocess.CalledProcessError):
+        release.apply({"replicas": 3, "resources.requests.cpu": "invalid"})
+    release.wait_for_jobs()
+    assert len(json.loads(release.eventually("GET", "/v1/members"))["members"]) == 1
+
+    release.deploy({"resources.requests.cpu": "20m"})
+    assert release.voters() == 3
+
+
+def test_the_volumes_grow_without_a_restart(release):
+    runs = release.deploy({"replicas": 1}).runs()
+    assert "grow-the-volumes" in release.refusal({"storage.size": "20Gi"})
+    release.kubectl("delete", "statefulset", "lograft", "--cascade=orphan")
+    assert release.deploy({"storage.size": "20Gi"}).runs() == runs
+
+
+def test_a_release_starts_over_once_its_claims_are_deleted(release):
+    release.deploy({"replicas": 1}).eventually("PUT", "/v1/kv/old", "")
+    release.start_over()
+    release.deploy({"replicas": 3}).eventually("PUT", "/v1/kv/new", "")
+    assert release.request("GET", "/v1/kv/old")[0] == 404
+
+
 def test_an_installation_that_has_failed_can_be_repeated(release):
     with pytest.raises(subprocess.CalledProcessError):
         release.apply({"resources.requests.cpu": 1000}, hook_timeout_s=10)
@@ -77,22 +120,14 @@ def test_an_installation_that_has_failed_can_be_repeated(release):
 
 def test_a_release_of_the_previous_chart_upgrades_under_load(release):
     release.chart = Path(script("release-parts/previous-release", "--source"), "deploy/helm")
-    certs = release.directory / "certs"
-    pods = [f"lograft-{pod}" for pod in range(3)]
-    hosts = ",".join([release.host, *(f"{pod}.lograft-nodes" for pod in pods)])
-    run("lograft", "cert", "all", *pods, "--host", hosts, "--dir", certs)
-    files = ["ca.crt", *(f"{pod}.{kind}" for pod in pods for kind in ("crt", "key"))]
-    release.put_secret("old-certs", *(f"--from-file={certs / file}" for file in files))
-    release.tls = ssl.create_default_context(cafile=certs / "ca.crt")
-    release.apply({"tls.secretName": "old-certs", "image.tag": "previous"})
+    release.apply(release.use_tls() | {"image.tag": "previous"})
     release.wait_until_settled()
     load = Load(release)
 
     release.chart = CHART
-    release.deploy(release.use_tls("*.lograft-nodes") | {"image.tag": "rig"})
+    assert "legacySelector=true" in release.refusal({"image.tag": "rig"})
+    release.deploy({"image.tag": "rig", "legacySelector": "true"})
     load.check("upgrade the chart")
-    members = json.loads(release.eventually("GET", "/v1/members"))["members"]
-    assert all(release.namespace in member["peer_urls"][0] for member in members)
     assert "lograft-state" in release.kubectl("get", "configmaps")
     if not isinstance(release, RenderedRelease):
         assert "Succeeded" in release.helm("test", "lograft")

@@ -39,21 +39,29 @@ def test_pods_without_any_volume_wait_until_an_operator_restores_them(release):
 
     # The upgrade is not blocked, and does not restore by itself.
     release.apply({"restore.url": values["backup.url"]})
-    release.kubectl("delete", "pods", "--selector=app=lograft")
+    release.kubectl("delete", "pods", "--selector=app.kubernetes.io/component=node")
     for pod in range(3):
         release.wait_for_log(pod, NO_DATA)
     assert not any(map(is_ready, release.pods()))
 
-    release.kubectl("delete", "statefulset,pvc,configmap", "--selector=app=lograft")
+    release.start_over()
     release.deploy()
     load.check("restore")
 
     later = Load(release)
     later.stop()
     series = release.wait_for_backup()
-    release.kubectl("delete", "statefulset,pvc,configmap", "--selector=app=lograft")
+    release.start_over()
     release.deploy({"restore.series": series})
     later.check("restore the restored cluster")
+
+
+def test_an_installation_on_volumes_without_a_quorum_fails(release):
+    release.deploy()
+    release.uninstall()
+    assert "raise `replicas`" in release.refusal({"replicas": 1, "membersTimeout": "25s"}, hook="verify")
+    release.deploy()
+    assert release.voters() == 3
 
 
 def test_a_survivor_recovers_a_lost_quorum(release):

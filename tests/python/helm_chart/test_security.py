@@ -26,6 +26,7 @@ def test_tls_and_authentication_can_be_turned_on_later(release):
     load.stop()
     release.deploy(release.use_tls())
     load.check("turn TLS on")
+    assert "TLS cannot be turned off" in release.refusal({"tls.secretName": ""})
 
     release.deploy(release.use_token())
     load.check("turn authentication on")
