@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod dial;
+pub mod http;
 mod resolver;
 pub mod tls;
 #[cfg(unix)]

@@ -10,7 +10,6 @@
 //! The Jobs read the nodes' status from the metrics listener, which needs no credentials. So they also work while
 //! certificates or tokens change. The decisions are in [`rules`].
 
-mod http;
 mod kubernetes;
 mod rules;
 

@@ -1,17 +1,19 @@
 //! Reads and deletes objects in the pod's own namespace, with the pod's service account.
 
+use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs};
 
+use http_body_util::{BodyExt, Limited};
 use hyper::header::AUTHORIZATION;
 use hyper::{Method, Request, StatusCode};
 use lograft_net::HttpUrl;
+use lograft_net::http::{HttpError, send};
 use lograft_net::tls::TlsFiles;
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::PAUSE;
-use super::http::{HttpError, send};
 use crate::cli::exit::Failure;
 
 /// A kind of object: the path of its API group, and its plural name.
@@ -25,6 +27,7 @@ pub(super) const STATEFUL_SETS: Kind = ("apis/apps/v1", "statefulsets");
 
 const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_BODY_BYTES: usize = 4 << 20;
 
 /// How long a request is repeated. Even a denial may pass, because the role of a hook has just been created.
 const RETRY_PERIOD: Duration = Duration::from_secs(30);
@@ -64,10 +67,15 @@ async fn attempt(method: &Method, (group, plural): Kind, name: &str) -> Result<V
         .uri(format!("/{group}/namespaces/{namespace}/{plural}/{name}"))
         .header(AUTHORIZATION, format!("Bearer {token}"))
         .body(String::new())?;
-    let response = send(&server, &tls, request, REQUEST_TIMEOUT).await?;
-    match response.status() {
+    let exchange = async {
+        let config = || Ok(Arc::unwrap_or_clone(Arc::clone(tls.connector()?.config())));
+        let (head, body) = send(&server, config, request, REQUEST_TIMEOUT).await?.into_parts();
+        Ok::<_, HttpError>((head.status, Limited::new(body, MAX_BODY_BYTES).collect().await?.to_bytes()))
+    };
+    let (status, body) = timeout(REQUEST_TIMEOUT, exchange).await??;
+    match status {
         StatusCode::NOT_FOUND => Ok(Value::Null),
-        status if status.is_success() => Ok(serde_json::from_slice(response.body())?),
-        status => Err(format!("{status}: {}", String::from_utf8_lossy(response.body())).into()),
+        status if status.is_success() => Ok(serde_json::from_slice(&body)?),
+        status => Err(format!("{status}: {}", String::from_utf8_lossy(&body)).into()),
     }
 }
