@@ -77,6 +77,18 @@ impl Entry {
         if self.lease == 0 { None } else { Some(self.lease) }
     }
 
+    pub(crate) fn to_wire(&self) -> v1::KeyValue {
+        v1::KeyValue {
+            key_bytes: self.key.clone(),
+            value_bytes: self.value.clone(),
+            mod_revision: self.revision,
+            create_revision: self.create_revision,
+            version: self.version,
+            lease: self.lease,
+            ..Default::default()
+        }
+    }
+
     fn undecodable(&self, problem: &str) -> Error {
         Error::Decode(format!("key \"{}\": {problem}", self.key.escape_ascii()))
     }

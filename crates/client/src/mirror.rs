@@ -1,29 +1,26 @@
-//! A local copy of the keys with a prefix.
+//! A local copy of the keys with a prefix. `follower` keeps it up to date, and `file` keeps it across restarts.
+
+mod file;
+mod follower;
 
 use std::collections::BTreeMap;
-use std::mem::take;
-use std::pin::pin;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, OptionFuture};
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
-use tokio::time::timeout;
 
 use crate::entry::owned;
 use crate::lifetime::Task;
 use crate::nested::Document;
-use crate::raw::Received;
 use crate::retry::{Pauses, Retry, wall_clock};
-use crate::{Change, Client, Entry, Error, RawWatch, Stale, v1};
-
-/// A mirror that catches up within this time after its stream has ended stays current, as in a rolling restart.
-const FAILOVER_TIME: Duration = Duration::from_secs(2);
-
-/// A mirror that is catching up reopens a stream that is silent for this long, because a node does not send the
-/// revisions of other keys.
-const QUIET_TIME: Duration = Duration::from_millis(200);
+use crate::{Client, Entry, Error, RawClient, Stale, v1};
+use file::MirrorFile;
+use follower::Follower;
 
 impl Client {
     /// Loads all keys with a prefix, and keeps them up to date in the background.
@@ -39,35 +36,75 @@ impl Client {
     /// }
     /// # }
     /// ```
+    pub fn mirror(&self, prefix: impl AsRef<[u8]>) -> MirrorRequest {
+        MirrorRequest { raw: self.raw.clone(), prefix: owned(prefix), file: None }
+    }
+}
+
+/// A request for a [`Mirror`]; see [`Client::mirror`]. It fails if the keys cannot be loaded.
+#[derive(Debug)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct MirrorRequest {
+    raw: RawClient,
+    prefix: Bytes,
+    file: Option<PathBuf>,
+}
+
+impl MirrorRequest {
+    /// Keeps a copy of the keys in this file, and opens the mirror from it, as stale, if the cluster is unreachable.
     ///
-    /// # Errors
-    /// See [`Error`]. Fails if the keys cannot be loaded.
-    pub async fn mirror(&self, prefix: impl AsRef<[u8]>) -> Result<Mirror, Error> {
-        let prefix = owned(prefix);
+    /// The file is replaced atomically shortly after each change, and only its owner can read it. A denial deletes it.
+    /// A file that is corrupt, belongs to another prefix or cannot be written only causes a warning.
+    pub fn file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.file = Some(path.into());
+        self
+    }
+
+    async fn open(self) -> Result<Mirror, Error> {
+        let Self { raw, prefix, file } = self;
         let request = v1::WatchRequest { prefix_bytes: prefix.clone(), initial: true, ..Default::default() };
         let snapshot = Snapshot { prefix: prefix.clone(), ..Snapshot::default() };
         let (sender, state) =
             watch::channel(State { snapshot, version: 1, error: None, current_at: wall_clock() });
         let behind = Arc::new(Notify::new());
-        let mut follower = Follower {
-            watch: self.raw.watch(request),
-            state: sender,
-            behind: Arc::clone(&behind),
-            is_reset: false,
-            pending: BTreeMap::new(),
-        };
-        follower.load().await?;
+        let mut follower = Follower::new(raw.watch(request), sender.clone(), Arc::clone(&behind));
+        let mut retry = Retry::new(&raw, "mirror of", &prefix);
+        let mut file = file.map(|path| MirrorFile::new(&raw, path, prefix));
+
+        match (follower.load().await, &mut file) {
+            (Ok(()), None) => {}
+            (Ok(()), Some(file)) => file.update(&state).await,
+            (Err(error), Some(file)) if error.is_transient() => {
+                let (snapshot, current_at) = file.read().await.ok_or_else(|| error.clone())?;
+                retry.failed("opened from its file", &error);
+                sender.send_replace(State { snapshot, version: 1, error: Some(error), current_at });
+            }
+            (Err(denial @ Error::Denied(_)), Some(file)) => {
+                file.store(None).await;
+                return Err(denial);
+            }
+            (Err(error), _) => return Err(error),
+        }
 
         let seen_version = state.borrow().version;
-        let retry = Retry::new(&self.raw, "mirror of", &prefix);
-        let lifetime = Arc::clone(&self.raw.lifetime);
+        let saving = OptionFuture::from(file.map(|file| file.follow(state.clone())));
         let task = tokio::spawn(async move {
             tokio::select! {
-                () = lifetime.closed() => {}
+                () = raw.lifetime.closed() => {}
                 () = follower.run(retry) => {}
+                Some(()) = saving => {}
             }
         });
         Ok(Mirror { state, seen_version, behind, _task: Arc::new(Task(task)) })
+    }
+}
+
+impl IntoFuture for MirrorRequest {
+    type Output = Result<Mirror, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        self.open().boxed()
     }
 }
 
@@ -76,6 +113,9 @@ impl Client {
 /// The copy always equals the keys at one revision, so it never shows part of a transaction. It follows the cluster
 /// across failovers and restores. After any error it keeps its last state and tries again. Meanwhile it is
 /// [stale](Self::stale), and it logs when that begins and ends.
+///
+/// After a restore, or an outage of more than 2 seconds, the owners of leased keys may have to reconnect too. For 5
+/// seconds, a state that lacks such a key is therefore held back, and the mirror stays stale until the key returns.
 ///
 /// Clones share one copy and one watch, which ends when the last clone is dropped or the client is closed.
 #[derive(Clone, Debug)]
@@ -245,151 +285,4 @@ impl Snapshot {
         }
         Ok(document)
     }
-}
-
-/// Reads a watch, and holds back its changes until they lead to the state of one revision.
-struct Follower {
-    watch: RawWatch,
-    state: watch::Sender<State>,
-    behind: Arc<Notify>,
-    /// Whether `pending` replaces all keys.
-    is_reset: bool,
-    /// The latest change of each key; `None` for a deletion.
-    pending: BTreeMap<Bytes, Option<Entry>>,
-}
-
-impl Follower {
-    async fn load(&mut self) -> Result<(), Error> {
-        loop {
-            let response = self.watch.next().await?;
-            if self.collect(response).is_some() {
-                return Ok(());
-            }
-        }
-    }
-
-    async fn run(mut self, mut retry: Retry) {
-        let state = self.state.clone();
-        loop {
-            let interruption = self.follow().await;
-
-            let tolerated = if interruption.is_transient() { FAILOVER_TIME } else { Duration::ZERO };
-            let mut result = {
-                let mut catching_up = pin!(self.catch_up());
-                match timeout(tolerated, &mut catching_up).await {
-                    Ok(result) => result,
-                    Err(_) => {
-                        mark_stale(&state, &mut retry, interruption);
-                        catching_up.await
-                    }
-                }
-            };
-            while let Err(error) = result {
-                mark_stale(&state, &mut retry, error);
-                retry.pause().await;
-                result = self.catch_up().await;
-            }
-
-            state.send_modify(|state| state.error = None);
-            retry.succeeded("current again");
-        }
-    }
-
-    /// Applies changes while the mirror is current. Returns why it must catch up.
-    async fn follow(&mut self) -> Error {
-        let behind = Arc::clone(&self.behind);
-        let mut is_behind = pin!(behind.notified());
-        loop {
-            self.state.send_modify(|state| state.current_at = wall_clock());
-            let received = tokio::select! {
-                received = self.receive() => received,
-                () = &mut is_behind => Err(Error::Failed("the cluster is slow to respond".into())),
-            };
-            if let Err(error) = received {
-                return error;
-            }
-        }
-    }
-
-    /// Resumes the watch, and applies changes up to a revision that a quorum has confirmed.
-    async fn catch_up(&mut self) -> Result<(), Error> {
-        let mut confirmed = u64::MAX;
-        loop {
-            self.watch.disconnect();
-            // The revision falls if the cluster is replaced.
-            confirmed = confirmed.min(self.watch.confirmed_revision().await?);
-
-            let mut revision = self.receive().await?;
-            while revision < confirmed
-                && let Ok(received) = timeout(QUIET_TIME, self.receive()).await
-            {
-                revision = received?;
-            }
-            if revision >= confirmed {
-                return Ok(());
-            }
-        }
-    }
-
-    /// Reads the stream until the mirror has reached a revision, and returns that. This method is cancel safe.
-    async fn receive(&mut self) -> Result<u64, Error> {
-        loop {
-            let response = match self.watch.receive().await? {
-                Received::Response(response) => response,
-                Received::Interrupted(error) => return Err(error),
-            };
-            if let Some(revision) = self.collect(response) {
-                return Ok(revision);
-            }
-        }
-    }
-
-    /// Collects the changes of a response. If they complete a revision, publishes them and returns that revision.
-    fn collect(&mut self, response: v1::WatchResponse) -> Option<u64> {
-        if response.restart {
-            self.is_reset = true;
-            self.pending = BTreeMap::new();
-        }
-        self.pending.extend(response.events.into_iter().filter_map(|event| match Change::from(event) {
-            Change::Set(entry) => Some((entry.key.clone(), Some(entry))),
-            Change::Delete { key, .. } => Some((key, None)),
-            Change::Reset => None,
-        }));
-
-        // In the middle of a revision, a diff or a snapshot, the position is more than a revision.
-        let revision = response.complete_revision;
-        if revision == 0 || response.position.parse() != Ok(revision) {
-            return None;
-        }
-        self.publish(revision);
-        Some(revision)
-    }
-
-    fn publish(&mut self, revision: u64) {
-        self.state.send_modify(|State { snapshot, version, .. }| {
-            if self.is_reset || !self.pending.is_empty() {
-                *version += 1;
-            }
-            snapshot.revision = revision;
-            if take(&mut self.is_reset) {
-                snapshot.entries = Arc::default();
-            }
-            for (key, entry) in take(&mut self.pending) {
-                let entries = Arc::make_mut(&mut snapshot.entries);
-                match entry {
-                    Some(entry) => entries.insert(key, entry),
-                    None => entries.remove(&key),
-                };
-            }
-        });
-    }
-}
-
-fn mark_stale(state: &watch::Sender<State>, retry: &mut Retry, error: Error) {
-    // An outage does not lift a denial.
-    if state.borrow().denial().is_some() && !matches!(error, Error::Denied(_)) {
-        return;
-    }
-    state.send_modify(|state| state.error = Some(error.clone()));
-    retry.failed("not current", &error);
 }

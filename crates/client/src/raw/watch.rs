@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lograft_net::wording::{format_rounded, status_message};
+use lograft_net::wording::{causes, format_rounded, status_message};
 use tokio::time::timeout;
 use tonic::Code;
 
@@ -32,6 +32,8 @@ pub struct RawWatch {
     cluster: Option<u64>,
     /// Set once [`Self::follow`] has received a response.
     retry: Option<Retry>,
+    /// Whether the last stream has ended because its node was silent.
+    has_timed_out: bool,
 }
 
 /// What a watch's stream yields.
@@ -47,7 +49,15 @@ impl RawClient {
     pub fn watch(&self, request: v1::WatchRequest) -> RawWatch {
         let request = v1::WatchRequest { progress: true, ..request };
         let cluster = self.cluster.id().filter(|_| request.from_revision > 0 || !request.position.is_empty());
-        RawWatch { client: self.clone(), request, stream: None, silence: SILENCE, cluster, retry: None }
+        RawWatch {
+            client: self.clone(),
+            request,
+            stream: None,
+            silence: SILENCE,
+            cluster,
+            retry: None,
+            has_timed_out: false,
+        }
     }
 
     /// Watches the changes of a key after a revision.
@@ -129,6 +139,11 @@ impl RawWatch {
         Ok(revision_of(response.header))
     }
 
+    /// Whether the stream has ended because nothing arrived for seconds, and was not opened again.
+    pub(crate) const fn has_timed_out(&self) -> bool {
+        self.has_timed_out
+    }
+
     /// Closes the stream. The first response of the next one arrives at once, even if no key has changed.
     pub(crate) fn disconnect(&mut self) {
         self.stream = None;
@@ -140,6 +155,7 @@ impl RawWatch {
             let (at, stream) = match &mut self.stream {
                 Some(connected) => connected,
                 none => {
+                    self.has_timed_out = false;
                     let call = Call::streaming("/lograft.v1.Kv/Watch");
                     none.insert(self.client.open_stream(call, &self.request).await?)
                 }
@@ -159,11 +175,15 @@ impl RawWatch {
                 }
                 // The connection may be dead, or blocked by unread data of other watches.
                 Err(_) => {
+                    self.has_timed_out = true;
                     self.client.endpoints[at].disconnect();
                     format!("no response within {}", format_rounded(self.silence))
                 }
                 Ok(Ok(None)) => "the node closed the stream".to_owned(),
                 Ok(Err(status)) => {
+                    self.has_timed_out = causes(&status)
+                        .filter_map(|cause| cause.downcast_ref())
+                        .any(hyper::Error::is_timeout);
                     // Opening the next stream fetches a new token, or reports the denial.
                     let needs_token =
                         status.code() == Code::Unauthenticated && self.client.token_source.is_some();

@@ -1,9 +1,14 @@
 //! Tests that a mirror always equals the keys at one revision.
 
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
+
 use lograft_client::{Client, Error, Snapshot};
 use lograft_harness::balancer::Balancer;
+use lograft_harness::until;
 
-use super::setup::{connect, node, soon};
+use super::setup::{LONG, Log, Users, behind_proxy, connect, node, soon};
 
 /// Sets keys under `m/` whose values fill many watch responses. Returns the last revision.
 async fn fill(client: &Client, byte: u8) -> u64 {
@@ -151,4 +156,107 @@ async fn a_snapshot_is_deserialized_with_the_types_that_its_reader_asks_for() {
         let error = snapshot(prefix).await.nested::<Settings>().unwrap_err();
         assert!(matches!(&error, Error::Decode(why) if why.contains(problem)), "{error}");
     }
+}
+
+#[tokio::test]
+async fn after_an_outage_a_mirror_keeps_its_whole_state_until_leased_keys_return_or_the_grace_ends() {
+    let (port, other) = node().await;
+    let (client, proxy, mut log) = behind_proxy(&port).await;
+    let lease = other.lease(LONG).await.unwrap();
+    let register = async |key: &str| other.set(key, "up").lease(&lease).await.unwrap();
+    for key in ["m/1", "m/2"] {
+        register(key).await;
+    }
+    let mut mirror = client.mirror("m/").await.unwrap();
+
+    for returns in [true, false] {
+        let before = mirror.snapshot();
+        proxy.set_up(0, false);
+        log.expect("not current").await;
+        // The outage must be longer than a failover.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        other.delete("m/1").await.unwrap();
+        other.set("m/setting", returns.to_string()).await.unwrap();
+        proxy.set_up(0, true);
+        until("it holds back", async || {
+            mirror.stale().is_some_and(|stale| stale.error.to_string().contains("may return"))
+        })
+        .await;
+        assert_eq!(mirror.snapshot(), before);
+
+        if returns {
+            register("m/1").await;
+        }
+        let after = soon(mirror.changed()).await.unwrap();
+        assert_eq!(after.get("m/1").is_some(), returns);
+        assert_is_exact(&other, &after).await;
+        log.expect("current again").await;
+    }
+
+    // The grace is over, so this key leaves at once, and the mirror is never stale.
+    other.delete("m/2").await.unwrap();
+    assert_eq!(soon(mirror.changed()).await.unwrap().len(), 1);
+    log.assert_is_empty();
+}
+
+#[tokio::test]
+async fn a_mirror_opens_from_its_file_while_the_cluster_is_unreachable() {
+    let (port, other) = node().await;
+    let (client, proxy, mut log) = behind_proxy(&port).await;
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("mirror");
+    let dead = Client::connect(&super::dead().await).unwrap();
+    let from_file = async || dead.mirror("m/").file(&path).await.map(|mirror| mirror.snapshot());
+    assert!(from_file().await.unwrap_err().is_transient(), "there is no file yet");
+
+    let first = other.mirror("m/").file(&path).await.unwrap();
+    assert_eq!(from_file().await, Ok(first.snapshot()));
+    assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+    let written = soon(first.wait_for(other.set(b"m/\xff", b"\xfe").await.unwrap())).await.unwrap();
+    until("the change is saved", async || from_file().await.unwrap().iter().eq(written.iter())).await;
+    drop(first);
+
+    proxy.set_up(0, false);
+    let mut second = client.mirror("m/").file(&path).await.unwrap();
+    assert!(second.stale().is_some() && second.current().unwrap().iter().eq(written.iter()));
+    other.txn().delete(b"m/\xff").set("m/new", "").await.unwrap();
+    proxy.set_up(0, true);
+    assert_is_exact(&other, &soon(second.changed()).await.unwrap()).await;
+    log.expect("current again").await;
+    until("the change is saved", async || from_file().await.unwrap().get("m/new").is_some()).await;
+    drop(second);
+
+    let (dead, mut log) = Log::attach(&dead);
+    assert!(dead.mirror("other/").file(&path).await.is_err());
+    log.expect("belongs to another prefix").await;
+    let mut bytes = fs::read(&path).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    for corrupt in [&bytes[..], &[]] {
+        fs::write(&path, corrupt).unwrap();
+        assert!(dead.mirror("m/").file(&path).await.is_err());
+        log.expect("is corrupt").await;
+    }
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no temporary file is left");
+}
+
+#[tokio::test]
+async fn a_denial_deletes_the_file_and_an_unwritable_file_only_warns() {
+    let (port, _) = node().await;
+    let users = Users::enable(&port).await;
+    let (ann, mut log) = Log::attach(&users.ann);
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("missing/mirror");
+    let mirror = ann.mirror("m/").file(&path).await.unwrap();
+    log.expect("not up to date").await;
+    fs::create_dir(path.parent().unwrap()).unwrap();
+    log.expect("up to date again").await;
+
+    users.restrict("other/").await;
+    until("the file is deleted", async || !path.exists()).await;
+    users.restrict("m/").await;
+    until("the file is written again", async || path.exists()).await;
+    drop(mirror);
+    users.restrict("other/").await;
+    assert!(matches!(ann.mirror("m/").file(&path).await, Err(Error::Denied(_))));
+    assert!(!path.exists());
 }

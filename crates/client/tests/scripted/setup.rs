@@ -53,6 +53,10 @@ impl Log {
         (raw.into(), Self(receiver))
     }
 
+    pub(super) fn assert_is_empty(&mut self) {
+        assert_eq!(self.0.try_recv().ok(), None);
+    }
+
     /// Waits for a message that contains `text`.
     pub(super) async fn expect(&mut self, text: &str) {
         loop {

@@ -149,9 +149,9 @@ impl Lifecycle<'_> {
         let belongings =
             self.cluster.wait("the cluster gets a role and a lease", Metadata::make(client.clone()))?;
         let follower = Client::from(self.cluster.client(&nodes));
-        let mirror = self
-            .cluster
-            .wait("a mirror is loaded", async move { retry(|| follower.mirror("log/")).await })?;
+        let mirror = self.cluster.wait("a mirror is loaded", async move {
+            retry(|| follower.mirror("log/").into_future()).await
+        })?;
         // The backup's source node may lag.
         let from = self.chance.pick(&nodes);
         if self.chance.percent(50)
