@@ -1,6 +1,7 @@
 #![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
 
+mod check;
 mod client;
 mod credentials;
 mod deadline;
@@ -20,6 +21,7 @@ mod txn;
 mod watch;
 mod write;
 
+pub use check::Check;
 pub use client::{Client, ClientBuilder};
 pub use credentials::Credentials;
 pub use entry::Entry;

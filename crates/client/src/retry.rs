@@ -98,6 +98,10 @@ impl Retry {
         self.logger.log(Level::WARN, &format!("{}: {message}", self.subject));
     }
 
+    pub(crate) fn info(&self, message: &str) {
+        self.logger.log(Level::INFO, &format!("{}: {message}", self.subject));
+    }
+
     /// Logs the object's `state` and the error, unless the last attempt has failed in the same way.
     pub(crate) fn failed(&mut self, state: &str, error: &Error) {
         let problem = if error.is_refusal() { Problem::Refusal(error.reason()) } else { Problem::Outage };
@@ -110,7 +114,7 @@ impl Retry {
     /// Logs the object's `state` if the last attempt has failed.
     pub(crate) fn succeeded(&mut self, state: &str) {
         if self.logged.take().is_some() {
-            self.logger.log(Level::INFO, &format!("{}: {state}", self.subject));
+            self.info(state);
         }
     }
 

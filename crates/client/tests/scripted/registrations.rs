@@ -1,11 +1,15 @@
 //! Tests that a registered key comes back, and leaves with its registration.
 
+use std::future::{pending, ready};
 use std::time::Duration;
 
-use lograft_client::Error;
+use lograft_client::{Check, Client, Error};
 use lograft_harness::until;
+use tokio::sync::watch;
 
-use super::setup::{LONG, Log, Users, behind_proxy, lease_count, node, soon, text};
+use super::setup::{LONG, Log, TIMEOUT, Users, behind_proxy, lease_count, node, soon, text};
+
+const QUICK: Duration = Duration::from_millis(20);
 
 #[tokio::test]
 async fn a_key_is_restored_after_any_change_by_another_client() {
@@ -54,20 +58,151 @@ async fn a_registration_begins_in_an_outage_and_keeps_its_key_through_the_next()
 }
 
 #[tokio::test]
-async fn rivals_leave_the_key_alone_until_its_owner_ends() {
+async fn a_new_registration_takes_the_key_over_and_the_displaced_one_stands_by() {
     let (_port, client) = node().await;
-    let (rival, mut log) = Log::attach(&client);
-    let first = client.register("k", "first").ttl(LONG).await.unwrap();
-    let before = client.get("k").await;
-    let second = rival.register("k", "first").ttl(LONG).await.unwrap();
-    log.expect("another process has registered the key").await;
-    assert_eq!(second.update("second").await, Ok(None));
-    rival.register("k", "third").await.unwrap().close().await.unwrap();
-    assert_eq!((client.get("k").await, first.stale()), (before, None));
+    let (old, mut log) = Log::attach(&client);
+    let first = old.register("k", "first").ttl(LONG).await.unwrap();
+    let created = client.get("k").await.unwrap().unwrap().create_revision();
+    let second = client.register("k", "second").ttl(LONG).await.unwrap();
+    let taken = client.get("k").await.unwrap().unwrap();
+    assert_eq!((taken.text(), taken.create_revision()), (Ok("second"), created), "it was never deleted");
 
-    drop(first);
-    soon(second.registered()).await.unwrap();
-    assert_eq!(text(&client, "k").await.unwrap(), "second");
+    log.expect("another process has registered the key").await;
+    assert_eq!(first.update("changed").await, Ok(None));
+    assert_eq!((client.get("k").await, second.stale()), (Ok(Some(taken)), None));
+    drop(second);
+    soon(first.registered()).await.unwrap();
+    assert_eq!(text(&client, "k").await.unwrap(), "changed");
+
+    let third = client.register("k", "third").ttl(LONG).await.unwrap();
+    first.drain(Duration::ZERO).await;
+    assert_eq!(text(&client, "k").await.unwrap(), "third");
+    third.close().await.unwrap();
+    assert_eq!((text(&client, "k").await, lease_count(&client).await), (None, 0));
+}
+
+/// Returns a quick check, and the sender of its results. It hangs for `None`.
+fn switched_check(initial: Option<bool>) -> (Check, watch::Sender<Option<bool>>) {
+    let (sender, receiver) = watch::channel(initial);
+    let check = Check::function(move || {
+        let result = *receiver.borrow();
+        async move {
+            match result {
+                Some(true) => Ok(()),
+                Some(false) => Err("switched off"),
+                None => pending().await,
+            }
+        }
+    });
+    (check.interval(QUICK).timeout(10 * QUICK), sender)
+}
+
+#[tokio::test]
+async fn a_key_exists_only_while_its_check_passes() {
+    let (_port, other) = node().await;
+    let (client, mut log) = Log::attach(&other);
+    let predecessor = other.register("k", "old").ttl(LONG).await.unwrap();
+    let (check, passes) = switched_check(Some(false));
+    let registration = client.register("k", "unready").ttl(LONG).check(check).await.unwrap();
+    log.expect("not listed yet: its check does not pass: switched off").await;
+    assert_eq!(registration.update("new").await, Ok(None));
+    assert_eq!((text(&other, "k").await.unwrap(), predecessor.stale()), ("old".to_owned(), None));
+
+    passes.send_replace(Some(true));
+    soon(registration.registered()).await.unwrap();
+    assert_eq!(text(&other, "k").await.unwrap(), "new");
+    predecessor.close().await.unwrap();
+
+    for (result, reason) in [(Some(false), "switched off"), (None, "no result within")] {
+        passes.send_replace(result);
+        log.expect(&format!("unlisting the key: its check does not pass: {reason}")).await;
+        until("the key is deleted", async || text(&other, "k").await.is_none()).await;
+        assert!(registration.stale().is_some());
+        passes.send_replace(Some(true));
+        soon(registration.registered()).await.unwrap();
+    }
+
+    // After a failed check, it takes only a free key.
+    passes.send_replace(Some(false));
+    log.expect("unlisting").await;
+    let _successor = other.register("k", "successor").ttl(LONG).await.unwrap();
+    passes.send_replace(Some(true));
+    log.expect("standing by").await;
+    assert_eq!(text(&other, "k").await.unwrap(), "successor");
+}
+
+#[tokio::test]
+async fn two_failures_in_a_row_do_not_unlist() {
+    let (_port, client) = node().await;
+    let (runs, mut counted) = watch::channel(0);
+    let check = Check::function(move || {
+        runs.send_modify(|runs| *runs += 1);
+        ready(if *runs.borrow() % 3 == 1 { Ok(()) } else { Err("flaky") })
+    });
+    let registration = client.register("k", "").ttl(LONG).check(check.interval(QUICK)).await.unwrap();
+    let listed = soon(registration.registered()).await.unwrap();
+    let runs = *counted.borrow();
+    soon(counted.wait_for(|now| *now > runs + 12)).await.unwrap();
+    assert_eq!(client.get("k").await.unwrap().unwrap().revision(), listed);
+}
+
+#[tokio::test]
+async fn a_check_is_a_url_or_a_command() {
+    let (port, other) = node().await;
+    let (client, mut log) = Log::attach(&other);
+    let register = async |text: &str| {
+        let check = Check::new(text).unwrap().interval(QUICK);
+        let check = if text.starts_with("sleep") { check.timeout(QUICK) } else { check.timeout(TIMEOUT) };
+        client.register("k", "").ttl(LONG).check(check).await.unwrap()
+    };
+
+    let address = port.address;
+    for passes in [&format!("http://{address}/livez"), &format!("tcp://{address}"), "URL=http://x true"] {
+        soon(register(passes).await.registered()).await.unwrap();
+    }
+    for (fails, reason) in [
+        (format!("http://{address}/v1/kv/missing"), "status 404"),
+        (format!("https://{address}/livez"), "https://"),
+        (format!("tcp://{}", super::dead().await), "refused"),
+        ("exit 7".to_owned(), "exit status: 7"),
+        ("sleep 600 | cat".to_owned(), "no result within"),
+    ] {
+        let _registration = register(&fails).await;
+        log.expect(reason).await;
+    }
+    for invalid in [" ", "htp://host/", "tcp://host", "http://", "http://user@host/"] {
+        assert!(matches!(Check::new(invalid), Err(Error::Invalid(_))), "{invalid}");
+    }
+}
+
+#[tokio::test]
+async fn a_refusal_fails_the_call_before_the_check_passes() {
+    let (port, _) = node().await;
+    let users = Users::enable(&port).await;
+    users.restrict("other/").await;
+    let check = || switched_check(Some(false)).0;
+    assert!(matches!(users.ann.register("k", "").check(check()).await, Err(Error::Denied(_))));
+    let too_large = users.root.register("k", vec![0; 1600 << 10]).check(check());
+    assert!(matches!(too_large.await, Err(Error::Invalid(_))));
+
+    let unlisted = users.root.register("k", "").check(check()).await.unwrap();
+    soon(unlisted.drain(LONG)).await;
+    assert_eq!(text(&users.root, "k").await, None);
+}
+
+#[tokio::test]
+async fn a_drain_waits_after_the_deletion_but_not_for_a_cluster_that_hangs() {
+    let (port, client) = node().await;
+    let registration = client.register("k", "").ttl(LONG).await.unwrap();
+    tokio::select! {
+        () = registration.drain(LONG) => panic!("the drain has ended"),
+        () = until("the key is deleted", async || text(&client, "k").await.is_none()) => {}
+    }
+
+    let patient = Client::builder().endpoints(&port.address.to_string()).timeout(LONG).build().unwrap();
+    let registration = patient.register("k", "").ttl(LONG).await.unwrap();
+    port.script.hold();
+    soon(registration.drain(QUICK)).await;
 }
 
 #[tokio::test]
