@@ -5,17 +5,17 @@ use std::mem;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use lograft_client::ClientBuilder;
+use lograft_client::{Check, ClientBuilder};
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 use tokio::sync::watch;
 
 use crate::call::Call;
 use crate::convert::{Data, Number, Row, Seconds, at_most_one, limit_or_max, past_change};
-use crate::error::invalid;
+use crate::error::{invalid, raise};
 use crate::feed::Feed;
 use crate::hold::{Held, Hold};
-use crate::registration::Registration;
+use crate::registration::{Registration, function_check};
 use crate::runtime::{Local, Runtime, lock};
 use crate::txn::{Condition, Operation, add_operation};
 use crate::update::Update;
@@ -348,19 +348,38 @@ impl Client {
         }))
     }
 
-    fn mirror(&self, py: Python<'_>, prefix: Data) -> PyResult<Call> {
+    fn mirror(&self, py: Python<'_>, prefix: Data, file: Option<PathBuf>) -> PyResult<Call> {
         let session = self.session(py)?;
+        let mut request = session.client.mirror(prefix);
+        if let Some(path) = file {
+            request = request.file(path);
+        }
         Ok(Call::start(session.runtime, async move {
-            let mirror = session.client.mirror(prefix).await?;
+            let mirror = request.await?;
             Ok(Feed::mirror(session.runtime, mirror, session.closed()))
         }))
     }
 
-    fn register(&self, py: Python<'_>, key: Data, value: Data, ttl: Seconds) -> PyResult<Call> {
+    /// `check` has its text, or `None` for a function, and its interval and timeout.
+    fn register(
+        &self,
+        py: Python<'_>,
+        key: Data,
+        value: Data,
+        ttl: Seconds,
+        check: Option<(Option<String>, Seconds, Seconds)>,
+    ) -> PyResult<Call> {
         let session = self.session(py)?;
+        let mut request = session.client.register(key, value).ttl(ttl.0);
+        let (function, runs) = function_check();
+        if let Some((text, interval, timeout)) = check {
+            let check =
+                text.as_deref().map_or(Ok(function), Check::new).map_err(|error| raise(py, &error))?;
+            request = request.check(check.interval(interval.0).timeout(timeout.0));
+        }
         Ok(Call::start(session.runtime, async move {
-            let registration = session.client.register(key, value).ttl(ttl.0).await?;
-            Ok(Registration(Local::new(session.runtime, Arc::new(registration))))
+            let registration = request.await?;
+            Ok(Registration(Local::new(session.runtime, Arc::new(registration)), runs))
         }))
     }
 

@@ -1,6 +1,8 @@
 """Registrations."""
 
+import asyncio
 import gc
+import threading
 
 import pytest
 from support import LONG_TTL, SHORT_TTL, TIMEOUT, eventually, frozen
@@ -20,15 +22,87 @@ def test_a_key_exists_until_the_end_of_its_block(client, other, caplog):
         registration.update("late")
 
 
-def test_a_second_process_warns_and_takes_over(client, other, caplog):
+def test_a_second_process_takes_over_and_the_first_stands_by(client, other, caplog):
     first = other.register("k", "first", ttl=LONG_TTL)
     second = client.register("k", "second", ttl=LONG_TTL)
+    assert (other.get("k").text, second.stale) == ("second", None)
     eventually(lambda: "another process" in caplog.text)
-    assert isinstance(second.stale.error, lograft.RejectedError)
+    assert isinstance(first.stale.error, lograft.RejectedError)
     with pytest.raises(TimeoutError):
-        second.wait(0)
-    first.close()
-    assert second.wait(TIMEOUT) == other.get("k").revision
+        first.wait(0)
+    second.drain(0)
+    assert first.wait(TIMEOUT) == other.get("k").revision
+
+
+def test_a_function_decides_whether_the_key_is_listed(client, other, caplog):
+    released = threading.Event()
+    behavior = [lambda: False]
+    registration = client.register(
+        "k", "v", ttl=LONG_TTL, check=lambda: behavior[0](), check_interval=0.02, check_timeout=0.3
+    )
+    eventually(lambda: "it has returned False" in caplog.text)
+    assert other.get("k") is None
+
+    for fail, reason in [(lambda: 1 / 0, "ZeroDivisionError"), (released.wait, "no result within")]:
+        behavior[0] = lambda: None
+        registration.wait(TIMEOUT)
+        behavior[0] = fail
+        eventually(lambda reason=reason: reason in caplog.text and other.get("k") is None)
+    released.set()
+    registration.wait(TIMEOUT)
+    registration.close()
+    eventually(lambda: all(thread.name != "lograft-check" for thread in threading.enumerate()))
+
+
+def test_a_coroutine_that_hangs_is_cancelled_and_checked_again(endpoint, other):
+    runs = []
+
+    async def check():
+        runs.append(None)
+        if len(runs) == 1:
+            await asyncio.Event().wait()
+
+    async def serve():
+        async with lograft.AsyncClient(endpoint, timeout=TIMEOUT) as client:
+            registration = await client.register("k", "v", check=check, check_timeout=0.3)
+            await registration.wait(TIMEOUT)
+            await registration.drain(0)
+            assert other.get("k") is None
+
+    asyncio.run(serve())
+
+
+@pytest.mark.parametrize("arguments", [{"check": "htp://x"}, {"check_timeout": 0}, {"drain": -1}])
+def test_invalid_arguments_are_refused(client, arguments):
+    with pytest.raises(lograft.InvalidArgumentError):
+        client.register("k", "v", **arguments)
+
+
+def test_sigterm_reaches_its_handler_only_after_the_drain(script):
+    program = script("""
+        import signal, time
+
+        def stop(*_):
+            print(client.get("k"), time.monotonic() - signaled >= 0.5)
+            sys.exit()
+
+        signal.signal(signal.SIGTERM, stop)
+        client.register("k", "v", ttl=LONG_TTL, drain=0.5)
+        signaled = time.monotonic()
+        signal.raise_signal(signal.SIGTERM)
+        signal.raise_signal(signal.SIGTERM)
+        time.sleep(LONG_TTL)
+    """)
+    assert program.finish() == "None True"
+
+
+def test_a_mirror_opens_from_its_file_during_an_outage(client, connect, endpoint, tmp_path):
+    client.set("app/limit", "10")
+    client.mirror("app/", file=tmp_path / "app").close()
+    with frozen(endpoint):
+        mirror = connect(timeout=1).mirror("app/", file=tmp_path / "app")
+        assert mirror.stale and mirror.current["app/limit"].text == "10"
+    eventually(lambda: mirror.stale is None)
 
 
 def test_an_update_during_an_outage_is_stored_afterwards(connect, other, endpoint):

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from . import _monitor
-from ._base import BaseClient
+from ._base import BaseClient, Path, absolute
 from ._calls import AsyncOnly, Opening, finish
 from ._data import (
     Change,
@@ -24,7 +24,7 @@ from ._data import (
 from ._errors import LockHeldError
 from ._feeds import AsyncMirror, AsyncWatch, OpeningFeed
 from ._holds import AsyncLease, AsyncLock, Default, Lease, Lock, fence, lease_id
-from ._registration import AsyncRegistration
+from ._registration import AsyncRegistration, Check, native_check
 from ._txn import AsyncTxn
 
 if TYPE_CHECKING:
@@ -184,19 +184,34 @@ class AsyncClient(AsyncOnly, BaseClient):
 
         return OpeningFeed(start())
 
-    def mirror(self, prefix: Data) -> OpeningFeed[AsyncMirror, Snapshot]:
-        """Load all keys with a prefix, and keep them up to date in the background."""
+    def mirror(self, prefix: Data, *, file: Path | None = None) -> OpeningFeed[AsyncMirror, Snapshot]:
+        """Load all keys with a prefix, and keep them up to date in the background; see `Client.mirror`."""
 
         async def start() -> AsyncMirror:
-            return AsyncMirror(prefix, await finish(self._native.mirror(prefix)))
+            return AsyncMirror(prefix, await finish(self._native.mirror(prefix, absolute(file))))
 
         return OpeningFeed(start())
 
-    def register(self, key: Data, value: Data, *, ttl: float = 10) -> Opening[AsyncRegistration]:
-        """Keep a key in the store while this process runs. It outlives a crash by `ttl` seconds."""
+    def register(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        ttl: float = 10,
+        check: Check | None = None,
+        check_interval: float = 1,
+        check_timeout: float = 2,
+        drain: float | None = None,
+    ) -> Opening[AsyncRegistration]:
+        """Keep a key in the store while this process runs; see `Client.register`.
+
+        `check` may also be a coroutine function.
+        """
 
         async def start() -> AsyncRegistration:
-            return AsyncRegistration(self, key, await finish(self._native.register(key, value, ttl)))
+            checking = native_check(check, check_interval, check_timeout, drain)
+            native = await finish(self._native.register(key, value, ttl, checking))
+            return AsyncRegistration(self, key, native, check, check_timeout, drain)
 
         return Opening(start())
 

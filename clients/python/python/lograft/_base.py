@@ -12,11 +12,15 @@ from ._registration import forget_registrations
 Path: TypeAlias = str | os.PathLike[str]
 
 
+def absolute(path: Path | None) -> str | None:
+    """Make a path absolute, because the file is used again later."""
+    return None if path is None else os.path.abspath(path)
+
+
 def _resolve(path: Path | None, variable: str) -> str | None:
-    """Make a path absolute, because each new connection reads the file again."""
     if path is None:
         path = os.environ.get(variable) or None
-    return None if path is None else os.path.abspath(path)
+    return absolute(path)
 
 
 class BaseClient:
@@ -63,7 +67,7 @@ class BaseClient:
             {
                 "endpoints": endpoints if isinstance(endpoints, str) else ",".join(endpoints),
                 "token": token,
-                "token_file": None if token_file is None else os.path.abspath(token_file),
+                "token_file": absolute(token_file),
                 "username": username,
                 "password": password,
                 "insecure_token": insecure_token,

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from . import _monitor
-from ._base import BaseClient
+from ._base import BaseClient, Path, absolute
 from ._data import (
     Data,
     Entries,
@@ -21,7 +21,7 @@ from ._data import (
 from ._errors import LockHeldError
 from ._feeds import Mirror, Watch
 from ._holds import AsyncLease, AsyncLock, Default, Lease, Lock, fence, lease_id
-from ._registration import Registration
+from ._registration import Check, Registration, native_check
 from ._txn import Txn
 
 if TYPE_CHECKING:
@@ -219,17 +219,43 @@ class Client(BaseClient):
         call = self._native.watch(prefix, True, initial, from_revision, resume, exact)
         return Watch(prefix, *call.wait())
 
-    def mirror(self, prefix: Data) -> Mirror:
-        """Load all keys with a prefix, and keep them up to date in the background."""
-        return Mirror(prefix, self._native.mirror(prefix).wait())
+    def mirror(self, prefix: Data, *, file: Path | None = None) -> Mirror:
+        """Load all keys with a prefix, and keep them up to date in the background.
 
-    def register(self, key: Data, value: Data, *, ttl: float = 10) -> Registration:
+        With `file`, the keys are also kept there, and the mirror opens from them, as `stale`, while the
+        cluster is unreachable. Only its owner can read the file, and a denial deletes it.
+        """
+        return Mirror(prefix, self._native.mirror(prefix, absolute(file)).wait())
+
+    def register(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        ttl: float = 10,
+        check: Check | None = None,
+        check_interval: float = 1,
+        check_timeout: float = 2,
+        drain: float | None = None,
+    ) -> Registration:
         """Keep a key in the store while this process runs. It outlives a crash by `ttl` seconds.
 
-        This raises only if the cluster refuses the key. During an outage, or while another process has
-        registered the key, it returns a registration that is `stale` and keeps trying.
+        This raises only if the cluster refuses the key. During an outage, or until the check passes, it
+        returns a registration that is `stale` and keeps trying.
+
+        Args:
+            check: An HTTP URL, `tcp://HOST:PORT`, a shell command, or a function, which runs on another
+                thread and fails if it raises or returns a false value other than `None`. One success lists
+                the key, and three failures in a row unlist it.
+            check_interval: The seconds between two checks.
+            check_timeout: The seconds after which a check counts as failed.
+            drain: On SIGTERM, delete the key, and wait this many seconds before the signal reaches its
+                present handler. This needs the main thread, and cannot delay a handler that was added with
+                `loop.add_signal_handler`: call `Registration.drain` in such a one.
         """
-        return Registration(self, key, self._native.register(key, value, ttl).wait())
+        checking = native_check(check, check_interval, check_timeout, drain)
+        native = self._native.register(key, value, ttl, checking).wait()
+        return Registration(self, key, native, check, check_timeout, drain)
 
     def lease(self, ttl: float) -> Lease:
         """Grant a lease and keep it alive. Its keys outlive a crash by `ttl` seconds."""

@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import asyncio
+import inspect
+import os
+import signal
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeAlias
 
 from . import _monitor, _native
 from ._calls import AsyncOnly, finish
 from ._data import Data, Stale, to_stale
+from ._errors import InvalidArgumentError
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
     from ._base import BaseClient
+
+Check: TypeAlias = str | Callable[[], object]
 
 # These references keep the garbage collector from deleting a key that the program relies on.
 _open: set[_BaseRegistration] = set()
@@ -21,13 +31,84 @@ def forget_registrations(client: BaseClient) -> None:
     _open.difference_update([each for each in _open.copy() if each._client is client])
 
 
-class _BaseRegistration:
-    def __init__(self, client: BaseClient, key: Data, native: _native.Registration) -> None:
+def native_check(
+    check: Check | None, interval: float, timeout: float, drain: float | None
+) -> tuple[str | None, float, float] | None:
+    """Validate the arguments of `register`, and return those of its check."""
+    if drain is not None and not drain >= 0:
+        raise InvalidArgumentError(f"expected 0 or more seconds, not {drain}")
+    if not (interval > 0 and timeout > 0):
+        raise InvalidArgumentError("check_interval and check_timeout must be above 0")
+    if check is None:
+        return None
+    return (None if callable(check) else check), interval, timeout
+
+
+def _failure(result: object) -> str | None:
+    if inspect.iscoroutine(result):
+        result.close()
+        return "it returns a coroutine, which needs an AsyncClient"
+    return None if result is None or result else f"it has returned {result!r}"
+
+
+class _Sigterm:
+    """Drains the registrations, and then passes SIGTERM on to the handler that it has replaced."""
+
+    def __init__(self) -> None:
+        self._previous = signal.getsignal(signal.SIGTERM) or signal.SIG_DFL
+        self._draining: threading.Thread | None = None
+        self._is_drained = False
+
+    @classmethod
+    def install(cls) -> None:
+        # Only the main thread can handle signals. Test clients run a service in another one.
+        is_main = threading.current_thread() is threading.main_thread()
+        if is_main and not isinstance(signal.getsignal(signal.SIGTERM), cls):
+            signal.signal(signal.SIGTERM, cls())
+
+    def __call__(self, *_: object) -> None:
+        if self._is_drained:
+            signal.signal(signal.SIGTERM, self._previous)
+            signal.raise_signal(signal.SIGTERM)
+        # A worker often gets the signal twice: from the service manager, and from its parent.
+        elif self._draining is None:
+            self._draining = threading.Thread(target=self._drain, name="lograft-drain", daemon=True)
+            self._draining.start()
+
+    def _drain(self) -> None:
+        try:
+            calls = [each._native.drain(each._drain) for each in _open.copy() if each._drain is not None]
+            for call in filter(None, calls):
+                call.wait()
+        finally:
+            self._is_drained = True
+            os.kill(os.getpid(), signal.SIGTERM)
+
+
+class _BaseRegistration(ABC):
+    def __init__(
+        self,
+        client: BaseClient,
+        key: Data,
+        native: _native.Registration,
+        check: Check | None,
+        check_timeout: float,
+        drain: float | None,
+    ) -> None:
         self._client = client
         self._key = key
         self._native = native
+        self._check_timeout = check_timeout
+        self._drain = drain
         _open.add(self)
         _monitor.start()
+        if drain is not None:
+            _Sigterm.install()
+        if callable(check):
+            self._start_check(check)
+
+    @abstractmethod
+    def _start_check(self, check: Callable[[], object]) -> None: ...
 
     @property
     def stale(self) -> Stale | None:
@@ -41,9 +122,20 @@ class _BaseRegistration:
 class Registration(_BaseRegistration):
     """A key that exists until the end of its `with` block, or until it or its client is closed.
 
-    The key is written again after an outage, a pause, a restore or a deletion. If another process has
-    registered it, this one logs a warning, and takes over when that one ends.
+    The key is written again after an outage, a pause, a restore or a deletion. A new registration takes it
+    over from another process, which then logs a warning and stands by.
     """
+
+    def _start_check(self, check: Callable[[], object]) -> None:
+        threading.Thread(target=self._run_check, args=[check], name="lograft-check", daemon=True).start()
+
+    def _run_check(self, check: Callable[[], object]) -> None:
+        run, failure = 0, None
+        while run := self._native.next_run(run, failure).wait():
+            try:
+                failure = _failure(check())
+            except Exception as error:
+                failure = repr(error)
 
     def wait(self, timeout: float | None = None) -> int:
         """Wait until the key is registered, and return a revision for `Mirror.wait_for`.
@@ -59,6 +151,12 @@ class Registration(_BaseRegistration):
         later, `stale` has the error, and `wait` raises it. A denial is retried like an outage.
         """
         return self._native.update(value).wait()
+
+    def drain(self, seconds: float = 3) -> None:
+        """Delete the key, and wait until callers have noticed. An outage does not prolong the wait."""
+        _open.discard(self)
+        if draining := self._native.drain(seconds):
+            draining.wait()
 
     def close(self) -> None:
         """Delete the key. A failure is only logged, because the key then expires after its TTL."""
@@ -77,6 +175,20 @@ class Registration(_BaseRegistration):
 class AsyncRegistration(AsyncOnly, _BaseRegistration):
     """A `Registration` for asyncio."""
 
+    def _start_check(self, check: Callable[[], object]) -> None:
+        self._checking = asyncio.create_task(self._run_check(check))
+
+    async def _run_check(self, check: Callable[[], object]) -> None:
+        run, failure = 0, None
+        while run := await finish(self._native.next_run(run, failure)):
+            try:
+                result = await asyncio.to_thread(check)
+                if inspect.isawaitable(result):
+                    result = await asyncio.wait_for(result, self._check_timeout)
+                failure = _failure(result)
+            except Exception as error:
+                failure = repr(error)
+
     async def wait(self, timeout: float | None = None) -> int:
         """Wait until the key is registered, and return a revision for `AsyncMirror.wait_for`."""
         return await finish(self._native.wait(timeout))
@@ -84,6 +196,12 @@ class AsyncRegistration(AsyncOnly, _BaseRegistration):
     async def update(self, value: Data) -> int | None:
         """Change the value. Return a revision, or `None` if the value will be stored as soon as possible."""
         return await finish(self._native.update(value))
+
+    async def drain(self, seconds: float = 3) -> None:
+        """Delete the key, and wait until callers have noticed. An outage does not prolong the wait."""
+        _open.discard(self)
+        if draining := self._native.drain(seconds):
+            await finish(draining)
 
     async def close(self) -> None:
         """Delete the key. A failure is only logged, because the key then expires after its TTL."""
