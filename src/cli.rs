@@ -35,6 +35,7 @@ use std::process::ExitCode;
 
 use command_line::{Cli, CliCommand};
 use configuration::import::{Operation, copy::copy};
+use coordinate::init::run_supervisor;
 pub use exit::{Code, Failure};
 use subcommands::run_to_completion;
 
@@ -90,10 +91,10 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Undo(args) => configuration::undo::undo(&args),
         CliCommand::Compact(args) => configuration::history::compact(&args),
         CliCommand::Lease(subcommand) => coordinate::lease::run_subcommand(&subcommand),
-        CliCommand::Lock(args) => run_to_completion(coordinate::lock::lock(&args)),
+        CliCommand::Lock(args) => run_supervisor(coordinate::lock::lock(&args)),
         CliCommand::Locks(args) => coordinate::lock_list::locks(&args),
-        CliCommand::Elect(args) => run_to_completion(coordinate::lock::elect(&args)),
-        CliCommand::Register(args) => run_to_completion(coordinate::register::register(&args)),
+        CliCommand::Elect(args) => run_supervisor(coordinate::lock::elect(&args)),
+        CliCommand::Register(args) => run_supervisor(coordinate::register::register(&args)),
         CliCommand::Status(args) => observe::status::status(&args),
         CliCommand::Health(args) => observe::status::health(&args),
         CliCommand::Top(args) => observe::top::top(&args),

@@ -1,5 +1,6 @@
 //! The subcommands for locks, elections, registrations and leases.
 
+pub mod init;
 pub mod lease;
 pub mod lock;
 pub mod lock_list;

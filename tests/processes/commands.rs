@@ -1,5 +1,5 @@
-//! Everyday work on the command line: conditional writes, `edit`, deleting a prefix, debounced watches, and the lists
-//! of locks and leases.
+//! Everyday work on the command line: conditional writes, `edit`, deleting a prefix, debounced watches,
+//! registrations, and the lists of locks and leases.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -9,11 +9,12 @@ use std::time::Duration;
 use lograft_client::Client;
 use lograft_fuzz_helpers::sized;
 use lograft_harness::process::{Cluster, program, run};
-use lograft_harness::{TIMEOUT, pause};
+use lograft_harness::{TIMEOUT, pause, until};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::process::{Child, Command};
+use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 const ERROR: i32 = 1;
@@ -301,6 +302,106 @@ async fn a_debounced_watch_runs_its_command_once_for_many_keys() {
     assert_eq!(next_run().await.as_deref(), Some("6 DELETE"));
     shell.client.set("conf/new", "last").await.expect("a write");
     assert_eq!(next_run().await.as_deref(), Some("7 SET last"));
+}
+
+#[tokio::test]
+async fn a_debounced_watch_repeats_a_failed_run_until_it_succeeds() {
+    let shell = Shell::start().await;
+    shell.client.set("conf/a", "1").await.expect("a write");
+    for (flags, input) in [("--initial --debounce 10ms", "1"), ("--mirror", r#"{"conf/a":"1"}"#)] {
+        shell
+            .exits(ERROR, &format!("rm -f tried; lograft watch --prefix conf/ {flags} --once -- false"))
+            .await;
+
+        let script = "test -e tried || { touch tried; exit 1; }; echo $(cat)";
+        let mut watch =
+            shell.spawn(&format!("exec lograft watch --prefix conf/ {flags} -- sh -c '{script}'"));
+        let mut runs = Lines::of(&mut watch);
+        assert_eq!(runs.next().await, input);
+    }
+}
+
+#[tokio::test]
+async fn a_mirroring_watch_gives_its_command_all_keys_and_starts_from_its_file() {
+    let shell = Shell::start().await;
+    let mut watch = shell.spawn("exec lograft watch --prefix s/ --mirror --mirror-file saved -- cat");
+    let mut runs = Lines::of(&mut watch);
+    assert_eq!(runs.next().await, "{}");
+    shell.client.txn().set("s/a", "\"1\"").set("s/b", "2").set("s/binary", b"\xff").await.expect("a write");
+    assert_eq!(runs.next().await, r#"{"s/a":"\"1\"","s/b":"2"}"#);
+    shell.client.set("s/b", "2").await.expect("a write that changes no input");
+    shell.client.delete("s/a").await.expect("a write");
+    assert_eq!(runs.next().await, r#"{"s/b":"2"}"#);
+
+    let offline = "lograft watch --endpoints 127.0.0.1:1 --prefix s/ --mirror --once";
+    let from_file = format!("{offline} --mirror-file saved -- cat");
+    until("the file is current", async || shell.ok(&from_file).await == "{\"s/b\":\"2\"}\n").await;
+    shell.exits(2, &format!("{offline} -- cat")).await;
+    shell.exits(128, "lograft watch key --mirror -- cat").await;
+}
+
+/// The lines that a child prints.
+struct Lines(tokio::io::Lines<BufReader<ChildStdout>>);
+
+impl Lines {
+    fn of(child: &mut Child) -> Self {
+        Self(BufReader::new(child.stdout.take().expect("a pipe")).lines())
+    }
+
+    async fn next(&mut self) -> String {
+        timeout(TIMEOUT, self.0.next_line()).await.expect("a line in time").expect("text").expect("a line")
+    }
+}
+
+fn signal(child: &Child, signal: Signal) {
+    kill_process(Pid::from_raw(child.id().expect("it runs").cast_signed()).expect("an id"), signal)
+        .expect("sent");
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs util-linux")]
+async fn a_registration_follows_its_check_and_drains_before_its_command_stops() {
+    let shell = Shell::start().await;
+    let is_listed = async || shell.client.get("k").await.expect("a read").is_some();
+    let service = r#"for s in HUP USR1; do trap "echo $s" $s; done; trap "exit 9" TERM; echo up; while :; do sleep 0.1; done"#;
+    let flags = "--check 'test -e healthy' --check-interval 20ms --check-timeout 1m --drain 1h";
+    // `setsid` detaches the process from any terminal that the test has.
+    let mut register = shell.spawn(&format!("exec setsid lograft register k v {flags} -- sh -c '{service}'"));
+    let mut lines = Lines::of(&mut register);
+    assert_eq!(lines.next().await, "up");
+    assert!(!is_listed().await);
+    shell.ok("touch healthy").await;
+    until("the key is listed", is_listed).await;
+
+    signal(&register, Signal::HUP);
+    assert_eq!(lines.next().await, "HUP");
+    assert!(is_listed().await);
+    signal(&register, Signal::TERM);
+    until("the key is unlisted", async || !is_listed().await).await;
+    signal(&register, Signal::USR1);
+    assert_eq!(lines.next().await, "USR1", "the command runs during the drain");
+
+    signal(&register, Signal::TERM);
+    assert_eq!(timeout(TIMEOUT, register.wait()).await.expect("it exits").expect("a child").code(), Some(9));
+    shell.exits(128, "lograft register k v --check htp://host -- true").await;
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs util-linux")]
+async fn process_1_reaps_orphans_and_exits_with_its_command() {
+    const CONTAINER: &str = "setsid unshare --user --map-root-user --pid --fork --kill-child";
+    let shell = Shell::start().await;
+    if !shell.spawn(&format!("{CONTAINER} true")).wait().await.expect("a child").success() {
+        return eprintln!("skipped: this machine allows no user namespaces");
+    }
+
+    // The script asks process 1 to stop it. Its child outlives it, and becomes an orphan.
+    let script = "sh -c 'trap \\\"sleep 0.2; exit\\\" TERM; kill 1; while :; do sleep 0.1; done'; true";
+    for subcommand in ["register k v --drain 0s --check true", "lock job", "elect job me"] {
+        shell.exits(128 + 15, &format!("{CONTAINER} lograft {subcommand} -- sh -c \"{script}\"")).await;
+        shell.exits(42, &format!("{CONTAINER} lograft {subcommand} -- sh -c 'exit 42'")).await;
+    }
+    assert_eq!(shell.client.count("").await, Ok(0));
 }
 
 #[tokio::test]

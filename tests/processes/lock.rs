@@ -265,7 +265,20 @@ async fn a_registered_key_exists_while_its_command_runs() {
     let node = &cluster.nodes[0];
     let register = |key: &str, script: &str| {
         let mut command = tokio::process::Command::new(program());
-        command.args(["register", key, "up", "--ttl", "1h", "--", "sh", "-c", script, program()]);
+        command.args([
+            "register",
+            key,
+            "up",
+            "--ttl",
+            "1h",
+            "--drain",
+            "0s",
+            "--",
+            "sh",
+            "-c",
+            script,
+            program(),
+        ]);
         command.env("LOGRAFT_ENDPOINTS", node.endpoint()).stdout(Stdio::piped()).kill_on_drop(true);
         command.spawn().expect("the process starts")
     };

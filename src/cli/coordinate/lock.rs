@@ -12,7 +12,7 @@ use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
 use super::lease;
-use super::supervised::{GRACE, Supervised, exit_like, signals};
+use super::supervised::{GRACE, LAST_REQUEST, Supervised, exit_like, signals};
 use crate::cli::args::{ClientArgs, Format};
 use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::read_write::keys::bytes;
@@ -24,9 +24,6 @@ use lograft_client::v1;
 
 /// The help of `--command-timeout` for `lock` and `elect`, where it limits the total wait as well as each request.
 pub const GIVE_UP: &str = "Maximum time to wait [default: no limit]";
-
-/// How long to wait for an in-flight request before exiting.
-const LAST_REQUEST: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -40,7 +37,8 @@ The command gets LOGRAFT_LOCK_KEY, LOGRAFT_LOCK_LEASE and LOGRAFT_LOCK_REVISION 
 lost if no quorum is reachable for the TTL, or if its key is deleted or overwritten. The command then gets
 SIGTERM, and SIGKILL after 5 seconds. Without a terminal, its whole process group is signaled. This covers
 child processes, unless they start their own process group (`timeout` does, unless run with --foreground).
-The group also gets SIGTERM if `lograft lock` or the command is killed.
+The group also gets SIGTERM if `lograft lock` or the command is killed. The signals QUIT, USR1, USR2, ALRM and
+WINCH are passed on to the command, and so is HUP without a terminal.
 
 A command may keep running briefly after losing the lock. To fence its writes, use
 `lograft set … --if-lease \"$LOGRAFT_LOCK_LEASE\"`, which fails once the lease has expired or been revoked.
@@ -115,7 +113,7 @@ async fn run_command(
         .env("LOGRAFT_LOCK_KEY", lock.key())
         .env("LOGRAFT_LOCK_LEASE", lock.lease().id().to_string())
         .env("LOGRAFT_LOCK_REVISION", lock.revision().to_string());
-    let mut child = match Supervised::spawn(command).await {
+    let mut child = match Supervised::spawn(command, stop).await {
         Ok(child) => child,
         Err(failure) => {
             release(client, lock).await;

@@ -5,13 +5,13 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use clap::Args;
-use lograft_client::Client;
+use lograft_client::{Check, Client};
 use tokio::process::Command;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::lease;
-use super::supervised::{GRACE, Supervised, exit_like, signals};
-use crate::cli::args::ClientArgs;
+use super::supervised::{GRACE, LAST_REQUEST, Supervised, exit_like, signals};
+use crate::cli::args::{ClientArgs, parse_timeout};
 use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::read_write::keys::bytes;
 use crate::cli::run::signals::Signals;
@@ -20,14 +20,19 @@ use crate::cli::subcommands::client;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  lograft register services/api/host-1 10.0.0.7:8080 -- ./api     keep the key while the command runs
-  lograft register services/api/host-1 10.0.0.7:8080              keep the key until Ctrl-C
+  lograft register services/api/host-1 10.0.0.7:8080 --check http://10.0.0.7:8080/health -- ./api
+                                                        keep the key while the command runs and is healthy
+  lograft register services/api/host-1 10.0.0.7:8080    keep the key until Ctrl-C
 
-The key is written again after an outage, a restore or a deletion. The command starts and keeps running even
-while the cluster is unreachable, or another process has registered the key; stderr reports both.
+One passed check lists the key, and three failures in a row unlist it. An HTTP check passes with a status from
+200 to 399, and does not verify a certificate. A command runs in /bin/sh, and passes with exit code 0.
 
-On SIGTERM, SIGHUP or Ctrl-C, the key is deleted, and then the command gets SIGTERM. After a second signal, it
-has 5 seconds to exit. Send any other signal, such as for a reload, to the command itself.
+A new process takes the key over from another, which then stands by. The key is written again after an outage,
+a restore or a deletion. The command starts and keeps running even while the cluster is unreachable.
+
+On SIGTERM or Ctrl-C, the key is deleted, and the command gets SIGTERM after --drain. A second signal ends the
+drain, and gives the command 5 seconds to exit. The command also gets the signals QUIT, USR1, USR2, ALRM, WINCH
+and HUP, except that HUP stops it on a terminal.
 
 The exit code is that of the command, or 128 plus the signal number.")]
 pub struct RegisterArgs {
@@ -38,6 +43,18 @@ pub struct RegisterArgs {
     /// Lease TTL: how long the key stays if this process dies
     #[arg(long, value_name = "DURATION", value_parser = lease::ttl, default_value = "10s")]
     ttl: Duration,
+    /// List the key only while this check passes: an HTTP URL, tcp://HOST:PORT, or a shell command
+    #[arg(long, value_name = "URL|COMMAND", value_parser = Check::new)]
+    check: Option<Check>,
+    /// Time between two checks
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, default_value = "1s", requires = "check")]
+    check_interval: Duration,
+    /// Time after which a check counts as failed
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, default_value = "2s", requires = "check")]
+    check_timeout: Duration,
+    /// Time between deleting the key and stopping the command, in which callers notice
+    #[arg(long, value_name = "DURATION", value_parser = parse_drain, default_value = "3s")]
+    drain: Duration,
     #[command(flatten)]
     pub client: ClientArgs,
     /// Command to run while the key is registered; if omitted, keep the key until Ctrl-C
@@ -45,52 +62,65 @@ pub struct RegisterArgs {
     command: Vec<OsString>,
 }
 
+fn parse_drain(text: &str) -> Result<Duration, String> {
+    if humantime::parse_duration(text) == Ok(Duration::ZERO) {
+        Ok(Duration::ZERO)
+    } else {
+        parse_timeout(text)
+    }
+}
+
 /// Keeps a key in the store while a command runs.
 pub async fn register(args: &RegisterArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
     let mut stop = signals()?;
-    let served = serve(&client, args, &mut stop).await;
-    // The key is deleted first, so that no new clients find a command that is shutting down.
-    if let Err(error) = client.close().await {
-        print_stderr(&error.to_string());
-    }
-
-    let ended = match &mut served? {
-        Ending::Signal(None) => ExitStatus::default(),
-        Ending::Signal(Some(child)) => {
-            // A service may need long to finish its requests. Its supervisor sets the limit.
-            let grace = async {
-                stop.any().await;
-                sleep(GRACE).await;
-            };
-            child.finish(grace).await?
+    let ended = serve(&client, args, &mut stop).await;
+    match timeout(LAST_REQUEST, client.close()).await {
+        Ok(Ok(())) => {}
+        Ok(Err(_)) | Err(_) => {
+            print_stderr("the key could not be deleted, so it may stay until its TTL ends")
         }
-        Ending::Exit(child) => child.finish(sleep(GRACE)).await?,
-    };
-    exit_like(ended)
+    }
+    exit_like(ended?)
 }
 
-/// Why the registration ends, with the command.
-enum Ending {
-    Signal(Option<Supervised>),
-    Exit(Supervised),
-}
-
-async fn serve(client: &Client, args: &RegisterArgs, stop: &mut Signals) -> Result<Ending, Failure> {
-    let _registration = tokio::select! {
-        registration = client.register(bytes(&args.key), bytes(&args.value)).ttl(args.ttl) => registration?,
+async fn serve(client: &Client, args: &RegisterArgs, stop: &mut Signals) -> Result<ExitStatus, Failure> {
+    let mut request = client.register(bytes(&args.key), bytes(&args.value)).ttl(args.ttl);
+    if let Some(check) = args.check.clone() {
+        request = request.check(check.interval(args.check_interval).timeout(args.check_timeout));
+    }
+    let registration = tokio::select! {
+        registration = request => registration?,
         _ = stop.any() => return Err(Failure::new(Code::Interrupted, "")),
     };
     let Some((program, arguments)) = args.command.split_first() else {
         stop.any().await;
-        return Ok(Ending::Signal(None));
+        tokio::select! {
+            () = registration.drain(args.drain) => {}
+            _ = stop.any() => {}
+        }
+        return Ok(ExitStatus::default());
     };
 
     let mut command = Command::new(program);
     command.args(arguments);
-    let mut child = Supervised::spawn(command).await?;
-    tokio::select! {
-        () = child.exited() => Ok(Ending::Exit(child)),
-        _ = stop.any() => Ok(Ending::Signal(Some(child))),
-    }
+    let mut child = Supervised::spawn(command, stop).await?;
+    let is_urgent = tokio::select! {
+        () = child.exited() => true,
+        _ = stop.any() => tokio::select! {
+            () = registration.drain(args.drain) => false,
+            () = child.exited() => false,
+            _ = stop.any() => true,
+        },
+    };
+    drop(registration);
+
+    let grace = async {
+        // A service may need long to finish its requests. Its supervisor sets the limit.
+        if !is_urgent {
+            stop.any().await;
+        }
+        sleep(GRACE).await;
+    };
+    child.finish(grace).await
 }

@@ -1,13 +1,21 @@
 //! A command that must not outlive this process: that of `lock`, `elect` or `register`.
 
+use std::convert::Infallible;
+use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::select_all;
 use lograft_os::IS_LINUX;
-use lograft_os::process::{has_group, kill_group, terminate, terminate_group, terminate_on_parent_exit};
+use lograft_os::process::{
+    has_group, ignores_hangup, kill_group, terminate, terminate_group, terminate_on_parent_exit,
+};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
+use tokio::signal::unix::{self, SignalKind};
 use tokio::time::sleep;
 
 use crate::cli::exit::Failure;
@@ -19,9 +27,50 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the command has to exit after SIGTERM before it gets SIGKILL.
 pub(crate) const GRACE: Duration = Duration::from_secs(5);
 
+/// How long to wait for an in-flight request before exiting.
+pub(crate) const LAST_REQUEST: Duration = Duration::from_secs(1);
+
+/// The signals that mean nothing to this process, and may mean something to the command.
+pub(super) const PASSED: [Signal; 5] =
+    [Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM, Signal::WINCH];
+
+/// Signals that this process passes on to a child.
+pub(super) struct Relay(Vec<(Signal, unix::Signal)>);
+
+impl Relay {
+    /// Listens for `signals`. An ignored SIGHUP, as under `nohup`, stays ignored.
+    pub(super) fn listen(signals: impl IntoIterator<Item = Signal>) -> Result<Self, Failure> {
+        let mut listeners = Vec::new();
+        for signal in signals.into_iter().filter(|signal| *signal != Signal::HUP || !ignores_hangup()) {
+            listeners
+                .push((signal, unix::signal(SignalKind::from_raw(signal.as_raw())).map_err(cannot_listen)?));
+        }
+        Ok(Self(listeners))
+    }
+
+    /// Passes on the signals to `child`, which must not have been reaped, except those of the terminal that it shares.
+    /// Cancel safe.
+    pub(super) async fn run(&mut self, child: u32, shares_terminal: bool) -> Infallible {
+        loop {
+            let received =
+                self.0.iter_mut().map(|(signal, listener)| listener.recv().map(|_| *signal).boxed());
+            let signal = select_all(received).await.0;
+            let has_it = shares_terminal && [Signal::INT, Signal::QUIT, Signal::WINCH].contains(&signal);
+            if !has_it && let Some(child) = Pid::from_raw(child.cast_signed()) {
+                // The child may have just exited.
+                let _ = kill_process(child, signal);
+            }
+        }
+    }
+}
+
+fn cannot_listen(error: io::Error) -> Failure {
+    Failure::error(format!("cannot install signal handlers: {error}"))
+}
+
 /// Listens for Ctrl-C, SIGTERM and SIGHUP.
 pub(crate) fn signals() -> Result<Signals, Failure> {
-    Signals::install().map_err(|error| Failure::error(format!("cannot install signal handlers: {error}")))
+    Signals::install().map_err(cannot_listen)
 }
 
 /// If the command has failed, exits with its code.
@@ -37,17 +86,23 @@ pub(crate) struct Supervised {
     pid: u32,
     has_own_group: bool,
     sentinel: Option<Sentinel>,
+    relay: Relay,
 }
 
 impl Supervised {
-    pub(crate) async fn spawn(mut command: Command) -> Result<Self, Failure> {
+    /// Starts the command. Without a terminal, SIGHUP then asks it to reload, and is no longer one of `stop`.
+    pub(crate) async fn spawn(mut command: Command, stop: &mut Signals) -> Result<Self, Failure> {
         terminate_on_parent_exit(command.as_std_mut());
         // Use a new process group, so that the command's children are terminated with it. On a terminal, the command
         // must stay in the foreground group instead, so that it can read input and Ctrl-Z stops both processes.
         let has_own_group = !has_terminal();
+        let mut passed = PASSED.to_vec();
         if has_own_group {
             command.process_group(0);
+            passed.push(Signal::HUP);
+            stop.forget_hangup();
         }
+        let relay = Relay::listen(passed)?;
 
         let mut sentinel = if has_own_group || !IS_LINUX { Sentinel::start() } else { None };
         let child = command.spawn().map_err(|error| {
@@ -57,13 +112,17 @@ impl Supervised {
         if let Some(sentinel) = &mut sentinel {
             sentinel.guard(pid, has_own_group).await;
         }
-        Ok(Self { child, pid, has_own_group, sentinel })
+        Ok(Self { child, pid, has_own_group, sentinel, relay })
     }
 
-    /// Waits until the command exits. Cancel safe.
+    /// Waits until the command exits, and passes on its signals meanwhile. Cancel safe.
     pub(crate) async fn exited(&mut self) {
-        // `finish` reports the result.
-        let _ = self.child.wait().await;
+        tokio::select! {
+            biased;
+            // `finish` reports the result.
+            _ = self.child.wait() => {}
+            never = self.relay.run(self.pid, !self.has_own_group) => match never {},
+        }
     }
 
     /// Terminates what is left of the command, and kills it once `grace` completes. Returns its exit status.

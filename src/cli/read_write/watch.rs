@@ -1,11 +1,13 @@
 //! `lograft watch`: prints changes as they happen, or runs a command for each.
 
 mod debounce;
+mod mirror;
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 use std::pin::pin;
-use std::process::{ExitStatus, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Args;
@@ -19,7 +21,7 @@ use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::render;
 use crate::cli::subcommands::{client, run};
 use crate::cli::terminal::output;
-use debounce::Burst;
+use debounce::{Burst, Repeats};
 use lograft_client::v1::event::Type;
 use lograft_client::{RawWatch, v1};
 
@@ -33,6 +35,8 @@ Examples:
   lograft watch --prefix conf/ -- ./copy.sh     run a command for each change
   lograft watch --prefix conf/ --debounce 1s -- systemctl reload app
                                                 reload a service once after each burst of changes
+  lograft watch --prefix services/api/ --mirror -- ./upstreams.sh
+                                                give a command all keys, at the start and after changes
 
 Each change is printed as SET, the key and the value, or as DELETE and the key. A command gets the value on
 stdin, and LOGRAFT_WATCH_EVENT (SET or DELETE), LOGRAFT_WATCH_KEY and LOGRAFT_WATCH_REVISION in its environment.
@@ -40,6 +44,10 @@ Commands run one at a time.
 
 With --debounce, the command runs once no key has changed for that time, or after ten times as long if changes
 continue. It gets only the last change. With --initial, it also runs once at the start, however many keys exist.
+A run that fails is repeated after a pause, which grows from 1 to 30 seconds.
+
+With --mirror, the command gets all keys on stdin, as a JSON object of keys and values. Those that are not UTF-8
+are left out. After an outage or a restore, it is not run for up to 5 seconds if keys with a lease are missing.
 
 If a node fails, the watch resumes at the next endpoint without missing events. After a long disconnection,
 it may skip intermediate changes or deletions, and then prints a warning on stderr.")]
@@ -70,6 +78,12 @@ pub struct WatchArgs {
     /// Run the command once per burst of changes, when no key has changed for this time, such as 1s
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout, requires = "command")]
     pub debounce: Option<Duration>,
+    /// Give the command all keys of --prefix as JSON, at the start and after changes; --debounce is 200ms by default
+    #[arg(long, requires_all = ["command", "prefix"], conflicts_with_all = ["start", "end", "from", "prev_kv"])]
+    pub mirror: bool,
+    /// Keep the keys of --mirror in this file, and start from it while the cluster is unreachable
+    #[arg(long, value_name = "FILE", requires = "mirror")]
+    pub mirror_file: Option<PathBuf>,
     #[command(flatten)]
     pub client: ClientArgs,
     /// Command to run for each change, instead of printing it
@@ -94,6 +108,7 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
             return Err(Failure::invalid(why));
         }
         Target::Key(key) => request.key_bytes = bytes(key),
+        Target::Prefix(prefix) if args.mirror => return run(mirror::follow(args, bytes(prefix)), ""),
         Target::Prefix(prefix) => request.prefix_bytes = bytes(prefix),
     }
     // Ranges, previous values and the bounds of a batch exist only in the raw watch.
@@ -107,6 +122,7 @@ async fn follow(args: &WatchArgs, mut watch: RawWatch) -> Result<(), Failure> {
     // The keys of --initial are no burst to wait out.
     let mut burst =
         (args.debounce.is_some() && args.initial).then(|| Burst::new(Duration::ZERO, Instant::now()));
+    let mut repeats = Repeats::default();
     // With --once, the exit code reports whether a change happened.
     let only_prints = args.command.is_empty() && !args.once;
     let mut reader_gone = pin!(output::reader_gone());
@@ -117,9 +133,14 @@ async fn follow(args: &WatchArgs, mut watch: RawWatch) -> Result<(), Failure> {
         let response = tokio::select! {
             biased;
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
-                run_debounced(args, burst.take().expect("only a burst should be due")).await;
+                let mut ended = burst.take().expect("only a burst should be due");
+                let result = run_command(args, ended.last_event.as_ref(), ended.revision).await;
                 if args.once {
-                    return Ok(());
+                    return result.map_err(Failure::error);
+                }
+                if let Some(pause) = repeats.pause_after(result) {
+                    ended.repeat(pause, args.debounce.unwrap_or_default(), Instant::now());
+                    burst = Some(ended);
                 }
                 continue;
             }
@@ -188,44 +209,51 @@ async fn handle_response(args: &WatchArgs, response: v1::WatchResponse) -> Resul
         return output::print_stored(format, &render::watch(format, response));
     }
     for event in &response.events {
-        run_command(args, Some(event), event.kv.as_ref().map_or(0, |kv| kv.mod_revision)).await;
+        let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
+        if let Err(why) = run_command(args, Some(event), revision).await {
+            print_stderr(&why);
+        }
     }
     Ok(())
 }
 
-/// Runs the command once for a burst, and reports if it fails.
-async fn run_debounced(args: &WatchArgs, burst: Burst) {
-    let ended = run_command(args, burst.last_event.as_ref(), burst.revision).await;
-    if let Some(status) = ended.filter(|status| !status.success()) {
-        print_stderr(&format!("the command failed ({status}); it runs again after the next change"));
-    }
-}
-
-/// Runs the command and waits for it to exit. If it cannot be run, reports that and returns `None`. There is no event
-/// for a snapshot without keys.
-async fn run_command(args: &WatchArgs, event: Option<&v1::Event>, revision: u64) -> Option<ExitStatus> {
-    let (program, arguments) = args.command.split_first()?;
+/// Runs the command for an event. There is none for a snapshot without keys.
+async fn run_command(args: &WatchArgs, event: Option<&v1::Event>, revision: u64) -> Result<(), String> {
     let kv = event.and_then(|event| event.kv.clone()).unwrap_or_default();
     let kind = event.map(v1::Event::r#type);
-    let ended = async {
-        let mut child = Command::new(program)
-            .args(arguments)
-            .env("LOGRAFT_WATCH_EVENT", kind.map_or("", |kind| kind.as_str_name()))
-            .env("LOGRAFT_WATCH_KEY", OsStr::from_bytes(kv.raw_key()))
-            .env("LOGRAFT_WATCH_REVISION", revision.to_string())
-            .stdin(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()?;
-        let mut stdin = child.stdin.take().expect("stdin should be piped");
-        let value = async move {
-            if kind == Some(Type::Set) {
-                // The command may exit without reading its stdin.
-                let _ = stdin.write_all(kv.raw_value()).await;
-            }
-        };
-        tokio::join!(child.wait(), value).0
+    let variables = [
+        ("LOGRAFT_WATCH_EVENT", OsStr::new(kind.map_or("", |kind| kind.as_str_name()))),
+        ("LOGRAFT_WATCH_KEY", OsStr::from_bytes(kv.raw_key())),
+    ];
+    let input = if kind == Some(Type::Set) { kv.raw_value() } else { &[] };
+    run_with_input(args, &variables, revision, input).await
+}
+
+/// Runs the command, and waits for it to exit. Returns why it has failed or could not be run.
+async fn run_with_input(
+    args: &WatchArgs,
+    variables: &[(&str, &OsStr)],
+    revision: u64,
+    input: &[u8],
+) -> Result<(), String> {
+    let Some((program, arguments)) = args.command.split_first() else { return Ok(()) };
+    let cannot_run = |error| format!("{}: {error}", program.display());
+    let mut child = Command::new(program)
+        .args(arguments)
+        .envs(variables.iter().copied())
+        .env("LOGRAFT_WATCH_REVISION", revision.to_string())
+        .stdin(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .map_err(cannot_run)?;
+    let mut stdin = child.stdin.take().expect("stdin should be piped");
+    let writing = async move {
+        // The command may exit without reading its stdin.
+        let _ = stdin.write_all(input).await;
     };
-    ended.await.inspect_err(|error| print_stderr(&format!("{}: {error}", program.display()))).ok()
+
+    let status = tokio::join!(child.wait(), writing).0.map_err(cannot_run)?;
+    if status.success() { Ok(()) } else { Err(format!("the command failed ({status})")) }
 }
 
 #[cfg(test)]

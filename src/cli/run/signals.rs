@@ -118,6 +118,10 @@ impl Signals {
         Ok(Self { hangup, ..Self::without_hangup()? })
     }
 
+    pub(crate) fn forget_hangup(&mut self) {
+        self.hangup = None;
+    }
+
     /// Waits for the first shutdown signal, reloading the TLS files on any other SIGHUP.
     async fn stopping(&mut self, mut had_terminal: bool) -> SignalKind {
         loop {

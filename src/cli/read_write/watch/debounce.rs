@@ -1,14 +1,34 @@
-//! `watch --debounce`: decides when a burst of changes has ended.
+//! `watch --debounce`: decides when a burst of changes has ended, and when a failed run is repeated.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::FirstBatch;
+use crate::cli::exit::print_stderr;
 use lograft_client::v1;
 
 /// Continuous changes delay the command by at most this many quiet periods.
-const MAX_PERIODS: u32 = 10;
+pub(super) const MAX_PERIODS: u32 = 10;
+
+/// The first and the longest pause before a failed run is repeated.
+const PAUSE_RANGE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+
+/// The pause after the last run, if that has failed.
+#[derive(Debug, Default)]
+pub(super) struct Repeats(Option<Duration>);
+
+impl Repeats {
+    /// Reports a run that has failed, and returns the pause before the next one.
+    pub(super) fn pause_after(&mut self, result: Result<(), String>) -> Option<Duration> {
+        let previous = self.0.take();
+        let why = result.err()?;
+        let pause = previous.map_or(PAUSE_RANGE.0, |previous| PAUSE_RANGE.1.min(2 * previous));
+        print_stderr(&format!("{why}; it runs again in {pause:?}, or after the next change"));
+        self.0 = Some(pause);
+        self.0
+    }
+}
 
 /// The changes for which the command has not run yet.
 #[derive(Debug)]
@@ -40,6 +60,13 @@ impl Burst {
         }
     }
 
+    /// Makes the burst due again after `pause`. A further change makes it due after `quiet_period`, if that is sooner.
+    pub(super) fn repeat(&mut self, pause: Duration, quiet_period: Duration, now: Instant) {
+        self.quiet_period = quiet_period;
+        self.quiet_at = now + pause;
+        self.deadline = now + pause;
+    }
+
     /// Records a response that was received at `now`.
     pub(super) fn add(&mut self, mut response: v1::WatchResponse, now: Instant) {
         self.is_complete = self.batch.ends_with(&response, true);
@@ -50,6 +77,7 @@ impl Burst {
         if let Some(event) = response.events.pop() {
             self.last_event = Some(event);
             self.quiet_at = now + self.quiet_period;
+            self.deadline = self.deadline.min(now + self.quiet_period * MAX_PERIODS);
         }
     }
 

@@ -1,0 +1,45 @@
+//! The duties of process 1 in a container, which inherits every orphan and must reap it.
+//!
+//! A zombie counts as a member of its process group, so a [`Supervised`](super::supervised::Supervised) command would
+//! never seem to have stopped. Reaping any child would also take the exit status of the command and of its checks from
+//! their owners. Process 1 therefore runs the subcommand in a second process, and does nothing else.
+
+use std::env;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Command, ExitStatus};
+
+use rustix::process::{Pid, Signal, WaitOptions, wait};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::supervised::{PASSED, Relay, exit_like};
+use crate::cli::exit::Failure;
+use crate::cli::run::signals::has_terminal;
+use crate::cli::subcommands::run_to_completion;
+
+/// Runs a subcommand that supervises a command, as a child if this is process 1.
+pub fn run_supervisor(subcommand: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    if std::process::id() == 1 { run_to_completion(reap()) } else { run_to_completion(subcommand) }
+}
+
+async fn reap() -> Result<(), Failure> {
+    let failed = |error| Failure::error(format!("cannot act as process 1: {error}"));
+    let mut relay = Relay::listen(PASSED.into_iter().chain([Signal::TERM, Signal::INT, Signal::HUP]))?;
+    let mut exits = signal(SignalKind::child()).map_err(failed)?;
+    let mut arguments = env::args_os();
+    // Without /proc, the path of the program is unknown.
+    let name = arguments.next().unwrap_or_default();
+    let program = env::current_exe().unwrap_or_else(|_| name.into());
+    let child = Command::new(program).args(arguments).spawn().map_err(failed)?;
+
+    loop {
+        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+            if pid == Pid::from_child(&child) {
+                return exit_like(ExitStatus::from_raw(status.as_raw()));
+            }
+        }
+        tokio::select! {
+            _ = exits.recv() => {}
+            never = relay.run(child.id(), has_terminal()) => match never {},
+        }
+    }
+}
