@@ -48,8 +48,10 @@ def test_a_function_decides_whether_the_key_is_listed(client, other, caplog):
         registration.wait(TIMEOUT)
         behavior[0] = fail
         eventually(lambda reason=reason: reason in caplog.text and other.get("k") is None)
-    released.set()
+    # The calls that still hang do not hold up the next one.
+    behavior[0] = lambda: None
     registration.wait(TIMEOUT)
+    released.set()
     registration.close()
     eventually(lambda: all(thread.name != "lograft-check" for thread in threading.enumerate()))
 
@@ -70,6 +72,41 @@ def test_a_coroutine_that_hangs_is_cancelled_and_checked_again(endpoint, other):
             assert other.get("k") is None
 
     asyncio.run(serve())
+
+
+def test_a_hanging_function_does_not_hold_up_the_exit_of_an_async_program(script):
+    program = script("""
+        import asyncio, threading
+
+        async def serve():
+            called = threading.Event()
+            async with lograft.AsyncClient() as client:
+                await client.register("k", "v", check=lambda: called.set() or threading.Event().wait())
+                await asyncio.to_thread(called.wait)
+
+        asyncio.run(serve())
+        print("done")
+    """)
+    assert program.finish() == "done"
+
+
+def test_the_signal_handler_of_an_event_loop_runs_once(script):
+    program = script("""
+        import asyncio, logging
+
+        async def serve():
+            logging.basicConfig(stream=sys.stdout, format="%(message).30s")
+            stops = asyncio.Queue()
+            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stops.put_nowait, None)
+            handler = signal.getsignal(signal.SIGTERM)
+            client.register("k", "v", ttl=LONG_TTL, drain=0)
+            signal.raise_signal(signal.SIGTERM)
+            await stops.get()
+            print(signal.getsignal(signal.SIGTERM) is handler)
+
+        asyncio.run(serve())
+    """)
+    assert program.finish() == "the event loop handles SIGTERM\nTrue"
 
 
 @pytest.mark.parametrize("arguments", [{"check": "htp://x"}, {"check_timeout": 0}, {"drain": -1}])

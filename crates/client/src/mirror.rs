@@ -5,6 +5,7 @@ mod follower;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -13,6 +14,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
 
 use crate::entry::owned;
 use crate::lifetime::Task;
@@ -20,7 +22,7 @@ use crate::nested::Document;
 use crate::retry::{Pauses, Retry, wall_clock};
 use crate::{Client, Entry, Error, RawClient, Stale, v1};
 use file::MirrorFile;
-use follower::Follower;
+use follower::{FAILOVER_TIME, Follower, holding_back};
 
 impl Client {
     /// Loads all keys with a prefix, and keeps them up to date in the background.
@@ -71,19 +73,37 @@ impl MirrorRequest {
         let mut retry = Retry::new(&raw, "mirror of", &prefix);
         let mut file = file.map(|path| MirrorFile::new(&raw, path, prefix));
 
-        match (follower.load().await, &mut file) {
+        let (loaded, has_read_file) = {
+            let mut loading = pin!(follower.load());
+            let quick = timeout(FAILOVER_TIME, &mut loading).await;
+            // A slow start is an outage too, at whose end the owners of the keys in the file must reconnect.
+            let is_outage =
+                quick.as_ref().map_or(true, |loaded| loaded.as_ref().is_err_and(Error::is_transient));
+            let saved = match &file {
+                Some(file) if is_outage => file.read().await,
+                Some(_) | None => None,
+            };
+            let has_read_file = saved.is_some();
+            if let Some((snapshot, current_at)) = saved {
+                sender.send_replace(State { snapshot, version: 1, error: Some(holding_back()), current_at });
+            }
+            match quick {
+                Ok(loaded) => (loaded, has_read_file),
+                Err(_) => (loading.await, has_read_file),
+            }
+        };
+        match (&loaded, &mut file) {
             (Ok(()), None) => {}
             (Ok(()), Some(file)) => file.update(&state).await,
-            (Err(error), Some(file)) if error.is_transient() => {
-                let (snapshot, current_at) = file.read().await.ok_or_else(|| error.clone())?;
-                retry.failed("opened from its file", &error);
-                sender.send_replace(State { snapshot, version: 1, error: Some(error), current_at });
+            (Err(error), _) if error.is_transient() && has_read_file => {
+                retry.failed("opened from its file", error);
+                sender.send_modify(|state| state.error = Some(error.clone()));
             }
             (Err(denial @ Error::Denied(_)), Some(file)) => {
                 file.store(None).await;
-                return Err(denial);
+                return Err(denial.clone());
             }
-            (Err(error), _) => return Err(error),
+            (Err(error), _) => return Err(error.clone()),
         }
 
         let seen_version = state.borrow().version;
@@ -91,7 +111,7 @@ impl MirrorRequest {
         let task = tokio::spawn(async move {
             tokio::select! {
                 () = raw.lifetime.closed() => {}
-                () = follower.run(retry) => {}
+                () = follower.run(retry, loaded.err()) => {}
                 Some(()) = saving => {}
             }
         });

@@ -5,15 +5,16 @@
 //! their owners. Process 1 therefore runs the subcommand in a second process, and does nothing else.
 
 use std::env;
-use std::os::unix::process::ExitStatusExt;
+use std::fs::File;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus};
 
-use rustix::process::{Pid, Signal, WaitOptions, wait};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, wait};
+use rustix::termios::tcsetpgrp;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::supervised::{PASSED, Relay, exit_like};
 use crate::cli::exit::Failure;
-use crate::cli::run::signals::has_terminal;
 use crate::cli::subcommands::run_to_completion;
 
 /// Runs a subcommand that supervises a command, as a child if this is process 1.
@@ -29,7 +30,12 @@ async fn reap() -> Result<(), Failure> {
     // Without /proc, the path of the program is unknown.
     let name = arguments.next().unwrap_or_default();
     let program = env::current_exe().unwrap_or_else(|_| name.into());
-    let child = Command::new(program).args(arguments).spawn().map_err(failed)?;
+    let child = Command::new(program).args(arguments).process_group(0).spawn().map_err(failed)?;
+    // The terminal's signals go only to the child, so that none arrives twice. It stops if it reads too early.
+    if let Ok(terminal) = File::open("/dev/tty") {
+        let group = Pid::from_child(&child);
+        let _ = tcsetpgrp(terminal, group).and_then(|()| kill_process_group(group, Signal::CONT));
+    }
 
     loop {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
@@ -39,7 +45,7 @@ async fn reap() -> Result<(), Failure> {
         }
         tokio::select! {
             _ = exits.recv() => {}
-            never = relay.run(child.id(), has_terminal()) => match never {},
+            never = relay.run(child.id()) => match never {},
         }
     }
 }

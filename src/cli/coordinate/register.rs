@@ -30,9 +30,9 @@ One passed check lists the key, and three failures in a row unlist it. An HTTP c
 A new process takes the key over from another, which then stands by. The key is written again after an outage,
 a restore or a deletion. The command starts and keeps running even while the cluster is unreachable.
 
-On SIGTERM or Ctrl-C, the key is deleted, and the command gets SIGTERM after --drain. A second signal ends the
-drain, and gives the command 5 seconds to exit. The command also gets the signals QUIT, USR1, USR2, ALRM, WINCH
-and HUP, except that HUP stops it on a terminal.
+On SIGTERM or SIGINT, the key is deleted, and the command gets SIGTERM after --drain. A second signal ends the
+drain, and gives the command 5 seconds to exit. Ctrl-C on a terminal reaches the command at once. The command
+also gets the signals QUIT, USR1, USR2, ALRM, WINCH and HUP, except that HUP stops it on a terminal.
 
 The exit code is that of the command, or 128 plus the signal number.")]
 pub struct RegisterArgs {

@@ -48,15 +48,13 @@ impl Relay {
         Ok(Self(listeners))
     }
 
-    /// Passes on the signals to `child`, which must not have been reaped, except those of the terminal that it shares.
-    /// Cancel safe.
-    pub(super) async fn run(&mut self, child: u32, shares_terminal: bool) -> Infallible {
+    /// Passes on the signals to `child`, which must not have been reaped. Cancel safe.
+    pub(super) async fn run(&mut self, child: u32) -> Infallible {
         loop {
             let received =
                 self.0.iter_mut().map(|(signal, listener)| listener.recv().map(|_| *signal).boxed());
             let signal = select_all(received).await.0;
-            let has_it = shares_terminal && [Signal::INT, Signal::QUIT, Signal::WINCH].contains(&signal);
-            if !has_it && let Some(child) = Pid::from_raw(child.cast_signed()) {
+            if let Some(child) = Pid::from_raw(child.cast_signed()) {
                 // The child may have just exited.
                 let _ = kill_process(child, signal);
             }
@@ -121,7 +119,7 @@ impl Supervised {
             biased;
             // `finish` reports the result.
             _ = self.child.wait() => {}
-            never = self.relay.run(self.pid, !self.has_own_group) => match never {},
+            never = self.relay.run(self.pid) => match never {},
         }
     }
 

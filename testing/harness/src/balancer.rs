@@ -1,6 +1,7 @@
 //! A TCP load balancer without health checks.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
@@ -12,6 +13,7 @@ pub struct Balancer {
     /// The `HOST:PORT` on which the balancer listens.
     pub address: String,
     is_up: Vec<watch::Sender<bool>>,
+    is_stalled: watch::Sender<bool>,
 }
 
 impl Balancer {
@@ -21,13 +23,19 @@ impl Balancer {
         let address = listener.local_addr().expect("an address").to_string();
         let is_up: Vec<_> = backends.iter().map(|_| watch::Sender::new(true)).collect();
         let backends: Vec<_> = backends.iter().copied().zip(is_up.clone()).collect();
+        let (is_stalled, stalls) = watch::channel(false);
         tokio::spawn(async move {
             for (backend, is_up) in backends.iter().cycle() {
                 let (client, _) = listener.accept().await.expect("a connection");
-                tokio::spawn(forward(client, *backend, is_up.subscribe()));
+                tokio::spawn(forward(client, *backend, is_up.subscribe(), stalls.clone()));
             }
         });
-        Self { address, is_up }
+        Self { address, is_up, is_stalled }
+    }
+
+    /// Stops or resumes forwarding. The connections stay open, as in a short network outage.
+    pub fn set_stalled(&self, is_stalled: bool) {
+        self.is_stalled.send_replace(is_stalled);
     }
 
     /// Connects or disconnects a backend. Disconnecting breaks its connections.
@@ -36,12 +44,26 @@ impl Balancer {
     }
 }
 
-async fn forward(mut client: TcpStream, backend: SocketAddr, mut is_up: watch::Receiver<bool>) {
+async fn forward(
+    mut client: TcpStream,
+    backend: SocketAddr,
+    mut is_up: watch::Receiver<bool>,
+    mut is_stalled: watch::Receiver<bool>,
+) {
     let copy = async {
         let mut backend = TcpStream::connect(backend).await?;
         client.set_nodelay(true)?;
         backend.set_nodelay(true)?;
-        copy_bidirectional(&mut client, &mut backend).await
+        let mut copy = pin!(copy_bidirectional(&mut client, &mut backend));
+        loop {
+            let is_forwarding = !*is_stalled.borrow_and_update();
+            tokio::select! {
+                biased;
+                Ok(()) = is_stalled.changed() => {}
+                copied = &mut copy, if is_forwarding => return copied,
+                else => return Ok((0, 0)),
+            }
+        }
     };
     tokio::select! {
         biased;

@@ -9,6 +9,7 @@ import signal
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from concurrent.futures import Future
 from typing import TYPE_CHECKING, TypeAlias
 
 from . import _monitor, _native
@@ -22,6 +23,9 @@ if TYPE_CHECKING:
     from ._base import BaseClient
 
 Check: TypeAlias = str | Callable[[], object]
+
+# A check function is not called while this many of its calls hang.
+MAX_HANGING_CHECKS = 16
 
 # These references keep the garbage collector from deleting a key that the program relies on.
 _open: set[_BaseRegistration] = set()
@@ -63,8 +67,19 @@ class _Sigterm:
     def install(cls) -> None:
         # Only the main thread can handle signals. Test clients run a service in another one.
         is_main = threading.current_thread() is threading.main_thread()
-        if is_main and not isinstance(signal.getsignal(signal.SIGTERM), cls):
-            signal.signal(signal.SIGTERM, cls())
+        handler = signal.getsignal(signal.SIGTERM)
+        if not is_main or isinstance(handler, cls):
+            return
+        # An event loop learns of the signal through a file descriptor, whatever the handler is.
+        if "sighandler" in getattr(handler, "__name__", ""):
+            _monitor.logger.warning("the event loop handles SIGTERM: call drain() in its handler instead")
+            return
+        signal.signal(signal.SIGTERM, cls())
+
+    @classmethod
+    def uninstall(cls) -> None:
+        if isinstance(handler := signal.getsignal(signal.SIGTERM), cls):
+            signal.signal(signal.SIGTERM, handler._previous)
 
     def __call__(self, *_: object) -> None:
         if self._is_drained:
@@ -85,6 +100,9 @@ class _Sigterm:
             os.kill(os.getpid(), signal.SIGTERM)
 
 
+os.register_at_fork(after_in_child=_Sigterm.uninstall)
+
+
 class _BaseRegistration(ABC):
     def __init__(
         self,
@@ -100,6 +118,7 @@ class _BaseRegistration(ABC):
         self._native = native
         self._check_timeout = check_timeout
         self._drain = drain
+        self._check_threads = threading.Semaphore(MAX_HANGING_CHECKS)
         _open.add(self)
         _monitor.start()
         if drain is not None:
@@ -109,6 +128,24 @@ class _BaseRegistration(ABC):
 
     @abstractmethod
     def _start_check(self, check: Callable[[], object]) -> None: ...
+
+    def _call(self, check: Callable[[], object]) -> Future[object]:
+        """Call a check in a new thread. In a pool, it would queue behind other work, and hold up the exit."""
+        future: Future[object] = Future()
+
+        def run() -> None:
+            try:
+                future.set_result(check())
+            except Exception as error:
+                future.set_exception(error)
+            finally:
+                self._check_threads.release()
+
+        if not self._check_threads.acquire(blocking=False):
+            raise RuntimeError(f"{MAX_HANGING_CHECKS} calls of the check have not returned")
+        future.set_running_or_notify_cancel()
+        threading.Thread(target=run, name="lograft-check", daemon=True).start()
+        return future
 
     @property
     def stale(self) -> Stale | None:
@@ -133,7 +170,7 @@ class Registration(_BaseRegistration):
         run, failure = 0, None
         while run := self._native.next_run(run, failure).wait():
             try:
-                failure = _failure(check())
+                failure = _failure(self._call(check).result(self._check_timeout))
             except Exception as error:
                 failure = repr(error)
 
@@ -182,7 +219,7 @@ class AsyncRegistration(AsyncOnly, _BaseRegistration):
         run, failure = 0, None
         while run := await finish(self._native.next_run(run, failure)):
             try:
-                result = await asyncio.to_thread(check)
+                result = await asyncio.wait_for(asyncio.wrap_future(self._call(check)), self._check_timeout)
                 if inspect.isawaitable(result):
                     result = await asyncio.wait_for(result, self._check_timeout)
                 failure = _failure(result)

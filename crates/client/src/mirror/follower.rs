@@ -16,7 +16,7 @@ use crate::retry::{Retry, wall_clock};
 use crate::{Change, Entry, Error, RawWatch, v1};
 
 /// A mirror that catches up within this time after its stream has ended stays current, as in a rolling restart.
-const FAILOVER_TIME: Duration = Duration::from_secs(2);
+pub(super) const FAILOVER_TIME: Duration = Duration::from_secs(2);
 
 /// How long a mirror keeps leased keys after an outage or a restore. Their owners pause for up to 2 s between attempts.
 const GRACE: Duration = Duration::from_secs(5);
@@ -58,18 +58,22 @@ impl Follower {
         }
     }
 
+    /// Loads the keys. They are held back if the mirror already shows leased keys, from its file, that they lack.
     pub(super) async fn load(&mut self) -> Result<(), Error> {
         loop {
             let response = self.watch.next().await?;
             if self.collect(response).is_some() {
-                self.grace_end = Instant::now();
-                return Ok(());
+                break;
             }
         }
+        if self.held_revision.is_none() {
+            self.grace_end = Instant::now();
+            self.state.send_modify(|state| state.error = None);
+        }
+        Ok(())
     }
 
-    pub(super) async fn run(mut self, mut retry: Retry) {
-        let failed_load = self.state.borrow().error.clone();
+    pub(super) async fn run(mut self, mut retry: Retry, failed_load: Option<Error>) {
         if let Some(error) = failed_load {
             self.outage_from = Some(Instant::now());
             self.recover(error, &mut retry).await;
@@ -89,9 +93,8 @@ impl Follower {
         let mut is_behind = pin!(behind.notified());
         loop {
             if self.held_revision.is_some() {
-                let why = "keys with a lease are missing after an outage or a restore, and may return";
-                self.state.send_modify(|state| state.error = Some(Error::Failed(why.into())));
-                retry.failed("not current", &Error::Failed(why.into()));
+                self.state.send_modify(|state| state.error = Some(holding_back()));
+                retry.failed("not current", &holding_back());
             } else {
                 self.state.send_modify(|state| {
                     state.error = None;
@@ -184,6 +187,9 @@ impl Follower {
             self.pending = BTreeMap::new();
             self.grace_end = Instant::now() + GRACE;
         }
+        if let Some(resumed_at) = self.watch.resumed_at() {
+            self.grace_end = self.grace_end.max(resumed_at + GRACE);
+        }
         self.pending.extend(response.events.into_iter().filter_map(|event| match Change::from(event) {
             Change::Set(entry) => Some((entry.key.clone(), Some(entry))),
             Change::Delete { key, .. } => Some((key, None)),
@@ -245,6 +251,10 @@ impl Follower {
         }
         self.pending.keys().filter_map(|key| shown.get(key)).any(is_lost)
     }
+}
+
+pub(super) fn holding_back() -> Error {
+    Error::Failed("keys with a lease are missing after an outage or a restore, and may return".into())
 }
 
 fn mark_stale(state: &watch::Sender<State>, retry: &mut Retry, error: Error) {

@@ -46,6 +46,8 @@ const PROMPT_AFTER: Duration = Duration::from_millis(500);
 const PING_AFTER: Duration = Duration::from_secs(3);
 /// If a ping is not answered within this time, the connection is closed, and all its streams end.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// A connection with open streams that carries nothing for this long, not even the response to a ping, has stalled.
+const STALL_TIME: Duration = PING_AFTER.saturating_add(Duration::from_millis(500));
 
 /// An address to connect to, and the connection in use.
 #[derive(Debug)]
@@ -60,6 +62,8 @@ pub(super) struct Endpoint {
     connection: Mutex<Option<Arc<Connection>>>,
     /// Held while connecting, so that only one call connects. Calls on an open connection do not queue for it.
     connecting: tokio::sync::Mutex<()>,
+    /// When bytes last arrived after a silence of [`STALL_TIME`].
+    resumed_at: Arc<Mutex<Option<Instant>>>,
 }
 
 /// An established connection, shared by the calls that use it.
@@ -111,6 +115,7 @@ impl Endpoint {
             dial_timeout,
             connection: Mutex::default(),
             connecting: tokio::sync::Mutex::default(),
+            resumed_at: Arc::default(),
         })
     }
 
@@ -124,6 +129,7 @@ impl Endpoint {
             transport: self.transport.clone(),
             connection: Mutex::default(),
             connecting: tokio::sync::Mutex::default(),
+            resumed_at: Arc::default(),
             ..*self
         }
     }
@@ -173,6 +179,11 @@ impl Endpoint {
             Ok(Arc::clone(self.current().insert(Arc::new(fresh))))
         })
         .await
+    }
+
+    /// When bytes last arrived after seconds of silence. For a stream that was open then, an outage has ended.
+    pub(super) fn resumed_at(&self) -> Option<Instant> {
+        *self.resumed_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Drops the connection, so that the next call reconnects. Calls in flight continue on it.
@@ -228,7 +239,8 @@ impl Endpoint {
             };
             let (first, first_bytes) = oneshot::channel();
             let open = Arc::new(());
-            let mut stream = Some(notify_on_first_read(stream, first, Arc::clone(&open)));
+            let mut stream =
+                Some(observe_reads(stream, first, Arc::clone(&self.resumed_at), Arc::clone(&open)));
             let once = move || {
                 ready(stream.take().ok_or_else(|| io::Error::other("the connection was lost"))).boxed()
             };
@@ -271,15 +283,24 @@ impl Endpoint {
     }
 }
 
-/// Wraps `stream` to signal `first` when the first bytes arrive. Holds `open` until the stream is dropped.
-fn notify_on_first_read(
+/// Wraps `stream` to signal `first` when the first bytes arrive, and to set `resumed_at` when a stall ends. Holds `open`
+/// until the stream is dropped.
+fn observe_reads(
     stream: Box<dyn Duplex>,
     first: oneshot::Sender<()>,
+    resumed_at: Arc<Mutex<Option<Instant>>>,
     open: Arc<()>,
 ) -> Box<dyn Duplex> {
     let mut watching = Some(first);
+    let mut last_read = Instant::now();
     let on_read = move |bytes: &[u8]| {
         let _kept = &open;
+        let now = Instant::now();
+        if now - last_read >= STALL_TIME {
+            *resumed_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
+        }
+        last_read = now;
+
         // At EOF, the callback receives an empty slice.
         if let Some(first) = watching.take_if(|_| !bytes.is_empty()) {
             // The caller may have stopped waiting.

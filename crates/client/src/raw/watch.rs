@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lograft_net::wording::{causes, format_rounded, status_message};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::Code;
 
 use super::call::{Call, Responses};
@@ -27,6 +27,7 @@ pub struct RawWatch {
     request: v1::WatchRequest,
     /// The open stream and the index of its endpoint, which may differ from the client's current endpoint.
     stream: Option<(usize, Responses)>,
+    opened_at: Instant,
     silence: Duration,
     /// The id of the cluster that the request's revision and position refer to.
     cluster: Option<u64>,
@@ -53,6 +54,7 @@ impl RawClient {
             client: self.clone(),
             request,
             stream: None,
+            opened_at: Instant::now(),
             silence: SILENCE,
             cluster,
             retry: None,
@@ -144,6 +146,12 @@ impl RawWatch {
         self.has_timed_out
     }
 
+    /// When the open stream last came back from an outage that was too short to end it.
+    pub(crate) fn resumed_at(&self) -> Option<Instant> {
+        let (at, _) = self.stream.as_ref()?;
+        self.client.endpoints[*at].resumed_at().filter(|resumed_at| *resumed_at > self.opened_at)
+    }
+
     /// Closes the stream. The first response of the next one arrives at once, even if no key has changed.
     pub(crate) fn disconnect(&mut self) {
         self.stream = None;
@@ -157,7 +165,9 @@ impl RawWatch {
                 none => {
                     self.has_timed_out = false;
                     let call = Call::streaming("/lograft.v1.Kv/Watch");
-                    none.insert(self.client.open_stream(call, &self.request).await?)
+                    let opened = self.client.open_stream(call, &self.request).await?;
+                    self.opened_at = Instant::now();
+                    none.insert(opened)
                 }
             };
             let at = *at;

@@ -12,7 +12,6 @@ use tokio::sync::watch;
 
 use super::{Found, State, Wanted, registered_revision};
 use crate::check::{Check, Health};
-use crate::entry::revision_of;
 use crate::lifetime::Task;
 use crate::raw::Received;
 use crate::retry::{Retry, wall_clock};
@@ -30,6 +29,8 @@ pub(super) struct Keeper {
     lease: Option<Lease>,
     /// The revision of this registration's last known write; 0 if the key is not expected to exist.
     written: u64,
+    /// The id of the cluster in which the key was last this registration's. A restore changes it.
+    cluster_id: u64,
     /// Whether the key has never been this registration's.
     is_new: bool,
     /// The lease that was given up after the last failed check. Its revocation may still be under way.
@@ -53,6 +54,7 @@ impl Keeper {
             ttl,
             lease: None,
             written: 0,
+            cluster_id: 0,
             is_new: true,
             former_lease: None,
             health: watch::channel(Ok(())).1,
@@ -227,12 +229,11 @@ impl Keeper {
         }
     }
 
-    /// Whether to take the key from `lease`, whose write has this revision. Two registrations that could each displace
-    /// the other would do so forever, so the one that was listed first stands by.
-    fn may_displace(&self, lease: u64, mod_revision: u64) -> bool {
-        // Only a restore can replace this registration's write by an earlier one.
-        let is_restored = mod_revision < self.written;
-        self.is_new || is_restored || self.former_lease == Some(lease)
+    /// Whether to take the key from `lease` in this cluster. Two registrations that could each displace the other would
+    /// do so forever, so the one that was listed first stands by.
+    fn may_displace(&self, lease: u64, cluster_id: u64) -> bool {
+        let held_before_restore = self.written > 0 && cluster_id != self.cluster_id;
+        self.is_new || held_before_restore || self.former_lease == Some(lease)
     }
 
     /// Gives the key this value, unless it belongs to another process.
@@ -240,7 +241,7 @@ impl Keeper {
         loop {
             let get = v1::GetRequest { key_bytes: self.key.clone(), ..Default::default() };
             let response = self.client.raw.get(get).await?;
-            let revision = revision_of(response.header);
+            let v1::Header { revision, cluster_id, .. } = response.header.unwrap_or_default();
             let entry = response.kv.map(Entry::from);
             let mod_revision = entry.as_ref().map_or(0, Entry::revision);
             let attached_to = entry.as_ref().and_then(Entry::lease);
@@ -249,13 +250,14 @@ impl Keeper {
             let is_attached = attached_to == self.lease.as_ref().map(Lease::id);
             let lease = self.valid_lease(is_attached).await?;
             let other_lease = attached_to.filter(|attached_to| *attached_to != lease);
-            if other_lease.is_some_and(|other| !self.may_displace(other, mod_revision)) {
+            if other_lease.is_some_and(|other| !self.may_displace(other, cluster_id)) {
                 self.written = 0;
                 return Ok(Found { revision, rival: other_lease });
             }
             if attached_to == Some(lease) && entry.as_ref().is_some_and(|entry| entry.value() == value) {
                 self.is_new = false;
                 self.written = mod_revision;
+                self.cluster_id = cluster_id;
                 return Ok(Found { revision, rival: None });
             }
 
@@ -277,6 +279,7 @@ impl Keeper {
             }
             self.is_new = false;
             self.written = revision;
+            self.cluster_id = cluster_id;
             return Ok(Found { revision, rival: None });
         }
     }

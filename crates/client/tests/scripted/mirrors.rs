@@ -200,6 +200,31 @@ async fn after_an_outage_a_mirror_keeps_its_whole_state_until_leased_keys_return
 }
 
 #[tokio::test]
+async fn a_key_that_expires_while_the_connection_is_stalled_is_held_back() {
+    let (port, other) = node().await;
+    let (client, proxy, mut log) = behind_proxy(&port).await;
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("mirror");
+    let lease = other.lease(LONG).await.unwrap();
+    other.set("m/1", "up").lease(&lease).await.unwrap();
+    drop(other.mirror("m/").file(&path).await.unwrap());
+    let running = client.mirror("m/").await.unwrap();
+
+    proxy.set_stalled(true);
+    let starting = tokio::spawn(client.mirror("m/").file(&path).into_future());
+    other.set("m/1", "up").ttl(Duration::from_millis(1)).await.unwrap();
+    // The outage is too short to end the connection, or to fail the start.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    proxy.set_stalled(false);
+
+    log.expect("may return").await;
+    for mirror in [soon(starting).await.unwrap().unwrap(), running] {
+        until("it holds back", async || mirror.stale().is_some()).await;
+        assert_eq!(mirror.snapshot().len(), 1);
+    }
+}
+
+#[tokio::test]
 async fn a_mirror_opens_from_its_file_while_the_cluster_is_unreachable() {
     let (port, other) = node().await;
     let (client, proxy, mut log) = behind_proxy(&port).await;

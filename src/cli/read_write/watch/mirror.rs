@@ -27,7 +27,6 @@ pub(super) async fn follow(args: &WatchArgs, prefix: Bytes) -> Result<(), Failur
     let mut applied = None;
     loop {
         let mut pause = None;
-        // During a denial, the command does not run.
         if let Ok(snapshot) = mirror.current() {
             let input = to_json(&snapshot);
             if applied.as_ref() != Some(&input) {
@@ -38,6 +37,9 @@ pub(super) async fn follow(args: &WatchArgs, prefix: Bytes) -> Result<(), Failur
                 applied = result.is_ok().then_some(input);
                 pause = repeats.pause_after(result);
             }
+        } else {
+            // The command runs once the denial has ended.
+            mirror.mark_changed();
         }
 
         if let Ok(changed) = timeout(pause.unwrap_or(Duration::MAX), mirror.changed()).await {
