@@ -34,25 +34,32 @@ def client(cluster):
         yield client
 
 
+def example():
+    blocks = re.findall(r"```python\n(.*?)```", GUIDE.read_text(encoding="utf-8"), re.DOTALL)
+    [source] = [block for block in blocks if "fastapi" in block]
+    return source
+
+
 @pytest.fixture
 def serve(cluster, tmp_path):
     """Runs the example for the duration of a block, and stops it gracefully. Yields its port."""
-    blocks = re.findall(r"```python\n(.*?)```", GUIDE.read_text(encoding="utf-8"), re.DOTALL)
-    [example] = [block for block in blocks if "fastapi" in block]
-    (tmp_path / "service.py").write_text(example)
+    # These tests have no callers to wait for. test_deployments.py runs the example unchanged.
+    assert "drain=3" in example()
+    (tmp_path / "service.py").write_text(example().replace("drain=3", "drain=0.1"))
 
     @contextlib.contextmanager
     def serve():
         with socket.create_server(("127.0.0.1", 0)) as listener:
+            port = listener.getsockname()[1]
             server = subprocess.Popen(
                 [sys.executable, "-m", "uvicorn", "service:app", "--workers=2", f"--fd={listener.fileno()}"],
                 cwd=tmp_path,
-                env=os.environ | cluster.environment,
+                env=os.environ | cluster.environment | {"ADDRESS": f"127.0.0.1:{port}"},
                 pass_fds=[listener.fileno()],
                 start_new_session=True,
             )
             try:
-                yield listener.getsockname()[1]
+                yield port
                 server.terminate()
                 server.wait(TIMEOUT)
             finally:

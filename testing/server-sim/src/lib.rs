@@ -10,7 +10,8 @@
 //! - [`cluster`]: starting and stopping nodes, and cluster-wide invariants
 //! - [`faults`]: fault injection
 //! - the workloads: [`lifecycle`], [`keys`], [`locks`], [`auth`], [`certificates`], [`liveness`], [`backup`],
-//!   [`majority`], [`takeover`], [`recovery`], [`identity`], [`rejoin`], [`rollout`], [`services`], [`neighbors`]
+//!   [`majority`], [`takeover`], [`recovery`], [`identity`], [`rejoin`], [`rollout`], [`services`],
+//!   [`deployments`], [`neighbors`]
 //! - [`play`]: running one seed, and minimizing a failure
 //! - [`cost`]: a load without faults, whose instructions are counted
 //!
@@ -23,6 +24,7 @@ pub mod backup;
 pub mod certificates;
 pub mod cluster;
 pub mod cost;
+pub mod deployments;
 mod disk;
 pub mod faults;
 mod http;

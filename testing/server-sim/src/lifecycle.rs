@@ -10,7 +10,7 @@
 mod etcd;
 pub(crate) mod ledger;
 mod operations;
-mod restore;
+pub(crate) mod restore;
 
 use std::time::Duration;
 

@@ -18,8 +18,8 @@ use crate::faults::Fault;
 use crate::network::Profile;
 use crate::trace::{Lines, Trace};
 use crate::{
-    Violation, auth, backup, certificates, identity, keys, lifecycle, liveness, locks, majority, neighbors,
-    recovery, rejoin, rollout, services, takeover,
+    Violation, auth, backup, certificates, deployments, identity, keys, lifecycle, liveness, locks, majority,
+    neighbors, recovery, rejoin, rollout, services, takeover,
 };
 
 /// Real time after which a seed counts as hung. A seed normally takes seconds.
@@ -60,13 +60,15 @@ pub enum Workload {
     Rollout,
     /// Services keep a registration, a mirror and a wait for a lock through long outages
     Services,
+    /// Instances are replaced, restored and cut off, and mirrors must keep those that run
+    Deployments,
     /// A heavy tenant overloads the cluster, and a quiet one must keep its latency and its lease
     Neighbors,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Lifecycle,
         Self::Keys,
         Self::Locks,
@@ -83,6 +85,7 @@ impl Workload {
         Self::Rejoin,
         Self::Rollout,
         Self::Services,
+        Self::Deployments,
         Self::Neighbors,
     ];
 
@@ -105,6 +108,7 @@ impl Workload {
             Self::Rejoin => "rejoin",
             Self::Rollout => "rollout",
             Self::Services => "services",
+            Self::Deployments => "deployments",
             Self::Neighbors => "neighbors",
         }
     }
@@ -128,6 +132,7 @@ impl Workload {
             Self::Rejoin => rejoin::run(cluster, chance),
             Self::Rollout => rollout::run(cluster, chance),
             Self::Services => services::run(cluster, chance),
+            Self::Deployments => deployments::run(cluster, chance),
             Self::Neighbors => neighbors::run(cluster, chance),
         }
     }

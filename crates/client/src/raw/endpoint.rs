@@ -62,8 +62,29 @@ pub(super) struct Endpoint {
     connection: Mutex<Option<Arc<Connection>>>,
     /// Held while connecting, so that only one call connects. Calls on an open connection do not queue for it.
     connecting: tokio::sync::Mutex<()>,
-    /// When bytes last arrived after a silence of [`STALL_TIME`].
-    resumed_at: Arc<Mutex<Option<Instant>>>,
+    reads: Arc<Mutex<Reads>>,
+}
+
+/// When bytes have arrived from an endpoint. Silence means something only while a stream is open.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Reads {
+    last: Option<Instant>,
+    /// When the last stall ended.
+    pub(super) resumed_at: Option<Instant>,
+}
+
+impl Reads {
+    pub(super) fn is_stalled(&self) -> bool {
+        self.last.is_some_and(|last| last.elapsed() >= STALL_TIME)
+    }
+
+    fn record(&mut self) {
+        let now = Some(Instant::now());
+        if self.is_stalled() {
+            self.resumed_at = now;
+        }
+        self.last = now;
+    }
 }
 
 /// An established connection, shared by the calls that use it.
@@ -115,7 +136,7 @@ impl Endpoint {
             dial_timeout,
             connection: Mutex::default(),
             connecting: tokio::sync::Mutex::default(),
-            resumed_at: Arc::default(),
+            reads: Arc::default(),
         })
     }
 
@@ -129,7 +150,7 @@ impl Endpoint {
             transport: self.transport.clone(),
             connection: Mutex::default(),
             connecting: tokio::sync::Mutex::default(),
-            resumed_at: Arc::default(),
+            reads: Arc::default(),
             ..*self
         }
     }
@@ -181,9 +202,8 @@ impl Endpoint {
         .await
     }
 
-    /// When bytes last arrived after seconds of silence. For a stream that was open then, an outage has ended.
-    pub(super) fn resumed_at(&self) -> Option<Instant> {
-        *self.resumed_at.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn reads(&self) -> Reads {
+        *self.reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Drops the connection, so that the next call reconnects. Calls in flight continue on it.
@@ -239,8 +259,7 @@ impl Endpoint {
             };
             let (first, first_bytes) = oneshot::channel();
             let open = Arc::new(());
-            let mut stream =
-                Some(observe_reads(stream, first, Arc::clone(&self.resumed_at), Arc::clone(&open)));
+            let mut stream = Some(observe_reads(stream, first, Arc::clone(&self.reads), Arc::clone(&open)));
             let once = move || {
                 ready(stream.take().ok_or_else(|| io::Error::other("the connection was lost"))).boxed()
             };
@@ -283,26 +302,22 @@ impl Endpoint {
     }
 }
 
-/// Wraps `stream` to signal `first` when the first bytes arrive, and to set `resumed_at` when a stall ends. Holds `open`
-/// until the stream is dropped.
+/// Wraps `stream` to record its `reads`, and to signal `first` at the first. Holds `open` until the stream is dropped.
 fn observe_reads(
     stream: Box<dyn Duplex>,
     first: oneshot::Sender<()>,
-    resumed_at: Arc<Mutex<Option<Instant>>>,
+    reads: Arc<Mutex<Reads>>,
     open: Arc<()>,
 ) -> Box<dyn Duplex> {
     let mut watching = Some(first);
-    let mut last_read = Instant::now();
     let on_read = move |bytes: &[u8]| {
         let _kept = &open;
-        let now = Instant::now();
-        if now - last_read >= STALL_TIME {
-            *resumed_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
-        }
-        last_read = now;
-
         // At EOF, the callback receives an empty slice.
-        if let Some(first) = watching.take_if(|_| !bytes.is_empty()) {
+        if bytes.is_empty() {
+            return;
+        }
+        reads.lock().unwrap_or_else(PoisonError::into_inner).record();
+        if let Some(first) = watching.take() {
             // The caller may have stopped waiting.
             let _ = first.send(());
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lograft_net::wording::{causes, format_rounded, status_message};
+use lograft_net::wording::{format_rounded, status_message};
 use tokio::time::{Instant, timeout};
 use tonic::Code;
 
@@ -64,13 +64,17 @@ impl RawClient {
 
     /// Watches the changes of a key after a revision.
     pub(crate) fn watch_key_after(&self, key: &[u8], revision: u64) -> RawWatch {
-        self.watch(v1::WatchRequest {
-            key_bytes: owned(key),
-            from_revision: revision + 1,
-            position: revision.to_string(),
-            ..Default::default()
-        })
+        self.watch(v1::WatchRequest { key_bytes: owned(key), ..after(revision) })
     }
+
+    /// Watches the changes of the keys with a prefix after a revision.
+    pub(crate) fn watch_prefix_after(&self, prefix: String, revision: u64) -> RawWatch {
+        self.watch(v1::WatchRequest { prefix, ..after(revision) })
+    }
+}
+
+fn after(revision: u64) -> v1::WatchRequest {
+    v1::WatchRequest { from_revision: revision + 1, position: revision.to_string(), ..Default::default() }
 }
 
 impl RawWatch {
@@ -149,7 +153,7 @@ impl RawWatch {
     /// When the open stream last came back from an outage that was too short to end it.
     pub(crate) fn resumed_at(&self) -> Option<Instant> {
         let (at, _) = self.stream.as_ref()?;
-        self.client.endpoints[*at].resumed_at().filter(|resumed_at| *resumed_at > self.opened_at)
+        self.client.endpoints[*at].reads().resumed_at.filter(|resumed_at| *resumed_at > self.opened_at)
     }
 
     /// Closes the stream. The first response of the next one arrives at once, even if no key has changed.
@@ -191,9 +195,10 @@ impl RawWatch {
                 }
                 Ok(Ok(None)) => "the node closed the stream".to_owned(),
                 Ok(Err(status)) => {
-                    self.has_timed_out = causes(&status)
-                        .filter_map(|cause| cause.downcast_ref())
-                        .any(hyper::Error::is_timeout);
+                    // A connection may also be reset at the end of the stall.
+                    let is_recent = |resumed_at: Instant| resumed_at.elapsed() < Duration::from_secs(1);
+                    self.has_timed_out = self.client.endpoints[at].reads().is_stalled()
+                        || self.resumed_at().is_some_and(is_recent);
                     // Opening the next stream fetches a new token, or reports the denial.
                     let needs_token =
                         status.code() == Code::Unauthenticated && self.client.token_source.is_some();

@@ -252,6 +252,7 @@ impl Keeper {
             let other_lease = attached_to.filter(|attached_to| *attached_to != lease);
             if other_lease.is_some_and(|other| !self.may_displace(other, cluster_id)) {
                 self.written = 0;
+                self.former_lease = None;
                 return Ok(Found { revision, rival: other_lease });
             }
             if attached_to == Some(lease) && entry.as_ref().is_some_and(|entry| entry.value() == value) {

@@ -6,14 +6,15 @@ use std::time::Duration;
 use lograft_client::v1::change_auth_request::Change;
 use lograft_client::{Client, Error, Mirror, RawClient, v1};
 use lograft_continuous_backup::keys::Keys;
+use lograft_fuzz_helpers::chance::Chance;
 
 use super::ledger::get_at;
 use super::{Ledger, Lifecycle, WRITERS};
-use crate::cluster::DISK_STOPPED;
+use crate::cluster::{Cluster, DISK_STOPPED};
 use crate::faults::Fault;
 use crate::{Violation, read_all, require, retry, revision_of, set_request, sleep_ms};
 
-const BACKUP: &str = "/backup/taken.db";
+pub(crate) const BACKUP: &str = "/backup/taken.db";
 const LEASE: u64 = 7;
 /// Revisions must stay below this, because Lua's JSON library keeps only 14 digits.
 const REVISION_LIMIT: u64 = 10_u64.pow(14);
@@ -65,7 +66,7 @@ impl Metadata {
 }
 
 /// The file that `lograft backup` would write, and its revision.
-async fn take_backup(client: &RawClient) -> Result<(Vec<u8>, u64), Error> {
+pub(crate) async fn take_backup(client: &RawClient) -> Result<(Vec<u8>, u64), Error> {
     let mut chunks = client.backup(false).await?;
     let mut file = Vec::new();
     while let Some(chunk) = chunks.next().await? {
@@ -182,13 +183,13 @@ impl Lifecycle<'_> {
             self.cluster.allow_dismissal(&[0]);
             self.cluster.start(0);
         }
-        nodes[1..].iter().try_for_each(|node| self.restore_on(*node))?;
+        nodes[1..].iter().try_for_each(|node| restore_on(self.cluster, *node, self.chance))?;
         if keeps_old_directory {
             self.cluster.run_for(Duration::from_secs(3))?;
             drop(self.cluster.lose_disk(0));
             self.cluster.allow_dismissal(&[]);
         }
-        self.restore_on(0)?;
+        restore_on(self.cluster, 0, self.chance)?;
         self.cluster.disturb(Duration::from_secs(2), self.chance)?;
         self.cluster.recover();
 
@@ -216,40 +217,39 @@ impl Lifecycle<'_> {
         self.ledger.start_writers(self.cluster, WRITERS, self.chance);
         Ok(())
     }
+}
 
-    /// Restores the backup onto an empty disk and schedules the node's start. Sometimes cuts the power at a random
-    /// point.
-    fn restore_on(&mut self, node: usize) -> Result<(), Violation> {
-        let config = self.cluster.config(node);
-        loop {
-            let changes = self.chance.below(30);
-            let is_cut =
-                self.chance.percent(40) && self.cluster.faults.strikes(Fault::PowerCut, &config.name);
-            if is_cut {
-                self.cluster.simulation.disk(&config.data_dir).stop_after(changes);
+/// Restores the backup onto an empty disk and schedules the node's start. Sometimes cuts the power at a random
+/// point.
+pub(crate) fn restore_on(cluster: &mut Cluster, node: usize, chance: &mut Chance) -> Result<(), Violation> {
+    let config = cluster.config(node);
+    loop {
+        let changes = chance.below(30);
+        let is_cut = chance.percent(40) && cluster.faults.strikes(Fault::PowerCut, &config.name);
+        if is_cut {
+            cluster.simulation.disk(&config.data_dir).stop_after(changes);
+        }
+        let restored = lograft_server::data_dir::restore::restore(
+            Path::new(BACKUP),
+            &config,
+            &Keys::default(),
+            |_, _| (),
+        );
+        cluster.kill(node, !is_cut && chance.percent(50));
+        match restored {
+            Ok(restored) => {
+                break cluster.expect_state(
+                    restored.header.cluster,
+                    restored.header.last.index,
+                    restored.header.state_hash,
+                );
             }
-            let restored = lograft_server::data_dir::restore::restore(
-                Path::new(BACKUP),
-                &config,
-                &Keys::default(),
-                |_, _| (),
-            );
-            self.cluster.kill(node, !is_cut && self.chance.percent(50));
-            match restored {
-                Ok(restored) => {
-                    break self.cluster.expect_state(
-                        restored.header.cluster,
-                        restored.header.last.index,
-                        restored.header.state_hash,
-                    );
-                }
-                Err(error) => {
-                    require!(is_cut && error.to_string().contains(DISK_STOPPED), "restore failed: {error}")
-                }
+            Err(error) => {
+                require!(is_cut && error.to_string().contains(DISK_STOPPED), "restore failed: {error}")
             }
         }
-        self.cluster.nodes[node].last_end = None;
-        self.cluster.start_after(node, Duration::from_millis(self.chance.below(2_000)));
-        Ok(())
     }
+    cluster.nodes[node].last_end = None;
+    cluster.start_after(node, Duration::from_millis(chance.below(2_000)));
+    Ok(())
 }

@@ -81,6 +81,11 @@ fn waiters_mirrors_and_registrations_outlast_all_faults() {
 }
 
 #[test]
+fn mirrors_keep_running_instances_through_deployments_cuts_and_restores() {
+    pass("deployments");
+}
+
+#[test]
 fn a_repair_survives_power_cuts() {
     pass("repair");
 }

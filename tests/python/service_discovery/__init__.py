@@ -1,0 +1,1 @@
+"""Service discovery through programs that people already run."""
