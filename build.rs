@@ -40,6 +40,8 @@ const OMITTED_IF_DEFAULT: Fields = &[
     ("KeyValue", &["lease"]),
     ("DeleteRangeResponse", &["prev_kvs", "more"]),
     ("WatchResponse", &["coalesced", "restart", "fragment"]),
+    ("Event", &["cause"]),
+    ("Change", &["cause"]),
     ("ChangesResponse", &["next_page_token", "compacted_through"]),
     ("KeyVersion", &["lease", "value_compacted"]),
     ("TimeToLiveResponse", &["more"]),

@@ -108,7 +108,11 @@ pub fn watch(format: Format, response: v1::WatchResponse) -> Vec<u8> {
         }
         Format::Table => {
             let rows = response.events.iter().map(|event| {
-                let kind = event.r#type().as_str_name();
+                let kind = match event.cause() {
+                    v1::DeleteCause::Expired => "DELETE (expired)",
+                    v1::DeleteCause::Revoked => "DELETE (revoked)",
+                    v1::DeleteCause::Deleted | v1::DeleteCause::CauseUnknown => event.r#type().as_str_name(),
+                };
                 let kv = kv(event);
                 [kind.to_owned(), cell(kv.raw_key()), value_cell(kv.raw_value()), kv.mod_revision.to_string()]
             });
@@ -318,7 +322,7 @@ fn kv_table(kvs: &[v1::KeyValue], keys_only: bool) -> String {
     if kvs.is_empty() {
         return String::new();
     }
-    let mut head = vec!["KEY", "CREATED AT", "MODIFIED AT", "VERSION"];
+    let mut head = vec!["KEY", "CREATE REVISION", "MOD REVISION", "VERSION"];
     if !keys_only {
         head.insert(1, "VALUE");
     }

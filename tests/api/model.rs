@@ -101,7 +101,8 @@ impl Model {
                     v1::KeyValue { key, key_bytes, mod_revision: self.revision, ..Default::default() },
                 ),
             };
-            v1::Event { r#type: r#type.into(), kv: Some(kv), prev_kv: earlier.keys.get(key).cloned() }
+            let cause = if r#type == v1::event::Type::Delete { v1::DeleteCause::Deleted.into() } else { 0 };
+            v1::Event { r#type: r#type.into(), kv: Some(kv), prev_kv: earlier.keys.get(key).cloned(), cause }
         };
         self.changed.iter().map(event).collect()
     }

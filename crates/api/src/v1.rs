@@ -16,7 +16,7 @@ mod txn;
 mod watch;
 
 use bytes::Bytes;
-use lograft_kv::{KeyRange, RequestId, VersionedValue};
+use lograft_kv::{DeleteCause, KeyRange, RequestId, VersionedValue};
 use lograft_node::{Consistency, Header, Limits};
 use lograft_proto::v1;
 use lograft_service::{Error, validate};
@@ -122,4 +122,14 @@ fn stored_value(key: &[u8], stored: &VersionedValue) -> v1::KeyValue {
         key_bytes,
         value_bytes,
     }
+}
+
+fn delete_cause(cause: Option<DeleteCause>) -> i32 {
+    let cause = match cause {
+        None => v1::DeleteCause::CauseUnknown,
+        Some(DeleteCause::Deleted) => v1::DeleteCause::Deleted,
+        Some(DeleteCause::Expired) => v1::DeleteCause::Expired,
+        Some(DeleteCause::Revoked) => v1::DeleteCause::Revoked,
+    };
+    cause.into()
 }

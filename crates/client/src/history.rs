@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use crate::entry::owned;
-use crate::{Client, Entry, Error, RawClient, v1};
+use crate::{Client, DeleteCause, Entry, Error, RawClient, v1};
 
 /// A page size that every server allows.
 const PAGE: usize = 100;
@@ -44,6 +44,8 @@ pub struct PastChange {
     pub before: PastValue,
     /// The key after the change.
     pub after: PastValue,
+    /// Why the key was deleted, if it was, and if the cluster has recorded that.
+    pub cause: Option<DeleteCause>,
 }
 
 /// The state of a key before or after a change.
@@ -60,6 +62,7 @@ pub enum PastValue {
 impl From<v1::Change> for PastChange {
     fn from(change: v1::Change) -> Self {
         let key = change.raw_key().to_vec();
+        let cause = DeleteCause::from_wire(change.cause());
         let [before, after] = [change.before, change.after].map(|version| match version {
             None => PastValue::Absent,
             Some(v1::KeyVersion { value_compacted: true, .. }) => PastValue::Compacted,
@@ -81,6 +84,7 @@ impl From<v1::Change> for PastChange {
             user: Some(change.user).filter(|user| !user.is_empty()),
             before,
             after,
+            cause,
         }
     }
 }

@@ -40,5 +40,5 @@ pub use registration::{Register, Registration};
 pub use retry::Stale;
 pub use tracing::Level;
 pub use txn::{Condition, Key, Txn, TxnResult, key};
-pub use watch::{Change, Position, Watch};
+pub use watch::{Change, DeleteCause, Position, Watch};
 pub use write::{Delete, Set};

@@ -54,10 +54,45 @@ pub enum Change {
         key: Bytes,
         /// The revision of the deletion.
         revision: u64,
+        /// Why the key was deleted; `None` if the watch has skipped changes, or the cluster did not record it.
+        cause: Option<DeleteCause>,
     },
     /// Discard your copy: a [`Self::Set`] follows for every key that exists. A watch starts with this if it is
     /// [`initial`](Watch::initial). It also occurs after the cluster was restored, or after a very long disconnection.
     Reset,
+}
+
+/// Why a key was deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DeleteCause {
+    /// A client has deleted it.
+    Deleted,
+    /// Its TTL or its lease has expired.
+    Expired,
+    /// A client has revoked its lease, as it does to release a lock or to end a registration.
+    Revoked,
+}
+
+impl DeleteCause {
+    /// Converts the field of an event or a past change.
+    pub const fn from_wire(cause: v1::DeleteCause) -> Option<Self> {
+        match cause {
+            v1::DeleteCause::CauseUnknown => None,
+            v1::DeleteCause::Deleted => Some(Self::Deleted),
+            v1::DeleteCause::Expired => Some(Self::Expired),
+            v1::DeleteCause::Revoked => Some(Self::Revoked),
+        }
+    }
+
+    /// The name in lower case: `deleted`, `expired` or `revoked`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Deleted => "deleted",
+            Self::Expired => "expired",
+            Self::Revoked => "revoked",
+        }
+    }
 }
 
 impl Change {
@@ -74,10 +109,11 @@ impl Change {
 impl From<v1::Event> for Change {
     fn from(event: v1::Event) -> Self {
         let kind = event.r#type();
+        let cause = DeleteCause::from_wire(event.cause());
         let entry = Entry::from(event.kv.unwrap_or_default());
         match kind {
             v1::event::Type::Set => Self::Set(entry),
-            v1::event::Type::Delete => Self::Delete { revision: entry.revision(), key: entry.key },
+            v1::event::Type::Delete => Self::Delete { revision: entry.revision(), key: entry.key, cause },
         }
     }
 }

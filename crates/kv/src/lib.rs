@@ -40,7 +40,7 @@ pub use command::txn::{
     MAX_TOUCHED_KEYS, Op, Operand, Ordering, Txn,
 };
 pub use command::{Command, CommandError, RequestId, UserRef};
-pub use history::changeset::{Author, Metadata, Version};
+pub use history::changeset::{Author, DeleteCause, Metadata, Version};
 pub use history::retention::{MIN_OLD_HISTORY_BYTES, MIN_RECENT_HISTORY_BYTES, RECENT_HISTORY_MS};
 pub use history::{Compacted, HistoryStatus};
 pub use leases::MAX_LEASE_KEYS;

@@ -20,7 +20,7 @@ use lograft_types::{Revision, mark};
 
 use crate::command::selection::KeyRange;
 use crate::history::Compacted;
-use crate::history::changeset::{Changeset, Record, Version};
+use crate::history::changeset::{Changeset, DeleteCause, Record, Version};
 use crate::map::key::Key;
 use crate::map::stored_value::StoredValue;
 use crate::store::Store;
@@ -42,6 +42,8 @@ pub struct Change {
     pub stored: Option<StoredValue>,
     /// The key's previous value, if it had one and the watch asked for it. Always `None` in a diff.
     pub prev: Option<StoredValue>,
+    /// Why the key was deleted, if it was, and if that is recorded. Always `None` in a diff.
+    pub cause: Option<DeleteCause>,
 }
 
 impl Change {
@@ -275,6 +277,7 @@ impl Watcher {
             key: record.key.clone(),
             stored: value(store.written_by(record, revision)?)?,
             prev: if has_prev { value(record.before.version())? } else { None },
+            cause: record.cause,
         })
     }
 
@@ -363,6 +366,7 @@ fn diff<'a>(store: &'a Store, known: Revision, range: &KeyRange) -> impl Iterato
         key: latest.key.into(),
         stored: latest.stored.cloned(),
         prev: None,
+        cause: None,
     })
 }
 

@@ -89,6 +89,8 @@ pub enum Feature {
     TtlStartsAtWrite,
     /// The state remembers the tokens that `--root-token-file` has added.
     RootTokenOnce,
+    /// The history records why a key was deleted.
+    DeleteCause,
 }
 
 impl Feature {
@@ -96,7 +98,9 @@ impl Feature {
     pub const fn level(self) -> u32 {
         match self {
             Self::HistoryLeavesHalf | Self::KeyTtl | Self::EveryTxnIsLarge | Self::Noop => 4,
-            Self::TtlOutsideLeaseQuota | Self::TtlStartsAtWrite | Self::RootTokenOnce => 5,
+            Self::TtlOutsideLeaseQuota | Self::TtlStartsAtWrite | Self::RootTokenOnce | Self::DeleteCause => {
+                5
+            }
         }
     }
 

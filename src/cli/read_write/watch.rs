@@ -22,6 +22,7 @@ use crate::cli::render;
 use crate::cli::subcommands::{client, run};
 use crate::cli::terminal::output;
 use debounce::{Burst, Repeats};
+use lograft_client::DeleteCause;
 use lograft_client::v1::event::Type;
 use lograft_client::{RawWatch, v1};
 
@@ -40,7 +41,7 @@ Examples:
 
 Each change is printed as SET, the key and the value, or as DELETE and the key. A command gets the value on
 stdin, and LOGRAFT_WATCH_EVENT (SET or DELETE), LOGRAFT_WATCH_KEY and LOGRAFT_WATCH_REVISION in its environment.
-Commands run one at a time.
+For a deletion, LOGRAFT_WATCH_CAUSE is deleted, expired or revoked, if known. Commands run one at a time.
 
 With --debounce, the command runs once no key has changed for that time, or after ten times as long if changes
 continue. It gets only the last change. With --initial, it also runs once at the start, however many keys exist.
@@ -221,7 +222,9 @@ async fn handle_response(args: &WatchArgs, response: v1::WatchResponse) -> Resul
 async fn run_command(args: &WatchArgs, event: Option<&v1::Event>, revision: u64) -> Result<(), String> {
     let kv = event.and_then(|event| event.kv.clone()).unwrap_or_default();
     let kind = event.map(v1::Event::r#type);
+    let cause = event.and_then(|event| DeleteCause::from_wire(event.cause()));
     let variables = [
+        ("LOGRAFT_WATCH_CAUSE", OsStr::new(cause.map_or("", DeleteCause::name))),
         ("LOGRAFT_WATCH_EVENT", OsStr::new(kind.map_or("", |kind| kind.as_str_name()))),
         ("LOGRAFT_WATCH_KEY", OsStr::from_bytes(kv.raw_key())),
     ];

@@ -91,13 +91,20 @@ fn change_head(with_keys: bool) -> Vec<&'static str> {
 
 fn change_row(change: &v1::Change, with_keys: bool) -> Vec<String> {
     let after = change.after.as_ref();
+    let before = change.before.as_ref();
+    let (action, leased) = match change.cause() {
+        v1::DeleteCause::Deleted => ("delete", before),
+        v1::DeleteCause::Expired => ("expire", before),
+        v1::DeleteCause::Revoked => ("revoke", before),
+        v1::DeleteCause::CauseUnknown => (action(before, after), after),
+    };
     let cells = [
         Some(change.revision.to_string()),
         (change.time_ms > 0).then(|| format_time(change.time_ms)),
         (!change.user.is_empty()).then(|| visible(&change.user, "")),
-        Some(action(change.before.as_ref(), after).to_owned()),
+        Some(action.to_owned()),
         after.map(|after| after.size_bytes.to_string()),
-        after.filter(|after| after.lease != 0).map(|after| id_text(after.lease)),
+        leased.filter(|version| version.lease != 0).map(|version| id_text(version.lease)),
     ];
     let cells = cells.into_iter().map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
     cells.chain(with_keys.then(|| cell(change.raw_key()))).collect()

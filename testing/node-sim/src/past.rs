@@ -159,7 +159,7 @@ impl Reader<'_> {
         let changes = changes.map_err(|_| Violation::new(format!("a change of {range:?} is unreadable")))?;
         let backwards = changes.windows(2).find(|pair| pair[0].author.time_ms < pair[1].author.time_ms);
         ensure!(backwards.is_none(), "the time of the history decreases: {backwards:?}");
-        for PastChange { position: ChangePosition { revision, .. }, author, diff } in &changes {
+        for PastChange { position: ChangePosition { revision, .. }, author, diff, .. } in &changes {
             let expected = self.model.author(*revision);
             ensure!(Some(author) == expected, "revision {revision} is by {author:?}, expected {expected:?}");
             self.check_versions(diff, Revision::new(revision.get() - 1), *revision)?;

@@ -10,7 +10,8 @@ use lograft_service::{
 use lograft_types::Revision;
 
 use super::{
-    bound, consistency, header, key_or_range, key_range, key_text_or_bytes, optional_revision, text_or_bytes,
+    bound, consistency, delete_cause, header, key_or_range, key_range, key_text_or_bytes, optional_revision,
+    text_or_bytes,
 };
 use crate::call::Call;
 
@@ -171,6 +172,7 @@ fn change(change: &PastChange, with_values: bool) -> v1::Change {
         before,
         key,
         key_bytes,
+        cause: delete_cause(change.cause),
     }
 }
 

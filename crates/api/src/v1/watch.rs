@@ -6,7 +6,7 @@ use lograft_proto::v1;
 use lograft_service::{Error, WatchBatch, WatchOptions, WatchStart};
 use lograft_types::Revision;
 
-use super::{header, key_or_range, key_range, stored_value};
+use super::{delete_cause, header, key_or_range, key_range, stored_value};
 use crate::call::Call;
 
 impl Call {
@@ -75,5 +75,5 @@ fn event(change: &Change) -> v1::Event {
             (v1::event::Type::Delete, stored_value(&change.key, &tombstone))
         }
     };
-    v1::Event { r#type: r#type.into(), kv: Some(kv), prev_kv }
+    v1::Event { r#type: r#type.into(), kv: Some(kv), prev_kv, cause: delete_cause(change.cause) }
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::{Snapshot, State};
 use crate::raw::Received;
 use crate::retry::{Retry, wall_clock};
-use crate::{Change, Entry, Error, RawWatch, v1};
+use crate::{Change, DeleteCause, Entry, Error, RawWatch, v1};
 
 /// A mirror that catches up within this time after its stream has ended stays current, as in a rolling restart.
 pub(super) const FAILOVER_TIME: Duration = Duration::from_secs(2);
@@ -32,8 +32,8 @@ pub(super) struct Follower {
     behind: Arc<Notify>,
     /// Whether `pending` replaces all keys.
     is_reset: bool,
-    /// The latest change of each key; `None` for a deletion.
-    pending: BTreeMap<Bytes, Option<Entry>>,
+    /// The latest change of each key.
+    pending: BTreeMap<Bytes, Change>,
     /// The revision to which `pending` leads; `None` in the middle of one, and once it is published.
     held_revision: Option<u64>,
     /// While the mirror catches up: from when on that counts as an outage.
@@ -190,11 +190,11 @@ impl Follower {
         if let Some(resumed_at) = self.watch.resumed_at() {
             self.grace_end = self.grace_end.max(resumed_at + GRACE);
         }
-        self.pending.extend(response.events.into_iter().filter_map(|event| match Change::from(event) {
-            Change::Set(entry) => Some((entry.key.clone(), Some(entry))),
-            Change::Delete { key, .. } => Some((key, None)),
-            Change::Reset => None,
-        }));
+        for change in response.events.into_iter().map(Change::from) {
+            if let Change::Set(Entry { key, .. }) | Change::Delete { key, .. } = &change {
+                self.pending.insert(key.clone(), change);
+            }
+        }
 
         // In the middle of a revision, a diff or a snapshot, the position is more than a revision.
         let revision = response.complete_revision;
@@ -228,23 +228,24 @@ impl Follower {
             if take(&mut self.is_reset) {
                 snapshot.entries = Arc::default();
             }
-            for (key, entry) in take(&mut self.pending) {
+            for (key, change) in take(&mut self.pending) {
                 let entries = Arc::make_mut(&mut snapshot.entries);
-                match entry {
-                    Some(entry) => entries.insert(key, entry),
-                    None => entries.remove(&key),
+                match change {
+                    Change::Set(entry) => entries.insert(key, entry),
+                    Change::Delete { .. } | Change::Reset => entries.remove(&key),
                 };
             }
         });
     }
 
-    /// Whether the pending changes delete a leased key of `shown`, or take it back to an earlier write.
+    /// Whether the pending changes take a leased key of `shown` away from its owner, or back to an earlier write.
     fn loses_leased_key(&self, shown: &Snapshot) -> bool {
         let is_lost = |old: &Entry| match self.pending.get(old.key()) {
             _ if old.lease().is_none() => false,
-            Some(Some(new)) => new.revision() < old.revision(),
-            Some(None) => true,
-            None => self.is_reset,
+            Some(Change::Set(new)) => new.revision() < old.revision(),
+            // An instance that has unlisted itself is about to close its port.
+            Some(Change::Delete { cause, .. }) => matches!(cause, None | Some(DeleteCause::Expired)),
+            Some(Change::Reset) | None => self.is_reset,
         };
         if self.is_reset {
             return shown.iter().any(is_lost);

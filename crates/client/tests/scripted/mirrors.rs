@@ -175,7 +175,8 @@ async fn after_an_outage_a_mirror_keeps_its_whole_state_until_leased_keys_return
         log.expect("not current").await;
         // The outage must be longer than a failover.
         tokio::time::sleep(Duration::from_secs(2)).await;
-        other.delete("m/1").await.unwrap();
+        other.set("m/1", "up").ttl(Duration::from_millis(1)).await.unwrap();
+        until("the key expires", async || other.get("m/1").await == Ok(None)).await;
         other.set("m/setting", returns.to_string()).await.unwrap();
         proxy.set_up(0, true);
         until("it holds back", async || {
@@ -191,10 +192,18 @@ async fn after_an_outage_a_mirror_keeps_its_whole_state_until_leased_keys_return
         assert_eq!(after.get("m/1").is_some(), returns);
         assert_is_exact(&other, &after).await;
         log.expect("current again").await;
+
+        // A key that leaves on purpose is not held back, even during the grace.
+        soon(mirror.wait_for(register("m/3").await)).await.unwrap();
+        let unlisted = other.txn().delete("m/3").await.unwrap().revision();
+        soon(mirror.wait_for(unlisted)).await.unwrap();
+        soon(mirror.changed()).await.unwrap();
+        log.assert_is_empty();
     }
 
     // The grace is over, so this key leaves at once, and the mirror is never stale.
-    other.delete("m/2").await.unwrap();
+    other.set("m/2", "up").ttl(Duration::from_millis(1)).await.unwrap();
+    until("the key leaves", async || mirror.snapshot().get("m/2").is_none()).await;
     assert_eq!(soon(mirror.changed()).await.unwrap().len(), 1);
     log.assert_is_empty();
 }

@@ -70,6 +70,17 @@ pub struct Author {
     pub user: Option<Arc<str>>,
 }
 
+/// Why a key was deleted. The numbers are part of the state hash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeleteCause {
+    /// A client has deleted it.
+    Deleted = 1,
+    /// Its TTL or its lease has expired.
+    Expired = 2,
+    /// A client has revoked its lease.
+    Revoked = 3,
+}
+
 /// The state of a key at some revision, whose value may have been dropped from the history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Version {
@@ -131,6 +142,8 @@ impl Version {
 pub(crate) struct Record {
     pub(crate) key: Key,
     pub(crate) is_delete: bool,
+    /// `None` for a Set, and for a deletion from before the cause was recorded.
+    pub(crate) cause: Option<DeleteCause>,
     pub(crate) before: Before,
 }
 
@@ -224,6 +237,7 @@ impl Changeset {
             let is_repeated = records[later].key == records[first].key;
             if is_repeated {
                 records[first].is_delete = records[later].is_delete;
+                records[first].cause = records[later].cause;
                 repeated.push(later);
             }
             is_repeated

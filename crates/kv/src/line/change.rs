@@ -4,7 +4,7 @@
 //! {"history_limit_bytes":0,"compacted":0,"restored":0,"archived":0,"time_ms":1798761600500,"floor_time_ms":0}
 //! {"change":2,"time_ms":1798761600000,"key":"a","absent_since":0}
 //! {"change":3,"time_ms":1798761600200,"user":"ann","key":"a","value":"old","create_revision":2,"mod_revision":2,…}
-//! {"change":3,"op":1,"delete":true,"key":"b","size":90000,"create_revision":2,"mod_revision":2,"version":1}
+//! {"change":3,"op":1,"delete":true,"cause":"deleted","key":"b","size":90000,"create_revision":2,…}
 //! ```
 //!
 //! A change's line describes the state that the change replaced. Only the first change of a revision has the time and
@@ -18,7 +18,7 @@ use twox_hash::XxHash3_128;
 
 use super::field::Field;
 use super::{append_json, append_metadata, append_pair, digits, metadata_bytes};
-use crate::history::changeset::{Author, Before, Changeset, Record};
+use crate::history::changeset::{Author, Before, Changeset, DeleteCause, Record};
 use crate::history::retention::RevisionAges;
 use crate::store::state_hash::with_number;
 
@@ -107,7 +107,7 @@ impl<'a> ChangeLine<'a> {
 
     /// Returns the line's hash; see [`crate::store::state_hash`].
     pub(crate) fn hash(&self) -> u128 {
-        let Record { key, is_delete, before } = &*self.record;
+        let Record { key, is_delete, cause, before } = &*self.record;
         let (size_bytes, create_revision, version, lease) =
             before.metadata().map_or((0, 0, 0, LeaseId::NONE), |old| {
                 (old.size_bytes.into(), old.create_revision.get(), old.version, old.lease)
@@ -116,7 +116,7 @@ impl<'a> ChangeLine<'a> {
             self.revision.get(),
             self.op.into(),
             self.author.as_ref().map_or(0, |author| author.time_ms),
-            (*is_delete).into(),
+            u64::from(*is_delete) + cause.map_or(0, |cause| cause as u64),
             before.since().get(),
             size_bytes,
             create_revision,
@@ -145,7 +145,8 @@ impl<'a> ChangeLine<'a> {
             None => named(",\"op\":", self.op.into()),
         };
         let user = self.user().map_or(0, |user| 1 + Field::new("user", user.as_bytes()).encoded_len());
-        let delete = if self.record.is_delete { DELETE.len() } else { 0 };
+        let delete =
+            if self.record.is_delete { DELETE.len() + cause_field(self.record.cause).len() } else { 0 };
         named("{\"change\":", self.revision.get())
             + position
             + (user + delete) as u64
@@ -163,9 +164,10 @@ impl<'a> ChangeLine<'a> {
             out.push(b',');
             Field::new("user", user.as_bytes()).append_to(out);
         }
-        let Record { key, is_delete, before } = &*self.record;
+        let Record { key, is_delete, cause, before } = &*self.record;
         if *is_delete {
             out.extend_from_slice(DELETE);
+            out.extend_from_slice(cause_field(*cause));
         }
         out.push(b',');
         match before {
@@ -186,6 +188,16 @@ impl<'a> ChangeLine<'a> {
 
 /// The field that marks a deletion.
 pub(super) const DELETE: &[u8] = b",\"delete\":true";
+
+/// Returns the field that follows [`DELETE`].
+pub(super) const fn cause_field(cause: Option<DeleteCause>) -> &'static [u8] {
+    match cause {
+        None => b"",
+        Some(DeleteCause::Deleted) => br#","cause":"deleted""#,
+        Some(DeleteCause::Expired) => br#","cause":"expired""#,
+        Some(DeleteCause::Revoked) => br#","cause":"revoked""#,
+    }
+}
 
 fn value_hash(revision: Revision, before: &Before) -> u128 {
     match before {

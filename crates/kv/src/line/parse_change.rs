@@ -7,11 +7,11 @@ use bytes::Bytes;
 use lograft_types::Revision;
 use serde::de::IgnoredAny;
 
-use super::change::{ChangeLine, DELETE};
+use super::change::{ChangeLine, DELETE, cause_field};
 use super::field::Field;
 use super::parse::{take_metadata, take_number};
 use crate::command::effect::VersionedValue;
-use crate::history::changeset::{Author, Before, Metadata, Record};
+use crate::history::changeset::{Author, Before, DeleteCause, Metadata, Record};
 use crate::map::key::Key;
 use crate::map::stored_value::StoredValue;
 use crate::store::state_hash::pair_hash;
@@ -26,6 +26,7 @@ pub(super) fn take_change(rest: &mut &[u8]) -> Option<ChangeLine<'static>> {
         None => (0, Some(Cow::Owned(take_author(rest)?))),
     };
     let is_delete = skip(rest, DELETE).is_some();
+    let cause = if is_delete { take_cause(rest) } else { None };
     let state_start = rest.len();
     let key = Key::from(&*take_field(rest, "key").filter(|key| !key.is_empty())?);
     let before = if skip(rest, b",\"absent_since\":").is_some() {
@@ -47,20 +48,25 @@ pub(super) fn take_change(rest: &mut &[u8]) -> Option<ChangeLine<'static>> {
         revision,
         op,
         author,
-        record: Cow::Owned(Record { key, is_delete, before }),
+        record: Cow::Owned(Record { key, is_delete, cause, before }),
     })
 }
 
 /// Describes a line that [`take_change`] rejected. An unknown field is reported as serde would, because it points to a
 /// newer version rather than to corruption.
 pub(super) fn change_error(line: &[u8]) -> String {
-    const FIELDS: &str = "change time_ms op user user64 delete key key64 absent_since size value value64 \
+    const FIELDS: &str = "change time_ms op user user64 delete cause key key64 absent_since size value value64 \
                           create_revision mod_revision version lease";
     let fields: BTreeMap<String, IgnoredAny> = serde_json::from_slice(line).unwrap_or_default();
     match fields.keys().find(|name| !FIELDS.split(' ').any(|known| known == *name)) {
         Some(name) => format!("unknown field `{}`", name.escape_debug()),
         None => "invalid change: not in the canonical encoding, or with impossible revisions".to_owned(),
     }
+}
+
+fn take_cause(rest: &mut &[u8]) -> Option<DeleteCause> {
+    let causes = [DeleteCause::Deleted, DeleteCause::Expired, DeleteCause::Revoked];
+    causes.into_iter().find(|cause| skip(rest, cause_field(Some(*cause))).is_some())
 }
 
 fn take_author(rest: &mut &[u8]) -> Option<Author> {

@@ -21,7 +21,7 @@ use crate::command::json::{Parts, plain_key_of_set};
 use crate::command::selection::KeyRange;
 use crate::command::txn::{MAX_RETURNED_BYTES, Op, Txn};
 use crate::command::{Command, CommandError, RequestId, UserRef};
-use crate::history::changeset::{Before, Changeset, Metadata, Record};
+use crate::history::changeset::{Before, Changeset, DeleteCause, Metadata, Record};
 use crate::history::retention::DataSize;
 use crate::leases::types::{Attachment, Lease};
 use crate::line::Totals;
@@ -188,7 +188,9 @@ impl Store {
             }
             Command::Delete { key, if_mod_revision } => match self.other_revision(&key, if_mod_revision) {
                 Some(found) => Effect::ConditionFailed { found },
-                None => Effect::Deleted { prev: self.delete(&key, next).map(Into::into) },
+                None => Effect::Deleted {
+                    prev: self.delete(&key, next, Some(DeleteCause::Deleted)).map(Into::into),
+                },
             },
             Command::Txn(txn) => self.run_txn(user, &txn, next),
             Command::Noop => Effect::Noted,
@@ -447,7 +449,7 @@ impl Store {
                     }
                 }
                 Op::Delete { key, prev_kv } => {
-                    let prev = self.delete(key, next);
+                    let prev = self.delete(key, next, Some(DeleteCause::Deleted));
                     let existed = prev.is_some();
                     OpEffect::Deleted {
                         existed,
@@ -529,11 +531,16 @@ impl Store {
             Some(prev) => self.retire(key, prev),
             None => Before::Absent { since: self.tombstones.remove(key).unwrap_or(self.compacted_through()) },
         };
-        self.changes.push(Record { key: key.into(), is_delete: false, before });
+        self.changes.push(Record { key: key.into(), is_delete: false, cause: None, before });
         prev
     }
 
-    pub(super) fn delete(&mut self, key: &[u8], next: Revision) -> Option<StoredValue> {
+    pub(super) fn delete(
+        &mut self,
+        key: &[u8],
+        next: Revision,
+        cause: Option<DeleteCause>,
+    ) -> Option<StoredValue> {
         let prev = self.map.remove(key)?;
         self.revision = next;
         self.leases.move_key(key, prev.lease(), LeaseId::NONE);
@@ -543,7 +550,8 @@ impl Store {
         self.deletions_bytes = self.deletions_bytes.and_then(|left| left.checked_sub(deletion_bytes(key)));
         if self.deletions_bytes.is_some() {
             self.tombstones.insert(key, next);
-            self.changes.push(Record { key: key.into(), is_delete: true, before });
+            let cause = if self.is_enabled(Feature::DeleteCause) { cause } else { None };
+            self.changes.push(Record { key: key.into(), is_delete: true, cause, before });
         }
         Some(prev)
     }
@@ -558,7 +566,8 @@ impl Store {
                 return OpEffect::RangeDeleted { deleted, prev };
             }
             for key in keys {
-                let stored = self.delete(&key, next).expect("a key that was just listed should exist");
+                let stored = self.delete(&key, next, Some(DeleteCause::Deleted));
+                let stored = stored.expect("a key that was just listed should exist");
                 deleted += 1;
                 if prev_kv {
                     prev.push(KeyValue { key, stored: stored.to_versioned() });
@@ -572,12 +581,14 @@ impl Store {
         if !self.lease(lease).is_some_and(is_meant) {
             return Effect::Refused(Refusal::NoLease(lease));
         }
+        // Only the leader's timer names the grant.
+        let cause = if granted.is_some() { DeleteCause::Expired } else { DeleteCause::Revoked };
         let deleted = self.leases.count_keys(lease) as u64;
         while self.leases.count_keys(lease) > 0 {
             let keys: Vec<Bytes> =
                 self.leases.keys(lease).take(DELETED_BATCH).map(Bytes::copy_from_slice).collect();
             for key in &keys {
-                self.delete(key, next).expect("a key that is attached to a lease should exist");
+                self.delete(key, next, Some(cause)).expect("a key that is attached to a lease should exist");
             }
         }
         self.leases.remove(lease);

@@ -124,7 +124,7 @@ impl Store {
             while let Some((_, key, after)) = redo.pop_if(|(revision, ..)| *revision == next) {
                 match after {
                     Some(after) => store.set(&key, Some(after.value), Attachment::To(after.lease), next),
-                    None => store.delete(&key, next),
+                    None => store.delete(&key, next, None),
                 };
             }
             store.record_changes(None, before, (0, 0));

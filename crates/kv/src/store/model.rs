@@ -308,7 +308,13 @@ impl Model {
             .retain(|id, lease| !lease.is_key_ttl || self.map.values().any(|stored| stored.lease == *id));
         if !self.changed.is_empty() {
             self.changes += 1;
-            self.past.record(self.revision(), user, &std::mem::take(&mut self.changed), &self.map);
+            let cause = match command {
+                _ if !lograft_types::level::Feature::DeleteCause.is_enabled_at(self.feature_level) => None,
+                Command::Revoke { granted: Some(_), .. } => Some(crate::DeleteCause::Expired),
+                Command::Revoke { granted: None, .. } => Some(crate::DeleteCause::Revoked),
+                _ => Some(crate::DeleteCause::Deleted),
+            };
+            self.past.record(self.revision(), user, cause, &std::mem::take(&mut self.changed), &self.map);
         }
         Outcome { revision: self.revision(), effect }
     }

@@ -15,7 +15,7 @@ use lograft_types::Revision;
 use super::Store;
 use crate::command::effect::Page;
 use crate::command::selection::{KeyRange, Selection, Sort};
-use crate::history::changeset::{Author, Before, Record, Version};
+use crate::history::changeset::{Author, Before, DeleteCause, Record, Version};
 use crate::history::{Compacted, HistoryStatus};
 use crate::map::key::Key;
 use crate::map::ordered_map::Usage;
@@ -32,6 +32,8 @@ pub struct PastChange {
     pub author: Author,
     /// The key, with its state before and after the change.
     pub diff: KeyDiff,
+    /// Why the key was deleted, if it was, and if that is recorded.
+    pub cause: Option<DeleteCause>,
 }
 
 /// The position of a change in the history.
@@ -376,7 +378,7 @@ impl Store {
                 let key = record.key.clone();
                 let before = record.before.version();
                 let diff = KeyDiff { key, before, after: self.written_by(record, revision)? };
-                Ok(PastChange { position, author: changeset.author.clone(), diff })
+                Ok(PastChange { position, author: changeset.author.clone(), diff, cause: record.cause })
             });
             // What an archived change wrote is unknown if the key's next change is missing.
             changes.filter(move |change| change.is_ok() || revision > floor)

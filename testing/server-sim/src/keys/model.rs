@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use lograft_client::v1::op_result::Result as OpResult;
-use lograft_client::v1::{Event, KeyValue, SetResponse, event};
+use lograft_client::v1::{DeleteCause, Event, KeyValue, SetResponse, event};
 
 use super::execution::execute;
 use super::requests::Operation;
@@ -169,7 +169,9 @@ impl History {
                 let r#type = if kv.is_some() { event::Type::Set } else { event::Type::Delete }.into();
                 let gone = || KeyValue { key: key.clone(), mod_revision: revision, ..Default::default() };
                 let prev_kv = self.get(key, revision - 1).cloned();
-                events.push(Event { r#type, kv: Some(kv.unwrap_or_else(gone)), prev_kv });
+                let cause =
+                    if kv.is_some() { DeleteCause::CauseUnknown } else { DeleteCause::Deleted }.into();
+                events.push(Event { r#type, kv: Some(kv.unwrap_or_else(gone)), prev_kv, cause });
             }
         }
         events

@@ -253,6 +253,7 @@ fn parse_sse_event(fields: &BTreeMap<String, String>, from_revision: u64) -> v1:
         r#type: if event["type"] == "SET" { Type::Set } else { Type::Delete }.into(),
         kv: key_value(&event["kv"]),
         prev_kv: key_value(&event["prev_kv"]),
+        cause: event["cause"].as_str().and_then(v1::DeleteCause::from_str_name).unwrap_or_default().into(),
     };
     v1::WatchResponse {
         header: None,

@@ -9,8 +9,9 @@ use lograft_types::Revision;
 
 use super::{Model, is_in};
 use crate::{
-    Author, Change, ChangePosition, Compacted, EventFilter, HistoryRead, Key, KeyDiff, KeyRange, Metadata,
-    Op, Page, Position, RangeCount, Refusal, Selection, Store, Txn, Version, VersionedValue, Watcher,
+    Author, Change, ChangePosition, Compacted, DeleteCause, EventFilter, HistoryRead, Key, KeyDiff, KeyRange,
+    Metadata, Op, Page, Position, RangeCount, Refusal, Selection, Store, Txn, Version, VersionedValue,
+    Watcher,
 };
 
 type Map = BTreeMap<Bytes, VersionedValue>;
@@ -30,6 +31,8 @@ pub(super) struct Past {
 
 struct Written {
     author: Author,
+    /// The cause of the deletions.
+    cause: Option<DeleteCause>,
     /// The changed keys, in the order of their first operation.
     keys: Vec<Bytes>,
     map: Map,
@@ -39,6 +42,7 @@ struct Written {
 struct Event<'a> {
     position: ChangePosition,
     author: &'a Author,
+    cause: Option<DeleteCause>,
     key: &'a Bytes,
     before: Option<&'a VersionedValue>,
     after: Option<&'a VersionedValue>,
@@ -46,11 +50,18 @@ struct Event<'a> {
 
 impl Past {
     /// Records a revision. `changed` may name a key more than once.
-    pub(super) fn record(&mut self, revision: Revision, user: Option<&str>, changed: &[Bytes], map: &Map) {
+    pub(super) fn record(
+        &mut self,
+        revision: Revision,
+        user: Option<&str>,
+        cause: Option<DeleteCause>,
+        changed: &[Bytes],
+        map: &Map,
+    ) {
         let first = changed.iter().enumerate().filter(|(at, key)| !changed[..*at].contains(key));
         let keys = first.map(|(_, key)| key.clone()).collect();
         let author = Author { time_ms: self.time_ms, user: user.map(Into::into) };
-        self.revisions.insert(revision, Rc::new(Written { author, keys, map: map.clone() }));
+        self.revisions.insert(revision, Rc::new(Written { author, cause, keys, map: map.clone() }));
     }
 
     /// Whether a restore has skipped a revision: no change wrote it, and none started from it.
@@ -76,6 +87,7 @@ impl Past {
             written.keys.iter().zip(0..).map(move |(key, op)| Event {
                 position: ChangePosition { revision, op },
                 author: &written.author,
+                cause: if written.map.contains_key(key) { None } else { written.cause },
                 key,
                 before: self.map_at(Revision::new(revision.get() - 1)).get(key),
                 after: written.map.get(key),
@@ -289,7 +301,10 @@ impl Model {
         assert_eq!(found.len(), retained.len(), "{range:?} after {from}: {found:?}");
         let oldest = store.oldest_revision(range);
         for (change, event) in found.iter().zip(retained) {
-            assert_eq!((change.position, &change.author), (event.position, event.author));
+            assert_eq!(
+                (change.position, &change.author, change.cause),
+                (event.position, event.author, event.cause)
+            );
             check_key_diff(&change.diff, event.key, event.before, event.after);
             assert!(!change.diff.lacks_value() || change.position.revision <= oldest, "{change:?}");
             let is_purged = change.diff.before.as_ref().and_then(Version::retained).is_none();
@@ -357,15 +372,17 @@ impl Model {
         let mut events = self.past.events(range, from.complete);
         events.retain(|event| (next_change(from)..next_change(to)).contains(&event.position));
         events.retain(|event| if event.after.is_some() { filter.sets } else { filter.deletes });
-        let change = |Event { position: ChangePosition { revision, .. }, key, before, after, .. }| Change {
-            revision,
-            key: Key::from(&key[..]),
-            stored: after.cloned().map(Into::into),
-            prev: before
-                .filter(|_| filter.prev_kv && revision > self.past.compacted)
-                .cloned()
-                .map(Into::into),
-        };
+        let change =
+            |Event { position: ChangePosition { revision, .. }, key, before, after, cause, .. }| Change {
+                revision,
+                cause,
+                key: Key::from(&key[..]),
+                stored: after.cloned().map(Into::into),
+                prev: before
+                    .filter(|_| filter.prev_kv && revision > self.past.compacted)
+                    .cloned()
+                    .map(Into::into),
+            };
         events.into_iter().map(change).collect()
     }
 }

@@ -139,6 +139,7 @@ impl Watch {
                     EventType::Put => v1::event::Type::Set.into(),
                     EventType::Delete => v1::event::Type::Delete.into(),
                 },
+                cause: if event.r#type() == EventType::Delete { v1::DeleteCause::Deleted.into() } else { 0 },
                 kv: event.kv.as_ref().map(key_value),
                 prev_kv: event.prev_kv.as_ref().map(key_value),
             });
