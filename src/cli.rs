@@ -85,6 +85,8 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Du(args) => observe::du::du(&args),
         CliCommand::Cp(args) => run_to_completion(copy(&args, Operation::Copy)),
         CliCommand::Mv(args) => run_to_completion(copy(&args, Operation::Move)),
+        CliCommand::Ttl(args) => read_write::ttl::ttl(&args),
+        CliCommand::Whoami(args) => operate::auth::who_am_i(&args),
         CliCommand::Watch(args) => read_write::watch::watch(&args),
         CliCommand::History(args) => configuration::history::history(&args),
         CliCommand::Diff(args) => configuration::history::diff(&args),

@@ -47,6 +47,7 @@ use super::operate::member::{MEMBER_NOTES, MemberCommand};
 use super::read_write::del::DelArgs;
 use super::read_write::edit::EditArgs;
 use super::read_write::keys::{GetArgs, ListArgs, SetArgs};
+use super::read_write::ttl::TtlArgs;
 use super::read_write::txn::TxnArgs;
 use super::read_write::watch::WatchArgs;
 use lograft_config::{CONFIG_FILE_SETTING, Kind, SETTINGS, Setting, env_name};
@@ -191,6 +192,8 @@ pub enum CliCommand {
     /// List keys, in bytewise order by default
     #[command(visible_alias = "ls")]
     List(ListArgs),
+    /// Print the time that a key has left, or renew its TTL
+    Ttl(TtlArgs),
     /// Run a transaction: apply several operations atomically if the comparisons succeed
     Txn(TxnArgs),
     /// Write keys and values to stdout as JSON lines, JSON, YAML or an env file
@@ -217,7 +220,7 @@ pub enum CliCommand {
     /// Acquire a distributed lock, and run a command while holding it
     #[command(mut_arg("command_timeout", |flag| flag.help(GIVE_UP)))]
     Lock(LockArgs),
-    /// List locks and elections, each with its holder, age and waiters
+    /// List locks and elections, each with its holders, age and waiters
     Locks(LocksArgs),
     /// Campaign in a leader election, or observe its leader
     #[command(mut_arg("command_timeout", |flag| flag.help(GIVE_UP)))]
@@ -263,6 +266,8 @@ pub enum CliCommand {
     /// Enable, disable or show authentication
     #[command(subcommand, after_help = AUTH_NOTES)]
     Auth(AuthCommand),
+    /// Print the user that the credentials belong to, and their permissions
+    Whoami(ClientArgs),
     /// Manage roles and their permissions (RBAC)
     #[command(subcommand, after_help = AUTH_NOTES)]
     Role(RoleCommand),

@@ -55,6 +55,8 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         CliCommand::Du(args) => client(&args.client),
         CliCommand::Cp(args) => client(&args.client),
         CliCommand::Mv(args) => client(&args.client),
+        CliCommand::Ttl(args) => client(&args.client),
+        CliCommand::Whoami(args) => client(&args),
         CliCommand::Watch(args) => client(&args.client),
         CliCommand::History(args) => client(&args.client),
         CliCommand::Diff(args) => client(&args.client),

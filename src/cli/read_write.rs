@@ -3,5 +3,6 @@
 pub mod del;
 pub mod edit;
 pub mod keys;
+pub mod ttl;
 pub mod txn;
 pub mod watch;

@@ -37,6 +37,8 @@ fn route(call: &Call) -> &'static str {
         "Lease/Revoke" => "DELETE /v1/leases/{id}",
         "Lease/KeepAlive" => "POST /v1/leases/{id}",
         "Lease/TimeToLive" => "GET /v1/leases/{id}",
+        "Lease/KeyTtl" => "GET /v1/ttl/{key}",
+        "Lease/RenewKey" => "POST /v1/ttl/{key}",
         "Lease/List" => "GET /v1/leases",
         "Cluster/Status" if call.message.has_field_by_name("others") => "GET /v1/cluster",
         "Cluster/Status" => "GET /v1/status",

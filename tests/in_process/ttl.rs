@@ -1,9 +1,9 @@
 //! Keys with a TTL, through gRPC, HTTP and the client.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use lograft::client::{Client, Options, RawClient, Reason};
+use lograft::client::{Client, Options, RawClient, Reason, Ttl};
 use lograft::proto::v1;
 use lograft_harness::in_process::Cluster;
 use lograft_harness::{TIMEOUT, until};
@@ -97,5 +97,32 @@ async fn a_ttl_survives_retries_snapshots_and_restarts() {
     for node in &cluster.nodes {
         let (status, leases) = node.http("GET", "/v1/leases", "").await;
         assert!(status == 200 && !leases.contains("ttl_ms"), "{leases}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_by_name_restarts_the_ttl_without_a_change_and_survives_its_leader() {
+    let cluster = Cluster::three().await;
+    let client = connect(&cluster).await;
+    let revision = client.set("a b/1", "").ttl(HOUR).await.unwrap();
+    let left = async || match client.ttl("a b/1").await.unwrap() {
+        Ttl::Left(left) => left,
+        other => panic!("{other:?}"),
+    };
+    until("the TTL has run for a while", async || left().await < HOUR - Duration::from_secs(2)).await;
+
+    let leader = cluster.leader().await;
+    let renewed_at = Instant::now();
+    let (status, body) = cluster.nodes[(leader + 1) % 3].http("POST", "/v1/ttl/a%20b/1", "").await;
+    assert!(status == 200 && body.contains(r#""ttl_ms":3600000"#), "{body}");
+    cluster.nodes[leader].kill();
+    assert!(left().await + renewed_at.elapsed() >= HOUR);
+    assert_eq!(client.set("permanent", "").await, Ok(revision + 1), "the renewal took no revision");
+
+    for (method, key, status) in
+        [("GET", "permanent", 200), ("POST", "permanent", 409), ("GET", "missing", 404)]
+    {
+        let response = cluster.nodes[(leader + 1) % 3].http(method, &format!("/v1/ttl/{key}"), "").await;
+        assert_eq!(response.0, status, "{method} {key}: {response:?}");
     }
 }

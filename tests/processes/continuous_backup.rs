@@ -222,6 +222,11 @@ async fn a_prefix_is_imported_as_of_a_time_and_a_shutdown_uploads_the_rest() {
         .0,
         0
     );
+    let too_early = run(&["import", url, "--at=1h", "--endpoints", &node.endpoint()]);
+    assert!(
+        too_early.0 == 3 && too_early.2.contains("cannot"),
+        "a duration counts back from now: {too_early:?}"
+    );
     node.terminate();
     assert_eq!(replayed(url, Goal::Latest).await.get(b"app/k").unwrap().value(), b"good");
 }

@@ -52,6 +52,7 @@ async fn only_a_listed_origin_may_call_the_http_apis() {
 #[tokio::test]
 async fn an_allowed_page_still_needs_a_token_and_can_read_the_refusal() {
     let cluster = start("*").await;
+    cluster.nodes[0].eventually_logs("--cors '*': authentication is disabled").await;
     cluster.enable_auth().await;
     let port = cluster.nodes[0].client_port;
     assert_eq!(Request::new("OPTIONS", "/v1/kv").headers(PAGE).send(port).await.status, 200);

@@ -56,6 +56,7 @@ pub const fn code(error: &Error) -> Code {
         | Reason::RequestIdExpired
         | Reason::PartiallyApplied
         | Reason::LeaseFull
+        | Reason::NoKeyTtl
         | Reason::QuotaExceeded
         | Reason::WouldLockOut
         | Reason::RoleNotGranted

@@ -113,6 +113,48 @@ impl Client {
     pub async fn try_update_async<V: AsRef<[u8]>, E: From<Error>, F: Future<Output = Result<V, E>>>(
         &self,
         key: impl AsRef<[u8]>,
+        change: impl FnMut(Option<Entry>) -> F,
+    ) -> Result<u64, E> {
+        self.try_update_with_ttl_async(key, None, change).await
+    }
+
+    /// Like [`Self::try_update`], but gives the key a TTL if it creates it. An existing key keeps its own, so a counter
+    /// expires at the end of its window however often it is updated.
+    ///
+    /// ```no_run
+    /// # use lograft_client::Error;
+    /// # async fn example(client: lograft_client::Client) -> Result<(), Error> {
+    /// client.try_update_with_ttl("requests/ann", std::time::Duration::from_secs(60), |old| {
+    ///     let requests: u64 = old.map_or(Ok(0), |old| old.json())?;
+    ///     Ok::<_, Error>((requests + 1).to_string())
+    /// }).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns the error of `change`, or an [`Error`].
+    pub async fn try_update_with_ttl<V: AsRef<[u8]>, E: From<Error>>(
+        &self,
+        key: impl AsRef<[u8]>,
+        ttl: Duration,
+        mut change: impl FnMut(Option<&Entry>) -> Result<V, E>,
+    ) -> Result<u64, E> {
+        let change = |old: Option<Entry>| std::future::ready(change(old.as_ref()).map(owned));
+        self.try_update_with_ttl_async(key, Some(ttl), change).await
+    }
+
+    /// Like [`Self::try_update_with_ttl`], for a `change` that is asynchronous.
+    ///
+    /// # Errors
+    /// Returns the error of `change`, or an [`Error`].
+    pub async fn try_update_with_ttl_async<
+        V: AsRef<[u8]>,
+        E: From<Error>,
+        F: Future<Output = Result<V, E>>,
+    >(
+        &self,
+        key: impl AsRef<[u8]>,
+        ttl: Option<Duration>,
         mut change: impl FnMut(Option<Entry>) -> F,
     ) -> Result<u64, E> {
         let key = owned(key);
@@ -123,7 +165,7 @@ impl Client {
             let set = match old {
                 Some(old) if old.lease().is_some() => set.if_revision(old.revision()).keep_lease(),
                 Some(old) => set.if_revision(old.revision()),
-                None => set.if_absent(),
+                None => Set { expiry: ttl.map_or(Expiry::Never, Expiry::Ttl), ..set.if_absent() },
             };
             match set.await {
                 Err(Error::ConditionFailed { .. }) => {}

@@ -167,6 +167,7 @@ fn equivalent(error: &Error) -> Option<(Code, &'static str)> {
         | Reason::RequestIdExpired
         | Reason::PartiallyApplied
         | Reason::LeaseFull
+        | Reason::NoKeyTtl
         | Reason::TokenNotFound
         | Reason::TokenExists
         | Reason::AuthStateFull

@@ -84,6 +84,8 @@ reasons! {
     LeaseExists = "LEASE_EXISTS",
     /// The lease belongs to another key's TTL, or has 100,000 keys during an upgrade from 0.4.
     LeaseFull = "LEASE_FULL",
+    /// The key has no TTL of its own to renew: it is permanent, or attached to a granted lease.
+    NoKeyTtl = "NO_KEY_TTL",
     /// The write would exceed `--quota-backend-bytes`, or a quota of one of the user's roles.
     QuotaExceeded = "QUOTA_EXCEEDED",
 

@@ -16,6 +16,7 @@ Run:
 Read and write:
   get, list, watch           Read a key, list keys, or follow their changes
   set, edit, del, txn        Change a key, or several atomically
+  ttl                        Show or renew the time that a key has left
 
 Manage configuration:
   import, export             Load or save keys as YAML, JSON or an env file
@@ -41,6 +42,7 @@ Operate:
   backup-key                 Generate a key that encrypts backups
   verify, restore, recover   Check data; start again from a backup, or from a survivor
   auth, user, role, token    Manage authentication and permissions
+  whoami                     Show your user and its permissions
   limit                      Limit the request rate of a user or an address
   cert                       Generate TLS certificates
 

@@ -151,7 +151,7 @@ impl Since {
         }
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         if !text.contains([':', '-']) {
             let duration = parse_duration(text, Duration::from_millis(1)..=Self::LONGEST)?;
             return Ok(Self::Ago { duration_ms: duration.as_millis() as u64 });

@@ -364,6 +364,13 @@ pub fn token(subcommand: &TokenCommand) -> Result<(), Failure> {
     }
 }
 
+/// Prints the caller's user and permissions.
+pub fn who_am_i(args: &ClientArgs) -> Result<(), Failure> {
+    let client = raw_client(args)?;
+    let caller = run(async { Ok(client.who_am_i().await?) }, "interrupted")?;
+    output::print(&render::auth::caller(args.write_out, &caller))
+}
+
 /// Prints the auth state: all of it as JSON, or else the part that `text` renders.
 fn print_state(args: &ClientArgs, text: fn(&v1::ShowAuthResponse) -> String) -> Result<(), Failure> {
     let auth = show(args)?;

@@ -6,18 +6,19 @@ use clap::Args;
 use indicatif::HumanBytes;
 use lograft_continuous_backup::keys::Keys;
 use lograft_continuous_backup::{Catalog, Error, Gap, Goal, OnMismatch, Point, State, bucket, format_time};
-use lograft_os::clock::unix_time_ms;
 use lograft_types::Revision;
 use lograft_types::uploads::BackupUrl;
 use serde_json::{Value, json};
 
 use super::backup::progress;
 use crate::cli::args::{Format, parse_revision, unless_empty};
+use crate::cli::configuration::history::Since;
 use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::render::{line, table};
 use crate::cli::run::serve::adopt_budget;
 use crate::cli::subcommands::run_to_completion;
 use crate::cli::terminal::output;
+use lograft_os::clock::unix_time_ms;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -40,8 +41,8 @@ pub struct BackupsArgs {
 /// Selects a point in a continuous backup.
 #[derive(Debug, Args)]
 pub struct PointArgs {
-    /// With a backup URL: the state at this time, such as 2026-12-30T14:05:00Z [default: the latest]
-    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "revision")]
+    /// With a backup URL: the state of this long ago (10m), or at a time (2026-12-30T14:05:00Z) [default: the latest]
+    #[arg(long, value_name = "WHEN", value_parser = parse_time, conflicts_with = "revision")]
     at: Option<u64>,
     /// With a backup URL: the state at this revision
     #[arg(long, value_parser = parse_revision)]
@@ -54,9 +55,11 @@ pub struct PointArgs {
     accept_hash_mismatch: bool,
 }
 
-fn parse_time(text: &str) -> Result<u64, &'static str> {
-    crate::cli::configuration::history::parse_time_ms(text)
-        .ok_or("expected a time with a zone, such as 2026-12-30T14:05:00Z")
+fn parse_time(text: &str) -> Result<u64, String> {
+    Ok(match Since::parse(text)? {
+        Since::Ago { duration_ms } => unix_time_ms().saturating_sub(duration_ms),
+        Since::Time { unix_ms } => unix_ms,
+    })
 }
 
 impl From<Error> for Failure {

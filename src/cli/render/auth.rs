@@ -98,26 +98,47 @@ pub(in super::super) fn user_table(auth: &v1::ShowAuthResponse) -> String {
 /// Renders the role list.
 pub(in super::super) fn role_table(auth: &v1::ShowAuthResponse) -> String {
     let rows = auth.roles.iter().map(|role| {
-        let prefixes = role.keys.iter().map(|keys| (prefix(keys), [keys.read, keys.write]));
-        let all: Vec<_> =
-            prefixes.chain(role.ranges.iter().map(|keys| (range(keys), [keys.read, keys.write]))).collect();
-        let [read, write] = [0, 1].map(|column| {
-            all.iter()
-                .filter(|(_, allows)| allows[column])
-                .map(|(keys, _)| &**keys)
-                .collect::<Vec<_>>()
-                .join(", ")
-        });
-        let switches = [
-            (role.operator, "operator"),
-            (role.observer, "observer"),
-            (role.backup, "backup"),
-            (role.lease, "lease"),
-        ];
-        let also: Vec<_> = switches.into_iter().filter(|(is_on, _)| *is_on).map(|(_, name)| name).collect();
-        [name(&role.name), read, write, also.join(", "), used(role)]
+        let [read, write, privileges] = permissions(role);
+        [name(&role.name), read, write, privileges, used(role)]
     });
     table(&["ROLE", "READ", "WRITE", "PRIVILEGES", "QUOTA USAGE"], rows)
+}
+
+/// Renders a WhoAmI response.
+pub(in super::super) fn caller(format: Format, caller: &v1::WhoAmIResponse) -> String {
+    let user = name(&caller.user);
+    let [read, write, privileges] = permissions(&caller.permissions.clone().unwrap_or_default())
+        .map(|list| if list.is_empty() { "none".to_owned() } else { list });
+    match format {
+        Format::Json => line(caller),
+        _ if caller.user.is_empty() => {
+            "authentication is disabled: every client has full access\n".to_owned()
+        }
+        Format::Simple => format!("{user}\nread: {read}\nwrite: {write}\nprivileges: {privileges}\n"),
+        Format::Table => table(&["USER", "READ", "WRITE", "PRIVILEGES"], [[user, read, write, privileges]]),
+    }
+}
+
+/// Lists what a role may read, what it may write, and its privileges.
+fn permissions(role: &v1::Role) -> [String; 3] {
+    let prefixes = role.keys.iter().map(|keys| (prefix(keys), [keys.read, keys.write]));
+    let all: Vec<_> =
+        prefixes.chain(role.ranges.iter().map(|keys| (range(keys), [keys.read, keys.write]))).collect();
+    let [read, write] = [0, 1].map(|column| {
+        all.iter()
+            .filter(|(_, allows)| allows[column])
+            .map(|(keys, _)| &**keys)
+            .collect::<Vec<_>>()
+            .join(", ")
+    });
+    let switches = [
+        (role.operator, "operator"),
+        (role.observer, "observer"),
+        (role.backup, "backup"),
+        (role.lease, "lease"),
+    ];
+    let also: Vec<_> = switches.into_iter().filter(|(is_on, _)| *is_on).map(|(_, name)| name).collect();
+    [read, write, also.join(", ")]
 }
 
 fn prefix(keys: &v1::KeyPermission) -> String {

@@ -1,4 +1,4 @@
-//! The HTTP handlers for `/v1/leases/{id}`.
+//! The HTTP handlers for `/v1/leases/{id}` and `/v1/ttl/{key}`.
 
 use super::HandlerResult;
 use crate::call::Call;
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use lograft_service::{Error, quote};
 use lograft_types::LeaseId;
 
-use super::query::Query;
+use super::query::{Query, decode};
 use super::{operations, respond};
 use lograft_proto::v1;
 
@@ -45,4 +45,19 @@ pub(super) async fn revoke(call: Call, parts: Parts, _: Query, _: Bytes) -> Hand
 pub(super) async fn time_to_live(call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
     let request = v1::TimeToLiveRequest { id: id(&parts)?, ..query.request(&operations::TIME_TO_LIVE)? };
     Ok(respond::long(&call, call.clone().time_to_live(request).await?).await)
+}
+
+fn key_request(parts: &Parts) -> Result<v1::KeyTtlRequest, Error> {
+    let key_bytes = decode("key", parts.uri.path().strip_prefix("/v1/ttl/").unwrap_or_default())?;
+    Ok(v1::KeyTtlRequest { key_bytes, ..Default::default() })
+}
+
+/// Returns a key's remaining TTL.
+pub(super) async fn key_ttl(call: Call, parts: Parts, _: Query, _: Bytes) -> HandlerResult {
+    Ok(respond::json(StatusCode::OK, &call.key_ttl(key_request(&parts)?).await?))
+}
+
+/// Restarts a key's own TTL.
+pub(super) async fn renew_key(call: Call, parts: Parts, _: Query, _: Bytes) -> HandlerResult {
+    Ok(respond::json(StatusCode::OK, &call.renew_key(key_request(&parts)?).await?))
 }

@@ -208,6 +208,12 @@ pub(super) const REVOKE: Operation =
         .request("RevokeRequest", &[])
         .metered(Metering::Release);
 
+pub(super) const KEY_TTL: Operation =
+    json("getKeyTtl", "Show a key's remaining TTL", "KeyTtlResponse").request("KeyTtlRequest", &[]);
+
+pub(super) const RENEW_KEY: Operation =
+    json("renewKey", "Restart a key's own TTL", "KeyTtlResponse").request("KeyTtlRequest", &[]);
+
 pub(super) const LOCKS: Operation =
     json("listLocks", "List locks with their holders and waiters", "LocksResponse")
         .request("LocksRequest", &["prefix", "start_after"]);

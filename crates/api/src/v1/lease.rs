@@ -2,10 +2,10 @@
 
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use lograft_proto::v1;
-use lograft_service::{Error, KeptAlive, LeaseInfo, LeaseStatus, Reply, validate};
+use lograft_service::{Error, KeptAlive, KeyTtl, LeaseInfo, LeaseStatus, Reply, validate};
 use lograft_types::LeaseId;
 
-use super::{header, key_value};
+use super::{either, header, key_value};
 use crate::call::Call;
 
 impl Call {
@@ -54,6 +54,16 @@ impl Call {
         })
     }
 
+    pub(crate) async fn key_ttl(self, request: v1::KeyTtlRequest) -> Result<v1::KeyTtlResponse, Error> {
+        let key = either("key", (request.key, request.key_bytes))?;
+        self.service().key_ttl(&self.context, key, false).await.map(key_ttl)
+    }
+
+    pub(crate) async fn renew_key(self, request: v1::KeyTtlRequest) -> Result<v1::KeyTtlResponse, Error> {
+        let key = either("key", (request.key, request.key_bytes))?;
+        self.service().key_ttl(&self.context, key, true).await.map(key_ttl)
+    }
+
     pub(crate) async fn leases(self, list: v1::LeaseListRequest) -> Result<v1::LeaseListResponse, Error> {
         let reply =
             self.service().leases(&self.context, LeaseId::new(list.start_after), list.limit as usize).await?;
@@ -78,5 +88,19 @@ fn kept_alive(reply: Reply<KeptAlive>) -> v1::KeepAliveResponse {
         header: header(reply.header),
         id: reply.value.lease.get(),
         ttl_ms: reply.value.ttl_ms,
+    }
+}
+
+fn key_ttl(reply: Reply<KeyTtl>) -> v1::KeyTtlResponse {
+    let (time, renewable) = match reply.value {
+        KeyTtl::Permanent => (None, false),
+        KeyTtl::Own(time) => (Some(time), true),
+        KeyTtl::Leased(time) => (Some(time), false),
+    };
+    v1::KeyTtlResponse {
+        header: header(reply.header),
+        ttl_ms: time.map(|time| time.ttl_ms),
+        left_ms: time.map(|time| time.left_ms),
+        renewable,
     }
 }

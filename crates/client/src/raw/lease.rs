@@ -93,6 +93,22 @@ impl RawClient {
         self.read("/lograft.v1.Lease/TimeToLive", &ask).await
     }
 
+    /// Returns a key's remaining TTL.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn key_ttl(&self, request: v1::KeyTtlRequest) -> Result<v1::KeyTtlResponse, Error> {
+        self.read("/lograft.v1.Lease/KeyTtl", &request).await
+    }
+
+    /// Restarts a key's own TTL. Like a read, this is safe to repeat.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn renew_key(&self, request: v1::KeyTtlRequest) -> Result<v1::KeyTtlResponse, Error> {
+        self.read("/lograft.v1.Lease/RenewKey", &request).await
+    }
+
     /// Lists leases, ordered by id.
     ///
     /// # Errors

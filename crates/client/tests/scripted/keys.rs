@@ -263,3 +263,17 @@ async fn a_list_fetches_no_more_than_its_page_size() {
     client.raw().compact(last).await.unwrap();
     assert!(matches!(list.next().await, Some(Err(Error::Compacted(_)))));
 }
+
+#[tokio::test]
+async fn an_update_gives_its_ttl_only_to_a_key_that_it_creates() {
+    let (_port, client) = node().await;
+    let hour = std::time::Duration::from_secs(3600);
+    let update = async |key| {
+        client.try_update_with_ttl(key, hour, |_| Ok::<_, Error>("v")).await.unwrap();
+        client.get(key).await.unwrap().unwrap().lease()
+    };
+    let lease = update("counter").await;
+    assert!(lease.is_some() && update("counter").await == lease);
+    client.set("setting", "").await.unwrap();
+    assert_eq!(update("setting").await, None);
+}

@@ -262,6 +262,11 @@ impl Parts {
         if config.disable_auth {
             tasks.spawn(auth_flags::disable(service.clone()).map(drop).boxed());
         }
+        let ports = &config.port_options;
+        // For etcd's paths, `*` is etcd's default, and not a choice of the operator.
+        if ports.cors_origins.iter().any(|origin| origin == "*") && !ports.limits_cors_to_etcd_paths {
+            tasks.spawn(auth_flags::warn_of_open_cors(service.clone()).map(drop).boxed());
+        }
         if let (Some(path), Some(sha256)) = (&config.root_token_file, &process.root_token) {
             tasks.spawn(auth_flags::enable(service.clone(), path.clone(), sha256.clone()).map(drop).boxed());
         }

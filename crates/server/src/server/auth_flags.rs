@@ -89,6 +89,23 @@ pub(super) async fn disable(service: Service) -> Infallible {
     std::future::pending().await
 }
 
+/// Warns whenever `--cors '*'` opens the keys to every web page, because authentication is off. Never returns.
+pub(super) async fn warn_of_open_cors(service: Service) -> Infallible {
+    let mut was_open = false;
+    loop {
+        // The pause lets `--root-token-file` take effect first.
+        sleep(QUIET_PERIOD).await;
+        let is_open = service.is_known_to_be_open();
+        if is_open && !was_open {
+            warn!(
+                "--cors '*': authentication is disabled, so every web page in a browser that can reach this node can \
+                 read and write all keys; name the origins, or run `lograft auth enable`"
+            );
+        }
+        was_open = is_open;
+    }
+}
+
 /// Repeats `attempt` until it succeeds, and logs each new error with `message`.
 async fn retry<T, F: Future<Output = Result<T, Error>>>(message: &str, attempt: impl Fn() -> F) -> T {
     let begun = Instant::now();

@@ -41,6 +41,8 @@ pub(crate) enum Permission<'a> {
     Write(&'a Command),
     /// The permission to write keys that an undo plans to change.
     Undo(&'a KeyRange),
+    /// The permission to restart the TTL of a key.
+    Renew(&'a KeyRange),
     GrantLeases,
     Observe,
     Backup,
@@ -95,7 +97,9 @@ impl Permission<'_> {
             Self::Write(command) => {
                 access.missing_for_command(user, command).or_else(|| access.missing_any_write(user, command))
             }
-            Self::Undo(range) => access.missing_privilege(user, Privilege::Write(range.clone())),
+            Self::Undo(range) | Self::Renew(range) => {
+                access.missing_privilege(user, Privilege::Write(range.clone()))
+            }
             Self::GrantLeases => access.missing_privilege(user, Privilege::Lease),
             Self::Observe => access.missing_privilege(user, Privilege::Observe),
             Self::Backup => access.missing_privilege(user, Privilege::Backup),
