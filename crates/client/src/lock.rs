@@ -3,6 +3,8 @@
 //! Each candidate creates its own key, attached to its lease, and waits only for its predecessor's key to be deleted.
 //! The lock is therefore fair, and a release wakes only one candidate.
 //!
+//! In a semaphore with N slots, the first N candidates hold, and a waiter watches its N predecessors.
+//!
 //! [`lock_key`] defines a candidate's key. Other keys under the lock's name are ignored. A key that was
 //! overwritten without its lease is ignored too, which removes its candidate from the queue. etcd's locks and
 //! elections use the same layout, so their candidates share the queue.
@@ -13,7 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use lograft_types::{LeaseId, lock_key};
+use lograft_types::LeaseId;
+use lograft_types::lock_key::{self, MAX_SLOTS};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -57,9 +60,10 @@ pub struct Lock {
     key: String,
     revision: u64,
     ttl: Duration,
+    slots: u32,
     /// Whether the lock's key was deleted or detached from its lease.
     is_deleted: watch::Receiver<bool>,
-    /// Whether the candidate has reached the head of the queue. The cluster cannot check this for a fenced write.
+    /// Whether the candidate's turn has come. The cluster cannot check this for a fenced write.
     is_acquired: AtomicBool,
 }
 
@@ -98,6 +102,7 @@ impl Client {
             name: name.into(),
             value: owned(value),
             ttl: DEFAULT_TTL,
+            slots: 1,
             timeout: None,
         }
     }
@@ -122,6 +127,7 @@ pub struct LockRequest {
     name: String,
     value: Bytes,
     ttl: Duration,
+    slots: u32,
     timeout: Option<Duration>,
 }
 
@@ -129,6 +135,15 @@ impl LockRequest {
     /// Sets how long other clients must wait if the holder crashes. The default is 10 seconds.
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
+        self
+    }
+
+    /// Makes the lock a semaphore, which up to `slots` clients hold at once: from 1, the default, to 1,000. If clients
+    /// ask for different numbers, none ever shares the lock with more holders than it allows.
+    ///
+    /// [`Lock::revision`] does not order the holders of a semaphore. Fence writes with the lock or its lease instead.
+    pub const fn slots(mut self, slots: u32) -> Self {
+        self.slots = slots;
         self
     }
 
@@ -144,10 +159,11 @@ impl LockRequest {
     /// # Errors
     /// See [`Error`]. On failure, the lease and key are removed, unless no node is reachable.
     pub async fn join(self) -> Result<Lock, Error> {
-        let Self { client, name, value, ttl, .. } = self;
+        let Self { client, name, value, ttl, slots, .. } = self;
         if name.is_empty() {
             return Err(Error::Invalid("a lock needs a name, but the given name is empty".into()));
         }
+        let value = candidate_value(value, slots)?;
         let lease = client.lease_for(&name, ttl).await?;
         let key = lock_key::candidate(&name, LeaseId::new(lease.id()));
         let revision = match client.set(&key, value).lease(&lease).if_absent().await {
@@ -188,6 +204,7 @@ impl LockRequest {
             key,
             revision,
             ttl,
+            slots,
             is_deleted,
             is_acquired: AtomicBool::new(false),
         })
@@ -254,6 +271,18 @@ impl LockRequest {
     }
 }
 
+/// Returns the value of a candidate's key, which for a semaphore has its slots.
+fn candidate_value(value: Bytes, slots: u32) -> Result<Bytes, Error> {
+    let why = match slots {
+        1 if lock_key::slots(&value) > 1 => "the value is reserved for semaphores".to_owned(),
+        1 => return Ok(value),
+        2..=MAX_SLOTS if value.is_empty() => return Ok(lock_key::slots_value(slots).into()),
+        2..=MAX_SLOTS => "a lock with several slots cannot have a value".to_owned(),
+        _ => format!("a lock has 1 to {MAX_SLOTS} slots, not {slots}"),
+    };
+    Err(Error::Invalid(why.into()))
+}
+
 impl IntoFuture for LockRequest {
     type Output = Result<Lock, Error>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
@@ -280,7 +309,7 @@ impl RawClient {
         loop {
             match timeout(silence, watch.next()).await {
                 Ok(Ok(response)) if !response.restart => {
-                    if !keeps(&response, lease) {
+                    if !keeps(&response, key.as_bytes(), lease) {
                         return Ok(());
                     }
                     continue;
@@ -333,8 +362,13 @@ impl RawClient {
         request: v1::ListRequest,
     ) -> Result<(Option<v1::Header>, Vec<v1::KeyValue>), Error> {
         let wanted = request.limit as usize;
-        let first_page =
-            v1::ListRequest { prefix: format!("{name}/"), sort: Sort::CreateRevision.into(), ..request };
+        let first_page = v1::ListRequest {
+            prefix: format!("{name}/"),
+            sort: Sort::CreateRevision.into(),
+            // 0 asks for the server's largest page.
+            limit: if request.limit > MAX_SLOTS { 0 } else { request.limit },
+            ..request
+        };
         let mut request = first_page.clone();
         let mut header = None;
         let mut line = Vec::new();
@@ -419,14 +453,16 @@ impl Observer {
 }
 
 /// Whether a candidate's key is still there after these changes, and attached to its lease.
-fn keeps(response: &v1::WatchResponse, lease: u64) -> bool {
-    response.events.iter().all(|event| {
-        event.r#type() == v1::event::Type::Set && event.kv.as_ref().is_some_and(|kv| kv.lease == lease)
+fn keeps(response: &v1::WatchResponse, key: &[u8], lease: u64) -> bool {
+    response.events.iter().all(|event| match &event.kv {
+        Some(kv) if kv.raw_key() != key => true,
+        Some(kv) => event.r#type() == v1::event::Type::Set && kv.lease == lease,
+        None => false,
     })
 }
 
 impl Lock {
-    /// Waits until all earlier candidates have left the queue, at which point the lock is held.
+    /// Waits until the earlier candidates have left the queue or leave a slot free, at which point the lock is held.
     ///
     /// # Errors
     /// See [`Error`]. Returns [`Error::LeaseExpired`] if the candidate's lease or key was lost while waiting.
@@ -454,15 +490,15 @@ impl Lock {
         let client = self.lease.raw();
         let mut is_deleted = self.is_deleted.clone();
         loop {
-            // Fetch the newest two candidates up to our revision: this candidate and its predecessor.
-            let last_two = v1::ListRequest {
+            // Fetch this candidate, and a predecessor for each slot. Unless one of them leaves, it has to wait.
+            let newest = v1::ListRequest {
                 max_create_revision: self.revision,
                 reverse: true,
-                limit: 2,
-                keys_only: true,
+                limit: 1 + self.slots,
+                keys_only: self.slots == 1,
                 ..Default::default()
             };
-            let (header, line) = match client.candidates(&self.name, last_two).await {
+            let (header, line) = match client.candidates(&self.name, newest).await {
                 // Keep retrying until the lease is lost.
                 Err(error) if error.is_transient() && !is_over() => {
                     sleep(RETRY).await;
@@ -473,16 +509,24 @@ impl Lock {
             let is_own = |kv: &v1::KeyValue| {
                 kv.create_revision == self.revision && kv.raw_key() == self.key.as_bytes()
             };
-            let mut line = line.iter();
-            if !line.next().is_some_and(is_own) || *is_deleted.borrow() {
+            if !line.first().is_some_and(is_own) || *is_deleted.borrow() {
                 let why = "removed from the lock queue: the lease was revoked, or the key was deleted or overwritten";
                 return Err(Error::lock_lost(format!("{}: {why}", self.name)));
             }
-            let Some(before) = line.next() else { return Ok(()) };
+            let ahead = &line[1..];
+            let slots = ahead.iter().rev().map(|kv| lock_key::slots(kv.raw_value()));
+            if lock_key::holders(slots.chain([self.slots])) == line.len() {
+                return Ok(());
+            }
             if is_over() {
                 return Err(Error::LockHeld(self.name.clone()));
             }
-            let mut watch = client.watch_key_after(before.raw_key(), revision_of(header));
+
+            let mut watch = match ahead {
+                [only] => client.watch_key_after(only.raw_key(), revision_of(header)),
+                _ => client.watch_prefix_after(format!("{}/", self.name), revision_of(header)),
+            };
+            let all_stay = |response: &_| ahead.iter().all(|kv| keeps(response, kv.raw_key(), kv.lease));
             // The node that serves the watch may be hung, so list the candidates again after a timeout.
             let look_again = Instant::now() + self.ttl.min(MAX_SILENCE);
             let look_again = give_up.map_or(look_again, |give_up| give_up.min(look_again));
@@ -492,7 +536,7 @@ impl Lock {
                     _ = is_deleted.wait_for(|is_deleted| *is_deleted) => break,
                 };
                 match next {
-                    Ok(Ok(response)) if !response.restart && keeps(&response, before.lease) => {}
+                    Ok(Ok(response)) if !response.restart && all_stay(&response) => {}
                     Ok(Ok(_)) | Err(_) => break,
                     // Keep retrying until the lease is lost. The next list reflects any changes missed in between.
                     Ok(Err(error)) if error.is_transient() => {
@@ -531,7 +575,7 @@ impl Lock {
     }
 
     /// A fencing token that increases with each holder. A protected resource can reject tokens below the highest it has
-    /// seen.
+    /// seen, unless the lock has several [slots](LockRequest::slots).
     pub fn revision(&self) -> u64 {
         self.revision
     }
@@ -550,6 +594,7 @@ impl Lock {
     /// # Errors
     /// See [`Error`]. Returns [`Error::LeaseExpired`] if the lock is not held.
     pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<(), Error> {
+        let value = candidate_value(owned(value), self.slots)?;
         let client = Client::from(self.lease.raw().clone());
         client.set(&self.key, value).lease(&self.lease).fenced_by(self).await.map(drop)
     }

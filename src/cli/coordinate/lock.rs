@@ -5,9 +5,10 @@ use std::mem::ManuallyDrop;
 use std::pin::pin;
 use std::time::Duration;
 
-use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, value_parser};
 use lograft_client::{Client, Error, Lock, LockRequest};
+use lograft_types::lock_key::MAX_SLOTS;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
@@ -30,6 +31,8 @@ pub const GIVE_UP: &str = "Maximum time to wait [default: no limit]";
 Examples:
   lograft lock cleanup -- ./cleanup.sh     run a command while holding the lock
   lograft lock cleanup                     hold the lock until Ctrl-C
+  lograft lock backups --slots 3 -- ./backup.sh
+                                           let at most three commands run at once
   lograft lock cleanup --command-timeout 1m -- ./cleanup.sh
                                            give up after a minute, with exit code 7 if the lock is still held
 
@@ -46,11 +49,17 @@ A command may keep running briefly after losing the lock. To fence its writes, u
 key leaves the lease valid until the holder notices. A waiting client outlasts any outage, and joins the
 queue again if it has lost its place.
 
+If clients give different --slots, none ever shares the lock with more holders than it allows.
+LOGRAFT_LOCK_REVISION orders the holders only if there is one slot.
+
 The exit code is that of the command, or 128 plus the signal number.")]
 pub struct LockArgs {
     /// Lock name
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     name: String,
+    /// How many clients may hold the lock at once, from 1 to 1000
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
+    slots: u32,
     /// Lease TTL: how long the lock stays held if this process dies
     #[arg(long, value_name = "DURATION", value_parser = lease::ttl, default_value = "10s")]
     ttl: Duration,
@@ -91,7 +100,7 @@ pub struct ElectArgs {
 pub async fn lock(args: &LockArgs) -> Result<(), Failure> {
     let client = &client(&args.client)?;
     let mut stop = signals()?;
-    let request = client.lock(&args.name).ttl(args.ttl);
+    let request = client.lock(&args.name).slots(args.slots).ttl(args.ttl);
     let lock = take(client, request, args.client.command_timeout, &mut stop).await?;
     if let Some(command) = args.command.split_first() {
         return run_command(client, lock, command, &mut stop).await;

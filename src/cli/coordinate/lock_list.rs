@@ -1,4 +1,4 @@
-//! `lograft locks`: lists the holder and the waiters of each lock or election.
+//! `lograft locks`: lists the holders and the waiters of each lock or election.
 
 use std::ffi::OsString;
 
@@ -65,7 +65,8 @@ fn queue(lock: &v1::Lock) -> Option<Queue> {
         owner: candidate.owner.clone(),
         age_s: (candidate.since_ms > 0).then(|| unix_time_ms().saturating_sub(candidate.since_ms) / 1000),
     });
-    Some(Queue { name, holder: candidates.next()?, waiters: candidates.collect() })
+    let holders: Vec<_> = candidates.by_ref().take(lock.holder_count.max(1) as usize).collect();
+    Some(Queue { name, holder: holders.first()?.clone(), holders, waiters: candidates.collect() })
 }
 
 /// Returns whichever variant of a field is set, as text.

@@ -1,7 +1,5 @@
 //! Renders the list of locks.
 
-use std::iter;
-
 use serde::Serialize;
 use serde_json::json;
 
@@ -12,13 +10,15 @@ use super::{Format, cell, line, table, value_cell, visible};
 #[derive(Debug, Serialize)]
 pub(in super::super) struct Queue {
     pub(in super::super) name: String,
+    /// The first of `holders`, which is the only one unless the lock is a semaphore.
     pub(in super::super) holder: Candidate,
+    pub(in super::super) holders: Vec<Candidate>,
     /// The waiters, in the order in which they get the lock.
     pub(in super::super) waiters: Vec<Candidate>,
 }
 
 /// The holder of a lock, or a waiter.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(in super::super) struct Candidate {
     pub(in super::super) key: String,
     /// The value that a candidate of an election publishes.
@@ -37,11 +37,14 @@ pub(in super::super) struct Candidate {
     pub(in super::super) age_s: Option<u64>,
 }
 
-/// Renders each lock with its holder and waiters.
+/// Renders each lock with its holders and waiters.
 pub(in super::super) fn locks(format: Format, queues: &[Queue]) -> String {
     let candidates = queues.iter().flat_map(|queue| {
-        let all = iter::once(&queue.holder).chain(&queue.waiters);
-        all.enumerate().map(|(position, candidate)| (queue.name.as_str(), position, candidate))
+        // Every holder has the position 0.
+        let holders = queue.holders.iter().map(|holder| (0, holder));
+        holders
+            .chain((1..).zip(&queue.waiters))
+            .map(|(position, candidate)| (queue.name.as_str(), position, candidate))
     });
     match format {
         Format::Json => line(&json!({"locks": queues})),

@@ -3,7 +3,9 @@
 //! Invariants: two clients never both believe that they hold the lock, each by its own clock. No lease expires while
 //! its holder relies on it. Writes under the lock are fenced, so an earlier holder cannot write after a later one. No
 //! client waits for a free lock, a holder notices when it loses the lock, and an unrenewed lease expires in time even
-//! on slow nodes.
+//! on slow nodes. Other clients share a [`semaphore`].
+
+mod semaphore;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -311,12 +313,21 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
             Contender { number, client, endpoints, held: Arc::clone(&held), chance }.run(),
         ));
     }
+    let pool = Arc::new(Mutex::new(semaphore::Semaphore::default()));
+    for number in 0..semaphore::CONTENDERS {
+        chance.shuffle(&mut nodes);
+        let client = cluster.client(&nodes).into();
+        let chance = Chance::new(chance.seed(), 0);
+        let contender =
+            semaphore::contend(number, client, Arc::clone(&pool), cluster.verdict.clone(), chance);
+        machines.push(cluster.spawn_on_own_machine(contender));
+    }
     let each = nodes.iter().map(|node| cluster.client(&[*node])).collect();
     cluster.spawn(rely_on_leases(each, cluster.verdict.clone(), Chance::new(chance.seed(), 0)));
     let until = cluster.simulation.now() + FAULTS;
     while cluster.simulation.now() < until {
         cluster.run_for(Duration::from_millis(chance.below(2_000)))?;
-        let any = chance.index(CONTENDERS);
+        let any = chance.index(machines.len());
         let aims = chance.percent(50);
         let pause = Duration::from_millis(chance.below(6_000));
         let sleeper = locked(&held).by.as_ref().filter(|_| aims).map_or(any, |(holder, ..)| *holder);
@@ -331,6 +342,12 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let all_have_had_it =
         |_: &Cluster| locked(&held).turns.iter().zip(before).all(|(now, before)| *now > before).then_some(());
     cluster.until("each contender gets the lock", all_have_had_it)?;
+    let before = locked(&pool).turns;
+    cluster.until("each contender gets a slot, and three share the semaphore", |_| {
+        let pool = locked(&pool);
+        let all_have_had_it = pool.turns.iter().zip(before).all(|(now, before)| *now > before);
+        (all_have_had_it && pool.most_holders == 3).then_some(())
+    })?;
     let held = locked(&held);
     Ok(held.turns.iter().sum::<u64>() + held.written.len() as u64)
 }

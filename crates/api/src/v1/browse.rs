@@ -71,10 +71,16 @@ impl Call {
         let prefix = bound("prefix", (request.prefix, request.prefix_bytes), self.limits())?;
         let after = bound("start_after", (request.start_after, request.start_after_bytes), self.limits())?;
         let reply = self.service().locks(&self.context, &prefix, &after).await?;
-        let lock = |Lock { name, candidates, count }| {
+        let lock = |Lock { name, candidates, count, holders }| {
             let (name, name_bytes) = text_or_bytes(&name);
             let candidates = candidates.into_iter().map(candidate).collect();
-            v1::Lock { name, name_bytes, candidates, candidate_count: count as u64 }
+            v1::Lock {
+                name,
+                name_bytes,
+                candidates,
+                candidate_count: count as u64,
+                holder_count: holders as u64,
+            }
         };
         let locks = reply.value.items.into_iter().map(lock).collect();
         Ok(v1::LocksResponse { header: header(reply.header), locks, more: reply.value.more })

@@ -208,3 +208,52 @@ async fn releasing_a_lock_whose_lease_was_revoked_succeeds() {
     client.raw().revoke(lock.lease().id()).await.unwrap();
     assert_eq!(lock.unlock().await, Ok(()));
 }
+
+#[tokio::test]
+async fn any_release_of_a_semaphore_admits_the_next_waiter() {
+    let (_port, client) = node().await;
+    let request = client.lock("job").slots(3).ttl(LONG);
+    let mut holders = Vec::new();
+    for _ in 0..3 {
+        holders.push(soon(request.clone()).await.unwrap());
+    }
+    for released in [0, 2, 1] {
+        let waiter = request.clone().join().await.unwrap();
+        let late = request.clone().timeout(Duration::from_millis(50)).await;
+        assert!(matches!(late, Err(Error::LockHeld(_))), "{late:?}");
+        let listed = client.raw().locks(Default::default()).await.unwrap().locks.remove(0);
+        assert_eq!((listed.holder_count, listed.candidate_count), (3, 4));
+
+        let leaving = holders.remove(released);
+        let delayed = client.set("k", "").fenced_by(&leaving);
+        let (turn, unlocked) = tokio::join!(soon(waiter.turn()), leaving.unlock());
+        turn.and(unlocked).unwrap();
+        assert_fenced(delayed.await);
+        client.set("k", "").fenced_by(&waiter).await.unwrap();
+        holders.push(waiter);
+    }
+}
+
+#[tokio::test]
+async fn no_holder_shares_a_lock_with_more_others_than_it_allows() {
+    let (_port, client) = node().await;
+    let try_lock = async |slots| client.lock("job").slots(slots).ttl(LONG).timeout(Duration::ZERO).await;
+    for (ahead, own, holds) in
+        [(&[1][..], 3, false), (&[3], 1, false), (&[2], 1000, true), (&[2, 5], 5, false), (&[5, 5], 2, false)]
+    {
+        let mut holders = Vec::new();
+        for slots in ahead {
+            holders.push(try_lock(*slots).await.unwrap());
+        }
+        assert_eq!(try_lock(own).await.is_ok(), holds, "{own} behind {ahead:?}");
+        drop(holders);
+        until_candidates(&client, 0).await;
+    }
+
+    for invalid in
+        [client.lock("job").slots(0), client.lock("job").slots(1001), client.campaign("job", "me").slots(2)]
+    {
+        assert!(matches!(invalid.await, Err(Error::Invalid(_))));
+    }
+    assert!(matches!(try_lock(2).await.unwrap().proclaim("me").await, Err(Error::Invalid(_))));
+}

@@ -65,6 +65,8 @@ pub struct LockCandidate<'a> {
     pub lease: LeaseId,
     /// The key's value; empty unless the user may read the key.
     pub value: &'a [u8],
+    /// How many holders the candidate allows.
+    pub slots: u32,
 }
 
 impl Store {
@@ -187,6 +189,7 @@ impl Store {
                         key,
                         lease,
                         value: if is_readable(key) { stored.value() } else { &[] },
+                        slots: lograft_types::lock_key::slots(stored.value()),
                     });
                     if locks.len() > limit {
                         locks.pop_last();

@@ -75,10 +75,12 @@ pub struct Matches {
 pub struct Lock {
     /// The name, without a trailing slash.
     pub name: Bytes,
-    /// The holder, then the waiters in order. The list is cut short if it does not fit into a page.
+    /// The holders, then the waiters in order. The list is cut short if it does not fit into a page.
     pub candidates: Vec<LockClient>,
     /// The number of candidates, including those that are not listed.
     pub count: usize,
+    /// How many of them hold the lock; more than one for a semaphore.
+    pub holders: usize,
 }
 
 /// The holder of a lock, or a waiter.
@@ -282,7 +284,7 @@ impl Service {
 
 fn locks(store: &Store, user: Option<&str>, names: &KeyRange, mut budget: Budget) -> Listed<Lock> {
     let describe = describe_leases(store, user);
-    let client = |LockCandidate { created, key, lease, value }| {
+    let client = |LockCandidate { created, key, lease, value, .. }| {
         let key = Bytes::copy_from_slice(key);
         let value =
             if value.len() <= MAX_LISTED_VALUE_BYTES { Bytes::copy_from_slice(value) } else { Bytes::new() };
@@ -296,6 +298,7 @@ fn locks(store: &Store, user: Option<&str>, names: &KeyRange, mut budget: Budget
     let mut items = Vec::new();
     for (name, queue) in store.locks(user, names, budget.items + 1) {
         let count = queue.len();
+        let holders = lograft_types::lock_key::holders(queue.iter().map(|candidate| candidate.slots));
         let mut candidates = Vec::new();
         for candidate in queue {
             if budget.is_spent() {
@@ -309,7 +312,7 @@ fn locks(store: &Store, user: Option<&str>, names: &KeyRange, mut budget: Budget
         if candidates.len() < count && !items.is_empty() {
             return Listed { items, more: true };
         }
-        items.push(Lock { name: Bytes::copy_from_slice(name), candidates, count });
+        items.push(Lock { name: Bytes::copy_from_slice(name), candidates, count, holders });
     }
     Listed { items, more: false }
 }
