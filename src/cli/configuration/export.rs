@@ -31,7 +31,7 @@ Examples:
   lograft export --prefix app/ --format yaml           app/db/port becomes db: {port: 5432}
   lograft export --prefix app/ --revision 812          the keys as they were at revision 812
 
-All keys are read at one revision. Only keys and values are exported: leases and revisions are not.
+All keys are read at one revision. Keys with a lease or a TTL are left out, because an import would make them permanent.
 If a format cannot represent a key or its value, nothing is written, and the error names the key.")]
 pub struct ExportArgs {
     /// Export only keys with this prefix [default: all keys]
@@ -99,6 +99,10 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
             0 => failure,
             _ => Failure::new(failure.code, format!("the export is incomplete: {failure}")),
         })?;
+        if entry.lease().is_some() {
+            leased += 1;
+            continue;
+        }
         let record = match args.format {
             ExportFormat::Jsonl => Ok(jsonl_line(&entry)),
             ExportFormat::Json => json_member(&entry, keys == 0),
@@ -114,13 +118,20 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
         };
         text += &record.map_err(|why| refusal(entry.key(), why))?;
         keys += 1;
-        leased += usize::from(entry.lease().is_some());
         // The other formats may still refuse a later key, and must then have written nothing.
         if args.format == ExportFormat::Jsonl && text.len() >= FLUSH_BYTES {
             output::print_stored(escaping, std::mem::take(&mut text).as_bytes())?;
             if output::is_closed() {
                 return Ok(());
             }
+        }
+    }
+    if leased > 0 {
+        print_stderr(&format!("ignoring {} with a lease", count_keys(leased)));
+        if keys == 0 {
+            return Err(Failure::invalid(
+                "nothing was exported: to read keys with a lease, use `lograft get --prefix`",
+            ));
         }
     }
     if args.indexed_lists {
@@ -136,10 +147,6 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
     if keys == 0 {
         crate::cli::terminal::hint::wildcard(prefix);
         print_stderr("warning: no keys were found, so the export is empty");
-    }
-    if leased > 0 {
-        let leased = count_keys(leased);
-        print_stderr(&format!("warning: exported {leased} with a lease; an import creates keys without one"));
     }
     Ok(())
 }

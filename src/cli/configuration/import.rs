@@ -56,8 +56,8 @@ The whole file is validated before the first write. A key that another client ch
 left alone, and the exit code is then 8. Up to 96 changes and 1 MiB are written atomically. A larger import
 takes several transactions; if it is interrupted, run it again.
 
-A changed key keeps its lease, and --prune keeps keys that have a lease. Keys that had a lease in a backup or
-in etcd are not imported.")]
+A key with a lease or a TTL is neither overwritten nor pruned. Keys that had a lease in a backup or in etcd are
+not imported.")]
 pub struct ImportArgs {
     /// File to import ("-" for stdin), or the URL of a continuous backup
     pub file: PathBuf,
@@ -131,6 +131,11 @@ fn check_selection(contents: &Contents) -> Result<(), Failure> {
     let prefix = quote_key(&contents.prefix);
     if !contents.leased.is_empty() {
         print_stderr(&format!("ignoring {} that had a lease", count_keys(contents.leased.len())));
+        if contents.records.is_empty() {
+            return Err(
+                contents.failure(Invalid::new("every selected key had a lease, and would become permanent"))
+            );
+        }
     }
     if contents.records.is_empty() && contents.prunes {
         return Err(contents.failure(Invalid::new(format!(
@@ -138,7 +143,7 @@ fn check_selection(contents: &Contents) -> Result<(), Failure> {
              --prefix`, and to prepend the prefix to JSON names, --format nested-json"
         ))));
     }
-    if contents.records.is_empty() && contents.leased.is_empty() && contents.outside > 0 {
+    if contents.records.is_empty() && contents.outside > 0 {
         return Err(contents.failure(Invalid::new(format!(
             "it has no key with the prefix {prefix}; --prefix selects keys, and is prepended only in nested \
              and env files: for nested JSON, add --format nested-json"
@@ -207,6 +212,14 @@ impl Job<'_> {
         let format = self.args.write_out;
         let is_import = self.operation == Operation::Import;
         let mut plan = Plan::new(&self.client, contents).await?;
+        if plan.leased_targets > 0 {
+            print_stderr(&format!("not overwriting {} with a lease", count_keys(plan.leased_targets)));
+            if plan.leased_targets == contents.records.len() {
+                return Err(Failure::invalid(
+                    "nothing was changed: to replace a key with a lease, use `lograft set`",
+                ));
+            }
+        }
         plan.is_indivisible = self.operation == Operation::Move && contents.prunes;
         if plan.is_indivisible && apply::batches(&plan.changes).len() > 1 {
             // After an interruption, a second run would delete the keys that the first has moved.
@@ -249,7 +262,7 @@ impl Job<'_> {
         if self.dry_run || self.yes {
             return Ok(plan);
         }
-        let removed = count(&plan.changes, Action::Remove) - contents.sources.len();
+        let removed = plan.changes.iter().filter(|change| change.action == Action::Remove).count();
         let existing = removed + count(&plan.changes, Action::Change) + plan.unchanged;
         if removed > existing / 2 {
             let existing = count_keys(existing);

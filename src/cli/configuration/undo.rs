@@ -34,8 +34,9 @@ Examples:
 
 An undo shows its plan and asks for confirmation. It writes new revisions, so
 it can itself be undone. A key that changed after the period is left alone,
-and the exit code is then 1. A key whose lease has expired is reported, but
-not restored. If history lacks a value that is needed, nothing is changed.
+and the exit code is then 1. Keys that have or had a lease, such as locks and
+sessions, are left alone. Name one such key to revert it, unless its earlier
+lease has ended. If history lacks a value that is needed, nothing is changed.
 A large undo takes several transactions; if it is interrupted, it prints the
 command that continues it.")]
 pub struct UndoArgs {
@@ -137,8 +138,21 @@ pub fn undo(args: &UndoArgs) -> Result<(), Failure> {
     check_skipped(args, report)
 }
 
-/// Fails if keys were skipped because they changed after the period.
+/// Fails if keys were skipped because they changed after the period, or if leases prevented all that was asked for.
 fn check_skipped(args: &UndoArgs, report: &v1::UndoResponse) -> Result<(), Failure> {
+    if !report.keys.is_empty() && report.keys.iter().all(|key| key.action() == Action::SkipLeaseExpired) {
+        if !args.selection.key_bytes().is_empty() {
+            return Err(Failure::error(
+                "nothing was changed: the key's earlier TTL or lease has ended, or is another user's",
+            ));
+        }
+        if args.revision.is_some() {
+            return Err(Failure::error(
+                "nothing was changed: the keys have or had a lease; name one to revert it",
+            ));
+        }
+    }
+
     let changed: Vec<_> = report.keys.iter().filter(|key| key.action() == Action::SkipChanged).collect();
     if changed.is_empty() {
         return Ok(());

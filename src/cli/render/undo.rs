@@ -40,7 +40,7 @@ pub fn plan(format: Format, plan: &v1::UndoResponse, max_keys: usize) -> String 
         Action::Restore => "to restore",
         Action::Delete => "to delete",
         Action::SkipChanged => "to skip (changed meanwhile)",
-        Action::SkipLeaseExpired => "to skip (lease expired or denied)",
+        Action::SkipLeaseExpired => "to skip (leased)",
     });
     let atomicity = if plan.atomic {
         "the undo is atomic: it takes one transaction"
@@ -54,7 +54,7 @@ pub fn plan(format: Format, plan: &v1::UndoResponse, max_keys: usize) -> String 
     format!("{text}plan to revert the changes of {revisions}: {counts}\n{atomicity}\n")
 }
 
-/// Renders what an undo did: each skipped key, a summary, and the command that reverts it.
+/// Renders what an undo did: each key that had changed meanwhile, a summary, and the command that reverts it.
 pub fn outcome(
     format: Format,
     report: &v1::UndoResponse,
@@ -67,13 +67,13 @@ pub fn outcome(
     if complete && report.total_keys == 0 {
         return nothing_to_undo(report);
     }
-    let skipped = keys(format, report.keys.iter().filter(|key| !is_write(key)));
+    let skipped = keys(format, report.keys.iter().filter(|key| key.action() == Action::SkipChanged));
     let counts = counts(report, |action| match action {
         Action::Create => "created",
         Action::Restore => "restored",
         Action::Delete => "deleted",
         Action::SkipChanged => "skipped (changed meanwhile)",
-        Action::SkipLeaseExpired => "skipped (lease expired or denied)",
+        Action::SkipLeaseExpired => "skipped (leased)",
     });
     let state = match (complete, report.keys.iter().any(is_write)) {
         (false, _) => "incomplete",
@@ -110,7 +110,7 @@ fn keys<'a>(format: Format, keys: impl Iterator<Item = &'a v1::UndoKey>) -> Stri
             Action::Restore => ("restore", format!("{} B", key.size_bytes)),
             Action::Delete => ("delete", "reverts its creation".to_owned()),
             Action::SkipChanged => ("skip", "changed meanwhile".to_owned()),
-            Action::SkipLeaseExpired => ("skip", "lease expired or denied".to_owned()),
+            Action::SkipLeaseExpired => ("skip", "has or had a lease".to_owned()),
         };
         [action.to_owned(), cell(key.raw_key()), note]
     });

@@ -219,7 +219,7 @@ fn undo_key(undone: &UndoKey) -> v1::UndoKey {
         UndoAction::Restore => Wire::Restore,
         UndoAction::Delete => Wire::Delete,
         UndoAction::SkipChanged => Wire::SkipChanged,
-        UndoAction::SkipLeaseExpired => Wire::SkipLeaseExpired,
+        UndoAction::SkipLeased => Wire::SkipLeaseExpired,
     };
     let (key, key_bytes) = text_or_bytes(&undone.key);
     v1::UndoKey { key, key_bytes, action: action.into(), size_bytes: undone.size_bytes }

@@ -94,8 +94,9 @@ pub enum UndoAction {
     Delete,
     /// The key is left alone, because it changed after the period.
     SkipChanged,
-    /// The key is left alone, because its earlier lease no longer exists or belongs to another user.
-    SkipLeaseExpired,
+    /// The key is left alone, because it has or had a lease. An undo of only this key does that only if the earlier
+    /// lease no longer exists, or belongs to another user.
+    SkipLeased,
 }
 
 /// The period of an undo, and the user who runs it.
@@ -104,6 +105,8 @@ struct Plan {
     from: Revision,
     to: Revision,
     user: Option<Arc<str>>,
+    /// Whether the request names one key. Otherwise it is about settings, and not about locks and sessions among them.
+    is_single_key: bool,
 }
 
 /// One key of a plan.
@@ -133,7 +136,7 @@ struct Summary {
 /// The actions that one pass over the range carries out.
 type Pass = &'static [UndoAction];
 
-const SKIPS: Pass = &[UndoAction::SkipChanged, UndoAction::SkipLeaseExpired];
+const SKIPS: Pass = &[UndoAction::SkipChanged, UndoAction::SkipLeased];
 
 /// The passes of an undo that fits into one transaction.
 const ATOMIC_PASSES: &[Pass] = &[&[UndoAction::Delete, UndoAction::Restore, UndoAction::Create], SKIPS];
@@ -171,11 +174,14 @@ impl Plan {
         }
         let KeyDiff { key, before, after } = remaining;
         let metadata = before.as_ref().map(Version::metadata);
+        let is_leased =
+            [&before, &after].into_iter().flatten().any(|state| state.metadata().lease != LeaseId::NONE);
         let action = match (metadata, after) {
+            _ if is_leased && !self.is_single_key => UndoAction::SkipLeased,
             _ if store.last_changed(&key) > self.to => UndoAction::SkipChanged,
             (None, _) => UndoAction::Delete,
             (Some(earlier), _) if self.is_expired(store, earlier.lease, earlier.mod_revision) => {
-                UndoAction::SkipLeaseExpired
+                UndoAction::SkipLeased
             }
             (Some(_), None) => UndoAction::Create,
             (Some(_), Some(_)) => UndoAction::Restore,
@@ -308,6 +314,7 @@ impl Service {
     async fn plan_undo(&self, context: &RequestContext, request: Undo) -> Result<Run, Error> {
         let Undo { range, since, to, dry_run } = request;
         validate::range(&range, self.limits())?;
+        let is_single_key = range.key().is_some();
         self.deny_unauthenticated(context)?;
         let slot = self.undo_slot(context).await?;
         let mut view = self.view_range(context, range, Consistency::Linearizable).await?;
@@ -315,7 +322,7 @@ impl Service {
         view.narrow(from, to);
         let auth = view.store.enabled_access();
         let user = self.0.authorizer.authorize_in(context, auth, Permission::Authenticated)?.map(Arc::from);
-        let plan = Plan { from, to, user };
+        let plan = Plan { from, to, user, is_single_key };
         let checked = plan.clone();
         let Summary { total_keys, is_split, replaced, first_replaced, forbidden } = view
             .read(context, from, view.scan_cost_bytes(), move |store, range| checked.check(store, range))
@@ -473,7 +480,7 @@ impl Run {
                         return Err(error);
                     }
                     for step in expired {
-                        step.report.action = UndoAction::SkipLeaseExpired;
+                        step.report.action = UndoAction::SkipLeased;
                     }
                 }
                 Err(error) => return Err(error),

@@ -178,13 +178,9 @@ fn comparison(change: &Change) -> v1::Compare {
 fn operation(change: &Change) -> v1::Op {
     let key_bytes = change.key.clone();
     let op = match change.action {
-        Action::Add | Action::Change => Op::Set(v1::SetRequest {
-            key_bytes,
-            value_bytes: change.value.clone(),
-            // A move must not leave the only copy of a value to expire.
-            keep_lease: change.action == Action::Change && change.source.is_none(),
-            ..Default::default()
-        }),
+        Action::Add | Action::Change => {
+            Op::Set(v1::SetRequest { key_bytes, value_bytes: change.value.clone(), ..Default::default() })
+        }
         Action::Remove => Op::Delete(v1::DeleteRequest { key_bytes, ..Default::default() }),
     };
     v1::Op { op: Some(op) }

@@ -28,7 +28,7 @@ Examples:
   lograft mv app/old app/new                      rename one key
 Up to 96 writes and 1 MiB are atomic; moving a key takes two writes, which are never separated. The command stops with
 exit code 8 if another client changes a key that the plan replaces or removes or, if it is atomic, sets a source key.
-Keys with a lease are not copied, moved or deleted. The output ends with the command that
+Keys with a lease or a TTL are not copied, moved, overwritten or deleted. The output ends with the command that
 undoes it all.")]
 pub struct CopyArgs {
     /// Key or prefix to read
@@ -88,6 +88,11 @@ pub async fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> 
     }
     if !contents.leased.is_empty() {
         print_stderr(&format!("ignoring {} with a lease", count_keys(contents.leased.len())));
+        if contents.records.is_empty() {
+            return Err(Failure::invalid(
+                "nothing was changed: the copy of a key with a lease would be permanent",
+            ));
+        }
     }
     if contents.records.is_empty() {
         if !hint::wildcard(source) && !args.prefix {

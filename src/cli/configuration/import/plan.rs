@@ -60,6 +60,8 @@ pub(super) struct Plan {
     pub(super) guards: Vec<v1::Compare>,
     /// Whether the plan must take one transaction, even if the server has a lower limit than the default.
     pub(super) is_indivisible: bool,
+    /// How many records are not written because their key has a lease.
+    pub(super) leased_targets: usize,
     /// How many keys `--prune` keeps because they have a lease.
     pub(super) kept_leased: usize,
     /// The keys that it keeps because they are excluded.
@@ -108,6 +110,7 @@ impl Plan {
             contents.records.iter().map(|(key, record)| (&key[..], &record.value)).collect();
         while let Some(entry) = stored.try_next().await? {
             match missing.remove(entry.key()) {
+                Some(_) if entry.lease().is_some() => plan.leased_targets += 1,
                 Some(value) if value == entry.value() && !contents.sources.contains_key(entry.key()) => {
                     plan.unchanged += 1
                 }
