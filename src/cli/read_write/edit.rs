@@ -1,6 +1,6 @@
 //! `lograft edit`: opens a value in the user's editor, and saves it unless the key has changed meanwhile.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, OpenOptions};
 use std::io::{IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -8,6 +8,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::process::Command;
 
@@ -15,6 +16,7 @@ use crate::cli::args::{ClientArgs, Format};
 use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::render;
 use crate::cli::subcommands::{CtrlC, client, input};
+use crate::cli::terminal::confirm::ask;
 use crate::cli::terminal::output;
 use crate::cli::terminal::output::quoted_bytes;
 use lograft_client::{Client, Entry, Error};
@@ -31,11 +33,17 @@ Examples:
 The editor is $VISUAL, $EDITOR or vi. A missing key is created, and an existing one keeps its lease. If the value
 had no final newline, one that the editor adds is removed.
 
+If the value was valid JSON and no longer is, `edit` offers to open the editor again. Without a terminal, saving
+it needs --yes.
+
 Nothing is saved if the editor fails, or if the key was changed meanwhile (exit code 8). The draft is then kept
 in a file, which the error names.")]
 pub struct EditArgs {
     /// Key to edit
     pub key: OsString,
+    /// Do not ask before replacing valid JSON with invalid JSON
+    #[arg(short, long)]
+    pub yes: bool,
     #[command(flatten)]
     pub client: ClientArgs,
 }
@@ -51,27 +59,59 @@ pub async fn edit(args: &EditArgs) -> Result<(), Failure> {
     let keep_draft = |failure: Failure| {
         Failure::new(failure.code, format!("{failure}; the draft is kept in {}", draft.display()))
     };
-    let edited = run_editor(editor, &draft).await;
-    let mut value = input(Some(&draft)).map_err(keep_draft)?;
+
+    let value = loop {
+        let edited = run_editor(&editor, &draft).await;
+        let value = read_draft(&draft, old_value).map_err(keep_draft)?;
+        if value == old_value {
+            drop(fs::remove_file(&draft));
+            edited?;
+            print_stderr("the value is unchanged: nothing was written");
+            return print_result(args.client.write_out, false, old.map_or(0, |old| old.revision()));
+        }
+        edited.map_err(keep_draft)?;
+        match (serde_json::from_slice::<IgnoredAny>(old_value), serde_json::from_slice::<IgnoredAny>(&value))
+        {
+            (Ok(_), Err(error)) if !args.yes => {
+                print_stderr(&format!("the value is no longer valid JSON: {error}"))
+            }
+            _ => break value,
+        }
+        if CtrlC::listen()?.interruptible(saves_anyway(), "not saved").await.map_err(keep_draft)? {
+            break value;
+        }
+    };
+
+    // Only the timeout ends the write, because a Ctrl-C that was meant for the editor may be noticed late.
+    let revision = save(&client, args, old.as_ref(), &value).await.map_err(keep_draft)?;
+    drop(fs::remove_file(&draft));
+    print_result(args.client.write_out, true, revision)
+}
+
+/// Reads the edited value, without a final newline that the editor has added.
+fn read_draft(draft: &Path, old_value: &[u8]) -> Result<Vec<u8>, Failure> {
+    let mut value = input(Some(draft))?;
     if !old_value.ends_with(b"\n") && value.ends_with(b"\n") {
         value.pop();
         value.pop_if(|last| *last == b'\r' && !old_value.ends_with(b"\r"));
         // `set --value-file` must store the same value if the draft is kept.
         let truncated =
-            OpenOptions::new().write(true).open(&draft).and_then(|file| file.set_len(value.len() as u64));
-        truncated.map_err(|error| keep_draft(cannot_write(&draft, &error)))?;
+            OpenOptions::new().write(true).open(draft).and_then(|file| file.set_len(value.len() as u64));
+        truncated.map_err(|error| cannot_write(draft, &error))?;
     }
-    if value == old_value {
-        drop(fs::remove_file(&draft));
-        edited?;
-        print_stderr("the value is unchanged: nothing was written");
-        return print_result(args.client.write_out, false, old.map_or(0, |old| old.revision()));
+    Ok(value)
+}
+
+/// Asks whether to save a value, rather than edit it again. Fails if the user wants neither.
+async fn saves_anyway() -> Result<bool, Failure> {
+    loop {
+        match ask("Edit again, save anyway, or quit? [E/s/q]").await?.as_deref() {
+            Some("" | "e" | "edit") => return Ok(false),
+            Some("s" | "save") => return Ok(true),
+            Some("q" | "quit") | None => return Err(Failure::new(Code::Interrupted, "not saved")),
+            Some(_) => {}
+        }
     }
-    edited.map_err(keep_draft)?;
-    // Only the timeout ends the write, because a Ctrl-C that was meant for the editor may be noticed late.
-    let revision = save(&client, args, old.as_ref(), &value).await.map_err(keep_draft)?;
-    drop(fs::remove_file(&draft));
-    print_result(args.client.write_out, true, revision)
 }
 
 /// The shell command that starts the user's editor.
@@ -103,9 +143,9 @@ fn cannot_write(draft: &Path, error: &std::io::Error) -> Failure {
 }
 
 /// Runs the editor through the shell, because it may have arguments. Ctrl-C is left to the editor.
-async fn run_editor(editor: OsString, draft: &Path) -> Result<(), Failure> {
+async fn run_editor(editor: &OsStr, draft: &Path) -> Result<(), Failure> {
     let mut script = OsString::from("trap : INT; ");
-    script.extend([&*editor, r#" "$1""#.as_ref()]);
+    script.extend([editor, r#" "$1""#.as_ref()]);
     let why = match Command::new("/bin/sh").arg("-c").arg(script).arg("sh").arg(draft).status().await {
         Ok(status) if status.success() => return Ok(()),
         Ok(status) => status.to_string(),
