@@ -1,7 +1,9 @@
-//! A local copy of the keys with a prefix. `follower` keeps it up to date, and `file` keeps it across restarts.
+//! A local copy of the keys with a prefix. `follower` keeps it up to date, `file` keeps it across restarts, and `parser`
+//! keeps invalid states out of it.
 
 mod file;
 mod follower;
+mod parser;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,7 +13,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
@@ -23,6 +25,7 @@ use crate::retry::{Pauses, Retry, wall_clock};
 use crate::{Client, Entry, Error, RawClient, Stale, v1};
 use file::MirrorFile;
 use follower::{FAILOVER_TIME, Follower, holding_back};
+pub use parser::ParseRequest;
 
 impl Client {
     /// Loads all keys with a prefix, and keeps them up to date in the background.
@@ -63,11 +66,16 @@ impl MirrorRequest {
     }
 
     async fn open(self) -> Result<Mirror, Error> {
+        let (mirror, file) = self.start().await?;
+        Ok(mirror.keep_in(file).await)
+    }
+
+    /// Opens a mirror that does not write its file yet.
+    async fn start(self) -> Result<(Mirror, Option<MirrorFile>), Error> {
         let Self { raw, prefix, file } = self;
         let request = v1::WatchRequest { prefix_bytes: prefix.clone(), initial: true, ..Default::default() };
         let snapshot = Snapshot { prefix: prefix.clone(), ..Snapshot::default() };
-        let (sender, state) =
-            watch::channel(State { snapshot, version: 1, error: None, current_at: wall_clock() });
+        let (sender, state) = watch::channel(State::new(snapshot, ()));
         let behind = Arc::new(Notify::new());
         let mut follower = Follower::new(raw.watch(request), sender.clone(), Arc::clone(&behind));
         let mut retry = Retry::new(&raw, "mirror of", &prefix);
@@ -85,7 +93,11 @@ impl MirrorRequest {
             };
             let has_read_file = saved.is_some();
             if let Some((snapshot, current_at)) = saved {
-                sender.send_replace(State { snapshot, version: 1, error: Some(holding_back()), current_at });
+                sender.send_replace(State {
+                    error: Some(holding_back()),
+                    current_at,
+                    ..State::new(snapshot, ())
+                });
             }
             match quick {
                 Ok(loaded) => (loaded, has_read_file),
@@ -93,8 +105,7 @@ impl MirrorRequest {
             }
         };
         match (&loaded, &mut file) {
-            (Ok(()), None) => {}
-            (Ok(()), Some(file)) => file.update(&state).await,
+            (Ok(()), _) => {}
             (Err(error), _) if error.is_transient() && has_read_file => {
                 retry.failed("opened from its file", error);
                 sender.send_modify(|state| state.error = Some(error.clone()));
@@ -106,16 +117,13 @@ impl MirrorRequest {
             (Err(error), _) => return Err(error.clone()),
         }
 
-        let seen_version = state.borrow().version;
-        let saving = OptionFuture::from(file.map(|file| file.follow(state.clone())));
         let task = tokio::spawn(async move {
             tokio::select! {
                 () = raw.lifetime.closed() => {}
                 () = follower.run(retry, loaded.err()) => {}
-                Some(()) = saving => {}
             }
         });
-        Ok(Mirror { state, seen_version, behind, _task: Arc::new(Task(task)) })
+        Ok((Mirror::new(state, behind, Task(task)), file))
     }
 }
 
@@ -138,18 +146,35 @@ impl IntoFuture for MirrorRequest {
 /// seconds, a state that lacks such a key is therefore held back, and the mirror stays stale until the key returns.
 ///
 /// Clones share one copy and one watch, which ends when the last clone is dropped or the client is closed.
-#[derive(Clone, Debug)]
-pub struct Mirror {
-    state: watch::Receiver<State>,
+///
+/// With a [parser](MirrorRequest::parse), it also has a [value](Self::value), and shows only states that are valid.
+#[derive(Debug)]
+pub struct Mirror<T = ()> {
+    state: watch::Receiver<State<T>>,
     seen_version: u64,
     /// Notified when a caller waits for a revision that does not arrive.
     behind: Arc<Notify>,
-    _task: Arc<Task>,
+    tasks: Vec<Arc<Task>>,
+}
+
+impl<T> Clone for Mirror<T> {
+    fn clone(&self) -> Self {
+        Self {
+            state: self.state.clone(),
+            behind: Arc::clone(&self.behind),
+            tasks: self.tasks.clone(),
+            ..*self
+        }
+    }
 }
 
 #[derive(Debug)]
-struct State {
+struct State<T = ()> {
     snapshot: Snapshot,
+    /// What the parser has made of `snapshot`.
+    value: Arc<T>,
+    /// The latest revision, and why the parser has rejected it, if it has.
+    rejection: Option<(u64, Error)>,
     /// Counts the changes of the keys, from 1.
     version: u64,
     /// Why the mirror is not current.
@@ -158,13 +183,48 @@ struct State {
     current_at: SystemTime,
 }
 
-impl State {
+impl<T> State<T> {
+    fn new(snapshot: Snapshot, value: T) -> Self {
+        let value = Arc::new(value);
+        Self { snapshot, value, rejection: None, version: 1, error: None, current_at: wall_clock() }
+    }
+
     fn denial(&self) -> Option<&Error> {
         self.error.as_ref().filter(|error| matches!(error, Error::Denied(_)))
     }
+
+    /// The latest revision that has arrived, whether or not it is valid.
+    fn received_revision(&self) -> u64 {
+        self.rejection.as_ref().map_or(self.snapshot.revision, |(revision, _)| *revision)
+    }
 }
 
-impl Mirror {
+impl<T: Send + Sync + 'static> Mirror<T> {
+    fn new(state: watch::Receiver<State<T>>, behind: Arc<Notify>, task: Task) -> Self {
+        let seen_version = state.borrow().version;
+        Self { state, seen_version, behind, tasks: vec![Arc::new(task)] }
+    }
+
+    async fn keep_in(mut self, file: Option<MirrorFile>) -> Self {
+        let Some(mut file) = file else { return self };
+        // A mirror that is stale from the start has opened from the file.
+        if self.stale().is_none() {
+            file.update(&self.state).await;
+        }
+        self.tasks.push(Arc::new(Task(tokio::spawn(file.follow(self.state.clone())))));
+        self
+    }
+
+    /// Returns what the [parser](MirrorRequest::parse) has made of [`Self::snapshot`], the last valid state.
+    pub fn value(&self) -> Arc<T> {
+        Arc::clone(&self.state.borrow().value)
+    }
+
+    /// Says why the parser has rejected the latest keys; `None` if they are valid.
+    pub fn rejection(&self) -> Option<Error> {
+        self.state.borrow().rejection.as_ref().map(|(_, error)| error.clone())
+    }
+
     /// Returns the last known keys, without a request, even if they are [stale](Self::stale). The next change copies the
     /// map if a snapshot is still in use, so do not hold one needlessly if there are many keys.
     pub fn snapshot(&self) -> Snapshot {
@@ -199,7 +259,7 @@ impl Mirror {
     /// # Errors
     /// [`Error::Invalid`] if the client is closed.
     pub async fn changed(&mut self) -> Result<Snapshot, Error> {
-        let is_new = |state: &State| state.version != self.seen_version && state.denial().is_none();
+        let is_new = |state: &State<T>| state.version != self.seen_version && state.denial().is_none();
         let state = self.state.wait_for(is_new).await.map_err(|_| Error::closed())?;
         self.seen_version = state.version;
         Ok(state.snapshot.clone())
@@ -222,19 +282,24 @@ impl Mirror {
     /// ```
     ///
     /// # Errors
-    /// As for [`Self::current`].
+    /// As for [`Self::current`], and the [rejection](Self::rejection) if the parser has not accepted that state.
     pub async fn wait_for(&self, revision: u64) -> Result<Snapshot, Error> {
         let mut state = self.state.clone();
         let mut pauses = Pauses::default();
         loop {
             tokio::select! {
                 biased;
-                _ = state.wait_for(|state| state.snapshot.revision >= revision || state.denial().is_some()) => {}
+                _ = state.wait_for(|state| state.received_revision() >= revision || state.denial().is_some()) => {}
                 () = pauses.next() => self.behind.notify_waiters(),
             }
             let snapshot = self.current()?;
             if snapshot.revision >= revision {
                 return Ok(snapshot);
+            }
+            if let Some((received, error)) = &self.state.borrow().rejection
+                && *received >= revision
+            {
+                return Err(error.clone());
             }
         }
     }

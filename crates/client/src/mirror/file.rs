@@ -31,7 +31,7 @@ pub(super) struct MirrorFile {
 }
 
 /// Returns the version that the file should have; `None` during a denial.
-fn wanted_version(state: &State) -> Option<u64> {
+fn wanted_version<T>(state: &State<T>) -> Option<u64> {
     state.denial().is_none().then_some(state.version)
 }
 
@@ -51,7 +51,7 @@ impl MirrorFile {
     }
 
     /// Keeps the file equal to the mirror, until that ends.
-    pub(super) async fn follow(mut self, mut state: watch::Receiver<State>) {
+    pub(super) async fn follow<T>(mut self, mut state: watch::Receiver<State<T>>) {
         while state.wait_for(|state| self.stored != Some(wanted_version(state))).await.is_ok() {
             self.update(&state).await;
             if self.stored.is_some() {
@@ -62,7 +62,7 @@ impl MirrorFile {
         }
     }
 
-    pub(super) async fn update(&mut self, state: &watch::Receiver<State>) {
+    pub(super) async fn update<T>(&mut self, state: &watch::Receiver<State<T>>) {
         let (version, snapshot) = {
             let state = state.borrow();
             (wanted_version(&state), state.snapshot.clone())

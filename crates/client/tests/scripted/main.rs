@@ -28,6 +28,7 @@ mod pipelining;
 mod proxies;
 mod registrations;
 mod resuming;
+mod settings;
 mod setup;
 mod watches;
 
