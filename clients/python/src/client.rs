@@ -5,7 +5,7 @@ use std::mem;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use lograft_client::{Check, ClientBuilder};
+use lograft_client::{Check, ClientBuilder, Ttl};
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 use tokio::sync::watch;
@@ -15,6 +15,7 @@ use crate::convert::{Data, Number, Row, Seconds, at_most_one, limit_or_max, past
 use crate::error::{invalid, raise};
 use crate::feed::Feed;
 use crate::hold::{Held, Hold};
+use crate::parser::Parser;
 use crate::registration::{Registration, function_check};
 use crate::runtime::{Local, Runtime, lock};
 use crate::txn::{Condition, Operation, add_operation};
@@ -286,9 +287,25 @@ impl Client {
         Ok(Call::start(session.runtime, async move { Ok(session.client.delete_prefix(prefix).await?) }))
     }
 
-    fn update(&self, py: Python<'_>, key: Data) -> PyResult<Call> {
+    fn update(&self, py: Python<'_>, key: Data, ttl: Option<Seconds>) -> PyResult<Call> {
         let session = self.session(py)?;
-        Ok(Update::start(session.runtime, session.client.clone(), key))
+        Ok(Update::start(session.runtime, session.client.clone(), key, ttl.map(|ttl| ttl.0)))
+    }
+
+    fn ttl(&self, py: Python<'_>, key: Data) -> PyResult<Call> {
+        let session = self.session(py)?;
+        Ok(Call::start(session.runtime, async move {
+            Ok(match session.client.ttl(key).await? {
+                Ttl::Absent => None,
+                Ttl::Permanent => Some(f64::INFINITY),
+                Ttl::Left(left) => Some(left.as_secs_f64()),
+            })
+        }))
+    }
+
+    fn renew(&self, py: Python<'_>, key: Data) -> PyResult<Call> {
+        let session = self.session(py)?;
+        Ok(Call::start(session.runtime, async move { Ok(session.client.renew(key).await?) }))
     }
 
     fn txn(
@@ -348,16 +365,30 @@ impl Client {
         }))
     }
 
-    fn mirror(&self, py: Python<'_>, prefix: Data, file: Option<PathBuf>) -> PyResult<Call> {
+    /// With `parses`, the call finishes only if the parser is answered.
+    fn mirror(
+        &self,
+        py: Python<'_>,
+        prefix: Data,
+        file: Option<PathBuf>,
+        parses: bool,
+    ) -> PyResult<(Call, Option<Parser>)> {
         let session = self.session(py)?;
         let mut request = session.client.mirror(prefix);
         if let Some(path) = file {
             request = request.file(path);
         }
-        Ok(Call::start(session.runtime, async move {
-            let mirror = request.await?;
+        let (parser, opening) = if parses {
+            let (parser, request) = Parser::attach(session.runtime, request);
+            (Some(parser), request.into_future())
+        } else {
+            (None, request.into_future())
+        };
+        let call = Call::start(session.runtime, async move {
+            let mirror = opening.await?;
             Ok(Feed::mirror(session.runtime, mirror, session.closed()))
-        }))
+        });
+        Ok((call, parser))
     }
 
     /// `check` has its text, or `None` for a function, and its interval and timeout.
@@ -396,11 +427,13 @@ impl Client {
         py: Python<'_>,
         name: String,
         value: Data,
+        slots: Number,
         ttl: Seconds,
         timeout: Option<Seconds>,
     ) -> PyResult<Call> {
         let session = self.session(py)?;
-        let mut request = session.client.campaign(name, value).ttl(ttl.0);
+        let mut request =
+            session.client.campaign(name, value).slots(slots.0.try_into().unwrap_or(u32::MAX)).ttl(ttl.0);
         if let Some(Seconds(timeout)) = timeout {
             request = request.timeout(timeout);
         }

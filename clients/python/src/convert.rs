@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lograft_client::{Entry, PastChange, PastValue};
+use lograft_client::{DeleteCause, Entry, PastChange, PastValue};
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyInt, PyString, PyTuple};
@@ -121,11 +121,21 @@ impl<'py> IntoPyObject<'py> for Row {
 /// The entry, and whether its value was compacted.
 type PastRow = (Option<Row>, bool);
 
-pub fn past_change(change: PastChange) -> (Vec<u8>, u64, u64, Option<String>, PastRow, PastRow) {
+pub fn past_change(
+    change: PastChange,
+) -> (Vec<u8>, u64, u64, Option<String>, PastRow, PastRow, Option<&'static str>) {
     let row = |value| match value {
         PastValue::Absent => (None, false),
         PastValue::Compacted => (None, true),
         PastValue::Present(entry) => (Some(Row(entry)), false),
     };
-    (change.key, change.revision, change.time_ms, change.user, row(change.before), row(change.after))
+    (
+        change.key,
+        change.revision,
+        change.time_ms,
+        change.user,
+        row(change.before),
+        row(change.after),
+        change.cause.map(DeleteCause::name),
+    )
 }

@@ -4,8 +4,11 @@ use std::collections::VecDeque;
 use std::future::pending;
 
 use futures_util::FutureExt;
-use lograft_client::{Change, Error, Mirror, Watch};
+use lograft_client::nested::{Document, is_typed};
+use lograft_client::{Change, DeleteCause, Error, Mirror, Watch};
+use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
+use pyo3::types::PyDict;
 use tokio::sync::watch;
 
 use crate::call::{Call, Task};
@@ -21,7 +24,7 @@ const MIRROR_CLOSED: &str = "the mirror is closed";
 #[derive(IntoPyObject)]
 enum Item {
     /// The fields of `lograft.Change`, and the position after it.
-    Change(Vec<u8>, &'static str, u64, Option<Row>, Option<String>),
+    Change(Vec<u8>, &'static str, u64, Option<Row>, Option<&'static str>, Option<String>),
     Snapshot(Snapshot),
 }
 
@@ -29,17 +32,19 @@ impl Item {
     fn change(change: Change, position: Option<String>) -> Self {
         match change {
             Change::Set(entry) => {
-                Self::Change(entry.key().into(), "set", entry.revision(), Some(Row(entry)), position)
+                Self::Change(entry.key().into(), "set", entry.revision(), Some(Row(entry)), None, position)
             }
-            Change::Delete { key, revision } => Self::Change(key.into(), "delete", revision, None, position),
-            Change::Reset => Self::Change(Vec::new(), "reset", 0, None, position),
+            Change::Delete { key, revision, cause } => {
+                Self::Change(key.into(), "delete", revision, None, cause.map(DeleteCause::name), position)
+            }
+            Change::Reset => Self::Change(Vec::new(), "reset", 0, None, None, position),
         }
     }
 
     /// Estimates the memory that the item takes in a buffer.
     fn bytes(&self) -> usize {
         let data = match self {
-            Self::Change(key, _, _, row, _) => key.len() + row.as_ref().map_or(0, |row| row.0.value().len()),
+            Self::Change(key, _, _, row, ..) => key.len() + row.as_ref().map_or(0, |row| row.0.value().len()),
             Self::Snapshot(_) => 0,
         };
         size_of::<Self>() + data
@@ -187,6 +192,10 @@ impl Feed {
         Ok(self.open_mirror()?.stale().map(|stale| stale_row(py, stale)))
     }
 
+    fn rejection(&self, py: Python<'_>) -> PyResult<Option<PyErr>> {
+        Ok(self.open_mirror()?.rejection().map(|error| raise(py, &error)))
+    }
+
     fn wait_for(&self, revision: Number, timeout: Option<Seconds>) -> PyResult<Call> {
         let mirror = self.open_mirror()?;
         let mut state = self.state.get()?.subscribe();
@@ -210,7 +219,7 @@ impl Feed {
 
 /// Immutable, so a forked child can still read it.
 #[pyclass(frozen, module = "lograft._native")]
-pub struct Snapshot(lograft_client::Snapshot);
+pub struct Snapshot(pub lograft_client::Snapshot);
 
 #[pymethods]
 impl Snapshot {
@@ -226,15 +235,35 @@ impl Snapshot {
         self.0.iter().map(lograft_client::Entry::key).collect()
     }
 
-    fn nested_json(&self, py: Python<'_>, indexed_lists: bool) -> PyResult<String> {
+    fn nested<'py>(&self, py: Python<'py>, indexed_lists: bool) -> PyResult<Bound<'py, PyAny>> {
         let mut document = self.0.document().map_err(|error| raise(py, &error))?;
         if indexed_lists {
             document.restore_lists();
         }
-        Ok(document.to_json())
+        to_object(py, &document)
     }
 
     fn count(&self) -> usize {
         self.0.len()
+    }
+}
+
+/// Converts a document. Scalars stay text, because only their reader knows their types.
+fn to_object<'py>(py: Python<'py>, document: &Document) -> PyResult<Bound<'py, PyAny>> {
+    match document {
+        Document::Value(value) if value.starts_with(['[', '{']) && is_typed(value) => {
+            py.import("json")?.call_method1("loads", (value,))
+        }
+        Document::Value(value) => value.into_bound_py_any(py),
+        Document::List(items) => {
+            items.iter().map(|item| to_object(py, item)).collect::<PyResult<Vec<_>>>()?.into_bound_py_any(py)
+        }
+        Document::Folder(members) => {
+            let folder = PyDict::new(py);
+            for (name, member) in members {
+                folder.set_item(name, to_object(py, member)?)?;
+            }
+            Ok(folder.into_any())
+        }
     }
 }

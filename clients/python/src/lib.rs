@@ -11,6 +11,7 @@ mod error;
 mod feed;
 mod hold;
 mod log;
+mod parser;
 mod registration;
 mod runtime;
 mod txn;
@@ -30,6 +31,7 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<feed::Feed>()?;
     module.add_class::<feed::Snapshot>()?;
     module.add_class::<hold::Hold>()?;
+    module.add_class::<parser::Parser>()?;
     module.add_class::<registration::Registration>()?;
     module.add_class::<txn::Condition>()?;
     module.add_class::<update::Update>()?;

@@ -1,6 +1,7 @@
 //! An update that pauses whenever it needs a value, so that Python computes the value on the caller's thread.
 
 use std::sync::Mutex;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -45,7 +46,7 @@ impl Progress {
 pub struct Update(Local<Mutex<Option<(Progress, Reply)>>>);
 
 impl Update {
-    pub fn start(runtime: &'static Runtime, client: Client, key: Data) -> Call {
+    pub fn start(runtime: &'static Runtime, client: Client, key: Data, ttl: Option<Duration>) -> Call {
         let (sender, requests) = mpsc::unbounded_channel();
         let change = move |old| {
             let (reply, value) = oneshot::channel();
@@ -53,7 +54,7 @@ impl Update {
             let _ = sender.send((old, reply));
             value.map(|value| value.map_err(|_| Error::Invalid("the update was abandoned".into())))
         };
-        let updating = async move { client.try_update_async(key, change).await }.boxed();
+        let updating = async move { client.try_update_with_ttl_async(key, ttl, change).await }.boxed();
         Progress { updating, requests }.advance(runtime)
     }
 }

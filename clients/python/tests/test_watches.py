@@ -120,11 +120,16 @@ def test_an_unread_mirror_stays_current_and_skips_to_the_latest_state(client):
 
 @pytest.mark.parametrize("flags", [[], ["--indexed-lists"]])
 def test_a_snapshot_is_nested_like_the_imported_file(client, tmp_path, flags):
-    settings = {"db": {"port": 5432, "hosts": ["a", {"name": "b"}], "ratio": 0.5}, "on": True, "zip": "01234"}
+    settings = {"db": {"port": 5432, "hosts": ["a", {"name": "b"}], "ratio": 0.5}, "on": True, "pin": "1234"}
+    text = {
+        "db": {"port": "5432", "hosts": ["a", {"name": "b"}], "ratio": "0.5"},
+        "on": "true",
+        "pin": "1234",
+    }
     file = tmp_path / "app.yaml"
     file.write_text(json.dumps(settings))
     cli("import", file, "--prefix", "app/", "--yes", *flags)
-    assert client.mirror("app/").current.nested(indexed_lists=bool(flags)) == settings
+    assert client.mirror("app/").current.nested(indexed_lists=bool(flags)) == text
 
     client.set("app/db", "")
     with pytest.raises(lograft.InvalidArgumentError, match="also a key"):

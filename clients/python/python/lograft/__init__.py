@@ -23,7 +23,7 @@ from ._errors import (
     UnavailableError,
     UnknownOutcomeError,
 )
-from ._feeds import AsyncMirror, AsyncWatch, Mirror, Watch
+from ._feeds import AsyncMirror, AsyncParsedMirror, AsyncWatch, Mirror, ParsedMirror, Watch
 from ._holds import AsyncLease, AsyncLock, Lease, Lock
 from ._native import __version__
 from ._registration import AsyncRegistration, Registration
@@ -34,6 +34,7 @@ __all__ = [
     "AsyncLease",
     "AsyncLock",
     "AsyncMirror",
+    "AsyncParsedMirror",
     "AsyncRegistration",
     "AsyncTxn",
     "AsyncWatch",
@@ -53,6 +54,7 @@ __all__ = [
     "LockHeldError",
     "LockLostError",
     "Mirror",
+    "ParsedMirror",
     "PastChange",
     "PermissionDeniedError",
     "Registration",

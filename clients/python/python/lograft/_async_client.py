@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, overload
 
 from . import _monitor
 from ._base import BaseClient, Path, absolute
@@ -22,8 +22,9 @@ from ._data import (
     to_past_change,
 )
 from ._errors import LockHeldError
-from ._feeds import AsyncMirror, AsyncWatch, OpeningFeed
+from ._feeds import AsyncMirror, AsyncParsedMirror, AsyncWatch, OpeningFeed
 from ._holds import AsyncLease, AsyncLock, Default, Lease, Lock, fence, lease_id
+from ._parser import Parse, Parser, V
 from ._registration import AsyncRegistration, Check, native_check
 from ._txn import AsyncTxn
 
@@ -135,9 +136,11 @@ class AsyncClient(AsyncOnly, BaseClient):
         """Delete all keys with a non-empty prefix in one revision, and return their number."""
         return await finish(self._native.delete_prefix(prefix))
 
-    async def update(self, key: Data, fn: Callable[[Entry | None], Data | Awaitable[Data]]) -> int:
+    async def update(
+        self, key: Data, fn: Callable[[Entry | None], Data | Awaitable[Data]], *, ttl: float | None = None
+    ) -> int:
         """Store the value that `fn` computes from the current entry, and return the revision."""
-        step = await finish(self._native.update(key))
+        step = await finish(self._native.update(key, ttl))
         while not isinstance(step, int):
             row, update = step
             value = fn(to_entry(row))
@@ -145,6 +148,14 @@ class AsyncClient(AsyncOnly, BaseClient):
                 value = await value
             step = await finish(update.propose(value))
         return step
+
+    async def ttl(self, key: Data) -> float | None:
+        """Return the seconds that a key has left: `math.inf` if it is permanent, `None` if it is missing."""
+        return await finish(self._native.ttl(key))
+
+    async def renew(self, key: Data) -> bool:
+        """Restart the TTL that a key was set with, and return whether the key exists."""
+        return await finish(self._native.renew(key))
 
     def txn(self) -> AsyncTxn:
         """Start a transaction. If a condition fails, it executes only its `or_` operations."""
@@ -184,11 +195,30 @@ class AsyncClient(AsyncOnly, BaseClient):
 
         return OpeningFeed(start())
 
-    def mirror(self, prefix: Data, *, file: Path | None = None) -> OpeningFeed[AsyncMirror, Snapshot]:
+    @overload
+    def mirror(self, prefix: Data, *, file: Path | None = None) -> OpeningFeed[AsyncMirror, Snapshot]: ...
+
+    @overload
+    def mirror(
+        self, prefix: Data, *, file: Path | None = None, parse: Parse[V], indexed_lists: bool = False
+    ) -> OpeningFeed[AsyncParsedMirror[V], Snapshot]: ...
+
+    def mirror(
+        self,
+        prefix: Data,
+        *,
+        file: Path | None = None,
+        parse: Parse[V] | None = None,
+        indexed_lists: bool = False,
+    ) -> OpeningFeed[Any, Snapshot]:
         """Load all keys with a prefix, and keep them up to date in the background; see `Client.mirror`."""
 
         async def start() -> AsyncMirror:
-            return AsyncMirror(prefix, await finish(self._native.mirror(prefix, absolute(file))))
+            call, requests = self._native.mirror(prefix, absolute(file), parse is not None)
+            if parse is None or requests is None:
+                return AsyncMirror(prefix, await finish(call))
+            parser = Parser(requests, parse, indexed_lists)
+            return AsyncParsedMirror(prefix, await finish(call), parser)
 
         return OpeningFeed(start())
 
@@ -223,14 +253,16 @@ class AsyncClient(AsyncOnly, BaseClient):
 
         return Opening(start())
 
-    def lock(self, name: str, *, ttl: float = 10, timeout: float | None = None) -> Opening[AsyncLock]:
+    def lock(
+        self, name: str, *, slots: int = 1, ttl: float = 10, timeout: float | None = None
+    ) -> Opening[AsyncLock]:
         """Acquire a lock, which is not reentrant. Waiters get it in the order of their arrival."""
-        return self.campaign(name, b"", ttl=ttl, timeout=timeout)
+        return self._acquire(name, b"", slots, ttl, timeout)
 
-    async def try_lock(self, name: str, *, ttl: float = 10) -> AsyncLock | None:
+    async def try_lock(self, name: str, *, slots: int = 1, ttl: float = 10) -> AsyncLock | None:
         """Acquire a lock if it is free, or return `None`."""
         try:
-            return await self.lock(name, ttl=ttl, timeout=0)
+            return await self.lock(name, slots=slots, ttl=ttl, timeout=0)
         except LockHeldError:
             return None
 
@@ -238,10 +270,14 @@ class AsyncClient(AsyncOnly, BaseClient):
         self, name: str, value: Data, *, ttl: float = 10, timeout: float | None = None
     ) -> Opening[AsyncLock]:
         """Wait to be elected. This is `lock` with a value that other clients read with `leader`."""
+        return self._acquire(name, value, 1, ttl, timeout)
 
+    def _acquire(
+        self, name: str, value: Data, slots: int, ttl: float, timeout: float | None
+    ) -> Opening[AsyncLock]:
         async def start() -> AsyncLock:
             _monitor.start()
-            call = self._native.campaign(name, value, ttl, timeout)
+            call = self._native.campaign(name, value, slots, ttl, timeout)
             return AsyncLock(self, name, await finish(call))
 
         return Opening(start())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, overload
 
 from . import _monitor
 from ._base import BaseClient, Path, absolute
@@ -19,8 +19,9 @@ from ._data import (
     to_past_change,
 )
 from ._errors import LockHeldError
-from ._feeds import Mirror, Watch
+from ._feeds import Mirror, ParsedMirror, Watch
 from ._holds import AsyncLease, AsyncLock, Default, Lease, Lock, fence, lease_id
+from ._parser import Parse, Parser, V
 from ._registration import Check, Registration, native_check
 from ._txn import Txn
 
@@ -168,18 +169,29 @@ class Client(BaseClient):
         """Delete all keys with a non-empty prefix in one revision, and return their number."""
         return self._native.delete_prefix(prefix).wait()
 
-    def update(self, key: Data, fn: Callable[[Entry | None], Data]) -> int:
+    def update(self, key: Data, fn: Callable[[Entry | None], Data], *, ttl: float | None = None) -> int:
         """Store the value that `fn` computes from the current entry, and return the revision.
 
         If another client changes the key in between, `fn` is called again. If `fn` raises, nothing is
-        written. The key keeps its lease.
+        written. An existing key keeps its lease or TTL, and a new one expires after `ttl` seconds.
         """
-        step = self._native.update(key).wait()
+        step = self._native.update(key, ttl).wait()
         while not isinstance(step, int):
             row, update = step
             value = fn(to_entry(row))
             step = update.propose(value).wait()
         return step
+
+    def ttl(self, key: Data) -> float | None:
+        """Return the seconds that a key has left: `math.inf` if it is permanent, `None` if it is missing."""
+        return self._native.ttl(key).wait()
+
+    def renew(self, key: Data) -> bool:
+        """Restart the TTL that a key was set with, and return whether the key exists. No watcher notices.
+
+        Raises `RejectedError` if the key is permanent, or attached to a lease, such as a lock's.
+        """
+        return self._native.renew(key).wait()
 
     def txn(self) -> Txn:
         """Start a transaction. If a condition fails, it executes only its `or_` operations."""
@@ -219,13 +231,38 @@ class Client(BaseClient):
         call = self._native.watch(prefix, True, initial, from_revision, resume, exact)
         return Watch(prefix, *call.wait())
 
-    def mirror(self, prefix: Data, *, file: Path | None = None) -> Mirror:
+    @overload
+    def mirror(self, prefix: Data, *, file: Path | None = None) -> Mirror: ...
+
+    @overload
+    def mirror(
+        self, prefix: Data, *, file: Path | None = None, parse: Parse[V], indexed_lists: bool = False
+    ) -> ParsedMirror[V]: ...
+
+    def mirror(
+        self,
+        prefix: Data,
+        *,
+        file: Path | None = None,
+        parse: Parse[V] | None = None,
+        indexed_lists: bool = False,
+    ) -> Mirror:
         """Load all keys with a prefix, and keep them up to date in the background.
 
-        With `file`, the keys are also kept there, and the mirror opens from them, as `stale`, while the
-        cluster is unreachable. Only its owner can read the file, and a denial deletes it.
+        Args:
+            file: Also keep the keys there, and open from them, as `stale`, while the cluster is unreachable.
+                Only its owner can read the file, and a denial deletes it.
+            parse: A function that turns the result of `Snapshot.nested` into the mirror's `value`. It runs
+                once for each state, on another thread. If it raises, that is logged without any value, and
+                the mirror and its file keep the last valid state. If there is none, opening raises
+                `InvalidArgumentError`.
+            indexed_lists: For `parse`; see `Snapshot.nested`.
         """
-        return Mirror(prefix, self._native.mirror(prefix, absolute(file)).wait())
+        call, requests = self._native.mirror(prefix, absolute(file), parse is not None)
+        if parse is None or requests is None:
+            return Mirror(prefix, call.wait())
+        parser = Parser(requests, parse, indexed_lists)
+        return ParsedMirror(prefix, call.wait(), parser)
 
     def register(
         self,
@@ -261,29 +298,34 @@ class Client(BaseClient):
         """Grant a lease and keep it alive. Its keys outlive a crash by `ttl` seconds."""
         return Lease(self, self._native.lease(ttl).wait())
 
-    def lock(self, name: str, *, ttl: float = 10, timeout: float | None = None) -> Lock:
+    def lock(self, name: str, *, slots: int = 1, ttl: float = 10, timeout: float | None = None) -> Lock:
         """Acquire a lock, which is not reentrant. Waiters get it in the order of their arrival.
 
         The wait outlasts any outage. It ends with the lock, at its timeout, or when the cluster refuses it.
 
         Args:
+            slots: Let up to this many clients hold the lock at once, as a semaphore. If clients ask for
+                different numbers, none shares it with more holders than it allows.
             ttl: The seconds that other clients must wait if this process crashes.
             timeout: After this many seconds, raise `LockHeldError`, or `UnavailableError` during an outage.
                 The default is to wait forever.
         """
-        return self.campaign(name, b"", ttl=ttl, timeout=timeout)
+        return self._acquire(name, b"", slots, ttl, timeout)
 
-    def try_lock(self, name: str, *, ttl: float = 10) -> Lock | None:
+    def try_lock(self, name: str, *, slots: int = 1, ttl: float = 10) -> Lock | None:
         """Acquire a lock if it is free, or return `None`."""
         try:
-            return self.lock(name, ttl=ttl, timeout=0)
+            return self.lock(name, slots=slots, ttl=ttl, timeout=0)
         except LockHeldError:
             return None
 
     def campaign(self, name: str, value: Data, *, ttl: float = 10, timeout: float | None = None) -> Lock:
         """Wait to be elected. This is `lock` with a value that other clients read with `leader`."""
+        return self._acquire(name, value, 1, ttl, timeout)
+
+    def _acquire(self, name: str, value: Data, slots: int, ttl: float, timeout: float | None) -> Lock:
         _monitor.start()
-        call = self._native.campaign(name, value, ttl, timeout)
+        call = self._native.campaign(name, value, slots, ttl, timeout)
         return Lock(self, name, call.wait())
 
     def leader(self, name: str) -> Entry | None:

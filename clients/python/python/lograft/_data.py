@@ -12,6 +12,7 @@ from . import _native
 from ._errors import Error
 
 Data: TypeAlias = str | bytes
+Cause: TypeAlias = Literal["deleted", "expired", "revoked"]
 
 
 def decode_key(key: bytes) -> str:
@@ -83,6 +84,8 @@ class Change(_Keyed):
     revision: int
     entry: Entry | None
     """The new entry if `kind` is "set"."""
+    cause: Cause | None = None
+    """For a deletion, if known: a client has deleted the key, it has expired, or its lease was revoked."""
 
     def __repr__(self) -> str:
         return f"Change(kind={self.kind!r}, key={self.key!r}, revision={self.revision})"
@@ -105,6 +108,8 @@ class PastChange(_Keyed):
     """Whether the key existed before the change, but the history no longer has that value."""
     after_compacted: bool
     """Whether the key existed after the change, but the history no longer has that value."""
+    cause: Cause | None = None
+    """For a deletion, if known: a client has deleted the key, it has expired, or its lease was revoked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,15 +136,14 @@ class Snapshot(Mapping[str, Entry]):
     def nested(self, *, indexed_lists: bool = False) -> dict[str, Any]:
         """Return the keys as the dictionary that `lograft import` has flattened.
 
-        In a mirror of `app/`, the key `app/db/port` becomes `{"db": {"port": 5432}}`. A value that is spelled
-        like a number, a boolean or a list gets that type, as in `lograft export`. Raises
+        In a mirror of `app/`, the key `app/db/port` becomes `{"db": {"port": "5432"}}`. Values stay text,
+        because only their reader knows their types. A list that an import has stored is a list again. Raises
         `InvalidArgumentError` if a key is also a folder, or a key or value is not UTF-8.
 
         Args:
             indexed_lists: Return the keys `NAME/0`, `NAME/1` and so on as a list.
         """
-        document: dict[str, Any] = json.loads(self._native.nested_json(indexed_lists))
-        return document
+        return self._native.nested(indexed_lists)
 
     def __getitem__(self, key: Data) -> Entry:
         row = self._native.get(key) if isinstance(key, Data) else None
@@ -175,8 +179,8 @@ def to_entries(rows: list[_native._Entry], revision: int) -> Entries:
 
 
 def to_past_change(row: _native._PastChange) -> PastChange:
-    key, revision, time_ms, user, (before, before_compacted), (after, after_compacted) = row
+    key, revision, time_ms, user, (before, before_compacted), (after, after_compacted), cause = row
     time = datetime.fromtimestamp(time_ms / 1000, timezone.utc)
     return PastChange(
-        key, revision, time, user, to_entry(before), to_entry(after), before_compacted, after_compacted
+        key, revision, time, user, to_entry(before), to_entry(after), before_compacted, after_compacted, cause
     )

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from . import _monitor, _native
 from ._calls import AsyncOnly, Opening, finish
 from ._data import Change, Data, Snapshot, Stale, to_entry, to_stale
-from ._errors import InvalidArgumentError
+from ._errors import Error, InvalidArgumentError
+from ._parser import Parser, V
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -112,8 +113,8 @@ class _BaseWatch(_Feed[Change]):
         return self._position
 
     def _accept(self, item: _native._Change) -> Change:
-        key, kind, revision, row, self._position = item
-        return Change(key, kind, revision, to_entry(row))
+        key, kind, revision, row, cause, self._position = item
+        return Change(key, kind, revision, to_entry(row), cause)
 
 
 class _BaseMirror(_Feed[Snapshot]):
@@ -174,6 +175,31 @@ class AsyncMirror(_BaseMirror, _AsyncFeed[Snapshot]):
     async def wait_for(self, revision: int, timeout: float | None = None) -> Snapshot:
         """Wait until the mirror reflects the write with this revision, and return `current`."""
         return Snapshot(await finish(self._native.wait_for(revision, timeout)))
+
+
+class _Parsed(_BaseMirror, Generic[V]):
+    def __init__(self, key: Data, native: _native.Feed, parser: Parser[V]) -> None:
+        super().__init__(key, native)
+        self._parser = parser
+
+    @property
+    def value(self) -> V:
+        """What `parse` has returned for the last valid state. It raises whenever `current` does."""
+        self._native.current()
+        return self._parser.value
+
+    @property
+    def error(self) -> Error | None:
+        """Why the latest keys were rejected, or `None` if they are valid. It never quotes a value."""
+        return self._native.rejection()
+
+
+class ParsedMirror(_Parsed[V], Mirror):
+    """A `Mirror` that shows only the states that its parser accepts. `wait_for` raises for any other."""
+
+
+class AsyncParsedMirror(_Parsed[V], AsyncMirror):
+    """A `ParsedMirror` for asyncio."""
 
 
 Feed = TypeVar("Feed", bound=_AsyncFeed[Any])

@@ -1,0 +1,57 @@
+"""Runs the parser of a mirror."""
+
+from __future__ import annotations
+
+import inspect
+import threading
+import traceback
+from collections.abc import Callable
+from typing import Any, Generic, TypeAlias, TypeVar
+
+from . import _native
+from ._errors import Error
+
+V = TypeVar("V")
+Parse: TypeAlias = Callable[[dict[str, Any]], V]
+
+
+class Parser(Generic[V]):
+    """Parses each state in a thread, which ends with the mirror."""
+
+    value: V
+
+    def __init__(self, native: _native.Parser, parse: Parse[V], indexed_lists: bool) -> None:
+        self._parse = parse
+        self._indexed_lists = indexed_lists
+        threading.Thread(target=self._run, args=[native], name="lograft-parse", daemon=True).start()
+
+    def _run(self, native: _native.Parser) -> None:
+        failure = None
+        while (snapshot := native.next(failure).wait()) is not None:
+            failure = self._try(snapshot)
+
+    def _try(self, snapshot: _native.Snapshot) -> str | None:
+        try:
+            document = snapshot.nested(self._indexed_lists)
+        except Error as error:
+            return str(error)
+        try:
+            value = self._parse(document)
+        except BaseException as error:
+            return _describe(error)
+        if inspect.iscoroutine(value):
+            value.close()
+            return "`parse` must not be a coroutine function"
+        self.value = value
+        return None
+
+
+def _describe(error: BaseException) -> str:
+    """Say what is wrong without the exception's message, which may quote a password."""
+    try:
+        # pydantic names each field, and a code for its problem.
+        problems = error.errors()  # type: ignore[attr-defined]
+        return ", ".join(f"{'.'.join(map(str, each['loc'])) or '(all)'}: {each['type']}" for each in problems)
+    except Exception:
+        frame = traceback.extract_tb(error.__traceback__)[-1]
+        return f"{type(error).__name__} in {frame.name} at {frame.filename}:{frame.lineno}"
