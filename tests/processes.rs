@@ -28,6 +28,7 @@ mod identity;
 mod import_export;
 mod incidents;
 mod kill;
+mod leased_keys;
 mod lock;
 mod majority;
 mod member_commands;

@@ -120,7 +120,7 @@ async fn a_renewal_by_name_restarts_the_ttl_without_a_change_and_survives_its_le
     assert_eq!(client.set("permanent", "").await, Ok(revision + 1), "the renewal took no revision");
 
     for (method, key, status) in
-        [("GET", "permanent", 200), ("POST", "permanent", 409), ("GET", "missing", 404)]
+        [("GET", "permanent", 200), ("POST", "permanent", 412), ("GET", "missing", 404)]
     {
         let response = cluster.nodes[(leader + 1) % 3].http(method, &format!("/v1/ttl/{key}"), "").await;
         assert_eq!(response.0, status, "{method} {key}: {response:?}");

@@ -23,16 +23,16 @@ const INTERRUPTED: i32 = 5;
 const CONDITION_FAILED: i32 = 8;
 
 /// A single node, and a shell in which `lograft` is its client.
-struct Shell {
-    client: Client,
+pub(super) struct Shell {
+    pub(super) client: Client,
     endpoint: String,
     /// The working directory, and the one for temporary files.
     dir: TempDir,
-    _cluster: Cluster,
+    cluster: Cluster,
 }
 
 impl Shell {
-    async fn start() -> Self {
+    pub(super) async fn start() -> Self {
         let mut cluster = Cluster::new(1);
         // On a busy machine, applying a large batch takes longer than the default timeout.
         cluster.nodes[0].add_flags(&[("request-timeout", "60s")]);
@@ -43,10 +43,10 @@ impl Shell {
         let dir = tempfile::tempdir().expect("a directory");
         let link = dir.path().join("lograft");
         std::os::unix::fs::symlink(fs::canonicalize(program()).expect("the program"), link).expect("a link");
-        Self { client, endpoint, dir, _cluster: cluster }
+        Self { client, endpoint, dir, cluster }
     }
 
-    fn spawn(&self, script: &str) -> Child {
+    pub(super) fn spawn(&self, script: &str) -> Child {
         let path = format!("{}:{}", self.dir.path().display(), std::env::var("PATH").expect("a PATH"));
         let mut command = Command::new("sh");
         command.args(["-c", script]).current_dir(&self.dir).env_clear().kill_on_drop(true);
@@ -60,7 +60,7 @@ impl Shell {
     }
 
     /// Runs a script that must exit with `code`. Returns its stdout and stderr.
-    async fn exits(&self, code: i32, script: &str) -> (String, String) {
+    pub(super) async fn exits(&self, code: i32, script: &str) -> (String, String) {
         let ended = timeout(TIMEOUT, self.spawn(script).wait_with_output()).await;
         let ended = ended.expect("the script exits").expect("a child of this process");
         let [output, errors] =
@@ -69,15 +69,15 @@ impl Shell {
         (output, errors)
     }
 
-    async fn ok(&self, script: &str) -> String {
+    pub(super) async fn ok(&self, script: &str) -> String {
         self.exits(0, script).await.0
     }
 
-    async fn json(&self, line: &str) -> Value {
+    pub(super) async fn json(&self, line: &str) -> Value {
         serde_json::from_str(&self.ok(&format!("{line} -w json")).await).expect("one JSON document")
     }
 
-    async fn value(&self, key: &str) -> String {
+    pub(super) async fn value(&self, key: &str) -> String {
         self.ok(&format!("lograft get {key} --value-file -")).await
     }
 
@@ -91,7 +91,7 @@ impl Shell {
     }
 
     /// The drafts that `edit` has left behind.
-    fn drafts(&self) -> Vec<std::path::PathBuf> {
+    pub(super) fn drafts(&self) -> Vec<std::path::PathBuf> {
         let files = fs::read_dir(&self.dir).expect("a directory").map(|file| file.expect("an entry"));
         let drafts = files.filter(|file| file.file_name().to_string_lossy().starts_with("lograft-"));
         drafts.map(|file| file.path()).collect()
@@ -99,7 +99,7 @@ impl Shell {
 }
 
 #[track_caller]
-fn assert_contains(text: &str, parts: &[&str]) {
+pub(super) fn assert_contains(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{text:?} does not contain {part:?}");
     }
@@ -207,6 +207,48 @@ async fn edit_keeps_the_draft_if_it_cannot_save() {
         assert!(!shell.ok("lograft ls").await.contains("mine"));
         fs::remove_file(draft).expect("the draft");
     }
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs util-linux")]
+async fn edit_asks_before_it_replaces_valid_json_with_invalid_json() {
+    let shell = Shell::start().await;
+    // The editor makes the mistake, and corrects it if it finds it.
+    let editor = "if grep -q ten $1; then echo 11 >$1; else echo ten >$1; fi";
+    fs::write(shell.dir.path().join("editor"), editor).expect("a script");
+    let edit = "EDITOR='sh editor' lograft edit limit";
+    let in_terminal = format!("script -qec \"{edit}\" /dev/null");
+    for (script, answer, code, value) in [
+        (edit, "s\n", 3, "10"),
+        (&format!("{edit} --yes"), "", 0, "ten"),
+        (&in_terminal, "\n", 0, "11"),
+        (&in_terminal, "what?\ns\n", 0, "ten"),
+        (&in_terminal, "q\n", INTERRUPTED, "10"),
+    ] {
+        shell.ok("lograft set limit 10").await;
+        let mut editing = shell.spawn(script);
+        let mut keyboard = editing.stdin.take().expect("a pipe");
+        keyboard.write_all(answer.as_bytes()).await.expect("a pipe");
+        let ended = timeout(TIMEOUT, editing.wait_with_output()).await.expect("it exits").expect("a child");
+        assert_eq!((ended.status.code(), &*shell.value("limit").await), (Some(code), value), "{ended:?}");
+
+        let drafts = shell.drafts();
+        assert_eq!(drafts.len(), usize::from(code != 0), "{script}");
+        for draft in drafts {
+            assert_eq!(fs::read_to_string(&draft).expect("the draft"), "ten");
+            fs::remove_file(draft).expect("the draft");
+        }
+    }
+}
+
+#[tokio::test]
+async fn whoami_prints_the_user_and_the_permissions() {
+    let shell = Shell::start().await;
+    assert_contains(&shell.ok("lograft whoami").await, &["authentication is disabled"]);
+    shell.cluster.enable_auth().await;
+    shell.exits(ERROR, "lograft whoami").await;
+    let shown = shell.ok(&format!("LOGRAFT_TOKEN={} lograft whoami", shell.cluster.root_token)).await;
+    assert!(shown.starts_with("root\nread: all keys\nwrite: all keys\nprivileges: operator"), "{shown}");
 }
 
 #[tokio::test]
@@ -402,6 +444,16 @@ async fn process_1_reaps_orphans_and_exits_with_its_command() {
         shell.exits(42, &format!("{CONTAINER} lograft {subcommand} -- sh -c 'exit 42'")).await;
     }
     assert_eq!(shell.client.count("").await, Ok(0));
+}
+
+#[tokio::test]
+async fn a_semaphore_admits_as_many_commands_as_it_has_slots_and_lists_them_all() {
+    let shell = Shell::start().await;
+    let lock = "lograft lock job --slots 2 --command-timeout";
+    let listed = shell.ok(&format!("{lock} 1m -- {lock} 1m -- lograft locks")).await;
+    assert_eq!(listed.matches("job: held by").count(), 2, "{listed}");
+    shell.exits(7, &format!("{lock} 1m -- {lock} 1m -- {lock} 100ms -- true")).await;
+    shell.exits(128, "lograft lock job --slots 0 -- true").await;
 }
 
 #[tokio::test]

@@ -78,6 +78,10 @@ async fn assert_serves_the_recorded_responses(node: &mut Node, version: &Path) {
     let responses = fs::read_to_string(version.join("responses.txt")).expect("the responses exist");
     for response in responses.strip_prefix("$ ").expect("a command").split("\n$ ") {
         let (command, recorded) = response.split_once('\n').expect("a command and its output");
+        // An export of 0.5 has the leased keys too. `list` covers them.
+        let is_leased =
+            |line: &&str| line.starts_with(r#"{"key":"leased/"#) || line.starts_with(r#"{"key":"expiring/"#);
+        let recorded = &recorded.lines().filter(|line| !is_leased(line)).collect::<Vec<_>>().join("\n");
         let (code, out, errors) = admin(command);
         assert!(
             code == 0 && extends(&json_lines(&out), &json_lines(recorded)),

@@ -104,7 +104,7 @@ async fn a_large_undo_takes_several_transactions_and_restores_every_value() {
 }
 
 #[tokio::test]
-async fn a_key_that_changed_or_lost_its_lease_is_reported_and_left_alone() {
+async fn a_key_that_changed_or_had_a_lease_is_reported_and_left_alone() {
     for protocol in PROTOCOLS {
         let (_cluster, client) = Client::start(1, protocol).await;
         for (lease, key) in [(7, "k/early"), (8, "k/late"), (9, "k/leased")] {
@@ -116,23 +116,22 @@ async fn a_key_that_changed_or_lost_its_lease_is_reported_and_left_alone() {
         client.ok::<()>("Lease/Revoke", "id:7").await;
         let plan = client.undo(&format!("prefix:'k/' from_revision:{from} dry_run:true")).await;
         assert_eq!(plan[0].to_revision, to);
-        assert_eq!(
-            actions(&plan),
-            ["CREATE k/busy", "CREATE k/late", "CREATE k/leased", "SKIP_LEASE_EXPIRED k/early"]
-        );
+        let leased =
+            ["SKIP_LEASE_EXPIRED k/early", "SKIP_LEASE_EXPIRED k/late", "SKIP_LEASE_EXPIRED k/leased"];
+        assert_eq!(actions(&plan), [&["CREATE k/busy"][..], &leased].concat());
 
         client.set("k/busy", "new").await;
         client.ok::<()>("Lease/Revoke", "id:8").await;
-        let done = client.undo(&format!("prefix:'k/' from_revision:{from} to_revision:{to}")).await;
+        let period = format!("from_revision:{from} to_revision:{to}");
+        let done = client.undo(&format!("prefix:'k/' {period}")).await;
+        assert_eq!(actions(&done), [&["SKIP_CHANGED k/busy"][..], &leased].concat());
+
+        // A key that is named by itself returns if its lease still exists.
         assert_eq!(
-            actions(&done),
-            [
-                "CREATE k/leased",
-                "SKIP_CHANGED k/busy",
-                "SKIP_LEASE_EXPIRED k/early",
-                "SKIP_LEASE_EXPIRED k/late"
-            ]
+            actions(&client.undo(&format!("key:'k/late' {period}")).await),
+            ["SKIP_LEASE_EXPIRED k/late"]
         );
+        assert_eq!(actions(&client.undo(&format!("key:'k/leased' {period}")).await), ["CREATE k/leased"]);
         assert_eq!(client.pairs().await, ["k/busy=new", "k/leased=old"]);
         assert_eq!(client.list("prefix:'k/leased'").await[0].lease, 9);
     }
@@ -191,12 +190,12 @@ async fn a_lease_id_that_is_granted_again_does_not_revive_the_keys_of_the_earlie
         let from = client.write("Kv/Set", "key:'k/earlier' value:'1' lease:7").await;
         client.ok::<()>("Lease/Revoke", "id:7").await;
         client.ok::<()>("Lease/Grant", "id:7 ttl_ms:3600000").await;
-        let done = client.undo(&format!("prefix:'k/' from_revision:{from}")).await;
+        let done = client.undo(&format!("key:'k/earlier' from_revision:{from}")).await;
         assert_eq!(actions(&done), ["SKIP_LEASE_EXPIRED k/earlier"]);
 
         let from = client.write("Kv/Set", "key:'k/later' value:'1' lease:7").await;
         client.write("Kv/DeleteRange", "prefix:'k/'").await;
-        let done = client.undo(&format!("prefix:'k/' from_revision:{from}")).await;
+        let done = client.undo(&format!("key:'k/later' from_revision:{from}")).await;
         assert_eq!(actions(&done), ["CREATE k/later"]);
         assert_eq!(client.pairs().await, ["k/later=1"]);
     }
