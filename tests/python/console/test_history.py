@@ -142,6 +142,22 @@ def test_the_filter_selects_a_prefix_or_a_key(page, cluster):
     page.wait_for_text("h2", "Versions of flags/gift-cards")
 
 
+def test_a_deletion_names_its_cause_if_it_is_known(page, cluster):
+    lease = cluster.grant("cause")
+    cluster.set("cause/revoked", "", lease=lease)
+    cluster.http("DELETE", f"/v1/leases/{lease}")
+    cluster.set("cause/deleted", "", ttl_ms=600_000)
+    cluster.delete("cause/deleted")
+    cluster.set("cause/expired", "", ttl_ms=1)
+    page.open("history/cause/")
+    until("the causes", lambda: actions(page)[::2] == ["Expired", "Deleted", "Revoked"])
+
+    change = {"revision": 9, "time_ms": 1, "key": "k", "before": {"size_bytes": 0, "lease": "7"}}
+    with page.answering(r"/v1/history\?(?!.*from_revision)", {"header": {"revision": 9}, "changes": [change]}):
+        page.open("history/k")
+        until("no guess", lambda: actions(page) == ["Deleted"])
+
+
 def test_a_reader_gets_a_prefix_and_no_undo(page, cluster):
     with cluster.auth():
         page.open("history", token=cluster.add_user("auditor", "--read", "flags/"))

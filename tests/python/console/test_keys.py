@@ -296,6 +296,31 @@ def test_upload_and_download_keep_every_byte(page, cluster):
     assert page.downloaded("files-blob*").read_bytes() == BINARY
 
 
+def test_replacing_valid_json_with_invalid_json_asks(page, cluster):
+    for old, new in (('{\n"a": 1}', '{"a": 1'), ("10", "ten")):
+        cluster.set("valid/limit", old)
+        open_key(page, "valid/limit")
+        until("the value", lambda: draft(page) == old)
+        page.type("textarea", new)
+        page.press("Save…")
+        page.wait_for_text("dialog", "replaces valid JSON with invalid JSON")
+        page.browser.switch_to.active_element.send_keys(Keys.ENTER)
+        page.wait_until_gone("dialog")
+        assert (draft(page), cluster.get("valid/limit")) == (new, old.encode())
+        page.press("Save…")
+        page.press("Save anyway")
+        page.wait_until_gone("dialog")
+        assert cluster.get("valid/limit") == new.encode()
+
+    page.type("textarea", "eleven")
+    page.press("Save…")
+    page.find("dialog .diff")
+    assert "JSON" not in page.text("dialog")
+    cluster.set("valid/limit", "11")
+    page.press("Save")
+    page.wait_for_text("dialog", "replaces valid JSON with invalid JSON")
+
+
 def test_a_conflict_shows_both_versions_and_keeps_the_draft(page, cluster):
     cluster.set("conflict/key", "base")
     open_key(page, "conflict/key")
@@ -460,13 +485,14 @@ def test_import_shows_its_plan_and_spares_changed_keys(page, cluster):
     cluster.set("in/leased", "old", lease=lease)
     document = {"in/a": {"n": 12345678901234567890}, "in/leased": "new", "in/raced": "mine", "in/many/1": "", "elsewhere": "x"}
     import_file(page, cluster, json.dumps(document, indent=2).encode())
-    page.wait_for_text("dialog", "2 to add, 1 to change, 1 unchanged")
+    page.wait_for_text("dialog", "2 to add, 0 to change, 1 unchanged")
+    page.wait_for_text("dialog", "skips 1 key with a lease")
     page.review("keys-import")
     cluster.set("in/raced", "theirs")
-    page.press("Import 3 keys")
+    page.press("Import 2 keys")
     page.wait_for_text("dialog", "changed during the import")
     found = [cluster.get(key) for key in ("in/a", "in/leased", "in/raced", "elsewhere")]
-    assert found == [b'{"n":12345678901234567890}', b"new", b"theirs", None]
+    assert found == [b'{"n":12345678901234567890}', b"old", b"theirs", None]
     assert lease_of(cluster, "in/leased") == lease
     cluster.http("DELETE", "/v1/kv", prefix="in/")
     cluster.http("DELETE", f"/v1/leases/{lease}")

@@ -30,6 +30,27 @@ def test_holder_and_waiters_in_order(page, cluster):
     page.wait_for_text("#locks", "No lock matches")
 
 
+def test_a_semaphore_shows_all_holders(page, cluster):
+    ids = [cluster.join_lock("slots/backups", f"job-{at}", "lograft-slots=2") for at in range(4)]
+    queue = lambda: (page.texts("#locks [data-label=Holder] a"), page.texts("#locks .queue li"))
+    page.open("locks")
+    page.type("[aria-label='Search locks']", "slots/")
+    until("two holders", lambda: queue() == (["job-0", "job-1"], ["job-2", "job-3"]))
+    assert page.text("#locks [data-label=Value]") == "2 slots"
+    assert not page.all("#locks tbody button")
+    page.review("locks-semaphore")
+    page.click("#locks a", "job-1")
+    page.press("Revoke lease")
+    until("the next holder", lambda: queue() == (["job-0", "job-2"], ["job-3"]))
+
+    older = cluster.http("GET", "/v1/locks", prefix="slots/")
+    del older["locks"][0]["holder_count"]
+    with page.answering("/v1/locks", older):
+        until("one holder", lambda: queue() == (["job-0"], ["job-2", "job-3"]))
+    for lease in (ids[0], *ids[2:]):
+        cluster.http("DELETE", f"/v1/leases/{lease}")
+
+
 def test_election_shows_the_process_and_the_value_of_its_leader(page, cluster):
     cell = lambda column: page.text(f"#locks [data-label={column}]")
     with subprocess.Popen(cluster.command("elect", "vote/jobs", "worker-1"), stdout=subprocess.DEVNULL) as elect:

@@ -222,4 +222,5 @@ def test_traffic_names_the_busiest_key_and_its_client(page, cluster):
         cluster.set("busy/key", "value", node="n3")
     page.open("traffic?by=writes")
     page.wait_for_text("#traffic", "busy/key\t127.0.0.1")
+    assert "Queued" in page.texts("#traffic th")
     page.review("traffic")

@@ -1,6 +1,7 @@
 """How values are shown, and keys with a TTL."""
 
-from .test_keys import append, draft, lease_of, open_key
+from .test_keys import append, draft, open_key
+from .waiting import until
 
 
 def message(**fields):
@@ -49,10 +50,37 @@ def test_a_key_with_a_ttl(page, cluster):
     page.type("#ttl", "10m")
     page.review("value-ttl")
     page.press("Create key")
-    page.wait_for_text(".pane-facts", "Lease")
-    lease = f"/v1/leases/{lease_of(cluster, 'values/banner')}"
-    assert 600_000 in cluster.http("GET", lease).values()
-    cluster.http("DELETE", lease)
+    page.wait_for_text(".pane-facts", "9 min of 10 min")
+    left_ms = lambda: cluster.http("GET", "/v1/ttl/values/banner")["left_ms"]
+    until("some time to pass", lambda: left_ms() < 596_000)
+    page.review("value-renew")
+    before = left_ms()
+    page.press("Renew")
+    page.wait_for_text("#toasts", "Renewed")
+    assert left_ms() > before
+    page.press("Delete")
+    page.wait_for_text("dialog", "This cannot be undone")
+    page.press("Delete key")
+    page.wait_for_text(".pane", "This key does not exist")
+
+
+def test_only_a_writer_can_renew_and_only_a_ttl_of_the_key_itself(page, cluster):
+    lease = cluster.grant("renewer")
+    cluster.set("expiring/leased", "", lease=lease)
+    cluster.set("expiring//odd", "", lease=lease)
+    cluster.set("expiring/own", "", ttl_ms=1_800_000)
+    for key in ("expiring/leased", "expiring//odd"):
+        open_key(page, key)
+        page.wait_for_text(".path", key)
+        page.wait_for_text(".pane-facts", "of 60 min")
+        assert "Renew" not in page.texts(".pane .button")
+    with cluster.auth():
+        token = cluster.add_user("ttl-reader", "--read", "expiring/")
+        page.open("keys/expiring/own", token=token)
+        page.wait_for_text(".pane-facts", "of 30 min")
+        assert "Renew" not in page.texts(".pane .button")
+    cluster.delete("expiring/own")
+    cluster.http("DELETE", f"/v1/leases/{lease}")
 
 
 def test_crafted_values_do_not_stall_the_page(page, cluster):

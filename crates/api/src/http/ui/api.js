@@ -30,8 +30,8 @@ export class ApiError extends Error {
 
 /** The reads that a node can serve from its own state, and those that it cannot serve without a quorum. */
 const SERIALIZABLE_READS = /^\/v1\/(kv|tree|usage|search|history)$/;
-const QUORUM_READS = /^\/v1\/(locks|leases|auth|history\/status)/;
-const KEY_WRITES = /^\/v1\/(kv|txn|undo|leases)/;
+const QUORUM_READS = /^\/v1\/(locks|leases|ttl|auth|history\/status)/;
+const KEY_WRITES = /^\/v1\/(kv|txn|undo|leases|ttl)/;
 
 /** Aborted while the node reaches no quorum, which ends the reads that wait for one. */
 let quorum = new AbortController();
@@ -133,25 +133,28 @@ export async function readKey(key, signal, { keysOnly = false } = {}) {
   return kv && keyOf(kv) === key ? { ...kv, value: valueOf(kv) } : null;
 }
 
+/** A key as the end of a URL's path; null if browsers or proxies may rewrite that into another key. */
+export const keyPath = (key) =>
+  /(^|\/)\.{0,2}(\/|$)|[\0\\]/.test(key) ? null : percentEncode(key).replaceAll("%2F", "/");
+
 export const isAt = (key, revision) => ({ key64: btoa(key), mod_revision: revision });
 
 /** A transaction that sets a key if its mod_revision is `revision`, which is 0 for a new key. The key keeps its lease. */
-export const conditionalSet = (key, value, revision, lease) => ({
+export const conditionalSet = (key, value, revision, ttl_ms) => ({
   compare: [isAt(key, revision)],
-  success: [{ set: { key64: btoa(key), value64: btoa(bytesToKey(value)), keep_lease: revision > 0, lease } }],
+  success: [{ set: { key64: btoa(key), value64: btoa(bytesToKey(value)), keep_lease: revision > 0, ttl_ms } }],
 });
 
 /** Executes `conditionalSet`, and returns the new revision, or 0 if the condition did not hold. */
-export async function writeKey(key, value, revision, lease) {
-  // The largest values do not fit into a transaction as base64. But browsers and proxies may rewrite these paths.
-  if (/(^|\/)\.{0,2}(\/|$)|[\0\\]/.test(key)) {
-    const { succeeded, header } = await txn(conditionalSet(key, value, revision, lease));
+export async function writeKey(key, value, revision, ttl_ms) {
+  // A path is preferred, because the largest values do not fit into a transaction as base64.
+  if (!keyPath(key)) {
+    const { succeeded, header } = await txn(conditionalSet(key, value, revision, ttl_ms));
     return succeeded ? header.revision : 0;
   }
-  const path = `/v1/kv/${percentEncode(key).replaceAll("%2F", "/")}`;
   try {
-    const query = { if_mod_revision: revision, keep_lease: revision > 0, lease };
-    return (await send("PUT", path, query, value)).header.revision;
+    const query = { if_mod_revision: revision, keep_lease: revision > 0, ttl_ms };
+    return (await send("PUT", `/v1/kv/${keyPath(key)}`, query, value)).header.revision;
   } catch (error) {
     if (error.reason === "CONDITION_FAILED") return 0;
     throw error;

@@ -5,7 +5,7 @@ import { diffView } from "./diff.js";
 import { h } from "./dom.js";
 import { count, keyOf, parseKey, plural, sameBytes, showKey, size, valueOf } from "./format.js";
 import { canRead, canWrite } from "./session.js";
-import { BATCH_BYTES, BATCH_KEYS, keyList } from "./transfer.js";
+import { BATCH_BYTES, BATCH_KEYS, keyList, leasedNotice } from "./transfer.js";
 import { undoNow, undoOutlook } from "./undo.js";
 import { badge, checkbox, notice, openDialog, toast } from "./widgets.js";
 
@@ -38,6 +38,7 @@ async function readBoth(source, target, dialog) {
 }
 
 const differs = ({ here, there }) => !here || !there || !sameBytes(here.value, there.value);
+const isLeased = ({ here, there }) => here?.lease || there?.lease;
 
 function folderField(label, source) {
   const input = h("input", { spellcheck: "false", autocomplete: "off" });
@@ -82,12 +83,11 @@ export function compareDialog(source) {
 
 /** Returns transactions, each a list of writes: a `key`, its `old` pair, and a `value` unless it is removed. */
 function plan(rows, source, target, isMove, prunes) {
-  const copied = rows.filter((row) => row.here && !row.here.lease && (isMove || differs(row)));
+  const copied = rows.filter((row) => row.here && (isMove || differs(row)));
   const steps = copied.map(({ name, here, there }) =>
     [{ key: target + name, old: there, value: here.value }].concat(isMove ? { key: source + name, old: here } : []),
   );
-  for (const { name, here, there } of rows)
-    if (prunes && !here && !there.lease) steps.push([{ key: target + name, old: there }]);
+  for (const { name, here, there } of rows) if (prunes && !here) steps.push([{ key: target + name, old: there }]);
   const batches = [];
   let bytes = Infinity;
   for (const step of steps) {
@@ -102,11 +102,9 @@ function plan(rows, source, target, isMove, prunes) {
 }
 
 /** Returns the revisions, newest first. `guards` are more conditions for a single transaction. */
-async function apply(batches, guards, isMove, dialog) {
-  const operation = ({ key, old, value }) =>
-    value
-      ? conditionalSet(key, value, old && !isMove ? old.mod_revision : 0).success[0]
-      : { delete: { key64: btoa(key) } };
+async function apply(batches, guards, dialog) {
+  const operation = ({ key, value }) =>
+    value ? conditionalSet(key, value, 0).success[0] : { delete: { key64: btoa(key) } };
   const revisions = [];
   for (const [at, batch] of batches.entries()) {
     dialog.progress(`${count(at)} of ${plural(batches.length, "transaction")}`, at, batches.length);
@@ -131,9 +129,13 @@ export function copyDialog(source, isMove, changed) {
     if (source.startsWith(target) || target.startsWith(source)) throw new Error("the two folders overlap");
     if (!canWrite(target)) throw new Error("you may not write to that folder");
     const { revision, rows } = await readBoth(source, target, dialog);
-    if (!rows.some(({ here }) => here && !here.lease)) throw new Error("this folder has no key without a lease");
-    const batches = plan(rows, source, target, isMove, prune.control.checked);
-    if (!batches.length) return dialog.show({ body: h("p", "There is nothing to change."), cancel: "Close" });
+    const settings = rows.filter((row) => !isLeased(row));
+    if (!settings.some(({ here }) => here))
+      throw new Error("nothing was changed: this folder is empty, or each key has a lease here or at the target");
+    const skipped = leasedNotice(rows.filter((row) => isLeased(row) && (row.here || prune.control.checked)).length);
+    const batches = plan(settings, source, target, isMove, prune.control.checked);
+    if (!batches.length)
+      return dialog.show({ body: [h("p", "There is nothing to change."), skipped], cancel: "Close" });
     const replaced = batches.flat().filter(({ old }) => old);
     const replaced_bytes = replaced.reduce((sum, { key, old }) => sum + key.length + old.value.length, 0);
     const change = { prefix: target, replaced_keys: Math.max(replaced.length, 1), replaced_bytes };
@@ -141,7 +143,7 @@ export function copyDialog(source, isMove, changed) {
     const run = async () => {
       const guarded = rows.length > MAX_GUARDED_KEYS ? [] : prune.control.checked ? [source, target] : [source];
       const guards = guarded.map((prefix) => ({ prefix64: btoa(prefix), result: "LESS", mod_revision: revision + 1 }));
-      const revisions = await apply(batches, guards, isMove, dialog).finally(changed);
+      const revisions = await apply(batches, guards, dialog).finally(changed);
       const undo = async () => {
         const prefixes = !isMove ? [target] : canRead("") ? [undefined] : [source, target];
         await undoNow(revisions.flatMap((revision) => prefixes.map((prefix) => ({ prefix, revision }))));
@@ -156,7 +158,7 @@ export function copyDialog(source, isMove, changed) {
     dialog.show({
       body: [
         keyList(batches.flat(), action),
-        rows.some(({ here }) => here?.lease) && notice("warning", "Keys with a lease are left out."),
+        skipped,
         batches.length > 1 && notice("warning", "This takes several transactions, so clients may see a part of it."),
         note,
       ],

@@ -94,6 +94,7 @@ function deleteDialog(prefix, changed) {
         folder.keys > DELETE_BATCH_KEYS &&
           notice("warning", "This takes several steps. Stop the clients that write here first."),
         note,
+        canUndo && h("p.soft", "An undo does not bring back keys with a lease or a TTL."),
       ],
       actions: [{ label: `Delete ${plural(folder.keys, "key")}`, tone: "danger", run }],
     };

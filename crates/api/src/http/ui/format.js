@@ -95,6 +95,9 @@ export function span(ms) {
   return seconds < 172_800 ? `${Math.floor(seconds / 3600)} h` : `${count(Math.floor(seconds / 86_400))} days`;
 }
 
+export const ttl = (ms) => (ms < 1000 ? `${ms} ms` : span(ms));
+export const timeLeft = ({ left_ms, ttl_ms }) => `${ttl(left_ms)} of ${ttl(ttl_ms)}`;
+
 /** Parses a duration such as `10m` into milliseconds; 0 if it is empty. */
 export function parseDuration(text) {
   const [, number, unit] = /^([1-9]\d*) ?([smhd])$/.exec(text.trim()) ?? [];

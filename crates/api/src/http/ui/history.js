@@ -31,6 +31,8 @@ const PAGE = 100;
 const FIRST_CHANGES = 5;
 /** New changes push out the revisions beyond this many. */
 const MAX_LIVE_REVISIONS = 300;
+/** The label of each cause of a deletion. Older changes have none. */
+const CAUSES = { DELETED: "Deleted", EXPIRED: "Expired", REVOKED: "Revoked" };
 const NOTHING = new Uint8Array();
 
 /** Reads a change again, with its values. */
@@ -58,6 +60,8 @@ function restoreDialog(key, revision, done) {
       readKey(key, dialog.signal),
     ]);
     if (after.value_compacted) throw new Error("history no longer has this value");
+    if (after.lease && !current)
+      return { body: notice("error", "This version had a lease, and would become permanent."), cancel: "Close" };
     const run = async () => {
       const isWritten = await writeKey(key, valueOf(after), current?.mod_revision ?? 0);
       done();
@@ -151,7 +155,7 @@ export function timeline({ key, prefix, no_locks, title, changed, folder = "" },
     const { revision, before, after } = change;
     const [name, id] = [showKey(keyOf(change)), `${revision} ${keyOf(change)}`];
     const action = !after
-      ? { label: "Deleted", tone: "error" }
+      ? { label: CAUSES[change.cause] ?? "Deleted", tone: "error" }
       : before
         ? { label: "Updated", tone: "accent" }
         : { label: "Created", tone: "ok" };

@@ -1,11 +1,23 @@
 // The right pane for one key, and for a new key.
 
-import { get, href, isAt, keyHref, poll, readKey, send, txn, writeKey } from "./api.js";
+import { get, href, isAt, keyHref, keyPath, poll, readKey, send, txn, writeKey } from "./api.js";
 import { diffView, sideBySide } from "./diff.js";
 import { h, patch } from "./dom.js";
 import { createEditor } from "./editor.js";
 import { paneHead } from "./folder.js";
-import { count, fileName, parentOf, parseDuration, parseKey, sameBytes, sentence, showKey, size } from "./format.js";
+import {
+  count,
+  fileName,
+  parentOf,
+  parseDuration,
+  parseKey,
+  sameBytes,
+  sentence,
+  showKey,
+  size,
+  timeLeft,
+} from "./format.js";
+import { jsonError } from "./json.js";
 import { canRead, canWrite, session } from "./session.js";
 import { undoNow, undoOutlook } from "./undo.js";
 import {
@@ -24,6 +36,13 @@ import {
 
 const POLL_MS = 1500;
 const NOTHING = new Uint8Array();
+
+/** Returns a warning if `value` is invalid JSON, and `old` is valid. */
+function jsonWarning(old, value) {
+  const problem = (bytes) => jsonError(new TextDecoder().decode(bytes));
+  const error = !problem(old) && problem(value);
+  return error && notice("warning", `This replaces valid JSON with invalid JSON (${error}).`);
+}
 
 /**
  * Shows the difference, and then writes `value` if the key is still `base` (null: absent). After a conflict, it shows
@@ -46,6 +65,7 @@ function saveDialog(key, base, value, saved) {
       !theirs &&
         base.lease &&
         notice("warning", "The key had a lease. If you create it again, it has none, and never expires."),
+      jsonWarning((theirs ?? base).value, value),
       sideBySide(theirs ? "Current value" : "Deleted", theirs?.value ?? NOTHING, "Your draft", value),
     ],
     cancel: "Keep editing",
@@ -54,15 +74,16 @@ function saveDialog(key, base, value, saved) {
   dialog.prepare(async () => {
     const current = await readKey(key, dialog.signal);
     if (current?.mod_revision !== base.mod_revision) return conflict(current);
+    const warning = jsonWarning(base.value, value);
     return {
-      body: [h("code.key", showKey(key)), diffView(base.value, value)],
+      body: [h("code.key", showKey(key)), warning, diffView(base.value, value)],
       cancel: "Keep editing",
-      actions: [{ label: "Save", run: attempt(base) }],
+      actions: [{ run: attempt(base), ...(warning ? { label: "Save anyway", tone: "danger" } : { label: "Save" }) }],
     };
   });
 }
 
-function deleteDialog(key, { mod_revision, value }, deleted, undone) {
+function deleteDialog(key, { mod_revision, value }, hasOwnTtl, deleted, undone) {
   const run = async (canUndo) => {
     const done = await txn({ compare: [isAt(key, mod_revision)], success: [{ delete: { key64: btoa(key) } }] });
     if (!done.succeeded)
@@ -74,7 +95,9 @@ function deleteDialog(key, { mod_revision, value }, deleted, undone) {
   const dialog = openDialog("Delete this key?");
   dialog.prepare(async () => {
     const change = { prefix: key, replaced_keys: 1, replaced_bytes: key.length + value.length };
-    const { canUndo, note } = await undoOutlook(change, "the value", dialog.signal);
+    const { canUndo, note } = hasOwnTtl
+      ? { canUndo: false, note: notice("warning", "This cannot be undone: the key's TTL ends with it.") }
+      : await undoOutlook(change, "the value", dialog.signal);
     return {
       body: [h("p", h("code.key", showKey(key))), note],
       actions: [{ label: "Delete key", tone: "danger", run: () => run(canUndo) }],
@@ -88,6 +111,8 @@ export function keyPane(key, { element, changed, signal }) {
   let base;
   /** The current mod_revision, which is newer than that of `base` if there is a draft. */
   let [latestRevision, lastChange, error] = [0, null, null];
+  /** The key's `ttl_ms`, `left_ms` and `renewable`; null if it is permanent, or if they cannot be read. */
+  let expiry = null;
   const reload = () => {
     changed();
     refresh();
@@ -112,6 +137,13 @@ export function keyPane(key, { element, changed, signal }) {
     reload();
   }
 
+  async function renew() {
+    await send("POST", `/v1/ttl/${keyPath(key)}`);
+    toast(`Renewed ${showKey(key)}`);
+    refresh();
+  }
+
+  const remove = () => deleteDialog(key, base, expiry?.renewable, discard, reload);
   const editor = createEditor({ isWritable, fileName: fileName(key), onchange: draw, onsave: save });
   const [top, state] = [h("div.contents"), h("div.contents")];
   element.append(top, state, editor.element);
@@ -119,13 +151,12 @@ export function keyPane(key, { element, changed, signal }) {
   function draw() {
     const isDirty = editor.isDirty();
     const actions = [
+      isWritable && expiry?.renewable && button("Renew", renew, { "data-key": "renew" }),
       h("a.button", { href: keyHref("history", key) }, "History"),
       base &&
         session.me.write.length > 0 &&
         h("a.button", { href: keyHref("keys", key, { duplicate: true }) }, "Duplicate"),
-      base &&
-        isWritable &&
-        button("Delete", () => deleteDialog(key, base, discard, reload), { class: "danger-text", disabled: isDirty }),
+      base && isWritable && button("Delete", remove, { class: "danger-text", disabled: isDirty }),
     ];
     const change = lastChange?.revision === base?.mod_revision && lastChange;
     const metadata = base && [
@@ -134,6 +165,7 @@ export function keyPane(key, { element, changed, signal }) {
       ["Revision", count(base.mod_revision)],
       ["Created at revision", count(base.create_revision)],
       change && ["Modified", [time(change.time_ms), change.user && ` by ${change.user}`]],
+      expiry?.ttl_ms && ["Time left", timeLeft(expiry)],
       base.lease && ["Lease", h("a", { href: href("locks", "", { lease: base.lease }) }, base.lease)],
     ];
     patch(top, paneHead(key, actions), base && facts("pane-facts", metadata));
@@ -166,8 +198,8 @@ export function keyPane(key, { element, changed, signal }) {
   }
 
   async function load() {
-    latestRevision = (await readKey(key, signal, { keysOnly: true }))?.mod_revision ?? 0;
-    error = null;
+    const latest = await readKey(key, signal, { keysOnly: true });
+    [latestRevision, error] = [latest?.mod_revision ?? 0, null];
     if ((base === undefined || base?.isPartial || latestRevision !== (base?.mod_revision ?? 0)) && !editor.isDirty()) {
       const found = latestRevision ? await readKey(key, signal) : null;
       // The user may have begun to type meanwhile.
@@ -179,6 +211,11 @@ export function keyPane(key, { element, changed, signal }) {
       }
     }
     draw();
+
+    // The key stays usable without its TTL, which only a leader knows.
+    const path = keyPath(key) ? `/v1/ttl/${keyPath(key)}` : `/v1/leases/${latest?.lease}`;
+    expiry = latest?.lease ? await get(path, {}, signal).catch(() => null) : null;
+    draw();
   }
 
   const refresh = poll(signal, POLL_MS, load, (failure) => {
@@ -187,14 +224,6 @@ export function keyPane(key, { element, changed, signal }) {
   });
   draw();
   return { isDirty: editor.isDirty };
-}
-
-/** Creates a key with a lease of its own. Returns false if the key exists. */
-async function createExpiring(key, value, ttl_ms) {
-  const { id } = await send("POST", "/v1/leases", { ttl_ms, name: "console" });
-  const isCreated = await writeKey(key, value, 0, id);
-  if (!isCreated) await send("DELETE", `/v1/leases/${id}`);
-  return isCreated;
 }
 
 /** Creates a key in the folder `source`, or a copy of the key `source`. */
@@ -206,6 +235,7 @@ export function newKeyPane(source, isCopy, { element, changed, signal }) {
   const editor = createEditor({ isWritable: true, fileName: "value", onchange() {}, onsave: create });
   const submit = button("Create key", create, { class: "primary", disabled: isCopy });
   const report = (error) => patch(messages, notice("error", sentence(error.message)));
+  let needsTtl = false;
 
   async function create() {
     if (submit.disabled) return;
@@ -216,7 +246,8 @@ export function newKeyPane(source, isCopy, { element, changed, signal }) {
       if (!canWrite(key))
         throw new Error(`you may only write keys that start with ${session.me.write.map(showKey).join(" or ")}`);
       const ttlMs = parseDuration(ttl.value);
-      const isCreated = await (ttlMs ? createExpiring(key, value, ttlMs) : writeKey(key, value, 0));
+      if (needsTtl && !ttlMs) throw new Error("the copy of a key with a lease would be permanent: enter a TTL");
+      const isCreated = await writeKey(key, value, 0, ttlMs || undefined);
       if (!isCreated) throw new Error("a key with this name exists: choose another name");
       editor.load(value);
       toast(`Created ${showKey(key)}`);
@@ -248,6 +279,7 @@ export function newKeyPane(source, isCopy, { element, changed, signal }) {
   const copy = async () => {
     const found = await readKey(source, signal);
     if (!found) throw new Error("the key to copy does not exist");
+    needsTtl = Boolean(found.lease);
     editor.load(found.value);
     editor.element.hidden = submit.disabled = false;
   };

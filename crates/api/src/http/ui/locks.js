@@ -2,7 +2,7 @@
 
 import { get, href, poll, send } from "./api.js";
 import { h, icon, patch } from "./dom.js";
-import { count, keyOf, plural, showKey, span, valueOf } from "./format.js";
+import { count, keyOf, plural, showKey, timeLeft, ttl, valueOf } from "./format.js";
 import { canRead } from "./session.js";
 import {
   button,
@@ -29,7 +29,6 @@ const MAX_WAITERS = 5;
 const MAX_VALUE_CHARS = 40;
 
 const leaseHref = (id) => href("locks", "", { lease: id });
-const ttl = (ms) => (ms < 1000 ? `${ms} ms` : span(ms));
 
 /**
  * A card with a live table, which is searched and paged in the browser. `load(after)` returns a page of the server's
@@ -127,39 +126,49 @@ function lockList(signal) {
       // Lograft's clients put the name of the lock before their process id and host.
       const label = ({ lease, lease_name }) => lease_name?.replace(`${name}, `, "") || `Lease ${lease}`;
       const clients = lock.candidates.map((client) => ({ ...client, label: label(client) }));
-      const value = new TextDecoder().decode(valueOf(clients[0]));
+      const value = new TextDecoder()
+        .decode(valueOf(clients[0]))
+        .replace(/^lograft-slots=([1-9]\d*)$/, (_, slots) => plural(Number(slots), "slot"));
       return {
         key: keyOf(lock, "name"),
         name,
         value,
         clients,
         count: lock.candidate_count,
+        // Lograft 0.5 does not count the holders.
+        holding: lock.holder_count || 1,
         text: [name, value, ...clients.map((client) => client.label)].join("\n"),
       };
     };
     return { items: locks.map(item), more };
   };
-  const cells = ({ name, value, clients: [holder, ...waiters], count: candidates }) => {
+  const cells = ({ name, value, clients, count: candidates, holding }) => {
+    const [holders, waiters] = [clients.slice(0, holding), clients.slice(holding)];
     const link = ({ lease, label }) => h("a", { href: leaseHref(lease) }, label);
-    const unlisted = candidates - 1 - Math.min(waiters.length, MAX_WAITERS);
+    const more = (unlisted) => unlisted > 0 && h("small", `and ${count(unlisted)} more`);
     return [
       h("code.key", name),
-      [link(holder), holder.owner && h("small", ` ${holder.owner}`)],
+      [
+        holders.map((holder) => h("div", link(holder), holder.owner && h("small", ` ${holder.owner}`))),
+        more(holding - holders.length),
+      ],
       value ? h("code", value.length > MAX_VALUE_CHARS ? `${value.slice(0, MAX_VALUE_CHARS)}…` : value) : "–",
-      holder.since_ms ? time(holder.since_ms, true) : "–",
-      waiters.length
+      holders[0].since_ms ? time(holders[0].since_ms, true) : "–",
+      candidates > holding
         ? [
             h(
               "ol.queue",
               waiters.slice(0, MAX_WAITERS).map((waiter) => h("li", link(waiter))),
             ),
-            unlisted > 0 && h("small", `and ${count(unlisted)} more`),
+            more(candidates - holding - Math.min(waiters.length, MAX_WAITERS)),
           ]
         : h("span.soft", "None"),
-      button("Revoke…", () => (location.hash = leaseHref(holder.lease)), {
-        class: "small quiet danger-text",
-        "aria-label": `Revoke the holder of ${name}`,
-      }),
+      holding > 1
+        ? h("small", "To revoke, choose a holder")
+        : button("Revoke…", () => (location.hash = leaseHref(holders[0].lease)), {
+            class: "small quiet danger-text",
+            "aria-label": `Revoke the holder of ${name}`,
+          }),
     ];
   };
   const none = () =>
@@ -250,7 +259,7 @@ function leaseDialog(id, revoked) {
         facts("", [
           ["ID", h("code", id)],
           lease.owner && ["Owner", lease.owner],
-          ["Time left", `${ttl(left_ms)} of ${ttl(ttl_ms)}`],
+          ["Time left", timeLeft({ left_ms, ttl_ms })],
         ]),
         hasChanged &&
           notice(

@@ -27,6 +27,9 @@ export const BATCH_BYTES = 512 << 10;
 const MAX_FILE_BYTES = 64 << 20;
 const MAX_LISTED = 100;
 
+/** Says how many keys are skipped, if any. A key that expires is not a setting. */
+export const leasedNotice = (keys) => keys > 0 && notice("warning", `This skips ${plural(keys, "key")} with a lease.`);
+
 function jsonlLine(kv) {
   const field = (name) => (`${name}64` in kv ? { [`${name}64`]: kv[`${name}64`] } : { [name]: kv[name] });
   return `${JSON.stringify({ ...field("key"), ...field("value") })}\n`;
@@ -56,20 +59,23 @@ export function exportDialog(prefix) {
     const format = choices.querySelector(":checked").value;
     const { keys } = await get("/v1/tree", { prefix, limit: 1 }, dialog.signal);
     const parts = [];
-    let exported = 0;
+    let [exported, leased] = [0, 0];
     for (let page, revision; page?.more !== false; revision ??= page.header.revision) {
-      dialog.progress(`${count(exported)} of ${plural(keys, "key")}`, exported, keys);
+      dialog.progress(`${count(exported + leased)} of ${plural(keys, "key")}`, exported + leased, keys);
       page = await get("/v1/kv", { prefix, start_after: page && keyOf(page.kvs.at(-1)), revision }, dialog.signal);
+      const kvs = page.kvs.filter(({ lease }) => !lease);
       parts.push(
-        new Blob(page.kvs.map((kv, at) => (format === "json" ? jsonMember(kv, exported + at === 0) : jsonlLine(kv)))),
+        new Blob(kvs.map((kv, at) => (format === "json" ? jsonMember(kv, exported + at === 0) : jsonlLine(kv)))),
       );
-      exported += page.kvs.length;
+      exported += kvs.length;
+      leased += page.kvs.length - kvs.length;
     }
+    if (leased && !exported) throw new Error("nothing was exported: every key has a lease");
     download(`${fileName(prefix)}.${format}`, format === "json" ? ["{", ...parts, "\n}\n"] : parts);
-    toast(`Exported ${plural(exported, "key")}`);
+    toast(`Exported ${plural(exported, "key")}${leased ? `, and skipped ${count(leased)} with a lease` : ""}`);
   };
   dialog.show({
-    body: [choices, h("p.soft", "All keys come from one revision. Leases are not exported.")],
+    body: [choices, h("p.soft", "All keys come from one revision. Keys with a lease or a TTL are skipped.")],
     actions: [{ label: "Export", run, isAbortable: true }],
   });
 }
@@ -114,9 +120,10 @@ function parseFile(bytes) {
   ]);
 }
 
-/** Compares the pairs with the stored keys. Returns the changes in key order, each with the `revision` that it saw. */
+/** Returns the `changes` in key order, each with the `revision` that it saw, and how many keys are `leased`. */
 async function plan(pairs, prefix, dialog) {
   const changes = [];
+  let leased = 0;
   pairs.sort(([a], [b]) => (a < b ? -1 : 1));
   for (let at = 0; at < pairs.length; ) {
     dialog.progress(`Comparing ${count(at)} of ${plural(pairs.length, "key")}`, at, pairs.length);
@@ -126,10 +133,11 @@ async function plan(pairs, prefix, dialog) {
       const [key, value] = pairs[at];
       if (key === pairs[at - 1]?.[0]) throw new Error(`the file has ${showKey(key)} twice`);
       const old = stored.get(key);
-      if (!old || !sameBytes(valueOf(old), value)) changes.push({ key, value, revision: old?.mod_revision ?? 0 });
+      if (old?.lease) leased += 1;
+      else if (!old || !sameBytes(valueOf(old), value)) changes.push({ key, value, revision: old?.mod_revision ?? 0 });
     }
   }
-  return changes;
+  return { changes, leased };
 }
 
 /** Writes each change if its key is as it was compared. Returns the changes for which that did not hold. */
@@ -176,7 +184,9 @@ export function importDialog(prefix, changed) {
       throw new Error(`the file is larger than ${size(MAX_FILE_BYTES)}: use \`lograft import\``);
     const all = parseFile(new Uint8Array(await file.arrayBuffer()));
     const pairs = all.filter(([key]) => key && key.startsWith(prefix));
-    const changes = await plan(pairs, prefix, dialog);
+    const { changes, leased } = await plan(pairs, prefix, dialog);
+    if (leased && leased === pairs.length) throw new Error("nothing was changed: every key to replace has a lease");
+    const unchanged = pairs.length - changes.length - leased;
     const added = changes.filter(({ revision }) => revision === 0).length;
     const run = async () => {
       const conflicts = await apply(changes, dialog).catch((error) =>
@@ -193,10 +203,8 @@ export function importDialog(prefix, changed) {
     };
     dialog.show({
       body: [
-        h(
-          "p",
-          `${count(added)} to add, ${count(changes.length - added)} to change, ${count(pairs.length - changes.length)} unchanged.`,
-        ),
+        h("p", `${count(added)} to add, ${count(changes.length - added)} to change, ${count(unchanged)} unchanged.`),
+        leasedNotice(leased),
         all.length > pairs.length &&
           notice(
             "warning",

@@ -13,8 +13,14 @@ const ACTIONS = {
   RESTORE: ["restore", "accent", "to restore"],
   DELETE: ["delete", "error", "to delete"],
   SKIP_CHANGED: ["changed later", "", "to leave alone"],
-  SKIP_LEASE_EXPIRED: ["lease expired or denied", "", "to leave alone"],
+  SKIP_LEASE_EXPIRED: ["has or had a lease", "", "with a lease to leave alone"],
 };
+
+/** Says why leases prevent a whole undo. One that names a `key` may revert it while its earlier lease lasts. */
+const leaseRefusal = (key) =>
+  key
+    ? "Nothing was changed: the key's earlier TTL or lease has ended, or is another user's."
+    : "Nothing was changed: the keys have or had a lease. To revert one, open its own history.";
 
 /** Whether a deletion could be undone, and the note that says so. `change` has the parameters of the history's status. */
 export async function undoOutlook(change, values, signal) {
@@ -32,7 +38,7 @@ export async function undoOutlook(change, values, signal) {
 
 /** Runs an undo, or its dry run, to the end. */
 async function run(selection, signal, progress) {
-  const result = { listed: [], counts: new Map(), reverted: 0, skipped: 0 };
+  const result = { listed: [], counts: new Map(), reverted: 0, skipped: 0, leased: 0 };
   for await (const { keys, total_keys, from_revision, to_revision, atomic, irreversible } of events(
     "POST",
     "/v1/undo",
@@ -44,6 +50,7 @@ async function run(selection, signal, progress) {
       const [, , summary] = ACTIONS[key.action];
       result.counts.set(summary, (result.counts.get(summary) ?? 0) + 1);
       result[key.action.startsWith("SKIP") ? "skipped" : "reverted"] += 1;
+      if (key.action === "SKIP_LEASE_EXPIRED") result.leased += 1;
       if (result.listed.length < MAX_LISTED) result.listed.push(key);
     }
     progress?.(
@@ -54,16 +61,19 @@ async function run(selection, signal, progress) {
   }
   if (result.reverted + result.skipped !== result.total)
     throw new Error("the undo was interrupted: run it again to finish it");
+  if (result.leased && result.leased === result.total) result.refusal = leaseRefusal(selection.key);
   return result;
 }
 
 export async function undoNow(selections, progress) {
-  let [reverted, skipped] = [0, 0];
+  let [reverted, skipped, refusal] = [0, 0, null];
   for (const selection of [selections].flat()) {
     const result = await run(selection, undefined, progress);
     reverted += result.reverted;
     skipped += result.skipped;
+    refusal ??= result.refusal;
   }
+  if (refusal && !reverted) throw new Error(refusal);
   toast(`Reverted ${plural(reverted, "key")}${skipped ? `, and left ${count(skipped)} alone` : ""}`, {
     tone: skipped ? "warning" : "ok",
   });
@@ -75,6 +85,7 @@ export function undoDialog({ key, prefix, ...period }, done) {
   const dialog = openDialog(period.revision ? `Undo revision ${count(period.revision)}?` : "Undo these changes?");
   dialog.prepare(async () => {
     const plan = await run({ ...keys, ...period, dry_run: true }, dialog.signal);
+    if (plan.refusal) return { body: notice("error", plan.refusal), cancel: "Close" };
     if (!plan.total)
       return { body: h("p", "There is nothing to undo: the keys already have their earlier state."), cancel: "Close" };
     const item = (entry) =>
