@@ -7,7 +7,9 @@ The services are the guide's FastAPI example, whose keys are new at each start, 
 import contextlib
 import http.client
 import itertools
+import json
 import os
+import re
 import select
 import shutil
 import signal
@@ -39,9 +41,10 @@ def call(address, path):
     with contextlib.closing(http.client.HTTPConnection(address, timeout=TIMEOUT)) as connection:
         connection.request("GET", path)
         response = connection.getresponse()
-        response.read()
+        body = response.read()
     if response.status != 200:
         raise http.client.HTTPException(f"status {response.status}")
+    return body
 
 
 def responds(address, path):
@@ -295,6 +298,40 @@ def test_deployments_beside_rolling_restarts_of_the_store_lose_no_request(system
     assert stored_addresses(client) == {each.address for each in services}
     # A deletion would have reset the version of a reused key.
     assert all(client.get(PREFIX + name).version > rounds for name in "abc")
+
+
+def test_the_service_keeps_its_settings_through_a_wrong_value_and_a_restart(system, client):
+    def limit(service):
+        return json.loads(call(service.address, "/settings"))["settings"]["limit"]
+
+    def rejections(service):
+        log = system.directory / f"fastapi-{host_and_port(service.address)[1]}.log"
+        return [line for line in log.read_text().splitlines() if "limit: int_parsing" in line]
+
+    # This is not the default of the service.
+    client.set("app/limit", "20")
+    gateway = system.start_gateway()
+    old = system.start_fastapi(workers=2)
+    gateway.wait_for(old)
+    gateway.start_load()
+    gateway.wait_until_served_by(old)
+
+    mistake = client.set("app/limit", "ten")
+    eventually(lambda: len(rejections(old)) == old.keys)
+    assert all(f"revision {mistake}" in line and not re.search(r"\bten\b", line) for line in rejections(old))
+    assert {limit(old) for _ in range(20)} == {20}
+
+    new = system.start_fastapi(workers=2)
+    gateway.wait_for(new)
+    stop(old.process)
+    gateway.wait_until_served_by(new)
+    assert {limit(new) for _ in range(20)} == {20}
+
+    client.set("app/limit", "30")
+    eventually(lambda: {limit(new) for _ in range(20)} == {30})
+    gateway.wait_until_served_by(new)
+    gateway.close()
+    assert gateway.failures == []
 
 
 def test_a_crashed_instance_costs_requests_until_it_is_back_or_its_ttl_ends(system):

@@ -14,7 +14,8 @@ import lograft
 
 ROOT = Path(__file__).resolve().parents[3]
 GUIDE = ROOT / "docs/guide/python.md"
-PAGES = [GUIDE, ROOT / "docs/guide/service-discovery.md", ROOT / "clients/python/README.md"]
+RECIPES = ROOT / "docs/guide/leases-and-locks.md"
+PAGES = [GUIDE, RECIPES, ROOT / "docs/guide/service-discovery.md", ROOT / "clients/python/README.md"]
 
 
 def extract(page: Path, directory: Path) -> Path:
