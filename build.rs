@@ -57,7 +57,7 @@ const OMITTED_IF_DEFAULT: Fields = &[
     ("PortStatus", &["certificate_expires", "ca_expires", "ca_hash"]),
     ("MemberListResponse", &["leader_id"]),
     ("MemberChangeResponse", &["leader_id"]),
-    ("Member", &["waits_for", "copy_urls", "rejoin_times_ms", "rejoin_waits_for"]),
+    ("Member", &["waits_for", "copy_urls", "rejoin_times_ms", "rejoin_waits_for", "lacks_memory"]),
     ("Token", &["expires_in_s", "created_s", "expires_s"]),
 ];
 

@@ -36,7 +36,7 @@ impl BareClient {
 
 impl Node for BareClient {
     async fn dial(endpoint: &str) -> Result<Self, Error> {
-        Self::connect(endpoint).await.map_err(|error| Error::BadConnection(error.to_string()))
+        Self::connect(endpoint).await.map_err(|error| Error::BadConnection(error.to_string().into()))
     }
 
     async fn leads(&self) -> bool {

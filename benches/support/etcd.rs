@@ -31,7 +31,8 @@ fn failed(status: Status) -> Error {
 impl Node for Etcd {
     async fn dial(endpoint: &str) -> Result<Self, Error> {
         let endpoint = Endpoint::from_shared(endpoint.to_owned()).expect("a URL").tcp_nodelay(true);
-        let channel = endpoint.connect().await.map_err(|error| Error::BadConnection(error.to_string()))?;
+        let channel =
+            endpoint.connect().await.map_err(|error| Error::BadConnection(error.to_string().into()))?;
         Ok(Self(etcd::Etcd::over(channel)))
     }
 

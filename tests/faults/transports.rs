@@ -140,7 +140,7 @@ async fn ask_grpc(client: &RawClient, key: &str, ask: &KeyRequest) -> Reply {
     };
     answered.unwrap_or_else(|error| match error {
         Error::ConditionFailed { found, .. } => Reply::Mismatch { found },
-        Error::BadConnection(why) => Reply::Refused { why },
+        Error::BadConnection(why) => Reply::Refused { why: why.message },
         Error::Failed(why) | Error::Rejected(why) | Error::Denied(why) => Reply::Refused { why: why.message },
         Error::UnknownOutcome(why) => Reply::Unknown { why: why.message },
         error => panic!("the test sent an invalid request: {error}"),

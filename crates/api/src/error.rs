@@ -78,6 +78,7 @@ pub const fn code(error: &Error) -> Code {
         | Reason::NodeLagging
         | Reason::OutcomeUnknown
         | Reason::Bootstrapping
+        | Reason::Rejoining
         | Reason::Repairing
         | Reason::ShuttingDown
         | Reason::UpgradeRequired

@@ -146,12 +146,12 @@ impl<T: Target> Load<T> {
         let mut refused = BTreeSet::new();
         for read in futures_util::future::join_all(reads).await {
             match read {
-                Err(Error::BadConnection(why)) => drop(refused.insert(why)),
+                Err(Error::BadConnection(why)) => drop(refused.insert(why.message)),
                 read => drop(read?),
             }
         }
         let refused: Vec<String> = refused.into_iter().collect();
-        if refused.is_empty() { Ok(()) } else { Err(Error::BadConnection(refused.join("; "))) }
+        if refused.is_empty() { Ok(()) } else { Err(Error::BadConnection(refused.join("; ").into())) }
     }
 
     /// Writes the keys from 0 to `plan.fill`, each once, in a closed loop.

@@ -123,7 +123,7 @@ mod tests {
     fn errors_count_by_their_outcome() {
         let mut tally = Tally::default();
         tally.fail_write(&Error::Failed("no leader".into()));
-        tally.fail_write(&Error::BadConnection("refused".to_owned()));
+        tally.fail_write(&Error::BadConnection("refused".into()));
         tally.fail_write(&Error::UnknownOutcome("lost".into()));
         tally.fail_read(&Error::Failed("slow".into()));
         assert_eq!((tally.not_applied, tally.unknown, tally.other), (2, 1, 1));

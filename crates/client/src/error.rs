@@ -25,7 +25,7 @@ use lograft_types::Reason;
 pub enum Error {
     /// No endpoint accepts a connection. Nothing was sent.
     #[error("cannot connect: {0}")]
-    BadConnection(String),
+    BadConnection(Cause),
     /// The cluster could not serve the request for now: it has no leader, is overloaded or has a full disk, for
     /// example. A write was not applied and never will be.
     #[error("{0}")]
@@ -140,11 +140,13 @@ pub struct Cause {
     pub oldest_revision: Option<u64>,
     /// With [`Reason::LeaseExpired`]: whether a lock has ended, rather than the lease that a write names.
     pub is_lock_lost: bool,
+    /// With [`Error::BadConnection`]: why TLS has failed at an endpoint, if it has.
+    pub tls_failure: Option<crate::tls::TlsFailure>,
 }
 
 impl From<String> for Cause {
     fn from(message: String) -> Self {
-        Self { reason: None, message, oldest_revision: None, is_lock_lost: false }
+        Self { reason: None, message, oldest_revision: None, is_lock_lost: false, tls_failure: None }
     }
 }
 

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use lograft_types::mismatch::Mismatch;
 use serde::de::value::{MapDeserializer, SeqDeserializer};
-use serde::de::{Deserializer, IgnoredAny, IntoDeserializer, Visitor};
+use serde::de::{Deserializer, Error as _, IgnoredAny, IntoDeserializer, Visitor};
 use serde_json::Value;
 
 /// How deeply a document may be nested. The folders of a key may take half of that.
@@ -161,9 +162,9 @@ pub fn is_index(name: &str, length: usize) -> bool {
 /// Implements the methods for types that are stored as JSON.
 macro_rules! deserialize_json {
     ($($method:ident($($argument:ty),*))*) => {$(
-        fn $method<V: Visitor<'de>>(self, $(_: $argument,)* visitor: V) -> serde_json::Result<V::Value> {
+        fn $method<V: Visitor<'de>>(self, $(_: $argument,)* visitor: V) -> Result<V::Value, Mismatch> {
             match self.parsed() {
-                Some(value) => value.deserialize_any(visitor),
+                Some(value) => value.deserialize_any(visitor).map_err(Mismatch::custom),
                 None => self.deserialize_any(visitor),
             }
         }
@@ -171,11 +172,14 @@ macro_rules! deserialize_json {
 }
 
 impl<'de> Deserializer<'de> for &Document {
-    type Error = serde_json::Error;
+    type Error = Mismatch;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> serde_json::Result<V::Value> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
         match self {
-            Document::Value(value) if is_typed(value) => value.parse::<Value>()?.deserialize_any(visitor),
+            Document::Value(value) if is_typed(value) => value
+                .parse::<Value>()
+                .and_then(|value| value.deserialize_any(visitor))
+                .map_err(Mismatch::custom),
             Document::Value(value) => visitor.visit_str(value),
             Document::List(items) => SeqDeserializer::new(items.iter()).deserialize_any(visitor),
             Document::Folder(members) => {
@@ -185,19 +189,19 @@ impl<'de> Deserializer<'de> for &Document {
         }
     }
 
-    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> serde_json::Result<V::Value> {
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
         match self {
             Document::Value(value) => visitor.visit_str(value),
             Document::Folder(_) | Document::List(_) => self.deserialize_any(visitor),
         }
     }
 
-    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> serde_json::Result<V::Value> {
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
         self.deserialize_str(visitor)
     }
 
     /// An import stores a null as an empty value.
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> serde_json::Result<V::Value> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
         if matches!(self, Document::Value(value) if value.is_empty()) {
             return visitor.visit_none();
         }
@@ -208,19 +212,19 @@ impl<'de> Deserializer<'de> for &Document {
         self,
         _: &'static str,
         visitor: V,
-    ) -> serde_json::Result<V::Value> {
+    ) -> Result<V::Value, Mismatch> {
         visitor.visit_newtype_struct(self)
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> serde_json::Result<V::Value> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
         match (self.indexed_items(), self.parsed()) {
             (Some(items), _) => SeqDeserializer::new(items.into_iter()).deserialize_any(visitor),
-            (None, Some(value)) => value.deserialize_any(visitor),
+            (None, Some(value)) => value.deserialize_any(visitor).map_err(Mismatch::custom),
             (None, None) => self.deserialize_any(visitor),
         }
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> serde_json::Result<V::Value> {
+    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Mismatch> {
         self.deserialize_seq(visitor)
     }
 
@@ -229,8 +233,9 @@ impl<'de> Deserializer<'de> for &Document {
         name: &'static str,
         variants: &'static [&'static str],
         visitor: V,
-    ) -> serde_json::Result<V::Value> {
-        self.to_json().parse::<Value>()?.deserialize_enum(name, variants, visitor)
+    ) -> Result<V::Value, Mismatch> {
+        let value = self.to_json().parse::<Value>();
+        value.and_then(|value| value.deserialize_enum(name, variants, visitor)).map_err(Mismatch::custom)
     }
 
     deserialize_json! {
@@ -243,7 +248,7 @@ impl<'de> Deserializer<'de> for &Document {
     }
 }
 
-impl IntoDeserializer<'_, serde_json::Error> for &Document {
+impl IntoDeserializer<'_, Mismatch> for &Document {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {

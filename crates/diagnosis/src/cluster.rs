@@ -8,7 +8,7 @@ use super::{
     see,
 };
 use crate::{Error, Upgrade, rejoin, v1};
-use lograft_net::tls::EXPIRED;
+use lograft_net::tls::TlsFailure;
 use lograft_types::HttpUrl;
 
 /// The replication lag above which a member is reported as possibly slow or partitioned.
@@ -340,7 +340,7 @@ impl<'a> Cluster<'a> {
             if self.member_at(at).is_none_or(|found| found.id != member.id) {
                 continue;
             }
-            let has_expired = error.to_string().contains(EXPIRED);
+            let has_expired = matches!(error, Error::Tls(_, TlsFailure::Expired));
             let text = if has_expired {
                 ProbeFailure::Direct(error).describe(name, false)
             } else {
@@ -399,10 +399,14 @@ impl<'a> Cluster<'a> {
     fn check_host(name: &str, status: &v1::StatusResponse) -> Vec<Finding> {
         let mut findings = super::write_blockers::findings(name, status);
         findings.extend(super::incidents::findings(name, status));
-        for warning in &status.warnings {
-            let grade = if warning.contains(EXPIRED) { Grade::Error } else { Grade::Warning };
-            findings.push(Finding { grade, member: None, text: format!("{name}: {warning}") });
+        for port in &status.ports {
+            let has_passed = |time_s: u64| (1..status.clock_ms / 1000).contains(&time_s);
+            if has_passed(port.certificate_expires) || has_passed(port.ca_expires) {
+                let text = format!("{name} cannot use TLS for {}: a certificate has expired", port.audience);
+                findings.push(Finding::error(text + &see(CERTIFICATE_EXPIRED)));
+            }
         }
+        findings.extend(status.warnings.iter().map(|warning| Finding::warning(format!("{name}: {warning}"))));
         let flushes = status.latencies.iter().find(|latency| latency.stage == "flush");
         let flushes = Duration::from_micros(flushes.map_or(0, |latency| latency.p99_us));
         if flushes > SLOW_FLUSH {
@@ -638,7 +642,7 @@ impl ProbeFailure<'_> {
     /// not that member, and has no vote.
     fn is_down(self) -> bool {
         match self {
-            Self::ViaPeer(..) | Self::Direct(Error::BadConnection(_)) => true,
+            Self::ViaPeer(..) | Self::Direct(Error::BadConnection(_) | Error::Tls(..)) => true,
             Self::Direct(error) => rejoin::own_reason(error).is_some(),
         }
     }
@@ -655,7 +659,7 @@ impl ProbeFailure<'_> {
         let last = format!("; only if its log says so, run `lograft member replace {who}`");
         let last = if is_replaceable { &last } else { "" };
         match self {
-            _ if why.contains(EXPIRED) => format!(
+            Self::Direct(Error::Tls(_, TlsFailure::Expired)) => format!(
                 "{who} cannot be reached, because its certificate has expired: issue a new one (`lograft cert \
                  node`) and replace the files; no restart is needed{}",
                 see(CERTIFICATE_EXPIRED)
@@ -665,7 +669,7 @@ impl ProbeFailure<'_> {
                     "{who} runs, but denied the status request ({why}): authenticate as an observer or an operator"
                 )
             }
-            Self::Direct(Error::BadConnection(_)) if why.contains("certificate") || why.contains("TLS") => {
+            Self::Direct(Error::Tls(_, TlsFailure::Other)) => {
                 format!("{who} runs, but the TLS connection failed ({why})")
             }
             Self::Direct(Error::BadConnection(_)) => {

@@ -23,6 +23,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use lograft_net::tls::TlsFailure;
 use lograft_proto::v1;
 use serde::Serialize;
 
@@ -155,6 +156,12 @@ pub enum Error {
     /// No connection could be made.
     #[error("cannot connect: {0}")]
     BadConnection(String),
+    /// The node runs, but TLS has failed.
+    #[error("cannot connect: {0}")]
+    Tls(String, TlsFailure),
+    /// The node has an empty data directory. The text is its status.
+    #[error("{0}")]
+    Rejoining(String),
     /// The caller is not authenticated, or lacks the permission.
     #[error("{0}")]
     Denied(String),

@@ -59,8 +59,8 @@ pub(super) fn findings(cluster: &Cluster<'_>) -> Vec<Finding> {
 
 /// What a learner waits for, if that is memory. Such a learner stops, so the other members report it.
 pub(super) fn unmet_need<'a>(cluster: &Cluster<'a>, member: &v1::Member) -> Option<&'a str> {
-    let known = cluster.statuses().flat_map(|status| &status.members).filter(|known| known.id == member.id);
-    known.map(|known| known.waits_for.as_str()).find(|need| need.starts_with("more memory"))
+    let mut known = cluster.statuses().flat_map(|status| &status.members);
+    known.find(|known| known.id == member.id && known.lacks_memory).map(|known| known.waits_for.as_str())
 }
 
 fn check_shortage(name: &str, memory: &v1::MemoryStatus) -> Option<Finding> {

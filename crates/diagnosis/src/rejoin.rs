@@ -14,8 +14,8 @@ pub(super) fn leaders_reason<'a>(cluster: &Cluster<'a>, member: &v1::Member) -> 
 
 /// Why a node waits to rejoin, according to the error that it returns instead of a status. This needs no leader.
 pub(super) fn own_reason(error: &Error) -> Option<&str> {
-    let Error::Failed(message) = error else { return None };
-    message.split_once("rejoining: ").map(|(_, reason)| reason)
+    let Error::Rejoining(status) = error else { return None };
+    Some(status.trim_start_matches("rejoining: "))
 }
 
 /// Names what a quorum lacks of `member`. An empty node in its place already runs, but cannot vote.

@@ -175,7 +175,7 @@ fn one_leaderless_node_implies_nothing_about_the_other_members() {
 
 #[test]
 fn an_expired_certificate_calls_for_renewal_and_not_for_replacement() {
-    let expired = Error::BadConnection("n2:2379: the node's certificate has expired".to_owned());
+    let expired = Error::Tls("n2:2379: the node's certificate has expired".to_owned(), TlsFailure::Expired);
     let answers = [at_home(node(1)), ("n2:2379".to_owned(), Err(expired)), at_home(node(3))];
     assert_found(&answers, &["Error n2 cannot be reached", "has expired", "`lograft cert node`"]);
     assert!(!found(&answers).contains("replace n2"));
@@ -600,7 +600,7 @@ fn corruption_is_an_error_until_it_is_repaired_and_then_a_warning_for_a_week() {
 }
 
 fn rejoining(at: &str, reason: &str) -> Answer {
-    (at.to_owned(), Err(Error::Failed(format!("rejoining: {reason}"))))
+    (at.to_owned(), Err(Error::Rejoining(format!("rejoining: {reason}"))))
 }
 
 #[test]

@@ -51,6 +51,7 @@ impl Failure {
                 | Reason::LeaderChanged
                 | Reason::NodeLagging
                 | Reason::Bootstrapping
+                | Reason::Rejoining
                 | Reason::Repairing
                 | Reason::TooManyConnections
         );
@@ -148,9 +149,11 @@ fn equivalent(error: &Error) -> Option<(Code, &'static str)> {
         // Clients treat this error as final, so it is reserved for those that asked for it.
         Reason::NoLeader if error.detail == Some(Detail::LeaderRequired) => (Code::Unavailable, NO_LEADER),
         Reason::LeaderChanged => (Code::Unavailable, "etcdserver: leader changed"),
-        Reason::NoLeader | Reason::Bootstrapping | Reason::OutcomeUnknown | Reason::NodeLagging => {
-            (Code::Unavailable, TIMED_OUT)
-        }
+        Reason::NoLeader
+        | Reason::Bootstrapping
+        | Reason::Rejoining
+        | Reason::OutcomeUnknown
+        | Reason::NodeLagging => (Code::Unavailable, TIMED_OUT),
         Reason::Corrupt => (Code::DataLoss, "etcdserver: corrupt cluster"),
         Reason::ShuttingDown | Reason::Repairing => (Code::Unavailable, "etcdserver: server stopped"),
         Reason::InvalidRequest

@@ -161,6 +161,30 @@ fn unreadable(path: &Path, error: &impl fmt::Display) -> String {
     format!("{}: {error}", path.display())
 }
 
+/// Why a client could not use TLS with a server that runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TlsFailure {
+    /// The server's certificate, or that of its CA, has expired.
+    Expired,
+    /// Any other refusal, by either side.
+    Other,
+}
+
+impl TlsFailure {
+    /// Classifies the error of a handshake; `None` if the connection itself has failed.
+    pub fn of(error: &io::Error) -> Option<Self> {
+        let error: &Error = error.get_ref()?.downcast_ref()?;
+        let is_expired = matches!(Violation::of(error), Some(Violation::CaExpired))
+            || matches!(
+                error,
+                Error::InvalidCertificate(
+                    CertificateError::Expired | CertificateError::ExpiredContext { .. }
+                )
+            );
+        Some(if is_expired { Self::Expired } else { Self::Other })
+    }
+}
+
 /// Rewords a client's TLS handshake error as an actionable message. `ca_flag` names the setting for its CAs.
 pub fn client_handshake_error(error: io::Error, ca_flag: &str) -> io::Error {
     let message = match error.get_ref().and_then(|error| error.downcast_ref()) {

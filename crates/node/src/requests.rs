@@ -444,6 +444,8 @@ pub struct MemberStatus {
     pub losses: u64,
     /// On the leader: a message that explains why this learner has not been promoted yet, and what the operator can do.
     pub waits_for: Option<String>,
+    /// Whether that is because its memory limit is too small.
+    pub lacks_memory: bool,
     /// The client URLs of a second process that claims to be this member, and was rejected because it runs on a copy of
     /// the member's data directory. Empty if there is no such process.
     pub copy_urls: Vec<String>,

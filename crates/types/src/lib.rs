@@ -20,6 +20,7 @@ pub mod level;
 pub mod lock_key;
 pub mod marks;
 mod membership;
+pub mod mismatch;
 mod names;
 mod quoting;
 mod reason;

@@ -82,7 +82,7 @@ reasons! {
     LeaseExpired = "LEASE_EXPIRED",
     /// A lease with this id exists.
     LeaseExists = "LEASE_EXISTS",
-    /// The lease belongs to another key's TTL, or has 100,000 keys during an upgrade from 0.4.
+    /// The lease belongs to another key's TTL.
     LeaseFull = "LEASE_FULL",
     /// The key has no TTL of its own to renew: it is permanent, or attached to a granted lease.
     NoKeyTtl = "NO_KEY_TTL",
@@ -140,8 +140,10 @@ reasons! {
     NodeLagging = "NODE_LAGGING",
     /// The write was submitted, but its result did not arrive.
     OutcomeUnknown = "OUTCOME_UNKNOWN",
-    /// The node is still waiting for the other initial members, or is rejoining its cluster.
+    /// The node is still waiting for the other initial members.
     Bootstrapping = "BOOTSTRAPPING",
+    /// The node has an empty data directory, and waits to replace the member of its name.
+    Rejoining = "REJOINING",
     /// The node has found corruption in its own data, and serves nothing until it is repaired.
     Repairing = "REPAIRING",
     /// The members' states differ, and no majority agrees. Writes are refused until a majority does.

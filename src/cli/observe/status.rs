@@ -105,7 +105,13 @@ pub(crate) fn for_diagnosis<A: Clone>(
     answers: &Answers<A>,
 ) -> Vec<(String, Result<A, lograft_diagnosis::Error>)> {
     let convert = |error| match error {
-        Error::BadConnection(why) => lograft_diagnosis::Error::BadConnection(why),
+        Error::BadConnection(why) => match why.tls_failure {
+            Some(failure) => lograft_diagnosis::Error::Tls(why.message, failure),
+            None => lograft_diagnosis::Error::BadConnection(why.message),
+        },
+        Error::Failed(why) if why.reason == Some(lograft_client::Reason::Rejoining) => {
+            lograft_diagnosis::Error::Rejoining(why.message)
+        }
         Error::Denied(why) => lograft_diagnosis::Error::Denied(why.message),
         error => lograft_diagnosis::Error::Failed(error.to_string()),
     };
@@ -150,7 +156,7 @@ pub(crate) async fn ask_each<A>(
 
     for member in members.iter().filter(|member| client_endpoint(member).is_none()) {
         let why = format!("{}: the queried node has no client URL for this member", member.name);
-        answers.push((member.name.clone(), Err(Error::BadConnection(why))));
+        answers.push((member.name.clone(), Err(Error::BadConnection(why.into()))));
     }
     Ok(answers)
 }

@@ -111,7 +111,7 @@ fn a_status_names_the_leader_and_the_unreachable_endpoints() {
         members: vec![v1::Member { id: 0xb, name: "n2".to_owned(), ..Default::default() }],
         ..Default::default()
     };
-    let down = Error::BadConnection("b:2: Connection refused".to_owned());
+    let down = Error::BadConnection("b:2: Connection refused".into());
     let answers = [("a:1".to_owned(), Ok(answer)), ("b:2".to_owned(), Err(down))];
     let simple = status(Format::Simple, &answers);
     assert!(simple.starts_with("a:1, n1, follower, leader n2, term 4, "), "{simple}");
@@ -130,7 +130,7 @@ fn a_status_table_shows_a_down_node_and_a_full_disk() {
         ..Default::default()
     };
     let answer = v1::StatusResponse { disk_full: true, members: vec![member], ..Default::default() };
-    let down = || Err(Error::BadConnection("b:2: Connection refused".to_owned()));
+    let down = || Err(Error::BadConnection("b:2: Connection refused".into()));
     let answers = [("a:1".to_owned(), Ok(answer)), ("b:2".to_owned(), down()), ("c:3".to_owned(), down())];
     let table = status(Format::Table, &answers);
     let row = |endpoint: &str| table.lines().find(|row| row.contains(endpoint)).unwrap_or_default();
@@ -166,7 +166,7 @@ fn a_status_reports_a_member_that_has_lost_data() {
 
 #[test]
 fn health_output_lists_each_endpoint_and_its_problem() {
-    let down = Err(Error::BadConnection("b:2: Connection refused".to_owned()));
+    let down = Err(Error::BadConnection("b:2: Connection refused".into()));
     let answers = [("a:1".to_owned(), Ok(v1::HealthResponse::default())), ("b:2".to_owned(), down)];
     let expected = "a:1, healthy\nb:2, unhealthy: cannot connect: b:2: Connection refused\n";
     assert_eq!(health(Format::Simple, ("healthy", "unhealthy"), &answers), expected);

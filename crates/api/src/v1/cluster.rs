@@ -329,6 +329,7 @@ fn member(member: MemberStatus) -> v1::Member {
         no_auto_promote: member.no_auto_promote,
         data_loss_count: member.losses,
         waits_for: member.waits_for.unwrap_or_default(),
+        lacks_memory: member.lacks_memory,
         copy_urls: member.copy_urls,
         priority: Some(member.priority),
         rejoin_times_ms: member.rejoin_times_ms,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use lograft_types::mismatch::Mismatch;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
@@ -184,21 +185,12 @@ fn rejection(rejected: &Snapshot, why: &str, valid: Option<&Snapshot>) -> Error 
 fn deserialize<T: DeserializeOwned>(snapshot: &Snapshot) -> Result<T, String> {
     let document = snapshot.document().map_err(|error| error.to_string())?;
     serde_path_to_error::deserialize(&document).map_err(|error| {
-        let problem = without_values(&error.inner().to_string());
+        let problem = match error.inner() {
+            name @ (Mismatch::MissingField(_) | Mismatch::UnknownField(_)) => name.to_string(),
+            Mismatch::InvalidType { expected, .. } => format!("expected {expected}"),
+            // These may quote the value.
+            Mismatch::UnknownVariant(_) | Mismatch::Other(_) => "its type rejects the value".to_owned(),
+        };
         if error.path().iter().len() == 0 { problem } else { format!("{}: {problem}", error.path()) }
     })
-}
-
-/// Returns the part of serde's message that cannot quote a value. A type's own message may, so it is left out.
-fn without_values(message: &str) -> String {
-    let begins_with = |starts: &[&str]| starts.iter().any(|start| message.starts_with(start));
-    match message.rsplit_once(", expected ") {
-        _ if begins_with(&["missing field", "unknown field"]) => message.to_owned(),
-        Some((_, expected))
-            if begins_with(&["invalid type", "invalid value", "invalid length", "unknown variant"]) =>
-        {
-            format!("expected {expected}")
-        }
-        Some(_) | None => "its type rejects the value".to_owned(),
-    }
 }

@@ -10,13 +10,12 @@
 
 use std::future::{pending, ready};
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -25,7 +24,7 @@ use tonic::codegen::http::uri::InvalidUri;
 use tonic::transport::{self, Channel};
 
 use super::call::http_get;
-use super::failure::Failure;
+use super::failure::{Failure, Stage};
 use super::pipeline::Pipeline;
 use crate::Error;
 use lograft_net::HttpUrl;
@@ -193,10 +192,9 @@ impl Endpoint {
             if let Some(connection) = open() {
                 return Ok(connection);
             }
-            let is_interrupted = AtomicBool::new(false);
-            let fresh = self.connect(deadline, &is_interrupted).await;
-            let fresh = fresh
-                .map_err(|why| Failure::NotConnected { why, is_interrupted: is_interrupted.into_inner() })?;
+            let stage = watch::Sender::new(Stage::Unreached);
+            let fresh = self.connect(deadline, &stage).await;
+            let fresh = fresh.map_err(|why| Failure::NotConnected { why, stage: *stage.borrow() })?;
             Ok(Arc::clone(self.current().insert(Arc::new(fresh))))
         })
         .await
@@ -216,15 +214,15 @@ impl Endpoint {
     }
 
     /// Opens a connection. Only `deadline` limits the DNS lookup; TCP and the handshake each get the dial timeout.
-    /// Sets `is_interrupted` once a server has accepted the connection, unless TLS then rejects that server.
-    async fn connect(&self, deadline: Instant, is_interrupted: &AtomicBool) -> Result<Connection, String> {
+    /// Reports each `stage` that it reaches.
+    async fn connect(&self, deadline: Instant, stage: &watch::Sender<Stage>) -> Result<Connection, String> {
         let tls = match &self.tls {
             Some((name, files)) => Some((name.clone(), files.connector()?)),
             None => None,
         };
         let target = timeout_at(deadline, self.resolver.resolve(&self.url.authority())).await;
         let target = target.map_err(|_| "the DNS lookup timed out")?.map_err(|error| error.to_string())?;
-        let handshake = |stream| self.handshake(stream, tls.clone(), deadline, is_interrupted).boxed();
+        let handshake = |stream| self.handshake(stream, tls.clone(), deadline, stage).boxed();
         let limit = self.stage_timeout(deadline);
         match timeout_at(deadline, target.connect(limit, handshake)).await {
             Ok(connected) => connected.map_err(|error| root_cause(&error)),
@@ -242,11 +240,11 @@ impl Endpoint {
         stream: Stream,
         tls: Option<(ServerName<'static>, TlsConnector)>,
         deadline: Instant,
-        is_interrupted: &AtomicBool,
+        stage: &watch::Sender<Stage>,
     ) -> io::Result<Connection> {
-        is_interrupted.store(true, Ordering::Relaxed);
+        stage.send_replace(Stage::Accepted);
         let tls_error = |error: io::Error| {
-            is_interrupted.store(error.kind() != io::ErrorKind::InvalidData, Ordering::Relaxed);
+            stage.send_replace(tls::TlsFailure::of(&error).map_or(Stage::Accepted, Stage::Rejected));
             tls::client_handshake_error(error, "--cacert")
         };
         let limit = self.stage_timeout(deadline);
@@ -276,7 +274,12 @@ impl Endpoint {
                 responded = first_bytes => responded,
                 never = prompt => never,
             };
-            responded.map_err(|_| io::Error::other(self.why_closed()))?;
+            if responded.is_err() {
+                if self.is_tls() {
+                    stage.send_replace(Stage::ClosedAfterTls);
+                }
+                return Err(io::Error::other(self.why_closed()));
+            }
             Ok(Connection {
                 channel,
                 pipeline: Pipeline::new(Handle::current()),

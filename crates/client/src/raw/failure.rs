@@ -3,6 +3,7 @@
 use std::error::Error as _;
 use std::time::Duration;
 
+use lograft_net::tls::TlsFailure;
 use lograft_net::wording::{self, format_rounded};
 use tonic::{Code, ConnectError, Status, TimeoutExpired};
 use tonic_types::StatusExt;
@@ -21,11 +22,7 @@ impl From<&Status> for Cause {
 pub(super) enum Failure {
     /// Nothing was sent: there is no connection.
     #[error("{why}")]
-    NotConnected {
-        why: String,
-        /// Whether a server accepted the connection, and then closed it or stayed silent.
-        is_interrupted: bool,
-    },
+    NotConnected { why: String, stage: Stage },
     /// The call failed.
     #[error("{}", wording::status_message(.0))]
     Status(Status),
@@ -40,15 +37,27 @@ pub(super) enum Failure {
     NoToken(Error),
 }
 
+/// How far an attempt to connect has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    Unreached,
+    /// TLS has rejected the server.
+    Rejected(TlsFailure),
+    /// A server accepted the connection, and then closed it or stayed silent.
+    Accepted,
+    /// A server closed the connection right after TLS, as it does to refuse a client's certificate.
+    ClosedAfterTls,
+}
+
 impl Failure {
     pub(super) fn unreachable(why: &str) -> Self {
-        Self::NotConnected { why: why.to_owned(), is_interrupted: false }
+        Self::NotConnected { why: why.to_owned(), stage: Stage::Unreached }
     }
 
     /// Whether a connection was accepted but then broke, as when a node behind a load balancer dies.
     pub(super) fn is_interruption(&self) -> bool {
         match self {
-            Self::NotConnected { is_interrupted, .. } => *is_interrupted,
+            Self::NotConnected { stage, .. } => matches!(stage, Stage::Accepted | Stage::ClosedAfterTls),
             // A node always gives a reason, so UNAVAILABLE without one comes from a gRPC proxy.
             Self::Status(status) => {
                 is_local(status) || status.code() == Code::Unavailable && reason(status).is_none()
@@ -60,7 +69,7 @@ impl Failure {
     /// The failure of a call whose timeout was `timeout`.
     pub(super) fn from_status(status: Status, timeout: Duration) -> Self {
         if was_not_sent(&status) {
-            return Self::NotConnected { why: wording::status_message(&status), is_interrupted: true };
+            return Self::NotConnected { why: wording::status_message(&status), stage: Stage::Accepted };
         }
         // tonic enforces the deadline too.
         let is_expired = wording::causes(&status).any(|cause| cause.is::<TimeoutExpired>());
@@ -132,13 +141,12 @@ impl Error {
         if let Some(rejection) = statuses().find_map(Self::from_rejection) {
             return rejection;
         }
-        let message = describe_failures(failures);
         let reason = statuses().rev().find_map(reason);
         let none_sent = failures.iter().all(|(_, failure)| matches!(failure, Failure::NotConnected { .. }));
         if none_sent {
-            Self::BadConnection(message)
+            Self::from_unsent(failures)
         } else {
-            Self::Failed(Cause { reason, ..message.into() })
+            Self::Failed(Cause { reason, ..describe_failures(failures).into() })
         }
     }
 
@@ -161,9 +169,14 @@ impl Error {
         (!is_local(status)).then(|| variant(status.into()))
     }
 
-    /// The error of a write that could not be sent to any of these endpoints.
-    pub(super) fn from_unsent_write(failures: &[(&str, Failure)]) -> Self {
-        Self::BadConnection(describe_failures(failures))
+    /// The error of a request that could not be sent to any of these endpoints.
+    pub(super) fn from_unsent(failures: &[(&str, Failure)]) -> Self {
+        let tls_failure = failures.iter().find_map(|(_, failure)| match failure {
+            Failure::NotConnected { stage: Stage::Rejected(failure), .. } => Some(*failure),
+            Failure::NotConnected { stage: Stage::ClosedAfterTls, .. } => Some(TlsFailure::Other),
+            _ => None,
+        });
+        Self::BadConnection(Cause { tls_failure, ..describe_failures(failures).into() })
     }
 
     /// The error of a write that was attempted at this endpoint. Unless something proves that it was not applied, the

@@ -1,7 +1,7 @@
-//! Writes with a TTL, for clusters below feature level 4. There the client grants a lease, and attaches the key to it.
+//! Writes with a TTL. During its first entries, a new cluster is below feature level 4. There the client grants a lease,
+//! and attaches the key to it.
 //!
-//! A node of Lograft 0.4 ignores `ttl_ms`, so every Set with a TTL carries a guard that such a node rejects. The client
-//! remembers nothing about the cluster: a load balancer or a restore can put an older node behind any request.
+//! A node of Lograft 0.4 ignores `ttl_ms`, so every Set with a TTL carries a guard that such a node rejects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +13,6 @@ use super::{Error, RawClient, v1};
 use crate::{Cause, Outcome, Reason};
 use v1::op::Op;
 use v1::op_result::Result as OpResult;
-
-/// How Lograft 0.4 rejects the guard. It has no reason code for that.
-const GUARD_REJECTION: &str = "lease and keep_lease are both given";
 
 /// A request that may contain Sets.
 pub(super) trait Sets: Write + Clone {
@@ -66,7 +63,7 @@ impl Sets for v1::TxnRequest {
 }
 
 impl RawClient {
-    /// Sends a write. Its keys with a TTL expire, whichever release serves it.
+    /// Sends a write. Its keys with a TTL expire, whatever the feature level is.
     pub(super) async fn write_with_ttls<R: Sets>(
         &self,
         method: &'static str,
@@ -145,10 +142,7 @@ fn add_guards(request: &mut impl Sets) -> Result<BTreeSet<u64>, Error> {
     Ok(ttls_ms)
 }
 
-/// Whether no attempt of a write was applied, because the node or its cluster does not support `ttl_ms`.
+/// Whether no attempt of a write was applied, because the cluster does not support `ttl_ms`.
 fn is_unsupported(error: &Error) -> bool {
-    if let Error::Invalid(cause) = error {
-        return cause.contains(GUARD_REJECTION);
-    }
     error.reason() == Some(Reason::UpgradeRequired) && error.outcome() == Outcome::NotApplied
 }

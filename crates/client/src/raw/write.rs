@@ -361,7 +361,7 @@ impl<'a> Attempts<'a> {
 
     /// The error of the write, if the next attempt could not be sent to any of these endpoints.
     fn into_error(self, unsent: &[(&str, Failure)]) -> Error {
-        let last = Error::from_unsent_write(unsent);
+        let last = Error::from_unsent(unsent);
         match self.unknown {
             Some(unknown) => still_unknown(unknown, &last),
             None => last,

@@ -283,8 +283,8 @@ async fn an_error_names_each_endpoint_and_what_happened_there() {
     let client = client_with_dial_timeout(&[dead.clone(), mute.address.clone()], Duration::from_millis(100));
     let expected =
         format!("{dead}: {refused}; {}: connected, but the node sent no response within 100ms", mute.address);
-    assert_eq!(client.set(set()).await, Err(Error::BadConnection(expected.clone())));
-    assert_eq!(client.get(get()).await, Err(Error::BadConnection(expected)));
+    assert_eq!(client.set(set()).await, Err(Error::BadConnection(expected.clone().into())));
+    assert_eq!(client.get(get()).await, Err(Error::BadConnection(expected.into())));
 
     let leaderless = Port::open(Limits::default()).await;
     let why = RequestError::ReadTimedOut { waited_ms: 5 };

@@ -1,8 +1,10 @@
 //! The parser for snapshot lines.
 
 use bytes::Bytes;
+use lograft_types::mismatch::Mismatch;
 use lograft_types::{LeaseId, Revision};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use super::field::Field;
 use super::parse_change::{change_error, take_change, take_field};
@@ -187,25 +189,27 @@ fn parse_other(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
         // An unknown type takes precedence over any other error in the line.
         Some(name) => return Err(LineError::UnknownType { line: number, name: name.to_owned() }),
     };
-    let parsed = parsed.map_err(|reason| line_error(number, reason))?;
+    let parsed = parsed.map_err(|mismatch| line_error(number, &mismatch))?;
 
     let mut again = Vec::with_capacity(length);
     parsed.append_to(&mut again);
     if parsed.is_omitted() || again != line {
-        return Err(line_error(number, "the line is not in the canonical encoding".to_owned()));
+        return Err(line_error(
+            number,
+            &Mismatch::Other("the line is not in the canonical encoding".to_owned()),
+        ));
     }
     Ok((parsed, length))
 }
 
 /// Tells a line of a newer version from a corrupt one.
-fn line_error(number: u64, reason: String) -> LineError {
-    // Serde's messages for unknown names begin with these prefixes.
-    if reason.starts_with("unknown field") || reason.starts_with("unknown variant") {
-        // Drop serde's list of expected names, which would only distract.
-        let reason = reason.split(", expected").next().unwrap_or_default().to_owned();
-        LineError::UnknownField { line: number, reason }
-    } else {
-        LineError::Malformed { line: number, reason }
+fn line_error(line: u64, mismatch: &Mismatch) -> LineError {
+    let reason = mismatch.to_string();
+    match mismatch {
+        Mismatch::UnknownField(_) | Mismatch::UnknownVariant(_) => LineError::UnknownField { line, reason },
+        Mismatch::MissingField(_) | Mismatch::InvalidType { .. } | Mismatch::Other(_) => {
+            LineError::Malformed { line, reason }
+        }
     }
 }
 
@@ -248,23 +252,24 @@ fn is_possible(&VersionedValue { create_revision, mod_revision, version, .. }: &
     create_revision > Revision::EMPTY_STORE && mod_revision >= create_revision && version > 0
 }
 
-fn parse_json<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
-    // The message may quote a field's name, control characters included.
-    serde_json::from_slice(line).map_err(|error| error.to_string().replace(char::is_control, "?"))
+fn parse_json<T: DeserializeOwned>(line: &[u8]) -> Result<T, Mismatch> {
+    serde_json::from_slice(line).map_err(|error| {
+        // The message may quote a field's name, control characters included.
+        let other = || Mismatch::Other(error.to_string().replace(char::is_control, "?"));
+        Mismatch::unknown_name::<T>(line).unwrap_or_else(other)
+    })
 }
 
-fn parse_lease(line: &[u8]) -> Result<OwnedLine, String> {
+fn parse_lease(line: &[u8]) -> Result<OwnedLine, Mismatch> {
     let lease: LeaseLine = parse_json(line)?;
     if lease.id == LeaseId::NONE || lease.left_ms > lease.ttl_ms {
-        return Err("invalid lease: the id is 0, or left_ms exceeds ttl_ms".to_owned());
+        return Err(Mismatch::Other("invalid lease: the id is 0, or left_ms exceeds ttl_ms".to_owned()));
     }
     Ok(Line::Lease(lease.id, lease.into_lease()))
 }
 
 /// Describes a line that [`parse_pair`] or [`parse_tombstone`] rejected. `T` has the fields that it may have.
-fn rejection<'a, T: Deserialize<'a>>(line: &'a [u8]) -> String {
-    match parse_json::<T>(line) {
-        Ok(_) => "not in the canonical encoding, or with an impossible key, revision or version".to_owned(),
-        Err(reason) => reason,
-    }
+fn rejection<T: DeserializeOwned>(line: &[u8]) -> Mismatch {
+    let why = "not in the canonical encoding, or with an impossible key, revision or version";
+    parse_json::<T>(line).err().unwrap_or_else(|| Mismatch::Other(why.to_owned()))
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lograft_types::Revision;
+use lograft_types::mismatch::Mismatch;
 use serde::de::IgnoredAny;
 
 use super::change::{ChangeLine, DELETE, cause_field};
@@ -52,15 +53,16 @@ pub(super) fn take_change(rest: &mut &[u8]) -> Option<ChangeLine<'static>> {
     })
 }
 
-/// Describes a line that [`take_change`] rejected. An unknown field is reported as serde would, because it points to a
-/// newer version rather than to corruption.
-pub(super) fn change_error(line: &[u8]) -> String {
+/// Describes a line that [`take_change`] rejected.
+pub(super) fn change_error(line: &[u8]) -> Mismatch {
     const FIELDS: &str = "change time_ms op user user64 delete cause key key64 absent_since size value value64 \
                           create_revision mod_revision version lease";
     let fields: BTreeMap<String, IgnoredAny> = serde_json::from_slice(line).unwrap_or_default();
     match fields.keys().find(|name| !FIELDS.split(' ').any(|known| known == *name)) {
-        Some(name) => format!("unknown field `{}`", name.escape_debug()),
-        None => "invalid change: not in the canonical encoding, or with impossible revisions".to_owned(),
+        Some(name) => Mismatch::UnknownField(name.clone()),
+        None => Mismatch::Other(
+            "invalid change: not in the canonical encoding, or with impossible revisions".to_owned(),
+        ),
     }
 }
 

@@ -24,11 +24,12 @@ pub(crate) fn member_status(
     let progress = view.raft.progress(id);
     let committed = view.committed().member(id);
     let learner = membership.learners.contains(&id);
+    let lacks_memory = learner && !comparison.differs_from(id) && memory.is_too_small(view, id, store);
     let waits_for = if !learner {
         None
     } else if comparison.differs_from(id) {
         Some("its state differs from the voter's: run `lograft doctor`".to_owned())
-    } else if memory.is_too_small(view, id, store) {
+    } else if lacks_memory {
         Some(format!("more memory: it needs {} MiB", Budget::needed_bytes(store.memory()) >> 20))
     } else {
         vote_waits_for(view, member).or_else(|| {
@@ -53,6 +54,7 @@ pub(crate) fn member_status(
         no_auto_promote: member.no_auto_promote,
         losses: view.peers.losses(id),
         waits_for,
+        lacks_memory,
         copy_urls: view.peers.copy_urls_for(id, view.now_ms),
         priority: member.priority,
         rejoin_times_ms: member.rejoin_times_ms.clone(),

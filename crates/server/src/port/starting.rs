@@ -34,6 +34,7 @@ const STATUS_METHODS: [&str; 3] =
 pub(crate) enum Stage {
     /// It reads its own files, sets up its first state, or waits for other members.
     Starting,
+    Rejoining,
     Repairing,
     /// It will not serve without an operator, so nothing waits.
     OutOfService,
@@ -94,8 +95,11 @@ impl Starting {
         if let Some(response) = probe_before_serving(request, &status) {
             return response;
         }
-        let is_repairing = matches!(*self.stage.borrow(), Stage::Repairing | Stage::OutOfService);
-        let reason = if is_repairing { Reason::Repairing } else { Reason::Bootstrapping };
+        let reason = match *self.stage.borrow() {
+            Stage::Starting | Stage::Serving(_) => Reason::Bootstrapping,
+            Stage::Rejoining => Reason::Rejoining,
+            Stage::Repairing | Stage::OutOfService => Reason::Repairing,
+        };
         error_response(request, &Error::rejected(reason, status).with_detail(Detail::Starting))
     }
 }

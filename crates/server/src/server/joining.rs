@@ -173,7 +173,7 @@ fn peers_to_ask(config: &ServerConfig, meta: &Meta) -> Result<Vec<(String, Strin
 /// Shows why the node waits to rejoin, and logs each new reason.
 fn report_rejoining(lifecycle: &Lifecycle, reason: &str) {
     let previous = lifecycle.status().borrow().clone();
-    let status = lifecycle.report_as("rejoining", reason);
+    let status = lifecycle.report_rejoining(reason);
     if status != previous {
         warn!("{status}");
     }

@@ -188,7 +188,20 @@ impl Lifecycle {
 
     /// Sets the progress of the current phase. Returns the node's new status.
     pub(super) fn report(&self, progress: &str) -> String {
+        self.set_joining_stage(&Stage::Starting);
         self.report_as(self.phase.activity(), progress)
+    }
+
+    /// Like [`Self::report`], for an empty node that waits to replace the member of its name.
+    pub(super) fn report_rejoining(&self, reason: &str) -> String {
+        self.set_joining_stage(&Stage::Rejoining);
+        self.report_as("rejoining", reason)
+    }
+
+    fn set_joining_stage(&self, stage: &Stage) {
+        if let (Phase::Joining, Some(ports)) = (self.phase, &self.ports) {
+            ports.set_stage(stage);
+        }
     }
 
     /// Like [`Self::report`], but with a more specific word for what the node does in this phase.

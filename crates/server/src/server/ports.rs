@@ -223,9 +223,7 @@ impl Ports {
 
     /// Lets the requests of the client and metrics ports wait for a node at `stage`. Open connections continue.
     pub(super) fn hold_clients(&mut self, stage: &Stage, status: &watch::Receiver<String>) {
-        for (_, starting) in &self.starting {
-            starting.enter(stage.clone());
-        }
+        self.set_stage(stage);
         if !self.starting.is_empty() {
             return;
         }
@@ -235,6 +233,13 @@ impl Ports {
             let port = port.with_connection_bytes(self.early_connection_bytes);
             self.accept_after(Duration::ZERO, &port);
             self.starting.push((port, starting));
+        }
+    }
+
+    /// Changes what the held ports answer.
+    pub(super) fn set_stage(&self, stage: &Stage) {
+        for (_, starting) in &self.starting {
+            starting.enter(stage.clone());
         }
     }
 

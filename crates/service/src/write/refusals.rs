@@ -1,6 +1,6 @@
 //! What becomes of a write that the state machine has refused: a precise error, or one more attempt.
 
-use lograft_kv::{Command, Effect, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Refusal};
+use lograft_kv::{Command, Effect, Refusal};
 use lograft_node::Consistency;
 use lograft_types::Reason;
 
@@ -67,10 +67,7 @@ impl Service {
         }
         let max_bytes = self.0.buffer_sizes.large_result_bytes;
         let source = self.0.buffer_sizes.large_result_source();
-        let message = format!(
-            "{error}. It may return {max_bytes} bytes ({source}). Until an upgrade from 0.4 is finalized, most writes \
-             may touch only {MAX_TOUCHED_KEYS} keys and return {MAX_RETURNED_BYTES} bytes"
-        );
+        let message = format!("{error}. It may return {max_bytes} bytes ({source})");
         Error::rejected(Reason::TxnTooLarge, message)
     }
 }

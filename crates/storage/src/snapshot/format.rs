@@ -2,6 +2,7 @@
 //!
 //! Each of these lines has one canonical encoding, and decoding accepts no other, so every bit is significant.
 
+use lograft_types::mismatch::Mismatch;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -119,17 +120,14 @@ impl SnapshotHeader {
         if let Some(format) = newer_format(bytes) {
             return Err(Defect::newer_format_version(format));
         }
-        let raw: RawHeader = parse("the header", bytes).map_err(|defect| match defect {
-            // Only backups from before the first feature level have this field.
-            Defect::Corrupt(reason) if reason.contains("unknown field `needs`") => Defect::TooOld(TooOld),
-            // The first block's checksum was valid, so an unknown field comes from a newer version, not from
-            // corruption.
-            Defect::Corrupt(reason) if reason.starts_with("the header: unknown field") => {
-                // Omit serde's list of expected fields from the message.
-                let reason = reason.split(", expected").next().unwrap_or_default().to_owned();
-                Defect::Newer(reason)
+        let raw: RawHeader = parse("the header", bytes).map_err(|defect| {
+            match Mismatch::unknown_name::<RawHeader>(bytes) {
+                // Only backups from before the first feature level have this field.
+                Some(Mismatch::UnknownField(name)) if name == "needs" => Defect::TooOld(TooOld),
+                // The first block's checksum was valid, so an unknown name comes from a newer version.
+                Some(unknown) => Defect::Newer(format!("the header: {unknown}")),
+                None => defect,
             }
-            defect => defect,
         })?;
         let corrupt = |what: &str| Defect::Corrupt(format!("the header has {what}"));
         if raw.format != SNAPSHOT_FORMAT {
