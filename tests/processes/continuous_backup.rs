@@ -224,7 +224,7 @@ async fn a_prefix_is_imported_as_of_a_time_and_a_shutdown_uploads_the_rest() {
     );
     let too_early = run(&["import", url, "--at=1h", "--endpoints", &node.endpoint()]);
     assert!(
-        too_early.0 == 3 && too_early.2.contains("cannot"),
+        too_early.0 == 3 && too_early.2.contains("begins later"),
         "a duration counts back from now: {too_early:?}"
     );
     node.terminate();

@@ -467,22 +467,21 @@ async fn prune_is_planned_atomic_and_reversible_and_spares_leased_keys() {
         store.fails(&format!("{import} --yes"), unrelated, INVALID_INPUT, "would delete them all");
     }
     store.fails(import, "WRONG=file", INVALID_INPUT, "would delete 2 of 2 keys");
-    let plan = "change  app/leased\nadd     app/new\nremove  app/old\n\
-                dry run: 1 to add, 1 to change, 1 unchanged, 1 to remove\n";
+    let plan = "add     app/new\nremove  app/old\ndry run: 1 to add, 0 to change, 1 unchanged, 1 to remove\n";
     assert_eq!(store.ok(&format!("{import} --dry-run"), file), plan);
     let plan: Value =
         serde_json::from_str(&store.ok(&format!("{import} --dry-run -w json"), file)).expect("JSON");
     assert_eq!(
-        (&plan["atomic"], &plan["keys"][2]),
+        (&plan["atomic"], &plan["keys"][1]),
         (&json!(true), &json!({"action": "remove", "key": "app/old"}))
     );
     assert_eq!(store.pairs("").await, before);
 
     let report = store.ok(import, file);
-    assert!(report.starts_with("done: 1 added, 1 changed, 1 unchanged, 1 removed\n"), "{report}");
+    assert!(report.starts_with("done: 1 added, 0 changed, 1 unchanged, 1 removed\n"), "{report}");
     assert!(report.contains("undo --prefix app/ --revision "), "one transaction: {report}");
     let expected =
-        [("app/leased", "2"), ("app/lock", "1"), ("app/new", "2"), ("app/same", "1"), ("other", "1")];
+        [("app/leased", "1"), ("app/lock", "1"), ("app/new", "2"), ("app/same", "1"), ("other", "1")];
     assert_eq!(store.pairs("").await, pairs(&expected));
     assert!(store.client.get("app/leased").await.expect("a read").expect("the key").lease().is_some());
     store.undo(&report);

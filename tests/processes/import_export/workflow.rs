@@ -108,8 +108,7 @@ async fn a_prefix_is_compared_promoted_moved_and_restored() {
     assert_eq!((store.pairs("big/a/").await.len(), store.pairs("big/b/").await.len()), (1, 500));
     store.undo(&moved);
     assert_eq!((store.pairs("big/a/").await.len(), store.pairs("big/b/").await.len()), (501, 0));
-    store.ok("mv s/a big/a/lock", "");
-    assert_eq!(store.client.get("big/a/lock").await.unwrap().unwrap().lease(), None);
+    store.fails("mv s/a big/a/lock", "", INVALID_INPUT, "not overwriting 1 key with a lease");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

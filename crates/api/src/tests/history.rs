@@ -32,11 +32,17 @@ async fn an_undo_skips_what_changed_or_expired_after_its_plan() {
     api.set(set("k/rewritten")).await.unwrap();
     let mut responses = api.undo(undo(delete_prefix(&api, "k/").await)).await.unwrap();
     assert_eq!(next(&mut responses).await.unwrap().total_keys, 3);
+    let one_key = v1::UndoRequest { key: "k/leased".to_owned(), ..undo(5) };
+    let mut leased = api.undo(one_key).await.unwrap();
+    assert_eq!(next(&mut leased).await.unwrap().total_keys, 1);
 
     api.revoke(v1::RevokeRequest { id: 7 }).await.unwrap();
     api.set(v1::SetRequest { value: "newer".to_owned(), ..set("k/rewritten") }).await.unwrap();
     let actions: Vec<_> = next(&mut responses).await.unwrap().keys.iter().map(v1::UndoKey::action).collect();
-    assert_eq!(actions, [Action::SkipLeaseExpired, Action::Create, Action::SkipChanged]);
+    assert_eq!(actions, [Action::Create, Action::SkipChanged]);
+    for responses in [&mut responses, &mut leased] {
+        assert_eq!(next(responses).await.unwrap().keys[0].action(), Action::SkipLeaseExpired);
+    }
     assert!(responses.next().await.is_none());
     let kvs = api.list(v1::ListRequest::default()).await.unwrap().kvs;
     let pairs: Vec<_> = kvs.iter().map(|kv| (&*kv.key, &*kv.value)).collect();

@@ -82,13 +82,19 @@ async fn every_write_is_read_watched_listed_and_undone_through_both_apis() {
             api.expect("KV/Range key:'k' revision:2", &format!("kvs{{key:'k' {OLD}}} count:1")).await;
             let event = if_set("kv{key:'k' NEW}").unwrap_or("type:DELETE kv{key:'k' mod_revision:3}".into());
             let events = format!("header{{revision:3}} events{{{event} prev_kv{{key:'k' {OLD}}}}}");
-            ours.expect(&format!("{events} complete_revision:3 position:'3'")).await;
+            let cause = if new.is_some() { "" } else { "cause:DELETED" };
+            let with_cause = events.replace("events{", &format!("events{{{cause} "));
+            ours.expect(&format!("{with_cause} complete_revision:3 position:'3'")).await;
             theirs.expect(&events).await;
             let after = if_set("after{NEW size_bytes:3}").unwrap_or_default();
-            let change = format!("changes{{revision:3 key:'k' before{{{OLD} size_bytes:3}} {after}}}");
+            let change =
+                format!("changes{{revision:3 key:'k' before{{{OLD} size_bytes:3}} {after} {cause}}}");
             api.expect("History/Changes key:'k' from_revision:2 values:true", &change).await;
 
-            let undo = api.undo(v1::UndoRequest { revision: 3, ..Default::default() }).await.unwrap();
+            let undo = api
+                .undo(v1::UndoRequest { key: "k".into(), revision: 3, ..Default::default() })
+                .await
+                .unwrap();
             assert_eq!(undo.map(Result::unwrap).count().await, 2);
             let counters =
                 if new.is_some() { "create_revision:2 version:3" } else { "create_revision:4 version:1" };
@@ -169,7 +175,7 @@ async fn the_candidates_of_both_apis_share_one_queue() {
         () = &mut campaign => panic!("the campaign did not wait"),
         () = eventually(async || api.get(get("job/1a")).await.unwrap().kv.is_some()) => {}
     }
-    let queue = "locks{name:'job' candidate_count:2 \
+    let queue = "locks{name:'job' candidate_count:2 holder_count:1 \
                  candidates{key:'job/ff' value:'first' create_revision:4 lease:255 owner:'root'} \
                  candidates{key:'job/1a' value:'second' create_revision:5 lease:26 owner:'root' \
                  lease_name:'worker'}}";
