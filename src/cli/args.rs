@@ -21,7 +21,7 @@ Exit codes:
   1    failure; stderr gives the reason, and reports if the outcome of a write is unknown
   2    no endpoint accepted a connection
   3    invalid input (a key too long, a file that cannot be read, not a data directory)
-  4    `get --fail`: key not found
+  4    `get --fail` or `ttl`: key not found
   5    interrupted; or an endpoint does not respond or is starting (`status`), or is unhealthy (`health`)
   6    `serve`: the node was removed or superseded, or its data directory is a stale copy; do not restart it
   7    `lock` or `elect`: still held by another client when --command-timeout expired

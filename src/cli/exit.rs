@@ -19,7 +19,7 @@ pub enum Code {
     BadConnection = 2,
     /// The input is invalid.
     InvalidInput = 3,
-    /// `get --fail`: there is no such key.
+    /// `get --fail` or `ttl`: there is no such key.
     NoSuchKey = 4,
     /// The program was interrupted, or an endpoint is not healthy.
     Interrupted = 5,

@@ -222,6 +222,9 @@ async fn a_prefix_is_imported_as_of_a_time_and_a_shutdown_uploads_the_rest() {
         .0,
         0
     );
+    let members = "--initial-cluster=n1=http://127.0.0.1:1,n2=http://127.0.0.1:2";
+    let ambiguous = run(&["restore", url, "--at=1h", "--name=n1", members]);
+    assert!(ambiguous.0 == 128 && ambiguous.2.contains("give each of them --at 2"), "{ambiguous:?}");
     let too_early = run(&["import", url, "--at=1h", "--endpoints", &node.endpoint()]);
     assert!(
         too_early.0 == 3 && too_early.2.contains("begins later"),

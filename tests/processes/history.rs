@@ -390,12 +390,12 @@ async fn changed_keys_and_expired_leases_are_reported_and_left_alone() {
     assert_eq!(code, ERROR, "{output}{errors}");
     assert_contains(
         &output,
-        &["app/changed (changed meanwhile)", "app/leased (lease expired or denied)", "1 key created"],
+        &["app/changed (changed meanwhile)", "app/leased (has or had a lease)", "1 key created"],
     );
     assert_contains(&errors, &["skipped 1 key that changed"]);
     assert_eq!(ok(node, "list"), "app/changed\nnew\napp/quiet\nold\n");
-    let expired_only = ok(node, &format!("undo app/leased --revision {deleted} --yes"));
-    assert_contains(&expired_only, &["app/leased (lease expired or denied)", "nothing was reverted"]);
+    let (code, output, errors) = cli(node, &format!("undo app/leased --revision {deleted} --yes"));
+    assert!(code == ERROR && output.contains("nothing was reverted"), "{output}{errors}");
 
     let (code, output, errors) = cli(node, &format!("undo --revision {deleted} -y"));
     assert!(code == ERROR && !output.contains("done"), "{output}{errors}");

@@ -105,7 +105,7 @@ async fn tools_for_settings_leave_leased_keys_alone_and_all_others_include_them(
             Treatment::Refuses(_) => {
                 assert!(all.len() == 8 && all.iter().all(|entry| entry.revision() <= last), "{command}");
             }
-            Treatment::Deletes => assert_eq!(output.lines().next(), Some("4")),
+            Treatment::Deletes => assert_contains(&(output + &errors), &["4\n", "cannot be brought back"]),
         }
     }
 }

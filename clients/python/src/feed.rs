@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::future::pending;
 
 use futures_util::FutureExt;
-use lograft_client::nested::{Document, is_typed};
+use lograft_client::nested::Document;
 use lograft_client::{Change, DeleteCause, Error, Mirror, Watch};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
@@ -251,8 +251,8 @@ impl Snapshot {
 /// Converts a document. Scalars stay text, because only their reader knows their types.
 fn to_object<'py>(py: Python<'py>, document: &Document) -> PyResult<Bound<'py, PyAny>> {
     match document {
-        Document::Value(value) if value.starts_with(['[', '{']) && is_typed(value) => {
-            py.import("json")?.call_method1("loads", (value,))
+        Document::Value(value) if value.starts_with('[') || value == "{}" => {
+            py.import("json")?.call_method1("loads", (value,)).or_else(|_| value.into_bound_py_any(py))
         }
         Document::Value(value) => value.into_bound_py_any(py),
         Document::List(items) => {

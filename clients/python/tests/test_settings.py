@@ -109,3 +109,15 @@ def test_the_async_client_has_the_same(endpoint):
                 assert await client.try_lock("job", slots=2) is None
 
     asyncio.run(use())
+
+
+def test_any_json_array_is_a_list_and_no_part_of_it_is_logged(client):
+    class Tokens(pydantic.BaseModel):
+        tokens: list[dict[str, int]]
+        password: str
+
+    client.txn().set("app/tokens", '[ {"a": 1} ]\n').set("app/password", "[secret").commit()
+    mirror = client.mirror("app/", parse=Tokens.model_validate)
+    assert mirror.value == Tokens(tokens=[{"a": 1}], password="[secret")
+    with pytest.raises(lograft.InvalidArgumentError, match="invalid: tokens: int_parsing"):
+        mirror.wait_for(client.set("app/tokens", '[{"hunter2": "x"}]'), TIMEOUT)

@@ -61,6 +61,16 @@ impl Script {
         self.state.lock().unwrap().forgets_ids = true;
     }
 
+    /// Lets the lease of a key expire. The scripted node has no timers.
+    pub fn expire(&self, key: &str) {
+        let mut state = self.state.lock().unwrap();
+        let lease = state.store.get(key.as_bytes()).expect("the key").lease();
+        let granted = Some(state.store.lease(lease).expect("its lease").granted);
+        let index = state.store.applied().next();
+        state.store.apply_command(index, &Command::Revoke { lease, granted });
+        state.feed.publish(state.header(), state.store.enabled_access(), Some(&state.store));
+    }
+
     /// Stops failing requests, undoing [`Self::fail_with`].
     pub fn recover(&self) {
         self.state.lock().unwrap().error = None;

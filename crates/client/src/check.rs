@@ -75,6 +75,9 @@ impl Check {
 
         let uri: Uri = text.parse().map_err(|error| invalid(format!("{text:?}: {error}")))?;
         let authority = uri.authority().map_or("", |authority| authority.as_str());
+        if authority.contains('@') {
+            return Err(invalid("a URL must not have a user name or password: use a command".to_owned()));
+        }
         let server = match (uri.scheme_str(), uri.port()) {
             (Some("tcp" | "http"), Some(_)) => format!("http://{authority}"),
             (Some("http"), None) => format!("http://{authority}:80"),
@@ -137,19 +140,21 @@ impl Check {
 }
 
 async fn request(server: HttpUrl, uri: Uri, timeout: Duration) -> Health {
-    let failed = |error: http::HttpError| format!("{uri}: {}", root_cause(&*error));
+    // The query may have a token.
+    let shown = format!("{}://{}{}", uri.scheme_str().unwrap_or_default(), server.authority(), uri.path());
+    let failed = |error: http::HttpError| format!("{shown}: {}", root_cause(&*error));
     if uri.scheme_str() == Some("tcp") {
         return http::connect(&server, timeout).await.map(drop).map_err(failed);
     }
 
-    let path = uri.path_and_query().map_or("/", |path| path.as_str());
+    let path = uri.query().map_or_else(|| uri.path().to_owned(), |query| format!("{}?{query}", uri.path()));
     let request = Request::get(path).header("user-agent", "lograft-check").body(String::new());
     let request = request.map_err(|error| failed(error.into()))?;
     let status = http::send(&server, unverified_tls, request, timeout).await.map_err(failed)?.status();
     if status.is_success() || status.is_redirection() {
         Ok(())
     } else {
-        Err(format!("{uri}: status {status}"))
+        Err(format!("{shown}: status {status}"))
     }
 }
 

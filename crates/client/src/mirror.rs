@@ -142,7 +142,7 @@ impl IntoFuture for MirrorRequest {
 /// across failovers and restores. After any error it keeps its last state and tries again. Meanwhile it is
 /// [stale](Self::stale), and it logs when that begins and ends.
 ///
-/// After a restore, or an outage of more than 2 seconds, the owners of leased keys may have to reconnect too. For 5
+/// After a restore, or an outage of more than about 3 seconds, the owners of leased keys may have to reconnect too. For 5
 /// seconds, a state that lacks such a key is therefore held back, and the mirror stays stale until the key returns.
 ///
 /// Clones share one copy and one watch, which ends when the last clone is dropped or the client is closed.

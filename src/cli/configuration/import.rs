@@ -229,12 +229,14 @@ impl Job<'_> {
         mistakes::check_prefix(contents, &plan)?;
         mistakes::check_exclusions(contents, &plan, self.yes || self.dry_run)?;
         let excluded = contents.excluded.len() + plan.kept_excluded.len();
-        let skipped = contents.leased.len() + plan.kept_leased + excluded;
+        // A guard covers a whole prefix, so a lock or a session in it would fail the transaction.
         if let Some(guard) = &self.source_guard
-            && contents.records.len() + skipped <= MAX_GUARDED_KEYS
+            && contents.records.len() + excluded <= MAX_GUARDED_KEYS
         {
-            plan.guards.push(guard.clone());
-            if contents.prunes {
+            if contents.leased.is_empty() {
+                plan.guards.push(guard.clone());
+            }
+            if contents.prunes && contents.leased.is_empty() && plan.kept_leased + plan.leased_targets == 0 {
                 plan.guards.push(plan::not_written_after(&contents.prefix, true, plan.revision));
             }
         }

@@ -31,21 +31,24 @@ async fn reap() -> Result<(), Failure> {
     let name = arguments.next().unwrap_or_default();
     let program = env::current_exe().unwrap_or_else(|_| name.into());
     let child = Command::new(program).args(arguments).process_group(0).spawn().map_err(failed)?;
-    // The terminal's signals go only to the child, so that none arrives twice. It stops if it reads too early.
+    let group = Pid::from_child(&child);
+    // The terminal's signals go only to the child, so that none arrives twice.
     if let Ok(terminal) = File::open("/dev/tty") {
-        let group = Pid::from_child(&child);
-        let _ = tcsetpgrp(terminal, group).and_then(|()| kill_process_group(group, Signal::CONT));
+        let _ = tcsetpgrp(terminal, group);
     }
 
     loop {
-        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
-            if pid == Pid::from_child(&child) {
+        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
+            // There is no shell that could continue the group after Ctrl-Z.
+            if pid == group && status.stopped() {
+                let _ = kill_process_group(group, Signal::CONT);
+            } else if pid == group {
                 return exit_like(ExitStatus::from_raw(status.as_raw()));
             }
         }
         tokio::select! {
             _ = exits.recv() => {}
-            never = relay.run(child.id()) => match never {},
+            never = relay.run(child.id(), &[]) => match never {},
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::os::unix::process::ExitStatusExt;
+use std::os::unix::process::parent_id;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -48,13 +49,15 @@ impl Relay {
         Ok(Self(listeners))
     }
 
-    /// Passes on the signals to `child`, which must not have been reaped. Cancel safe.
-    pub(super) async fn run(&mut self, child: u32) -> Infallible {
+    /// Passes on the signals to `child`, which must not have been reaped, except the `ignored` ones. Cancel safe.
+    pub(super) async fn run(&mut self, child: u32, ignored: &[Signal]) -> Infallible {
         loop {
             let received =
                 self.0.iter_mut().map(|(signal, listener)| listener.recv().map(|_| *signal).boxed());
             let signal = select_all(received).await.0;
-            if let Some(child) = Pid::from_raw(child.cast_signed()) {
+            if !ignored.contains(&signal)
+                && let Some(child) = Pid::from_raw(child.cast_signed())
+            {
                 // The child may have just exited.
                 let _ = kill_process(child, signal);
             }
@@ -115,11 +118,14 @@ impl Supervised {
 
     /// Waits until the command exits, and passes on its signals meanwhile. Cancel safe.
     pub(crate) async fn exited(&mut self) {
+        // The command has these from a terminal that it shares. In a container, they may be meant to stop it.
+        let shares_terminal = !self.has_own_group && parent_id() != 1;
+        let ignored: &[_] = if shares_terminal { &[Signal::QUIT, Signal::WINCH] } else { &[] };
         tokio::select! {
             biased;
             // `finish` reports the result.
             _ = self.child.wait() => {}
-            never = self.relay.run(self.pid) => match never {},
+            never = self.relay.run(self.pid, ignored) => match never {},
         }
     }
 

@@ -256,6 +256,9 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
 
     refuse_terminal(&args.file)?;
     check_symlinks(&args.file)?;
+    if !config.others().is_empty() {
+        args.point.check_repeatable()?;
+    }
     if continuous_backup::as_url(&args.file).is_some() {
         // Fail before the slow replay.
         Directory::check_for_restore(&config.data_dir).map_err(RestoreError::from)?;

@@ -42,8 +42,8 @@ pub struct BackupsArgs {
 #[derive(Debug, Args)]
 pub struct PointArgs {
     /// With a backup URL: the state of this long ago (10m), or at a time (2026-12-30T14:05:00Z) [default: the latest]
-    #[arg(long, value_name = "WHEN", value_parser = parse_time, conflicts_with = "revision")]
-    at: Option<u64>,
+    #[arg(long, value_name = "WHEN", value_parser = When::parse, conflicts_with = "revision")]
+    at: Option<When>,
     /// With a backup URL: the state at this revision
     #[arg(long, value_parser = parse_revision)]
     revision: Option<u64>,
@@ -55,11 +55,22 @@ pub struct PointArgs {
     accept_hash_mismatch: bool,
 }
 
-fn parse_time(text: &str) -> Result<u64, String> {
-    Ok(match Since::parse(text)? {
-        Since::Ago { duration_ms } => unix_time_ms().saturating_sub(duration_ms),
-        Since::Time { unix_ms } => unix_ms,
-    })
+/// The value of `--at`.
+#[derive(Clone, Copy, Debug)]
+struct When {
+    unix_ms: u64,
+    is_relative: bool,
+}
+
+impl When {
+    fn parse(text: &str) -> Result<Self, String> {
+        Ok(match Since::parse(text)? {
+            Since::Ago { duration_ms } => {
+                Self { unix_ms: unix_time_ms().saturating_sub(duration_ms), is_relative: true }
+            }
+            Since::Time { unix_ms } => Self { unix_ms, is_relative: false },
+        })
+    }
 }
 
 impl From<Error> for Failure {
@@ -86,9 +97,17 @@ async fn catalogs(url: &str, keys: &Keys, series: Option<&str>) -> Result<Vec<Ca
 impl PointArgs {
     pub(crate) fn goal(&self) -> Goal {
         self.at
-            .map(Goal::Time)
+            .map(|at| Goal::Time(at.unix_ms))
             .or(self.revision.map(Revision::new).map(Goal::Revision))
             .unwrap_or(Goal::Latest)
+    }
+
+    /// Refuses a duration, which would select another state on each member of a cluster.
+    pub(crate) fn check_repeatable(&self) -> Result<(), Failure> {
+        let Some(When { unix_ms, is_relative: true }) = self.at else { return Ok(()) };
+        let time = lograft_continuous_backup::format_time(unix_ms);
+        let why = format!("all members must restore the same state: give each of them --at {time}");
+        Err(Failure::new(Code::BadArguments, why))
     }
 
     /// Returns the selected state if `source` is a URL. `flags` of `serve` may limit its memory.

@@ -240,9 +240,18 @@ async fn undo_advice(client: &Client, prefix: &OsStr, revisions: &[u64], command
         dry_run: true,
         ..Default::default()
     };
-    // The server checks the whole plan before its first response.
-    match client.raw().undo(request).next().await {
-        Ok(_) => format!("to undo this, run: {command}"),
+    let has_leased_keys = async {
+        let mut plan = client.raw().undo(request);
+        while let Some(response) = plan.next().await? {
+            if response.keys.iter().any(|key| key.action() == v1::undo_key::Action::SkipLeaseExpired) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    };
+    match has_leased_keys.await {
+        Ok(true) => format!("keys with a lease cannot be brought back; to undo the rest, run: {command}"),
+        Ok(false) => format!("to undo this, run: {command}"),
         Err(Error::Compacted(_)) => {
             "this deletion cannot be undone: the history could not keep all values; see `lograft history keep`"
                 .to_owned()

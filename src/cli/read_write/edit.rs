@@ -8,8 +8,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use serde::de::IgnoredAny;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::process::Command;
 
 use crate::cli::args::{ClientArgs, Format};
@@ -70,8 +69,7 @@ pub async fn edit(args: &EditArgs) -> Result<(), Failure> {
             return print_result(args.client.write_out, false, old.map_or(0, |old| old.revision()));
         }
         edited.map_err(keep_draft)?;
-        match (serde_json::from_slice::<IgnoredAny>(old_value), serde_json::from_slice::<IgnoredAny>(&value))
-        {
+        match (serde_json::from_slice::<Value>(old_value), serde_json::from_slice::<Value>(&value)) {
             (Ok(_), Err(error)) if !args.yes => {
                 print_stderr(&format!("the value is no longer valid JSON: {error}"))
             }

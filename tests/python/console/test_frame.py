@@ -114,7 +114,7 @@ def test_invalid_and_revoked_tokens(page, cluster):
     with cluster.auth():
         page.open("cluster")
         page.type("#token", "wrong" + Keys.ENTER)
-        page.wait_for_text("#sign-in", "This token is not valid")
+        page.wait_for_text("#sign-in", "This token was not accepted")
         page.review("sign-in")
         page.type("#token", token + Keys.ENTER)
         page.wait_for_text("h1", "Cluster")

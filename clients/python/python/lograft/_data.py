@@ -137,7 +137,7 @@ class Snapshot(Mapping[str, Entry]):
         """Return the keys as the dictionary that `lograft import` has flattened.
 
         In a mirror of `app/`, the key `app/db/port` becomes `{"db": {"port": "5432"}}`. Values stay text,
-        because only their reader knows their types. A list that an import has stored is a list again. Raises
+        because only their reader knows their types. A JSON array is a list, and a null is "". Raises
         `InvalidArgumentError` if a key is also a folder, or a key or value is not UTF-8.
 
         Args:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import threading
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Generic, TypeAlias, TypeVar
 
 from . import _native
@@ -38,7 +38,7 @@ class Parser(Generic[V]):
         try:
             value = self._parse(document)
         except BaseException as error:
-            return _describe(error)
+            return _describe(error, document)
         if inspect.iscoroutine(value):
             value.close()
             return "`parse` must not be a coroutine function"
@@ -46,12 +46,23 @@ class Parser(Generic[V]):
         return None
 
 
-def _describe(error: BaseException) -> str:
+def _describe(error: BaseException, document: object) -> str:
     """Say what is wrong without the exception's message, which may quote a password."""
     try:
         # pydantic names each field, and a code for its problem.
         problems = error.errors()  # type: ignore[attr-defined]
-        return ", ".join(f"{'.'.join(map(str, each['loc'])) or '(all)'}: {each['type']}" for each in problems)
+        return ", ".join(f"{_field(each['loc'], document)}: {each['type']}" for each in problems)
     except Exception:
         frame = traceback.extract_tb(error.__traceback__)[-1]
         return f"{type(error).__name__} in {frame.name} at {frame.filename}:{frame.lineno}"
+
+
+def _field(path: Iterable[object], part: object) -> str:
+    """Name a field by its key. The path may continue into a value that is JSON."""
+    names = []
+    for name in path:
+        if not isinstance(part, dict):
+            break
+        names.append(str(name))
+        part = part.get(name)
+    return ".".join(names) or "(all)"

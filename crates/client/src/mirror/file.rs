@@ -75,6 +75,8 @@ impl MirrorFile {
     pub(super) async fn store(&mut self, snapshot: Option<Snapshot>) -> bool {
         let path = self.path.clone();
         let store = move || match snapshot {
+            // A rename would replace even `/dev/null`.
+            _ if path.exists() && !path.is_file() => Err(io::Error::other("it is not a regular file")),
             Some(snapshot) => write(&path, &snapshot),
             None if path.exists() => fs::remove_file(&path),
             None => Ok(()),

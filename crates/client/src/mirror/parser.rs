@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::future::ready;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use futures_util::FutureExt;
@@ -13,6 +14,7 @@ use tokio::sync::watch;
 
 use super::{Mirror, MirrorRequest, Snapshot, State};
 use crate::lifetime::Task;
+use crate::nested::Document;
 use crate::retry::Retry;
 use crate::{Entry, Error};
 
@@ -48,7 +50,12 @@ impl MirrorRequest {
     where
         F: Future<Output = Result<T, String>> + Send + 'static,
     {
-        ParseRequest { request: self, parse: Box::new(move |snapshot| parse(snapshot).boxed()) }
+        let parse = move |snapshot| {
+            let parsing = catch_unwind(AssertUnwindSafe(|| parse(snapshot)));
+            let parsed = async { AssertUnwindSafe(parsing?).catch_unwind().await };
+            parsed.map(|parsed| parsed.unwrap_or_else(|_| Err("the parser has panicked".to_owned()))).boxed()
+        };
+        ParseRequest { request: self, parse: Box::new(parse) }
     }
 }
 
@@ -119,7 +126,13 @@ async fn follow<T>(
             let state = source.state.borrow_and_update();
             (state.snapshot.clone(), state.version)
         };
-        let parsed = if version == parsed_version { None } else { Some(parse(latest.clone()).await) };
+        let mut parsed = None;
+        if version != parsed_version {
+            tokio::select! {
+                result = parse(latest.clone()) => parsed = Some(result),
+                () = forward_status(source.state.clone(), &target) => return,
+            }
+        }
         parsed_version = version;
 
         let was_rejected = target.borrow().rejection.is_some();
@@ -158,6 +171,13 @@ async fn follow<T>(
     }
 }
 
+/// Keeps a slow parser from hiding an outage or a denial. Returns once `source` is closed.
+async fn forward_status<T>(mut source: watch::Receiver<State>, target: &watch::Sender<State<T>>) {
+    while source.changed().await.is_ok() {
+        target.send_modify(|state| copy_status(&source.borrow(), state));
+    }
+}
+
 fn copy_status<T>(source: &State, target: &mut State<T>) {
     target.error.clone_from(&source.error);
     target.current_at = source.current_at;
@@ -191,6 +211,16 @@ fn deserialize<T: DeserializeOwned>(snapshot: &Snapshot) -> Result<T, String> {
             // These may quote the value.
             Mismatch::UnknownVariant(_) | Mismatch::Other(_) => "its type rejects the value".to_owned(),
         };
-        if error.path().iter().len() == 0 { problem } else { format!("{}: {problem}", error.path()) }
+
+        // The path may continue into a value that is JSON.
+        let mut field = Vec::new();
+        let mut part = Some(&document);
+        for segment in error.path() {
+            let Some(Document::Folder(members)) = part else { break };
+            let name = segment.to_string();
+            part = members.get(name.trim_matches(['[', ']']));
+            field.push(name);
+        }
+        if field.is_empty() { problem } else { format!("{}: {problem}", field.join(".")) }
     })
 }

@@ -162,8 +162,7 @@ async fn a_snapshot_is_deserialized_with_the_types_that_its_reader_asks_for() {
 async fn after_an_outage_a_mirror_keeps_its_whole_state_until_leased_keys_return_or_the_grace_ends() {
     let (port, other) = node().await;
     let (client, proxy, mut log) = behind_proxy(&port).await;
-    let lease = other.lease(LONG).await.unwrap();
-    let register = async |key: &str| other.set(key, "up").lease(&lease).await.unwrap();
+    let register = async |key: &str| other.set(key, "up").ttl(LONG).await.unwrap();
     for key in ["m/1", "m/2"] {
         register(key).await;
     }
@@ -175,8 +174,7 @@ async fn after_an_outage_a_mirror_keeps_its_whole_state_until_leased_keys_return
         log.expect("not current").await;
         // The outage must be longer than a failover.
         tokio::time::sleep(Duration::from_secs(2)).await;
-        other.set("m/1", "up").ttl(Duration::from_millis(1)).await.unwrap();
-        until("the key expires", async || other.get("m/1").await == Ok(None)).await;
+        port.script.expire("m/1");
         other.set("m/setting", returns.to_string()).await.unwrap();
         proxy.set_up(0, true);
         until("it holds back", async || {
@@ -202,7 +200,7 @@ async fn after_an_outage_a_mirror_keeps_its_whole_state_until_leased_keys_return
     }
 
     // The grace is over, so this key leaves at once, and the mirror is never stale.
-    other.set("m/2", "up").ttl(Duration::from_millis(1)).await.unwrap();
+    port.script.expire("m/2");
     until("the key leaves", async || mirror.snapshot().get("m/2").is_none()).await;
     assert_eq!(soon(mirror.changed()).await.unwrap().len(), 1);
     log.assert_is_empty();
@@ -221,7 +219,7 @@ async fn a_key_that_expires_while_the_connection_is_stalled_is_held_back() {
 
     proxy.set_stalled(true);
     let starting = tokio::spawn(client.mirror("m/").file(&path).into_future());
-    other.set("m/1", "up").ttl(Duration::from_millis(1)).await.unwrap();
+    port.script.expire("m/1");
     // The outage is too short to end the connection, or to fail the start.
     tokio::time::sleep(Duration::from_secs(4)).await;
     proxy.set_stalled(false);

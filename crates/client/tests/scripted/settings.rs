@@ -104,3 +104,21 @@ async fn the_file_keeps_the_last_valid_state_for_a_restart_during_the_mistake() 
     until("a denial deletes the file", async || !path.exists()).await;
     assert!(matches!(settings.current(), Err(Error::Denied(_))));
 }
+
+#[tokio::test]
+async fn a_parser_that_panics_rejects_and_one_that_hangs_hides_no_denial() {
+    let (port, _) = node().await;
+    let users = Users::enable(&port).await;
+    let parse = async |snapshot: lograft_client::Snapshot| match snapshot.len() {
+        1 => panic!("a bug"),
+        2 => std::future::pending().await,
+        _ => Ok(()),
+    };
+    let mirror = users.ann.mirror("app/").parse_with(parse).await.unwrap();
+    let error = soon(mirror.wait_for(users.root.set("app/1", "").await.unwrap())).await.unwrap_err();
+    assert!(error.to_string().contains("panicked") && mirror.stale().is_none(), "{error}");
+
+    users.root.set("app/2", "").await.unwrap();
+    users.restrict("other/").await;
+    until("the denial shows", async || matches!(mirror.current(), Err(Error::Denied(_)))).await;
+}

@@ -83,12 +83,12 @@ impl Service {
         Ok(state)
     }
 
-    /// Reads the state. Lets the node serve if that shows that auth was disabled after the token had been added.
     /// Whether this node has caught up with the cluster, and authentication is disabled.
     pub fn is_known_to_be_open(&self) -> bool {
         self.0.node.has_caught_up() && self.0.node.auth().is_none()
     }
 
+    /// Reads the state. Lets the node serve if that shows that auth was disabled after the token had been added.
     async fn view_for_root_token(&self, sha256: &str, consistency: Consistency) -> Result<Store, Error> {
         // The usual path of a request would wait for the node to catch up.
         let view =

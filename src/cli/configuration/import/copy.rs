@@ -27,8 +27,8 @@ Examples:
   lograft cp dev/ prod/ --prefix --exclude db     leave prod/db and the keys below it alone
   lograft mv app/old app/new                      rename one key
 Up to 96 writes and 1 MiB are atomic; moving a key takes two writes, which are never separated. The command stops with
-exit code 8 if another client changes a key that the plan replaces or removes or, if it is atomic, sets a source key.
-Keys with a lease or a TTL are not copied, moved, overwritten or deleted. The output ends with the command that
+exit code 8 if another client changes a key that the plan replaces or removes or, if it is atomic and no source key
+has a lease, sets one. Keys with a lease or a TTL are not copied, moved, overwritten or deleted. The output ends with the command that
 undoes it all.")]
 pub struct CopyArgs {
     /// Key or prefix to read

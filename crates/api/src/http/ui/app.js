@@ -176,16 +176,8 @@ function showSignIn(problem) {
     event.preventDefault();
     (user.value ? logIn(user.value, input.value) : signIn(input.value.trim())).catch((error) => {
       token.clear();
-      const isInvalid = error.status === 401 && error.reason !== "TOKEN_EXPIRED" && !error.message.includes("TLS");
-      patch(
-        messages,
-        notice(
-          "error",
-          isInvalid && !user.value
-            ? "This token is not valid. Check it, or ask for a new one."
-            : sentence(error.message),
-        ),
-      );
+      const verdict = error.status === 401 && !user.value ? "This token was not accepted. " : "";
+      patch(messages, notice("error", verdict + sentence(error.message)));
     });
   };
   // Without TLS, the token would cross the network in the clear before the node could reject it.
