@@ -3,6 +3,8 @@
 //! No single member decides that. The snapshot must be old enough by the clock and the setting of every member that
 //! answers, a majority must answer, and the target's own dates must agree.
 
+mod decision;
+
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
@@ -21,9 +23,10 @@ use tracing::info;
 use crate::bucket::Listed;
 use crate::catalog::{Catalog, Trust, find_parts};
 use crate::check::pace;
-use crate::object::{CHECKS, CHUNKS, Label, MANIFESTS, Object, ObjectId, PARTS, Series, sort_key};
+use crate::object::{CHECKS, CHUNKS, MANIFESTS, Object, ObjectId, PARTS, Series, sort_key};
 use crate::report::{Backoff, Reporter};
 use crate::{Error, unless_corrupt};
+use decision::{Decision, Facts, agree, decide, is_expired};
 
 const CONCURRENT_DELETES: usize = 8;
 
@@ -48,18 +51,6 @@ pub trait Members: Debug + Send + Sync {
 
     /// Whether any other voter reports a key for the backup.
     fn any_has_key(&self) -> BoxFuture<'_, bool>;
-}
-
-/// Returns the slowest clock and the longest retention, if a majority has answered.
-fn agree(own: BackupRetention, others: &[Option<BackupRetention>]) -> Option<BackupRetention> {
-    let mut agreed = own;
-    let mut answers = 1;
-    for other in others.iter().flatten() {
-        agreed.clock_ms = agreed.clock_ms.min(other.clock_ms);
-        agreed.retention_ms = agreed.retention_ms.max(other.retention_ms);
-        answers += 1;
-    }
-    (2 * answers > others.len() + 1).then_some(agreed)
 }
 
 #[derive(Debug)]
@@ -104,29 +95,25 @@ impl Expiry {
         }
     }
 
-    pub(crate) async fn expire(
-        &mut self,
-        BackupRetention { clock_ms, retention_ms }: BackupRetention,
-    ) -> Result<Deletion, Error> {
-        let mut old = self.series.list(MANIFESTS, LogIndex::ZERO).await?;
-        // A forged snapshot must not let the real ones expire.
-        let trust = Trust::new(&self.series, &old);
-        old.retain(|manifest| trust.admits(manifest));
-        self.verdicts.retain(|id, _| old.iter().any(|manifest| manifest.id() == *id));
-        keep_until(&mut old, clock_ms.saturating_sub(retention_ms));
-        if old.is_empty() || old.last() == self.done.as_ref() {
-            return Ok(Deletion::Allowed);
-        }
-        keep_until(&mut old, self.target_time_ms().await?.saturating_sub(retention_ms));
+    pub(crate) async fn expire(&mut self, agreed: BackupRetention) -> Result<Deletion, Error> {
+        let mut manifests = self.series.list(MANIFESTS, LogIndex::ZERO).await?;
+        let trust = Trust::new(&self.series, &manifests);
+        manifests.retain(|manifest| trust.admits(manifest));
+        self.verdicts.retain(|id, _| manifests.iter().any(|manifest| manifest.id() == *id));
+
+        let mut facts = Facts { manifests: &manifests, trust, done: self.done, agreed, target_time_ms: None };
+        let bases = loop {
+            match decide(facts) {
+                Decision::ReadTargetClock => facts.target_time_ms = Some(self.target_time_ms().await?),
+                Decision::RemoveBefore(bases) if bases.is_empty() => return Ok(Deletion::Allowed),
+                Decision::RemoveBefore(bases) => break bases,
+            }
+        };
 
         let parts = self.series.list(PARTS, LogIndex::ZERO).await?;
-        while let Some(base) = old.pop() {
-            let is_old = base.label.point().time_ms <= clock_ms.saturating_sub(retention_ms);
-            if Some(base) == self.done {
-                break;
-            }
-            if is_old && trust.may_replace(&base) && self.is_intact(&base, &parts).await? {
-                return self.remove_before(base, old).await;
+        for position in bases {
+            if self.is_intact(&manifests[position], &parts).await? {
+                return self.remove_before(manifests[position], &manifests[..position]).await;
             }
         }
         Ok(Deletion::Allowed)
@@ -169,23 +156,14 @@ impl Expiry {
         Ok(is_intact)
     }
 
-    /// `earlier` are the snapshots before `base`. Some may have its index, as after a change of the keys.
-    async fn remove_before(&mut self, base: Object, earlier: Vec<Object>) -> Result<Deletion, Error> {
-        let is_expired = move |object: Object| match object.label {
-            Label::Chunk { end, .. } => end.index <= base.index(),
-            Label::Check { .. } => object.stored_ms < base.stored_ms,
-            Label::Manifest { .. } | Label::Part { .. } if object.index() == base.index() => {
-                let upload = object.label.upload();
-                upload != base.label.upload() && earlier.iter().any(|other| other.label.upload() == upload)
-            }
-            Label::Manifest { .. } | Label::Part { .. } => object.index() < base.index(),
-        };
+    async fn remove_before(&mut self, base: Object, earlier: &[Object]) -> Result<Deletion, Error> {
         let series = &self.series;
         for dir in [MANIFESTS, PARTS, CHUNKS, CHECKS] {
             let mut listed = series.bucket.list(format!("{series}/{dir}"), sort_key(LogIndex::ZERO)).await?;
-            let is_expired = is_expired.clone();
+            let earlier = earlier.to_vec();
             let expired = blocking(move || {
-                listed.retain(|file| Object::parse(dir, &as_completed(file)).is_some_and(&is_expired));
+                let is_expired = |object| is_expired(object, base, &earlier);
+                listed.retain(|file| Object::parse(dir, &as_completed(file)).is_some_and(is_expired));
                 listed
             });
             let deletes = stream::iter(expired.await)
@@ -212,12 +190,6 @@ pub(crate) enum Deletion {
     Forbidden,
 }
 
-/// Drops the first snapshot that was stored after `time_ms`, and all later ones.
-fn keep_until(manifests: &mut Vec<Object>, time_ms: u64) {
-    let count = manifests.iter().take_while(|manifest| manifest.stored_ms <= time_ms).count();
-    manifests.truncate(count);
-}
-
 /// Gives a temporary file that a crash has left in a directory the name that it would have had.
 fn as_completed(file: &Listed) -> Listed {
     match file.name.strip_suffix(".tmp").and_then(|name| name.rsplit_once('.')) {
@@ -225,20 +197,5 @@ fn as_completed(file: &Listed) -> Listed {
             Listed { name: name.to_owned(), ..*file }
         }
         Some(_) | None => file.clone(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_majority_must_answer_and_the_most_cautious_member_decides() {
-        let member = |clock_ms, retention_ms| BackupRetention { clock_ms, retention_ms };
-        let agreed = |others: &[_]| agree(member(900, 1), others).map(|all| (all.clock_ms, all.retention_ms));
-        assert_eq!(agreed(&[]), Some((900, 1)));
-        assert_eq!(agreed(&[None]), None);
-        assert_eq!(agreed(&[None, None]), None);
-        assert_eq!(agreed(&[Some(member(100, 7)), None]), Some((100, 7)));
     }
 }

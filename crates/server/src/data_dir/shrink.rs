@@ -18,11 +18,43 @@ use lograft_node::space::budget::{Budget, grown_state};
 use lograft_node::{Repair, RepairError, snapshot_lines, snapshot_writer};
 use lograft_storage::snapshot::{self, SnapshotHeader};
 use lograft_storage::{Directory, HostOs, Log, LogOptions, Meta, RecoveredLog};
-use lograft_types::{EntryId, EntryKind, Membership};
+use lograft_types::{EntryId, EntryKind, Membership, Term};
 use tracing::warn;
 
 use super::DataDirError;
 use super::open::OpenDirectory;
+
+/// What the decision to evict depends on.
+#[derive(Clone, Copy, Debug)]
+struct Facts {
+    /// Whether the latest configuration in the log has this node as its only member.
+    is_alone: bool,
+    /// The last entry of the log, and the node's term.
+    end: EntryId,
+    term: Term,
+    /// After the replay: its last entry, and whether it has evicted anything.
+    replayed: Option<(EntryId, bool)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Decision {
+    /// Leave the directory as it is.
+    Keep,
+    /// Apply the whole log, and decide again.
+    Replay,
+    /// Save the result as a snapshot that ends with this entry.
+    Save(EntryId),
+}
+
+fn decide(Facts { is_alone, end, term, replayed }: Facts) -> Decision {
+    match replayed {
+        _ if !is_alone => Decision::Keep,
+        None => Decision::Replay,
+        // If an entry has become unreadable meanwhile, the snapshot would lack it.
+        Some((applied, has_evicted)) if applied != end || !has_evicted => Decision::Keep,
+        Some(_) => Decision::Save(EntryId::new(term.next(), end.index.next())),
+    }
+}
 
 /// Whether the node is the only member, and its state may outgrow the budget by the end of the log.
 pub(super) fn may_be_needed(opened: &OpenDirectory, meta: &Meta, budget: Budget) -> bool {
@@ -32,17 +64,21 @@ pub(super) fn may_be_needed(opened: &OpenDirectory, meta: &Meta, budget: Budget)
     let log_bytes = unapplied.clone().map(|entry| u64::from(entry.size_bytes)).sum();
     let peak = grown_state(store.memory(), store.capacity(), unapplied.count() as u64, log_bytes);
     peak.is_oversized(budget.capacity_bytes())
-        && lone_membership(&start_state.membership, recovered, meta).is_some()
+        && last_membership(&start_state.membership, recovered).is_some_and(|last| is_alone(&last, meta))
 }
 
-/// Returns the membership at the end of the log, if this node is its only member. `first` is that of the snapshot.
-fn lone_membership(first: &Membership, recovered: &RecoveredLog, meta: &Meta) -> Option<Membership> {
-    let latest = match recovered.replay.iter().rfind(|entry| entry.kind == EntryKind::Configuration) {
-        Some(entry) => Membership::decode(&entry.payload).ok()?,
-        None => first.clone(),
-    };
-    let is_alone = latest.voters == [meta.node_id] && latest.learners.is_empty() && !latest.is_joint();
-    (is_alone && latest.index >= meta.added_index).then_some(latest)
+/// Returns the membership at the end of the log. `first` is that of the snapshot.
+fn last_membership(first: &Membership, recovered: &RecoveredLog) -> Option<Membership> {
+    match recovered.replay.iter().rfind(|entry| entry.kind == EntryKind::Configuration) {
+        Some(entry) => Membership::decode(&entry.payload).ok(),
+        None => Some(first.clone()),
+    }
+}
+
+fn is_alone(membership: &Membership, meta: &Meta) -> bool {
+    let has_others =
+        membership.voters != [meta.node_id] || !membership.learners.is_empty() || membership.is_joint();
+    !has_others && membership.index >= meta.added_index
 }
 
 /// Evicts the history that does not fit, unless there are other members. Returns whether it evicted any.
@@ -61,9 +97,17 @@ pub(super) fn evict_history(
     // This also truncates a torn write, and refuses a corrupt log.
     let covered = base.map_or(EntryId::ORIGIN, |header| header.last);
     let (_, recovered) = Log::open(HostOs, dir, meta.identity(), options, covered)?;
-    let Some(configuration) = lone_membership(&first, &recovered, meta) else { return Ok(false) };
+    let Some(configuration) = last_membership(&first, &recovered) else { return Ok(false) };
     let end = recovered.entries.last().map_or(covered, |entry| entry.id);
-    let last = EntryId::new(recovered.hard_state.term.next(), end.index.next());
+    let facts = Facts {
+        is_alone: is_alone(&configuration, meta),
+        end,
+        term: recovered.hard_state.term,
+        replayed: None,
+    };
+    if decide(facts) != Decision::Replay {
+        return Ok(false);
+    }
     let mut outline = recovered.outline.clone();
     drop(recovered);
     if let Some(header) = base {
@@ -76,11 +120,10 @@ pub(super) fn evict_history(
         Err(RepairError::OutOfMemory(error)) => return Err(DataDirError::OutOfMemory(error)),
         replayed => replayed?,
     };
-    let Some(warning) = rebuild.warning() else { return Ok(false) };
-    if applied != end {
-        // An entry has become unreadable meanwhile, and the snapshot would lack it.
+    let warning = rebuild.warning();
+    let Decision::Save(last) = decide(Facts { replayed: Some((applied, warning.is_some())), ..facts }) else {
         return Ok(false);
-    }
+    };
 
     outline.put(last, EntryKind::NoOp, &[]);
     let header = SnapshotHeader {
@@ -96,6 +139,29 @@ pub(super) fn evict_history(
     let lines = snapshot_lines(store.lines());
     drop(store);
     drive(snapshot_writer(HostOs, dir, header, lines), |_, _| Ok(()))?;
-    warn!(limit_bytes = budget.limit_bytes, oldest_revision, "{warning}");
+    warn!(limit_bytes = budget.limit_bytes, oldest_revision, "{}", warning.unwrap_or_default());
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use lograft_types::LogIndex;
+
+    use super::*;
+
+    #[test]
+    fn only_a_lone_member_saves_and_only_a_complete_replay_that_has_evicted() {
+        let entry = |term, index| EntryId::new(Term::new(term), LogIndex::new(index));
+        let end = entry(2, 9);
+        for (is_alone, replayed, expected) in [
+            (false, None, Decision::Keep),
+            (false, Some((end, true)), Decision::Keep),
+            (true, None, Decision::Replay),
+            (true, Some((end, false)), Decision::Keep),
+            (true, Some((entry(2, 8), true)), Decision::Keep),
+            (true, Some((end, true)), Decision::Save(entry(4, 10))),
+        ] {
+            assert_eq!(decide(Facts { is_alone, end, term: Term::new(3), replayed }), expected);
+        }
+    }
 }
