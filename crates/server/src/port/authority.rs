@@ -17,6 +17,7 @@
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
 mod hpack;
+pub(super) mod reader;
 #[cfg(test)]
 mod tests;
 

@@ -44,6 +44,7 @@ use tokio::time::{Instant, interval_at, sleep, timeout};
 use tokio_util::io::InspectReader;
 use tracing::debug;
 
+use super::authority::reader::RepairingReader;
 use super::body::OutgoingBody;
 use super::frames::Frames;
 use super::handshakes::Handshakes;
@@ -266,7 +267,11 @@ async fn serve_stream(
         session: handler.target.session(),
         is_closing: Arc::clone(&handler.is_closing),
         upgrade: Arc::clone(&handler.upgrade),
-        http: Box::pin(serve_http(&http, Box::new(stream.clone()), handler)),
+        http: Box::pin(serve_http(
+            &http,
+            Box::new(tokio::io::join(RepairingReader::new(stream.clone()), stream.clone())),
+            handler,
+        )),
         websocket: None,
         stream,
     };
@@ -522,7 +527,7 @@ async fn turn_away(stream: Stream, error: Error) {
     let stream = PacedStream::new(stream, Arc::clone(&usage));
     let mut connection = Box::pin(serve_http(
         &http,
-        Box::new(stream.clone()),
+        Box::new(tokio::io::join(RepairingReader::new(stream.clone()), stream.clone())),
         Handler {
             target: Target::Reject(error),
             etcd_api: None,

@@ -1,7 +1,6 @@
 //! A connection's stream that batches writes, and yields to other connections after a bounded amount of I/O. The I/O
 //! between two yields is called a turn. A connection that floods the node with HTTP/2 frames is throttled.
 
-use std::borrow::Cow;
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
@@ -9,12 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Sleep, sleep};
 
-use super::authority::AuthorityRepair;
 use super::usage::ConnectionUsage;
 
 /// Once this many bytes are buffered, they are sent before another write is accepted.
@@ -97,9 +95,6 @@ struct Inner<S> {
     /// connections.
     held_back: Option<(usize, Arc<()>)>,
     pause: Option<(Pin<Box<Sleep>>, Option<OwnedSemaphorePermit>)>,
-    authority: AuthorityRepair,
-    /// Output of `authority` that the HTTP library has not read yet.
-    repaired: Bytes,
 }
 
 /// Whether a connection may read, or must yield to the others.
@@ -134,8 +129,6 @@ impl<S: AsyncWrite + Unpin> PacedStream<S> {
             turn: Turn::Own,
             held_back: None,
             pause: None,
-            authority: AuthorityRepair::default(),
-            repaired: Bytes::new(),
         })))
     }
 
@@ -188,47 +181,16 @@ impl<S: AsyncRead + Unpin> AsyncRead for PacedStream<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut inner = self.inner();
-        let before = buffer.filled().len();
-        while inner.repaired.is_empty() {
-            ready!(inner.receive(context, buffer))?;
-            if buffer.filled().len() == before {
-                return Poll::Ready(Ok(()));
-            }
-            let kept_bytes = match inner.authority.apply(&buffer.filled()[before..]) {
-                Cow::Borrowed(unchanged) => unchanged.len(),
-                Cow::Owned(repaired) => {
-                    inner.repaired = repaired.into();
-                    0
-                }
-            };
-            buffer.set_filled(before + kept_bytes);
-            if inner.authority.is_overfull() {
-                return Poll::Ready(Err(io::Error::other("the head of a request is too large")));
-            }
-            // An empty read would mean the end of the stream.
-            if kept_bytes > 0 {
-                return Poll::Ready(Ok(()));
-            }
-        }
-        let len = inner.repaired.len().min(buffer.remaining());
-        buffer.put_slice(&inner.repaired.split_to(len));
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl<S: AsyncRead + Unpin> Inner<S> {
-    /// Reads from the socket, once it is this connection's turn.
-    fn receive(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        ready!(self.throttle(context))?;
-        ready!(self.wait(context));
-        self.held_back = None;
+        ready!(inner.throttle(context))?;
+        ready!(inner.wait(context));
+        inner.held_back = None;
         let before = buffer.filled().len();
         let max_bytes =
-            if self.is_crowded { CROWDED_TURN_BYTES as u64 } else { self.usage.port.max_read_bytes };
-        let result = Pin::new(&mut (&mut self.stream).take(max_bytes)).poll_read(context, buffer);
+            if inner.is_crowded { CROWDED_TURN_BYTES as u64 } else { inner.usage.port.max_read_bytes };
+        let result = Pin::new(&mut (&mut inner.stream).take(max_bytes)).poll_read(context, buffer);
         let read = buffer.filled().len() - before;
-        self.read_bytes = if result.is_pending() { 0 } else { self.read_bytes + read };
-        self.usage.port.transfer(read)?;
+        inner.read_bytes = if result.is_pending() { 0 } else { inner.read_bytes + read };
+        inner.usage.port.transfer(read)?;
         result
     }
 }
