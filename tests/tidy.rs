@@ -153,6 +153,35 @@ fn the_servers_modules_import_in_one_direction() {
     }
 }
 
+/// Whether the server's peer transport imports a front end of clients.
+fn leads_from_peers_to_clients(name: &str, line: &str) -> bool {
+    name.starts_with("./crates/server/src/peer")
+        && ["lograft_api", "lograft_etcd_api"].iter().any(|front_end| line.contains(front_end))
+}
+
+#[test]
+fn the_peer_transport_does_not_import_the_client_api() {
+    assert_eq!(violations(&texts(), leads_from_peers_to_clients), Vec::<String>::new());
+    assert!(leads_from_peers_to_clients("./crates/server/src/peer/service.rs", "use lograft_api::top_rows;"));
+}
+
+#[test]
+fn the_security_policy_counts_the_files_with_unsafe_code() {
+    let texts = texts();
+    let is_unsafe =
+        |text: &str| ["unsafe {", "unsafe fn ", "unsafe impl "].iter().any(|code| text.contains(code));
+    let is_shipped =
+        |name: &str| ["./crates/", "./src/", "./clients/"].iter().any(|dir| name.starts_with(dir));
+    let files =
+        texts.iter().filter(|(name, text)| name.ends_with(".rs") && is_shipped(name) && is_unsafe(text));
+    let files: Vec<_> = files.map(|(name, _)| name).collect();
+    assert!(files.iter().all(|name| name.starts_with("./crates/os/")), "{files:?}");
+
+    let count = "no one two three four five six seven".split(' ').nth(files.len()).expect("few files");
+    let policy = fs::read_to_string("SECURITY.md").expect("the file exists");
+    assert!(policy.contains(&format!("to {count} files in `crates/os`")), "{files:?}");
+}
+
 #[test]
 fn the_library_needs_none_of_the_command_lines_dependencies() {
     let mut needed = dependencies("lograft");

@@ -33,7 +33,7 @@ use crate::decode_guard::max_fields;
 use crate::error::ToStatus;
 use crate::method::{self, Handler, Method, Output};
 use crate::methods;
-use crate::session::{OtherApi, Served, Session};
+use crate::session::{Served, Session};
 use health::HealthService;
 pub use health::ServiceHealth;
 use transport::{read_message, read_messages, read_pipeline};
@@ -59,9 +59,14 @@ pub fn peer_port_services(handle: NodeHandle) -> Routes {
     )
 }
 
-pub(crate) fn client_port_services(service: Service, other_api: &OtherApi) -> Routes {
-    let health = HealthService::for_clients(service, other_api.services).into_server();
-    library_errors::with_reasons(other_api.reflection.clone().add_service(health)).prepare()
+/// Health and `reflection` for a client port, which has the `other_services` beside those of this crate.
+pub fn client_port_services(
+    service: Service,
+    other_services: &'static [ServiceHealth],
+    reflection: Routes,
+) -> Routes {
+    let health = HealthService::for_clients(service, other_services).into_server();
+    library_errors::with_reasons(reflection.add_service(health)).prepare()
 }
 
 pub(crate) fn serve(session: Session, request: Request<Body>) -> BoxFuture<'static, Served> {

@@ -4,7 +4,7 @@
 //! authentication, authorization, auditing and memory limits. The [`mod@methods`] module lists the gRPC methods, and
 //! [`http`] lists its routes. Both share the conversions in the `v1` module.
 //!
-//! The public modules are also the transport of the [other API](OtherApi) on that port.
+//! The public modules are a transport that other front ends can use too.
 
 #![forbid(unsafe_code)]
 
@@ -31,20 +31,20 @@ use axum::body::Body;
 use axum::http::{Request, Response};
 use futures_util::future::BoxFuture;
 use lograft_service::{Error, Service};
+use tonic::service::Routes;
 
-pub use session::{FrontEnd, OtherApi, PeerStatus, Served, Session, WholeFrames};
+pub use session::{FrontEnd, PeerStatus, Served, Session, WholeFrames};
 pub use v1::{consistency, node_samples, rate_limit_rows, status_response, top_rows};
 
 impl FrontEnd {
-    /// Creates the front ends of a port.
-    pub fn new(service: Service, peers: Arc<dyn PeerStatus>, other_api: OtherApi) -> Arc<Self> {
+    /// Creates the front ends of a port. See [`grpc::client_port_services`] for `standard_services`.
+    pub fn new(service: Service, peers: Arc<dyn PeerStatus>, standard_services: Routes) -> Arc<Self> {
         Arc::new(Self {
             admission: service.new_admission(),
-            standard_services: grpc::client_port_services(service.clone(), &other_api),
+            standard_services,
             http: http::router(),
             service,
             peers,
-            other_api,
         })
     }
 }

@@ -7,13 +7,10 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::Response;
 use futures_util::future::BoxFuture;
-use lograft_kv::Store;
-use lograft_node::{Encoded, Header, MemberStatus};
+use lograft_node::{Header, MemberStatus};
 use lograft_service::{Admission, Connection, Remote, Reservation, Service};
 use lograft_telemetry::metrics::Metrics;
 use tonic::service::Routes;
-
-use crate::grpc::ServiceHealth;
 
 /// Fetches the status of other members, for `Cluster.Status` with `others` and for `Cluster.Samples`.
 pub trait PeerStatus: Debug + Send + Sync {
@@ -49,23 +46,6 @@ pub struct FrontEnd {
     /// gRPC health and reflection.
     pub(crate) standard_services: Routes,
     pub(crate) http: Router,
-    /// The other API of the port.
-    pub other_api: OtherApi,
-}
-
-/// What another API on the same port adds to the endpoints of this one.
-#[derive(Debug)]
-pub struct OtherApi {
-    /// The version of a member, for `/version`.
-    pub version: String,
-    /// The version of the cluster, for `/version`.
-    pub cluster_version: String,
-    /// Its gRPC services, for health checks.
-    pub services: &'static [ServiceHealth],
-    /// Reflection for both APIs: see [`crate::grpc::reflection::for_clients`].
-    pub reflection: Routes,
-    /// Writes a backup in its file format.
-    pub encode_backup: fn(&Store) -> Encoded,
 }
 
 /// One connection to a [`FrontEnd`].

@@ -24,15 +24,15 @@ use lograft_service::{
 use tonic::service::Routes;
 
 use crate::call::Call;
-use crate::grpc::reflection;
-use crate::{FrontEnd, OtherApi, PeerStatus, Session};
+use crate::grpc::{client_port_services, reflection};
+use crate::{FrontEnd, PeerStatus, Session};
 
 /// The version that a scripted node reports.
 pub const VERSION: &str = "1.2.3";
 
 /// A node without ports, warnings or reachable peers.
 #[derive(Debug)]
-struct Isolated;
+pub struct Isolated;
 
 impl Environment for Isolated {
     fn ports(&self) -> Vec<PortStatus> {
@@ -77,28 +77,19 @@ pub fn config(handle: NodeHandle) -> ServiceConfig {
         environment: Box::new(Isolated),
         version: VERSION,
         tuning: lograft_node::Tuning::default(),
+        etcd_version: "3.5.30".to_owned(),
+        etcd_snapshot_encoder: |_| Encoded { size_bytes: 0, chunks: Box::new(std::iter::empty()) },
         requires_auth: false,
         settings: ApiSettings::default(),
     }
 }
 
-/// The front end of a service with this configuration, beside an API without services.
+/// The front end of a service with this configuration.
 pub fn front_end(config: ServiceConfig) -> Arc<FrontEnd> {
     static REFLECTION: LazyLock<Routes> = LazyLock::new(|| reflection::for_clients(&[], &[]));
-    front_end_beside(config, |_| OtherApi {
-        version: "3.5.30".to_owned(),
-        cluster_version: "3.5.0".to_owned(),
-        services: &[],
-        reflection: REFLECTION.clone(),
-        encode_backup: |_| Encoded { size_bytes: 0, chunks: Box::new(std::iter::empty()) },
-    })
-}
-
-/// The front end of a service with this configuration, beside another API.
-pub fn front_end_beside(config: ServiceConfig, other: impl FnOnce(&Service) -> OtherApi) -> Arc<FrontEnd> {
     let service = Service::new(config);
-    let other_api = other(&service);
-    FrontEnd::new(service, Arc::new(Isolated), other_api)
+    let standard_services = client_port_services(service.clone(), &[], REFLECTION.clone());
+    FrontEnd::new(service, Arc::new(Isolated), standard_services)
 }
 
 /// Admits a request that has no wire format.

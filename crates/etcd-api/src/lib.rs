@@ -28,26 +28,24 @@ pub mod peer_port;
 mod tests;
 mod watch;
 
-use std::sync::LazyLock;
-
 use axum::body::Body;
 use axum::http::{HeaderMap, Request, Response};
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use lograft_api::call::Admit;
-use lograft_api::grpc::{ServiceHealth, deadline, is_grpc, reflection};
+use lograft_api::grpc::{ServiceHealth, deadline, is_grpc};
 use lograft_api::method::Kind;
-use lograft_api::{OtherApi, Served, Session};
+use lograft_api::{Served, Session};
 use lograft_etcd_files::keys::{key_range, key_value};
 use lograft_node::Header;
 use lograft_proto::etcd::etcdserverpb as pb;
 use lograft_service::{Error, Reason, Service, quote};
-use tonic::service::Routes;
 
 use error::Failure;
 use methods::{METHODS, Method};
 
-const SERVICES: &[ServiceHealth] = &[
+/// The gRPC services, for health checks and reflection.
+pub const SERVICES: &[ServiceHealth] = &[
     ServiceHealth { name: "etcdserverpb.KV", needs_quorum: true },
     ServiceHealth { name: "etcdserverpb.Watch", needs_quorum: true },
     ServiceHealth { name: "etcdserverpb.Lease", needs_quorum: true },
@@ -61,40 +59,26 @@ const SERVICES: &[ServiceHealth] = &[
 /// The messages of a response stream.
 type Responses<T> = BoxStream<'static, Result<T, Failure>>;
 
-/// Returns what etcd's API adds to a client port, where it reports `version`. Registers its metrics.
-pub fn describe(service: &Service, version: &str) -> OtherApi {
-    static REFLECTION: LazyLock<Routes> =
-        LazyLock::new(|| reflection::for_clients(lograft_proto::etcd::DESCRIPTOR_SET, SERVICES));
+/// Registers etcd's metrics, if the node exports them.
+pub fn register_metrics(service: &Service) {
     if let Some(metrics) = service.handle().metrics().etcd() {
         metrics::register(metrics);
     }
-    OtherApi {
-        version: version.to_owned(),
-        cluster_version: cluster_version(version),
-        services: SERVICES,
-        reflection: REFLECTION.clone(),
-        encode_backup: lograft_etcd_files::snapshot::encode,
-    }
 }
 
-/// Serves a request of etcd's API, and passes any other on to Lograft's own.
+/// Serves a request that has [a path of etcd's API](is_etcd_path).
 pub fn serve(session: &Session, request: Request<Body>) -> BoxFuture<'static, Served> {
-    if session.is_observer || !is_etcd_path(request.uri().path()) {
-        session.serve(request)
-    } else if is_grpc(&request) {
+    if is_grpc(&request) {
         grpc::serve(session.clone(), request)
     } else {
         gateway::serve(session.clone(), request)
     }
 }
 
-/// The error as a response in the API and the protocol of `request`.
+/// The error as a response in the protocol of `request`.
 pub fn error_response<B>(request: &Request<B>, error: &Error) -> Response<Body> {
-    let path = request.uri().path();
-    if !is_etcd_path(path) {
-        lograft_api::error_response(request, error)
-    } else if is_grpc(request) {
-        grpc::rejection(path, error)
+    if is_grpc(request) {
+        grpc::rejection(request.uri().path(), error)
     } else {
         gateway::error_response(error)
     }
@@ -119,7 +103,7 @@ fn admit(method: Option<&Method>, headers: &HeaderMap) -> Admit {
 }
 
 /// Whether a path belongs to etcd's API, even if its method is not served.
-fn is_etcd_path(path: &str) -> bool {
+pub fn is_etcd_path(path: &str) -> bool {
     ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."].iter().any(|package| path.starts_with(package))
         || gateway_path(path).is_some()
 }
@@ -150,9 +134,4 @@ fn header(header: Header) -> Option<pb::ResponseHeader> {
         revision: header.revision.get().cast_signed(),
         raft_term: header.term.get(),
     })
-}
-
-/// The version that etcd reports for a cluster whose members run `server_version`.
-fn cluster_version(server_version: &str) -> String {
-    format!("{}.0", server_version.rsplit_once('.').map_or("", |(release, _)| release))
 }

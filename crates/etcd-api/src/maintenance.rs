@@ -26,7 +26,7 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
     };
     Ok(pb::StatusResponse {
         header: header(summary.header),
-        version: call.front_end.other_api.version.clone(),
+        version: call.service().etcd_version().to_owned(),
         db_size: size,
         db_size_in_use: size,
         db_size_quota: summary.quota_bytes.cast_signed(),

@@ -12,11 +12,10 @@ use lograft_service::Service;
 use lograft_types::UNNAMED_PREFIX;
 use serde_json::{Value, json};
 
-use crate::cluster_version;
-
-/// Adds both documents to the peer port of a running member, which reports `etcd_version`.
-pub fn add_routes(router: Router, service: Service, etcd_version: &str) -> Router {
-    let version = json!({ "etcdserver": etcd_version, "etcdcluster": cluster_version(etcd_version) });
+/// Adds both documents to the peer port of a running member.
+pub fn add_routes(router: Router, service: Service) -> Router {
+    let version =
+        json!({ "etcdserver": service.etcd_version(), "etcdcluster": service.etcd_cluster_version() });
     router
         .route("/version", get(move || std::future::ready(Json(version))))
         .route("/members", get(move || members(service)))

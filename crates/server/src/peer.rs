@@ -22,7 +22,7 @@ mod preface;
 mod receiver;
 pub(crate) mod repair;
 pub(crate) mod routes;
-mod service;
+pub(crate) mod service;
 mod supervisor;
 #[cfg(test)]
 mod testing;

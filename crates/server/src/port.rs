@@ -14,6 +14,7 @@
 //!
 //! Each port has its own guards, so that a flood of clients cannot lock out peers.
 
+pub(crate) mod apis;
 pub(crate) mod authority;
 mod body;
 pub(crate) mod connection;

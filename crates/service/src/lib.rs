@@ -44,6 +44,8 @@ use lograft_actor::NodeHandle;
 use lograft_actor::snapshot_files::SnapshotFiles;
 pub use lograft_admission::reservations::{Admission, Connection, Remote, Reservation, ResponsePermit};
 use lograft_admission::tenants::Pool;
+use lograft_kv::Store;
+use lograft_node::Encoded;
 use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_node::{Header, Limits, Tuning};
 pub use lograft_storage::incidents::Incident;
@@ -120,6 +122,8 @@ struct Parts {
     traffic: telemetry::traffic::Traffic,
     scrubber: cluster::scrub::Scrubber,
     version: &'static str,
+    etcd_version: String,
+    etcd_snapshot_encoder: fn(&Store) -> Encoded,
     settings: ApiSettings,
     tuning: Tuning,
     buffer_sizes: BufferSizes,
@@ -138,6 +142,10 @@ pub struct ServiceConfig {
     pub environment: Box<dyn Environment>,
     /// The program's version.
     pub version: &'static str,
+    /// The version that is reported to etcd's clients and tools.
+    pub etcd_version: String,
+    /// Writes a backup in etcd's format.
+    pub etcd_snapshot_encoder: fn(&Store) -> Encoded,
     /// The settings that are not limits.
     pub settings: ApiSettings,
     /// The constants that simulators change.
@@ -166,6 +174,8 @@ impl Service {
             audit_log,
             environment,
             version,
+            etcd_version,
+            etcd_snapshot_encoder,
             settings,
             tuning,
             requires_auth,
@@ -194,6 +204,8 @@ impl Service {
             traffic: telemetry::traffic::Traffic::default(),
             scrubber: cluster::scrub::Scrubber::default(),
             version,
+            etcd_version,
+            etcd_snapshot_encoder,
             settings,
             tuning,
             buffer_sizes,
@@ -218,5 +230,20 @@ impl Service {
     /// The program's version.
     pub fn version(&self) -> &'static str {
         self.0.version
+    }
+
+    /// The version that is reported to etcd's clients and tools.
+    pub fn etcd_version(&self) -> &str {
+        &self.0.etcd_version
+    }
+
+    /// The version that etcd would report for a cluster of such members.
+    pub fn etcd_cluster_version(&self) -> String {
+        format!("{}.0", self.0.etcd_version.rsplit_once('.').map_or("", |(release, _)| release))
+    }
+
+    /// The [`BackupOptions::encoder`] for etcd's format.
+    pub fn etcd_snapshot_encoder(&self) -> fn(&Store) -> Encoded {
+        self.0.etcd_snapshot_encoder
     }
 }

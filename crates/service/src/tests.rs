@@ -68,6 +68,8 @@ impl Fixture {
     async fn within(budget: Budget, limits: &Limits) -> Self {
         let (handle, script) = node(*limits);
         let service = Service::new(ServiceConfig {
+            etcd_version: String::new(),
+            etcd_snapshot_encoder: |_| unreachable!("no test takes a backup for etcd"),
             handle,
             files: SnapshotFiles::new(Path::new("no such directory"), CLUSTER),
             audit_log: None,

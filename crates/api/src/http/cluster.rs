@@ -31,7 +31,7 @@ pub(super) async fn change_members(call: Call, _: Parts, _: Query, body: Bytes) 
 /// Streams a backup. If it fails midway, the connection is aborted, so the body is shorter than its `Content-Length`.
 pub(super) async fn backup(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
     let serializable = query.flag("serializable")?;
-    let encoder = query.flag("etcd_format")?.then_some(call.front_end.other_api.encode_backup);
+    let encoder = query.flag("etcd_format")?.then_some(call.service().etcd_snapshot_encoder());
     let backup =
         call.service().backup(&call.context, BackupOptions { serializable, stamped: true, encoder }).await?;
     let cluster = backup.header.cluster.get();

@@ -77,8 +77,8 @@ struct HealthDoc {
 
 /// The versions of the program and of its two APIs.
 pub(super) async fn version(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
-    let etcdserver = call.front_end.other_api.version.clone();
-    let etcdcluster = call.front_end.other_api.cluster_version.clone();
+    let etcdserver = call.service().etcd_version().to_owned();
+    let etcdcluster = call.service().etcd_cluster_version();
     let document = VersionDoc { lograft: call.service().version(), api: "v1", etcdserver, etcdcluster };
     Ok(respond::json(StatusCode::OK, &document))
 }

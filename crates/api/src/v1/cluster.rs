@@ -107,7 +107,7 @@ impl Call {
         let options = BackupOptions {
             serializable,
             stamped,
-            encoder: etcd_format.then_some(self.front_end.other_api.encode_backup),
+            encoder: etcd_format.then_some(self.service().etcd_snapshot_encoder()),
         };
         let backup = self.service().backup(&self.context, options).await?;
         let header = header(backup.header);

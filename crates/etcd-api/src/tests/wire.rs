@@ -88,7 +88,13 @@ impl Wire for Client {
             let (path, body) = rest.split_once(' ').unwrap_or((rest, ""));
             (head.method(name).uri(path).body(body.to_owned().into()), None)
         };
-        let served = crate::serve(&self.session(), request.unwrap()).await;
+        let request = request.unwrap();
+        let serve = if crate::is_etcd_path(request.uri().path()) {
+            crate::serve
+        } else {
+            lograft_api::Session::serve
+        };
+        let served = serve(&self.session(), request).await;
         Exchange { method, requests, served, received: BytesMut::new() }
     }
 }

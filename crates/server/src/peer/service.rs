@@ -9,15 +9,13 @@ mod removal;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use lograft_api::{node_samples, rate_limit_rows, status_response, top_rows};
+use futures_util::future::BoxFuture;
 use lograft_node::{ClientRequest, Dismissal, Envelope, Event, HandshakeInfo, Refusal, check_cluster};
 use lograft_raft as raft;
 use lograft_runtime::rate_limited_log::RecentLines;
 use lograft_runtime::sanitize::sanitize;
 use lograft_runtime::tasks::{done, spawn};
-use lograft_service::Service;
 use lograft_types::{ClusterId, ClusterIdentity, MAX_URL_BYTES, NodeId};
-use prost::Message;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_stream::StreamExt;
@@ -58,7 +56,7 @@ pub struct RaftService {
     /// Looks up peers that are not yet in this node's configuration; `None` disables the lookup.
     registry: Option<Arc<Registry>>,
     /// Provides this node's status to other members.
-    status_source: Option<Arc<Service>>,
+    status_source: Option<Arc<dyn StatusSource>>,
     /// The dialer for checking whether this node has taken the address of another cluster's member. The check is a join
     /// request to the node of that cluster that dialed this address. `None` if the check is disabled or is already
     /// running, so that only one runs at a time.
@@ -74,6 +72,13 @@ pub struct RaftService {
     recent_logs: Arc<RecentLines>,
     /// Becomes true during shutdown, once the node has answered every request and accepts no more.
     stopping: watch::Receiver<bool>,
+}
+
+/// What a node reports about itself to other members, in the messages of the client API.
+pub(crate) trait StatusSource: std::fmt::Debug + Send + Sync {
+    /// Encodes the samples since a time, or else the traffic, or else the status.
+    fn encoded(&self, samples_since_ms: Option<u64>, traffic: bool)
+    -> BoxFuture<'_, Result<Vec<u8>, String>>;
 }
 
 type BoxStream<T> = std::pin::Pin<Box<dyn tokio_stream::Stream<Item = Result<T, Status>> + Send>>;
@@ -132,7 +137,7 @@ impl RaftService {
     }
 
     /// Enables the `Status` RPC, served from `source`.
-    pub(crate) fn with_status_source(self, source: Arc<Service>) -> Self {
+    pub(crate) fn with_status_source(self, source: Arc<dyn StatusSource>) -> Self {
         Self { status_source: Some(source), ..self }
     }
 
@@ -333,19 +338,7 @@ impl Raft for RaftService {
         let Some(source) = &self.status_source else {
             return Err(Status::unimplemented("this node does not serve status requests"));
         };
-        let status = match samples_since_ms {
-            Some(since_ms) => node_samples(source.recording_for_peer(since_ms)).encode_to_vec(),
-            None if traffic => {
-                let keys = top_rows(source.traffic());
-                v1::TopResponse { keys, rate_limits: rate_limit_rows(source), ..Default::default() }
-                    .encode_to_vec()
-            }
-            None => {
-                let status =
-                    source.status_for_peer().await.map_err(|error| Status::unavailable(error.message()))?;
-                status_response(status).encode_to_vec()
-            }
-        };
+        let status = source.encoded(samples_since_ms, traffic).await.map_err(Status::unavailable)?;
         Ok(Response::new(v1::MemberStatusResponse { status: status.into() }))
     }
 

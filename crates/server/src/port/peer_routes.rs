@@ -1,12 +1,12 @@
 //! What the peer port does with requests that none of its gRPC services handles.
 
+use super::apis::error_response;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use lograft_api::grpc::is_grpc;
 pub(crate) use lograft_api::grpc::peer_port_services;
-use lograft_etcd_api::error_response;
 use lograft_proto::v1::raft_server::SERVICE_NAME;
 use lograft_service::{Error, Reason, quote};
 use tonic::{Code, Status};

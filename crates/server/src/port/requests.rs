@@ -24,11 +24,11 @@ use lograft_os::sync::lock;
 use lograft_service::Error;
 use tonic::codegen::Service as _;
 
-use super::Port;
 use super::body::{OutgoingBody, incoming};
 use super::request_filter::allow_origin;
 use super::starting::EarlyConnection;
 use super::usage::{ConnectionUsage, OpenRequest};
+use super::{Port, apis};
 use crate::tls::Certificate;
 
 /// The penalty added to a connection's HTTP/2 frame flood counter for each request that is rejected, or that has to
@@ -103,8 +103,7 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
         let is_grpc = is_grpc(&request);
         let mut request = request.map(|body| incoming(body, Arc::clone(&self.usage)));
         let reject = |request: &Request<Body>, error: &Error| {
-            ready(Served { response: lograft_etcd_api::error_response(request, error), reservation: None })
-                .boxed()
+            ready(Served { response: apis::error_response(request, error), reservation: None }).boxed()
         };
         // This needs the origin, which the next step may remove.
         let handshake = Handshake::parse(&request);
@@ -133,7 +132,7 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
                     && is_grpc
                     && request.uri().path().starts_with("/etcdserverpb.") =>
             {
-                lograft_etcd_api::serve(session, request)
+                apis::route(session, request)
             }
             Target::Router(_, router, peer) => {
                 if let Some((certificate, activity)) = peer {
@@ -199,7 +198,7 @@ fn serve_api(
     if session.is_saturated() {
         usage.count_frames(WAITING_FRAMES);
     }
-    lograft_etcd_api::serve(session, request)
+    apis::route(session, request)
 }
 
 /// The future that produces the response to a request.

@@ -6,12 +6,12 @@
 
 use std::sync::{Arc, OnceLock};
 
+use super::apis::error_response;
 use axum::body::Body;
 use axum::http::{Request, Response};
 use lograft_api::Session;
 use lograft_api::grpc::deadline;
 use lograft_api::http::probe_before_serving;
-use lograft_etcd_api::error_response;
 use lograft_service::{Detail, Error, Reason, START_WAIT};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};

@@ -11,7 +11,7 @@ use std::time::Duration;
 use axum::http;
 use lograft_actor::NodeHandle;
 use lograft_api::FrontEnd;
-use lograft_api::testing::{config, front_end_beside};
+use lograft_api::testing::{Isolated, config};
 use lograft_node::config::limits::Limits;
 use lograft_service::{Remote, ServiceConfig};
 use lograft_types::ClusterId;
@@ -141,9 +141,7 @@ impl Port {
         port: impl FnOnce(Routes) -> port::Port,
     ) -> Self {
         let handle = config.handle.clone();
-        let front_end = front_end_beside(config, |service| {
-            lograft_etcd_api::describe(service, lograft_types::ETCD_VERSION)
-        });
+        let front_end = super::apis::front_end(lograft_service::Service::new(config), Arc::new(Isolated));
         // A new service sends a read barrier before its first request. Trigger it here, so that tests do not see it.
         let remote = Remote { address: None, certificate_name: None, is_private: true, is_observer: false };
         let read = http::Request::get("/v1/kv/k?serializable=true").body(axum::body::Body::empty()).unwrap();

@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::{Actor, NodeHandle, OpenedDisk, PeerHandle, PeerQueueHandle, RequestOptions, TICK_MS};
-use lograft_api::FrontEnd;
 use lograft_config::{HttpUrl, PeerPortExtras, ServerConfig, Timings};
 use lograft_etcd_api::peer_port;
 use lograft_node::{ClientRequest, HandshakeInfo, NodeConfig};
@@ -22,18 +21,19 @@ use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::address::{self, OwnAddress};
-use super::environment::{Exposure, ServerEnvironment};
+use super::environment::{Exposure, OwnStatus, ServerEnvironment};
 use super::meta_writer::MetaWriter;
 use super::ports::{GRACE, Ports, PortsTls};
 use super::prepare::members_directory;
 use super::uploads::Uploads;
 use super::{ActorTask, Process, STOP_TIMEOUT, Server, StartError, auth_flags, joined, otlp, repair};
-use crate::data_dir::admission::probation_left;
+use crate::data_dir::enrollment::probation_left;
 use crate::data_dir::in_memory_warning;
 use crate::data_dir::open::OpenDirectory;
 use crate::peer::repair::{RepairService, Source};
 use crate::peer::routes::peer_router;
 use crate::peer::{Dialer, Gate, Listed, LocalHandshakeInfo, Neighbours, RaftService, Supervisor, tunneled};
+use crate::port::apis;
 use crate::port::{Audience, Port, Routes};
 
 /// How long a restarted node waits for its cluster before it reports its status.
@@ -196,6 +196,8 @@ impl Parts {
             files: self.files.clone(),
             audit_log: process.audit.clone(),
             environment: Box::new(environment),
+            etcd_version: process.config.etcd_version.clone(),
+            etcd_snapshot_encoder: lograft_etcd_files::snapshot::encode,
             version: env!("CARGO_PKG_VERSION"),
             settings: process.config.api,
             tuning: process.config.tuning,
@@ -229,7 +231,7 @@ impl Parts {
     fn peer_routes(&self, service: &Service, raft: RaftService, stopping: watch::Receiver<bool>) -> Routes {
         let source = Source::Node(Arc::new(raft.clone()), self.reader.clone());
         let repair = RepairService::server(source, self.files.clone());
-        let raft = Gate::new(raft.with_status_source(Arc::new(service.clone())));
+        let raft = Gate::new(raft.with_status_source(Arc::new(OwnStatus(service.clone()))));
         self.dialer.accept_tunnels(peer_router(self.handle.clone(), raft, Some(repair)), stopping)
     }
 
@@ -341,13 +343,7 @@ fn serve_peers(
     peers: Routes,
     audit: Option<Arc<AuditLog>>,
 ) -> [Port; 2] {
-    let api = || {
-        Routes::Api(FrontEnd::new(
-            service.clone(),
-            Arc::new(neighbours.clone()),
-            lograft_etcd_api::describe(service, &config.etcd_version),
-        ))
-    };
+    let api = || Routes::Api(apis::front_end(service.clone(), Arc::new(neighbours.clone())));
     let observers = ports.port(Audience::Observers, api(), GRACE);
     let clients = ports
         .port(Audience::Clients, api(), GRACE)
@@ -358,7 +354,7 @@ fn serve_peers(
     let extras = config.policies.peer_port_extras;
     let peers = match peers {
         Routes::Router(router) if extras != PeerPortExtras::None => {
-            Routes::Router(peer_port::add_routes(router, service.clone(), &config.etcd_version))
+            Routes::Router(peer_port::add_routes(router, service.clone()))
         }
         routes @ (Routes::Router(_) | Routes::Api(_) | Routes::Starting(_)) => routes,
     };

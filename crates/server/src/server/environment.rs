@@ -7,13 +7,14 @@ use crate::peer::{LocalHandshakeInfo, Neighbours};
 use crate::port::Audience;
 use crate::tls::Tls;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
-use lograft_api::PeerStatus;
+use lograft_api::{PeerStatus, node_samples, rate_limit_rows, status_response, top_rows};
 use lograft_config::HttpUrl;
 use lograft_node::{Header, MemberStatus};
 use lograft_proto::v1;
 use lograft_proto::v1::write_blocker::Reason;
 use lograft_service::{Environment, PortStatus, Reachability};
 use lograft_types::uploads::BackupStatus;
+use prost::Message;
 use tokio::sync::watch;
 
 /// A request to another member, which fails with a reason.
@@ -108,6 +109,36 @@ impl PeerStatus for Neighbours {
         self.clone()
             .fetch(own, member, v1::MemberStatusRequest { traffic: true, ..Default::default() })
             .boxed()
+    }
+}
+
+/// Answers the requests of another member's [`Neighbours`].
+#[derive(Debug)]
+pub(super) struct OwnStatus(pub(super) lograft_service::Service);
+
+impl crate::peer::service::StatusSource for OwnStatus {
+    fn encoded(
+        &self,
+        samples_since_ms: Option<u64>,
+        traffic: bool,
+    ) -> BoxFuture<'_, Result<Vec<u8>, String>> {
+        let Self(service) = self;
+        Box::pin(async move {
+            if let Some(since_ms) = samples_since_ms {
+                return Ok(node_samples(service.recording_for_peer(since_ms)).encode_to_vec());
+            }
+            if traffic {
+                let keys = top_rows(service.traffic());
+                return Ok(v1::TopResponse {
+                    keys,
+                    rate_limits: rate_limit_rows(service),
+                    ..Default::default()
+                }
+                .encode_to_vec());
+            }
+            let status = service.status_for_peer().await.map_err(|error| error.message().to_owned())?;
+            Ok(status_response(status).encode_to_vec())
+        })
     }
 }
 

@@ -214,7 +214,6 @@ impl Node {
         actor.set_members(vec![member(2), member(3)]);
         let (stop, stopping) = watch::channel(false);
         let files = SnapshotFiles::new(Path::new("unused"), IDENTITY.cluster);
-        let api = lograft_service::Service::new(lograft_api::testing::config(handle.clone()));
         let service = RaftService::new(
             actor.clone(),
             handle.clone(),
@@ -226,7 +225,7 @@ impl Node {
         let repair = RepairService::server(Source::Node(Arc::new(service.clone()), reader), files);
         let port = PeerPort::open(peer_router(
             handle,
-            Gate::new(service.with_status_source(Arc::new(api))),
+            Gate::new(service.with_status_source(Arc::new(EmptyStatus))),
             Some(repair),
         ))
         .await;
@@ -523,5 +522,18 @@ async fn a_handshake_for_a_former_id_reports_only_a_replacement_within_the_linea
         let outcome = node.call("n2", "Handshake", framed(&hello.encode_to_vec())).await;
         let Outcome::Refused(status) = outcome else { panic!("the handshake was accepted") };
         assert_eq!(wire::removed_at(&status).is_some(), is_reported, "{lineage}, {is_replaced}");
+    }
+}
+
+#[derive(Debug)]
+struct EmptyStatus;
+
+impl crate::peer::service::StatusSource for EmptyStatus {
+    fn encoded(
+        &self,
+        _: Option<u64>,
+        _: bool,
+    ) -> futures_util::future::BoxFuture<'_, Result<Vec<u8>, String>> {
+        Box::pin(async { Ok(Vec::new()) })
     }
 }
