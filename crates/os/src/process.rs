@@ -78,10 +78,8 @@ pub fn release_all_free_memory() {
 #[cfg(feature = "mimalloc")]
 #[expect(unsafe_code, reason = "the mimalloc crate has no safe wrapper for this function")]
 pub fn conserve_memory() {
-    /// `mi_option_purge_delay`, which the bindings lack.
-    const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
     // SAFETY: the call only stores an integer.
-    unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, 0) };
+    unsafe { libmimalloc_sys::mi_option_set(libmimalloc_sys::mi_option_purge_delay, 0) };
 
     platform::disable_huge_pages();
 }
@@ -91,11 +89,9 @@ pub fn conserve_memory() {
 #[cfg(feature = "mimalloc")]
 #[expect(unsafe_code, reason = "the mimalloc crate has no safe wrapper for this function")]
 pub fn fill_pages_in_order() {
-    /// `mi_option_page_max_reclaim` of mimalloc 3, which the bindings lack: how many sparse pages of one size class a
-    /// thread keeps for itself.
-    const PAGE_MAX_RECLAIM: libmimalloc_sys::mi_option_t = 41;
+    // The option is how many sparse pages of one size class a thread keeps for itself.
     // SAFETY: the call only stores an integer.
-    unsafe { libmimalloc_sys::mi_option_set(PAGE_MAX_RECLAIM, 16) };
+    unsafe { libmimalloc_sys::mi_option_set(libmimalloc_sys::mi_option_page_max_reclaim, 16) };
 }
 
 /// The CPU time that this process has used; 0 on a simulated machine.
