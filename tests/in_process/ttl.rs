@@ -1,12 +1,13 @@
 //! Keys with a TTL, through gRPC, HTTP and the client.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use lograft::client::{Client, Options, RawClient, Reason, Ttl};
 use lograft::proto::v1;
 use lograft_harness::in_process::Cluster;
 use lograft_harness::{TIMEOUT, until};
+use tokio::time::Instant;
 
 use super::snapshots::{fill, small_files};
 

@@ -65,6 +65,7 @@ pub use event::{
 pub use health::halt::HaltReason;
 pub use health::lag_monitor::MAX_LAG_MS;
 pub use health::state_hashes::MAX_HASHES;
+pub use health::status::{MemberStatus, Status};
 pub use lograft_raft::RoleName;
 pub use membership::join::{InitialMemberInfo, JoinResult, JoinVerdict, JoinedMember, Joiner, check_join};
 pub use membership::rejoin::EmptyNode;
@@ -84,8 +85,8 @@ pub use repair::{NoOffer, Offer, Repair, RepairError, RepairRounds, RepairStep, 
 pub use requests::pending::RequestSource;
 pub use requests::write_blocker::WriteBlocker;
 pub use requests::{
-    ClientRequest, ClientResponse, ClientToken, Consistency, Header, LeaseTime, MemberStatus, RequestError,
-    ResponseBody, Status, TenantId,
+    ClientRequest, ClientResponse, ClientToken, Consistency, Header, LeaseTime, RequestError, ResponseBody,
+    TenantId,
 };
 pub use snapshots::encoded::{Encoded, Encoder};
 pub use snapshots::file::{

@@ -4,14 +4,14 @@
 //! |---|---|
 //! | `open` | Locks, checks and loads a directory. |
 //! | `shrink` | Evicts the history of a lone member that does not fit into its memory. |
-//! | `admission` | Records that its node has become a member, or has stopped for good. |
+//! | `enrollment` | Records that its node has become a member, or has stopped for good. |
 //! | [`restore`] | Creates a directory from a backup, which [`source`] and [`archive`] read. |
 //! | [`recover`] | Creates a directory from those of a cluster that has lost its majority. |
 //! | `takeover` | Converts the directory of an etcd member. |
 //! | [`verify`], [`receiver`] | Verify a directory or a backup, and store a downloaded backup. |
 
-pub(crate) mod admission;
 pub mod archive;
+pub(crate) mod enrollment;
 mod error;
 pub(crate) mod open;
 pub mod receiver;
@@ -27,7 +27,7 @@ use std::ops::RangeInclusive;
 use lograft_storage::Meta;
 use lograft_types::LogIndex;
 
-pub use admission::bootstrap_directory;
+pub use enrollment::bootstrap_directory;
 pub use error::DataDirError;
 pub use open::{in_memory_warning, open_directory};
 

@@ -46,7 +46,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tracing::{info, warn};
 
-use crate::data_dir::admission::{record_dismissal, retire};
+use crate::data_dir::enrollment::{record_dismissal, retire};
 use crate::data_dir::new_incarnation;
 use crate::data_dir::open::in_background;
 use crate::peer::RaftService;

@@ -132,7 +132,7 @@ impl PointArgs {
             ));
         };
         // A minute allows for the difference between two clocks.
-        if self.at > Some(unix_time_ms() + 60_000) {
+        if self.at.map(|at| at.unix_ms) > Some(unix_time_ms() + 60_000) {
             return Err(Failure::invalid("--at is in the future: check its time zone"));
         }
         let on_mismatch = if self.accept_hash_mismatch { OnMismatch::Accept } else { OnMismatch::Fail };

@@ -3,7 +3,7 @@
 //! Finalizing takes two entries, in this order:
 //!
 //! 1. A configuration requires the new level of every member. Being a membership change, it cannot overlap with the
-//!    admission of a member that runs the old release. Once it is committed, that release is refused.
+//!    join of a member that runs the old release. Once it is committed, that release is refused.
 //! 2. [`Command::Upgrade`] raises the level of the state machine. Unlike a configuration,
 //!    it is replayed from backups, and stops a version that does not know it.
 //!

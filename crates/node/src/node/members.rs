@@ -29,7 +29,7 @@ use crate::peers::dismissal::Dismissal;
 use crate::peers::identity;
 use crate::requests::RequestError;
 use crate::requests::pending::{Kind, Operation, Stage, WaiterId};
-use crate::space::log_credit::Admission;
+use crate::space::log_credit::Fit;
 
 impl Node {
     /// On a leader: appends the cluster's first configuration, or the final one after a joint configuration, if due.
@@ -55,7 +55,7 @@ impl Node {
 
     /// Called every tick: promotes the learners that have caught up.
     pub(super) fn promote_learners(&mut self, effects: &mut Effects) {
-        let has_credit_for = |next: &Membership| self.credit.admit_configuration(next) == Admission::Now;
+        let has_credit_for = |next: &Membership| self.credit.reserve_configuration(next) == Fit::Now;
         let store = self.applier.store();
         let view = view!(self);
         let has_memory =
@@ -77,7 +77,7 @@ impl Node {
         let pins = reconfiguration::late_pins(view!(self));
         if !pins.is_empty()
             && let Ok(Plan::Change(next)) = self.plan(&pins)
-            && self.credit.admit_configuration(&next) == Admission::Now
+            && self.credit.reserve_configuration(&next) == Fit::Now
         {
             assert_eq!(next.voters, next.outgoing, "the voters must not change without a disk probe");
             self.configure(next, effects);
@@ -113,10 +113,10 @@ impl Node {
             Err(why) => Err(why),
         };
         let why = match planned {
-            Ok(next) => match self.credit.admit_configuration(&next) {
-                Admission::Now => return Some(next),
-                Admission::Soon | Admission::Later => return None,
-                Admission::Never => "the leader's disk is full: free space on it".to_owned(),
+            Ok(next) => match self.credit.reserve_configuration(&next) {
+                Fit::Now => return Some(next),
+                Fit::Soon | Fit::Later => return None,
+                Fit::Never => "the leader's disk is full: free space on it".to_owned(),
             },
             Err(why) => why,
         };
@@ -131,7 +131,7 @@ impl Node {
         if is_due
             && self.raft.takes_changes()
             && let Ok(Plan::Change(next)) = self.plan(&[MemberChange::FinalizeUpgrade])
-            && self.credit.admit_configuration(&next) == Admission::Now
+            && self.credit.reserve_configuration(&next) == Fit::Now
         {
             match self.probe_disks(ChangeCause::Finalization, &next, effects) {
                 ProbeResult::Due | ProbeResult::Open => return,
@@ -268,12 +268,12 @@ impl Node {
                     let better = self.priorities.better_successor(view!(self), to, &voters);
                     self.hand_over(better.unwrap_or(to), effects);
                 }
-                Ok(Plan::Change(membership)) => match self.credit.admit_configuration(&membership) {
-                    Admission::Now => self.begin_change(waiter, membership, effects),
-                    Admission::Never => {
+                Ok(Plan::Change(membership)) => match self.credit.reserve_configuration(&membership) {
+                    Fit::Now => self.begin_change(waiter, membership, effects),
+                    Fit::Never => {
                         self.fail(waiter, RequestError::DiskFull { node: self.config.name.clone() }, effects);
                     }
-                    Admission::Soon | Admission::Later => {}
+                    Fit::Soon | Fit::Later => {}
                 },
                 Err(why) => self.fail(waiter, RequestError::NotChanged(why), effects),
             }

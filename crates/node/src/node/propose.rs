@@ -16,7 +16,7 @@ use crate::requests::RequestError;
 use crate::requests::pending::{Pending, Write};
 use crate::requests::write_blocker::WriteBlocker;
 use crate::requests::write_queue::{Flow, expiry_cost};
-use crate::space::log_credit::Admission;
+use crate::space::log_credit::Fit;
 use crate::space::log_space::LogSpace;
 use crate::space::quota::exceeds_quota;
 
@@ -71,10 +71,10 @@ impl Node {
                 continue;
             }
             match batch.add_write(write, &mut self.lease_clock, &self.config) {
-                Admission::Now => self.pending.propose_write(turn, batch.last),
-                Admission::Soon => break,
-                Admission::Later => blocked.push(turn.flow),
-                Admission::Never => {
+                Fit::Now => self.pending.propose_write(turn, batch.last),
+                Fit::Soon => break,
+                Fit::Later => blocked.push(turn.flow),
+                Fit::Never => {
                     mark!(LogFull);
                     let node = match &space_blocker {
                         Some(WriteBlocker::QuorumDiskFull { nodes }) => nodes.clone(),
@@ -149,34 +149,34 @@ struct Batch<'a> {
 }
 
 impl Batch<'_> {
-    /// Adds the write of a client, if the answer is [`Admission::Now`].
-    fn add_write(&mut self, write: &Write, lease_clock: &mut LeaseClock, config: &NodeConfig) -> Admission {
+    /// Adds the write of a client, if the answer is [`Fit::Now`].
+    fn add_write(&mut self, write: &Write, lease_clock: &mut LeaseClock, config: &NodeConfig) -> Fit {
         if write.has_ttl
             && let Some(checkpoint) = lease_clock.clock_checkpoint()
         {
-            let admission = self.add_for_client(Command::Checkpoint(checkpoint.clone()).encode());
-            if admission != Admission::Now {
-                return admission;
+            let fit = self.add_for_client(Command::Checkpoint(checkpoint.clone()).encode());
+            if fit != Fit::Now {
+                return fit;
             }
             lease_clock.checkpointed(&checkpoint, self.last.index, config);
         }
         self.add_for_client(write.payload.clone())
     }
 
-    fn add_for_client(&mut self, command: Bytes) -> Admission {
+    fn add_for_client(&mut self, command: Bytes) -> Fit {
         let payload = self.next_payload(command);
-        let admission = self.space.admit(&payload);
-        if admission == Admission::Now {
+        let fit = self.space.reserve(&payload);
+        if fit == Fit::Now {
             self.push(payload);
         }
-        admission
+        fit
     }
 
     /// Adds a command of the leader itself. Returns whether it fits.
     fn add_own(&mut self, command: Command) -> bool {
         let command = command.for_level(self.store.feature_level());
         let payload = self.next_payload(command.encode());
-        let fits = self.space.admit_own(&command, &payload);
+        let fits = self.space.reserve_own(&command, &payload);
         if fits {
             self.push(payload);
         }

@@ -49,7 +49,7 @@ struct CreditRequest {
 
 /// Whether an entry fits in the log now, after a wait, or not at all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Admission {
+pub(crate) enum Fit {
     /// The log's preallocated space has enough capacity for the entry now.
     Now,
     /// The entry must wait until the log has flushed the writes in flight and reported its free space again. Later
@@ -104,35 +104,35 @@ impl LogCredit {
 
     /// Decides when the log can accept an entry of `cost` bytes, and requests a larger segment if the entry needs one.
     /// `left_bytes` is [`Self::available_bytes`] minus the cost of the earlier entries in the same batch.
-    pub(crate) fn admit(&mut self, cost: u64, left_bytes: u64) -> Admission {
+    pub(crate) fn reserve(&mut self, cost: u64, left_bytes: u64) -> Fit {
         if cost <= left_bytes {
-            return Admission::Now;
+            return Fit::Now;
         }
         if self.disk_full() {
-            return Admission::Never;
+            return Fit::Never;
         }
         if cost <= self.report.credit_bytes {
-            return Admission::Soon;
+            return Fit::Soon;
         }
         match self.wanted {
             Some(wanted) if self.report.denials > wanted.denials => {
                 mark!(CreditDenied);
-                Admission::Never
+                Fit::Never
             }
-            Some(wanted) if cost <= wanted.bytes => Admission::Later,
+            Some(wanted) if cost <= wanted.bytes => Fit::Later,
             _ => {
                 mark!(LargerSegmentRequested);
                 self.wanted = Some(CreditRequest { bytes: cost, denials: self.report.denials, is_new: true });
-                Admission::Later
+                Fit::Later
             }
         }
     }
 
     /// Decides when the log can accept a joint configuration entry.
-    pub(crate) fn admit_configuration(&mut self, membership: &Membership) -> Admission {
+    pub(crate) fn reserve_configuration(&mut self, membership: &Membership) -> Fit {
         let payload = membership.encode().expect("a validated membership must encode");
         let cost = cost(EntryKind::Configuration, &payload);
-        if self.takes_commands() { self.admit(cost, self.available_bytes()) } else { Admission::Never }
+        if self.takes_commands() { self.reserve(cost, self.available_bytes()) } else { Fit::Never }
     }
 
     /// Truncates the `entries` of a leader's append to those that fit in the log's available space. Entries that are
@@ -149,7 +149,7 @@ impl LogCredit {
                     EntryKind::Configuration if !is_free => record_size_bytes(entry.payload.len()),
                     _ => cost(entry.kind, &entry.payload),
                 };
-                if self.admit(cost, left_bytes) != Admission::Now {
+                if self.reserve(cost, left_bytes) != Fit::Now {
                     break;
                 }
                 left_bytes -= cost;

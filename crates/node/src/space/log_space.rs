@@ -7,7 +7,7 @@ use lograft_kv::{AccessChange, Command, Store};
 use lograft_types::{EntryKind, Term};
 
 use crate::space::disk_reserve::DiskReserve;
-use crate::space::log_credit::{self, Admission, LogCredit};
+use crate::space::log_credit::{self, Fit, LogCredit};
 
 /// The space for one batch of entries.
 pub(crate) struct LogSpace<'a> {
@@ -36,28 +36,27 @@ impl<'a> LogSpace<'a> {
         Self { credit, reserve, store, term, takes_commands, left_bytes, has_used_reserve: false }
     }
 
-    /// Decides about the encoded write of a client, and takes its space if the answer is [`Admission::Now`].
-    pub(crate) fn admit(&mut self, payload: &[u8]) -> Admission {
+    /// Decides about the encoded write of a client, and takes its space if the answer is [`Fit::Now`].
+    pub(crate) fn reserve(&mut self, payload: &[u8]) -> Fit {
         let cost = log_credit::cost(EntryKind::Normal, payload);
-        let admission = if self.takes_commands && self.credit.preserves_delete_reserve(cost, self.left_bytes)
-        {
-            self.credit.admit(cost, self.left_bytes)
+        let fit = if self.takes_commands && self.credit.preserves_delete_reserve(cost, self.left_bytes) {
+            self.credit.reserve(cost, self.left_bytes)
         } else {
-            self.admit_on_full_disk(payload, cost)
+            self.reserve_on_full_disk(payload, cost)
         };
-        if admission == Admission::Now {
+        if fit == Fit::Now {
             self.left_bytes -= cost;
         }
-        admission
+        fit
     }
 
-    fn admit_on_full_disk(&mut self, payload: &[u8], cost: u64) -> Admission {
+    fn reserve_on_full_disk(&mut self, payload: &[u8], cost: u64) -> Fit {
         let Some(command) = Command::decode(payload).ok().filter(Command::only_deletes) else {
-            return Admission::Never;
+            return Fit::Never;
         };
-        let admission = self.credit.admit(cost, self.left_bytes);
-        if admission != Admission::Now {
-            return admission;
+        let fit = self.credit.reserve(cost, self.left_bytes);
+        if fit != Fit::Now {
+            return fit;
         }
 
         let segment_bytes = if self.credit.disk_full() { self.credit.segment_bytes() } else { 0 };
@@ -65,10 +64,10 @@ impl<'a> LogSpace<'a> {
             self.reserve.get_or_insert_with(|| DiskReserve::new(self.term, self.store, segment_bytes));
         let preserves_operator_reserve = self.credit.preserves_operator_reserve(cost, self.left_bytes);
         if !reserve.try_spend(self.store, &command, cost, preserves_operator_reserve) {
-            return Admission::Never;
+            return Fit::Never;
         }
         self.has_used_reserve = true;
-        Admission::Now
+        Fit::Now
     }
 
     /// Whether a client's delete was admitted on a full disk.
@@ -77,7 +76,7 @@ impl<'a> LogSpace<'a> {
     }
 
     /// Returns whether a command of the leader itself fits now, and takes its space if so.
-    pub(crate) fn admit_own(&mut self, command: &Command, payload: &[u8]) -> bool {
+    pub(crate) fn reserve_own(&mut self, command: &Command, payload: &[u8]) -> bool {
         let cost = log_credit::cost(EntryKind::Normal, payload);
         // Three kinds of commands are allowed on a full disk:
         // - Deletes and lease revocations, which free space.
@@ -100,7 +99,7 @@ impl<'a> LogSpace<'a> {
             || occurs_once
             || matches!(command, Command::EvictHistory { .. });
 
-        if !is_allowed || !fits || self.credit.admit(cost, self.left_bytes) != Admission::Now {
+        if !is_allowed || !fits || self.credit.reserve(cost, self.left_bytes) != Fit::Now {
             return false;
         }
         self.left_bytes -= cost;

@@ -475,7 +475,7 @@ fn only_member(old: &Meta, members: &[Member], state: snapshot::SnapshotId) -> M
     Meta {
         cluster_id,
         node_id: id,
-        state: DirectoryState::Admitted(FirstState::Backup(state)),
+        state: DirectoryState::Enrolled(FirstState::Backup(state)),
         members: vec![Member { id, name: old.name.clone(), peer_urls }],
         initial_members: vec![InitialMember {
             id,

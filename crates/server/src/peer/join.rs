@@ -22,9 +22,9 @@
 //! members joins only their cluster, because the CA may also have signed certificates for other clusters.
 //!
 //! This module sends the requests and keeps the time. The decisions are pure functions: the module `decision` has those
-//! of the new node, and `admission` has that of a member.
+//! of the new node, and `answer` has that of a member.
 
-pub(super) mod admission;
+pub(super) mod answer;
 mod calls;
 mod decision;
 mod probe;
@@ -99,7 +99,7 @@ pub struct JoiningNode {
     /// The unique id of the node's data directory.
     pub incarnation: u64,
     /// The highest feature level (cluster version) that the node supports. 0 turns the join request into a probe: the
-    /// node only asks whether the cluster expects it, and the cluster never admits it.
+    /// node only asks whether the cluster expects it, and the cluster never accepts it.
     pub feature_level: u32,
     /// The id of the cluster that the node would bootstrap; `None` if it may only join.
     pub bootstrap_cluster: Option<ClusterId>,
@@ -214,7 +214,7 @@ impl Caller {
 }
 
 impl JoiningNode {
-    /// Sends join requests until the node may bootstrap, is admitted or is refused. `callers` yields peers that dialed
+    /// Sends join requests until the node may bootstrap, is accepted or is refused. `callers` yields peers that dialed
     /// this node. `waiting` publishes each change in what the node is waiting for.
     ///
     /// # Errors
@@ -303,7 +303,7 @@ impl JoiningNode {
                 caller = name,
                 %cluster,
                 "bootstrapping a new cluster, although a member of an existing cluster dialed this address and did \
-                 not admit this node. If this node should join the existing cluster instead, stop this node, move its \
+                 not accept this node. If this node should join the existing cluster instead, stop this node, move its \
                  data directory away, and check that it can reach the member that dialed"
             );
         }
@@ -336,7 +336,7 @@ impl JoiningNode {
     }
 
     /// Sends a join request to all other members concurrently, and tallies their answers in the order of `others`.
-    /// Returns as soon as one member admits this node, so that an unreachable member does not delay the join.
+    /// Returns as soon as one member accepts this node, so that an unreachable member does not delay the join.
     async fn ask_all(&self) -> Round {
         let ask_one = async |index: usize| {
             let (member, url) = &self.others[index];

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use crate::data_dir::admission::{alone_from_now, is_displaced};
+use crate::data_dir::enrollment::{alone_from_now, is_displaced};
 use crate::peer::join::AddressChange;
 use crate::peer::{Contacts, Dialer};
 use lograft_actor::{NodeHandle, RequestOptions};

@@ -19,7 +19,7 @@ use tracing::warn;
 use super::StartError;
 use super::joining::probe;
 use super::lifecycle::{Lifecycle, Phase};
-use crate::data_dir::admission::{late_member_meta, restored_with};
+use crate::data_dir::enrollment::{late_member_meta, restored_with};
 use crate::fingerprint::Contents;
 use crate::peer::Dialer;
 use crate::peer::majority::Absence;

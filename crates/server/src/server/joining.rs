@@ -13,7 +13,7 @@ use tracing::warn;
 use super::StartError;
 use super::lifecycle::{Lifecycle, Phase};
 use super::ports::PortsTls;
-use crate::data_dir::admission::{former_peers, record_members, record_result, restored_with};
+use crate::data_dir::enrollment::{former_peers, record_members, record_result, restored_with};
 use crate::data_dir::new_incarnation;
 use crate::peer::Dialer;
 use crate::peer::join::{Calls, JoiningNode, JoiningNodeService, MAX_CALLERS, RejoinState, Waiting};
@@ -114,7 +114,7 @@ pub(super) async fn become_member(
             }
         }
     };
-    // An admission deletes snapshots, and after a refusal a start script may delete the whole directory.
+    // A join deletes snapshots, and after a refusal a start script may delete the whole directory.
     directory.check_identity()?;
     Ok(record_result(config, directory, outcome?)?)
 }

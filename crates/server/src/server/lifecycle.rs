@@ -65,7 +65,7 @@ impl Phase {
         match meta.state {
             DirectoryState::Provisional(_) => Self::Agreeing,
             DirectoryState::Joining(_) | DirectoryState::Restored(_) => Self::Joining,
-            DirectoryState::Admitted(_) | DirectoryState::Member(_) | DirectoryState::Retired(..) => {
+            DirectoryState::Enrolled(_) | DirectoryState::Member(_) | DirectoryState::Retired(..) => {
                 Self::Loading
             }
         }

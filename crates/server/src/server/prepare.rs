@@ -7,7 +7,7 @@ use lograft_storage::Directory;
 use super::joining::{become_member, is_awaited_again};
 use super::lifecycle::{Lifecycle, Phase};
 use super::{KeptLock, StartError, first_state, takeover};
-use crate::data_dir::admission::{abandon, update_stored_member_id};
+use crate::data_dir::enrollment::{abandon, update_stored_member_id};
 use crate::data_dir::open::{check_backup, in_background};
 use crate::data_dir::recover::force_new_cluster;
 use crate::data_dir::takeover::block_etcd;

@@ -24,7 +24,7 @@ use tracing::{error, warn};
 
 use super::lifecycle::{Lifecycle, Phase};
 use super::{StartError, address};
-use crate::data_dir::admission::record_dismissal;
+use crate::data_dir::enrollment::record_dismissal;
 use crate::data_dir::open::{OpenDirectory, in_background, load};
 use crate::data_dir::{DataDirError, name_entries};
 use crate::peer::Dialer;

@@ -9,7 +9,7 @@ use crate::snapshot::SnapshotId;
 /// ```text
 ///                 Joining ---+
 ///                    ^       v
-/// Provisional -> Restored -> Admitted -> Member -> Retired
+/// Provisional -> Restored -> Enrolled -> Member -> Retired
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Fields", into = "Fields")]
@@ -21,7 +21,7 @@ pub enum DirectoryState {
     /// The node has its first state, and waits for the other initial members to confirm the bootstrap.
     Restored(FirstState),
     /// The node is a member, but has not created its log yet.
-    Admitted(FirstState),
+    Enrolled(FirstState),
     /// The node has a log. That may hold votes and acknowledged entries, so the node cannot start without it.
     Member(FirstState),
     /// The node has stopped for good.
@@ -63,7 +63,7 @@ impl DirectoryState {
             Self::Joining(first)
             | Self::Provisional(first)
             | Self::Restored(first)
-            | Self::Admitted(first)
+            | Self::Enrolled(first)
             | Self::Member(first)
             | Self::Retired(first, _) => first,
         }
@@ -151,7 +151,7 @@ impl From<Fields> for DirectoryState {
             Tag::Restored if fields.is_provisional => Self::Provisional(first),
             Tag::Restored => Self::Restored(first),
             Tag::Member if fields.has_log => Self::Member(first),
-            Tag::Member => Self::Admitted(first),
+            Tag::Member => Self::Enrolled(first),
             Tag::Displaced => Self::Retired(first, Retirement::Displaced),
             Tag::Removed => Self::Retired(first, Retirement::Removed),
             Tag::Outdated => Self::Retired(first, Retirement::Outdated),
@@ -164,7 +164,7 @@ impl From<DirectoryState> for Fields {
         let tag = match state {
             DirectoryState::Joining(_) => Tag::Joining,
             DirectoryState::Provisional(_) | DirectoryState::Restored(_) => Tag::Restored,
-            DirectoryState::Admitted(_) | DirectoryState::Member(_) => Tag::Member,
+            DirectoryState::Enrolled(_) | DirectoryState::Member(_) => Tag::Member,
             DirectoryState::Retired(_, Retirement::Displaced) => Tag::Displaced,
             DirectoryState::Retired(_, Retirement::Removed) => Tag::Removed,
             DirectoryState::Retired(_, Retirement::Outdated) => Tag::Outdated,
@@ -198,7 +198,7 @@ mod tests {
             (Joining(Etcd(None)), "joining", json!({"continues_etcd": true})),
             (Provisional(Backup(id)), "restored", json!({"restored_from": id, "is_provisional": true})),
             (Restored(Etcd(Some(id))), "restored", json!({"restored_from": id, "continues_etcd": true})),
-            (Admitted(Alone { since_s: 5 }), "member", json!({"founded_alone_s": 5})),
+            (Enrolled(Alone { since_s: 5 }), "member", json!({"founded_alone_s": 5})),
             (Member(Backup(id)), "member", json!({"restored_from": id, "has_log": true})),
             (Retired(Empty, Retirement::Removed), "removed", json!({"has_log": true})),
             (Retired(Empty, Retirement::Outdated), "outdated", json!({"has_log": true})),

@@ -20,7 +20,7 @@ fn meta() -> Meta {
     Meta {
         cluster_id: ClusterId::new(u64::MAX),
         node_id: NodeId::new(1 << 63),
-        state: DirectoryState::Admitted(FirstState::Empty),
+        state: DirectoryState::Enrolled(FirstState::Empty),
         members: vec![member(1 << 63, "n1"), member(2, "n2")],
         ..Meta::new("n1", u64::MAX - 1)
     }
@@ -91,7 +91,7 @@ fn a_directory_is_removed_only_if_its_node_never_joined() {
     for (state, node_id, stays) in [
         (DirectoryState::Joining(FirstState::Empty), 0, false),
         (DirectoryState::Restored(FirstState::Empty), 1, true),
-        (DirectoryState::Admitted(FirstState::Empty), 1, true),
+        (DirectoryState::Enrolled(FirstState::Empty), 1, true),
     ] {
         let path = temporary.path().join(node_id.to_string());
         let mut directory = Directory::open(&path).unwrap();
@@ -293,7 +293,7 @@ fn the_state_can_be_updated_but_not_the_incarnation() {
 #[test]
 fn a_meta_file_without_a_node_id_is_corrupt_unless_joining() {
     for (node, state) in [
-        (0, DirectoryState::Admitted(FirstState::Empty)),
+        (0, DirectoryState::Enrolled(FirstState::Empty)),
         (0, DirectoryState::Retired(FirstState::Empty, Retirement::Removed)),
         (5, DirectoryState::Joining(FirstState::Empty)),
     ] {
@@ -369,7 +369,7 @@ fn a_restore_that_lost_power_at_its_end_can_be_repeated_until_a_node_starts() {
 #[test]
 fn a_flip_of_any_bit_of_the_meta_file_is_noticed_or_harmless() {
     let first = FirstState::Backup(SnapshotId { index: LogIndex::new(3), crc32c: 4 });
-    let meta = Meta { state: DirectoryState::Admitted(first), ..meta() };
+    let meta = Meta { state: DirectoryState::Enrolled(first), ..meta() };
     let whole = encoded(&meta);
     assert_eq!(parse_meta(Path::new("d"), &whole).unwrap(), meta);
     for bit in 0..whole.len() * 8 {

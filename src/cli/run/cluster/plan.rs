@@ -373,7 +373,7 @@ mod tests {
         let meta = Meta {
             cluster_id: ClusterId::new(1),
             node_id: NodeId::new(22_379),
-            state: DirectoryState::Admitted(FirstState::Empty),
+            state: DirectoryState::Enrolled(FirstState::Empty),
             members: three.nodes.iter().map(member).collect(),
             ..Meta::new("n2", 7)
         };

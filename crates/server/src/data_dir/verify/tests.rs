@@ -26,7 +26,7 @@ impl Stopped {
         let meta = Meta {
             cluster_id: CLUSTER,
             node_id: NODE,
-            state: DirectoryState::Admitted(FirstState::Empty),
+            state: DirectoryState::Enrolled(FirstState::Empty),
             members: Vec::new(),
             ..Meta::new("n1", 9)
         };

@@ -1,4 +1,4 @@
-//! Join requests that only ask. They have feature level 0, so no cluster admits their sender or records anything.
+//! Join requests that only ask. They have feature level 0, so no cluster accepts their sender or records anything.
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;

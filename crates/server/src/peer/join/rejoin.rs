@@ -38,7 +38,7 @@ pub struct RejoinWait {
 }
 
 impl RejoinWait {
-    /// Explains why the node has not been admitted yet.
+    /// Explains why the node has not been accepted yet.
     pub(crate) fn reason(&self) -> &str {
         if !self.has_quorum {
             "the members that this node reaches have no quorum: start the others, or put the original data directory \
@@ -68,7 +68,7 @@ impl JoiningNode {
         Some(self.rejoin.as_ref()?.borrow().as_ref()?.replaces.cluster)
     }
 
-    /// Repeats the join request until the node is admitted, or its name is no longer a member's.
+    /// Repeats the join request until the node is accepted, or its name is no longer a member's.
     pub(super) async fn await_replacement(
         &self,
         mut wait: RejoinWait,

@@ -30,7 +30,7 @@ pub(in crate::peer) enum JoinAnswer {
     AwaitReplacement { member: Identity, membership: Membership, has_quorum: bool, reason: String },
     /// The node is refused as an initial member without which the cluster has started.
     Late { member: Identity, reason: String },
-    /// The node has only probed, and the cluster would admit an empty node with its name and its URL.
+    /// The node has only probed, and the cluster would accept an empty node with its name and its URL.
     Vacant { member: Identity, reason: String },
     /// The cluster does not expect the node's data directory.
     Refused { member: Identity, reason: String },

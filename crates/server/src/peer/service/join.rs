@@ -12,7 +12,7 @@ use tracing::info;
 use super::{RaftService, gone, refused};
 use crate::peer::auth::UNNAMED;
 use crate::peer::join::JoinAnswer;
-use crate::peer::join::admission::{Decision, Facts, Freshness, decide, needs_barrier};
+use crate::peer::join::answer::{Decision, Facts, Freshness, decide, needs_barrier};
 use crate::peer::wire;
 
 /// How long a member tries to confirm that its membership is current before it refuses a joining node.
@@ -31,7 +31,7 @@ impl RaftService {
         let request = request.into_inner();
         let v1::JoinRequest { name, url, peer_urls, .. } = &request;
         self.require(UNNAMED, wire::check_protocol(request.protocol)).await?;
-        // This node may not know the member yet. The URL that it claims then earns it an answer, but no admission.
+        // This node may not know the member yet. The URL that it claims then earns it an answer, but no membership.
         let known = self.actor.members().await.iter().find(|member| member.name == *name).cloned();
         let mut urls = known.map(|member| member.peer_urls).unwrap_or_default();
         urls.push(url.clone());
@@ -94,7 +94,7 @@ impl RaftService {
                 let restored_crc32c = self.handshake_info.restored_crc32c;
                 Ok(JoinAnswer::MayBootstrap { cluster, membership, restored_crc32c })
             }
-            Decision::Admit(id) => self.joined(request, self.pin(id, request).await?),
+            Decision::Accept(id) => self.joined(request, self.pin(id, request).await?),
             Decision::Known => self.joined(request, membership),
             Decision::UpdateUrls(id) => {
                 self.joined(request, self.update_urls(id, request, &membership).await?)

@@ -67,7 +67,7 @@ fn initial_member_meta(
     // Only a lone node has no other member's word that the cluster is new.
     let stays_tentative = meta.members.len() == 1 && meta.tentative_since_s.is_some();
     Ok(Meta {
-        state: DirectoryState::Admitted(first),
+        state: DirectoryState::Enrolled(first),
         initial_members: initial_members.collect(),
         tentative_since_s: stays_tentative.then(now_s),
         ..meta
@@ -199,7 +199,7 @@ fn member_meta(
         // The other nodes restored from the same backup have already bootstrapped the cluster, and recorded this node
         // as an initial member. So start as an initial member, not as one that joined later.
         JoinResult::Joined(joined) if is_restored && joined.identity == new.identity() => Meta {
-            state: DirectoryState::Admitted(new.state.first()),
+            state: DirectoryState::Enrolled(new.state.first()),
             initial_members: joined.initial_members,
             tentative_since_s: None,
             ..new
@@ -223,7 +223,7 @@ fn member_meta(
             Meta {
                 cluster_id: cluster,
                 node_id: node,
-                state: DirectoryState::Admitted(new.state.first()),
+                state: DirectoryState::Enrolled(new.state.first()),
                 added_index,
                 members,
                 initial_members,

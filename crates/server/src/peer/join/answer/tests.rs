@@ -51,11 +51,11 @@ fn an_expected_node_is_accepted_only_by_a_committed_configuration() {
     let mut replacing = membership();
     replacing.members[0].name = "n3".to_owned();
     let cases = [
-        (request("n3", 99), membership(), Decision::Admit(N3)),
-        (request("n3", 99), replacing, Decision::Admit(N3)),
-        (bootstrapping("n3", CLUSTER.get()), membership(), Decision::Admit(N3)),
-        (rejoining("n3", 99), membership(), Decision::Admit(N3)),
-        (next_release, membership(), Decision::Admit(N3)),
+        (request("n3", 99), membership(), Decision::Accept(N3)),
+        (request("n3", 99), replacing, Decision::Accept(N3)),
+        (bootstrapping("n3", CLUSTER.get()), membership(), Decision::Accept(N3)),
+        (rejoining("n3", 99), membership(), Decision::Accept(N3)),
+        (next_release, membership(), Decision::Accept(N3)),
         (request("n2", 12), membership(), Decision::Known),
         (rejoining("n2", 12), membership(), Decision::Known),
         (moved, membership(), Decision::UpdateUrls(N2)),

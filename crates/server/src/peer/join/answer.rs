@@ -1,11 +1,11 @@
 //! Decides how a member answers a join request. The peer service gathers the [`Facts`], and acts on the [`Decision`].
 //!
-//! An uncommitted configuration is enough to refuse a node, but only a committed one may admit it. A refusal ends the
+//! An uncommitted configuration is enough to refuse a node, but only a committed one may accept it. A refusal ends the
 //! node's start, so the member first tries to confirm that its configuration is current.
 //!
 //! # Invariants
-//! - A node may bootstrap only before the first configuration, and is admitted only after it.
-//! - A node is admitted only as an unpinned member, and never with a restored state.
+//! - A node may bootstrap only before the first configuration, and is accepted only after it.
+//! - A node is accepted only as an unpinned member, and never with a restored state.
 //! - Only the directory that a member is pinned to is known as that member, or may change its URLs.
 
 use lograft_node::{JoinVerdict, Joiner, check_join};
@@ -22,7 +22,7 @@ pub(in crate::peer) struct Facts<'a> {
     pub(in crate::peer) cluster: ClusterId,
     /// The tokens that may denote the cluster; empty if this member has joined without one.
     pub(in crate::peer) cluster_tokens: &'a [String],
-    /// Whether this member took part in the bootstrap. Any other begins with only the member list of its own admission.
+    /// Whether this member took part in the bootstrap. Any other begins with only the member list of its own join.
     pub(in crate::peer) is_initial_member: bool,
     /// The newest configuration.
     pub(in crate::peer) membership: Membership,
@@ -46,7 +46,7 @@ pub(in crate::peer) enum Decision {
     Retry(&'static str),
     MayBootstrap,
     /// Record the node's data directory for this member, so that no other directory can act as it.
-    Admit(NodeId),
+    Accept(NodeId),
     /// The configuration already records the node's data directory.
     Known,
     /// The sender is this member, and has new peer URLs.
@@ -54,7 +54,7 @@ pub(in crate::peer) enum Decision {
     AwaitReplacement(NodeId),
     /// Refuse this initial member, without which the cluster has started.
     Late(NodeId, String),
-    /// Refuse this probe, and report that an empty node would be admitted in its place.
+    /// Refuse this probe, and report that an empty node would be accepted in its place.
     Vacant(NodeId, String),
     /// The id is that of the member with the node's name, or 0.
     Refuse(NodeId, String),
@@ -75,7 +75,7 @@ pub(in crate::peer) fn decide(facts: &Facts<'_>) -> Decision {
         _ if !facts.is_committed => Decision::Retry(UNCOMMITTED),
         JoinVerdict::MayBootstrap if !facts.is_initial_member => Decision::Retry(LAGGING),
         JoinVerdict::MayBootstrap => Decision::MayBootstrap,
-        JoinVerdict::Awaited => Decision::Admit(id),
+        JoinVerdict::Awaited => Decision::Accept(id),
         JoinVerdict::Known if request.peer_urls.is_empty() => Decision::Known,
         JoinVerdict::Known => Decision::UpdateUrls(id),
     };
@@ -83,9 +83,9 @@ pub(in crate::peer) fn decide(facts: &Facts<'_>) -> Decision {
     let is_configured = facts.membership.index > LogIndex::ZERO;
     if decision == Decision::MayBootstrap {
         assert!(!is_configured, "a configured cluster must not be bootstrapped again");
-    } else if decision == Decision::Admit(id) {
-        assert!(is_configured && incarnation == Some(0), "only an awaited member may be admitted");
-        assert!(!request.is_restored, "a restored node must not be admitted");
+    } else if decision == Decision::Accept(id) {
+        assert!(is_configured && incarnation == Some(0), "only an awaited member may be accepted");
+        assert!(!request.is_restored, "a restored node must not be accepted");
     } else if matches!(decision, Decision::Known | Decision::UpdateUrls(_)) {
         assert_eq!(incarnation, Some(request.incarnation), "only its own directory may act as a member");
     }
@@ -170,7 +170,7 @@ fn verdict(facts: &Facts<'_>) -> JoinVerdict {
             "that member belongs to cluster {cluster}, which expects {name} to join with an empty directory, not a \
              restored backup: start {name} with an empty data directory"
         ),
-        // Feature level 0 and new URLs come from a node that has already bootstrapped a cluster. Never admit it.
+        // Feature level 0 and new URLs come from a node that has already bootstrapped a cluster. Never accept it.
         JoinVerdict::Awaited if request.feature_level == 0 || !request.peer_urls.is_empty() => format!(
             "cluster {cluster} expects {name} to join with an empty directory after `lograft member replace` or \
              `add`: move this data directory away and restart the node"
