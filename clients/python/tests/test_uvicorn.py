@@ -98,11 +98,11 @@ def test_the_service_survives_a_freeze_of_all_nodes(serve, cluster, client):
             for endpoint in cluster.endpoints:
                 freeze.enter_context(frozen(endpoint))
             time.sleep(OUTAGE)
-            assert settings(port) == {"settings": {"limit": 10}, "stale": True}
+            assert settings(port) == {"settings": {"limit": 10}, "stale": True, "rejected": False}
 
         wait_for_election(client, revision)
         client.set("app/limit", "20")
-        eventually(lambda: settings(port) == {"settings": {"limit": 20}, "stale": False})
+        eventually(lambda: settings(port) == {"settings": {"limit": 20}, "stale": False, "rejected": False})
     assert client.list("scheduler/") == []
 
 

@@ -183,7 +183,7 @@ fn registered_revision(outcome: &Result<Found, Error>) -> Result<u64, Error> {
     let Found { revision, rival } = outcome.clone()?;
     let Some(lease) = rival else { return Ok(revision) };
     let why =
-        format!("another process has registered the key or given it a TTL, with lease {lease}: standing by");
+        format!("another process has taken the key over or given it a TTL (lease {lease}): standing by");
     Err(Error::Rejected(why.into()))
 }
 

@@ -98,22 +98,32 @@ def machine(cluster, tools):
     return Machine(cluster, tools)
 
 
-def call(proxy_port):
+def connect(proxy_port):
+    return contextlib.closing(http.client.HTTPConnection("127.0.0.1", proxy_port, timeout=STEP_LIMIT_S))
+
+
+def call_on(connection):
     """Returns the port of the instance that has answered, or else the proxy's status as text."""
-    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", proxy_port, timeout=STEP_LIMIT_S)) as connection:
-        connection.request("GET", "/", headers={"Host": "api.example.com"})
-        response = connection.getresponse()
-        return int(response.read().split()[1]) if response.status == 200 else f"status {response.status}"
+    connection.request("GET", "/", headers={"Host": "api.example.com"})
+    response = connection.getresponse()
+    body = response.read()
+    return int(body.split()[1]) if response.status == 200 else f"status {response.status}"
+
+
+def call(proxy_port):
+    with connect(proxy_port) as connection:
+        return call_on(connection)
 
 
 @contextlib.contextmanager
 def load(proxy_port):
-    """Sends requests without retries, and counts the results of `call`."""
+    """Sends requests with keep-alive and without retries, and counts the results of `call_on`."""
     results, done = Counter(), threading.Event()
 
     def send():
-        while not done.wait(0.005):
-            results[call(proxy_port)] += 1
+        with connect(proxy_port) as connection:
+            while not done.wait(0.005):
+                results[call_on(connection)] += 1
 
     with ThreadPoolExecutor() as executor:
         sending = executor.submit(send)
@@ -162,6 +172,7 @@ def test_nginx(machine):
         daemon off; pid nginx.pid; user {pwd.getpwuid(os.getuid()).pw_name}; events {{}}
         http {{
             access_log off; {temporary} proxy_next_upstream off; include api.conf;
+            {setting("nginx", "keepalive_timeout")}
             server {{ listen 127.0.0.1:{port}; location / {{ {setting("nginx", "proxy_pass")} }} }}
         }}
     """)

@@ -67,7 +67,7 @@ async fn a_new_registration_takes_the_key_over_and_the_displaced_one_stands_by()
     let taken = client.get("k").await.unwrap().unwrap();
     assert_eq!((taken.text(), taken.create_revision()), (Ok("second"), created), "it was never deleted");
 
-    log.expect("another process has registered the key").await;
+    log.expect("another process has taken the key over").await;
     assert_eq!(first.update("changed").await, Ok(None));
     assert_eq!((client.get("k").await, second.stale()), (Ok(Some(taken)), None));
     drop(second);
