@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
-use tokio::time::sleep;
 
 use super::{Found, State, Wanted, registered_revision};
 use crate::check::{Check, Health};
@@ -21,9 +20,6 @@ use crate::{Client, Entry, Error, Lease, v1};
 /// A revision that no key has.
 const NO_REVISION: u64 = u64::MAX >> 1;
 
-/// After a restore, a registration that stood by leaves a free key this long to the one that held it.
-const HOLDERS_TURN: Duration = Duration::from_secs(3);
-
 pub(super) struct Keeper {
     client: Client,
     key: Bytes,
@@ -33,7 +29,7 @@ pub(super) struct Keeper {
     lease: Option<Lease>,
     /// The revision of this registration's last known write; 0 if the key is not expected to exist.
     written: u64,
-    /// The id of the cluster at the last read. A restore changes it, unless it repeats the previous one.
+    /// The id of the cluster in which `written` was last confirmed.
     cluster_id: u64,
     /// Whether the key has never been this registration's.
     is_new: bool,
@@ -241,10 +237,10 @@ impl Keeper {
 
     /// Whether to take the key from `lease`, whose write has this revision. Two registrations that could each displace
     /// the other would do so forever, so the one that was listed first stands by.
-    fn may_displace(&self, lease: u64, mod_revision: u64) -> bool {
-        // Only a restore can replace this registration's write by an earlier one.
-        let is_restored = mod_revision < self.written;
-        self.is_new || is_restored || self.former_lease == Some(lease)
+    fn may_displace(&self, lease: u64, mod_revision: u64, cluster_id: u64) -> bool {
+        // A restore changes the id, unless it repeats the previous one. Nothing else brings an earlier write back.
+        let is_restored = cluster_id != self.cluster_id || mod_revision < self.written;
+        self.is_new || (is_restored && self.written > 0) || self.former_lease == Some(lease)
     }
 
     /// Gives the key this value, unless it belongs to another process.
@@ -254,13 +250,6 @@ impl Keeper {
             let response = self.client.raw.get(get).await?;
             let v1::Header { revision, cluster_id, .. } = response.header.unwrap_or_default();
             let entry = response.kv.map(Entry::from);
-            if cluster_id != self.cluster_id && entry.is_none() && self.written == 0 && !self.is_new {
-                sleep(HOLDERS_TURN).await;
-                self.cluster_id = cluster_id;
-                continue;
-            }
-            self.cluster_id = cluster_id;
-
             let mod_revision = entry.as_ref().map_or(0, Entry::revision);
             let attached_to = entry.as_ref().and_then(Entry::lease);
 
@@ -268,7 +257,7 @@ impl Keeper {
             let is_attached = attached_to == self.lease.as_ref().map(Lease::id);
             let lease = self.valid_lease(is_attached).await?;
             let other_lease = attached_to.filter(|attached_to| *attached_to != lease);
-            if other_lease.is_some_and(|other| !self.may_displace(other, mod_revision)) {
+            if other_lease.is_some_and(|other| !self.may_displace(other, mod_revision, cluster_id)) {
                 self.written = 0;
                 self.former_lease = None;
                 return Ok(Found { revision, rival: other_lease });
@@ -276,6 +265,7 @@ impl Keeper {
             if attached_to == Some(lease) && entry.as_ref().is_some_and(|entry| entry.value() == value) {
                 self.is_new = false;
                 self.written = mod_revision;
+                self.cluster_id = cluster_id;
                 return Ok(Found { revision, rival: None });
             }
 
@@ -297,6 +287,7 @@ impl Keeper {
             }
             self.is_new = false;
             self.written = revision;
+            self.cluster_id = cluster_id;
             return Ok(Found { revision, rival: None });
         }
     }
