@@ -61,6 +61,12 @@ impl Script {
         self.state.lock().unwrap().forgets_ids = true;
     }
 
+    /// Raises the store to the current feature level. It starts at the first one.
+    pub fn finalize_upgrade(&self) {
+        let store = &mut self.state.lock().unwrap().store;
+        store.apply_command(store.applied().next(), &Command::Upgrade { feature_level: level::CURRENT });
+    }
+
     /// Lets the lease of a key expire. The scripted node has no timers.
     pub fn expire(&self, key: &str) {
         let mut state = self.state.lock().unwrap();

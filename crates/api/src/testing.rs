@@ -43,7 +43,11 @@ impl Environment for Isolated {
         Vec::new()
     }
 
-    fn probe(&self, _: Header, _: MemberStatus) -> BoxFuture<'static, Result<Vec<String>, String>> {
+    fn probe(
+        &self,
+        _: Header,
+        _: MemberStatus,
+    ) -> BoxFuture<'static, Result<Vec<lograft_node::WriteBlocker>, String>> {
         ready(Err("unreachable".to_owned())).boxed()
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use lograft_types::mismatch::Mismatch;
+use lograft_types::mismatch::{Json, Mismatch};
 use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{Deserializer, Error as _, IgnoredAny, IntoDeserializer, Visitor};
 use serde_json::Value;
@@ -159,12 +159,20 @@ pub fn is_index(name: &str, length: usize) -> bool {
     name.parse::<usize>().is_ok_and(|index| index < length && index.to_string() == name)
 }
 
+fn visit_json<'de, V: Visitor<'de>>(value: Value, visitor: V) -> Result<V::Value, Mismatch> {
+    match value {
+        // Only `serde_json` reads the names of an object as numbers.
+        Value::Array(_) | Value::Object(_) => value.deserialize_any(visitor).map_err(Mismatch::custom),
+        scalar => Json(scalar).deserialize_any(visitor),
+    }
+}
+
 /// Implements the methods for types that are stored as JSON.
 macro_rules! deserialize_json {
     ($($method:ident($($argument:ty),*))*) => {$(
         fn $method<V: Visitor<'de>>(self, $(_: $argument,)* visitor: V) -> Result<V::Value, Mismatch> {
             match self.parsed() {
-                Some(value) => value.deserialize_any(visitor).map_err(Mismatch::custom),
+                Some(value) => visit_json(value, visitor),
                 None => self.deserialize_any(visitor),
             }
         }
@@ -176,10 +184,9 @@ impl<'de> Deserializer<'de> for &Document {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
         match self {
-            Document::Value(value) if is_typed(value) => value
-                .parse::<Value>()
-                .and_then(|value| value.deserialize_any(visitor))
-                .map_err(Mismatch::custom),
+            Document::Value(value) if is_typed(value) => {
+                visit_json(value.parse().map_err(Mismatch::custom)?, visitor)
+            }
             Document::Value(value) => visitor.visit_str(value),
             Document::List(items) => SeqDeserializer::new(items.iter()).deserialize_any(visitor),
             Document::Folder(members) => {
@@ -219,7 +226,7 @@ impl<'de> Deserializer<'de> for &Document {
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
         match (self.indexed_items(), self.parsed()) {
             (Some(items), _) => SeqDeserializer::new(items.into_iter()).deserialize_any(visitor),
-            (None, Some(value)) => value.deserialize_any(visitor).map_err(Mismatch::custom),
+            (None, Some(value)) => visit_json(value, visitor),
             (None, None) => self.deserialize_any(visitor),
         }
     }

@@ -179,8 +179,15 @@ fn an_expired_certificate_calls_for_renewal_and_not_for_replacement() {
     let answers = [at_home(node(1)), ("n2:2379".to_owned(), Err(expired)), at_home(node(3))];
     assert_found(&answers, &["Error n2 cannot be reached", "has expired", "`lograft cert node`"]);
     assert!(!found(&answers).contains("replace n2"));
-    let warnings = vec!["TLS for peers: the certificate has expired: replace its file".to_owned()];
-    assert_found(&[at_home(v1::StatusResponse { warnings, ..node(1) })], &["Error n1: TLS for peers"]);
+
+    let with_expiry = |certificate_expires, ca_expires| {
+        let audience = "peers".to_owned();
+        let ports = vec![v1::PortStatus { audience, certificate_expires, ca_expires, ..Default::default() }];
+        [at_home(v1::StatusResponse { ports, clock_ms: 100_000, ..node(1) })]
+    };
+    assert_found(&with_expiry(99, 101), &["Error n1 cannot use TLS for peers"]);
+    assert_found(&with_expiry(101, 99), &["Error n1 cannot use TLS for peers"]);
+    assert!(!found(&with_expiry(101, 0)).contains("TLS"));
 }
 
 #[test]
@@ -466,6 +473,7 @@ fn memory_is_a_problem_only_if_the_data_or_a_member_nears_its_limit() {
 
     status.memory.as_mut().unwrap().used_bytes = 240 << 20;
     status.members[2].waits_for = "more memory: it needs 230 MiB".to_owned();
+    status.members[2].lacks_memory = true;
     let answers = [at_home(status)];
     assert_found(&answers, &["n1 is short of memory", "240 MiB of 256 MiB"]);
     assert_found(&answers, &["learner n3", "230 MiB"]);

@@ -80,7 +80,7 @@ async fn unless_waiting<T>(future: impl Future<Output = T>) -> Option<T> {
 async fn exchange(session: &Session, request: Request<Body>) -> &'static str {
     let is_grpc = lograft_api::grpc::is_grpc(&request);
     let has_deadline = lograft_api::grpc::deadline::timeout(request.headers()).is_some();
-    let serve = if crate::is_etcd_path(request.uri().path()) { crate::serve } else { Session::serve };
+    let serve = if crate::accepts(session, &request) { crate::serve } else { Session::serve };
     let Some(served) = unless_waiting(serve(session, request)).await else {
         // A cancelled lock request deletes its key, which must not overlap with the next request.
         unless_waiting(pending::<()>()).await;

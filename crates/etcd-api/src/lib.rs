@@ -66,7 +66,12 @@ pub fn register_metrics(service: &Service) {
     }
 }
 
-/// Serves a request that has [a path of etcd's API](is_etcd_path).
+/// Whether a request is for [`serve`]. The metrics listener has nothing of etcd's API.
+pub fn accepts<B>(session: &Session, request: &Request<B>) -> bool {
+    is_etcd_path(request.uri().path()) && !session.is_observer
+}
+
+/// Serves a request that this API [`accepts`].
 pub fn serve(session: &Session, request: Request<Body>) -> BoxFuture<'static, Served> {
     if is_grpc(&request) {
         grpc::serve(session.clone(), request)

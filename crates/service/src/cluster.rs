@@ -67,7 +67,11 @@ pub trait Environment: Debug + Send + Sync {
 
     /// Asks `member` for its reasons to reject forwarded writes; an empty list means that it accepts them. `own`
     /// identifies this node. Fails if the member does not respond at its peer URLs.
-    fn probe(&self, own: Header, member: MemberStatus) -> BoxFuture<'static, Result<Vec<String>, String>>;
+    fn probe(
+        &self,
+        own: Header,
+        member: MemberStatus,
+    ) -> BoxFuture<'static, Result<Vec<WriteBlocker>, String>>;
 }
 
 /// What keeps a node and its running peers from reaching each other.
@@ -144,7 +148,7 @@ pub struct Survey {
 }
 
 /// The leader's reasons for rejecting writes. Concurrent health checks share one query for them.
-pub(crate) type LeaderBlockers = SingleFlight<Vec<String>>;
+pub(crate) type LeaderBlockers = SingleFlight<Vec<WriteBlocker>>;
 
 impl Service {
     /// Returns the node's status. This works without a majority.
@@ -221,9 +225,10 @@ impl Service {
             Err(error) => causes.push(error.to_string()),
             // Ask the leader whether it rejects writes. A timeout is ignored and the node counts as healthy, because
             // the leader has just confirmed a read.
-            Ok(()) => causes.extend(
-                timeout_at(context.deadline, self.leader_blockers(&status)).await.unwrap_or_default(),
-            ),
+            Ok(()) => {
+                let blockers = timeout_at(context.deadline, self.leader_blockers(&status)).await;
+                causes.extend(blockers.iter().flatten().map(|blocker| format!("at the leader, {blocker}")));
+            }
         }
         if causes.is_empty() {
             Ok(status.header.cluster)
@@ -377,20 +382,13 @@ impl Service {
     }
 
     /// On a follower, asks the leader for its reasons to reject forwarded writes. Concurrent checks share one request.
-    pub(crate) async fn leader_blockers(&self, status: &Status) -> Vec<String> {
+    pub(crate) async fn leader_blockers(&self, status: &Status) -> Vec<WriteBlocker> {
         let leader = status.leader.filter(|leader| *leader != status.header.node);
         let Some(leader) = status.members.iter().find(|member| Some(member.id) == leader) else {
             return Vec::new();
         };
         let probe = self.0.environment.probe(status.header, leader.clone());
-        let blockers = async move {
-            probe
-                .await
-                .unwrap_or_default()
-                .iter()
-                .map(|blocker| format!("at the leader, {blocker}"))
-                .collect()
-        };
+        let blockers = async move { probe.await.unwrap_or_default() };
         self.0.leader_blockers.since(Instant::now(), blockers).await
     }
 }

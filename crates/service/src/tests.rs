@@ -44,7 +44,11 @@ impl Environment for Isolated {
         Vec::new()
     }
 
-    fn probe(&self, _: Header, _: MemberStatus) -> BoxFuture<'static, Result<Vec<String>, String>> {
+    fn probe(
+        &self,
+        _: Header,
+        _: MemberStatus,
+    ) -> BoxFuture<'static, Result<Vec<lograft_node::WriteBlocker>, String>> {
         unreachable!("these tests have no peers")
     }
 }

@@ -18,7 +18,7 @@ pub enum Mismatch {
     /// The data lacks this field.
     #[error("missing field `{0}`")]
     MissingField(&'static str),
-    /// The data has another type.
+    /// The data has another type, or a value that the type cannot hold.
     #[error("invalid type: {found}, expected {expected}")]
     InvalidType {
         /// What the data has, which may quote its value.
@@ -59,10 +59,15 @@ impl de::Error for Mismatch {
     fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
         Self::InvalidType { found: found.to_string(), expected: expected.to_string() }
     }
+
+    fn invalid_value(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        Self::invalid_type(found, expected)
+    }
 }
 
 /// A JSON value as a deserializer whose error is a [`Mismatch`]. The keys of its objects are always text.
-struct Json(Value);
+#[derive(Debug)]
+pub struct Json(pub Value);
 
 fn members<'de>(object: serde_json::Map<String, Value>) -> impl de::MapAccess<'de, Error = Mismatch> {
     MapDeserializer::new(object.into_iter().map(|(name, value)| (name, Json(value))))
@@ -75,7 +80,14 @@ impl<'de> Deserializer<'de> for Json {
         match self.0 {
             Value::Array(items) => SeqDeserializer::new(items.into_iter().map(Self)).deserialize_any(visitor),
             Value::Object(object) => visitor.visit_map(members(object)),
-            scalar => scalar.deserialize_any(visitor).map_err(de::Error::custom),
+            Value::Number(number) => match (number.as_u64(), number.as_i64()) {
+                (Some(unsigned), _) => visitor.visit_u64(unsigned),
+                (None, Some(signed)) => visitor.visit_i64(signed),
+                (None, None) => visitor.visit_f64(number.as_f64().unwrap_or(f64::NAN)),
+            },
+            Value::String(text) => visitor.visit_string(text),
+            Value::Bool(flag) => visitor.visit_bool(flag),
+            Value::Null => visitor.visit_unit(),
         }
     }
 

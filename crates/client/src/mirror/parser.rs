@@ -45,7 +45,8 @@ impl MirrorRequest {
         self.parse_with(|snapshot| ready(deserialize(&snapshot)))
     }
 
-    /// Like [`Self::parse`], with any function. Its error is logged, so it should not quote a value.
+    /// Like [`Self::parse`], with any function. Its error is logged, so it should not quote a value. It must not block
+    /// its thread, and later states wait for it.
     pub fn parse_with<T, F>(self, mut parse: impl FnMut(Snapshot) -> F + Send + 'static) -> ParseRequest<T>
     where
         F: Future<Output = Result<T, String>> + Send + 'static,
@@ -198,6 +199,8 @@ fn rejection(rejected: &Snapshot, why: &str, valid: Option<&Snapshot>) -> Error 
         if !names.is_empty() {
             message += &format!(" (changed since revision {}: {})", valid.revision, names.join(", "));
         }
+    } else {
+        message += &format!(" (no earlier state of {} is known)", rejected.prefix.escape_ascii());
     }
     Error::Decode(message)
 }

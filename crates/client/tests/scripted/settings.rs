@@ -38,6 +38,7 @@ async fn an_invalid_revision_is_reported_without_values_and_the_next_valid_one_c
 
     let mistakes = [
         ("app/limit", Some("hunter2"), "limit: expected u32"),
+        ("app/limit", Some("-1"), "limit: expected u32"),
         ("app/limit", None, "missing field `limit`"),
         ("app/db/address", Some("hunter2"), "db.address: its type rejects the value"),
         ("app/db", Some("hunter2"), "also a key"),

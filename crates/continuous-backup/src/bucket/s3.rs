@@ -152,6 +152,7 @@ fn explain(operation: &str, error: object_store::Error) -> io::Error {
         .map_or(String::new(), |(_, hint)| format!("; {hint}"));
     let cause =
         cause.trim_start_matches("Server returned non-2xx status code: ").trim_end_matches([':', ' ']);
+    // The library has no type for the error codes of S3.
     let kind = match error {
         object_store::Error::NotFound { .. } if !text.contains("NoSuchBucket") => io::ErrorKind::NotFound,
         object_store::Error::PermissionDenied { .. } => io::ErrorKind::PermissionDenied,

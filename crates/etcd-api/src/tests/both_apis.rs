@@ -66,6 +66,7 @@ async fn every_write_is_read_watched_listed_and_undone_through_both_apis() {
         for (write, left) in writes {
             println!("{create}, then {write}");
             let api = Client::new();
+            api.script.finalize_upgrade();
             api.grant(grant(7)).await.unwrap();
             api.run(&format!("{create} key:'k' value:'old' lease:7")).await;
             let mut ours = api.open("Kv/Watch key:'k' prev_kv:true").await;

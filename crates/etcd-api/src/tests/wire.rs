@@ -89,12 +89,10 @@ impl Wire for Client {
             (head.method(name).uri(path).body(body.to_owned().into()), None)
         };
         let request = request.unwrap();
-        let serve = if crate::is_etcd_path(request.uri().path()) {
-            crate::serve
-        } else {
-            lograft_api::Session::serve
-        };
-        let served = serve(&self.session(), request).await;
+        let session = self.session();
+        let serve =
+            if crate::accepts(&session, &request) { crate::serve } else { lograft_api::Session::serve };
+        let served = serve(&session, request).await;
         Exchange { method, requests, served, received: BytesMut::new() }
     }
 }

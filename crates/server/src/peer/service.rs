@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataValue;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 use tracing::{debug, warn};
 
@@ -73,6 +74,9 @@ pub struct RaftService {
     /// Becomes true during shutdown, once the node has answered every request and accepts no more.
     stopping: watch::Receiver<bool>,
 }
+
+/// The metadata with which a node answers a probe of its own member: `this` process has sent it, or it is a `copy`.
+pub(crate) const OCCUPANT: &str = "lograft-occupant";
 
 /// What a node reports about itself to other members, in the messages of the client API.
 pub(crate) trait StatusSource: std::fmt::Debug + Send + Sync {
@@ -325,13 +329,18 @@ impl Raft for RaftService {
         let to = NodeId::new(to);
         if from == self.actor.identity().node {
             // A request with this node's own id as the sender is a probe: the member is testing whether a URL leads
-            // back to itself. The type of the error shows whether the probe reached the process that sent it, or a
+            // back to itself. The metadata of the error shows whether the probe reached the process that sent it, or a
             // second process that runs as the same member.
             let HandshakeInfo { name, run_id: own, .. } = self.handshake_info.fixed();
-            return Err(refused(&match run_id {
-                other if other != 0 && other != *own => Refusal::DuplicateProcess { name: name.clone() },
-                _ => Refusal::ImpossibleSender(from),
-            }));
+            let (refusal, occupant) = match run_id {
+                other if other != 0 && other != *own => {
+                    (Refusal::DuplicateProcess { name: name.clone() }, "copy")
+                }
+                _ => (Refusal::ImpossibleSender(from), "this"),
+            };
+            let mut status = refused(&refusal);
+            status.metadata_mut().insert(OCCUPANT, MetadataValue::from_static(occupant));
+            return Err(status);
         }
         self.admit(Envelope { cluster, from, to, incarnation: 0 }).await?;
         self.require(from, self.auth(request.extensions()).check_member(from).await).await?;

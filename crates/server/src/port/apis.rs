@@ -20,13 +20,9 @@ pub(crate) fn front_end(service: Service, peers: Arc<dyn PeerStatus>) -> Arc<Fro
     FrontEnd::new(service, peers, standard_services)
 }
 
-/// Serves one request. The metrics listener has nothing of etcd's API.
+/// Serves one request.
 pub(super) fn route(session: &Session, request: Request<Body>) -> BoxFuture<'static, Served> {
-    if is_etcd_path(request.uri().path()) && !session.is_observer {
-        etcd::serve(session, request)
-    } else {
-        session.serve(request)
-    }
+    if etcd::accepts(session, &request) { etcd::serve(session, request) } else { session.serve(request) }
 }
 
 /// The error as a response in the API and the protocol of `request`.

@@ -23,7 +23,7 @@ use crate::peer::{Contacts, Dialer};
 use lograft_actor::{NodeHandle, RequestOptions};
 use lograft_config::{HttpUrl, ServerConfig};
 use lograft_net::wording;
-use lograft_node::{ClientRequest, Header, MemberStatus, Refusal, RequestError};
+use lograft_node::{ClientRequest, Header, MemberStatus, RequestError};
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
 use lograft_storage::{DirectoryState, Meta};
@@ -350,13 +350,10 @@ impl OwnAddress {
         let Ok(Some(refusal)) = tokio::time::timeout(LEADER_TIMEOUT, asked).await else {
             return Err("this member does not respond there".to_owned());
         };
-        let is_refusal = |what: Refusal| refusal.message() == what.to_string();
-        if is_refusal(Refusal::ImpossibleSender(own.node)) {
-            Ok(Occupant::This)
-        } else if is_refusal(Refusal::DuplicateProcess { name: self.name.clone() }) {
-            Ok(Occupant::Copy)
-        } else {
-            Err(wording::status_message(&refusal))
+        match refusal.metadata().get(crate::peer::service::OCCUPANT).map(|occupant| occupant.as_bytes()) {
+            Some(b"this") => Ok(Occupant::This),
+            Some(b"copy") => Ok(Occupant::Copy),
+            _ => Err(wording::status_message(&refusal)),
         }
     }
 }

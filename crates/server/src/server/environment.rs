@@ -9,7 +9,7 @@ use crate::tls::Tls;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 use lograft_api::{PeerStatus, node_samples, rate_limit_rows, status_response, top_rows};
 use lograft_config::HttpUrl;
-use lograft_node::{Header, MemberStatus};
+use lograft_node::{Header, MemberStatus, WriteBlocker};
 use lograft_proto::v1;
 use lograft_proto::v1::write_blocker::Reason;
 use lograft_service::{Environment, PortStatus, Reachability};
@@ -64,27 +64,27 @@ impl Environment for ServerEnvironment {
         self.exposures.iter().flat_map(Exposure::warnings).chain(self.startup_warnings.clone()).collect()
     }
 
-    fn probe(&self, own: Header, member: MemberStatus) -> Fetch<Vec<String>> {
+    fn probe(&self, own: Header, member: MemberStatus) -> Fetch<Vec<WriteBlocker>> {
         let blockers = |status: v1::StatusResponse| {
-            let blockers = status.write_blockers.into_iter();
-            blockers
-                .filter(|blocker| rejects_forwarded_writes(blocker.reason()))
-                .map(|blocker| blocker.message)
+            status
+                .write_blockers
+                .iter()
+                .filter_map(|blocker| for_forwarded_writes(blocker.reason()))
                 .collect()
         };
         PeerStatus::status(&self.neighbours, own, member).map_ok(blockers).boxed()
     }
 }
 
-/// Whether a leader that rejects its own clients' writes for `reason` also rejects writes forwarded by followers.
-const fn rejects_forwarded_writes(reason: Reason) -> bool {
+/// Returns the blocker if a leader that rejects its own clients' writes for `reason` also rejects those of followers.
+const fn for_forwarded_writes(reason: Reason) -> Option<WriteBlocker> {
     match reason {
-        Reason::DiskFull
-        | Reason::QuorumDiskFull
-        | Reason::CommitStalled
-        | Reason::Corrupt
-        | Reason::MemoryFull
-        | Reason::QuotaExceeded => true,
+        Reason::DiskFull => Some(WriteBlocker::DiskFull),
+        Reason::QuorumDiskFull => Some(WriteBlocker::QuorumDiskFull { nodes: String::new() }),
+        Reason::CommitStalled => Some(WriteBlocker::CommitStalled),
+        Reason::Corrupt => Some(WriteBlocker::Corrupt),
+        Reason::MemoryFull => Some(WriteBlocker::MemoryFull),
+        Reason::QuotaExceeded => Some(WriteBlocker::QuotaExceeded),
         // A leader still accepts forwarded writes in these cases. If its disk is stuck, the followers can commit
         // without it. If its audit log fails, only its own clients are affected, because each node audits its own. If
         // it is shutting down, it transfers leadership first.
@@ -92,7 +92,7 @@ const fn rejects_forwarded_writes(reason: Reason) -> bool {
         | Reason::AuditLog
         | Reason::ShuttingDown
         | Reason::NoLeader
-        | Reason::Unspecified => false,
+        | Reason::Unspecified => None,
     }
 }
 

@@ -178,9 +178,10 @@ impl Service {
     async fn lacks_disk_space(&self) -> bool {
         let Ok(status) = self.handle().status().await else { return false };
         let mut blockers = timeout(INTERVAL, self.leader_blockers(&status)).await.unwrap_or_default();
-        blockers.extend(status.write_blockers.iter().map(ToString::to_string));
-        let full = [WriteBlocker::DiskFull, WriteBlocker::QuorumDiskFull { nodes: String::new() }];
-        full.iter().any(|full| blockers.iter().any(|blocker| blocker.ends_with(&full.to_string())))
+        blockers.extend(status.write_blockers);
+        blockers
+            .iter()
+            .any(|blocker| matches!(blocker, WriteBlocker::DiskFull | WriteBlocker::QuorumDiskFull { .. }))
     }
 
     /// Returns the request that stores a login and the time of its last use, if that is due.

@@ -399,8 +399,8 @@ impl Service {
         let status = self.handle().status().await?;
         let at_leader = timeout_at(context.deadline, self.leader_blockers(&status)).await.unwrap_or_default();
         // The store has accounted for these two in `fits`.
-        let harmless = [WriteBlocker::MemoryFull.to_string(), WriteBlocker::QuotaExceeded.to_string()];
-        let is_harmless = |blocker: &String| harmless.iter().any(|text| blocker.ends_with(text.as_str()));
+        let is_harmless =
+            |blocker: &_| matches!(blocker, WriteBlocker::MemoryFull | WriteBlocker::QuotaExceeded);
         Ok(fits && !status.write_blockers.iter().any(is_full) && at_leader.iter().all(is_harmless))
     }
 
