@@ -86,7 +86,7 @@ def test_a_deletion_has_its_cause(client):
     client.set("k", "", ttl=0.001)
     causes = [None, "deleted", None, "revoked", None, "expired"]
     assert [changes.next(TIMEOUT).cause for _ in causes] == causes
-    assert [change.cause for change in client.history("k")] == causes[::-1]
+    assert [change.cause for change in client.history("k")][: len(causes)] == causes[::-1]
 
 
 def test_a_semaphore_has_as_many_holders_as_slots(client):

@@ -255,7 +255,7 @@ impl Registration {
     /// Deletes the key, unless it belongs to another process. Unlike dropping the registration, this waits for the result.
     ///
     /// # Errors
-    /// As for [`Lease::revoke`].
+    /// As for [`Lease::revoke`](crate::Lease::revoke).
     pub async fn close(&self) -> Result<(), Error> {
         self.closing.cancel();
         let mut ended = self.ended.clone();
