@@ -1,7 +1,8 @@
 //! Corrupts files and values on any nodes, and runs their scrubs and repairs as the server does.
 //!
 //! Nothing limits how many copies are hit. A run may therefore end with nodes that wait forever, but only if the first
-//! entry that each of them lacks may be committed, and has no intact copy on any member.
+//! entry that each of them lacks may be committed, and has no intact copy on any member. A disputed state is not
+//! copied, so it counts as no copy.
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, RangeInclusive};
@@ -271,8 +272,25 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Whether some members are in repair, and each of them is right to wait for an operator.
+    /// Whether the cluster is right to wait for an operator.
     pub(super) fn needs_operator(&self) -> bool {
+        self.repairs_need_operator() || self.dispute_needs_operator()
+    }
+
+    /// Whether no majority can confirm the leader's disputed state: one member has lost its disk, and another could
+    /// catch up only by copying that state.
+    fn dispute_needs_operator(&self) -> bool {
+        let leader = self.newest_leader().and_then(|at| self.machines[at].node.as_ref());
+        let Some(leader) = leader.filter(|node| node.incidents().is_open(IncidentKind::Disagreement)) else {
+            return false;
+        };
+        let mut nodes = self.members().into_iter().filter_map(|at| self.machines[at].node.as_ref());
+        self.a_member_is_lost()
+            && nodes.any(|node| node.raft().last().index.next() < leader.raft().first_index())
+    }
+
+    /// Whether some members are in repair, and each of them lacks an entry that has no intact copy.
+    fn repairs_need_operator(&self) -> bool {
         let members: Vec<_> = self
             .members()
             .into_iter()

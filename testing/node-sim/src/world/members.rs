@@ -235,7 +235,7 @@ impl World<'_> {
     }
 
     /// Whether any member's data directory is permanently lost.
-    fn a_member_is_lost(&self) -> bool {
+    pub(super) fn a_member_is_lost(&self) -> bool {
         self.configuration().members.iter().any(|member| self.is_lost(member))
     }
 
