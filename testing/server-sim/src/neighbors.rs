@@ -68,7 +68,10 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         cluster.wait("auth is enabled", enable_auth(operator.clone(), [operators, heavys, quiets]))?;
     }
     let quiet = client(cluster, quiet_node, quiet_token);
-    let quiet = cluster.wait("the leases are granted", QuietTenant::grant_leases(quiet, bound))?;
+    // A follower waits for a majority twice: to authorize a renewal, and then for the leader to confirm it.
+    let renewal_bound = if has_users && quiet_node != leader { 2 * bound } else { bound };
+    let quiet = QuietTenant::grant_leases(quiet, bound, renewal_bound);
+    let quiet = cluster.wait("the leases are granted", quiet)?;
     let heavy = HeavyTenant {
         load,
         endpoint: cluster.endpoint(heavy_node),

@@ -11,7 +11,7 @@ const KEY: &str = "quiet/key";
 /// The keys that are attached to the two leases.
 const RENEWED_KEY: &str = "quiet/renewed";
 const ABANDONED_KEY: &str = "quiet/abandoned";
-/// Longer than two renewals may take, and shorter than the load.
+/// Longer than a renewal may take, and shorter than the load.
 const TTL_MS: u64 = 3_000;
 const PAUSE_MS: u64 = 100;
 
@@ -19,28 +19,39 @@ pub(super) struct QuietTenant {
     client: RawClient,
     /// The longest that a request may take, and that an expiry may be late.
     bound: Duration,
+    /// The longest that a renewal may take.
+    renewal_bound: Duration,
     renewed_lease: u64,
     /// When the abandoned lease should expire.
     expiry: Instant,
 }
 
 impl QuietTenant {
-    pub(super) async fn grant_leases(client: RawClient, bound: Duration) -> Self {
+    pub(super) async fn grant_leases(client: RawClient, bound: Duration, renewal_bound: Duration) -> Self {
         let renewed_lease = grant_with_key(&client, RENEWED_KEY).await;
         grant_with_key(&client, ABANDONED_KEY).await;
-        Self { client, bound, renewed_lease, expiry: Instant::now() + Duration::from_millis(TTL_MS) }
+        Self {
+            client,
+            bound,
+            renewal_bound,
+            renewed_lease,
+            expiry: Instant::now() + Duration::from_millis(TTL_MS),
+        }
     }
 
     /// Sends requests for `duration`. Returns the result of each check, with the number of responses that it verified.
     pub(super) async fn run(self, duration: Duration) -> Vec<Result<u64, Violation>> {
         let end = Instant::now() + duration;
         let renew = async {
-            let renewals = self.repeat("renewal", end, || self.client.keep_alive(self.renewed_lease)).await;
+            let renewals = Self::repeat("renewal", end, self.renewal_bound, || {
+                self.client.keep_alive(self.renewed_lease)
+            })
+            .await;
             (renewals, self.require_renewed_lease().await)
         };
         let (writes, reads, (renewals, renewed), abandoned) = tokio::join!(
-            self.repeat("write", end, || self.client.set(set_request(KEY, "v"))),
-            self.repeat("read", end, || self.client.get(get_request(KEY))),
+            Self::repeat("write", end, self.bound, || self.client.set(set_request(KEY, "v"))),
+            Self::repeat("read", end, self.bound, || self.client.get(get_request(KEY))),
             renew,
             self.require_expiry(),
         );
@@ -49,9 +60,9 @@ impl QuietTenant {
 
     /// Repeats a request until `end`, and then requires that each one has succeeded in time.
     async fn repeat<T, F: Future<Output = Result<T, Error>>>(
-        &self,
         what: &str,
         end: Instant,
+        bound: Duration,
         request: impl Fn() -> F,
     ) -> Result<u64, Violation> {
         let mut count = 0;
@@ -71,7 +82,7 @@ impl QuietTenant {
         if let Some(error) = first_error {
             return Err(Violation(format!("a quiet {what} failed: {error}")));
         }
-        require!(longest <= self.bound, "a quiet {what} took {longest:?}, more than {:?}", self.bound);
+        require!(longest <= bound, "a quiet {what} took {longest:?}, more than {bound:?}");
         Ok(count)
     }
 
