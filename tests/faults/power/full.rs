@@ -45,7 +45,8 @@ impl Full {
     }
 }
 
-/// Writes large, sequentially numbered values to one key.
+/// Writes large, sequentially numbered values to one key. A cluster has one for all rounds, because a member with a
+/// full disk may still hold the value of an earlier round.
 #[derive(Debug, Default)]
 struct Filler {
     asked: usize,
@@ -104,8 +105,9 @@ pub(crate) async fn fill(rounds: usize, seed: u64) -> Tally {
     while number < rounds {
         let kinds = [[Xfs, Ext4, Xfs], [Ext4, Xfs, Ext4]][number / Full::ROUND.len() % 2];
         let mut machines = Machines::start(&kinds, SMALL_SEGMENTS, seed.wrapping_add(number as u64)).await;
+        let mut filler = Filler::default();
         for kind in Full::ROUND.into_iter().take(rounds - number) {
-            tally.add(&round(&mut machines, kind).await);
+            tally.add(&round(&mut machines, &mut filler, kind).await);
             number += 1;
         }
         tally.add(&machines.conclude().await);
@@ -113,7 +115,7 @@ pub(crate) async fn fill(rounds: usize, seed: u64) -> Tally {
     tally
 }
 
-async fn round(machines: &mut Machines, kind: Full) -> Tally {
+async fn round(machines: &mut Machines, filler: &mut Filler, kind: Full) -> Tally {
     let begun = machines.bench.clock.now();
     let work = machines.work();
     let (leader, others) = machines.roles().await;
@@ -126,8 +128,7 @@ async fn round(machines: &mut Machines, kind: Full) -> Tally {
     let terms = machines.terms().await;
     victims.iter().for_each(|victim| machines.disks[*victim].fill());
 
-    let mut filler = Filler::default();
-    fill_up(machines, &mut filler, leader, &victims).await;
+    fill_up(machines, filler, leader, &victims).await;
     let (leader, _) = machines.roles().await;
     for index in 0..CHECKS {
         let node = &machines.bench.cluster.nodes[index % 3];
@@ -164,7 +165,7 @@ async fn round(machines: &mut Machines, kind: Full) -> Tally {
         filler.expect_in(node).await;
     }
     println!(
-        "full: {kind:?} {victims:?}: {} of {} large values stored, {} operations, {} acknowledged, {} unknown, {} ms",
+        "full: {kind:?} {victims:?}: {} of {} large values stored so far, {} operations, {} acknowledged, {} unknown, {} ms",
         filler.acknowledged,
         filler.asked,
         tally.operations,
