@@ -25,6 +25,8 @@ def test_copy_and_move_skip_sources_and_targets(page, cluster, lease, verb):
     page.open("keys/leased/from/")
     choose(page, verb, "leased/to/")
     page.wait_for_text("dialog", "skips 2 keys with a lease")
+    # A session or a counter changes all the time.
+    cluster.set("leased/from/token", "new", ttl_ms=TTL_MS)
     page.press(verb)
     page.wait_for_text("#toasts", "to leased/to/")
     assert [cluster.get(f"leased/to/{name}") for name in ("plain", "taken", "token")] == [b"new", b"old", None]

@@ -141,7 +141,12 @@ export function copyDialog(source, isMove, changed) {
     const change = { prefix: target, replaced_keys: Math.max(replaced.length, 1), replaced_bytes };
     const { canUndo, note } = await undoOutlook(change, "the values", dialog.signal);
     const run = async () => {
-      const guarded = rows.length > MAX_GUARDED_KEYS ? [] : prune.control.checked ? [source, target] : [source];
+      // A guard covers a whole folder, so a lock or a session in it would fail the transaction.
+      const guarded = [];
+      if (rows.length <= MAX_GUARDED_KEYS && !rows.some(({ here }) => here?.lease)) {
+        guarded.push(source);
+        if (prune.control.checked && !rows.some(isLeased)) guarded.push(target);
+      }
       const guards = guarded.map((prefix) => ({ prefix64: btoa(prefix), result: "LESS", mod_revision: revision + 1 }));
       const revisions = await apply(batches, guards, dialog).finally(changed);
       const undo = async () => {
