@@ -115,22 +115,41 @@ def test_invalid_arguments_are_refused(client, arguments):
         client.register("k", "v", **arguments)
 
 
-def test_sigterm_reaches_its_handler_only_after_the_drain(script):
-    program = script("""
+@pytest.mark.parametrize("first", ["SIGTERM", "SIGINT"])
+@pytest.mark.parametrize("second", ["SIGTERM", "SIGINT"])
+def test_a_stop_signal_reaches_its_handler_only_after_the_drain(script, first, second):
+    program = script(f"""
         import signal, time
 
-        def stop(*_):
-            print(client.get("k"), time.monotonic() - signaled >= 0.5)
+        def stop(number, _):
+            print(signal.Signals(number).name, client.get("k"), time.monotonic() - signaled >= 0.5)
             sys.exit()
 
         signal.signal(signal.SIGTERM, stop)
+        signal.signal(signal.SIGINT, stop)
         client.register("k", "v", ttl=LONG_TTL, drain=0.5)
         signaled = time.monotonic()
-        signal.raise_signal(signal.SIGTERM)
-        signal.raise_signal(signal.SIGTERM)
+        signal.raise_signal(signal.{first})
+        signal.raise_signal(signal.{second})
         time.sleep(LONG_TTL)
     """)
-    assert program.finish() == "None True"
+    assert program.finish() == f"{first} None True"
+
+
+@pytest.mark.parametrize(
+    "setup", ["os.dup2(os.openpty()[1], 0)", "signal.signal(signal.SIGINT, signal.SIG_IGN)"]
+)
+def test_sigint_is_left_alone_on_a_terminal_and_if_it_is_ignored(script, setup):
+    program = script(f"""
+        import os
+
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        {setup}
+        handler = signal.getsignal(signal.SIGINT)
+        client.register("k", "v", ttl=LONG_TTL, drain=0)
+        print(signal.getsignal(signal.SIGINT) is handler, callable(signal.getsignal(signal.SIGTERM)))
+    """)
+    assert program.finish() == "True True"
 
 
 def test_a_mirror_opens_from_its_file_during_an_outage(client, connect, endpoint, tmp_path):

@@ -286,9 +286,9 @@ class Client(BaseClient):
                 the key, and three failures in a row unlist it.
             check_interval: The seconds between two checks.
             check_timeout: The seconds after which a check counts as failed.
-            drain: On SIGTERM, delete the key, and wait this many seconds before the signal reaches its
-                present handler. This needs the main thread, and cannot delay a handler that was added with
-                `loop.add_signal_handler`: call `Registration.drain` in such a one.
+            drain: On SIGTERM, or on SIGINT without a terminal, delete the key, and wait this many seconds
+                before the signal reaches its present handler. This needs the main thread, and cannot delay a
+                handler that was added with `loop.add_signal_handler`: call `Registration.drain` there.
         """
         checking = native_check(check, check_interval, check_timeout, drain)
         native = self._native.register(key, value, ttl, checking).wait()

@@ -55,11 +55,11 @@ def _failure(result: object) -> str | None:
     return None if result is None or result else f"it has returned {result!r}"
 
 
-class _Sigterm:
-    """Drains the registrations, and then passes SIGTERM on to the handler that it has replaced."""
+class _StopHandler:
+    """Drains the registrations, and then passes the signal on to the handler that it has replaced."""
 
     def __init__(self) -> None:
-        self._previous = signal.getsignal(signal.SIGTERM) or signal.SIG_DFL
+        self._previous: dict[int, Callable[..., object] | int] = {}
         self._draining: threading.Thread | None = None
         self._is_drained = False
 
@@ -67,40 +67,57 @@ class _Sigterm:
     def install(cls) -> None:
         # Only the main thread can handle signals. Test clients run a service in another one.
         is_main = threading.current_thread() is threading.main_thread()
-        handler = signal.getsignal(signal.SIGTERM)
-        if not is_main or isinstance(handler, cls):
+        if not is_main or isinstance(signal.getsignal(signal.SIGTERM), cls):
             return
         # An event loop learns of the signal through a file descriptor, whatever the handler is.
-        if "sighandler" in getattr(handler, "__name__", ""):
+        if _is_handled_by_event_loop(signal.SIGTERM):
             _monitor.logger.warning("the event loop handles SIGTERM: call drain() in its handler instead")
             return
-        signal.signal(signal.SIGTERM, cls())
+
+        numbers = [signal.SIGTERM]
+        # Some supervisors stop a service with SIGINT. On a terminal, it is Ctrl-C, which should not wait.
+        is_ignored = signal.getsignal(signal.SIGINT) == signal.SIG_IGN
+        if not (os.isatty(0) or is_ignored or _is_handled_by_event_loop(signal.SIGINT)):
+            numbers.append(signal.SIGINT)
+
+        handler = cls()
+        for number in numbers:
+            handler._previous[number] = signal.getsignal(number) or signal.SIG_DFL
+            signal.signal(number, handler)
 
     @classmethod
     def uninstall(cls) -> None:
-        if isinstance(handler := signal.getsignal(signal.SIGTERM), cls):
-            signal.signal(signal.SIGTERM, handler._previous)
+        for number in (signal.SIGTERM, signal.SIGINT):
+            if isinstance(handler := signal.getsignal(number), cls):
+                signal.signal(number, handler._previous[number])
 
-    def __call__(self, *_: object) -> None:
+    def __call__(self, number: int, _frame: object) -> None:
         if self._is_drained:
-            signal.signal(signal.SIGTERM, self._previous)
-            signal.raise_signal(signal.SIGTERM)
-        # A worker often gets the signal twice: from the service manager, and from its parent.
+            self.uninstall()
+            signal.signal(number, self._previous[number])
+            signal.raise_signal(number)
+        # A worker often gets two signals: from the service manager, and from its parent.
         elif self._draining is None:
-            self._draining = threading.Thread(target=self._drain, name="lograft-drain", daemon=True)
+            self._draining = threading.Thread(
+                target=self._drain, args=[number], name="lograft-drain", daemon=True
+            )
             self._draining.start()
 
-    def _drain(self) -> None:
+    def _drain(self, number: int) -> None:
         try:
             calls = [each._native.drain(each._drain) for each in _open.copy() if each._drain is not None]
             for call in filter(None, calls):
                 call.wait()
         finally:
             self._is_drained = True
-            os.kill(os.getpid(), signal.SIGTERM)
+            os.kill(os.getpid(), number)
 
 
-os.register_at_fork(after_in_child=_Sigterm.uninstall)
+def _is_handled_by_event_loop(number: int) -> bool:
+    return "sighandler" in getattr(signal.getsignal(number), "__name__", "")
+
+
+os.register_at_fork(after_in_child=_StopHandler.uninstall)
 
 
 class _BaseRegistration(ABC):
@@ -122,7 +139,7 @@ class _BaseRegistration(ABC):
         _open.add(self)
         _monitor.start()
         if drain is not None:
-            _Sigterm.install()
+            _StopHandler.install()
         if callable(check):
             self._start_check(check)
 
