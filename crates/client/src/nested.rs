@@ -241,17 +241,23 @@ impl<'de> Deserializer<'de> for &Document {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Mismatch> {
-        let value = self.to_json().parse::<Value>();
-        value.and_then(|value| value.deserialize_enum(name, variants, visitor)).map_err(Mismatch::custom)
+        let value: Value = self.to_json().parse().map_err(Mismatch::custom)?;
+        let Value::String(text) = &value else {
+            return value.deserialize_enum(name, variants, visitor).map_err(Mismatch::custom);
+        };
+        let found = format!("string {text:?}");
+        let expected = format!("one of: {}", variants.join(", "));
+        value.deserialize_enum(name, variants, visitor).map_err(|_| Mismatch::InvalidType { found, expected })
     }
 
     deserialize_json! {
-        deserialize_i64() deserialize_u64() deserialize_f32() deserialize_f64() deserialize_map()
-        deserialize_struct(&'static str, &'static [&'static str])
+        deserialize_bool() deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
+        deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128() deserialize_f32()
+        deserialize_f64() deserialize_map() deserialize_struct(&'static str, &'static [&'static str])
     }
 
     serde::forward_to_deserialize_any! {
-        bool i8 i16 i32 i128 u8 u16 u32 u128 char bytes byte_buf unit unit_struct tuple_struct identifier ignored_any
+        char bytes byte_buf unit unit_struct tuple_struct identifier ignored_any
     }
 }
 

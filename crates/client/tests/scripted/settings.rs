@@ -20,11 +20,19 @@ struct Settings {
 struct Database {
     password: String,
     address: Option<std::net::IpAddr>,
+    mode: Option<Mode>,
+}
+
+#[derive(Debug, Deserialize, PartialEq)]
+#[serde(rename_all = "lowercase")]
+enum Mode {
+    Fast,
+    Safe,
 }
 
 async fn set_valid(client: &Client, limit: u32) -> u64 {
     let txn = client.txn().set("app/limit", limit.to_string()).set("app/db/password", "493817");
-    txn.delete("app/db").delete("app/db/address").await.unwrap().revision()
+    txn.set("app/db/mode", "safe").delete("app/db").delete("app/db/address").await.unwrap().revision()
 }
 
 #[tokio::test]
@@ -41,6 +49,7 @@ async fn an_invalid_revision_is_reported_without_values_and_the_next_valid_one_c
         ("app/limit", Some("-1"), "limit: expected u32"),
         ("app/limit", None, "missing field `limit`"),
         ("app/db/address", Some("hunter2"), "db.address: its type rejects the value"),
+        ("app/db/mode", Some("hunter2"), "db.mode: expected one of: fast, safe"),
         ("app/db", Some("hunter2"), "also a key"),
     ];
     for (limit, (key, value, problem)) in (0..).zip(mistakes) {
@@ -64,6 +73,21 @@ async fn an_invalid_revision_is_reported_without_values_and_the_next_valid_one_c
         assert_eq!((settings.value().limit, settings.rejection()), (limit + 1, None));
         log.expect("is valid again").await;
     }
+}
+
+#[tokio::test]
+async fn a_number_or_a_boolean_may_end_with_a_newline() {
+    #[derive(Debug, Deserialize, PartialEq)]
+    struct FromFiles {
+        port: u16,
+        size: u64,
+        debug: bool,
+    }
+
+    let (_port, client) = node().await;
+    client.txn().set("app/port", "80\n").set("app/size", "7\n").set("app/debug", "true\n").await.unwrap();
+    let settings = client.mirror("app/").parse::<FromFiles>().await.unwrap();
+    assert_eq!(*settings.value(), FromFiles { port: 80, size: 7, debug: true });
 }
 
 #[tokio::test]
