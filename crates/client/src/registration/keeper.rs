@@ -122,6 +122,8 @@ impl Keeper {
 
     fn unlist(&mut self, why: &str, state: &watch::Sender<State>) {
         self.retry.warn(&format!("unlisting the key: {}", unhealthy(why)));
+        // Whatever prevents the next listing is logged anew.
+        self.retry = Retry::new(&self.client.raw, "registration of", &self.key);
         self.written = 0;
         if let Some(lease) = self.lease.take() {
             self.former_lease = Some(lease.id());

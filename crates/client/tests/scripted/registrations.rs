@@ -128,6 +128,10 @@ async fn a_key_exists_only_while_its_check_passes() {
     let _successor = other.register("k", "successor").ttl(LONG).await.unwrap();
     passes.send_replace(Some(true));
     log.expect("standing by").await;
+    passes.send_replace(Some(false));
+    log.expect("unlisting").await;
+    passes.send_replace(Some(true));
+    log.expect("standing by").await;
     assert_eq!(text(&other, "k").await.unwrap(), "successor");
 }
 
