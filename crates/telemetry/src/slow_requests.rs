@@ -210,10 +210,10 @@ impl SlowRequests {
         }
         stages.push(("election", self.leader.map_or(now, |(_, since)| since), None));
         if let Some(dequeued_at) = timing.dequeued_at {
-            stages.push(local("admission", dequeued_at));
+            stages.push(local("queue", dequeued_at));
         }
         if let Some(batch) = batch {
-            stages.push(local("admission", batch.left_at));
+            stages.push(local("queue", batch.left_at));
             stages.push(("majority", batch.left_at + batch.majority, Some(batch.completed_by.to_string())));
         } else if status.leader == Some(status.header.node) {
             stages.push(("majority", now, unacknowledged(status).filter(|_| timing.method.is_write())));

@@ -39,7 +39,7 @@ pub enum JoinVerdict {
 pub enum JoinResult {
     /// The node bootstraps a new cluster. Holds the other initial members' information, by name.
     Bootstrap(BTreeMap<String, InitialMemberInfo>),
-    /// The node was admitted to an existing cluster.
+    /// The node has joined an existing cluster.
     Joined(JoinedMember),
     /// The cluster was restored without this restored node, which must drop its state and ask again.
     Late,
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_directory_is_admitted_once_it_is_awaited_and_never_replaces_a_pinned_one() {
+    fn a_new_directory_joins_once_it_is_awaited_and_never_replaces_a_pinned_one() {
         let verdict_for = |index, pinned, name, bootstrap_cluster| {
             check_join(
                 CLUSTER,

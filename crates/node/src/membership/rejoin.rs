@@ -249,7 +249,7 @@ impl Rejoins {
     /// Records that `node` has answered when member `id` was dialed at `url`.
     pub(crate) fn reached(&mut self, view: ClusterView<'_>, id: NodeId, url: String, node: EmptyNode) {
         let Some(member) = pinned_member(view, id) else { return };
-        // A node that was just admitted answers like this until its next join request.
+        // A node that has just joined answers like this until its next join request.
         let is_new = ![0, member.incarnation].contains(&node.incarnation);
         // An answer at a fallback URL must not displace the one that counts.
         if is_new && member.peer_urls.contains(&url) {

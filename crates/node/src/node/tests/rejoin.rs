@@ -90,8 +90,8 @@ fn an_empty_node_becomes_a_learner_with_a_new_id_and_then_votes() {
     assert_eq!((new.incarnation, new.priority), (99, 7));
     assert_eq!(new.rejoin_times_ms, [42]);
 
-    let admitted = [reached(&bench, "n3", 99)];
-    run(&mut bench, 6, &["n2"], &admitted);
+    let joined = [reached(&bench, "n3", 99)];
+    run(&mut bench, 6, &["n2"], &joined);
     assert_eq!(waits_for(&bench, "n3"), "");
     run(&mut bench, 4, &["n2", "n3"], &[]);
     assert!(latest(&bench).voters.contains(&new.id));
