@@ -267,11 +267,7 @@ async fn serve_stream(
         session: handler.target.session(),
         is_closing: Arc::clone(&handler.is_closing),
         upgrade: Arc::clone(&handler.upgrade),
-        http: Box::pin(serve_http(
-            &http,
-            Box::new(tokio::io::join(RepairingReader::new(stream.clone()), stream.clone())),
-            handler,
-        )),
+        http: Box::pin(serve_http(&http, &stream, handler)),
         websocket: None,
         stream,
     };
@@ -527,7 +523,7 @@ async fn turn_away(stream: Stream, error: Error) {
     let stream = PacedStream::new(stream, Arc::clone(&usage));
     let mut connection = Box::pin(serve_http(
         &http,
-        Box::new(tokio::io::join(RepairingReader::new(stream.clone()), stream.clone())),
+        &stream,
         Handler {
             target: Target::Reject(error),
             etcd_api: None,
@@ -542,8 +538,14 @@ async fn turn_away(stream: Stream, error: Error) {
     let _ = timeout(TURN_AWAY, served).await;
 }
 
-/// Serves HTTP on a boxed stream. All connections use this function, so the generic HTTP code is compiled only once.
-fn serve_http(http: &Http, stream: Box<dyn Duplex>, served: Handler) -> HttpConnection<'_> {
+/// Serves HTTP on a stream. It boxes the stream, so that the generic HTTP code is compiled only once.
+fn serve_http<'a>(
+    http: &'a Http,
+    stream: &(impl Duplex + Clone + 'static),
+    served: Handler,
+) -> HttpConnection<'a> {
+    let reader = RepairingReader::new(stream.clone());
+    let stream: Box<dyn Duplex> = Box::new(tokio::io::join(reader, stream.clone()));
     http.serve_connection(TokioIo::new(stream), served)
 }
 

@@ -28,8 +28,8 @@ Examples:
   lograft mv app/old app/new                      rename one key
 Up to 96 writes and 1 MiB are atomic; moving a key takes two writes, which are never separated. The command stops with
 exit code 8 if another client changes a key that the plan replaces or removes or, if it is atomic and no source key
-has a lease, sets one. Keys with a lease or a TTL are not copied, moved, overwritten or deleted. The output ends with the command that
-undoes it all.")]
+has a lease, sets one. Keys with a lease or a TTL are not copied, moved, overwritten or deleted. The output ends with
+the command that undoes it all.")]
 pub struct CopyArgs {
     /// Key or prefix to read
     #[arg(value_parser = not_empty())]
