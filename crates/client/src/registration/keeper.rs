@@ -218,15 +218,15 @@ impl Keeper {
         let changed = async {
             let mut watch = self.client.raw.watch_key_after(&self.key, found.revision);
             while let Ok(Received::Response(response)) = watch.receive().await {
-                // Callers have no instance until the one that stands by has taken the key.
-                let is_deleted =
-                    response.events.iter().any(|event| event.r#type() == v1::event::Type::Delete);
-                if is_deleted && found.rival.is_some() {
+                if !response.restart && response.events.is_empty() {
+                    continue;
+                }
+                // A rival may leave at any moment, and callers then have no instance until the key is taken back.
+                let mut written = response.events.iter().filter_map(|event| event.kv.as_ref());
+                if found.rival.is_some() || written.any(|kv| kv.lease != 0 && kv.lease != lease.id()) {
                     return;
                 }
-                if response.restart || !response.events.is_empty() {
-                    break;
-                }
+                break;
             }
             // Another program may undo each write, or the watch may be refused each time.
             self.retry.pause().await;

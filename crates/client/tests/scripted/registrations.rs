@@ -81,6 +81,20 @@ async fn a_new_registration_takes_the_key_over_and_the_displaced_one_stands_by()
     assert_eq!((text(&client, "k").await, lease_count(&client).await), (None, 0));
 }
 
+#[tokio::test]
+async fn a_successor_that_keeps_crashing_does_not_slow_down_the_one_that_stands_by() {
+    let (_port, client) = node().await;
+    let _first = client.register("k", "first").ttl(LONG).await.unwrap();
+    // With a growing pause in each round, this would take minutes.
+    soon(async {
+        for _ in 0..100 {
+            client.register("k", "second").ttl(LONG).await.unwrap().close().await.unwrap();
+            until("the key is taken back", async || text(&client, "k").await.is_some()).await;
+        }
+    })
+    .await;
+}
+
 /// Returns a quick check, and the sender of its results. It hangs for `None`.
 fn switched_check(initial: Option<bool>) -> (Check, watch::Sender<Option<bool>>) {
     let (sender, receiver) = watch::channel(initial);
