@@ -252,7 +252,16 @@ impl Lease {
     pub async fn revoke(mut self) -> Result<(), Error> {
         let _guard = self.raw.lifetime.guard();
         self.keeper.0.abort();
-        let revoked = match self.raw.revoke_drawn(self.id).await {
+        let revoked = self.raw.lifetime.await_revocation(self.try_revoke()).await;
+        self.revokes_on_drop = false;
+        if revoked.is_err() {
+            self.raw.revoke_in_background(self.id);
+        }
+        revoked
+    }
+
+    async fn try_revoke(&self) -> Result<(), Error> {
+        match self.raw.revoke_drawn(self.id).await {
             Err(Error::LeaseExpired(_)) => Ok(()),
             // If the lease no longer exists, the revocation succeeded and only its response was lost.
             Err(error @ Error::UnknownOutcome(_)) => match self.raw.keep_alive(self.id).await {
@@ -260,12 +269,7 @@ impl Lease {
                 _ => Err(error),
             },
             revoked => revoked.map(drop),
-        };
-        self.revokes_on_drop = false;
-        if revoked.is_err() {
-            self.raw.revoke_in_background(self.id);
         }
-        revoked
     }
 
     /// Stops the keep-alives without revoking the lease, so that its keys stay until the end of its TTL.

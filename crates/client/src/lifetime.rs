@@ -1,11 +1,12 @@
 //! Closing a client, and the background tasks that end with it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::{Client, Error};
@@ -30,6 +31,8 @@ pub(crate) struct Lifetime {
     /// Each receiver is a [`CloseGuard`].
     guards: watch::Sender<()>,
     has_failed_revocation: AtomicBool,
+    /// When a drain began that could not reach the cluster, until any revocation succeeds.
+    failed_drain: Mutex<Option<Instant>>,
 }
 
 /// Makes [`Client::close`] wait. One exists for each lease, from before its grant until after its revocation.
@@ -65,11 +68,30 @@ impl Lifetime {
         }
     }
 
+    pub(crate) fn set_failed_drain(&self, begun: Option<Instant>) {
+        *self.failed_drain.lock().unwrap_or_else(PoisonError::into_inner) = begun;
+    }
+
+    /// Waits for a revocation. After a failed drain, all of them share one timeout, because a service that stops during
+    /// an outage would otherwise wait for each of its leases in turn, until its supervisor kills it.
+    pub(crate) async fn await_revocation(
+        &self,
+        revocation: impl Future<Output = Result<(), Error>>,
+    ) -> Result<(), Error> {
+        let failed_drain = *self.failed_drain.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(begun) = failed_drain else { return revocation.await };
+        timeout_at(begun + CLOSE_TIMEOUT, revocation).await.unwrap_or_else(|_| Err(not_revoked()))
+    }
+
     pub(crate) fn revocation_failed(&self) {
         if self.is_closed() {
             self.has_failed_revocation.store(true, Ordering::SeqCst);
         }
     }
+}
+
+fn not_revoked() -> Error {
+    Error::Failed("a lease could not be revoked, so its keys stay until its TTL ends".into())
 }
 
 impl Client {
@@ -81,11 +103,11 @@ impl Client {
     pub async fn close(&self) -> Result<(), Error> {
         let lifetime = &self.raw.lifetime;
         lifetime.closed.cancel();
-        let waited = timeout(CLOSE_TIMEOUT, lifetime.guards.closed()).await;
-        if waited.is_err() || lifetime.has_failed_revocation.load(Ordering::SeqCst) {
-            return Err(Error::Failed(
-                "a lease could not be revoked, so its keys stay until its TTL ends".into(),
-            ));
+        let revoked =
+            async { timeout(CLOSE_TIMEOUT, lifetime.guards.closed()).await.map_err(|_| not_revoked()) };
+        lifetime.await_revocation(revoked).await?;
+        if lifetime.has_failed_revocation.load(Ordering::SeqCst) {
+            return Err(not_revoked());
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::check::Check;
 use crate::entry::owned;
-use crate::lifetime::Task;
+use crate::lifetime::{Lifetime, Task};
 use crate::retry::wall_clock;
 use crate::{Client, Error, Stale};
 use keeper::Keeper;
@@ -101,10 +101,11 @@ impl Register {
         let (ended_sender, ended) = watch::channel(None);
         let closing = CancellationToken::new();
         let closed = closing.clone().cancelled_owned();
+        let client_lifetime = Arc::clone(&lifetime);
         let task = tokio::spawn(async move {
             tokio::select! {
                 biased;
-                () = lifetime.closed() => return,
+                () = client_lifetime.closed() => return,
                 () = closed => {}
                 () = keeper.run(wanted_receiver, state_sender) => {}
             }
@@ -113,7 +114,16 @@ impl Register {
             }
         });
         let withdrawn = AtomicU64::new(0);
-        Ok(Registration { wanted, withdrawn, state, closing, ended, command_timeout, _task: Task(task) })
+        Ok(Registration {
+            wanted,
+            withdrawn,
+            state,
+            closing,
+            ended,
+            command_timeout,
+            lifetime,
+            _task: Task(task),
+        })
     }
 }
 
@@ -145,6 +155,7 @@ pub struct Registration {
     /// The result of revoking the lease.
     ended: watch::Receiver<Option<Result<(), Error>>>,
     command_timeout: Duration,
+    lifetime: Arc<Lifetime>,
     _task: Task,
 }
 
@@ -259,18 +270,31 @@ impl Registration {
     pub async fn close(&self) -> Result<(), Error> {
         self.closing.cancel();
         let mut ended = self.ended.clone();
-        // Without a lease to revoke, the task ends without a result.
-        drop(ended.wait_for(Option::is_some).await);
-        ended.borrow().clone().unwrap_or(Ok(()))
+        let revoked = async {
+            // Without a lease to revoke, the task ends without a result.
+            drop(ended.wait_for(Option::is_some).await);
+            ended.borrow().clone().unwrap_or(Ok(()))
+        };
+        self.lifetime.await_revocation(revoked).await
     }
 
     /// Deletes the key, and then waits for `time`, so that callers have noticed before the service stops serving.
     ///
     /// If the key cannot be deleted, this returns after `time` or a second, whichever is longer, and the deletion goes on
-    /// in the background. It does not wait for callers if the key was never listed.
+    /// in the background. Until the cluster is back, releasing a lease or lock and closing the client then wait only
+    /// until 3 seconds after the drain began. It does not wait for callers if the key was never listed.
     pub async fn drain(&self, time: Duration) {
         let begun = Instant::now();
         let closed = timeout(time.max(MIN_UNLIST_TIMEOUT), self.close()).await;
+        let has_answer = match &closed {
+            Ok(Ok(())) => true,
+            Ok(Err(error)) => error.is_refusal(),
+            Err(_) => false,
+        };
+        if !has_answer {
+            self.lifetime.set_failed_drain(Some(begun));
+        }
+
         if !self.state.borrow().was_listed {
             return;
         }

@@ -55,7 +55,11 @@ impl RawClient {
 
     /// Revokes a lease whose id this library generated. Such an id is never reused, so the request can be retried.
     pub(crate) async fn revoke_drawn(&self, id: u64) -> Result<v1::RevokeResponse, Error> {
-        self.write(REVOKE, DrawnRevoke(v1::RevokeRequest { id })).await
+        let revoked = self.write(REVOKE, DrawnRevoke(v1::RevokeRequest { id })).await;
+        if matches!(revoked, Ok(_) | Err(Error::LeaseExpired(_))) {
+            self.lifetime.set_failed_drain(None);
+        }
+        revoked
     }
 
     /// Sends a single keep-alive, which renews the lease to its full TTL.

@@ -224,6 +224,33 @@ async fn a_drain_waits_after_the_deletion_but_not_for_a_cluster_that_hangs() {
 }
 
 #[tokio::test]
+async fn after_a_drain_in_an_outage_no_release_waits_for_its_own_timeout() {
+    let (port, other) = node().await;
+    let client = Client::builder().endpoints(&port.address.to_string()).timeout(LONG).build().unwrap();
+    let registration = client.register("k", "").ttl(LONG).await.unwrap();
+    let lock = client.lock("lock").ttl(LONG).await.unwrap();
+    port.script.hold();
+    registration.drain(QUICK).await;
+    assert!(soon(lock.unlock()).await.is_err());
+    assert!(soon(registration.close()).await.is_err());
+
+    // The revocations go on, and later ones get their whole timeout again.
+    port.script.release();
+    until("the leases are revoked", async || lease_count(&other).await == 0).await;
+    assert_eq!(soon(registration.close()).await, Ok(()));
+    client.lock("lock").ttl(LONG).await.unwrap().unlock().await.unwrap();
+
+    let registration = client.register("k", "").ttl(LONG).await.unwrap();
+    port.script.hold();
+    registration.drain(Duration::from_secs(3)).await;
+    tokio::select! {
+        biased;
+        closed = client.close() => assert!(closed.is_err()),
+        () = tokio::time::sleep(Duration::from_secs(1)) => panic!("the client has waited again"),
+    }
+}
+
+#[tokio::test]
 async fn a_refusal_fails_the_call_but_does_not_end_a_registration() {
     let (port, _) = node().await;
     let users = Users::enable(&port).await;
