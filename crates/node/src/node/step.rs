@@ -66,6 +66,7 @@ impl Node {
             operator_log::entries_lost(view!(self), loss);
         }
         if stepped.changed {
+            self.pending.release_forwarded();
             if !self.raft.is_leader() {
                 self.pending.step_down();
             }

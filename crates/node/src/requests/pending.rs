@@ -6,7 +6,7 @@
 //!   leading, because another leader may commit it.
 //! - A request that is not dispatched yet ([`Stage::Parked`]) has had no effect, so its outcome is always known.
 //! - A write counts as in flight in the [`WriteQueue`] until its entry is applied, even if it times out first. A
-//!   forwarded write counts until it is answered or returned.
+//!   forwarded write counts until it is answered or returned, or the term or the leader changes.
 //! - Each list holds exactly the requests in the corresponding stage. An answered request is removed from its list
 //!   immediately, because the event that the list waits for may never occur.
 

@@ -135,6 +135,20 @@ fn a_follower_keeps_its_backlog_until_it_has_applied_the_earlier_writes() {
 }
 
 #[test]
+fn a_write_that_was_forwarded_in_an_earlier_term_holds_up_no_other() {
+    for leader in [N2, N3] {
+        let mut bench = one_of_three();
+        bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
+        let [unanswered, waiting] = [(); 2].map(|()| send(&mut bench, HEAVY, large()));
+        assert_eq!(bench.forwards.len(), 1);
+
+        bench.peer(leader, append(leader, 2, (0, 0), Vec::new(), 0));
+        assert_eq!(bench.forwards.last().and_then(|forward| forward.client), Some(waiting));
+        assert!(bench.response_to(unanswered).is_none());
+    }
+}
+
+#[test]
 fn a_former_leader_forwards_its_backlog() {
     let mut bench = one_of_three();
     bench.elect();

@@ -168,6 +168,16 @@ impl Pending {
         }
     }
 
+    /// After a change of the term or the leader: returns the shares of the forwarded writes that have no response. The
+    /// former leader may have one in its log, and then responds only once later writes have replaced it.
+    pub(crate) fn release_forwarded(&mut self) {
+        for id in self.open_forwards() {
+            if let ForwardedFor::Write(waiter) = self.forwarded[&id] {
+                self.release(waiter);
+            }
+        }
+    }
+
     /// On the leader: records that the log is committed up to `commit`.
     pub(crate) fn committed(&mut self, commit: LogIndex) {
         let count = self.unapplied.partition_point(|(index, _)| *index <= commit);
