@@ -34,6 +34,8 @@ On SIGTERM or SIGINT, the key is deleted, and the command gets SIGTERM after --d
 drain, and gives the command 5 seconds to exit. Ctrl-C on a terminal reaches the command at once. The command
 also gets the signals QUIT, USR1, USR2, ALRM, WINCH and HUP, except that HUP stops it on a terminal.
 
+On a terminal, SIGTERM does not reach the command's children, so a script should start its server with `exec`.
+
 The exit code is that of the command, or 128 plus the signal number.")]
 pub struct RegisterArgs {
     /// Key to register
