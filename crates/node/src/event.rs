@@ -16,7 +16,9 @@ use crate::peers::handshakes::{HandshakeInfo, Process};
 use crate::peers::messages::{Envelope, PeerMessage, PeerRequest, PeerResponse};
 use crate::peers::stale_directory::DiskWatermark;
 use crate::requests::pending::RequestSource;
-use crate::requests::{ClientRequest, ClientResponse, ClientToken, LeaseTime, RequestError, TenantId};
+use crate::requests::{
+    ClientRequest, ClientResponse, ClientToken, LeaseAction, LeaseTime, RequestError, TenantId,
+};
 use crate::snapshots::file::SnapshotInfo;
 use crate::snapshots::{SnapshotOrder, Transfer};
 use crate::space::budget::{Budget, OutOfMemory};
@@ -278,8 +280,8 @@ pub enum ForwardRequest {
     Lease {
         /// The lease.
         lease: LeaseId,
-        /// Whether this is a keep-alive, which resets the lease to its full TTL.
-        keeps_alive: bool,
+        /// What to do with it.
+        action: LeaseAction,
     },
     /// Hands leadership over to the given node; `None` selects the best up-to-date voter.
     HandOver(Option<NodeId>),

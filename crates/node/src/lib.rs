@@ -85,8 +85,8 @@ pub use repair::{NoOffer, Offer, Repair, RepairError, RepairRounds, RepairStep, 
 pub use requests::pending::RequestSource;
 pub use requests::write_blocker::WriteBlocker;
 pub use requests::{
-    ClientRequest, ClientResponse, ClientToken, Consistency, Header, LeaseTime, RequestError, ResponseBody,
-    TenantId,
+    ClientRequest, ClientResponse, ClientToken, Consistency, Header, LeaseAction, LeaseTime, RequestError,
+    ResponseBody, TenantId,
 };
 pub use snapshots::encoded::{Encoded, Encoder};
 pub use snapshots::file::{

@@ -58,8 +58,8 @@ pub enum ClientRequest {
     Lease {
         /// The lease.
         lease: LeaseId,
-        /// Whether this is a keep-alive, which resets the lease to its full TTL.
-        keeps_alive: bool,
+        /// What to do with it.
+        action: LeaseAction,
     },
     /// Hand leadership over to another node.
     HandOver {
@@ -123,6 +123,17 @@ pub enum Consistency {
     Linearizable,
     /// The read is served from the local store, and may be stale.
     Serializable,
+}
+
+/// What a lease request asks of the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseAction {
+    /// Returns the remaining time.
+    Query,
+    /// Resets the lease to its full TTL. The node that took the request has authorized it.
+    Renew,
+    /// Resets the lease unless auth is enabled. The node that took the request had auth disabled, but may have lagged.
+    RenewWithoutAuth,
 }
 
 /// The response to a client.

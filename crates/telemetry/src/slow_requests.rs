@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lograft_kv::{Command, CompareTarget};
-use lograft_node::{ClientRequest, Consistency, ForwardRequest, Node, Status};
+use lograft_node::{ClientRequest, Consistency, ForwardRequest, LeaseAction, Node, Status};
 use lograft_types::NodeId;
 use tokio::time::Instant;
 
@@ -67,7 +67,7 @@ impl Method {
             ClientRequest::List { consistency, .. } => read("List", consistency),
             ClientRequest::View { consistency } => read("Read", consistency),
             ClientRequest::Barrier | ClientRequest::WasDone(_) => Self::Quorum("ReadIndex"),
-            ClientRequest::Lease { keeps_alive, .. } => lease_method(*keeps_alive),
+            ClientRequest::Lease { action, .. } => lease_method(*action),
             ClientRequest::HandOver { .. } => Self::Quorum("TransferLeadership"),
             ClientRequest::ChangeMembers(_) => Self::Quorum("MemberChange"),
             ClientRequest::Members | ClientRequest::NewestMembers => Self::Local("MemberList"),
@@ -120,7 +120,7 @@ impl Timing {
         let method = match request {
             ForwardRequest::Write(payload) => Method::ForwardedWrite(payload.clone()),
             ForwardRequest::ReadIndex => Method::Quorum("ReadIndex"),
-            ForwardRequest::Lease { keeps_alive, .. } => lease_method(*keeps_alive),
+            ForwardRequest::Lease { action, .. } => lease_method(*action),
             ForwardRequest::HandOver(_) => Method::Quorum("TransferLeadership"),
             ForwardRequest::Change(_) => Method::Quorum("MemberChange"),
         };
@@ -135,8 +135,8 @@ impl Timing {
     }
 }
 
-const fn lease_method(keeps_alive: bool) -> Method {
-    Method::Quorum(if keeps_alive { "KeepAlive" } else { "TimeToLive" })
+const fn lease_method(action: LeaseAction) -> Method {
+    Method::Quorum(if matches!(action, LeaseAction::Query) { "TimeToLive" } else { "KeepAlive" })
 }
 
 fn command_name(command: &Command) -> &'static str {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lograft_kv::{Attachment, Command, Effect, Op, Txn};
-use lograft_node::{ClientRequest, ClientResponse, ClientToken, RequestError, ResponseBody};
+use lograft_node::{ClientRequest, ClientResponse, ClientToken, LeaseAction, RequestError, ResponseBody};
 use lograft_types::LeaseId;
 
 use super::clients::key_of;
@@ -119,7 +119,7 @@ impl Holders {
                 holder.until_us = 0;
                 Some(ClientRequest::Write(Command::Revoke { lease, granted: None }))
             }
-            20..25 => Some(ClientRequest::Lease { lease, keeps_alive: false }),
+            20..25 => Some(ClientRequest::Lease { lease, action: LeaseAction::Query }),
             25..30 => {
                 // The holder crashes, so the leader must expire its lease.
                 holder.until_us = 0;
@@ -127,7 +127,7 @@ impl Holders {
             }
             _ => {
                 self.asked.insert(token, Asked { who, epoch: holder.epoch, sent_us: now_us });
-                Some(ClientRequest::Lease { lease, keeps_alive: true })
+                Some(ClientRequest::Lease { lease, action: LeaseAction::Renew })
             }
         }
     }

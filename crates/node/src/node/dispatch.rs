@@ -52,7 +52,7 @@ impl Node {
                     origin,
                 }
             }
-            ClientRequest::Lease { lease, keeps_alive } => Operation::Lease { lease, keeps_alive, origin },
+            ClientRequest::Lease { lease, action } => Operation::Lease { lease, action, origin },
             ClientRequest::HandOver { to } => Operation::HandOver { to, origin },
             ClientRequest::ChangeMembers(changes) => {
                 // A leader with the previous release would find nothing to finalize.
@@ -146,7 +146,7 @@ impl Node {
                 }
             },
             ForwardRequest::ReadIndex => Operation::ReadIndex { token },
-            ForwardRequest::Lease { lease, keeps_alive } => Operation::Lease { lease, keeps_alive, origin },
+            ForwardRequest::Lease { lease, action } => Operation::Lease { lease, action, origin },
             ForwardRequest::HandOver(to) => Operation::HandOver { to, origin },
             ForwardRequest::Change(changes) => Operation::Change { changes, origin },
         };

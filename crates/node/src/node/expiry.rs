@@ -11,6 +11,7 @@ use crate::event::{Effects, ForwardResponse};
 use crate::leases::LeaseAnswer;
 use crate::requests::pending::{Kind, Operation, RequestSource, WaiterId};
 use crate::requests::write_queue::Flow;
+use crate::requests::{LeaseAction, RequestError};
 use crate::space::history_trimmer::Trigger;
 
 /// The most checkpoints before a handover, with a thousand deadlines each. The successor must copy them while writes
@@ -72,16 +73,26 @@ impl Node {
             return;
         }
         for (_, waiter) in self.pending.parked(Kind::Lease) {
-            if let Operation::Lease { lease, keeps_alive: true, .. } = waiter.operation {
+            if let Operation::Lease { lease, action, .. } = waiter.operation
+                && self.may_renew(action)
+            {
                 self.lease_clock.protect(lease, self.applier.store(), &self.config);
             }
+        }
+    }
+
+    fn may_renew(&self, action: LeaseAction) -> bool {
+        match action {
+            LeaseAction::Query => false,
+            LeaseAction::Renew => true,
+            LeaseAction::RenewWithoutAuth => self.store().enabled_access().is_none(),
         }
     }
 
     /// Answers a keep-alive or TTL query. Leadership must have been confirmed after the request arrived, and the
     /// resulting read index must be applied.
     pub(super) fn answer_lease(&mut self, waiter: WaiterId, effects: &mut Effects) {
-        let Some(Operation::Lease { lease: id, keeps_alive, origin }) =
+        let Some(Operation::Lease { lease: id, action, origin }) =
             self.pending.get(waiter).map(|waiter| waiter.operation.clone())
         else {
             unreachable!("the pending request must be a lease request")
@@ -91,6 +102,13 @@ impl Node {
                 RequestSource::Client(_) => self.pending.delay(waiter),
                 RequestSource::Peer(_) => self.fail(waiter, self.not_leader(), effects),
             }
+            return;
+        }
+
+        let keeps_alive = action != LeaseAction::Query;
+        if keeps_alive && !self.may_renew(action) {
+            let why = "auth was enabled, but the node that took the keep-alive had not applied that yet";
+            self.fail(waiter, RequestError::Refused(why.to_owned()), effects);
             return;
         }
         match self.lease_clock.answer(id, keeps_alive, self.applier.store(), &self.config) {

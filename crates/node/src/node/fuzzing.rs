@@ -165,7 +165,7 @@ impl Harness {
                 let token = ForwardToken(self.token());
                 let timeout_ms = u64::from(choices.byte());
                 let request = match choices.byte() {
-                    200.. => ForwardRequest::Lease { lease: LeaseId::new(1), keeps_alive: true },
+                    200.. => ForwardRequest::Lease { lease: LeaseId::new(1), action: LeaseAction::Renew },
                     shape if shape & 1 == 1 => ForwardRequest::ReadIndex,
                     _ => ForwardRequest::Write(payload(choices)),
                 };
@@ -641,7 +641,10 @@ fn request(choices: &mut Unstructured<'_>) -> ClientRequest {
             ttl_ms: u64::from(shape),
             label: None,
         }),
-        12 => ClientRequest::Lease { lease: LeaseId::new(1), keeps_alive: shape & 128 == 0 },
+        12 => ClientRequest::Lease {
+            lease: LeaseId::new(1),
+            action: if shape & 128 == 0 { LeaseAction::Renew } else { LeaseAction::Query },
+        },
         0 | 4 => ClientRequest::Write(command(choices.byte())),
         1 | 5 | 9 | 13 => ClientRequest::Get { key: Bytes::from_static(b"a"), consistency },
         2 | 6 | 10 | 14 => ClientRequest::List {

@@ -152,7 +152,7 @@ impl Forwarding {
 fn forward_control(to: NodeId, id: WaiterId, pending: &mut Pending) -> Option<Forward> {
     let waiter = pending.get(id)?;
     let request = match &waiter.operation {
-        &Operation::Lease { lease, keeps_alive, .. } => ForwardRequest::Lease { lease, keeps_alive },
+        &Operation::Lease { lease, action, .. } => ForwardRequest::Lease { lease, action },
         Operation::HandOver { to, .. } => ForwardRequest::HandOver(*to),
         Operation::Change { changes, .. } => ForwardRequest::Change(changes.clone()),
         Operation::Write { .. }

@@ -22,7 +22,7 @@ use slab::Slab;
 
 use crate::event::{ForwardId, ForwardToken};
 use crate::requests::write_queue::{Charge, WriteQueue};
-use crate::requests::{ClientResponse, ClientToken};
+use crate::requests::{ClientResponse, ClientToken, LeaseAction};
 pub(crate) use writes::Write;
 
 /// A pending request.
@@ -52,8 +52,8 @@ pub(crate) enum Operation {
     Read { read: Read, token: ClientToken },
     /// A peer's request for a read index.
     ReadIndex { token: ForwardToken },
-    /// A query of a lease's remaining time. With `keeps_alive`, also resets the lease to its full TTL.
-    Lease { lease: LeaseId, keeps_alive: bool, origin: RequestSource },
+    /// A query of a lease's remaining time, or a keep-alive.
+    Lease { lease: LeaseId, action: LeaseAction, origin: RequestSource },
     /// A leadership handover to `to`, or to the best successor if `None`.
     HandOver { to: Option<NodeId>, origin: RequestSource },
     /// A membership change.
@@ -335,7 +335,7 @@ impl Pending {
     /// The leases with a pending keep-alive.
     pub(crate) fn kept_alive(&self) -> BTreeSet<LeaseId> {
         let lease = |waiter: &Waiter| match waiter.operation {
-            Operation::Lease { lease, keeps_alive: true, .. } => Some(lease),
+            Operation::Lease { lease, action, .. } if action != LeaseAction::Query => Some(lease),
             _ => None,
         };
         self.all().filter_map(lease).collect()

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesOrdered, Stream, StreamExt};
 use lograft_admission::reservations::Work;
 use lograft_admission::tenants::PoolPermit;
-use lograft_node::{Consistency, Header};
+use lograft_node::{Consistency, Header, LeaseAction};
 use lograft_runtime::tasks::spawn;
 use lograft_types::{LeaseId, Reason};
 use tokio::sync::oneshot;
@@ -63,9 +63,13 @@ impl Service {
         self.deny_unauthenticated(context)?;
         self.check_renewable()?;
         let _work = context.reservation.reserve_work(Work::KeepAlive, context.deadline).await?;
-        let Reply { header, value } = match self.authorize_keep_alive(context, lease).await? {
-            Some(header) => Reply { header, value: None },
-            None => self.lease_time(context, lease, true).await?,
+        let Reply { header, value } = if self.0.node.auth().is_none() {
+            // This saves a round trip. If auth has been enabled meanwhile, the leader refuses the renewal.
+            self.lease_time(context, lease, LeaseAction::RenewWithoutAuth).await?
+        } else if let Some(header) = self.authorize_keep_alive(context, lease).await? {
+            Reply { header, value: None }
+        } else {
+            self.lease_time(context, lease, LeaseAction::Renew).await?
         };
         Ok(Reply { header, value: KeptAlive { lease, ttl_ms: value.map_or(0, |time| time.left_ms) } })
     }
@@ -99,12 +103,8 @@ impl Service {
         context: &RequestContext,
         lease: LeaseId,
     ) -> Result<Option<Header>, Error> {
-        let node = &self.0.node;
-        if node.auth().is_none() {
-            return Ok(None);
-        }
         // The leader does not authorize renewals, so this node must do it, and must not use a stale auth state.
-        let mut confirmation = pin!(node.confirm());
+        let mut confirmation = pin!(self.0.node.confirm());
         let prompt = timeout(PROTECTION_DELAY, &mut confirmation).await;
         if !matches!(prompt, Ok(Ok(()))) && self.handle().feed().leads() {
             Box::pin(self.protect(context, lease)).await;
@@ -145,7 +145,7 @@ impl Service {
         }
         let service = self.clone();
         let context = context.clone();
-        spawn(async move { drop(service.lease_time(&context, lease, true).await) });
+        spawn(async move { drop(service.lease_time(&context, lease, LeaseAction::Renew).await) });
     }
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lograft_admission::reservations::Work;
 use lograft_kv::KeyRange;
-use lograft_node::{Consistency, LeaseTime};
+use lograft_node::{Consistency, LeaseAction, LeaseTime};
 use lograft_types::{LeaseId, Reason};
 
 use crate::access::authorizer::Permission;
@@ -55,7 +55,8 @@ impl Service {
             if lease == LeaseId::NONE {
                 return Ok(Reply { header, value: KeyTtl::Permanent });
             }
-            match self.lease_time(context, lease, renews).await?.value {
+            let action = if renews { LeaseAction::Renew } else { LeaseAction::Query };
+            match self.lease_time(context, lease, action).await?.value {
                 Some(time) if is_own => return Ok(Reply { header, value: KeyTtl::Own(time) }),
                 Some(time) => return Ok(Reply { header, value: KeyTtl::Leased(time) }),
                 None => ended = Some(lease),

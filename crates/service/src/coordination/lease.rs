@@ -8,7 +8,7 @@ use lograft_admission::reservations::Work;
 use lograft_admission::tenants::{Pool, PoolPermit, is_fair};
 use lograft_kv::{Command, Effect, KeyValue, Label, Lease, PermissionRules, Store, owner_id};
 use lograft_node::config::limits::MAX_LIST_BYTES;
-use lograft_node::{ClientRequest, Consistency, Header, LeaseTime, ResponseBody};
+use lograft_node::{ClientRequest, Consistency, Header, LeaseAction, LeaseTime, ResponseBody};
 use lograft_os::clock::now_s;
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Reason};
 
@@ -193,7 +193,7 @@ impl Service {
 
     async fn view_lease(&self, context: &RequestContext, lease: LeaseId) -> Result<LeaseView, Error> {
         self.deny_unauthenticated(context)?;
-        let Reply { header, value: time } = self.lease_time(context, lease, false).await?;
+        let Reply { header, value: time } = self.lease_time(context, lease, LeaseAction::Query).await?;
         // A linearizable read, so that the store is at least as new as the TTL that the leader just returned.
         let (_, store, user) =
             self.authorized_view(context, Permission::Authenticated, Consistency::Linearizable).await?;
@@ -277,19 +277,19 @@ impl Service {
         Ok(Reply { header, value })
     }
 
-    /// Asks the leader for a lease's TTL, renewing the lease first if `keeps_alive`. The value is `None` if the lease
-    /// is not found.
+    /// Asks the leader for a lease's TTL, after a renewal if `action` is one. The value is `None` if the lease is
+    /// not found.
     pub(crate) async fn lease_time(
         &self,
         context: &RequestContext,
         lease: LeaseId,
-        keeps_alive: bool,
+        action: LeaseAction,
     ) -> Result<Reply<Option<LeaseTime>>, Error> {
         if lease == LeaseId::NONE {
             let header = self.0.node.request(context, ClientRequest::Barrier).await?.header;
             return Ok(Reply { header, value: None });
         }
-        let response = self.0.node.request(context, ClientRequest::Lease { lease, keeps_alive }).await?;
+        let response = self.0.node.request(context, ClientRequest::Lease { lease, action }).await?;
         let ResponseBody::Lease(value) = response.body else { return Err(Error::unexpected_response()) };
         Ok(Reply { header: response.header, value })
     }

@@ -1,7 +1,7 @@
 //! Tests of lease timing. A tick is 10 ms.
 
 use bytes::Bytes;
-use lograft_kv::{Attachment, Command, Op, Outcome, Refusal, Txn};
+use lograft_kv::{AccessChange, Attachment, Command, Op, Outcome, Refusal, Role, Txn};
 use lograft_types::{LeaseId, level};
 
 use super::*;
@@ -13,11 +13,11 @@ fn grant(ttl_ms: u64) -> ClientRequest {
 }
 
 fn keep_alive() -> ClientRequest {
-    ClientRequest::Lease { lease: LEASE, keeps_alive: true }
+    ClientRequest::Lease { lease: LEASE, action: LeaseAction::Renew }
 }
 
 fn time_left() -> ClientRequest {
-    ClientRequest::Lease { lease: LEASE, keeps_alive: false }
+    ClientRequest::Lease { lease: LEASE, action: LeaseAction::Query }
 }
 
 fn exists(bench: &Bench) -> bool {
@@ -201,7 +201,7 @@ fn a_node_that_does_not_lead_neither_renews_nor_expires_leases() {
     assert_eq!(bench.writes.len(), writes, "a follower proposes nothing");
     // As a follower, the node forwards the keep-alive, and retries if the response is lost.
     let forward = bench.forwards.pop().expect("the keep-alive is forwarded");
-    assert_eq!(forward.request, ForwardRequest::Lease { lease: LEASE, keeps_alive: true });
+    assert_eq!(forward.request, ForwardRequest::Lease { lease: LEASE, action: LeaseAction::Renew });
     let lost = ForwardFailure::Lost { reason: "the link broke".to_owned() };
     bench.turn([Event::ForwardDone { id: forward.id, result: Err(lost) }]);
     bench.ticks(1);
@@ -212,12 +212,38 @@ fn a_node_that_does_not_lead_neither_renews_nor_expires_leases() {
 }
 
 #[test]
+fn a_keep_alive_from_a_node_that_has_missed_the_enabling_of_auth_renews_nothing() {
+    let mut bench = at_level(level::CURRENT);
+    bench.ask(grant(1000));
+    let without_auth = || ClientRequest::Lease { lease: LEASE, action: LeaseAction::RenewWithoutAuth };
+    pass(&mut bench, 10);
+    assert_eq!(ask(&mut bench, without_auth()), Some(LeaseTime { ttl_ms: 1000, left_ms: 1000 }));
+
+    let name = || "root".to_owned();
+    for change in [
+        AccessChange::SetRole { name: name(), role: Role { operator: true, ..Role::default() } },
+        AccessChange::SetUser { name: name(), roles: [name()].into() },
+        AccessChange::Enable,
+    ] {
+        bench.ask(ClientRequest::Write(Command::Access(change)));
+        bench.persist();
+    }
+    assert!(bench.node.store().enabled_access().is_some());
+
+    pass(&mut bench, 90);
+    let token = bench.ask(without_auth());
+    assert!(matches!(bench.error(token), Some(RequestError::Refused(_))));
+    pass(&mut bench, 30);
+    assert!(!exists(&bench));
+}
+
+#[test]
 fn a_forwarded_keep_alive_is_answered_or_rejected() {
     let mut bench = leader_of_three(1000);
     let forward = |token| Event::Forwarded {
         token: ForwardToken(token),
         tenant: TenantId(0),
-        request: ForwardRequest::Lease { lease: LEASE, keeps_alive: true },
+        request: ForwardRequest::Lease { lease: LEASE, action: LeaseAction::Renew },
         timeout_ms: 5000,
     };
     bench.turn([forward(1)]);
@@ -635,9 +661,13 @@ fn a_key_can_be_renewed_and_then_expires_at_either_level() {
         fill(&mut bench, 1, 3000);
         let lease = bench.node.store().get(b"3000/0").unwrap().lease();
         pass(&mut bench, 200);
-        let left_ms = ask(&mut bench, ClientRequest::Lease { lease, keeps_alive: false }).unwrap().left_ms;
+        let left_ms =
+            ask(&mut bench, ClientRequest::Lease { lease, action: LeaseAction::Query }).unwrap().left_ms;
         assert!((1000..1050).contains(&left_ms), "{left_ms}");
-        assert_eq!(ask(&mut bench, ClientRequest::Lease { lease, keeps_alive: true }).unwrap().left_ms, 3000);
+        assert_eq!(
+            ask(&mut bench, ClientRequest::Lease { lease, action: LeaseAction::Renew }).unwrap().left_ms,
+            3000
+        );
 
         pass(&mut bench, 300);
         assert_eq!(bench.node.store().len(), 1);

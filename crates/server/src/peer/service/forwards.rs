@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lograft_admission::tenants::Tenant;
 use lograft_node::config::limits::LARGEST_COMMAND_BYTES;
-use lograft_node::{ForwardRequest, ForwardResponse, RequestError};
+use lograft_node::{ForwardRequest, ForwardResponse, LeaseAction, RequestError};
 use lograft_runtime::tasks::blocking;
 use lograft_types::{LeaseId, NodeId};
 use tokio::sync::{Semaphore, mpsc};
@@ -92,8 +92,13 @@ pub(in crate::peer) fn forwarded_request(
             Ok(ForwardRequest::Write(payload))
         }
         Some(Request::ReadIndex(_)) => Ok(ForwardRequest::ReadIndex),
-        Some(Request::LeaseTime(v1::LeaseTimeRequest { lease, keeps_alive })) => {
-            Ok(ForwardRequest::Lease { lease: LeaseId::new(lease), keeps_alive })
+        Some(Request::LeaseTime(v1::LeaseTimeRequest { lease, keeps_alive, without_auth })) => {
+            let action = match (keeps_alive, without_auth) {
+                (false, _) => LeaseAction::Query,
+                (true, false) => LeaseAction::Renew,
+                (true, true) => LeaseAction::RenewWithoutAuth,
+            };
+            Ok(ForwardRequest::Lease { lease: LeaseId::new(lease), action })
         }
         Some(Request::HandOver(request)) => {
             Ok(ForwardRequest::HandOver(Some(NodeId::new(request.to)).filter(|to| to.get() != 0)))

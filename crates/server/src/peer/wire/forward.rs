@@ -2,7 +2,7 @@
 
 use lograft_kv::{Effect, Outcome};
 use lograft_node::{
-    Envelope, Forward, ForwardFailure, ForwardRequest, ForwardResponse, LeaseTime, RequestError,
+    Envelope, Forward, ForwardFailure, ForwardRequest, ForwardResponse, LeaseAction, LeaseTime, RequestError,
 };
 use lograft_types::{EntryId, LogIndex, Membership, NodeId, Revision, Term};
 use tonic::Status;
@@ -21,9 +21,11 @@ pub(in crate::peer) fn forward_to_wire(envelope: Envelope, forward: Forward) -> 
     let request = match request {
         ForwardRequest::Write(command) => Request::Command(command),
         ForwardRequest::ReadIndex => Request::ReadIndex(v1::ReadIndexRequest {}),
-        ForwardRequest::Lease { lease, keeps_alive } => {
-            Request::LeaseTime(v1::LeaseTimeRequest { lease: lease.get(), keeps_alive })
-        }
+        ForwardRequest::Lease { lease, action } => Request::LeaseTime(v1::LeaseTimeRequest {
+            lease: lease.get(),
+            keeps_alive: action != LeaseAction::Query,
+            without_auth: action == LeaseAction::RenewWithoutAuth,
+        }),
         ForwardRequest::HandOver(to) => {
             Request::HandOver(v1::HandOverRequest { to: to.map_or(0, NodeId::get) })
         }
