@@ -14,6 +14,9 @@ use crate::{Client, Error};
 /// How long [`Client::close`] waits. That is enough to fail over from a hung node.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// How long a revocation is awaited even after a failed drain, in case the cluster has just returned.
+const MIN_REVOCATION_WAIT: Duration = Duration::from_millis(300);
+
 /// A background task that is aborted on drop.
 #[derive(Debug)]
 pub(crate) struct Task<T = ()>(pub(crate) JoinHandle<T>);
@@ -80,7 +83,8 @@ impl Lifetime {
     ) -> Result<(), Error> {
         let failed_drain = *self.failed_drain.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(begun) = failed_drain else { return revocation.await };
-        timeout_at(begun + CLOSE_TIMEOUT, revocation).await.unwrap_or_else(|_| Err(not_revoked()))
+        let deadline = (begun + CLOSE_TIMEOUT).max(Instant::now() + MIN_REVOCATION_WAIT);
+        timeout_at(deadline, revocation).await.unwrap_or_else(|_| Err(not_revoked()))
     }
 
     pub(crate) fn revocation_failed(&self) {

@@ -282,7 +282,8 @@ impl Registration {
     ///
     /// If the key cannot be deleted, this returns after `time` or a second, whichever is longer, and the deletion goes on
     /// in the background. Until the cluster is back, releasing a lease or lock and closing the client then wait only
-    /// until 3 seconds after the drain began. It does not wait for callers if the key was never listed.
+    /// until 3 seconds after the drain began, and later for 0.3 seconds each. It does not wait for callers if the key was
+    /// never listed.
     pub async fn drain(&self, time: Duration) {
         let begun = Instant::now();
         let closed = timeout(time.max(MIN_UNLIST_TIMEOUT), self.close()).await;
