@@ -313,6 +313,10 @@ impl World<'_> {
         let exchange =
             Exchange { at, requester: candidate, named: None, transfer: None, sender: Sender::Impostor };
         self.exchanges.insert(reply_to, exchange);
+        // The member may be removed before the request is handled. While it is pinned, any response is a violation.
+        if !vote.pre_vote {
+            self.votes_asked.insert((this, candidate, vote.term));
+        }
         let request = PeerRequest::Vote { candidate, vote };
         self.post(at, Event::PeerRequest { envelope, reply_to, request });
     }
