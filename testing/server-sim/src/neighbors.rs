@@ -37,6 +37,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const BOUND: Duration = Duration::from_millis(800);
 /// Two round trips for a forwarded write, and two for the writes that are being replicated.
 const BOUND_ROUND_TRIPS: u32 = 4;
+/// The round trips beside expiring keys. The window holds two at the highest throughput, which is that of the
+/// revocations. They take no simulated time to apply, and so are seven times as fast as the transactions.
+const EXPIRY_BOUND_ROUND_TRIPS: u32 = 2 + 2 * 7;
 
 /// The bandwidth between two nodes: 20 Mbit/s.
 const BYTES_PER_SECOND: u64 = 2_500_000;
@@ -56,7 +59,9 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let load = chance.pick(&Load::ALL);
     let has_users = chance.percent(50);
     let leader = start_nodes(cluster, chance)?;
-    let bound = BOUND + BOUND_ROUND_TRIPS * cluster.profile().nodes.round_trip();
+    let round_trips =
+        if matches!(load, Load::ExpiringKeys) { EXPIRY_BOUND_ROUND_TRIPS } else { BOUND_ROUND_TRIPS };
+    let bound = BOUND + round_trips * cluster.profile().nodes.round_trip();
     let [heavy_node, quiet_node] = [(); 2].map(|()| (leader + chance.pick(&[0, 0, 1, 2])) % 3);
 
     let [operator_token, heavy_token, quiet_token] = [(); 3].map(|()| has_users.then(token::new));
