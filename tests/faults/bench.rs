@@ -28,8 +28,13 @@ pub(crate) struct Bench {
     pub(crate) clock: Clock,
     /// All operations of clients since the start.
     pub(crate) history: Vec<Operation>,
+    /// The reports of corruption that nodes have logged while their disks had no power.
+    pub(crate) excused_reports: Vec<String>,
     kept: Kept,
 }
+
+/// What a node logs when it finds a file corrupt or unreadable.
+pub(crate) const CORRUPTION_REPORT: &str = "detected corruption";
 
 /// Directories and logs: removed on success, kept on a panic.
 struct Kept(Option<tempfile::TempDir>);
@@ -93,7 +98,7 @@ impl Bench {
         let watchers = Watchers::start(&cluster, &["", LASTING, "r"]);
         let clock = Clock::start();
         let history = Vec::new();
-        Self { snapshots, watchers, cluster, links, clock, history, kept }
+        Self { snapshots, watchers, cluster, links, clock, history, excused_reports: Vec::new(), kept }
     }
 
     /// Counts the snapshots that the nodes have logged as written or installed.
@@ -151,7 +156,9 @@ impl Bench {
             let panic = log.lines().skip_while(|line| !line.contains("panicked at")).take(MAX_PANIC_LINES);
             let panic: Vec<_> = panic.collect();
             assert!(panic.is_empty(), "{} panicked:\n{}", node.name, panic.join("\n"));
-            assert_eq!(node.logged("detected corruption"), [""; 0], "no fault corrupts data");
+            let mut reports = node.logged(CORRUPTION_REPORT);
+            reports.retain(|report| !self.excused_reports.contains(report));
+            assert_eq!(reports, [""; 0], "no fault corrupts data");
         }
     }
 

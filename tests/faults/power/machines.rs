@@ -3,7 +3,7 @@
 use lograft::proto::v1;
 
 use super::disks::{Directory, FileSystem, LoopDisk};
-use crate::faults::bench::Bench;
+use crate::faults::bench::{Bench, CORRUPTION_REPORT};
 use crate::faults::check::{Kind, Verdict};
 use crate::faults::history::Operation;
 use crate::faults::snapshots::Files;
@@ -144,6 +144,10 @@ impl Machines {
 
     /// Cuts the power of these machines simultaneously: shuts down their disks, then kills their processes.
     pub(crate) fn cut_power(&mut self, victims: &[usize]) {
+        let reports = |bench: &Bench| -> Vec<String> {
+            victims.iter().flat_map(|victim| bench.cluster.nodes[*victim].logged(CORRUPTION_REPORT)).collect()
+        };
+        let earlier = reports(&self.bench);
         std::thread::scope(|scope| {
             for victim in victims {
                 let disk = &self.disks[*victim];
@@ -153,6 +157,11 @@ impl Machines {
         // The nodes briefly outlive their disks, on purpose: writes in that window are not durable, so they must not be
         // acknowledged.
         victims.iter().for_each(|victim| self.bench.cluster.nodes[*victim].kill());
+
+        // A node that checks its files in that window cannot read them.
+        let mut meanwhile = reports(&self.bench);
+        meanwhile.retain(|report| !earlier.contains(report));
+        self.bench.excused_reports.extend(meanwhile);
     }
 
     /// Restores the power: the journals are replayed and the nodes start.
