@@ -156,11 +156,13 @@ impl Rejoin<'_> {
     /// Copies the directory of a member as it is now, and starts a namesake on the copy.
     pub(super) fn strike_with_copy(&mut self) {
         let original = self.chance.pick(&self.roster.nodes());
+        let disk = self.cluster.simulation.disk(&self.cluster.data_dir(original));
         if self.roster.is_intact(original)
+            && !disk.has_stopped()
             && self.cluster.faults.strikes(Fault::Clone, &self.cluster.nodes[original].name)
         {
             // A disk whose power cut is due cannot be read.
-            self.cluster.simulation.disk(&self.cluster.data_dir(original)).cancel_stop();
+            disk.cancel_stop();
             let copy = self.copy_directory(original);
             self.start_namesake(original, Some(&copy));
         }
