@@ -407,8 +407,9 @@ async fn a_registration_follows_its_check_and_drains_before_its_command_stops() 
     let is_listed = async || shell.client.get("k").await.expect("a read").is_some();
     let service = r#"for s in HUP USR1; do trap "echo $s" $s; done; trap "exit 9" TERM; echo up; while :; do sleep 0.1; done"#;
     let flags = "--check 'test -e healthy' --check-interval 20ms --check-timeout 1m --drain 1h";
-    // `setsid` detaches the process from any terminal that the test has.
-    let mut register = shell.spawn(&format!("exec setsid lograft register k v {flags} -- sh -c '{service}'"));
+    // `setsid` detaches the process from any terminal that the test has, and `env` undoes a `nohup`.
+    let detached = "exec setsid env --default-signal=HUP";
+    let mut register = shell.spawn(&format!("{detached} lograft register k v {flags} -- sh -c '{service}'"));
     let mut lines = Lines::of(&mut register);
     assert_eq!(lines.next().await, "up");
     assert!(!is_listed().await);
