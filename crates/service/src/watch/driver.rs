@@ -128,8 +128,8 @@ impl Watch {
         }
     }
 
-    /// Authorizes the changes that were just read, against an auth state that is at least as new.
-    async fn reauthorize(&self) -> Result<(), Error> {
+    /// Authorizes the result of the last read, against an auth state that is at least as new.
+    pub(super) async fn reauthorize(&self) -> Result<(), Error> {
         let range = self.subscription.watcher.range();
         if !self.service.may_watch(&self.context, range) {
             self.service.authorize_watch(&self.context, range).await?;
