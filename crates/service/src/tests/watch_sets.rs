@@ -30,7 +30,7 @@ impl Watches {
     fn create(&self, key: &'static str) {
         let range = KeyRange::only(&key.into());
         let filter = EventFilter::ALL;
-        let create = WatchCommand::Create { id: None, range, start: None, filter, progress: false, tag: () };
+        let create = WatchCommand::Create { id: None, range, start: None, filter, progress: true, tag: () };
         self.commands.send(Ok(create)).unwrap();
     }
 
@@ -109,6 +109,41 @@ async fn a_watch_that_loses_its_permission_delays_only_the_progress_of_the_strea
         watches.fixture.script.release();
         assert_eq!(watches.drain().await, [expected, "Progress(None)"]);
     }
+}
+
+/// Progress tells a client that its range has not changed up to a revision.
+#[tokio::test(start_paused = true)]
+async fn a_quiet_watch_that_has_lost_its_permission_gets_no_progress() {
+    let mut responses = Vec::new();
+    for is_requested in [true, false] {
+        let mut watches = Watches::open().await;
+        watches.create("a");
+        watches.create("b");
+        watches.drain().await;
+
+        watches.fixture.apply(permit_ann(&["b"])).await;
+        if is_requested {
+            watches.commands.send(Ok(WatchCommand::Progress)).unwrap();
+        } else {
+            let interval_ms = watches.fixture.service.settings().progress_notify_ms;
+            tokio::time::advance(Duration::from_millis(interval_ms)).await;
+        }
+        responses.push(watches.drain().await);
+    }
+    assert_eq!(responses, [["failed 0", "Progress(None)"], ["Progress(Some(1))", "failed 0"]]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quiet_watch_survives_a_permission_that_is_revoked_and_granted_again() {
+    let mut watches = Watches::open().await;
+    watches.create("a");
+    watches.drain().await;
+
+    watches.fixture.apply(permit_ann(&[])).await;
+    assert!(watches.drain().await.is_empty());
+    watches.fixture.apply(permit_ann(&["a"])).await;
+    watches.commands.send(Ok(WatchCommand::Progress)).unwrap();
+    assert_eq!(watches.drain().await, ["Progress(None)"]);
 }
 
 #[tokio::test(start_paused = true)]

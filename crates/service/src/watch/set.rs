@@ -21,6 +21,7 @@ use lograft_kv::{Change, EventFilter, HistoryStatus, KeyRange, Position, Watcher
 use lograft_node::Header;
 use lograft_node::config::limits::KIB;
 use lograft_types::{Reason, Revision};
+use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 
@@ -131,6 +132,7 @@ struct WatchSet<T> {
     /// The requests that are not executed yet. Clients match the responses to them by their order.
     inbox: VecDeque<Request<T>>,
     confirmations: Confirmations,
+    auth_changes: watch::Receiver<()>,
     group: Arc<WakeGroup>,
     /// By the id of their subscription.
     members: BTreeMap<u64, Member<T>>,
@@ -211,6 +213,7 @@ impl Service {
             commands: Some(commands.boxed()),
             inbox: VecDeque::new(),
             confirmations: Confirmations::new(self.clone()),
+            auth_changes: self.handle().feed().auth_changes(),
             group: Arc::default(),
             members: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
@@ -469,6 +472,9 @@ impl<T: Clone + Send> WatchSet<T> {
             return Ok(());
         }
         self.spare = ResponsePermit::default();
+        if self.is_progress_wanted {
+            self.suspend_denied_watches();
+        }
         if self.suspended.is_empty() && std::mem::take(&mut self.is_progress_wanted) {
             let has_started = |member: &Member<T>| member.start <= Some(present.revision);
             if !self.members.is_empty() && self.members.values().all(has_started) {
@@ -476,6 +482,19 @@ impl<T: Clone + Send> WatchSet<T> {
             }
         }
         Ok(())
+    }
+
+    /// Suspends the watches that have lost their permission. Must precede progress, which reveals that their ranges
+    /// have not changed.
+    fn suspend_denied_watches(&mut self) {
+        if !self.auth_changes.borrow_and_update().has_changed() {
+            return;
+        }
+        let permitted = self.members.iter().filter(|(_, member)| member.denial.is_none());
+        let subscriptions: Vec<u64> = permitted.map(|(&subscription, _)| subscription).collect();
+        for subscription in subscriptions {
+            self.check_permission(subscription);
+        }
     }
 
     /// Returns whether a watch may be read. If its user has lost the permission, it is suspended until that is
@@ -621,6 +640,7 @@ impl<T: Clone + Send> WatchSet<T> {
         self.next_periodic_progress =
             Instant::now() + Duration::from_millis(self.service.settings().progress_notify_ms);
         let present = self.collect_woken();
+        self.suspend_denied_watches();
         for (subscription, member) in &mut self.members {
             let is_quiet = !std::mem::take(&mut member.had_events) && member.sends_progress;
             let has_started = member.start <= Some(present.revision);
