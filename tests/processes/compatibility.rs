@@ -97,13 +97,12 @@ async fn assert_serves_the_recorded_responses(node: &mut Node, version: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_starts_on_the_data_directory_of_the_previous_release_and_names_that_for_an_older_one() {
-    let previous = format!("format-{}.", level::release(level::PREVIOUS).expect("a release"));
+async fn a_node_starts_on_every_data_directory_since_0_5_and_names_that_release_for_an_older_one() {
     for version in versions() {
         let mut cluster = Cluster::new(1);
         let node = &mut cluster.nodes[0];
         unpack_data_dir(&version, node);
-        if version < Path::new(FIXTURES).join(&previous) {
+        if version < Path::new(FIXTURES).join("format-0.5.") {
             let (code, _, errors) = run(&["verify", &node.data_dir.display().to_string()]);
             assert!(code != 0 && errors.contains("cannot skip a release"), "{errors}");
             continue;

@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::processes::backup::restore;
 use crate::processes::compatibility::unpack_data_dir;
 
-const PREVIOUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-0.5.0");
+const PREVIOUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-0.6.0");
 
 /// Runs a subcommand as the operator. Returns its stdout and stderr, if it succeeds.
 fn admin(node: &Node, arguments: &[&str]) -> Result<String, String> {

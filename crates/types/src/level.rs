@@ -16,14 +16,14 @@ pub const BASE: u32 = 1;
 /// are applied only if the level makes no difference to them. Anything else below this level is [`TooOld`].
 pub const OLDEST: u32 = 3;
 
-/// The lowest level at which this version runs a cluster.
+/// The level of the previous release, which is the oldest that can run in one cluster with this version.
 pub const PREVIOUS: u32 = CURRENT - 1;
 
 /// The highest level that this version supports.
 pub const CURRENT: u32 = RELEASES.len() as u32;
 
 /// The release that introduced each level, from [`BASE`] on. The names are part of the state hash, and never change.
-const RELEASES: [&str; 5] = ["0.2", "0.3", "0.4", "0.5", "0.6"];
+const RELEASES: [&str; 6] = ["0.2", "0.3", "0.4", "0.5", "0.6", "0.7"];
 
 /// Returns the minor release that introduced `level`; `None` if this version does not know the level.
 pub fn release(level: u32) -> Option<&'static str> {
@@ -31,7 +31,7 @@ pub fn release(level: u32) -> Option<&'static str> {
     RELEASES.get(position as usize).copied()
 }
 
-/// Whether this version no longer runs a cluster at `level`. Level 0 means that the level is not known yet.
+/// Whether a peer that supports at most `level` is too old for this version. Level 0 means that it is not known yet.
 pub fn is_outdated(level: u32) -> bool {
     (BASE..PREVIOUS).contains(&level)
 }

@@ -199,7 +199,7 @@ impl Node {
         let feature_level = self.memberships.latest().feature_level;
         // There is no level before the first configuration. A leader that was rolled back during a finalization must
         // not write a level that it does not support.
-        if !(level::PREVIOUS..=self.config.feature_level).contains(&feature_level) {
+        if !(level::OLDEST..=self.config.feature_level).contains(&feature_level) {
             return;
         }
 

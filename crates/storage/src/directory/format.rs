@@ -9,9 +9,9 @@ use super::{DirectoryError, Meta};
 /// The format of a new directory. The node may be joining a cluster that can still be rolled back.
 pub const FORMAT_VERSION: u32 = format_at(level::PREVIOUS);
 
-/// The format in which the previous release creates a directory, without naming a release. It keeps that until it
-/// learns its cluster's level.
-const PREVIOUS_NEW_FORMAT: u64 = FORMAT_VERSION as u64 - 1;
+/// The oldest format that this version opens. Release 0.5 creates a directory in the format before it, without naming
+/// a release, and keeps that until it learns its cluster's level.
+const OLDEST_FORMAT: u64 = 9;
 
 /// The format of a directory whose cluster has this feature level.
 const fn format_at(feature_level: u32) -> u32 {
@@ -44,7 +44,7 @@ pub(super) fn check_format(dir: &Path, found: u64, release: Option<&str>) -> Res
             program: level::program_name(release),
         });
     }
-    if found >= u64::from(FORMAT_VERSION) || (found == PREVIOUS_NEW_FORMAT && release.is_none()) {
+    if found >= OLDEST_FORMAT || (found == OLDEST_FORMAT - 1 && release.is_none()) {
         return Ok(());
     }
     if found >= u64::from(format_at(level::OLDEST)) {

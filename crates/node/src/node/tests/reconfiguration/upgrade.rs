@@ -63,7 +63,7 @@ fn a_new_cluster_starts_at_the_highest_level_that_all_members_support() {
 fn a_peer_of_an_outdated_release_is_refused_even_before_the_first_configuration() {
     let outdated = HandshakeInfo { feature_level: level::PREVIOUS - 1, ..HandshakeInfo::default() };
     let refusal = three_nodes().node.check_handshake(N3, &outdated, &DiskWatermark::default()).unwrap_err();
-    assert!(refusal.to_string().ends_with("upgrade it to lograft 0.5"), "{refusal}");
+    assert!(refusal.to_string().ends_with("upgrade it to lograft 0.6"), "{refusal}");
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn nothing_new_is_written_until_the_upgrade_is_finalized() {
 
     let older = HandshakeInfo { feature_level: level::PREVIOUS, ..HandshakeInfo::default() };
     let refusal = bench.node.check_handshake(N3, &older, &DiskWatermark::default()).unwrap_err();
-    assert!(refusal.to_string().ends_with("upgrade it to lograft 0.6"), "{refusal}");
+    assert!(refusal.to_string().ends_with("upgrade it to lograft 0.7"), "{refusal}");
 }
 
 #[test]
