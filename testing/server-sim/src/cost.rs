@@ -7,7 +7,7 @@ use std::thread;
 
 use clap::ValueEnum;
 use futures_util::future::join_all;
-use lograft_client::RawClient;
+use lograft_client::{RawClient, v1};
 use lograft_node::Tuning;
 use lograft_node::config::settings::NodeSettings;
 use tracing::Level;
@@ -22,6 +22,8 @@ const CLIENTS: usize = 256;
 /// Each client reads or writes each of its own keys once.
 const KEYS_OF_CLIENT: usize = 40;
 const VALUE_BYTES: usize = 256;
+/// A page is short, so that copying its values does not hide the cost of the request.
+const PAGE_KEYS: u32 = 4;
 
 /// How many operations are counted.
 pub const OPERATIONS: usize = CLIENTS * KEYS_OF_CLIENT;
@@ -33,6 +35,8 @@ pub enum Operation {
     Set,
     /// Read keys, linearizably
     Get,
+    /// List short pages of keys, linearizably
+    List,
 }
 
 /// Fills a cluster with keys, then performs [`OPERATIONS`] operations.
@@ -68,6 +72,10 @@ fn begin_counting() {
     std::hint::black_box("the counters are zeroed");
 }
 
+fn list_request(start_after: String) -> v1::ListRequest {
+    v1::ListRequest { prefix: "keys/".to_owned(), start_after, limit: PAGE_KEYS, ..Default::default() }
+}
+
 fn load(cluster: &mut Cluster, connections: &[RawClient], operation: Operation) -> Result<(), Violation> {
     let client = |number: usize| {
         let connection = connections[number % connections.len()].clone();
@@ -77,6 +85,7 @@ fn load(cluster: &mut Cluster, connections: &[RawClient], operation: Operation) 
                 match operation {
                     Operation::Set => drop(connection.set(set_request(&key, &value)).await?),
                     Operation::Get => drop(connection.get(get_request(&key)).await?),
+                    Operation::List => drop(connection.list(list_request(key)).await?),
                 }
             }
             Ok::<_, lograft_client::Error>(())
