@@ -143,6 +143,11 @@ impl Tenure {
     /// Gives a lease the timer that the log implies, unless it has one.
     fn load(&mut self, id: LeaseId, store: &Store, config: &NodeConfig) {
         let Some(lease) = store.lease(id).filter(|_| !self.timers.contains_key(&id)) else { return };
+        self.insert(id, self.logged_timer(lease, config));
+    }
+
+    /// Returns the timer that the log implies for a lease.
+    fn logged_timer(&self, lease: &Lease, config: &NodeConfig) -> Timer {
         let &Lease { granted, ttl_ms, is_key_ttl, .. } = lease;
         let keeps_deadline = lease.is_checkpointed() && (is_key_ttl || config.settings.keeps_lease_deadlines);
         let deadline_ms = if keeps_deadline {
@@ -152,7 +157,17 @@ impl Tenure {
         };
         let unlogged =
             (!lease.is_checkpointed()).then_some(Unlogged { since: LogIndex::ZERO, due_ms: self.now_ms });
-        self.insert(id, Timer { granted, ttl_ms, is_key_ttl, deadline_ms, unlogged });
+        Timer { granted, ttl_ms, is_key_ttl, deadline_ms, unlogged }
+    }
+
+    /// Returns a lease's remaining time; `None` if it has ended. It starts no timer, because an export asks about every
+    /// key with a TTL.
+    fn time(&self, id: LeaseId, store: &Store, config: &NodeConfig) -> Option<LeaseTime> {
+        let timer = self.timers.get(&id).copied().or_else(|| {
+            let lease = store.lease(id).filter(|lease| self.awaits_timer(id, lease))?;
+            Some(self.logged_timer(lease, config))
+        })?;
+        Some(LeaseTime { ttl_ms: timer.ttl_ms, left_ms: self.left_ms(timer, &config.tuning) })
     }
 
     /// Returns a lease's timer, which a key with a TTL may only now get; `None` if the lease has ended.
@@ -422,13 +437,12 @@ impl LeaseClock {
         config: &NodeConfig,
     ) -> LeaseAnswer {
         let tenure = self.tenure_mut();
-        let Some(timer @ Timer { granted, ttl_ms, unlogged, .. }) = tenure.timer(id, store, config) else {
+        if !keeps_alive {
+            return LeaseAnswer::Time(tenure.time(id, store, config));
+        }
+        let Some(Timer { granted, ttl_ms, unlogged, .. }) = tenure.timer(id, store, config) else {
             return LeaseAnswer::Time(None);
         };
-        if !keeps_alive {
-            let left_ms = tenure.left_ms(timer, &config.tuning);
-            return LeaseAnswer::Time(Some(LeaseTime { ttl_ms, left_ms }));
-        }
         match unlogged {
             Some(Unlogged { since, .. }) if since <= store.applied() => {
                 tenure.restart(id, since, config);
