@@ -38,6 +38,7 @@ fn route(call: &Call) -> &'static str {
         "Lease/KeepAlive" => "POST /v1/leases/{id}",
         "Lease/TimeToLive" => "GET /v1/leases/{id}",
         "Lease/KeyTtl" => "GET /v1/ttl/{key}",
+        "Lease/ListTtls" => "GET /v1/ttls",
         "Lease/RenewKey" => "POST /v1/ttl/{key}",
         "Lease/List" => "GET /v1/leases",
         "Cluster/Status" if call.message.has_field_by_name("others") => "GET /v1/cluster",

@@ -301,6 +301,7 @@ fn lease_cases() -> Vec<Case> {
         case("Lease/List", "", ANY_USER),
         case("Lease/List", "start_after:7 limit:1", ANY_USER),
         case("Lease/Locks", "prefix:'k' start_after:'k'", ANY_USER),
+        case("Lease/ListTtls", "prefix:'k/' start:'k/a'", READS),
         case("Lease/KeyTtl", "key:'k/ttl'", READS).after(&[("Kv/Set", "key:'k/ttl' ttl_ms:3600000")]),
         case("Lease/RenewKey", "key:'k/ttl'", WRITES).after(&[("Kv/Set", "key:'k/ttl' ttl_ms:3600000")]),
         case("Lease/KeepAlive", "id:7", ANY_USER),

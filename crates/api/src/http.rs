@@ -132,6 +132,7 @@ static ROUTES: &[Route] = &routes! {
     GET "/v1/leases/{*id}": Plain, Users, Empty, TIME_TO_LIVE => leases::time_to_live;
     POST "/v1/leases/{*id}": Plain, Users, Empty, KEEP_ALIVE => leases::keep_alive;
     DELETE "/v1/leases/{*id}": Plain, Users, Empty, REVOKE => leases::revoke;
+    GET "/v1/ttls": Plain, Users, Empty, LIST_TTLS => unary(Call::list_ttls);
     GET "/v1/ttl/{*key}": Plain, Users, Empty, KEY_TTL => leases::key_ttl;
     POST "/v1/ttl/{*key}": Plain, Users, Empty, RENEW_KEY => leases::renew_key;
     GET "/v1/locks": Plain, Users, Empty, LOCKS => unary(Call::locks);

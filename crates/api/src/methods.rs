@@ -36,6 +36,7 @@ pub static METHODS: &[Method] = crate::methods! {
         "Lease/KeepAlive": Bidirectional, Users, Key, None => bidirectional(keep_alive), Exempt;
         "Lease/TimeToLive": Unary, Users, Key, None => unary(Call::time_to_live);
         "Lease/KeyTtl": Unary, Users, Request, None => unary(Call::key_ttl);
+        "Lease/ListTtls": Unary, Users, Range, None => unary(Call::list_ttls);
         "Lease/RenewKey": Unary, Users, Request, None => unary(Call::renew_key);
         "Lease/List": Unary, Users, Key, None => unary(Call::leases);
         "Lease/Locks": Unary, Users, Range, None => unary(Call::locks);

@@ -66,7 +66,7 @@ pub use context::rate_limit::{DelayedRefusal, Metering};
 pub use context::{MethodPolicy, RequestContext, RequestHead};
 pub use coordination::election::Candidate;
 pub use coordination::keep_alive::KeptAlive;
-pub use coordination::key_ttl::KeyTtl;
+pub use coordination::key_ttl::{KeyTtl, ListedTtl};
 pub use coordination::lease::{LeaseInfo, LeaseStatus, Listed};
 pub use data::browse::{Largest, Lock, LockClient, Matches, Tree, TreeQuery};
 pub use data::history::{Changes, ChangesPage, ChangesToken, Diff, DiffPage, Since};

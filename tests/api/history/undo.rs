@@ -138,6 +138,67 @@ async fn a_key_that_changed_or_had_a_lease_is_reported_and_left_alone() {
 }
 
 #[tokio::test]
+async fn an_undo_restores_what_was_permanent_deletes_no_leased_key_and_reports_lost_deadlines() {
+    for protocol in PROTOCOLS {
+        let (mut cluster, client) = Client::start(1, protocol).await;
+        cluster.enable_auth().await;
+        let role = "keys{read:true write:true}";
+        let ann = client.with_token(&cluster.add_user("ann", role).await);
+        let bob = client.with_token(&cluster.add_user("bob", role).await);
+        let set = async |request: &str| ann.write("Kv/Set", request).await;
+        for id in [7, 8] {
+            ann.ok::<()>("Lease/Grant", &format!("id:{id} ttl_ms:3600000")).await;
+        }
+        for key in ["deleted", "edited", "refreshed", "replaced"] {
+            set(&format!("key:'k/{key}' value:'old' ttl_ms:3600000")).await;
+        }
+        set("key:'k/revoked' value:'old' lease:8").await;
+        set("key:'k/to-lease' value:'old'").await;
+        let from = set("key:'k/to-ttl' value:'old'").await;
+
+        ann.write("Kv/Delete", "key:'k/deleted'").await;
+        set("key:'k/edited' value:'new' keep_lease:true").await;
+        set("key:'k/new-lease' value:'new' lease:7").await;
+        set("key:'k/new-ttl' value:'new' ttl_ms:3600000").await;
+        set("key:'k/refreshed' value:'old' ttl_ms:3600000").await;
+        set("key:'k/replaced' value:'new'").await;
+        set("key:'k/revoked' value:'new' keep_lease:true").await;
+        ann.ok::<()>("Lease/Revoke", "id:8").await;
+        set("key:'k/to-lease' value:'new' lease:7").await;
+        set("key:'k/to-ttl' value:'new' ttl_ms:3600000").await;
+
+        let done = bob.undo(&format!("prefix:'k/' from_revision:{from}")).await;
+        assert_eq!(actions(&done[1..2]), ["RESTORE k/edited", "RESTORE k/to-lease", "RESTORE k/to-ttl"]);
+        let lost = done[2].keys.iter().filter(|key| key.deadline_lost).map(|key| &*key.key);
+        assert_eq!((lost.collect::<Vec<_>>(), done[2].keys.len()), (vec!["k/deleted", "k/replaced"], 6));
+        let by_name = ann.undo(&format!("key:'k/new-ttl' from_revision:{from}")).await;
+        assert_eq!(actions(&by_name), ["SKIP_LEASE_EXPIRED k/new-ttl"]);
+
+        let ttls: v1::ListTtlsResponse = bob.ok("Lease/ListTtls", "prefix:'k/'").await;
+        let kinds = ttls.keys.iter().map(|key| match (key.lease, key.left_ms) {
+            (0, None) => "permanent",
+            (7, None) => "granted",
+            (_, Some(3_000_000..=3_600_000)) => "ttl",
+            _ => panic!("{key:?}"),
+        });
+        let keys: Vec<_> =
+            bob.pairs().await.iter().zip(kinds).map(|(pair, kind)| format!("{pair} {kind}")).collect();
+        assert_eq!(
+            keys,
+            [
+                "k/edited=old ttl",
+                "k/new-lease=new granted",
+                "k/new-ttl=new ttl",
+                "k/refreshed=old ttl",
+                "k/replaced=new permanent",
+                "k/to-lease=old permanent",
+                "k/to-ttl=old permanent"
+            ]
+        );
+    }
+}
+
+#[tokio::test]
 async fn an_undo_that_lacks_one_value_changes_nothing() {
     for protocol in PROTOCOLS {
         let (_cluster, client) = Client::start(1, protocol).await;

@@ -211,6 +211,10 @@ pub(super) const REVOKE: Operation =
 pub(super) const KEY_TTL: Operation =
     json("getKeyTtl", "Show a key's remaining TTL", "KeyTtlResponse").request("KeyTtlRequest", &[]);
 
+pub(super) const LIST_TTLS: Operation =
+    json("listTtls", "List keys with their remaining TTLs", "ListTtlsResponse")
+        .request("ListTtlsRequest", &["prefix", "start"]);
+
 pub(super) const RENEW_KEY: Operation =
     json("renewKey", "Restart a key's own TTL", "KeyTtlResponse").request("KeyTtlRequest", &[]);
 

@@ -219,8 +219,10 @@ fn undo_key(undone: &UndoKey) -> v1::UndoKey {
         UndoAction::Restore => Wire::Restore,
         UndoAction::Delete => Wire::Delete,
         UndoAction::SkipChanged => Wire::SkipChanged,
-        UndoAction::SkipLeased => Wire::SkipLeaseExpired,
+        UndoAction::SkipLeased | UndoAction::SkipDeadlineLost => Wire::SkipLeaseExpired,
     };
     let (key, key_bytes) = text_or_bytes(&undone.key);
-    v1::UndoKey { key, key_bytes, action: action.into(), size_bytes: undone.size_bytes }
+    // This is not an action of its own, because a client reads an action that it does not know as CREATE.
+    let deadline_lost = undone.action == UndoAction::SkipDeadlineLost;
+    v1::UndoKey { key, key_bytes, action: action.into(), size_bytes: undone.size_bytes, deadline_lost }
 }

@@ -2,10 +2,10 @@
 
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use lograft_proto::v1;
-use lograft_service::{Error, KeptAlive, KeyTtl, LeaseInfo, LeaseStatus, Reply, validate};
+use lograft_service::{Error, KeptAlive, KeyTtl, LeaseInfo, LeaseStatus, ListedTtl, Reply, validate};
 use lograft_types::LeaseId;
 
-use super::{either, header, key_value};
+use super::{either, header, key_range, key_value, text_or_bytes};
 use crate::call::Call;
 
 impl Call {
@@ -57,6 +57,19 @@ impl Call {
     pub(crate) async fn key_ttl(self, request: v1::KeyTtlRequest) -> Result<v1::KeyTtlResponse, Error> {
         let key = either("key", (request.key, request.key_bytes))?;
         self.service().key_ttl(&self.context, key, false).await.map(key_ttl)
+    }
+
+    pub(crate) async fn list_ttls(self, list: v1::ListTtlsRequest) -> Result<v1::ListTtlsResponse, Error> {
+        let prefix = (list.prefix, list.prefix_bytes);
+        let range = key_range(prefix, (list.start, list.start_bytes), Default::default(), self.limits())?;
+        let reply = self.service().list_ttls(&self.context, range).await?;
+        let listed = |ListedTtl { key, lease, own }| {
+            let (key, key_bytes) = text_or_bytes(&key);
+            let (ttl_ms, left_ms) = own.map(|time| (time.ttl_ms, time.left_ms)).unzip();
+            v1::ListedTtl { key, key_bytes, lease: lease.get(), ttl_ms, left_ms }
+        };
+        let keys = reply.value.items.into_iter().map(listed).collect();
+        Ok(v1::ListTtlsResponse { header: header(reply.header), keys, more: reply.value.more })
     }
 
     pub(crate) async fn renew_key(self, request: v1::KeyTtlRequest) -> Result<v1::KeyTtlResponse, Error> {

@@ -105,6 +105,14 @@ impl RawClient {
         self.read("/lograft.v1.Lease/KeyTtl", &request).await
     }
 
+    /// Lists one page of keys, each with what is left of its own TTL. Lograft 0.6 lacks this method.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn list_ttls(&self, list: v1::ListTtlsRequest) -> Result<v1::ListTtlsResponse, Error> {
+        self.read("/lograft.v1.Lease/ListTtls", &list).await
+    }
+
     /// Restarts a key's own TTL. Like a read, this is safe to repeat.
     ///
     /// # Errors

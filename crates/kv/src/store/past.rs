@@ -10,7 +10,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use itertools::Itertools;
-use lograft_types::Revision;
+use lograft_types::{LeaseId, Revision};
 
 use super::Store;
 use crate::command::effect::Page;
@@ -418,6 +418,15 @@ impl Store {
     /// Returns the revision of a key's last change, even if that deleted it; 0 if none is known.
     pub fn last_changed(&self, key: &[u8]) -> Revision {
         self.latest(key).map_or(Revision::new(0), |latest| latest.revision)
+    }
+
+    /// Returns why a key that has left a lease was deleted; `None` if it was overwritten instead, or if that is not
+    /// recorded. Visits the key's changes since then.
+    pub fn cause_of_leaving(&self, key: &[u8], lease: LeaseId) -> Option<DeleteCause> {
+        let newest = self.history.find(key, self.last_changed(key));
+        let mut records = iter::successors(newest, |record| self.history.find(key, record.before.since()));
+        let had_lease = |before: Version| before.metadata().lease == lease;
+        records.find(|record| record.before.version().is_some_and(had_lease))?.cause
     }
 
     /// Returns the version that a change wrote; `None` for a deletion.

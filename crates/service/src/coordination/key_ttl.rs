@@ -1,13 +1,37 @@
 //! Shows and renews the TTL of a key by its name. Only the permissions on the key count, not who owns its lease.
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use lograft_admission::reservations::Work;
-use lograft_kv::KeyRange;
+use lograft_kv::{KeyRange, Store};
+use lograft_node::config::limits::MIB;
 use lograft_node::{Consistency, LeaseAction, LeaseTime};
 use lograft_types::{LeaseId, Reason};
+use tokio::time::Instant;
 
 use crate::access::authorizer::Permission;
-use crate::{Error, Reply, RequestContext, Service, validate};
+use crate::data::keys::PAIR_OVERHEAD_BYTES;
+use crate::{Error, Listed, Reply, RequestContext, Service, validate};
+
+/// The most keys in one page of TTLs.
+const MAX_LISTED: usize = 1000;
+
+/// A page of TTLs ends once its keys have this size.
+const MAX_LISTED_BYTES: usize = MIB / 4;
+
+/// A page of TTLs takes at most one in this many of the node's pending requests, for its queries to the leader.
+const PENDING_PARTS: usize = 32;
+
+/// A key in a page of TTLs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedTtl {
+    /// The key.
+    pub key: Bytes,
+    /// Its lease, if any.
+    pub lease: LeaseId,
+    /// Its own TTL; `None` if it is permanent, or attached to a granted lease.
+    pub own: Option<LeaseTime>,
+}
 
 /// When a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +87,63 @@ impl Service {
             }
         }
     }
+
+    /// Lists the first keys of a range, each with what is left of its own TTL.
+    ///
+    /// # Errors
+    /// Fails if the range is invalid, permission is denied, or no leader responds in time.
+    pub async fn list_ttls(
+        &self,
+        context: &RequestContext,
+        range: KeyRange,
+    ) -> Result<Reply<Listed<ListedTtl>>, Error> {
+        validate::range(&range, self.limits())?;
+        let _work = self.admit_range_read(context).await?;
+        let concurrency = self.limits().max_pending_requests.div_ceil(PENDING_PARTS);
+        let (header, store, _) =
+            self.authorized_view(context, Permission::Read(&range), Consistency::Linearizable).await?;
+        let mut page = first_keys(&store, &range);
+        drop(store);
+        context
+            .reserve_response(page.items.iter().map(|item| item.key.len() + PAIR_OVERHEAD_BYTES).sum())
+            .await?;
+
+        // Only the leader knows the lease clock. If it is far away, the page ends early rather than times out.
+        let halfway = Instant::now() + context.deadline.saturating_duration_since(Instant::now()) / 2;
+        let own: Vec<_> = (0..page.items.len()).filter(|at| page.items[*at].own.is_some()).collect();
+        for (round, positions) in own.chunks(concurrency).enumerate() {
+            if round > 0 && Instant::now() >= halfway {
+                page.items.truncate(positions[0]);
+                page.more = true;
+                break;
+            }
+            let query = |at: &usize| self.lease_time(context, page.items[*at].lease, LeaseAction::Query);
+            let times = try_join_all(positions.iter().map(query)).await?;
+            for (at, time) in positions.iter().zip(times) {
+                if let Some(own) = &mut page.items[*at].own {
+                    own.left_ms = time.value.map_or(0, |time| time.left_ms);
+                }
+            }
+        }
+        Ok(Reply { header, value: page })
+    }
+}
+
+/// Returns a page of keys, in which those with a TTL of their own still have all of it.
+fn first_keys(store: &Store, range: &KeyRange) -> Listed<ListedTtl> {
+    let mut items = Vec::new();
+    let mut bytes = 0;
+    for (key, stored) in store.range(range) {
+        if items.len() == MAX_LISTED || bytes >= MAX_LISTED_BYTES {
+            return Listed { items, more: true };
+        }
+        bytes += key.len();
+        let lease = stored.lease();
+        let own = store.lease(lease).filter(|lease| lease.is_key_ttl);
+        let own = own.map(|lease| LeaseTime { ttl_ms: lease.ttl_ms, left_ms: lease.ttl_ms });
+        items.push(ListedTtl { key: Bytes::copy_from_slice(key), lease, own });
+    }
+    Listed { items, more: false }
 }
 
 fn not_renewable(lease: LeaseId) -> Error {

@@ -12,11 +12,12 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use lograft_admission::tenants::PoolPermit;
 use lograft_kv::{
-    Attachment, Command, Compacted, Compare, CompareTarget, Effect, KeyDiff, KeyRange, Op, OpEffect, Operand,
-    Ordering, Privilege, Store, StoredValue, Txn, Usage, Version, VersionedValue,
+    Attachment, Command, Compacted, Compare, CompareTarget, DeleteCause, Effect, KeyDiff, KeyRange, Op,
+    OpEffect, Operand, Ordering, Privilege, Store, StoredValue, Txn, Usage, Version,
 };
 use lograft_node::config::limits::MIB;
 use lograft_node::{Consistency, Header};
+use lograft_types::lock_key::lock_name;
 use lograft_types::{LeaseId, Reason, Revision};
 use tokio::time::sleep;
 
@@ -94,9 +95,12 @@ pub enum UndoAction {
     Delete,
     /// The key is left alone, because it changed after the period.
     SkipChanged,
-    /// The key is left alone, because it has or had a lease. An undo of only this key does that only if the earlier
-    /// lease no longer exists, or belongs to another user.
+    /// The key is left alone, because it would be deleted but has a lease, would have expired by now, or belongs to the
+    /// holder of a granted lease.
     SkipLeased,
+    /// The key is left alone, because a client has deleted or replaced a value that had a lease, which has ended. The
+    /// history does not have its deadline.
+    SkipDeadlineLost,
 }
 
 /// The period of an undo, and the user who runs it.
@@ -105,7 +109,7 @@ struct Plan {
     from: Revision,
     to: Revision,
     user: Option<Arc<str>>,
-    /// Whether the request names one key. Otherwise it is about settings, and not about locks and sessions among them.
+    /// Whether the request names one key. Otherwise the keys of granted leases, such as locks, are left to their holders.
     is_single_key: bool,
 }
 
@@ -115,6 +119,8 @@ struct Step {
     report: UndoKey,
     /// The value to restore; `None` if the key is deleted or left alone.
     value: Option<StoredValue>,
+    /// The lease to restore it with.
+    lease: Attachment,
     /// The key's mod_revision in the view; 0 if it does not exist there.
     expected: Revision,
 }
@@ -136,7 +142,7 @@ struct Summary {
 /// The actions that one pass over the range carries out.
 type Pass = &'static [UndoAction];
 
-const SKIPS: Pass = &[UndoAction::SkipChanged, UndoAction::SkipLeased];
+const SKIPS: Pass = &[UndoAction::SkipChanged, UndoAction::SkipLeased, UndoAction::SkipDeadlineLost];
 
 /// The passes of an undo that fits into one transaction.
 const ATOMIC_PASSES: &[Pass] = &[&[UndoAction::Delete, UndoAction::Restore, UndoAction::Create], SKIPS];
@@ -172,25 +178,60 @@ impl Plan {
         if remaining.is_unchanged() {
             return Ok(None);
         }
-        let KeyDiff { key, before, after } = remaining;
+        let action = match (self.lease_obstacle(store, &remaining), &remaining.before, &remaining.after) {
+            (Some(skip), ..) => skip,
+            _ if store.last_changed(&remaining.key) > self.to => UndoAction::SkipChanged,
+            (None, None, _) => UndoAction::Delete,
+            (None, Some(_), None) => UndoAction::Create,
+            (None, Some(_), Some(_)) => UndoAction::Restore,
+        };
+        let KeyDiff { key, before, .. } = remaining;
         let metadata = before.as_ref().map(Version::metadata);
-        let is_leased =
-            [&before, &after].into_iter().flatten().any(|state| state.metadata().lease != LeaseId::NONE);
-        let action = match (metadata, after) {
-            _ if is_leased && !self.is_single_key => UndoAction::SkipLeased,
-            _ if store.last_changed(&key) > self.to => UndoAction::SkipChanged,
-            (None, _) => UndoAction::Delete,
-            (Some(earlier), _) if self.is_expired(store, earlier.lease, earlier.mod_revision) => {
-                UndoAction::SkipLeased
-            }
-            (Some(_), None) => UndoAction::Create,
-            (Some(_), Some(_)) => UndoAction::Restore,
+        let lease = match metadata.map_or(LeaseId::NONE, |earlier| earlier.lease) {
+            LeaseId::NONE => Attachment::None,
+            // Keeping a key's own TTL needs no permission for its lease, which may be another user's.
+            lease if store.lease(lease).is_some_and(|lease| lease.is_key_ttl) => Attachment::Kept,
+            lease => Attachment::To(lease),
         };
         let value =
             before.filter(|_| action.is_write()).map(|before| before.retained().cloned().ok_or(Compacted));
         let size_bytes = metadata.map_or(0, |earlier| earlier.size_bytes.into());
         let report = UndoKey { key: Bytes::copy_from_slice(&key), action, size_bytes };
-        Ok(Some(Step { report, value: value.transpose()?, expected }))
+        Ok(Some(Step { report, value: value.transpose()?, lease, expected }))
+    }
+
+    /// Returns the action for a key that a lease keeps from returning to its earlier state; `None` if none does.
+    fn lease_obstacle(&self, store: &Store, KeyDiff { key, before, after }: &KeyDiff) -> Option<UndoAction> {
+        let Some(earlier) = before.as_ref().map(Version::metadata) else {
+            let is_leased = after.as_ref().is_some_and(|now| now.metadata().lease != LeaseId::NONE);
+            return is_leased.then_some(UndoAction::SkipLeased);
+        };
+        if earlier.lease == LeaseId::NONE {
+            return None;
+        }
+
+        // A lease with the same id that was granted since is another lease.
+        if let Some(lease) =
+            store.lease(earlier.lease).filter(|lease| lease.granted_revision < earlier.mod_revision)
+        {
+            let may_attach =
+                self.is_single_key && !self.is_expired(store, earlier.lease, earlier.mod_revision);
+            return if lease.is_key_ttl || may_attach { None } else { Some(UndoAction::SkipLeased) };
+        }
+
+        let is_refreshed = match (before, after) {
+            (Some(Version::Retained(old)), Some(Version::Retained(now))) => {
+                old.value() == now.value() && now.lease() != LeaseId::NONE
+            }
+            _ => false,
+        };
+        if is_refreshed || lock_name(key, earlier.lease).is_some() {
+            return Some(UndoAction::SkipLeased);
+        }
+        Some(match store.cause_of_leaving(key, earlier.lease) {
+            Some(DeleteCause::Expired | DeleteCause::Revoked) => UndoAction::SkipLeased,
+            Some(DeleteCause::Deleted) | None => UndoAction::SkipDeadlineLost,
+        })
     }
 
     /// Whether the lease of a version that was written at `mod_revision` no longer exists for the user. A lease with
@@ -268,11 +309,8 @@ impl Step {
         let operand = Operand::ModRevision(self.expected);
         let compare =
             vec![Compare { keys: CompareTarget::Key(key.clone()), result: Ordering::Equal, operand }];
-        let write = match self.value.as_ref().map(StoredValue::to_versioned) {
-            Some(VersionedValue { value, lease, .. }) => {
-                let lease = if lease == LeaseId::NONE { Attachment::None } else { Attachment::To(lease) };
-                Op::Set { key, value: Some(value), lease, prev_kv: false }
-            }
+        let write = match self.value.as_ref().map(|old| old.to_versioned().value) {
+            Some(value) => Op::Set { key, value: Some(value), lease: self.lease, prev_kv: false },
             None => Op::Delete { key, prev_kv: false },
         };
         Op::Txn(Txn { compare, success: vec![write], ..Txn::default() })
@@ -474,7 +512,9 @@ impl Run {
                         |old: &StoredValue| self.plan.is_expired(&store, old.lease(), old.mod_revision);
                     let expired: Vec<_> = writes
                         .into_iter()
-                        .filter(|step| step.value.as_ref().is_some_and(is_expired))
+                        .filter(|step| {
+                            step.lease != Attachment::Kept && step.value.as_ref().is_some_and(is_expired)
+                        })
                         .collect();
                     if expired.is_empty() {
                         return Err(error);
