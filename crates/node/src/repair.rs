@@ -276,6 +276,11 @@ impl<O: Os> Repair<O> {
         self.membership_before(self.committed().index.next())
     }
 
+    /// The newest configuration that is known, which may not be committed.
+    pub const fn newest_membership(&self) -> &Membership {
+        &self.newest
+    }
+
     /// Adds what the log records to the identity from the node's metadata.
     pub fn identify(&self, cluster: ClusterIdentity) -> ClusterIdentity {
         match self.committed_membership() {

@@ -25,7 +25,7 @@ use lograft_storage::{
     STOP_FILE, Salvage, snapshot,
 };
 use lograft_types::{
-    ClusterId, ClusterIdentity, EntryId, InitialMember, LogIndex, Member, Membership, level,
+    ClusterId, ClusterIdentity, EntryId, InitialMember, LogIndex, Member, Membership, NodeId, level,
 };
 
 use super::restore::{Backup, RestoreError, write_directory};
@@ -226,6 +226,8 @@ pub struct Recovery {
     pub ambiguities: Vec<(PathBuf, Ambiguity)>,
     /// The names of the members whose directories were not given, and which may have later entries.
     pub absent: Vec<String>,
+    /// Whether the absent members are enough to have acknowledged writes that no survivor has.
+    pub may_lack_writes: bool,
     /// Whether the state is known to differ from that of the former majority.
     pub has_diverged: bool,
     /// Says how much history was evicted, if any.
@@ -247,7 +249,10 @@ impl Recovery {
             dirs.iter().map(|dir| Self::after_takeover(dir, budget)).collect::<Result<Option<Vec<_>>, _>>()?
         {
             inventory::require_one_cluster(&all.iter().collect::<Vec<_>>())?;
-            let first = all.swap_remove(0);
+            let present: Vec<_> =
+                all.iter().filter_map(|each| Some(each.directory.meta()?.node_id)).collect();
+            let mut first = all.swap_remove(0);
+            first.may_lack_writes = has_majority_without(&first.configuration, &present);
             if let Some(other) = all.iter().find(|other| other.store.state_hash() != first.store.state_hash())
             {
                 return Err(RecoverError::Disagreement(first.source().to_owned(), other.source().to_owned()));
@@ -290,15 +295,19 @@ impl Recovery {
         let absent = members.iter().filter(|member| all().all(|survivor| survivor.meta.node_id != member.id));
         let ambiguities =
             all().filter_map(|survivor| Some((survivor.directory.path().to_owned(), survivor.ambiguity?)));
+        let configuration =
+            chosen.repair.committed_membership().unwrap_or_else(|| Membership::first(&members));
+        // The newest configuration may or may not have replaced the committed one.
+        let present: Vec<_> = all().map(|survivor| survivor.meta.node_id).collect();
+        let may_lack_writes = has_majority_without(&configuration, &present)
+            || has_majority_without(chosen.repair.newest_membership(), &present);
         Ok(Self {
+            may_lack_writes,
             ambiguities: ambiguities.collect(),
             absent: absent.map(|member| member.name.clone()).collect(),
             meta: only_member(&chosen.meta, &members, state_id(last, store.state_hash())),
             cluster: chosen.repair.identify(chosen.meta.cluster()),
-            configuration: chosen
-                .repair
-                .committed_membership()
-                .unwrap_or_else(|| Membership::first(&members)),
+            configuration,
             directory: chosen.directory,
             store,
             last,
@@ -326,6 +335,7 @@ impl Recovery {
             absent: others.map(|member| member.name.clone()).collect(),
             meta: only_member(old, &old.members, state_id(last, state.store.state_hash())),
             cluster: old.cluster(),
+            may_lack_writes: has_majority_without(&state.membership, &[old.node_id]),
             configuration: state.membership,
             store: state.store,
             last,
@@ -434,6 +444,13 @@ impl Recovery {
         replace_files(dir, &staging, &kept).map_err(failed)?;
         Ok(kept)
     }
+}
+
+/// Whether the voters, or the outgoing ones, have a majority that includes none of the `present` members.
+fn has_majority_without(configuration: &Membership, present: &[NodeId]) -> bool {
+    [&configuration.voters, &configuration.outgoing]
+        .into_iter()
+        .any(|voters| 2 * voters.iter().filter(|voter| !present.contains(voter)).count() > voters.len())
 }
 
 /// Drops the other members, if there are any, for etcd's `--force-new-cluster`.
