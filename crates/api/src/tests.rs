@@ -3,6 +3,7 @@
 mod audit;
 mod auth;
 mod backup;
+mod expired_tokens;
 mod history;
 mod keys;
 mod lease;

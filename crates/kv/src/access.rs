@@ -15,13 +15,14 @@
 //!
 //! A user authenticates with a certificate, with a token of which only the SHA-256 is stored, or with a password of
 //! which only the bcrypt hash is stored. The state machine has no clock, so the node that authenticates a request
-//! checks expiry.
+//! checks expiry, and the node that needs the room of an expired token removes it.
 
 mod change;
 mod grants;
 mod permission;
 mod rate_limit;
 mod rules;
+mod size;
 pub(crate) mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -333,14 +334,26 @@ mod stored_tokens {
         Dated { sha256: String, created_s: u64, expires_s: u64 },
     }
 
+    impl RawToken {
+        fn new(sha256: &str, token: Token) -> Self {
+            match (sha256.to_owned(), token) {
+                (sha256, Token { created_s: 0, expires_s: 0 }) => Self::Plain(sha256),
+                (sha256, Token { created_s, expires_s }) => Self::Dated { sha256, created_s, expires_s },
+            }
+        }
+    }
+
+    /// The size of a token in the list, with its comma.
+    pub(super) fn size_bytes(sha256: &str, token: Token) -> u64 {
+        let json = serde_json::to_vec(&RawToken::new(sha256, token)).expect("a token should be serializable");
+        json.len() as u64 + 1
+    }
+
     pub(crate) fn serialize<S: Serializer>(
         tokens: &BTreeMap<String, Token>,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(tokens.iter().map(|(sha256, token)| match (sha256.clone(), *token) {
-            (sha256, Token { created_s: 0, expires_s: 0 }) => RawToken::Plain(sha256),
-            (sha256, Token { created_s, expires_s }) => RawToken::Dated { sha256, created_s, expires_s },
-        }))
+        serializer.collect_seq(tokens.iter().map(|(sha256, token)| RawToken::new(sha256, *token)))
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(

@@ -1,6 +1,7 @@
 //! Authentication and authorization, and the management of users, roles and tokens.
 
 pub(crate) mod authorizer;
+mod expired_tokens;
 pub(crate) mod login;
 pub(crate) mod management;
 pub(crate) mod principal;

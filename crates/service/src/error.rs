@@ -299,7 +299,10 @@ impl From<&Refusal> for Error {
             }
             Refusal::AccessFull => Self::new(
                 Reason::AuthStateFull,
-                format!("all roles and users together would take more than {MAX_ACCESS_BYTES} bytes"),
+                format!(
+                    "all roles and users together would take more than {MAX_ACCESS_BYTES} bytes: remove unused ones, \
+                     or revoke tokens that have not expired"
+                ),
             ),
             Refusal::RateLimitsFull => Self::new(
                 Reason::AuthStateFull,

@@ -114,6 +114,8 @@ struct Parts {
     counts: data::range::counts::RecentCounts,
     logins: access::login::Logins,
     sessions: access::session::Sessions,
+    /// Held by the auth change that removes expired tokens.
+    token_removal: tokio::sync::Mutex<()>,
     /// Whether campaigns must end because the node is about to stop. Each running campaign holds a receiver.
     campaigns_end: tokio::sync::watch::Sender<bool>,
     leader_blockers: cluster::LeaderBlockers,
@@ -197,6 +199,7 @@ impl Service {
             counts: data::range::counts::RecentCounts::default(),
             logins: access::login::Logins::new(),
             sessions: access::session::Sessions::default(),
+            token_removal: tokio::sync::Mutex::default(),
             campaigns_end: tokio::sync::watch::Sender::default(),
             leader_blockers: cluster::LeaderBlockers::default(),
             admissions: Mutex::default(),

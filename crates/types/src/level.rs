@@ -91,6 +91,8 @@ pub enum Feature {
     RootTokenOnce,
     /// The history records why a key was deleted.
     DeleteCause,
+    /// The tokens that restore an operator's access fit into a full auth state.
+    RecoveryHasRoom,
 }
 
 impl Feature {
@@ -101,6 +103,7 @@ impl Feature {
             Self::TtlOutsideLeaseQuota | Self::TtlStartsAtWrite | Self::RootTokenOnce | Self::DeleteCause => {
                 5
             }
+            Self::RecoveryHasRoom => 6,
         }
     }
 

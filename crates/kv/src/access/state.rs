@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::access::{
-    Access, AccessChange, GrantCache, MAX_ACCESS_BYTES, PermissionRules, ROOT, Resources, Role, owner_id,
-};
+use crate::access::{Access, AccessChange, GrantCache, ROOT, Resources, Role, owner_id};
 use crate::command::effect::Refusal;
 use crate::command::selection::KeyRange;
 use crate::line::{Line, Totals};
@@ -49,18 +47,15 @@ impl AuthState {
     /// Returns the auth state with `change` applied.
     ///
     /// # Errors
-    /// Fails if the change is invalid, or grows the state beyond [`MAX_ACCESS_BYTES`]. An imported state may be larger.
-    /// etcd's rules have no such limit.
-    pub(crate) fn changed(&self, change: &AccessChange) -> Result<Self, Refusal> {
+    /// Fails if the change is invalid, or grows the state beyond [its limit](Access::max_bytes_for). An imported state
+    /// may be larger.
+    pub(crate) fn changed(&self, change: &AccessChange, feature_level: u32) -> Result<Self, Refusal> {
         let keeps_grants = matches!(change, AccessChange::Login { .. } | AccessChange::Logout { .. });
         let cache = if keeps_grants { self.access.cache.shared() } else { GrantCache::enabled() };
         let changed = Self::with_cache(Access::clone(&self.access).with(change)?, cache);
-        // These changes add a bounded number of bytes, and must always work.
-        let is_full = changed.totals.size_bytes > MAX_ACCESS_BYTES
-            && self.access.rules == PermissionRules::Lograft
-            && !keeps_grants
-            && !matches!(change, AccessChange::Disable | AccessChange::SetRules(_))
-            && changed.limited_bytes() > self.limited_bytes().max(MAX_ACCESS_BYTES);
+        let max_bytes = self.access.max_bytes_for(change, feature_level);
+        let is_full = changed.totals.size_bytes > max_bytes
+            && changed.access.limited_bytes() > self.access.limited_bytes().max(max_bytes);
         if is_full { Err(Refusal::AccessFull) } else { Ok(changed) }
     }
 
@@ -71,15 +66,6 @@ impl AuthState {
             access.root_tokens.extend(root.tokens.keys().cloned());
         }
         Self::new(access)
-    }
-
-    /// The size without the logins, their epochs and the rate limits, which have their own bounds.
-    fn limited_bytes(&self) -> u64 {
-        let logins = BTreeMap::new();
-        let logouts = BTreeMap::new();
-        let limited =
-            Access { logins, logouts, base_epoch: 0, rate_limits: Vec::new(), ..Access::clone(&self.access) };
-        Self::new(limited).totals.size_bytes
     }
 }
 

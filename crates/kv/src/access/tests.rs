@@ -545,6 +545,32 @@ fn too_many_users_are_refused() {
 }
 
 #[test]
+fn a_recovery_exceeds_the_size_limit_only_after_the_upgrade() {
+    for (feature_level, expected) in [(5, Effect::Refused(Refusal::AccessFull)), (6, Effect::Noted)] {
+        let mut bench = Bench::new();
+        bench.run(&Command::Upgrade { feature_level });
+        bench.change(AccessChange::SetRules(PermissionRules::Etcd));
+        bench.change(AccessChange::AddRole { name: "r".repeat(MAX_ACCESS_BYTES as usize) });
+        bench.change(AccessChange::SetRules(PermissionRules::Lograft));
+        let mut run = |change| bench.run_as("root", Command::Access(change));
+        let token = |user: &str, sha256: String| AccessChange::AddToken {
+            user: user.to_owned(),
+            sha256,
+            created_s: 0,
+            expires_s: 0,
+        };
+        let full = Effect::Refused(Refusal::AccessFull);
+
+        assert_eq!(run(token("app", "a".to_owned())), full);
+        assert_eq!(run(token("root", "b".repeat(MAX_ACCESS_BYTES as usize))), full);
+        assert_eq!(run(token("root", "c".to_owned())), expected);
+        assert_eq!(run(AccessChange::AddRootToken { sha256: "d".to_owned(), created_s: 1 }), expected);
+        assert_eq!(run(AccessChange::Enable), Effect::Noted);
+        assert_eq!(run(token("root", "e".to_owned())), full);
+    }
+}
+
+#[test]
 fn users_add_nothing_beyond_the_quota_of_a_role() {
     let mut bench = Bench::new();
     let quota = Resources { keys: 2, bytes: 8, leases: 1, watches: 0 };

@@ -257,7 +257,7 @@ impl Store {
             }
             Command::Access(change) => {
                 self.touched_keys += self.auth_change_work();
-                match self.auth.changed(&change) {
+                match self.auth.changed(&change, self.feature_level()) {
                     Ok(auth) => {
                         self.auth = auth;
                         Effect::Noted

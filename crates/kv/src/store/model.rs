@@ -293,7 +293,7 @@ impl Model {
                 }
                 Effect::Noted
             }
-            Command::Access(change) => match self.auth.changed(change) {
+            Command::Access(change) => match self.auth.changed(change, self.feature_level) {
                 Ok(auth) => {
                     self.auth = auth;
                     Effect::Noted

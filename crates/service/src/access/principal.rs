@@ -50,8 +50,9 @@ pub(crate) enum Denial {
     LeaseKeys(Option<Arc<str>>),
 }
 
-const UNKNOWN_TOKEN: Denial =
-    Denial::Unknown("unknown token: it was revoked, its login has ended, or it belongs to another cluster");
+const UNKNOWN_TOKEN: Denial = Denial::Unknown(
+    "unknown token: it was revoked or has expired, its login has ended, or it belongs to another cluster",
+);
 
 impl Principal {
     /// A token in the `authorization` header takes precedence over the connection's certificate.

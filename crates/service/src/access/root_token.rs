@@ -8,7 +8,7 @@
 //! an operator would make.
 
 use lograft_actor::RequestOptions;
-use lograft_kv::{Access, AccessChange, Command, Effect, Outcome, ROOT, Store, UserRef};
+use lograft_kv::{Access, AccessChange, Command, Effect, Outcome, ROOT, Refusal, Store, UserRef};
 use lograft_node::health::readiness::NotReady;
 use lograft_node::{ClientRequest, Consistency, RequestError, ResponseBody};
 use lograft_os::clock::now_s;
@@ -73,7 +73,11 @@ impl Service {
             let describe = |effect: Option<&Effect>| AuditEvent::write(&command, effect);
             let response = self.0.audit.record_change(context, write, describe).await?;
             if let ResponseBody::Applied(Outcome { effect: Effect::Refused(refusal), .. }) = response.body {
-                return Err((&refusal).into());
+                let (Refusal::AccessFull, Command::Access(change)) = (&refusal, command.inner()) else {
+                    return Err((&refusal).into());
+                };
+                // The next round repeats the command.
+                self.with_room(context, &command, change, async { Ok(()) }).await?;
             }
         };
 

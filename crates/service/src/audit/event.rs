@@ -123,6 +123,11 @@ impl AuditEvent {
         Self { change: "read", ..Self::default() }.starting_with(range)
     }
 
+    /// The event for the removal of an expired token of `user`.
+    pub(crate) fn token_expired(user: &str) -> Self {
+        Self { change: "token expire", target: Some(user.to_owned()), ..Self::default() }
+    }
+
     /// The event for an undo that would change `range`.
     pub(crate) fn undo(range: &KeyRange) -> Self {
         Self { change: "undo", ..Self::default() }.starting_with(range)

@@ -32,6 +32,18 @@ impl Service {
                 }
                 result => result,
             },
+            (Refusal::AccessFull, Command::Access(change)) => loop {
+                let reply =
+                    self.with_room(context, &command, change, self.propose(context, &command)).await?;
+                match &reply.value {
+                    Effect::Refused(Refusal::AccessFull) => {}
+                    Effect::Refused(Refusal::Unauthenticated | Refusal::Forbidden) => {
+                        return self.retry(context, &command).await;
+                    }
+                    Effect::Refused(refusal) => return Err(self.refusal_error(refusal)),
+                    _ => return Ok(reply),
+                }
+            },
             (Refusal::NoLease(lease), _) if user_ref.is_some() => {
                 let view = self.0.node.view(context, Consistency::Serializable).await;
                 let (_, store) = view.map_err(Error::not_applied)?;
