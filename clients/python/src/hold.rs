@@ -43,7 +43,7 @@ impl Held {
 
     async fn release(self) -> Result<(), Error> {
         match self {
-            Self::Lease(lease) => lease.revoke().await,
+            Self::Lease(lease) => lease.release().await,
             Self::Lock(lock) => lock.unlock().await,
         }
     }
@@ -65,7 +65,7 @@ enum End {
 struct Shared {
     /// Locked for writing only after `end` is set, so reading never waits before then.
     held: RwLock<Option<Held>>,
-    /// Set once, under the GIL, when the holder releases or abandons the hold.
+    /// Set once, under the GIL, when the holder releases or abandons the hold. The release may then reveal a loss.
     end: watch::Sender<Option<End>>,
 }
 
@@ -177,7 +177,13 @@ impl Hold {
         let revoking = self.end(as_lost || !was_held).map(|shared| {
             runtime.handle.spawn(async move {
                 let Some(held) = shared.take().await else { return Ok(()) };
-                held.release().await
+                match held.release().await {
+                    Err(Error::LeaseExpired(_)) => {
+                        shared.end.send_replace(Some(End::Lost));
+                        Ok(())
+                    }
+                    released => released,
+                }
             })
         });
         Ok(Call::start(runtime, async move {

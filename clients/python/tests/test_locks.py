@@ -152,6 +152,13 @@ def test_leaving_the_block_of_a_lost_lease_raises(client, caplog):
     eventually(lambda: str(lease.id) in caplog.text)
 
 
+def test_leaving_a_block_reveals_a_loss_that_no_keep_alive_has_shown(client):
+    with pytest.raises(lograft.LeaseExpiredError), client.lease(LONG_TTL) as lease:
+        cli("lease", "revoke", lease.id)
+    with pytest.raises(lograft.LockLostError), client.lock("job", ttl=LONG_TTL) as lock:
+        client.delete(lock.key)
+
+
 def test_a_loss_does_not_hide_the_exception_of_the_block(client, other):
     with pytest.raises(ZeroDivisionError), client.lock("job") as lock:
         other.delete(lock.key)

@@ -1,5 +1,6 @@
 //! Leases with automatic keep-alives.
 
+use std::future::pending;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -40,6 +41,8 @@ pub struct Lease {
     /// The time until which the lease is guaranteed to be valid.
     until: watch::Receiver<Deadline>,
     keeper: Task,
+    /// The longest time between two keep-alives, if the TTL does not call for a shorter one.
+    max_interval: Duration,
     revokes_on_drop: bool,
 }
 
@@ -62,7 +65,17 @@ impl Client {
 
     /// Grants a lease and keeps it alive. The lease's name in the lease list shows `purpose` and this process.
     pub(crate) async fn lease_for(&self, purpose: &str, ttl: Duration) -> Result<Lease, Error> {
-        let granting = self.clone().grant(name_for(purpose), ttl);
+        self.lease_renewed_every(Duration::MAX, purpose, ttl).await
+    }
+
+    /// Like [`Self::lease_for`], with at most `max_interval` between two keep-alives.
+    pub(crate) async fn lease_renewed_every(
+        &self,
+        max_interval: Duration,
+        purpose: &str,
+        ttl: Duration,
+    ) -> Result<Lease, Error> {
+        let granting = self.clone().grant(name_for(purpose), ttl, max_interval);
         let guard = self.raw.lifetime.guard();
         let granted = async {
             let (reply, replied) = oneshot::channel();
@@ -76,14 +89,14 @@ impl Client {
         self.raw.lifetime.unless_closed(granted).await
     }
 
-    async fn grant(self, name: String, ttl: Duration) -> Result<Lease, Error> {
+    async fn grant(self, name: String, ttl: Duration, max_interval: Duration) -> Result<Lease, Error> {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         // Grant on the keep-alive connection: a short lease could expire while a second connection is opened.
         let keeper = self.raw.keeper();
         let sent = Deadline::now();
         let id = keeper.grant(v1::GrantRequest { ttl_ms, id: 0, name }).await?.id;
-        let (until, keeper) = keep_alive(keeper, id, sent.plus(ttl));
-        let mut lease = Lease { raw: self.raw, id, until, keeper, revokes_on_drop: true };
+        let (until, keeper) = keep_alive(keeper, id, sent.plus(ttl), max_interval);
+        let mut lease = Lease { raw: self.raw, id, until, keeper, max_interval, revokes_on_drop: true };
         // A slow grant may have been applied at any point, so renew the lease to get a known deadline.
         if sent.plus(ttl / KEEP_ALIVES).has_passed() && !lease.resume().await? {
             return Err(Error::Failed("the lease expired before its grant was acknowledged".into()));
@@ -94,9 +107,14 @@ impl Client {
 
 /// Starts the task that renews a lease until it is lost, and revokes it when the client is closed. Also returns the
 /// time until which the lease is valid, which begins as `until`.
-fn keep_alive(raw: RawClient, id: u64, until: Deadline) -> (watch::Receiver<Deadline>, Task) {
+fn keep_alive(
+    raw: RawClient,
+    id: u64,
+    until: Deadline,
+    max_interval: Duration,
+) -> (watch::Receiver<Deadline>, Task) {
     let (sender, receiver) = watch::channel(until);
-    let mut renewals = Renewals { raw: raw.clone(), id, until: Some(until) };
+    let mut renewals = Renewals { raw: raw.clone(), id, until: Some(until), max_interval };
     let guard = raw.lifetime.guard();
     let task = tokio::spawn(async move {
         while raw.lifetime.unless_closed(renewals.next()).await.is_ok()
@@ -120,12 +138,13 @@ pub struct Renewals {
     id: u64,
     /// The time until which the lease is valid; `None` before the first renewal.
     until: Option<Deadline>,
+    max_interval: Duration,
 }
 
 impl RawClient {
     /// Keeps any lease alive, for as long as [`Renewals::next`] is awaited. Nothing revokes it.
     pub fn renewals(&self, id: u64) -> Renewals {
-        Renewals { raw: self.keeper(), id, until: None }
+        Renewals { raw: self.keeper(), id, until: None, max_interval: Duration::MAX }
     }
 
     /// Revokes a lease whose id this library has generated, without waiting for the result.
@@ -156,7 +175,7 @@ impl Renewals {
 
     /// Returns the response to a keep-alive, and when that was sent.
     async fn renew_before(&self, until: Deadline) -> Result<(Deadline, v1::KeepAliveResponse), Error> {
-        Deadline::now().plus(until.remaining() / KEEP_ALIVES).reached().await;
+        Deadline::now().plus(self.max_interval.min(until.remaining() / KEEP_ALIVES)).reached().await;
         let mut last_error = String::new();
         while !until.has_passed() {
             let sent = Deadline::now();
@@ -209,7 +228,7 @@ impl Lease {
         let keeper = self.raw.keeper();
         let sent = Deadline::now();
         let ttl = Duration::from_millis(keeper.keep_alive(self.id).await?.ttl_ms);
-        (self.until, self.keeper) = keep_alive(keeper, self.id, sent.plus(ttl));
+        (self.until, self.keeper) = keep_alive(keeper, self.id, sent.plus(ttl), self.max_interval);
         Ok(!ttl.is_zero())
     }
 
@@ -245,30 +264,62 @@ impl Lease {
         }
     }
 
-    /// Revokes the lease and deletes its keys. Unlike dropping the lease, this waits for the result.
+    /// Waits until [`Self::until`] is later than `instant`, which never happens once the lease is lost. This method is
+    /// cancel safe.
+    pub async fn valid_past(&self, instant: Instant) {
+        if self.until.clone().wait_for(|until| until.instant() > instant).await.is_err() {
+            pending().await
+        }
+    }
+
+    /// Revokes the lease and deletes its keys. Unlike dropping the lease, this waits for the result. It is not an error
+    /// if the lease has already ended.
     ///
     /// # Errors
     /// See [`Error`]. If revoking fails, it is retried in the background, or the lease expires at the end of its TTL.
     pub async fn revoke(mut self) -> Result<(), Error> {
-        let _guard = self.raw.lifetime.guard();
-        self.keeper.0.abort();
-        let revoked = self.raw.lifetime.await_revocation(self.try_revoke()).await;
-        self.revokes_on_drop = false;
-        if revoked.is_err() {
-            self.raw.revoke_in_background(self.id);
-        }
-        revoked
+        self.end().await.map(drop)
     }
 
-    async fn try_revoke(&self) -> Result<(), Error> {
+    /// Like [`Self::revoke`], for the end of work that has relied on the lease.
+    ///
+    /// # Errors
+    /// [`Error::LeaseExpired`] if the lease was lost before this call, and otherwise as for [`Self::revoke`].
+    pub async fn release(mut self) -> Result<(), Error> {
+        let was_held = self.is_held();
+        let ended = self.end().await;
+        if !was_held || ended == Ok(Ended::Earlier) {
+            return Err(Error::LeaseExpired(format!("lease {} was lost before its release", self.id).into()));
+        }
+        ended.map(drop)
+    }
+
+    pub(crate) async fn end(&mut self) -> Result<Ended, Error> {
+        let _guard = self.raw.lifetime.guard();
+        self.keeper.0.abort();
+        let ended = self.raw.lifetime.await_revocation(self.try_revoke()).await;
+        self.revokes_on_drop = false;
+        if ended.is_err() {
+            self.raw.revoke_in_background(self.id);
+        }
+        ended
+    }
+
+    async fn try_revoke(&self) -> Result<Ended, Error> {
+        let until = *self.until.borrow();
         match self.raw.revoke_drawn(self.id).await {
-            Err(Error::LeaseExpired(_)) => Ok(()),
+            Ok(revoked) => Ok(Ended::Now { deleted_keys: revoked.deleted }),
+            // The lease may have expired during this call, or the client may have revoked it as it was closed.
+            Err(Error::LeaseExpired(_)) if until.has_passed() || self.raw.lifetime.is_closed() => {
+                Ok(Ended::Meanwhile)
+            }
+            Err(Error::LeaseExpired(_)) => Ok(Ended::Earlier),
             // If the lease no longer exists, the revocation succeeded and only its response was lost.
             Err(error @ Error::UnknownOutcome(_)) => match self.raw.keep_alive(self.id).await {
-                Ok(kept) if kept.ttl_ms == 0 => Ok(()),
+                Ok(kept) if kept.ttl_ms == 0 => Ok(Ended::Meanwhile),
                 _ => Err(error),
             },
-            revoked => revoked.map(drop),
+            Err(error) => Err(error),
         }
     }
 
@@ -276,6 +327,18 @@ impl Lease {
     pub fn abandon(mut self) {
         self.revokes_on_drop = false;
     }
+}
+
+/// When a lease has ended that its holder has asked to revoke.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ended {
+    Now {
+        deleted_keys: u64,
+    },
+    /// It was revoked by another client, or a restore has dropped it.
+    Earlier,
+    /// Nothing shows that it ended before the holder asked.
+    Meanwhile,
 }
 
 impl From<&Lease> for u64 {

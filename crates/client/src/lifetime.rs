@@ -77,10 +77,10 @@ impl Lifetime {
 
     /// Waits for a revocation. After a failed drain, all of them share one timeout, because a service that stops during
     /// an outage would otherwise wait for each of its leases in turn, until its supervisor kills it.
-    pub(crate) async fn await_revocation(
+    pub(crate) async fn await_revocation<T>(
         &self,
-        revocation: impl Future<Output = Result<(), Error>>,
-    ) -> Result<(), Error> {
+        revocation: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         let failed_drain = *self.failed_drain.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(begun) = failed_drain else { return revocation.await };
         let deadline = (begun + CLOSE_TIMEOUT).max(Instant::now() + MIN_REVOCATION_WAIT);

@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::entry::{owned, revision_of};
+use crate::lease::Ended;
 use crate::lifetime::Task;
 use crate::retry::Retry;
 use crate::txn::Fence;
@@ -102,6 +103,7 @@ impl Client {
             name: name.into(),
             value: owned(value),
             ttl: DEFAULT_TTL,
+            renewal_interval: Duration::MAX,
             slots: 1,
             timeout: None,
         }
@@ -127,6 +129,7 @@ pub struct LockRequest {
     name: String,
     value: Bytes,
     ttl: Duration,
+    renewal_interval: Duration,
     slots: u32,
     timeout: Option<Duration>,
 }
@@ -135,6 +138,13 @@ impl LockRequest {
     /// Sets how long other clients must wait if the holder crashes. The default is 10 seconds.
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
+        self
+    }
+
+    /// Renews the lease more often than the default, which is three times per TTL. The lock then outlasts a longer
+    /// outage: the TTL minus `interval`.
+    pub const fn renew_every(mut self, interval: Duration) -> Self {
+        self.renewal_interval = interval;
         self
     }
 
@@ -159,12 +169,12 @@ impl LockRequest {
     /// # Errors
     /// See [`Error`]. On failure, the lease and key are removed, unless no node is reachable.
     pub async fn join(self) -> Result<Lock, Error> {
-        let Self { client, name, value, ttl, slots, .. } = self;
+        let Self { client, name, value, ttl, renewal_interval, slots, .. } = self;
         if name.is_empty() {
             return Err(Error::Invalid("a lock needs a name, but the given name is empty".into()));
         }
         let value = candidate_value(value, slots)?;
-        let lease = client.lease_for(&name, ttl).await?;
+        let lease = client.lease_renewed_every(renewal_interval, &name, ttl).await?;
         let key = lock_key::candidate(&name, LeaseId::new(lease.id()));
         let revision = match client.set(&key, value).lease(&lease).if_absent().await {
             Ok(revision) => revision,
@@ -599,14 +609,23 @@ impl Lock {
         client.set(&self.key, value).lease(&self.lease).fenced_by(self).await.map(drop)
     }
 
-    /// Releases the lock. Unlike dropping it, this waits for the result.
+    /// Releases the lock. Unlike dropping it, this waits for the result, and shows whether the lock was held to the end.
     ///
     /// # Errors
-    /// See [`Error`]. On failure, the lock is released when its lease expires.
+    /// [`Error::LeaseExpired`] if the lock was acquired and then lost, so that the work may have overlapped that of the
+    /// next holder. After any other [`Error`], the lock is released when its lease expires.
     pub async fn unlock(self) -> Result<(), Error> {
-        let Self { lease, watching, .. } = self;
+        let was_held = self.is_held();
+        let Self { mut lease, watching, name, is_acquired, .. } = self;
         drop(watching);
-        lease.revoke().await
+        let ended = lease.end().await;
+
+        // The news of a loss may still be on its way, but the revocation then does not find the lock's key.
+        let is_lost = !was_held || matches!(ended, Ok(Ended::Earlier | Ended::Now { deleted_keys: 0 }));
+        if is_lost && is_acquired.into_inner() {
+            return Err(Error::lock_lost(format!("{name}: the lock was lost before its release")));
+        }
+        ended.map(drop)
     }
 
     /// Stops renewing the lock without releasing it, so that it stays held until the end of its TTL.

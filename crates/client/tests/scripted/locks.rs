@@ -202,11 +202,46 @@ async fn a_holder_with_a_broken_watch_notices_every_loss() {
 }
 
 #[tokio::test]
-async fn releasing_a_lock_whose_lease_was_revoked_succeeds() {
+async fn releasing_a_lost_lock_fails_even_before_the_holder_has_noticed() {
+    let (port, client) = node().await;
+    port.script.mute_watches();
+    for loss in [Loss::LeaseRevoked, Loss::KeyDeleted, Loss::KeyOverwritten] {
+        let lock = client.lock("job").ttl(LONG).await.unwrap();
+        if loss == Loss::LeaseRevoked {
+            client.raw().revoke(lock.lease().id()).await.unwrap();
+        } else if loss == Loss::KeyDeleted {
+            client.delete(lock.key()).await.unwrap();
+        } else {
+            client.set(lock.key(), "").await.unwrap();
+        }
+        assert_fenced(lock.unlock().await);
+        assert_eq!(lease_count(&client).await, 0);
+    }
+}
+
+#[tokio::test]
+async fn only_a_holder_learns_of_a_loss_from_its_release() {
     let (_port, client) = node().await;
-    let lock = client.lock("job").ttl(LONG).await.unwrap();
-    client.raw().revoke(lock.lease().id()).await.unwrap();
-    assert_eq!(lock.unlock().await, Ok(()));
+    let holder = client.lock("job").ttl(LONG).await.unwrap();
+    let waiter = client.lock("job").ttl(LONG).join().await.unwrap();
+    client.delete_prefix("job/").await.unwrap();
+    soon(holder.lost()).await;
+    assert_fenced(holder.unlock().await);
+    assert_eq!(waiter.unlock().await, Ok(()));
+}
+
+#[tokio::test]
+async fn a_lost_lease_can_be_revoked_but_not_released() {
+    let (_port, client) = node().await;
+    let lost = async || {
+        let lease = client.lease(LONG).await.unwrap();
+        client.raw().revoke(lease.id()).await.unwrap();
+        lease
+    };
+    assert_eq!(lost().await.revoke().await, Ok(()));
+    assert!(matches!(lost().await.release().await, Err(Error::LeaseExpired(_))));
+    assert_eq!(client.lease(LONG).await.unwrap().release().await, Ok(()));
+    assert_eq!(lease_count(&client).await, 0);
 }
 
 #[tokio::test]
