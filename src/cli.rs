@@ -47,6 +47,9 @@ pub fn main() -> ExitCode {
     // A restore runs in the container of its node.
     run::node::tune_allocator(None);
     let mut arguments = run::etcd::route(std::env::args_os().collect());
+    if let Some(result) = coordinate::watchdog::run_if_requested(&arguments) {
+        return exit_code(result);
+    }
     if arguments.len() == 1 {
         arguments.push("--help".into());
     }

@@ -6,3 +6,4 @@ pub mod lock;
 pub mod lock_list;
 pub mod register;
 pub(crate) mod supervised;
+pub mod watchdog;

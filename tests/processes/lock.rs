@@ -2,6 +2,9 @@
 //!
 //! `LOGRAFT_STOPPED_HOLDERS=200 cargo test --test integration stopped_for_too_long -- --nocapture` is the long run.
 
+#[cfg(target_os = "linux")]
+mod jobs;
+
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -21,6 +24,7 @@ const LOCKS: usize = 4;
 
 /// A script that writes in a loop and prints each exit code, marked `late` if the file `$2` existed before the write.
 const WRITER: &str = r#"trap 'echo ended; exit' TERM
+echo $PPID >"$2.watchdog"
 while :; do
     if [ -e "$2" ]; then when=late; else when=early; fi
     "$0" set "$1" "$LOGRAFT_LOCK_REVISION" --if-lease "$LOGRAFT_LOCK_LEASE" >/dev/null
@@ -69,13 +73,17 @@ impl Holder {
         timeout(TIMEOUT, next).await.expect("the writer reports or exits")
     }
 
-    /// Signals only the `lograft lock` process. While it is paused, it cannot terminate the writer.
+    /// Signals `lograft lock` and its watchdog. While both are paused, nothing can terminate the writer.
     fn signal(&self, signal: Signal) {
         let pid = self
             .process
             .id()
             .and_then(|id| Pid::from_raw(id.cast_signed()))
             .expect("the process has not been reaped");
+        let watchdog = std::fs::read_to_string(self.dir.path().join("late.watchdog")).expect("a file");
+        let watchdog = Pid::from_raw(watchdog.trim().parse().expect("a number")).expect("a process");
+        // The watchdog has exited if the lock was lost early.
+        let _ = kill_process(watchdog, signal);
         kill_process(pid, signal).expect("the process has not been reaped");
     }
 }
@@ -188,12 +196,7 @@ async fn a_lock_that_times_out_runs_no_command() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_does_not_outlive_the_lock_that_runs_it() {
     let cluster = Cluster::start(1).await;
-    // With a terminal, only the command itself is signalled. Without one, its child processes are signalled too.
-    let script = if std::fs::File::open("/dev/tty").is_ok() {
-        "sleep 0.2; echo it runs; exec sleep 300"
-    } else {
-        "sleep 0.2; echo it runs; sleep 300; :"
-    };
+    let script = "sleep 0.2; echo it runs; sleep 300; :";
     let mut holder = lock(&cluster, &["job", "--", "sh", "-c", script]).spawn().unwrap();
     let mut output = BufReader::new(holder.stdout.take().expect("a pipe"));
     let mut line = String::new();

@@ -1,9 +1,17 @@
 //! The wall clock. It decides when certificates and tokens expire, and dates the history; consensus never depends on
-//! it.
+//! it. Processes of one machine agree on deadlines by [`uptime`] instead.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use humantime::format_rfc3339_seconds;
+use rustix::time::clock_gettime;
+
+use crate::platform;
+
+/// The time since the machine has started, including any for which it was suspended.
+pub fn uptime() -> Duration {
+    clock_gettime(platform::UPTIME_CLOCK).try_into().unwrap_or_default()
+}
 
 /// The current date and time.
 pub fn system_time() -> SystemTime {

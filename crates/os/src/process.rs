@@ -1,12 +1,16 @@
 //! Process control: file descriptor limits, priorities, resource usage and signals.
 
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
-use std::{fs, io};
+use std::{env, fs, io};
 
+use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{
-    Pid, Resource, Rlimit, Signal, getpriority_process, getrlimit, kill_process, kill_process_group,
-    setpriority_process, setrlimit, test_kill_process_group,
+    Pid, Resource, Rlimit, Signal, getpriority_process, getrlimit, kill_process, setpriority_process,
+    setrlimit,
 };
 use rustix::time::{ClockId, clock_gettime};
 
@@ -163,29 +167,32 @@ pub fn terminate(child: u32) -> io::Result<()> {
     Ok(kill_process(pid(child)?, Signal::TERM)?)
 }
 
-/// Sends SIGTERM to a child's process group, which includes the processes that the child has started.
-///
-/// # Errors
-/// Fails if the signal cannot be sent.
-pub fn terminate_group(child: u32) -> io::Result<()> {
-    Ok(kill_process_group(pid(child)?, Signal::TERM)?)
-}
-
-/// Sends SIGKILL to a child's process group.
-///
-/// # Errors
-/// Fails if the signal cannot be sent.
-pub fn kill_group(child: u32) -> io::Result<()> {
-    Ok(kill_process_group(pid(child)?, Signal::KILL)?)
-}
-
 fn pid(child: u32) -> io::Result<Pid> {
     i32::try_from(child).ok().and_then(Pid::from_raw).ok_or_else(|| io::ErrorKind::InvalidInput.into())
 }
 
-/// Whether any process remains in a child's process group. The child itself counts until it is reaped.
-pub fn has_group(child: u32) -> bool {
-    pid(child).is_ok_and(|pid| test_kill_process_group(pid).is_ok())
+/// A command that runs this program again.
+pub fn own_program() -> Command {
+    let name = env::args_os().next().unwrap_or_default();
+    let path = platform::OWN_PROGRAM.map(PathBuf::from).filter(|path| path.exists());
+    // Without /proc, the path of the program is unknown.
+    let path = path.or_else(|| env::current_exe().ok()).unwrap_or_else(|| name.clone().into());
+    let mut command = Command::new(path);
+    command.arg0(name);
+    command
+}
+
+/// Duplicates a descriptor that this process has inherited and never closes, and hides it from its own children.
+///
+/// # Errors
+/// Fails if no such descriptor is open.
+#[expect(unsafe_code, reason = "only its number identifies an inherited descriptor")]
+pub fn inherited_descriptor(number: u32) -> io::Result<OwnedFd> {
+    let number = i32::try_from(number).map_err(io::Error::other)?;
+    // SAFETY: the number is not -1. The descriptor is only duplicated, so its owner, if any, is not affected.
+    let inherited = unsafe { BorrowedFd::borrow_raw(number) };
+    fcntl_setfd(inherited, FdFlags::CLOEXEC)?;
+    inherited.try_clone_to_owned()
 }
 
 /// Arranges for the child to receive SIGTERM when the thread that spawns it exits, for any reason. Spawn it from the

@@ -1,14 +1,14 @@
 //! The duties of process 1 in a container, which inherits every orphan and must reap it.
 //!
-//! A zombie counts as a member of its process group, so a [`Supervised`](super::supervised::Supervised) command would
-//! never seem to have stopped. Reaping any child would also take the exit status of the command and of its checks from
-//! their owners. Process 1 therefore runs the subcommand in a second process, and does nothing else.
+//! Reaping any child would take the exit status of the [watchdog](super::watchdog) and of the health checks from their
+//! owners. Process 1 therefore runs the subcommand in a second process, and does nothing else.
 
 use std::env;
 use std::fs::File;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Command, ExitStatus};
+use std::process::ExitStatus;
 
+use lograft_os::process::own_program;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, wait};
 use rustix::termios::tcsetpgrp;
 use tokio::signal::unix::{SignalKind, signal};
@@ -26,11 +26,7 @@ async fn reap() -> Result<(), Failure> {
     let failed = |error| Failure::error(format!("cannot act as process 1: {error}"));
     let mut relay = Relay::listen(PASSED.into_iter().chain([Signal::TERM, Signal::INT, Signal::HUP]))?;
     let mut exits = signal(SignalKind::child()).map_err(failed)?;
-    let mut arguments = env::args_os();
-    // Without /proc, the path of the program is unknown.
-    let name = arguments.next().unwrap_or_default();
-    let program = env::current_exe().unwrap_or_else(|_| name.into());
-    let child = Command::new(program).args(arguments).process_group(0).spawn().map_err(failed)?;
+    let child = own_program().args(env::args_os().skip(1)).process_group(0).spawn().map_err(failed)?;
     let group = Pid::from_child(&child);
     // The terminal's signals go only to the child, so that none arrives twice.
     if let Ok(terminal) = File::open("/dev/tty") {

@@ -1,6 +1,8 @@
 //! `lograft lock` and `lograft elect`.
 
+use std::convert::Infallible;
 use std::ffi::OsString;
+use std::future::pending;
 use std::mem::ManuallyDrop;
 use std::pin::pin;
 use std::time::Duration;
@@ -8,12 +10,13 @@ use std::time::Duration;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, value_parser};
 use lograft_client::{Client, Error, Lock, LockRequest};
+use lograft_os::clock::uptime;
 use lograft_types::lock_key::MAX_SLOTS;
-use tokio::process::Command;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::lease;
 use super::supervised::{GRACE, LAST_REQUEST, Supervised, exit_like, signals};
+use super::watchdog::{Deadline, Order, Sender};
 use crate::cli::args::{ClientArgs, Format};
 use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::read_write::keys::bytes;
@@ -26,6 +29,13 @@ use lograft_client::v1;
 /// The help of `--command-timeout` for `lock` and `elect`, where it limits the total wait as well as each request.
 pub const GIVE_UP: &str = "Maximum time to wait [default: no limit]";
 
+/// The grace of a command whose lock is already lost. The next holder may be running, so this only lets a signal
+/// handler exit.
+const LAST_MOMENT: Duration = Duration::from_millis(250);
+
+/// How long the release of a lock may take. That is enough to fail over from a hung node.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -36,14 +46,15 @@ Examples:
   lograft lock cleanup --command-timeout 1m -- ./cleanup.sh
                                            give up after a minute, with exit code 7 if the lock is still held
 
-The command gets LOGRAFT_LOCK_KEY, LOGRAFT_LOCK_LEASE and LOGRAFT_LOCK_REVISION in its environment. The lock is
-lost if no quorum is reachable for the TTL, or if its key is deleted or overwritten. The command then gets
-SIGTERM, and SIGKILL after 5 seconds. Without a terminal, its whole process group is signaled. This covers
-child processes, unless they start their own process group (`timeout` does, unless run with --foreground).
-The group also gets SIGTERM if `lograft lock` or the command is killed. The signals QUIT, USR1, USR2, ALRM and
-WINCH are passed on to the command, and so is HUP without a terminal.
+The command gets LOGRAFT_LOCK_KEY, LOGRAFT_LOCK_LEASE and LOGRAFT_LOCK_REVISION in its environment. The signals
+QUIT, USR1, USR2, ALRM and WINCH are passed on to it, and so is HUP without a terminal.
 
-A command may keep running briefly after losing the lock. To fence its writes, use
+If renewals fail, or `lograft lock` is paused or killed, the command and all its descendants get SIGTERM, and
+then SIGKILL before the lease can expire. The grace between the two is a fifth of the TTL, and at most 5
+seconds. If the lease is revoked, or the key is deleted or overwritten, they get SIGTERM at once, and SIGKILL
+within 250 ms. What the command leaves running when it exits by itself is not signaled.
+
+A process of another user, as under sudo, cannot be signaled, and a whole machine can pause. So fence writes with
 `lograft set … --if-lease \"$LOGRAFT_LOCK_LEASE\"`, which fails once the lease has expired or been revoked.
 `lograft locks` lists the lease of each holder. To break a lock, use `lograft lease revoke`: deleting only the
 key leaves the lease valid until the holder notices. A waiting client outlasts any outage, and joins the
@@ -52,7 +63,7 @@ queue again if it has lost its place.
 If clients give different --slots, none ever shares the lock with more holders than it allows.
 LOGRAFT_LOCK_REVISION orders the holders only if there is one slot.
 
-The exit code is that of the command, or 128 plus the signal number.")]
+The exit code is 1 if the lock was lost. Otherwise it is that of the command, or 128 plus the signal number.")]
 pub struct LockArgs {
     /// Lock name
     #[arg(value_parser = NonEmptyStringValueParser::new())]
@@ -96,50 +107,113 @@ pub struct ElectArgs {
     command: Vec<OsString>,
 }
 
+/// When a command is stopped, so that it has exited before its lease can expire.
+#[derive(Clone, Copy, Debug)]
+struct Schedule {
+    ttl: Duration,
+}
+
+impl Schedule {
+    /// The time between SIGTERM and SIGKILL.
+    fn grace(self) -> Duration {
+        GRACE.min(self.ttl / 5)
+    }
+
+    /// How long before the lease can expire the command gets SIGTERM. SIGKILL needs some time to take effect too.
+    fn notice(self) -> Duration {
+        self.grace() + self.ttl / 20
+    }
+
+    /// Renews often enough to make up for the notice: an outage of two thirds of the TTL ends no command.
+    fn renewal_interval(self) -> Duration {
+        self.ttl / 3 - self.notice()
+    }
+
+    /// The deadline for a lease that is valid until then.
+    fn deadline(self, until: Instant) -> Deadline {
+        // In this order, a pause between the two readings only makes the deadline earlier.
+        let expiry = uptime() + until.saturating_duration_since(Instant::now());
+        Deadline { at: expiry.saturating_sub(self.notice()), grace: self.grace() }
+    }
+}
+
 /// Waits for a lock, and runs a command while it is held.
 pub async fn lock(args: &LockArgs) -> Result<(), Failure> {
     let client = &client(&args.client)?;
     let mut stop = signals()?;
     let request = client.lock(&args.name).slots(args.slots).ttl(args.ttl);
-    let lock = take(client, request, args.client.command_timeout, &mut stop).await?;
-    if let Some(command) = args.command.split_first() {
-        return run_command(client, lock, command, &mut stop).await;
+    let max_wait = args.client.command_timeout;
+    if !args.command.is_empty() {
+        return run_command(client, request, args.ttl, max_wait, &args.command, &mut stop).await;
     }
+    let lock = take(client, request, max_wait, &mut stop).await?;
     output::print(&format!("{}\n", lock.key()))?;
-    hold(client, lock, &mut stop).await
+    hold(lock, &mut stop).await
 }
 
-/// Runs a command while `lock` is held, and releases it. If the command fails, exits with its code.
+/// Takes a lock, runs a command while it is held, and releases it. If the command fails, exits with its code.
 async fn run_command(
     client: &Client,
-    lock: Lock,
-    (program, arguments): (&OsString, &[OsString]),
+    request: LockRequest,
+    ttl: Duration,
+    max_wait: Option<Duration>,
+    command: &[OsString],
     stop: &mut Signals,
 ) -> Result<(), Failure> {
-    let mut command = Command::new(program);
-    command
-        .args(arguments)
-        .env("LOGRAFT_LOCK_KEY", lock.key())
-        .env("LOGRAFT_LOCK_LEASE", lock.lease().id().to_string())
-        .env("LOGRAFT_LOCK_REVISION", lock.revision().to_string());
-    let mut child = match Supervised::spawn(command, stop).await {
-        Ok(child) => child,
-        Err(failure) => {
-            release(client, lock).await;
-            return Err(failure);
-        }
-    };
+    let schedule = Schedule { ttl };
+    let lock = take(client, request.renew_every(schedule.renewal_interval()), max_wait, stop).await?;
+    // A lock that is acquired at the end of an outage may have too little time left to start a command.
+    tokio::select! {
+        biased;
+        () = lock.lost() => return Err(give_up(lock, "; the command was not started").await),
+        _ = stop.any() => return release(lock).await.and(Err(Failure::new(Code::Interrupted, ""))),
+        () = lock.lease().valid_past(Instant::now() + ttl / 2) => {}
+    }
+
+    let variables = [
+        ("LOGRAFT_LOCK_KEY", lock.key().to_owned()),
+        ("LOGRAFT_LOCK_LEASE", lock.lease().id().to_string()),
+        ("LOGRAFT_LOCK_REVISION", lock.revision().to_string()),
+    ];
+    let mut child =
+        Supervised::spawn(command, &variables, Some(schedule.deadline(lock.lease().until())), stop)?;
     // Dropping the lock would release it. After an error or a panic the command may still run, so the lease is then
     // left to expire.
     let lock = ManuallyDrop::new(lock);
-    tokio::select! {
-        () = child.exited() => {}
-        () = lock.lost() => print_stderr(&format!("the lock is lost: {}; terminating the command", why_lost(&lock))),
-        _ = stop.any() => {}
+    let orders = child.orders();
+    let ended = tokio::select! {
+        biased;
+        never = follow_lease(&lock, schedule, &orders) => match never {},
+        ended = async {
+            child.until_stopping(stop).await;
+            child.finish(sleep(GRACE)).await
+        } => ended,
+    };
+
+    if !child.has_stopped() {
+        return ended.map(drop);
     }
-    let ended = child.finish(sleep(GRACE)).await?;
-    release(client, ManuallyDrop::into_inner(lock)).await;
-    exit_like(ended)
+    let lock = ManuallyDrop::into_inner(lock);
+    if child.is_expired() {
+        return Err(give_up(lock, "; the command was terminated").await);
+    }
+    release(lock).await?;
+    exit_like(ended?)
+}
+
+/// Reports each renewal to the watchdog, and then the loss of the lock.
+async fn follow_lease(lock: &Lock, schedule: Schedule, orders: &Sender) -> Infallible {
+    loop {
+        let until = lock.lease().until();
+        orders.send(&Order::Extend(schedule.deadline(until)));
+        tokio::select! {
+            biased;
+            () = lock.lost() => break,
+            () = lock.lease().valid_past(until) => {}
+        }
+    }
+    orders.send(&Order::Expire(LAST_MOMENT.min(schedule.grace())));
+    pending().await
 }
 
 /// Waits for the lock, until `max_wait` has passed or a signal arrives.
@@ -167,41 +241,44 @@ async fn take(
 }
 
 /// Holds a lock until it is lost or this process receives a signal.
-async fn hold(client: &Client, lock: Lock, stop: &mut Signals) -> Result<(), Failure> {
+async fn hold(lock: Lock, stop: &mut Signals) -> Result<(), Failure> {
     tokio::select! {
-        () = lock.lost() => {
-            let why = format!("the lock or leadership is lost: {}", why_lost(&lock));
-            // Exit promptly: another candidate may already lead, and the caller learns of the loss only from the exit.
-            let _ = timeout(LAST_REQUEST, release(client, lock)).await;
-            Err(Failure::error(why))
-        }
-        _ = stop.any() => {
-            release(client, lock).await;
-            Ok(())
-        }
+        () = lock.lost() => Err(give_up(lock, "").await),
+        _ = stop.any() => release(lock).await,
     }
 }
 
-fn why_lost(lock: &Lock) -> &'static str {
-    if lock.lease().is_held() {
-        "its key was deleted, was overwritten without its lease, or is no longer readable by this user"
+/// Releases what is left of a lock that is lost, or nearly so. Returns the failure, which ends with `consequence`.
+async fn give_up(lock: Lock, consequence: &str) -> Failure {
+    let why = if lock.lease().is_held() && !lock.is_held() {
+        "its lease was revoked, or its key was deleted, was overwritten, or is no longer readable by this user"
     } else {
         "its lease was revoked or not renewed in time: no quorum was reachable, or the token is no longer valid"
+    };
+    // Revoke the lease even if the lock key was deleted, because the lease would still let stale writes pass.
+    if lock.lease().is_held() {
+        // Exit promptly: another candidate may already lead, and the caller learns of the loss only from the exit.
+        let _ = timeout(LAST_REQUEST, lock.unlock()).await;
     }
+    Failure::error(format!("the lock or leadership is lost: {why}{consequence}"))
 }
 
-async fn release(client: &Client, lock: Lock) {
-    if !lock.lease().is_held() {
-        return;
+/// Releases a lock. Fails only if it was lost before, which the release itself may be the first to show.
+async fn release(lock: Lock) -> Result<(), Failure> {
+    if !lock.is_held() {
+        return Err(give_up(lock, "").await);
     }
-    // Revoke the lease even if the lock key was deleted, because the lease would still let stale writes pass.
-    let is_held = lock.is_held();
-    drop(lock);
-    if let Err(error) = client.close().await
-        && is_held
-    {
-        print_stderr(&format!("lock not released: {error}"));
+    match timeout(RELEASE_TIMEOUT, lock.unlock()).await {
+        Ok(Ok(())) => {}
+        Ok(Err(lost @ Error::LeaseExpired(_))) => return Err(lost.into()),
+        Ok(Err(error)) => {
+            print_stderr(&format!("lock not released, so it stays until its TTL ends: {error}"))
+        }
+        Err(_) => {
+            print_stderr("lock not released, so it stays until its TTL ends: the cluster did not respond")
+        }
     }
+    Ok(())
 }
 
 /// Campaigns in an election or, without a value, observes it.
@@ -212,20 +289,20 @@ pub async fn elect(args: &ElectArgs) -> Result<(), Failure> {
     };
     let mut stop = signals()?;
     let request = client.campaign(&args.name, bytes(value)).ttl(args.ttl);
-    let lock = take(client, request, args.client.command_timeout, &mut stop).await?;
-    if let Some(command) = args.command.split_first() {
-        return run_command(client, lock, command, &mut stop).await;
+    let max_wait = args.client.command_timeout;
+    if !args.command.is_empty() {
+        return run_command(client, request, args.ttl, max_wait, &args.command, &mut stop).await;
     }
+    let lock = take(client, request, max_wait, &mut stop).await?;
     let own = v1::GetRequest { key: lock.key().to_owned(), ..Default::default() };
     let printed = match client.raw().get(own).await {
         Ok(own) => print_leader(args.client.write_out, own),
         Err(error) => Err(error.into()),
     };
     if printed.is_err() {
-        release(client, lock).await;
-        return printed;
+        return printed.and(release(lock).await);
     }
-    hold(client, lock, &mut stop).await
+    hold(lock, &mut stop).await
 }
 
 /// Prints each new leader until Ctrl-C or `--command-timeout`.

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use clap::Args;
 use lograft_client::{Check, Client};
-use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
 use super::lease;
@@ -34,7 +33,8 @@ On SIGTERM or SIGINT, the key is deleted, and the command gets SIGTERM after --d
 drain, and gives the command 5 seconds to exit. Ctrl-C on a terminal reaches the command at once. The command
 also gets the signals QUIT, USR1, USR2, ALRM, WINCH and HUP, except that HUP stops it on a terminal.
 
-On a terminal, SIGTERM does not reach the command's children, so a script should start its server with `exec`.
+SIGTERM goes to the command's process group or, on a terminal, to the command alone. Its other descendants get
+it once the command has exited. What the command leaves running when it exits by itself is not signaled.
 
 The exit code is that of the command, or 128 plus the signal number.")]
 pub struct RegisterArgs {
@@ -95,26 +95,23 @@ async fn serve(client: &Client, args: &RegisterArgs, stop: &mut Signals) -> Resu
         registration = request => registration?,
         _ = stop.any() => return Err(Failure::new(Code::Interrupted, "")),
     };
-    let Some((program, arguments)) = args.command.split_first() else {
+    if args.command.is_empty() {
         stop.any().await;
         tokio::select! {
             () = registration.drain(args.drain) => {}
             _ = stop.any() => {}
         }
         return Ok(ExitStatus::default());
-    };
+    }
 
-    let mut command = Command::new(program);
-    command.args(arguments);
-    let mut child = Supervised::spawn(command, stop).await?;
-    let is_urgent = tokio::select! {
-        () = child.exited() => true,
-        _ = stop.any() => tokio::select! {
+    let mut child = Supervised::spawn(&args.command, &[], None, stop)?;
+    child.until_stopping(stop).await;
+    let is_urgent = child.has_exited()
+        || tokio::select! {
             () = registration.drain(args.drain) => false,
             () = child.exited() => false,
             _ = stop.any() => true,
-        },
-    };
+        };
     drop(registration);
 
     let grace = async {

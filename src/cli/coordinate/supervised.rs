@@ -1,29 +1,29 @@
-//! A command that must not outlive this process: that of `lock`, `elect` or `register`.
+//! A command that must not outlive this process: that of `lock`, `elect` or `register`. It runs below a
+//! [watchdog](super::watchdog), which does the signaling.
 
 use std::convert::Infallible;
+use std::ffi::OsString;
 use std::io;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
 use std::os::unix::process::parent_id;
-use std::process::{ExitStatus, Stdio};
+use std::process::ExitStatus;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::select_all;
-use lograft_os::IS_LINUX;
-use lograft_os::process::{
-    has_group, ignores_hangup, kill_group, terminate, terminate_group, terminate_on_parent_exit,
-};
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::io::AsyncWriteExt;
+use lograft_os::job::Job;
+use lograft_os::process::ignores_hangup;
+use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{self, SignalKind};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use crate::cli::exit::Failure;
+use super::watchdog::{self, Deadline, KILL_TIMEOUT, Order, POLL_INTERVAL, Receiver, Report, Sender};
+use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::run::signals::{BY_SIGNAL, Signals, has_terminal};
-
-/// How often a process group is checked for remaining processes.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long the command has to exit after SIGTERM before it gets SIGKILL.
 pub(crate) const GRACE: Duration = Duration::from_secs(5);
@@ -82,114 +82,208 @@ pub(crate) fn exit_like(ended: ExitStatus) -> Result<(), Failure> {
     }
 }
 
-pub(crate) struct Supervised {
-    child: Child,
-    pid: u32,
-    has_own_group: bool,
-    sentinel: Option<Sentinel>,
+/// A command and all processes that it starts. If this is dropped, the watchdog stops them.
+pub(super) struct Supervised {
+    watchdog: Child,
+    orders: Arc<Sender>,
+    reports: Receiver,
     relay: Relay,
+    /// Used only if the watchdog dies.
+    job: Job,
+    program: OsString,
+    has_own_group: bool,
+    has_deadline: bool,
+    state: State,
+}
+
+/// What the watchdog has reported.
+#[derive(Default)]
+struct State {
+    is_started: bool,
+    is_signaled: bool,
+    is_expired: bool,
+    has_unkillable: bool,
+    status: Option<ExitStatus>,
+    end: Option<End>,
+}
+
+enum End {
+    Done,
+    NotStarted(String),
+    WatchdogDied,
+}
+
+impl State {
+    const fn has_exited(&self) -> bool {
+        self.status.is_some() || self.end.is_some()
+    }
 }
 
 impl Supervised {
     /// Starts the command. Without a terminal, SIGHUP then asks it to reload, and is no longer one of `stop`.
-    pub(crate) async fn spawn(mut command: Command, stop: &mut Signals) -> Result<Self, Failure> {
-        terminate_on_parent_exit(command.as_std_mut());
-        // Use a new process group, so that the command's children are terminated with it. On a terminal, the command
-        // must stay in the foreground group instead, so that it can read input and Ctrl-Z stops both processes.
+    pub(super) fn spawn(
+        command: &[OsString],
+        variables: &[(&str, String)],
+        deadline: Option<Deadline>,
+        stop: &mut Signals,
+    ) -> Result<Self, Failure> {
+        // In a new process group, one signal reaches the command and its children. On a terminal, the command must
+        // stay in the foreground group instead, so that it can read input and Ctrl-Z stops both processes.
         let has_own_group = !has_terminal();
         let mut passed = PASSED.to_vec();
         if has_own_group {
-            command.process_group(0);
             passed.push(Signal::HUP);
             stop.forget_hangup();
         }
         let relay = Relay::listen(passed)?;
 
-        let mut sentinel = if has_own_group || !IS_LINUX { Sentinel::start() } else { None };
-        let child = command.spawn().map_err(|error| {
-            Failure::invalid(format!("{}: {error}", command.as_std().get_program().display()))
-        })?;
-        let pid = child.id().expect("the child should not have been reaped yet");
-        if let Some(sentinel) = &mut sentinel {
-            sentinel.guard(pid, has_own_group).await;
+        let failed = |error| Failure::error(format!("cannot start the command's watchdog: {error}"));
+        let (ours, theirs) = UnixStream::pair().map_err(failed)?;
+        fcntl_setfd(&theirs, FdFlags::empty()).map_err(|error| failed(error.into()))?;
+        let (orders, reports) = watchdog::split(ours).map_err(failed)?;
+        if let Some(deadline) = deadline {
+            orders.send(&Order::Extend(deadline));
         }
-        Ok(Self { child, pid, has_own_group, sentinel, relay })
+        // A registration must not adopt the orphans of its checks, because it does not reap them.
+        let job = Job::new(deadline.is_some());
+        let mut watchdog = Command::from(watchdog::command(&theirs, has_own_group, command));
+        let watchdog = watchdog.envs(variables.iter().cloned()).spawn().map_err(failed)?;
+
+        Ok(Self {
+            watchdog,
+            orders: Arc::new(orders),
+            reports,
+            relay,
+            job,
+            program: command[0].clone(),
+            has_own_group,
+            has_deadline: deadline.is_some(),
+            state: State::default(),
+        })
+    }
+
+    /// The channel on which the caller extends or ends the deadline.
+    pub(super) fn orders(&self) -> Arc<Sender> {
+        Arc::clone(&self.orders)
+    }
+
+    /// Whether the job was terminated because its deadline had passed.
+    pub(super) const fn is_expired(&self) -> bool {
+        self.state.is_expired
+    }
+
+    /// Whether the command has exited, or could not be started.
+    pub(super) const fn has_exited(&self) -> bool {
+        self.state.has_exited()
     }
 
     /// Waits until the command exits, and passes on its signals meanwhile. Cancel safe.
-    pub(crate) async fn exited(&mut self) {
+    pub(super) async fn exited(&mut self) {
+        self.until(State::has_exited).await;
+    }
+
+    /// Waits until the command exits, its deadline passes, or this process or the watchdog is asked to stop.
+    pub(super) async fn until_stopping(&mut self, stop: &mut Signals) {
+        // A signal to all processes must be taken from `stop` now, or it would later count as a second one.
+        tokio::select! {
+            biased;
+            _ = stop.any() => {}
+            () = self.until(|state| state.has_exited() || state.is_expired || state.is_signaled) => {}
+        }
+    }
+
+    /// Terminates the job, and kills it once `grace` completes, unless the command has exited by itself. Returns the
+    /// command's exit status.
+    pub(super) async fn finish(&mut self, grace: impl Future) -> Result<ExitStatus, Failure> {
+        // A script that is killed by a signal leaves its children running.
+        let is_normal_exit = self.state.status.is_some_and(|status| status.signal().is_none());
+        self.orders.send(if is_normal_exit { &Order::Leave } else { &Order::Stop });
+
+        // A lock that is still held is kept for as long as an unkillable process runs.
+        let has_deadline = self.has_deadline;
+        let is_over = |state: &State| {
+            state.end.is_some() || state.has_unkillable && (state.is_expired || !has_deadline)
+        };
+        tokio::select! {
+            biased;
+            () = self.until(is_over) => {}
+            _ = grace => self.orders.send(&Order::Kill),
+        }
+        self.until(is_over).await;
+
+        if self.state.end.is_some() {
+            // The watchdog has the command's output open. Its exit status adds nothing to its reports.
+            let _ = self.watchdog.wait().await;
+        }
+        match (&self.state.end, self.state.status) {
+            (Some(End::Done), Some(status)) => Ok(status),
+            (Some(End::NotStarted(why)), _) => {
+                Err(Failure::invalid(format!("{}: {why}", self.program.display())))
+            }
+            (Some(End::Done | End::WatchdogDied), _) => {
+                let _ = timeout(KILL_TIMEOUT, self.kill_without_watchdog()).await;
+                Err(Failure::error("the command was killed, because its watchdog has died"))
+            }
+            (None, _) => Err(Failure::error("a part of the command is still running")),
+        }
+    }
+
+    /// Whether nothing is left of the job, except what a normal exit has left running. Call it after [`Self::finish`].
+    pub(super) fn has_stopped(&mut self) -> bool {
+        match self.state.end {
+            Some(End::Done | End::NotStarted(_)) => true,
+            Some(End::WatchdogDied) => self.job.is_empty(),
+            None => false,
+        }
+    }
+
+    async fn kill_without_watchdog(&mut self) {
+        while !self.job.is_empty() {
+            self.job.kill();
+            self.job.reaped();
+            sleep(POLL_INTERVAL).await;
+            while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
+        }
+    }
+
+    /// Receives reports until `holds`, which must be true at the end. Passes on signals meanwhile. Cancel safe.
+    async fn until(&mut self, holds: impl Fn(&State) -> bool) {
         // The command has these from a terminal that it shares. In a container, they may be meant to stop it.
         let shares_terminal = !self.has_own_group && parent_id() != 1;
         let ignored: &[_] = if shares_terminal { &[Signal::QUIT, Signal::WINCH] } else { &[] };
-        tokio::select! {
-            biased;
-            // `finish` reports the result.
-            _ = self.child.wait() => {}
-            never = self.relay.run(self.pid, ignored) => match never {},
-        }
-    }
-
-    /// Terminates what is left of the command, and kills it once `grace` completes. Returns its exit status.
-    pub(crate) async fn finish(&mut self, grace: impl Future) -> Result<ExitStatus, Failure> {
-        let cannot_wait = |error| Failure::error(format!("cannot wait for the command: {error}"));
-        let is_running = match self.child.try_wait().map_err(cannot_wait)? {
-            // A script that is killed by a signal leaves its children running.
-            Some(ended) => self.has_own_group && ended.signal().is_some(),
-            None => true,
-        };
-        if is_running {
+        while !holds(&self.state) {
+            let watchdog = self.watchdog.id().expect("the watchdog should not be reaped before the end");
             tokio::select! {
                 biased;
-                () = self.terminate() => {}
-                _ = grace => self.kill(),
+                report = self.reports.next() => self.record(report),
+                // Until it has started the command, the watchdog would die of these signals.
+                never = self.relay.run(watchdog, ignored), if self.state.is_started => match never {},
             }
         }
+    }
 
-        let ended = self.child.wait().await.map_err(cannot_wait)?;
-        if !self.has_own_group {
-            // Another process may now get the command's id.
-            self.sentinel = None;
+    fn record(&mut self, report: Option<Report>) {
+        let state = &mut self.state;
+        match report {
+            Some(Report::Started { pid }) => {
+                state.is_started = true;
+                if let Some(pid) = Pid::from_raw(pid.cast_signed()) {
+                    self.job.started(pid, self.has_own_group);
+                }
+            }
+            Some(Report::NotStarted { why }) => state.end = Some(End::NotStarted(why)),
+            Some(Report::Signaled) => state.is_signaled = true,
+            Some(Report::Expired) => state.is_expired = true,
+            Some(Report::Exited { wait_status }) => {
+                state.status = Some(ExitStatus::from_raw(wait_status));
+                self.job.reaped();
+            }
+            Some(Report::Unkillable { pids }) => {
+                state.has_unkillable = true;
+                print_stderr(&format!("SIGKILL has not ended these processes of the command: {pids:?}"));
+            }
+            Some(Report::Done) => state.end = Some(End::Done),
+            None => state.end = Some(End::WatchdogDied),
         }
-        Ok(ended)
-    }
-
-    /// Sends SIGTERM, and waits until every process in the command's group has exited.
-    async fn terminate(&mut self) {
-        // Signaling fails harmlessly if the command has just exited.
-        let _ = if self.has_own_group { terminate_group(self.pid) } else { terminate(self.pid) };
-        self.exited().await;
-        while self.has_own_group && has_group(self.pid) {
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    fn kill(&mut self) {
-        // The command may have exited already.
-        if self.has_own_group {
-            let _ = kill_group(self.pid);
-        }
-        let _ = self.child.start_kill();
-    }
-}
-
-/// A helper process that sends SIGTERM to the command's process group when this process is killed, which it detects by
-/// its pipe closing. The kernel's parent-death signal reaches only the command, not its children. A dropped sentinel
-/// sends no signal. Where the kernel has no such signal, the sentinel also guards a command without its own group.
-struct Sentinel(Child);
-
-impl Sentinel {
-    /// Returns `None` if `/bin/sh` cannot be started, in which case the command cannot be a shell script either.
-    fn start() -> Option<Self> {
-        let mut shell = Command::new("/bin/sh");
-        shell.args(["-c", r#"read -r target && { read -r _; kill -TERM "$target"; }"#]);
-        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        shell.process_group(0).kill_on_drop(true).spawn().ok().map(Self)
-    }
-
-    async fn guard(&mut self, pid: u32, is_group: bool) {
-        let sign = if is_group { "-" } else { "" };
-        let pipe = self.0.stdin.as_mut().expect("stdin should be piped");
-        // If the sentinel has exited, the command itself still gets the parent-death signal.
-        let _ = pipe.write_all(format!("{sign}{pid}\n").as_bytes()).await;
     }
 }

@@ -15,7 +15,16 @@ use rustix::fs::{
     ioctl_setflags, makedev, memfd_create, statx,
 };
 use rustix::io::Errno;
-use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
+use rustix::process::{Pid, Signal, getpid, getppid, set_child_subreaper, set_parent_process_death_signal};
+use rustix::time::ClockId;
+
+use crate::job::Process;
+
+/// The clock that keeps running while the machine is suspended.
+pub(crate) const UPTIME_CLOCK: ClockId = ClockId::Boottime;
+
+/// The running program, even if its file has been replaced or deleted since.
+pub(crate) const OWN_PROGRAM: Option<&str> = Some("/proc/self/exe");
 
 /// The directory that lists this process's file descriptors.
 pub(crate) const DESCRIPTORS_DIR: &str = "/proc/self/fd";
@@ -122,4 +131,39 @@ pub(crate) fn terminate_on_parent_exit(command: &mut Command) {
     // SAFETY: the closure only makes two system calls. It neither locks nor allocates, so it cannot block on a lock
     // that another thread held at the fork.
     unsafe { command.pre_exec(ask) };
+}
+
+/// Makes this process the parent of its descendants whose own parent exits. Returns whether that has succeeded.
+pub(crate) fn adopt_orphans() -> bool {
+    set_child_subreaper(Some(getpid())).is_ok()
+}
+
+/// Returns this process's id in the process table, and that table.
+///
+/// A container may see the `/proc` of an outer PID namespace, whose ids would signal the wrong processes.
+pub(crate) fn processes() -> Option<(i32, Vec<Process>)> {
+    let (_, own_ids) = parent_and_ids(Path::new("/proc/self"))?;
+    let mut table = Vec::new();
+    for entry in fs::read_dir("/proc").ok()?.flatten() {
+        if entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit)
+            && let Some((parent, ids)) = parent_and_ids(&entry.path())
+            && let Some(pid) = ids.get(own_ids.len() - 1).copied().and_then(Pid::from_raw)
+        {
+            table.push(Process { id: ids[0], parent, pid });
+        }
+    }
+    Some((own_ids[0], table))
+}
+
+/// Reads the parent of a process, and its id in each PID namespace from that of `/proc` inwards, at least one.
+fn parent_and_ids(directory: &Path) -> Option<(i32, Vec<i32>)> {
+    // The name of the process need not be UTF-8.
+    let status = fs::read(directory.join("status")).ok()?;
+    let status = String::from_utf8_lossy(&status);
+    let field = |name| {
+        let numbers = status.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace();
+        let numbers: Vec<i32> = numbers.map_while(|number| number.parse().ok()).collect();
+        (!numbers.is_empty()).then_some(numbers)
+    };
+    Some((field("PPid:")?[0], field("NSpid:").or_else(|| field("Pid:"))?))
 }

@@ -8,12 +8,21 @@ use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::{env, io};
 
 use memmap2::MmapMut;
 use rustix::io::Errno;
 use rustix::param::page_size;
+use rustix::process::{Pid, getpid};
+use rustix::time::ClockId;
+
+use crate::job::Process;
+
+/// On macOS, this clock counts a suspension.
+pub(crate) const UPTIME_CLOCK: ClockId = ClockId::Monotonic;
+
+pub(crate) const OWN_PROGRAM: Option<&str> = None;
 
 pub(crate) const DESCRIPTORS_DIR: &str = "/dev/fd";
 
@@ -73,3 +82,25 @@ pub(crate) fn machine_memory_bytes() -> Option<u64> {
 }
 
 pub(crate) fn terminate_on_parent_exit(_: &mut Command) {}
+
+pub(crate) fn adopt_orphans() -> bool {
+    false
+}
+
+/// Omits zombies, which no process may ever reap, and `ps` itself.
+pub(crate) fn processes() -> Option<(i32, Vec<Process>)> {
+    let mut ps = Command::new("/bin/ps");
+    ps.args(["-A", "-o", "pid=", "-o", "ppid=", "-o", "stat="]);
+    let ps = ps.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
+    let ps_pid = Pid::from_child(&ps);
+    let output = ps.wait_with_output().ok()?;
+
+    let parse = |line: &str| {
+        let mut fields = line.split_whitespace();
+        let id = fields.next()?.parse().ok()?;
+        let process = Process { id, parent: fields.next()?.parse().ok()?, pid: Pid::from_raw(id)? };
+        (!fields.next()?.starts_with('Z') && process.pid != ps_pid).then_some(process)
+    };
+    let table = String::from_utf8_lossy(&output.stdout).lines().filter_map(parse).collect();
+    Some((getpid().as_raw_nonzero().get(), table))
+}
