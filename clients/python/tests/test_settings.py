@@ -121,3 +121,12 @@ def test_any_json_array_is_a_list_and_no_part_of_it_is_logged(client):
     assert mirror.value == Tokens(tokens=[{"a": 1}], password="[secret")
     with pytest.raises(lograft.InvalidArgumentError, match="invalid: tokens: int_parsing"):
         mirror.wait_for(client.set("app/tokens", '[{"hunter2": "x"}]'), TIMEOUT)
+
+
+def test_a_mirror_replaces_no_other_file(client, tmp_path):
+    path = tmp_path / "settings.json"
+    path.write_text("{}")
+    for options in [{}, {"parse": dict}]:
+        with pytest.raises(lograft.InvalidArgumentError, match="no mirror has written"):
+            client.mirror("app/", file=path, **options)
+    assert path.read_text() == "{}"

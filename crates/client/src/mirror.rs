@@ -1,8 +1,9 @@
-//! A local copy of the keys with a prefix. `follower` keeps it up to date, `file` keeps it across restarts, and `parser`
-//! keeps invalid states out of it.
+//! A local copy of the keys with a prefix. `follower` keeps it up to date, `file` and `format` keep it across restarts, and
+//! `parser` keeps invalid states out of it.
 
 mod file;
 mod follower;
+mod format;
 mod parser;
 
 use std::collections::BTreeMap;
@@ -60,6 +61,9 @@ impl MirrorRequest {
     ///
     /// The file is replaced atomically shortly after each change, and only its owner can read it. A denial deletes it.
     /// A file that is corrupt, belongs to another prefix or cannot be written only causes a warning.
+    ///
+    /// Only an empty file, or one that a mirror has written, is ever replaced or deleted. With anything else at the
+    /// path, the request fails with [`Error::Invalid`], and an open mirror warns until the path is free again.
     pub fn file(mut self, path: impl Into<PathBuf>) -> Self {
         self.file = Some(path.into());
         self
@@ -80,6 +84,9 @@ impl MirrorRequest {
         let mut follower = Follower::new(raw.watch(request), sender.clone(), Arc::clone(&behind));
         let mut retry = Retry::new(&raw, "mirror of", &prefix);
         let mut file = file.map(|path| MirrorFile::new(&raw, path, prefix));
+        if let Some(file) = &file {
+            file.check().await?;
+        }
 
         let (loaded, has_read_file) = {
             let mut loading = pin!(follower.load());

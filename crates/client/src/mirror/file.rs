@@ -1,23 +1,21 @@
 //! The file from which a mirror opens while the cluster is unreachable.
 //!
-//! It holds a CRC-32C (4 bytes, little-endian) of the prefix and the rest, and then a `ListResponse` in protobuf.
+//! The path comes from a user, who may have mistaken it for the place of an output file. So whatever is there is
+//! identified before each replacement and deletion.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use prost::Message;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::{Snapshot, State};
-use crate::entry::revision_of;
+use super::{Snapshot, State, format};
 use crate::retry::Retry;
-use crate::{Entry, Error, RawClient, v1};
+use crate::{Error, RawClient};
 
 /// The pause between two writes, so that a burst of changes is written once.
 const WRITE_PAUSE: Duration = Duration::from_millis(100);
@@ -40,6 +38,16 @@ impl MirrorFile {
         let retry = Retry::new(client, "mirror file", path.as_os_str().as_encoded_bytes());
         // A mirror that opens from its file has the version 1.
         Self { path, prefix, retry, stored: Some(Some(1)) }
+    }
+
+    /// Fails if the path has something that a mirror must not replace.
+    pub(super) async fn check(&self) -> Result<(), Error> {
+        let path = self.path.clone();
+        let found = spawn_blocking(move || find(&path)).await.unwrap_or_else(|error| Err(error.into()));
+        found.map(drop).map_err(|error| {
+            let why = format!("cannot use {:?} as a mirror file: {error}; name a new file", self.path);
+            Error::Invalid(why.into())
+        })
     }
 
     /// Returns the keys in the file, and when they were written. Logs why there are none.
@@ -75,11 +83,8 @@ impl MirrorFile {
     pub(super) async fn store(&mut self, snapshot: Option<Snapshot>) -> bool {
         let path = self.path.clone();
         let store = move || match snapshot {
-            // A rename would replace even `/dev/null`.
-            _ if path.exists() && !path.is_file() => Err(io::Error::other("it is not a regular file")),
-            Some(snapshot) => write(&path, &snapshot),
-            None if path.exists() => fs::remove_file(&path),
-            None => Ok(()),
+            Some(snapshot) => replace(&path, &format::encode(&snapshot)),
+            None => delete(&path),
         };
         match spawn_blocking(store).await.unwrap_or_else(|error| Err(error.into())) {
             Ok(()) => {
@@ -94,36 +99,57 @@ impl MirrorFile {
     }
 }
 
-fn checksum(prefix: &[u8], message: &[u8]) -> [u8; 4] {
-    crc32c::crc32c_append(crc32c::crc32c(prefix), message).to_le_bytes()
+/// Returns the file that a mirror may replace, to which `path` may be a symbolic link; `None` if there is none yet.
+///
+/// # Errors
+/// Fails if anything else is there, or something that cannot be identified.
+fn find(path: &Path) -> io::Result<Option<(PathBuf, File)>> {
+    // If the directory is missing or inaccessible, a write fails too, and says why.
+    let Ok(found) = fs::symlink_metadata(path) else { return Ok(None) };
+    let open = || {
+        // Opening a FIFO would block, and a rename would replace even `/dev/null`.
+        if !fs::metadata(path)?.is_file() {
+            return Err(io::Error::other("it is not a regular file"));
+        }
+        let mut file = File::open(path)?;
+        if !format::is_replaceable(&mut file)? {
+            return Err(io::Error::other("it has contents that no mirror has written"));
+        }
+        Ok((if found.is_symlink() { fs::canonicalize(path)? } else { path.to_owned() }, file))
+    };
+    match open() {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Err(_) if found.is_symlink() => Err(io::Error::other("it is a symbolic link to a missing file")),
+        // Another worker has just deleted it.
+        Err(_) => Ok(None),
+        Ok(opened) => Ok(Some(opened)),
+    }
 }
 
 fn read(path: &Path, prefix: Bytes) -> io::Result<(Snapshot, SystemTime)> {
-    let mut file = File::open(path)?;
+    let (_, mut file) = find(path)?.ok_or_else(|| io::Error::other("it does not exist"))?;
     let mut bytes = Vec::new();
+    file.rewind()?;
     file.read_to_end(&mut bytes)?;
-    let message = match bytes.split_first_chunk() {
-        Some((stored, message)) if *stored == checksum(&prefix, message) && !message.is_empty() => message,
-        Some(_) | None => return Err(io::Error::other("it is corrupt, or belongs to another prefix")),
-    };
-
-    let list = v1::ListResponse::decode(message)?;
-    let entries = list.kvs.into_iter().map(Entry::from).map(|entry| (entry.key.clone(), entry)).collect();
-    let snapshot = Snapshot { prefix, revision: revision_of(list.header), entries: Arc::new(entries) };
-    Ok((snapshot, file.metadata()?.modified()?))
+    Ok((format::decode(&bytes, prefix)?, file.metadata()?.modified()?))
 }
 
-fn write(path: &Path, snapshot: &Snapshot) -> io::Result<()> {
-    let header = Some(v1::Header { revision: snapshot.revision, ..Default::default() });
-    let kvs = snapshot.iter().map(Entry::to_wire).collect();
-    let message = v1::ListResponse { header, kvs, ..Default::default() }.encode_to_vec();
-
+fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {
+    let target = || Ok::<_, io::Error>(find(path)?.map_or_else(|| path.to_owned(), |(target, _)| target));
     // The temporary file is private, and has a new name, because the workers of a service may share the path.
-    let dir = path.parent().unwrap_or(path);
-    let mut file = tempfile::NamedTempFile::new_in(dir)?;
-    file.write_all(&checksum(&snapshot.prefix, &message))?;
-    file.write_all(&message)?;
+    let mut file = tempfile::NamedTempFile::new_in(target()?.parent().unwrap_or(path))?;
+    file.write_all(contents)?;
     file.as_file().sync_all()?;
-    file.persist(path)?;
+    // The sync may have taken long, so look again.
+    file.persist(target()?)?;
     Ok(())
+}
+
+fn delete(path: &Path) -> io::Result<()> {
+    match find(path)? {
+        None => Ok(()),
+        // The link must not lead to a missing file.
+        Some(_) if path.is_symlink() => replace(path, &[]),
+        Some(_) => fs::remove_file(path),
+    }
 }

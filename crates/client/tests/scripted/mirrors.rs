@@ -1,7 +1,8 @@
 //! Tests that a mirror always equals the keys at one revision.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::net::UnixListener;
 use std::time::Duration;
 
 use lograft_client::{Client, Error, Snapshot};
@@ -292,4 +293,99 @@ async fn a_denial_deletes_the_file_and_an_unwritable_file_only_warns() {
     users.restrict("other/").await;
     assert!(matches!(ann.mirror("m/").file(&path).await, Err(Error::Denied(_))));
     assert!(!path.exists());
+}
+
+/// What release 0.6 has written for the prefix `m/` and the key `m/a`.
+const FILE_OF_0_6: &[u8] =
+    b"\x0a\x0a\xd4\x89\x0a\x02\x20\x02\x12\x0e\x18\x02\x20\x02\x28\x01\x4a\x03m/a\x52\x011";
+
+#[tokio::test]
+async fn a_mirror_refuses_a_path_that_has_anything_but_a_mirror_file() {
+    let (_port, client) = node().await;
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name);
+    let with_more = [FILE_OF_0_6, b"\x78\x01"].concat();
+    let files: [(&str, &[u8]); 4] = [
+        ("json", b"{\"workers\": 4}\n"),
+        ("short", b"1\n"),
+        ("protobuf", b"abcd\n\x02 \x02x1"),
+        ("more", &with_more),
+    ];
+    for (name, contents) in files {
+        fs::write(path(name), contents).unwrap();
+    }
+    fs::create_dir(path("directory")).unwrap();
+    UnixListener::bind(path("socket")).unwrap();
+    symlink("json", path("link")).unwrap();
+    symlink("missing", path("dangling")).unwrap();
+
+    let names = ["json", "short", "protobuf", "more", "directory", "socket", "link", "dangling"];
+    for client in [client, Client::connect(&super::dead().await).unwrap()] {
+        for name in names {
+            let opened = client.mirror("m/").file(path(name)).await;
+            assert!(matches!(opened, Err(Error::Invalid(_))), "{name}: {opened:?}");
+        }
+    }
+    for (name, contents) in files {
+        assert_eq!(fs::read(path(name)).unwrap(), contents);
+    }
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), names.len());
+}
+
+#[tokio::test]
+async fn a_mirror_replaces_an_empty_file_and_that_of_any_mirror() {
+    let (_port, client) = node().await;
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("mirror");
+    let dead = Client::connect(&super::dead().await).unwrap();
+    fs::write(&path, FILE_OF_0_6).unwrap();
+    let old = dead.mirror("m/").file(&path).await.unwrap().snapshot();
+    assert_eq!(old.get("m/a").unwrap().value(), b"1");
+
+    for contents in [FILE_OF_0_6, b"", b"lograft mirror\0\x01corrupt", b"lograft mirror\0\x02newer"] {
+        fs::write(&path, contents).unwrap();
+        let written = client.mirror("other/").file(&path).await.unwrap().snapshot();
+        assert_eq!(dead.mirror("other/").file(&path).await.unwrap().snapshot(), written);
+    }
+}
+
+#[tokio::test]
+async fn a_file_that_takes_the_place_of_a_mirror_file_is_neither_replaced_nor_deleted() {
+    let (port, _) = node().await;
+    let users = Users::enable(&port).await;
+    let dir = tempfile::tempdir().unwrap();
+    for is_denied in [false, true] {
+        let path = dir.path().join(is_denied.to_string());
+        let (ann, mut log) = Log::attach(&users.ann);
+        let _mirror = ann.mirror("m/").file(&path).await.unwrap();
+        fs::write(&path, "settings").unwrap();
+        if is_denied {
+            users.restrict("other/").await;
+        } else {
+            users.root.set("m/a", "1").await.unwrap();
+        }
+        log.expect("no mirror has written").await;
+        assert_eq!(fs::read(&path).unwrap(), b"settings");
+        fs::remove_file(&path).unwrap();
+        log.expect("up to date again").await;
+    }
+}
+
+#[tokio::test]
+async fn a_mirror_keeps_a_symbolic_link_and_writes_its_target() {
+    let (port, _) = node().await;
+    let users = Users::enable(&port).await;
+    let dir = tempfile::tempdir().unwrap();
+    let [link, target] = ["link", "target"].map(|name| dir.path().join(name));
+    fs::write(&target, "").unwrap();
+    symlink("target", &link).unwrap();
+    let _mirror = users.ann.mirror("m/").file(&link).await.unwrap();
+    let is_empty = || fs::read(&target).unwrap().is_empty();
+    assert!(!is_empty());
+
+    users.restrict("other/").await;
+    until("the denial empties the file", async || is_empty()).await;
+    users.restrict("m/").await;
+    until("the file is written again", async || !is_empty()).await;
+    assert!(link.is_symlink());
 }
