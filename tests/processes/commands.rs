@@ -364,6 +364,39 @@ async fn a_debounced_watch_repeats_a_failed_run_until_it_succeeds() {
 }
 
 #[tokio::test]
+async fn a_watch_repeats_a_failed_run_without_holding_up_other_keys() {
+    const COMMAND: &str = r#"sh -c 'v=$(cat); test $v = good -o -e $v && echo $LOGRAFT_WATCH_KEY $v'"#;
+    let shell = Shell::start().await;
+    let set = async |key, value| shell.client.set(key, value).await.expect("a write");
+    let from = set("a", "late").await;
+    set("b", "wrong").await;
+    set("c", "good").await;
+    let (output, errors) = shell.exits(ERROR, &format!("lograft watch --initial --once -- {COMMAND}")).await;
+    assert_eq!(output, "c good\n");
+    assert_contains(&errors, &[&format!("key \"a\" at revision {from}: the command failed"), "key \"b\""]);
+    shell.exits(ERROR, "lograft watch --initial --once -- ./missing").await;
+
+    let mut watch = shell.spawn(&format!("exec lograft watch --from {from} -- {COMMAND}"));
+    let mut runs = Lines::of(&mut watch);
+    assert_eq!(runs.next().await, "c good");
+    set("b", "good").await;
+    assert_eq!(runs.next().await, "b good");
+    // The replaced change would now succeed, and undo the later one.
+    shell.ok("touch wrong late").await;
+    assert_eq!(runs.next().await, "a late");
+    set("d", "good").await;
+    assert_eq!(runs.next().await, "d good");
+}
+
+#[tokio::test]
+async fn a_watch_gives_up_if_its_command_fails_for_many_keys() {
+    let shell = Shell::start().await;
+    shell.fill("conf/", 1000, 0).await;
+    let (_, errors) = shell.exits(ERROR, "lograft watch --initial -- false").await;
+    assert_contains(&errors, &["resume with --from 2"]);
+}
+
+#[tokio::test]
 async fn a_mirroring_watch_gives_its_command_all_keys_and_starts_from_its_file() {
     let shell = Shell::start().await;
     let mut watch = shell.spawn("exec lograft watch --prefix s/ --mirror --mirror-file saved -- cat");
@@ -379,6 +412,8 @@ async fn a_mirroring_watch_gives_its_command_all_keys_and_starts_from_its_file()
     let from_file = format!("{offline} --mirror-file saved -- cat");
     until("the file is current", async || shell.ok(&from_file).await == "{\"s/b\":\"2\"}\n").await;
     shell.exits(2, &format!("{offline} -- cat")).await;
+    let onto_text = "echo text >text; lograft watch --prefix s/ --mirror --mirror-file text -- cat";
+    assert_contains(&shell.exits(3, onto_text).await.1, &["no mirror has written"]);
     shell.exits(128, "lograft watch key --mirror -- cat").await;
 }
 

@@ -1,6 +1,7 @@
 //! `lograft watch`: prints changes as they happen, or runs a command for each.
 
 mod debounce;
+mod each;
 mod mirror;
 
 use std::ffi::{OsStr, OsString};
@@ -22,6 +23,7 @@ use crate::cli::render;
 use crate::cli::subcommands::{client, run};
 use crate::cli::terminal::output;
 use debounce::{Burst, Repeats};
+use each::Runs;
 use lograft_client::DeleteCause;
 use lograft_client::v1::event::Type;
 use lograft_client::{RawWatch, v1};
@@ -43,9 +45,12 @@ Each change is printed as SET, the key and the value, or as DELETE and the key. 
 stdin, and LOGRAFT_WATCH_EVENT (SET or DELETE), LOGRAFT_WATCH_KEY and LOGRAFT_WATCH_REVISION in its environment.
 For a deletion, LOGRAFT_WATCH_CAUSE is deleted, expired or revoked, if known. Commands run one at a time.
 
+A run that fails is repeated after a pause, which grows from 1 to 30 seconds. Other keys do not wait for it. If
+its key changes again, it is tried a last time before that change. The watch exits with 1 if 1000 keys have a
+failed run or, with --once, if any run has failed.
+
 With --debounce, the command runs once no key has changed for that time, or after ten times as long if changes
 continue. It gets only the last change. With --initial, it also runs once at the start, however many keys exist.
-A run that fails is repeated after a pause, which grows from 1 to 30 seconds.
 
 With --mirror, the command gets all keys on stdin, as a JSON object of keys and values. Those that are not UTF-8
 are left out. After an outage or a restore, it is not run for up to 5 seconds if keys with a lease are missing.
@@ -82,7 +87,7 @@ pub struct WatchArgs {
     /// Give the command all keys of --prefix as JSON, at the start and after changes; --debounce is 200ms by default
     #[arg(long, requires_all = ["command", "prefix"], conflicts_with_all = ["start", "end", "from", "prev_kv"])]
     pub mirror: bool,
-    /// Keep the keys of --mirror in this file, and start from it while the cluster is unreachable
+    /// Cache the keys of --mirror in this binary file, and start from it while the cluster is unreachable
     #[arg(long, value_name = "FILE", requires = "mirror")]
     pub mirror_file: Option<PathBuf>,
     #[command(flatten)]
@@ -124,6 +129,7 @@ async fn follow(args: &WatchArgs, mut watch: RawWatch) -> Result<(), Failure> {
     let mut burst =
         (args.debounce.is_some() && args.initial).then(|| Burst::new(Duration::ZERO, Instant::now()));
     let mut repeats = Repeats::default();
+    let mut runs = Runs::new(args);
     // With --once, the exit code reports whether a change happened.
     let only_prints = args.command.is_empty() && !args.once;
     let mut reader_gone = pin!(output::reader_gone());
@@ -143,6 +149,10 @@ async fn follow(args: &WatchArgs, mut watch: RawWatch) -> Result<(), Failure> {
                     ended.repeat(pause, args.debounce.unwrap_or_default(), Instant::now());
                     burst = Some(ended);
                 }
+                continue;
+            }
+            () = runs.due() => {
+                runs.repeat().await;
                 continue;
             }
             // `lograft watch | head -1` must exit when the reader does, without waiting for another change.
@@ -166,9 +176,14 @@ async fn follow(args: &WatchArgs, mut watch: RawWatch) -> Result<(), Failure> {
             continue;
         }
         let is_done = args.once && batch.ends_with(&response, args.initial);
-        handle_response(args, response).await?;
+        if args.command.is_empty() {
+            let format = args.client.write_out;
+            output::print_stored(format, &render::watch(format, response))?;
+        } else {
+            runs.handle(response).await?;
+        }
         if is_done || only_prints && output::is_closed() {
-            return Ok(());
+            return runs.outcome();
         }
     }
 }
@@ -202,20 +217,6 @@ fn gap(response: &v1::WatchResponse, wants_changes: bool, is_diff: bool) -> Opti
     (response.coalesced && !response.restart && !is_diff).then_some(
         "the node has compacted some events: a diff follows, with only the latest change of each key",
     )
-}
-
-async fn handle_response(args: &WatchArgs, response: v1::WatchResponse) -> Result<(), Failure> {
-    if args.command.is_empty() {
-        let format = args.client.write_out;
-        return output::print_stored(format, &render::watch(format, response));
-    }
-    for event in &response.events {
-        let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-        if let Err(why) = run_command(args, Some(event), revision).await {
-            print_stderr(&why);
-        }
-    }
-    Ok(())
 }
 
 /// Runs the command for an event. There is none for a snapshot without keys.
