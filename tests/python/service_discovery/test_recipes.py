@@ -9,6 +9,7 @@ import re
 import signal
 import socket
 import struct
+import subprocess
 import sys
 import textwrap
 import threading
@@ -24,6 +25,7 @@ from ..sandbox import REPO, STEP_LIMIT_S, expect, request, stop, wait_for
 GUIDE = REPO / "docs/guide/service-discovery.md"
 DEPLOYMENTS = 4
 DNS_A, DNS_SRV = 1, 33
+TRAEFIK_FLAGS = "--entrypoints.web.address=127.0.0.1:{port} --global.checkNewVersion=false"
 
 # The guide's `./api`. It takes a while to listen, and answers every request with its port.
 API = """
@@ -38,6 +40,14 @@ class Handler(http.server.BaseHTTPRequestHandler):
 time.sleep(1)
 http.server.ThreadingHTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
 """
+
+# Values that are not addresses, or that would be syntax in a configuration or in a shell.
+WRONG_VALUES = [
+    "", "*", "http://127.0.0.1:1", "127.0.0.1:1/path", "127.0.0.1:port", "127.0.0.1:1\n", "127.0.0.1:1 backup",
+    "127.0.0.1:1; } server { listen 1", "$(touch evaluated):80", "{{ .Template }}:80", '"a":80', "a\\c:80", "a%zz:80",
+]
+# These look like addresses, so Traefik would send requests to them.
+UNUSABLE_ADDRESSES = ["127.0.0.1:0", "127.0.0.1:65536", "127.0.0.256:80", "[1234]:80", "[:::]:80", "a..b:80", "-h:80"]
 
 Instance = namedtuple("Instance", "process port")
 
@@ -74,7 +84,7 @@ class Machine:
     def localize(self, text):
         for number, endpoint in enumerate(self.cluster.endpoints, 1):
             text = text.replace(f"10.0.0.{number}:2379", endpoint)
-        return re.sub(r"/etc/(nginx/conf\.d|prometheus)", str(self.directory), text)
+        return re.sub(r"/etc/(nginx/conf\.d|prometheus|traefik|coredns)", str(self.directory), text)
 
     def write(self, name, text):
         (self.directory / name).write_text(self.localize(text))
@@ -85,6 +95,11 @@ class Machine:
         *first, last = self.localize(commands).replace("\\\n", "").splitlines()
         script = "\n".join([*first, f"exec {last}"])
         return self.sandbox.start(name, "sh", "-ec", script, env=self.environment | variables)
+
+    def store(self, values):
+        for value in values:
+            key = f"services/api/wrong-{value.encode().hex()}"
+            subprocess.check_output([self.cluster.lograft, "set", "--", key, value], env=self.environment)
 
     def start_instance(self, name, command=None):
         port = self.sandbox.port()
@@ -179,6 +194,7 @@ def test_nginx(machine):
     nginx = machine.tools / "proxies/usr/sbin/nginx"
     machine.write("bin/nginx", f'#!/bin/sh\nexec {nginx} -e stderr -p {directory} -c nginx.conf "$@"\n')
     machine.write("upstreams.sh", script)
+    machine.store(WRONG_VALUES + UNUSABLE_ADDRESSES)
     machine.start("watch", watch)
     wait_for("the first upstream block", lambda: (directory / "api.conf").read_text())
     machine.start("nginx", "nginx")
@@ -189,13 +205,35 @@ def test_nginx(machine):
     wait_for("502 after the last instance", lambda: call(port) == "status 502")
     expect("the last instance has left the configuration", str(last.port) in (directory / "api.conf").read_text(), False)
 
+    machine.store(["localhost:1"])
+    wait_for("a host name in the configuration", lambda: "server localhost:1;" in (directory / "api.conf").read_text())
+
 
 @pytest.mark.tools("discovery")
 def test_traefik(machine):
-    traefik, register = blocks("Traefik")
+    script, watch, traefik = blocks("Traefik")
     port = machine.sandbox.port()
-    flags = f"--entrypoints.web.address=127.0.0.1:{port} --global.checkNewVersion=false"
-    machine.start("traefik", f"{traefik.strip()} {flags}")
+    machine.write("servers.sh", script)
+    machine.store(WRONG_VALUES)
+    machine.start("watch", watch)
+    wait_for("the first file", (machine.directory / "api.yml").exists)
+    machine.start("traefik", f"{traefik.strip()} {TRAEFIK_FLAGS.format(port=port)}")
+
+    stop(deploy_under_load(machine, port).process)
+    # A closed port would cause a 502.
+    wait_for("503 after the last instance", lambda: call(port) == "status 503")
+
+
+@pytest.mark.tools("discovery")
+def test_traefik_through_the_etcd_api(machine):
+    port = machine.sandbox.port()
+    machine.start("traefik", f"""
+        lograft set traefik/http/routers/api/rule 'Host(`api.example.com`)'
+        lograft set traefik/http/routers/api/service api
+        traefik --providers.etcd.endpoints={",".join(machine.cluster.endpoints)} \
+            --providers.providersThrottleDuration=200ms {TRAEFIK_FLAGS.format(port=port)}""")
+    key = "traefik/http/services/api/loadbalancer/servers/host-1/url"
+    register = f"lograft register {key} http://10.0.0.7:8080 --check http://10.0.0.7:8080/health -- ./api"
 
     last = deploy_under_load(machine, port, register)
     stop(last.process)
@@ -208,6 +246,7 @@ def test_prometheus(machine):
     script, watch = blocks("Prometheus")
     address = f"127.0.0.1:{machine.sandbox.port()}"
     machine.write("targets.sh", script)
+    machine.store(WRONG_VALUES)
     machine.start("watch", watch)
     job = f"job_name: api, scrape_interval: 1s, {setting('Prometheus', 'file_sd_configs')}"
     machine.write("prometheus.yml", f"scrape_configs: [{{{job}}}]")
@@ -220,7 +259,9 @@ def test_prometheus(machine):
         response = request(f"http://{address}/api/v1/targets")
         if response.status != 200:
             return None
-        return {each["labels"]["instance"]: each["health"] for each in json.load(response)["data"]["activeTargets"]}
+        found = {each["labels"]["instance"]: each["health"] for each in json.load(response)["data"]["activeTargets"]}
+        # Some wrong values are harmless, and become targets that are down.
+        return {name: health for name, health in found.items() if re.fullmatch(r"127\.0\.0\.1:\d+", name)}
 
     instances = [machine.start_instance("host-1"), machine.start_instance("host-2")]
     while instances:
@@ -252,7 +293,23 @@ def resolve(port, name, kind):
 
 @pytest.mark.tools("discovery")
 def test_coredns(machine):
-    corefile, register = blocks("CoreDNS")
+    corefile, script, watch = blocks("CoreDNS")
+    machine.write("zone.sh", script)
+    machine.store(WRONG_VALUES + UNUSABLE_ADDRESSES)
+    machine.start("watch", watch)
+    wait_for("the first zone", (machine.directory / "internal.zone").exists)
+    follow_in_coredns(machine, corefile)
+
+
+@pytest.mark.tools("discovery")
+def test_coredns_through_the_etcd_api(machine):
+    endpoints = " ".join(f"http://{endpoint}" for endpoint in machine.cluster.endpoints)
+    corefile = f"internal {{\n etcd {{\n endpoint {endpoints}\n }}\n}}\n"
+    register = """lograft register /skydns/internal/api/host-1 '{"host":"10.0.0.7","port":8080,"ttl":1}' """
+    follow_in_coredns(machine, corefile, register + "--check http://10.0.0.7:8080/health -- ./api")
+
+
+def follow_in_coredns(machine, corefile, register=None):
     port = machine.sandbox.port()
     machine.write("Corefile", corefile.replace("{", "{\n    bind 127.0.0.1", 1))
     machine.start("coredns", f"coredns -dns.port {port}")
@@ -266,4 +323,4 @@ def test_coredns(machine):
         wait_for(f"SRV records with the ports {expected}", lambda: ports() == expected)
         expect("the A record", resolve(port, "api.internal", DNS_A), [(1, socket.inet_aton("127.0.0.1"))])
         stop(instances.pop().process)
-    expect("the records after the last instance", ports(), set())
+    wait_for("no record after the last instance", lambda: ports() == set())
