@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use lograft_kv::HistoryStatus;
 use lograft_node::health::readiness::NotReady;
-use lograft_node::{ClientRequest, Header, MemberStatus, RequestError, ResponseBody, Status, WriteBlocker};
+use lograft_node::{Header, MemberStatus, RequestError, ResponseBody, Status, WriteBlocker};
 use lograft_os::clock::unix_time_ms;
 use lograft_os::file_system::{self, Usage};
 use lograft_runtime::single_flight::SingleFlight;
@@ -31,6 +31,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::access::authorizer::{Freshness, Permission};
 use crate::access::management;
 use crate::audit::AuditEvent;
+use crate::node_client::Control;
 use crate::{Error, MemoryUsage, Reply, RequestContext, Service, quote, validate};
 
 /// The approximate size of one member's entry in a response.
@@ -271,7 +272,7 @@ impl Service {
         self.deny_unauthenticated(context)?;
         let auth = match serializable {
             true => self.0.node.auth(),
-            false => match self.0.node.request(context, ClientRequest::Barrier).await {
+            false => match self.0.node.control(context, Control::Barrier).await {
                 Err(RequestError::ReadTimedOut { waited_ms }) => {
                     let message = format!(
                         "no leader confirmed the member list within {waited_ms} ms, and membership cannot change \
@@ -284,7 +285,7 @@ impl Service {
             },
         };
         self.0.authorizer.authorize_in(context, auth.as_ref(), permission)?;
-        let response = self.0.node.request(context, ClientRequest::Members).await?;
+        let response = self.0.node.control(context, Control::Members).await?;
         let reply = self.members_reply(response.header, response.body).await?;
         context.reserve_response(reply.value.membership.members.len() * MEMBER_BYTES).await?;
         Ok(reply)
@@ -327,7 +328,7 @@ impl Service {
         self.require_operator(context).await?;
         validate::member_changes(&mut changes)?;
         self.0.authorizer.authorize(context, Permission::Operate, Freshness::Confirmed).await?;
-        let request = self.0.node.request(context, ClientRequest::ChangeMembers(changes.clone()));
+        let request = self.0.node.control(context, Control::ChangeMembers(changes.clone()));
         let response = self
             .0
             .audit
@@ -355,7 +356,7 @@ impl Service {
                 format!("no member has the name or id {}: the members are {}", quote(to), names.join(", "));
             return Err(Error::new(Reason::MemberNotFound, message));
         }
-        let request = self.0.node.request(context, ClientRequest::HandOver { to: successor });
+        let request = self.0.node.control(context, Control::HandOver(successor));
         let response =
             self.0.audit.record_change(context, request, |_| Some(AuditEvent::leader_transfer(to))).await?;
         let ResponseBody::HandedOver { leader, term } = response.body else {

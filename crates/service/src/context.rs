@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lograft_actor::change_feed::LeaderState;
-use lograft_admission::reservations::{Account, RequestKind, SMALL_REQUEST_BYTES, Work};
-use lograft_admission::tenants::PoolPermit;
+use lograft_admission::reservations::{Account, RequestKind, SMALL_REQUEST_BYTES};
 use lograft_node::RequestError;
 use lograft_node::config::limits::KIB;
 use lograft_node::health::readiness::NotReady;
@@ -228,12 +227,6 @@ impl Service {
             )?;
         }
         Ok(())
-    }
-
-    /// Waits for the turn of a read that may visit many keys. An unauthenticated one is denied first.
-    pub(crate) async fn admit_range_read(&self, context: &RequestContext) -> Result<PoolPermit, Error> {
-        self.deny_unauthenticated(context)?;
-        Ok(context.reservation.reserve_work(Work::Read, context.deadline).await?)
     }
 
     /// Grows the request's memory reservation to cover `total_bytes` of its body, as received or after decompression.

@@ -14,7 +14,8 @@
 //! Three parts with private state serve all methods: [`lograft_admission`] bounds memory and concurrency, `access`
 //! decides what a principal may do, and [`audit`] records changes and denials.
 //!
-//! The operations are in `data`, `watch`, `coordination` and `cluster`. All writes pass through `write`.
+//! The operations are in `data`, `watch`, `coordination` and `cluster`. All writes pass through `write`, all
+//! reads through `node_client::read`, and the items of all streams through `stream`.
 //!
 //! A failed write returns an [`Error`] whose [`WriteOutcome`] says whether it was certainly not applied.
 
@@ -74,6 +75,7 @@ pub use data::keys::{DeleteRange, RangeDeleted, WriteOptions};
 pub use data::range::{Measure, Read, Scan};
 pub use data::undo::{Undo, UndoAction, UndoKey, UndoProgress};
 pub use error::{Detail, Error, WriteOutcome};
+pub use node_client::NodeClient;
 pub use offload::offload;
 pub use telemetry::memory_usage::MemoryUsage;
 pub use telemetry::monitor::{Event, MAX_SAMPLES, Recording, SAMPLE_INTERVAL_MS, Sample};
@@ -84,7 +86,6 @@ pub use watch::single::{WatchBatch, WatchOptions, WatchStart};
 
 use access::authorizer::Authorizer;
 use audit::{Audit, AuditLog};
-use node_client::NodeClient;
 
 /// The client-facing operations of one node. Cheap to clone.
 #[derive(Clone)]
@@ -215,9 +216,9 @@ impl Service {
         }))
     }
 
-    /// The handle for sending requests to the node's actor.
-    pub fn handle(&self) -> &NodeHandle {
-        self.0.node.handle()
+    /// The node's status and metrics. Its keys are reachable only through the operations, which check permissions.
+    pub fn handle(&self) -> &NodeClient {
+        &self.0.node
     }
 
     /// The configured limits on request sizes, counts and timeouts.

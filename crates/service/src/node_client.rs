@@ -1,19 +1,26 @@
 //! The service's access to the actor, and the tracking of whether the node's state is up to date.
+//!
+//! The handle, which would answer any request, stays private. Keys can be read only through [`read`].
+
+pub(crate) mod read;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lograft_actor::change_feed::LeaderState;
+use lograft_actor::change_feed::{ChangeFeed, LeaderState};
 use lograft_actor::{NodeHandle, RequestOptions};
-use lograft_kv::{Access, CompareTarget, Store};
+use lograft_admission::node_state::AdmissionState;
+use lograft_kv::{Access, Command, CompareTarget, RequestMark};
 use lograft_node::health::readiness::{NotReady, Quorum};
 use lograft_node::{
-    ClientRequest, ClientResponse, Consistency, Header, MAX_LAG_MS, RequestError, ResponseBody,
+    ClientRequest, ClientResponse, Event, LeaseAction, Limits, MAX_LAG_MS, RequestError, Status,
 };
 use lograft_runtime::single_flight::SingleFlight;
+use lograft_telemetry::metrics::Metrics;
 use lograft_telemetry::slow_requests::RequestDetails;
-use tokio::time::{Instant, sleep};
+use lograft_types::{LeaseId, MemberChange, NodeId};
+use tokio::time::Instant;
 
 use crate::{Error, Reason, RequestContext};
 
@@ -23,12 +30,20 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of the read barrier that shows that this node has caught up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(MAX_LAG_MS);
 
-/// The pause before a stream retries reading the store of a busy node.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// Sends requests to the local node on behalf of callers.
+/// A request whose response has no keys. Its sender must have authorized it.
 #[derive(Debug)]
-pub(crate) struct NodeClient {
+pub(crate) enum Control {
+    Barrier,
+    WasDone(RequestMark),
+    Lease(LeaseId, LeaseAction),
+    Members,
+    ChangeMembers(Vec<MemberChange>),
+    HandOver(Option<NodeId>),
+}
+
+/// The local node, without access to its keys.
+#[derive(Debug)]
+pub struct NodeClient {
     handle: NodeHandle,
     requires_auth: AtomicBool,
     confirmation: SingleFlight<bool>,
@@ -45,8 +60,42 @@ impl NodeClient {
         }
     }
 
-    pub(crate) const fn handle(&self) -> &NodeHandle {
-        &self.handle
+    /// Returns the node's status, without a permission check.
+    ///
+    /// # Errors
+    /// Fails if the node has stopped.
+    pub async fn status(&self) -> Result<Status, RequestError> {
+        self.handle.status().await
+    }
+
+    /// The node's metrics.
+    pub fn metrics(&self) -> &Arc<Metrics> {
+        self.handle.metrics()
+    }
+
+    pub(crate) fn limits(&self) -> &Limits {
+        self.handle.limits()
+    }
+
+    pub(crate) fn admission(&self) -> &AdmissionState {
+        self.handle.admission()
+    }
+
+    /// The state that the actor has last published. A subscription needs the `Arc`, and so cannot be made from this.
+    pub(crate) fn feed(&self) -> &ChangeFeed {
+        self.handle.feed()
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.handle.is_leaving()
+    }
+
+    pub(crate) async fn repack(&self, max_wait: Duration) -> Result<(), RequestError> {
+        self.handle.repack(max_wait).await
+    }
+
+    pub(crate) async fn report_corruption(&self, event: Event) -> Result<(), RequestError> {
+        self.handle.report_corruption(event).await
     }
 
     /// The auth state that this node has applied; `None` if auth is disabled there. It may be stale.
@@ -101,19 +150,45 @@ impl NodeClient {
         Box::pin(flight.since(Instant::now(), barrier)).await
     }
 
-    /// Submits a request within the context's deadline and its connection's concurrency limit.
-    pub(crate) fn request(
+    /// Submits a caller's command. The state machine authorizes it.
+    pub(crate) fn write(
         &self,
         context: &RequestContext,
-        request: ClientRequest,
+        command: Command,
     ) -> impl Future<Output = Result<ClientResponse, RequestError>> {
-        self.request_for(context, request, None)
+        let keys = command.first_keys();
+        self.request(context, ClientRequest::Write(command), keys)
     }
 
-    /// Like [`Self::request`], and names `keys` if the request is slow.
+    /// Submits a command on the node's own initiative. It counts against no quota, and needs no finished start.
+    pub(crate) fn write_own(
+        &self,
+        command: Command,
+    ) -> impl Future<Output = Result<ClientResponse, RequestError>> {
+        self.handle.request(ClientRequest::Write(command), RequestOptions::default())
+    }
+
+    pub(crate) fn control(
+        &self,
+        context: &RequestContext,
+        control: Control,
+    ) -> impl Future<Output = Result<ClientResponse, RequestError>> {
+        let request = match control {
+            Control::Barrier => ClientRequest::Barrier,
+            Control::WasDone(mark) => ClientRequest::WasDone(mark),
+            Control::Lease(lease, action) => ClientRequest::Lease { lease, action },
+            Control::Members => ClientRequest::Members,
+            Control::ChangeMembers(changes) => ClientRequest::ChangeMembers(changes),
+            Control::HandOver(to) => ClientRequest::HandOver { to },
+        };
+        self.request(context, request, None)
+    }
+
+    /// Submits a request within the context's deadline and its connection's concurrency limit. Names `keys` if it is
+    /// slow.
     ///
     /// An `async fn` would store two copies of the request in its future.
-    pub(crate) fn request_for(
+    fn request(
         &self,
         context: &RequestContext,
         request: ClientRequest,
@@ -143,7 +218,7 @@ impl NodeClient {
     /// Waits until this node has applied everything that was committed before the call. Returns the auth state after
     /// that.
     pub(crate) async fn barrier(&self, context: &RequestContext) -> Result<Option<Arc<Access>>, Error> {
-        let response = self.request(context, ClientRequest::Barrier).await.map_err(|error| match error {
+        let response = self.control(context, Control::Barrier).await.map_err(|error| match error {
             RequestError::ReadTimedOut { waited_ms } => RequestError::NoLeader { waited_ms }.into(),
             // The request that needs the barrier has not begun, so its client may repeat it elsewhere.
             RequestError::ReadBehind { .. } => Error::from(error).not_applied(),
@@ -171,38 +246,5 @@ impl NodeClient {
             return Err(RequestError::NoLeader { waited_ms: CONFIRM_TIMEOUT.as_secs() * 1000 }.into());
         }
         Ok(())
-    }
-
-    /// Returns a copy-on-write clone of the store, read with `consistency`.
-    pub(crate) async fn view(
-        &self,
-        context: &RequestContext,
-        consistency: Consistency,
-    ) -> Result<(Header, Store), Error> {
-        self.view_for(context, consistency, None).await
-    }
-
-    /// Like [`Self::view`], and names `keys` if the request is slow.
-    pub(crate) async fn view_for(
-        &self,
-        context: &RequestContext,
-        consistency: Consistency,
-        keys: Option<CompareTarget>,
-    ) -> Result<(Header, Store), Error> {
-        let response = self.request_for(context, ClientRequest::View { consistency }, keys).await?;
-        let ResponseBody::Viewed(store) = response.body else { return Err(Error::unexpected_response()) };
-        Ok((response.header, *store))
-    }
-
-    /// Returns a clone of the local store, for a stream to continue with. Waits while the node is overloaded or is
-    /// loading a snapshot.
-    pub(crate) async fn await_view(&self, context: &RequestContext) -> Result<Store, Error> {
-        loop {
-            match self.view(&context.next_step(), Consistency::Serializable).await {
-                Ok((_, store)) => return Ok(store),
-                Err(error) if error.reason == Reason::ShuttingDown => return Err(error),
-                Err(_) => sleep(RETRY_PAUSE).await,
-            }
-        }
     }
 }

@@ -1,4 +1,8 @@
-//! Ends a stream when its principal loses the permission for it, or when its node can no longer serve it.
+//! The exit of every stream. It ends the stream when its principal loses the permission for it, or when its node can no
+//! longer serve it.
+//!
+//! Each item is authorized as it leaves, against an auth state that is at least as new as the item. That includes an
+//! empty one, which reveals that nothing has changed. So the code that produces the items checks nothing.
 //!
 //! A stream's memory counts against its user's limit, so a stream opened with a stolen token must release that memory
 //! when the token is revoked. A stream whose client stops reading is never polled, so a separate task drops it.
@@ -6,9 +10,10 @@
 pub(crate) mod parked;
 pub(crate) mod pipeline;
 
+use std::future::pending;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use lograft_actor::change_feed::LeaderState;
@@ -18,6 +23,7 @@ use lograft_node::health::readiness::NotReady;
 use lograft_os::sync::lock;
 use lograft_runtime::tasks::spawn;
 use lograft_types::Reason;
+use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use crate::access::authorizer::{Freshness, Permission};
@@ -32,14 +38,34 @@ pub(crate) enum StreamPermission {
     Backup,
 }
 
-struct MonitoredStream<T> {
-    state: Arc<Mutex<State<T>>>,
-    monitor: AbortHandle,
+/// What a stream shares with the task that monitors it.
+struct Exit {
+    service: Service,
+    context: RequestContext,
+    permission: StreamPermission,
+    /// Notified when an item was denied.
+    denied: Notify,
 }
 
 struct State<T> {
     items: BoxStream<'static, Result<T, Error>>,
     waker: Waker,
+}
+
+struct MonitoredStream<T> {
+    exit: Arc<Exit>,
+    state: Arc<Mutex<State<T>>>,
+    monitor: AbortHandle,
+}
+
+impl StreamPermission {
+    const fn as_permission(&self) -> Permission<'_> {
+        match self {
+            Self::Authenticated | Self::KeepAlive => Permission::Authenticated,
+            Self::Read(range) => Permission::Read(range),
+            Self::Backup => Permission::Backup,
+        }
+    }
 }
 
 impl Service {
@@ -63,9 +89,7 @@ impl Service {
         permission: StreamPermission,
         items: BoxStream<'static, Result<T, Error>>,
     ) -> BoxStream<'static, Result<T, Error>> {
-        let service = self.clone();
-        let context = context.next_step();
-        until(items, async move { service.revoked(&context, permission).await })
+        self.until(context, permission, items, pending())
     }
 
     /// Like [`Self::while_authorized`], for a stream that follows the present state, such as a watch. It also ends
@@ -78,22 +102,21 @@ impl Service {
         items: BoxStream<'static, Result<T, Error>>,
     ) -> BoxStream<'static, Result<T, Error>> {
         let service = self.clone();
-        let context = context.next_step();
-        until(items, async move {
+        let requires_leader = context.requires_leader;
+        let stays_on_leader = matches!(permission, StreamPermission::KeepAlive);
+        self.until(context, permission, items, async move {
             let feed = service.handle().feed();
-            let stays_on_leader = matches!(permission, StreamPermission::KeepAlive);
             let lagging = async {
                 let error = service.fallen_behind().await;
                 if stays_on_leader && feed.leads() {
-                    std::future::pending::<()>().await;
+                    pending::<()>().await;
                 }
                 error
             };
             tokio::select! {
                 biased;
-                error = service.revoked(&context, permission) => error,
                 error = lagging => error,
-                _ = feed.await_leader(|state| *state == LeaderState::Lost), if context.requires_leader => {
+                _ = feed.await_leader(|state| *state == LeaderState::Lost), if requires_leader => {
                     Error::leader_required()
                 }
             }
@@ -114,15 +137,33 @@ impl Service {
         behind()
     }
 
-    async fn revoked(&self, context: &RequestContext, permission: StreamPermission) -> Error {
-        let permission = match &permission {
-            StreamPermission::Authenticated | StreamPermission::KeepAlive => Permission::Authenticated,
-            StreamPermission::Read(range) => Permission::Read(range),
-            StreamPermission::Backup => Permission::Backup,
-        };
-        let error = self.0.authorizer.revoked(context, permission).await;
-        context.reservation.revoke();
-        error
+    /// Yields `items` until the caller loses `permission`, or `end` completes. They are then dropped at once, and the
+    /// stream ends with the error.
+    fn until<T: Send + 'static>(
+        &self,
+        context: &RequestContext,
+        permission: StreamPermission,
+        items: BoxStream<'static, Result<T, Error>>,
+        end: impl Future<Output = Error> + Send + 'static,
+    ) -> BoxStream<'static, Result<T, Error>> {
+        let context = context.next_step();
+        let exit = Arc::new(Exit { service: self.clone(), context, permission, denied: Notify::new() });
+        let state = Arc::new(Mutex::new(State { items, waker: Waker::noop().clone() }));
+        let shared = Arc::clone(&exit);
+        let monitored = Arc::downgrade(&state);
+        let monitor = spawn(async move {
+            let error = tokio::select! {
+                biased;
+                error = shared.revoked() => error,
+                error = end => error,
+            };
+            if let Some(state) = monitored.upgrade() {
+                let mut state = lock(&state);
+                state.items = stream::iter([Err(error)]).boxed();
+                state.waker.wake_by_ref();
+            }
+        });
+        MonitoredStream { exit, state, monitor: monitor.abort_handle() }.fuse().boxed()
     }
 }
 
@@ -130,31 +171,43 @@ fn behind() -> Error {
     Error::new(Reason::NodeLagging, "the node cannot keep up with the committed entries: use another node")
 }
 
-/// Yields `items` until `end` completes. They are then dropped at once, and the stream ends with the error.
-fn until<T: Send + 'static>(
-    items: BoxStream<'static, Result<T, Error>>,
-    end: impl Future<Output = Error> + Send + 'static,
-) -> BoxStream<'static, Result<T, Error>> {
-    let state = Arc::new(Mutex::new(State { items, waker: Waker::noop().clone() }));
-    let monitored = Arc::downgrade(&state);
-    let monitor = spawn(async move {
-        let error = end.await;
-        if let Some(state) = monitored.upgrade() {
-            let mut state = lock(&state);
-            state.items = stream::iter([Err(error)]).boxed();
-            state.waker.wake_by_ref();
-        }
-    });
-    MonitoredStream { state, monitor: monitor.abort_handle() }.fuse().boxed()
+impl Exit {
+    /// Waits until a majority has confirmed the loss of the permission, or an item was denied.
+    async fn revoked(&self) -> Error {
+        let authorizer = &self.service.0.authorizer;
+        let permission = self.permission.as_permission();
+        let denied = async {
+            self.denied.notified().await;
+            authorizer.confirm_denial(&self.context, permission).await
+        };
+        let error = tokio::select! {
+            biased;
+            error = authorizer.revoked(&self.context, permission) => error,
+            error = denied => error,
+        };
+        self.context.reservation.revoke();
+        error
+    }
 }
 
-impl<T> Stream for MonitoredStream<T> {
+impl<T: Send + 'static> Stream for MonitoredStream<T> {
     type Item = Result<T, Error>;
 
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+    fn poll_next(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Exit { service, context, permission, denied } = &*self.exit;
         let mut state = lock(&self.state);
-        state.waker.clone_from(context.waker());
-        state.items.poll_next_unpin(context)
+        state.waker.clone_from(task.waker());
+        let item = ready!(state.items.poll_next_unpin(task));
+
+        if matches!(item, Some(Ok(_)))
+            && permission.as_permission().check(context, service.0.node.auth().as_ref()).is_err()
+        {
+            // The item is lost, so the monitor ends the stream even if the permission returns.
+            state.items = stream::pending().boxed();
+            denied.notify_one();
+            return Poll::Pending;
+        }
+        Poll::Ready(item)
     }
 }
 

@@ -57,6 +57,7 @@ struct Fixture {
     service: Service,
     admission: Arc<Admission>,
     script: Script,
+    handle: NodeHandle,
 }
 
 impl Fixture {
@@ -74,7 +75,7 @@ impl Fixture {
         let service = Service::new(ServiceConfig {
             etcd_version: String::new(),
             etcd_snapshot_encoder: |_| unreachable!("no test takes a backup for etcd"),
-            handle,
+            handle: handle.clone(),
             files: SnapshotFiles::new(Path::new("no such directory"), CLUSTER),
             audit_log: None,
             environment: Box::new(Isolated),
@@ -84,7 +85,7 @@ impl Fixture {
             settings: ApiSettings::default(),
             buffer_sizes: BufferSizes::new(budget, limits),
         });
-        Self { admission: service.new_admission(), service, script }
+        Self { admission: service.new_admission(), service, script, handle }
     }
 
     /// Enables auth. The users root and ann may write all keys.
@@ -100,7 +101,7 @@ impl Fixture {
         }
         for change in changes.into_iter().chain([AccessChange::Enable]) {
             let write = ClientRequest::Write(Command::Access(change));
-            fixture.service.handle().request(write, RequestOptions::default()).await.unwrap();
+            fixture.handle.request(write, RequestOptions::default()).await.unwrap();
         }
         assert!(fixture.service.0.node.auth().is_some());
         fixture
@@ -247,7 +248,7 @@ async fn a_write_reserves_the_overhead_of_each_pair_that_it_will_return() {
     let fixture = Fixture::new(LONG_MS).await;
     for key in 0..1000 {
         let set = Command::Set { key: key.to_string().into(), value: "".into(), if_mod_revision: None };
-        fixture.service.handle().request(ClientRequest::Write(set), RequestOptions::default()).await.unwrap();
+        fixture.handle.request(ClientRequest::Write(set), RequestOptions::default()).await.unwrap();
     }
     let context = fixture.context("").await;
     let delete = DeleteRange { prev_kv: true, ..DeleteRange::default() };
@@ -384,8 +385,7 @@ impl Fixture {
     /// Applies a command as root, bypassing the service. Returns the revision.
     async fn apply(&self, command: Command) -> Revision {
         let command = Command::Authenticated(UserRef::User("root".to_owned()), Box::new(command));
-        let response =
-            self.service.handle().request(ClientRequest::Write(command), RequestOptions::default());
+        let response = self.handle.request(ClientRequest::Write(command), RequestOptions::default());
         response.await.unwrap().header.revision
     }
 
@@ -506,7 +506,7 @@ async fn a_watch_from_before_a_restore_is_sent_to_the_revision_of_the_restore() 
     let old = fixture.fill(1).await;
     let revision = Revision::new(1 << 40);
     let bump = ClientRequest::Write(Command::Bump { revision });
-    fixture.service.handle().request(bump, RequestOptions::default()).await.unwrap();
+    fixture.handle.request(bump, RequestOptions::default()).await.unwrap();
     let update = fixture.watch_from(old).await.try_next().await;
     assert!(
         matches!(update, Ok(Some(WatchUpdate::Compacted(_, oldest))) if oldest == revision),
@@ -603,8 +603,7 @@ async fn a_large_transaction_is_proposed_once() {
 #[tokio::test]
 async fn a_write_is_authorized_again_if_its_permission_changes_meanwhile() {
     let fixture = Fixture::with_auth().await;
-    let apply =
-        |command| fixture.service.handle().request(ClientRequest::Write(command), RequestOptions::default());
+    let apply = |command| fixture.handle.request(ClientRequest::Write(command), RequestOptions::default());
     let set_roles = |roles| apply(Command::Access(AccessChange::SetUser { name: "ann".to_owned(), roles }));
     let context = fixture.context("ann").await;
     let write = fixture.service.write(&context, Command::Delete { key: "k".into(), if_mod_revision: None });

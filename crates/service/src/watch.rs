@@ -3,9 +3,9 @@
 //! A batch is built only when the client is ready to receive it. So the node keeps no queue for a slow client, only its
 //! position in the change history ([`lograft_kv::Watcher`]), and the next batch continues from there.
 //!
-//! The [`driver`] reads, authorizes and accounts for the changes of every watch. The other modules decide only when a
+//! The [`driver`] reads and accounts for the changes of every watch. The other modules decide only when a
 //! watch is read, and how its batches become responses: [`single`] for a stream with one resumable watch, and [`set`]
-//! for many watches on one stream.
+//! for many watches on one stream. A response is authorized as it leaves, in [`crate::stream`] and [`set`].
 
 mod confirmations;
 mod driver;

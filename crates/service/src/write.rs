@@ -7,7 +7,7 @@ mod refusals;
 
 use futures_util::FutureExt;
 use lograft_kv::{Command, Effect};
-use lograft_node::{ClientRequest, ClientResponse, RequestError, ResponseBody};
+use lograft_node::{ClientResponse, RequestError, ResponseBody};
 
 use crate::audit::AuditEvent;
 use crate::{Error, Reply, RequestContext, Service};
@@ -39,8 +39,7 @@ impl Service {
     async fn propose(&self, context: &RequestContext, command: &Command) -> Result<Reply<Effect>, Error> {
         let memory = self.reserve_for_write(context, command).await?;
 
-        let write = ClientRequest::Write(command.clone());
-        let request = self.0.node.request_for(context, write, command.first_keys()).inspect(|result| {
+        let request = self.0.node.write(context, command.clone()).inspect(|result| {
             if matches!(
                 result,
                 Ok(ClientResponse { was_queued: true, .. }) | Err(RequestError::QueuedTooLong { .. })

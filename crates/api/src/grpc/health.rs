@@ -37,12 +37,18 @@ pub struct ServiceHealth {
     pub needs_quorum: bool,
 }
 
+/// What a port asks about the node.
+#[derive(Clone, Debug)]
+enum Source {
+    Clients(Service),
+    /// No service of the peer port needs a quorum.
+    Peers(NodeHandle),
+}
+
 /// The health of the services of one port.
 #[derive(Clone, Debug)]
 pub(super) struct HealthService {
-    handle: NodeHandle,
-    /// `None` on the peer port, where no service needs a quorum.
-    service: Option<Service>,
+    source: Source,
     services: Arc<[ServiceHealth]>,
     is_alive: SingleFlight<bool>,
     is_ready: SingleFlight<bool>,
@@ -59,7 +65,7 @@ impl HealthService {
             ServiceHealth { name: "lograft.v1.Auth", needs_quorum: true },
             ServiceHealth { name: "lograft.v1.Cluster", needs_quorum: false },
         ];
-        Self::new(service.handle().clone(), Some(service), &[SERVICES, others].concat())
+        Self::new(Source::Clients(service), &[SERVICES, others].concat())
     }
 
     /// Creates the health service for the peer port.
@@ -68,13 +74,12 @@ impl HealthService {
             ServiceHealth { name: "", needs_quorum: false },
             ServiceHealth { name: "lograft.v1.Raft", needs_quorum: false },
         ];
-        Self::new(handle, None, SERVICES)
+        Self::new(Source::Peers(handle), SERVICES)
     }
 
-    fn new(handle: NodeHandle, service: Option<Service>, services: &[ServiceHealth]) -> Self {
+    fn new(source: Source, services: &[ServiceHealth]) -> Self {
         Self {
-            handle,
-            service,
+            source,
             services: services.into(),
             is_alive: SingleFlight::default(),
             is_ready: SingleFlight::default(),
@@ -94,13 +99,17 @@ impl HealthService {
     /// Returns the status of `watched`, from a query that began at most `max_age` ago.
     async fn status(&self, watched: ServiceHealth, max_age: Duration) -> ServingStatus {
         let now = Instant::now();
-        let is_serving = match self.service.clone() {
-            Some(service) if watched.needs_quorum => {
+        let is_serving = match self.source.clone() {
+            Source::Clients(service) if watched.needs_quorum => {
                 let query = async move { service.readiness(now + READY_WITHIN).await.is_ok() };
                 self.is_ready.since(now - max_age, query).await
             }
-            Some(_) | None => {
-                let handle = self.handle.clone();
+            Source::Clients(service) => {
+                self.is_alive
+                    .since(now - max_age, async move { service.handle().status().await.is_ok() })
+                    .await
+            }
+            Source::Peers(handle) => {
                 self.is_alive.since(now - max_age, async move { handle.status().await.is_ok() }).await
             }
         };

@@ -31,6 +31,7 @@ pub type Stream<T> = BoxStream<'static, Result<T, Error>>;
 pub struct Client {
     pub front_end: Arc<FrontEnd>,
     pub script: Script,
+    pub handle: NodeHandle,
     pub remote: Remote,
     pub authorization: Option<String>,
     pub timeout: Option<Duration>,
@@ -54,10 +55,17 @@ impl Client {
 
     pub fn configured(limits: Limits, configure: impl FnOnce(&mut ServiceConfig)) -> Self {
         let (handle, script) = node(limits);
-        let mut config = testing::config(handle);
+        let mut config = testing::config(handle.clone());
         configure(&mut config);
         let remote = Remote { is_private: true, ..Remote::default() };
-        Self { front_end: testing::front_end(config), script, remote, authorization: None, timeout: None }
+        Self {
+            front_end: testing::front_end(config),
+            script,
+            handle,
+            remote,
+            authorization: None,
+            timeout: None,
+        }
     }
 
     /// A client of a node that has this snapshot.
@@ -88,8 +96,8 @@ impl Client {
         testing::call(&self.session(), self.authorization.as_deref(), self.timeout, is_stream).await
     }
 
-    pub fn handle(&self) -> &NodeHandle {
-        self.front_end.service.handle()
+    pub const fn handle(&self) -> &NodeHandle {
+        &self.handle
     }
 
     /// The requests that have reached the node.

@@ -1,22 +1,23 @@
 //! Authentication and authorization.
 //!
-//! A read is authorized against the same state that it reads ([`Authorizer::authorize_in`]). A write is authorized by
+//! A read is authorized against the same state that it reads ([`crate::node_client::read`]). A write is authorized by
 //! the state machine when it is applied. All other checks either reject requests early, or guard operations that do not
 //! access the store. Every denial is counted and audited here.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use lograft_admission::tenants::Tenant;
 use lograft_kv::{Access, Command, KeyRange, Privilege, RequestId, RequestMark, Txn};
-use lograft_node::{ClientRequest, ResponseBody};
+use lograft_node::ResponseBody;
 use lograft_os::clock::now_s;
 use tokio::time::sleep;
 
 use crate::access::principal::{Denial, Principal};
 use crate::audit::{Audit, AuditEvent};
-use crate::node_client::NodeClient;
+use crate::node_client::{Control, NodeClient};
 use crate::{Error, Remote, RequestContext, WriteOutcome};
 
 /// The assumed maximum time between proposing a write and applying it, in seconds.
@@ -34,6 +35,8 @@ pub(crate) enum Permission<'a> {
     /// The caller must be authenticated, as any user.
     Authenticated,
     Read(&'a KeyRange),
+    /// Like `Read` for one key. Its range is allocated only if auth is enabled.
+    ReadKey(&'a Bytes),
     /// The permissions for all operations in both branches of the transaction.
     Txn(&'a Txn),
     /// The permissions for a write. Only those that follow from the command itself are checked, not those that depend
@@ -93,6 +96,7 @@ impl Permission<'_> {
         let missing = match self {
             Self::Authenticated => None,
             Self::Read(range) => access.missing_privilege(user, Privilege::Read(range.clone())),
+            Self::ReadKey(key) => access.missing_privilege(user, Privilege::Read(KeyRange::only(key))),
             Self::Txn(txn) => access.missing_for_txn(user, txn),
             Self::Write(command) => {
                 access.missing_for_command(user, command).or_else(|| access.missing_any_write(user, command))
@@ -137,14 +141,31 @@ impl Authorizer {
         auth: Option<&'a Arc<Access>>,
         permission: Permission<'_>,
     ) -> Result<Option<&'a str>, Error> {
-        permission.check(context, auth).map_err(|denial| {
-            let event = match (permission, &denial) {
-                (Permission::Undo(range), _) => Some(AuditEvent::undo(range)),
-                (_, Denial::Forbidden(_, Privilege::Read(range))) => Some(AuditEvent::read(range)),
-                _ => None,
-            };
-            self.audit.denied(context, denial.into(), event)
-        })
+        permission.check(context, auth).map_err(|denial| self.deny(context, permission, denial))
+    }
+
+    /// Counts and audits the denial of `permission`, and returns its error.
+    pub(crate) fn deny(&self, context: &RequestContext, permission: Permission<'_>, denial: Denial) -> Error {
+        let event = match (permission, &denial) {
+            (Permission::Undo(range), _) => Some(AuditEvent::undo(range)),
+            (_, Denial::Forbidden(_, Privilege::Read(range))) => Some(AuditEvent::read(range)),
+            _ => None,
+        };
+        self.audit.denied(context, denial.into(), event)
+    }
+
+    /// Returns the error for an item of a stream that the local auth state has denied.
+    ///
+    /// Clients do not retry after a denial, so a majority must confirm it. Otherwise this node may be lagging, and the
+    /// error sends the client to another one.
+    pub(crate) async fn confirm_denial(&self, context: &RequestContext, permission: Permission<'_>) -> Error {
+        match Box::pin(self.authorize(context, permission, Freshness::ConfirmDenial)).await {
+            Err(error) if error.reason != crate::Reason::NoLeader => error,
+            Ok(()) | Err(_) => Error::new(
+                crate::Reason::NodeLagging,
+                "the node has no leader or is lagging, and cannot confirm the caller's permission: use another node",
+            ),
+        }
     }
 
     /// Checks a permission against the node's auth state.
@@ -201,7 +222,7 @@ impl Authorizer {
     /// The loss of permission must be confirmed with a majority, because the local auth state may be stale. Without a
     /// majority, this method keeps waiting, unless the token has expired.
     pub(crate) async fn revoked(&self, context: &RequestContext, permission: Permission<'_>) -> Error {
-        let mut changes = self.node.handle().feed().auth_changes();
+        let mut changes = self.node.feed().auth_changes();
         loop {
             let pause = match self.authorize(context, permission, Freshness::ConfirmDenial).await {
                 Ok(()) => self.time_to_expiry(context),
@@ -227,7 +248,13 @@ impl Authorizer {
         Some(Duration::from_secs(end_s.saturating_sub(now_s())).min(EXPIRY_CHECK_INTERVAL))
     }
 
-    async fn deny_write(&self, context: &RequestContext, denial: Denial, command: &Command) -> Error {
+    /// Like [`Self::deny`] for a write, whose error says whether an earlier attempt may have been applied.
+    pub(crate) async fn deny_write(
+        &self,
+        context: &RequestContext,
+        denial: Denial,
+        command: &Command,
+    ) -> Error {
         let user = match &denial {
             Denial::Expired(user, _) => Some(user.clone()),
             Denial::Forbidden(..) | Denial::LeaseKeys(_) => {
@@ -250,7 +277,7 @@ impl Authorizer {
         let error = Error::from(denial);
         let error = match (command, user.and_then(|user| RequestMark::for_command(&user, command))) {
             (_, Some(mark)) => {
-                let response = self.node.request(context, ClientRequest::WasDone(mark)).await;
+                let response = self.node.control(context, Control::WasDone(mark)).await;
                 match response.map(|response| response.body) {
                     Ok(ResponseBody::WasDone(false)) if !has_just_expired => error.not_applied(),
                     _ => error.maybe_applied_before(),

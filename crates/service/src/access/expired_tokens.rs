@@ -7,9 +7,8 @@
 //! needs no clock, and this works at every feature level.
 
 use futures_util::future::try_join_all;
-use lograft_actor::RequestOptions;
 use lograft_kv::{AccessChange, Command, Effect, Refusal};
-use lograft_node::{ClientRequest, Consistency, ResponseBody};
+use lograft_node::Consistency;
 use lograft_os::clock::now_s;
 use tokio::time::{Instant, timeout_at};
 
@@ -39,16 +38,11 @@ impl Service {
             return Err(Error::rejected(Reason::Overloaded, message));
         }
 
-        let view = ClientRequest::View { consistency: Consistency::Linearizable };
-        let view = self.handle().request(view, RequestOptions::default()).await;
-        let ResponseBody::Viewed(store) = view.map_err(|error| Error::from(error).not_applied())?.body else {
-            return Err(Error::unexpected_response());
-        };
-        let Some(expired) = store.access().tokens_to_make_room(change, now_s()) else {
+        let (access, _) =
+            self.0.node.read_access(Consistency::Linearizable).await.map_err(Error::not_applied)?;
+        let Some(expired) = access.tokens_to_make_room(change, now_s()) else {
             return Err((&Refusal::AccessFull).into());
         };
-        drop(store);
-
         for tokens in expired.chunks(MAX_REMOVALS) {
             let removals =
                 tokens.iter().map(|(user, sha256)| self.remove_expired(context, refused, user, sha256));
@@ -73,7 +67,7 @@ impl Service {
         if let (Some(operator), _) = refused.split_user() {
             command = Command::Authenticated(operator.clone(), Box::new(command));
         }
-        let write = self.handle().request(ClientRequest::Write(command), RequestOptions::default());
+        let write = self.0.node.write_own(command);
         let describe = |effect: Option<&Effect>| {
             (!matches!(effect, Some(Effect::Refused(_)))).then(|| AuditEvent::token_expired(user))
         };

@@ -205,7 +205,7 @@ impl Service {
             epoch,
         };
         loop {
-            let response = self.0.node.request(&context, self.login_request(&session, issued_s)).await?;
+            let response = self.0.node.write(&context, self.login_command(&session, issued_s)).await?;
             // The next login in line can reuse the token only once this node has applied the entry.
             self.0.node.confirm().await?;
             if matches!(response.body, ResponseBody::Applied(Outcome { effect: Effect::Noted, .. })) {

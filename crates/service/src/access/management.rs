@@ -8,7 +8,7 @@ use lograft_kv::{
     Access, AccessChange, Command, Effect, KeyPermission, MAX_ACCESS_BYTES, Outcome, Privilege, Refusal,
     Resources, Role, Store, Token, User, UserRef,
 };
-use lograft_node::{ClientRequest, Consistency, Header, ResponseBody};
+use lograft_node::{Consistency, Header, ResponseBody};
 use lograft_os::clock::{date, now_s};
 use lograft_types::{Reason, token};
 
@@ -16,6 +16,7 @@ use crate::access::authorizer::{Freshness, Permission};
 use crate::access::principal::{Denial, Principal};
 use crate::audit::AuditEvent;
 use crate::data::keys::PAIR_OVERHEAD_BYTES;
+use crate::node_client::read::View;
 use crate::{Error, Reply, RequestContext, Service, validate};
 
 /// The status shows a warning this long before the last operator token expires. One week is short enough that a new
@@ -89,10 +90,10 @@ impl Service {
     /// # Errors
     /// Fails if the principal is not an operator, or no leader responds in time.
     pub async fn show_auth(&self, context: &RequestContext) -> Result<Reply<AuthOverview>, Error> {
-        let (header, store) = self.view_as_operator(context).await?;
-        context.reserve_response(MAX_ACCESS_BYTES as usize).await?;
-        let usage = self.quota_usage(&store).map(|(role, _, used)| (role.clone(), used)).collect();
-        Ok(Reply { header, value: AuthOverview { access: Arc::clone(store.access()), usage } })
+        let view = self.view_as_operator(context).await?;
+        let usage = self.quota_usage(&view.store).map(|(role, _, used)| (role.clone(), used)).collect();
+        let overview = AuthOverview { access: Arc::clone(view.store.access()), usage };
+        view.reply(context, MAX_ACCESS_BYTES as usize, overview).await
     }
 
     /// Returns the auth state to an operator, or to a user for whom `is_own` holds. The caller must pass on only what
@@ -105,19 +106,13 @@ impl Service {
         context: &RequestContext,
         is_own: impl Fn(&str, &User) -> bool,
     ) -> Result<Reply<Arc<Access>>, Error> {
-        self.deny_unauthenticated(context)?;
-        let (header, store) = self.0.node.view(context, Consistency::Linearizable).await?;
-        let user = context.principal.known_user(store.enabled_access());
-        if !user
-            .and_then(|name| store.access().users.get_key_value(name))
-            .is_some_and(|(name, user)| is_own(name, user))
-        {
-            self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Operate)?;
+        let view = self.view(context, Permission::Authenticated, Consistency::Linearizable).await?;
+        let access = Arc::clone(view.store.access());
+        let user = view.user.as_ref().and_then(|name| access.users.get_key_value(name));
+        if !user.is_some_and(|(name, user)| is_own(name, user)) {
+            self.0.authorizer.authorize_in(context, view.store.enabled_access(), Permission::Operate)?;
         }
-        let value = Arc::clone(store.access());
-        drop(store);
-        context.reserve_response(MAX_ACCESS_BYTES as usize).await?;
-        Ok(Reply { header, value })
+        view.reply(context, MAX_ACCESS_BYTES as usize, access).await
     }
 
     /// Enables auth as etcd does: without a check that the caller could still act as an operator.
@@ -151,7 +146,7 @@ impl Service {
         mut change: AccessChange,
     ) -> Result<Header, Error> {
         self.validate_change(&change)?;
-        let (_, store) = self.view_as_operator(context).await.map_err(Error::not_applied)?;
+        let store = self.view_as_operator(context).await.map_err(Error::not_applied)?.store;
         match &mut change {
             AccessChange::Enable => check_no_lockout(context, store.access())?,
             AccessChange::AddToken { created_s, expires_s, .. } => {
@@ -201,8 +196,8 @@ impl Service {
     /// # Errors
     /// Fails if the write fails, for example without a leader. The caller retries.
     pub async fn force_disable_auth(&self, context: &RequestContext) -> Result<bool, Error> {
-        let (_, store) = self.0.node.view(context, Consistency::Linearizable).await?;
-        let Some((operator, _)) = store.enabled_access().and_then(|access| access.operators().next()) else {
+        let auth = self.0.node.barrier(context).await?;
+        let Some((operator, _)) = auth.as_ref().and_then(|access| access.operators().next()) else {
             return Ok(false);
         };
         let command = Command::Authenticated(
@@ -212,7 +207,7 @@ impl Service {
         let describe = |effect: Option<&Effect>| {
             (!matches!(effect, Some(Effect::Refused(_)))).then(AuditEvent::auth_force_disabled)
         };
-        let request = self.0.node.request(context, ClientRequest::Write(command));
+        let request = self.0.node.write(context, command);
         match self.0.audit.record_change(context, request, describe).await?.body {
             ResponseBody::Applied(Outcome { effect: Effect::Refused(refusal), .. }) => Err((&refusal).into()),
             _ => Ok(true),
@@ -239,11 +234,9 @@ impl Service {
         access.users_of(role).map(|user| self.handle().feed().tenant_watches(Tenant::user(user)) as u64).sum()
     }
 
-    async fn view_as_operator(&self, context: &RequestContext) -> Result<(Header, Store), Error> {
+    async fn view_as_operator(&self, context: &RequestContext) -> Result<View, Error> {
         self.require_operator(context).await?;
-        let (header, store) = self.0.node.view(context, Consistency::Linearizable).await?;
-        self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Operate)?;
-        Ok((header, store))
+        self.view(context, Permission::Operate, Consistency::Linearizable).await
     }
 
     fn validate_permission(&self, KeyPermission { range, .. }: &KeyPermission) -> Result<(), Error> {

@@ -7,10 +7,11 @@
 //! Below [`Feature::RootTokenOnce`], the state cannot remember a token, and every start makes the ordinary changes that
 //! an operator would make.
 
-use lograft_actor::RequestOptions;
-use lograft_kv::{Access, AccessChange, Command, Effect, Outcome, ROOT, Refusal, Store, UserRef};
+use std::sync::Arc;
+
+use lograft_kv::{Access, AccessChange, Command, Effect, Outcome, ROOT, Refusal, UserRef};
 use lograft_node::health::readiness::NotReady;
-use lograft_node::{ClientRequest, Consistency, RequestError, ResponseBody};
+use lograft_node::{Consistency, RequestError, ResponseBody};
 use lograft_os::clock::now_s;
 use lograft_types::level::Feature;
 
@@ -53,23 +54,20 @@ impl Service {
         sha256: &str,
     ) -> Result<RootToken, Error> {
         // A member that finds no quorum must still be able to finish its start.
-        self.view_for_root_token(sha256, Consistency::Serializable).await?;
+        self.read_for_root_token(sha256, Consistency::Serializable).await?;
 
         let state = loop {
-            let store = self.view_for_root_token(sha256, Consistency::Linearizable).await?;
-            let Some(command) = next_command(&store, sha256) else {
-                break RootToken::new(store.access(), sha256);
+            let (access, feature_level) = self.read_for_root_token(sha256, Consistency::Linearizable).await?;
+            let is_ordinary = !Feature::RootTokenOnce.is_enabled_at(feature_level);
+            let Some(command) = next_command(&access, sha256, is_ordinary) else {
+                break RootToken::new(&access, sha256);
             };
-            let is_ordinary = !store.is_enabled(Feature::RootTokenOnce);
-            let feature_level = store.feature_level();
-            drop(store);
             // A rise of the level between two ordinary changes would count the token as added while auth is disabled.
             if is_ordinary && self.handle().status().await?.feature_level != feature_level {
                 return Err(RequestError::Starting(NotReady::Bootstrapping).into());
             }
 
-            let write =
-                self.handle().request(ClientRequest::Write(command.clone()), RequestOptions::default());
+            let write = self.0.node.write_own(command.clone());
             let describe = |effect: Option<&Effect>| AuditEvent::write(&command, effect);
             let response = self.0.audit.record_change(context, write, describe).await?;
             if let ResponseBody::Applied(Outcome { effect: Effect::Refused(refusal), .. }) = response.body {
@@ -93,29 +91,29 @@ impl Service {
     }
 
     /// Reads the state. Lets the node serve if that shows that auth was disabled after the token had been added.
-    async fn view_for_root_token(&self, sha256: &str, consistency: Consistency) -> Result<Store, Error> {
-        // The usual path of a request would wait for the node to catch up.
-        let view =
-            self.handle().request(ClientRequest::View { consistency }, RequestOptions::default()).await?;
-        let ResponseBody::Viewed(store) = view.body else { return Err(Error::unexpected_response()) };
-        if store.access().root_tokens.contains(sha256) && !store.access().enabled {
+    async fn read_for_root_token(
+        &self,
+        sha256: &str,
+        consistency: Consistency,
+    ) -> Result<(Arc<Access>, u32), Error> {
+        let (access, feature_level) = self.0.node.read_access(consistency).await?;
+        if access.root_tokens.contains(sha256) && !access.enabled {
             self.0.node.stop_awaiting_auth();
         }
-        Ok(*store)
+        Ok((access, feature_level))
     }
 }
 
 /// Returns the next command that is necessary. While auth is enabled, it is made in the name of an operator.
-fn next_command(store: &Store, sha256: &str) -> Option<Command> {
-    let access = store.access();
+fn next_command(access: &Access, sha256: &str, is_ordinary: bool) -> Option<Command> {
     if access.root_tokens.contains(sha256) {
         return None;
     }
 
-    let change = if store.is_enabled(Feature::RootTokenOnce) {
-        AccessChange::AddRootToken { sha256: sha256.to_owned(), created_s: now_s() }
-    } else {
+    let change = if is_ordinary {
         next_ordinary_change(access, sha256)?
+    } else {
+        AccessChange::AddRootToken { sha256: sha256.to_owned(), created_s: now_s() }
     };
     let command = Command::Access(change);
     match access.operators().next() {

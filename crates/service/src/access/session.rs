@@ -10,9 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lograft_actor::RequestOptions;
 use lograft_kv::{Access, AccessChange, Command, Login, User, UserRef};
-use lograft_node::{ClientRequest, WriteBlocker};
+use lograft_node::WriteBlocker;
 use lograft_os::clock::now_s;
 use lograft_os::sync::lock;
 use tokio::time::{sleep, timeout};
@@ -164,8 +163,8 @@ impl Service {
             return;
         }
         for sha256 in tokens {
-            let Some((request, used_s)) = self.due_extension(&sha256) else { continue };
-            if self.handle().request(request, RequestOptions::default()).await.is_err() {
+            let Some((command, used_s)) = self.due_extension(&sha256) else { continue };
+            if self.0.node.write_own(command).await.is_err() {
                 return;
             }
             if let Some(usage) = lock(&self.0.sessions.0).get_mut(&sha256) {
@@ -184,15 +183,15 @@ impl Service {
             .any(|blocker| matches!(blocker, WriteBlocker::DiskFull | WriteBlocker::QuorumDiskFull { .. }))
     }
 
-    /// Returns the request that stores a login and the time of its last use, if that is due.
-    fn due_extension(&self, sha256: &str) -> Option<(ClientRequest, u64)> {
+    /// Returns the command that stores a login and the time of its last use, if that is due.
+    fn due_extension(&self, sha256: &str) -> Option<(Command, u64)> {
         let stored_s = self.0.node.auth()?.logins.get(sha256).map_or(0, |login| login.expires_s);
         let sessions = lock(&self.0.sessions.0);
         let usage = sessions.get(sha256)?;
         if usage.used_s < usage.next_store_s || usage.end_s(self.settings().token_ttl_s) <= stored_s {
             return None;
         }
-        Some((self.login_request(&usage.session, usage.used_s), usage.used_s))
+        Some((self.login_command(&usage.session, usage.used_s), usage.used_s))
     }
 
     /// How much longer than `--auth-token-ttl` a login is stored.
@@ -200,8 +199,8 @@ impl Service {
         self.settings().token_ttl_s.div_ceil(4)
     }
 
-    /// Returns the request that stores a login which was last used at `used_s`.
-    pub(crate) fn login_request(&self, session: &Session, used_s: u64) -> ClientRequest {
+    /// Returns the command that stores a login which was last used at `used_s`.
+    pub(crate) fn login_command(&self, session: &Session, used_s: u64) -> Command {
         let idle_end_s = used_s + self.settings().token_ttl_s + self.login_margin_s();
         let login =
             Login { user: session.user.clone(), expires_s: session.fixed_end_s.unwrap_or(idle_end_s) };
@@ -212,6 +211,6 @@ impl Service {
             epoch: session.epoch.load(Ordering::Relaxed),
         };
         let user = UserRef::Password { user: session.user.clone(), password_id: session.password_id };
-        ClientRequest::Write(Command::Authenticated(user, Box::new(Command::Access(change))))
+        Command::Authenticated(user, Box::new(Command::Access(change)))
     }
 }

@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use lograft_kv::KeyRange;
 use lograft_node::{Consistency, Header, WriteBlocker};
 use lograft_types::{LogIndex, NodeId, Revision};
 
 use crate::access::authorizer::{Freshness, Permission};
-use crate::data::history::View;
 use crate::{Error, Reply, RequestContext, Service};
 
 /// How long [`Service::repack`] waits. It is well below the five seconds after which `etcdctl` gives up.
@@ -72,7 +70,7 @@ impl Service {
     /// Fails if the principal is not an operator, or the node has stopped.
     pub async fn repack(&self, context: &RequestContext) -> Result<(), Error> {
         self.require_operator(context).await?;
-        Ok(self.0.node.handle().repack(MAX_REPACK_WAIT).await?)
+        Ok(self.0.node.repack(MAX_REPACK_WAIT).await?)
     }
 
     /// Whether a majority confirms within a second that this node is up to date.
@@ -96,15 +94,12 @@ impl Service {
         context: &RequestContext,
         revision: Option<Revision>,
     ) -> Result<Reply<PairsHash>, Error> {
-        let _work = self.admit_range_read(context).await?;
-        let (header, store) = self.0.node.view(context, Consistency::Serializable).await?;
-        self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::SeeHashes)?;
-        let compacted = store.history_status().compacted;
-        let view = View { header, store, range: KeyRange::default() };
+        let view = self.scan(context, Permission::SeeHashes, Consistency::Serializable).await?;
+        let compacted = view.store.history_status().compacted;
         let revision = view.revision(revision)?;
         let cost_bytes = if revision == view.store.revision() { 0 } else { view.scan_cost_bytes() };
         let hash =
             view.read(context, revision, cost_bytes, move |store, _| store.pairs_hash_at(revision)).await?;
-        Ok(Reply { header, value: PairsHash { hash, revision, compacted } })
+        Ok(Reply { header: view.header, value: PairsHash { hash, revision, compacted } })
     }
 }

@@ -8,10 +8,9 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use lograft_actor::RequestOptions;
 use lograft_actor::snapshot_files::Pace;
 use lograft_kv::Store;
-use lograft_node::{ClientRequest, Event, RequestError, ResponseBody, Status, WriteBlocker, rehash};
+use lograft_node::{Event, Status, WriteBlocker, rehash};
 use lograft_os::clock::unix_time_ms;
 use lograft_os::threads;
 use lograft_storage::snapshot::SnapshotFile;
@@ -75,6 +74,9 @@ pub(crate) struct Scrubber {
 }
 
 type Progress<'a> = &'a mut dyn FnMut(u64) -> ControlFlow<()>;
+
+/// Only this module can make one, so no request can ask for the store that a scrub gets without a permission.
+pub(crate) struct ForScrub(());
 
 impl Service {
     /// Ensures that a complete pass begins after `since_time_ms`, or after this call if that is 0. Returns its
@@ -154,15 +156,9 @@ impl Service {
     }
 
     async fn is_state_intact(&self) -> Result<bool, Error> {
-        match self
-            .handle()
-            .request(ClientRequest::Export, RequestOptions::default())
-            .await
-            .map(|response| response.body)
-        {
-            Ok(ResponseBody::Exported(state)) => self.rehash_while_memory_lasts(state.1).await,
-            Err(RequestError::NothingApplied) => Ok(true),
-            other => Err(other.map_or_else(Error::from, |_| Error::unexpected_response())),
+        match self.0.node.export(ForScrub(())).await? {
+            Some(store) => self.rehash_while_memory_lasts(store).await,
+            None => Ok(true),
         }
     }
 

@@ -22,7 +22,7 @@ use lograft_actor::snapshot_files::Pace;
 use lograft_admission::spool::{Spool, SpoolError};
 use lograft_kv::Store;
 use lograft_node::{
-    ClientRequest, ClientResponse, Encoded, Event, Header, RequestError, ResponseBody, SnapshotInfo, rehash,
+    ClientRequest, ClientResponse, Encoded, Event, Header, ResponseBody, SnapshotInfo, rehash,
 };
 use lograft_os::clock::system_time;
 use lograft_runtime::tasks::{blocking, spawn};
@@ -112,9 +112,7 @@ impl Service {
     /// Fails if the principal may not take backups, or with [`Reason::SnapshotFailed`] if the write fails or times out.
     pub async fn snapshot(&self, context: &RequestContext) -> Result<Reply<SnapshotInfo>, Error> {
         self.0.authorizer.authorize(context, Permission::Backup, Freshness::ConfirmDenial).await?;
-        let (response, value) =
-            within_client_deadline(context, async { Ok(self.write_snapshot(context).await?) }).await?;
-        self.0.authorizer.authorize_in(context, response.auth_state.as_ref(), Permission::Backup)?;
+        let (response, value) = within_client_deadline(context, self.write_snapshot(context)).await?;
         Ok(Reply { header: response.header, value })
     }
 
@@ -138,8 +136,6 @@ impl Service {
             None => within_client_deadline(context, self.open_snapshot(context, &permit)).await?,
             encoder => self.open_store(context, &permit, encoder).await?,
         };
-        // Authorize again, against an auth state that is at least as new as the snapshot.
-        self.0.authorizer.authorize_in(context, response.auth_state.as_ref(), Permission::Backup)?;
         self.0.audit.backup(context, &response)?;
         let taken_at = humantime::format_rfc3339_seconds(system_time()).to_string();
         let stamp = BackupStamp { taken_at, version: self.version().to_owned() };
@@ -165,8 +161,8 @@ impl Service {
     async fn write_snapshot(
         &self,
         context: &RequestContext,
-    ) -> Result<(ClientResponse, SnapshotInfo), RequestError> {
-        let response = self.0.node.request(&context.next_step(), ClientRequest::Snapshot).await?;
+    ) -> Result<(ClientResponse, SnapshotInfo), Error> {
+        let response = self.read_backup(context, ClientRequest::Snapshot).await?;
         let ResponseBody::Snapshot(info) = response.body else {
             unreachable!("a Snapshot request must return a Snapshot response")
         };
@@ -182,8 +178,8 @@ impl Service {
         loop {
             attempts += 1;
             let (response, info) = match self.write_snapshot(context).await {
-                Err(RequestError::SnapshotFailed { reason }) => {
-                    warn!(reason, "cannot write a snapshot; serving the backup from memory");
+                Err(error) if error.reason == Reason::SnapshotFailed => {
+                    warn!(%error, "cannot write a snapshot; serving the backup from memory");
                     return self.open_store(context, permit, None).await;
                 }
                 written => written?,
@@ -222,7 +218,7 @@ impl Service {
         permit: &Arc<OwnedSemaphorePermit>,
         encoder: Option<fn(&Store) -> Encoded>,
     ) -> Result<(ClientResponse, Contents), Error> {
-        let mut response = self.0.node.request(&context.next_step(), ClientRequest::Export).await?;
+        let mut response = self.read_backup(context, ClientRequest::Export).await?;
         let ResponseBody::Exported(exported) = std::mem::replace(&mut response.body, ResponseBody::Reached)
         else {
             return Err(Error::unexpected_response());

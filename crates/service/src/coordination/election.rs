@@ -148,6 +148,7 @@ impl Service {
         context: &RequestContext,
         name: Bytes,
     ) -> BoxStream<'static, Result<Reply<KeyValue>, Error>> {
+        let permission = StreamPermission::Read(queue(&name));
         let observer = Observer {
             service: self.clone(),
             context: context.clone(),
@@ -159,7 +160,7 @@ impl Service {
         let leaders = stream::try_unfold(observer, |mut observer| async {
             Ok(Some((observer.next().await?, observer)))
         });
-        self.while_current(context, StreamPermission::Authenticated, leaders.boxed())
+        self.while_current(context, permission, leaders.boxed())
     }
 
     /// Writes the candidate's key even if it exists. The new mod_revision keeps an abandoned earlier request, possibly

@@ -16,8 +16,8 @@ use tokio::time::timeout;
 
 use crate::access::authorizer::Permission;
 use crate::coordination::lease::reserve_scan;
+use crate::node_client::read::View;
 use crate::offload::{KEY_BYTES, offload};
-
 use crate::stream::StreamPermission;
 use crate::{Error, Reply, RequestContext, Service, validate};
 
@@ -115,10 +115,9 @@ impl Service {
         };
         let is_current = confirmed.is_ok();
         let consistency = if is_current { Consistency::Serializable } else { Consistency::Linearizable };
-        let (header, store, user) =
-            self.authorized_view(context, Permission::Authenticated, consistency).await?;
-        let Some(user) = user else { return Ok(None) };
-        self.deny_foreign_lease(context, &store, lease, None)?;
+        let view = self.view(context, Permission::Authenticated, consistency).await?;
+        self.deny_foreign_lease(context, &view, lease, None)?;
+        let View { header, store, user: Some(user), .. } = view else { return Ok(None) };
         if store.lease(lease).is_none() {
             return Ok(Some(header));
         }
@@ -133,9 +132,9 @@ impl Service {
     /// On a leader that cannot confirm its auth state in time: passes a renewal to the node all the same, without
     /// acknowledging it. Unlike a follower's, that state is stale only for as long as a deposed leader takes to notice.
     async fn protect(&self, context: &RequestContext, lease: LeaseId) {
-        let Ok((_, store)) = self.0.node.view(context, Consistency::Serializable).await else { return };
-        let Ok(user) = Permission::Authenticated.check(context, store.enabled_access()) else { return };
-        if let Some(user) = user.map(str::to_owned) {
+        let view = self.try_view(context, Permission::Authenticated, Consistency::Serializable).await;
+        let Ok(Ok(View { store, user, .. })) = view else { return };
+        if let Some(user) = user {
             let cost_bytes = KEY_BYTES * store.count_attached(lease);
             let is_allowed =
                 move || store.lease_for(Some(&user), lease).is_some() && store.may_keep_alive(&user, lease);

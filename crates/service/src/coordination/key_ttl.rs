@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::access::authorizer::Permission;
 use crate::data::keys::PAIR_OVERHEAD_BYTES;
+use crate::node_client::read::View;
 use crate::{Error, Listed, Reply, RequestContext, Service, validate};
 
 /// The most keys in one page of TTLs.
@@ -64,8 +65,8 @@ impl Service {
         // A lease that has ended may have been replaced by a write, so the key is then read again.
         let mut ended = None;
         loop {
-            let (header, store, _) =
-                self.authorized_view(context, permission, Consistency::Linearizable).await?;
+            let View { header, store, .. } =
+                self.view(context, permission, Consistency::Linearizable).await?;
             let lease = match store.get(&key).map(|stored| stored.lease()) {
                 Some(lease) if Some(lease) != ended => lease,
                 Some(_) | None => return Err(Error::new(Reason::KeyNotFound, "there is no such key")),
@@ -98,15 +99,13 @@ impl Service {
         range: KeyRange,
     ) -> Result<Reply<Listed<ListedTtl>>, Error> {
         validate::range(&range, self.limits())?;
-        let _work = self.admit_range_read(context).await?;
         let concurrency = self.limits().max_pending_requests.div_ceil(PENDING_PARTS);
-        let (header, store, _) =
-            self.authorized_view(context, Permission::Read(&range), Consistency::Linearizable).await?;
-        let mut page = first_keys(&store, &range);
-        drop(store);
-        context
-            .reserve_response(page.items.iter().map(|item| item.key.len() + PAIR_OVERHEAD_BYTES).sum())
-            .await?;
+        let mut view = self.scan(context, Permission::Read(&range), Consistency::Linearizable).await?;
+        // The queries below are part of the turn.
+        let _work = view.work.take();
+        let page = first_keys(&view.store, &range);
+        let size_bytes = page.items.iter().map(|item| item.key.len() + PAIR_OVERHEAD_BYTES).sum();
+        let Reply { header, value: mut page } = view.reply(context, size_bytes, page).await?;
 
         // Only the leader knows the lease clock. If it is far away, the page ends early rather than times out.
         let halfway = Instant::now() + context.deadline.saturating_duration_since(Instant::now()) / 2;

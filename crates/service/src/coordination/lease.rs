@@ -8,13 +8,15 @@ use lograft_admission::reservations::Work;
 use lograft_admission::tenants::{Pool, PoolPermit, is_fair};
 use lograft_kv::{Command, Effect, KeyValue, Label, Lease, PermissionRules, Store, owner_id};
 use lograft_node::config::limits::MAX_LIST_BYTES;
-use lograft_node::{ClientRequest, Consistency, Header, LeaseAction, LeaseTime, ResponseBody};
+use lograft_node::{Consistency, LeaseAction, LeaseTime, ResponseBody};
 use lograft_os::clock::now_s;
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Reason};
 
 use crate::access::authorizer::Permission;
 use crate::access::principal::Denial;
 use crate::audit::AuditEvent;
+use crate::node_client::Control;
+use crate::node_client::read::View;
 use crate::offload::{KEY_BYTES, is_large, offload};
 use crate::{Error, Reply, RequestContext, Service, validate};
 
@@ -63,16 +65,6 @@ pub struct LeaseStatus {
     pub keys: Listed<KeyValue>,
 }
 
-/// A lease's remaining time, and a store that is at least as new.
-struct LeaseView {
-    header: Header,
-    store: Store,
-    /// The caller; `None` if auth is disabled.
-    user: Option<String>,
-    /// `None` if the lease does not exist.
-    time: Option<LeaseTime>,
-}
-
 impl Service {
     /// Grants a lease with the given id, or with a random id if `id` is `None`. Returns the id.
     ///
@@ -112,15 +104,13 @@ impl Service {
             |auth| matches!(Permission::GrantLeases.check(context, auth), Err(Denial::Forbidden(..)));
         let local = self.0.node.auth();
         if may_not_grant(local.as_ref()) {
-            let (_, store) =
-                self.0.node.view(context, Consistency::Linearizable).await.map_err(Error::not_applied)?;
-            if context.principal.known_user(store.enabled_access()).is_some()
-                && !is_visible(context, &store, lease)
-            {
-                self.deny_foreign_lease(context, &store, lease, None).map_err(Error::not_applied)?;
+            let view = self.view(context, Permission::Authenticated, Consistency::Linearizable).await;
+            let view = view.map_err(Error::not_applied)?;
+            self.deny_foreign_lease(context, &view, lease, None).map_err(Error::not_applied)?;
+            if view.user.is_some() && view.store.lease(lease).is_none() {
                 return Err(Error::lease_expired(lease).not_applied());
             }
-            if may_not_grant(store.enabled_access()) && store.count_attached(lease) > 0 {
+            if may_not_grant(view.store.enabled_access()) && view.store.count_attached(lease) > 0 {
                 return Err(self.deny_lease_keys(context).not_applied());
             }
         }
@@ -143,7 +133,7 @@ impl Service {
         keys_after: Option<Bytes>,
     ) -> Result<Reply<LeaseStatus>, Error> {
         validate::lease(lease)?;
-        let LeaseView { header, store, user, time } = self.view_lease(context, lease).await?;
+        let (View { header, store, user, .. }, time) = self.view_lease(context, lease).await?;
         let time = time.ok_or_else(|| Error::lease_expired(lease))?;
         let mut keys = Listed { items: Vec::new(), more: false };
         if let Some(after) = keys_after {
@@ -171,7 +161,7 @@ impl Service {
         lease: LeaseId,
         with_keys: bool,
     ) -> Result<Reply<Option<(LeaseTime, Vec<Bytes>)>>, Error> {
-        let LeaseView { header, store, user, time } = self.view_lease(context, lease).await?;
+        let (View { header, store, user, .. }, time) = self.view_lease(context, lease).await?;
         if time.is_none() || !with_keys {
             return Ok(Reply { header, value: time.map(|time| (time, Vec::new())) });
         }
@@ -191,15 +181,19 @@ impl Service {
         Ok(Reply { header, value: time.zip(Some(offload(context, bytes, copy).await)) })
     }
 
-    async fn view_lease(&self, context: &RequestContext, lease: LeaseId) -> Result<LeaseView, Error> {
+    /// Returns a lease's remaining time, if it exists, and a view that is at least as new.
+    async fn view_lease(
+        &self,
+        context: &RequestContext,
+        lease: LeaseId,
+    ) -> Result<(View, Option<LeaseTime>), Error> {
         self.deny_unauthenticated(context)?;
         let Reply { header, value: time } = self.lease_time(context, lease, LeaseAction::Query).await?;
-        // A linearizable read, so that the store is at least as new as the TTL that the leader just returned.
-        let (_, store, user) =
-            self.authorized_view(context, Permission::Authenticated, Consistency::Linearizable).await?;
-        self.deny_foreign_lease(context, &store, lease, None)?;
-        let time = store.lease(lease).and(time);
-        Ok(LeaseView { header, store, user, time })
+        let mut view = self.view(context, Permission::Authenticated, Consistency::Linearizable).await?;
+        view.header = header;
+        self.deny_foreign_lease(context, &view, lease, None)?;
+        let time = view.store.lease(lease).and(time);
+        Ok((view, time))
     }
 
     /// Denies a request because the user lacks a permission for a key of a lease.
@@ -212,11 +206,11 @@ impl Service {
     pub(crate) fn deny_foreign_lease(
         &self,
         context: &RequestContext,
-        store: &Store,
+        view: &View,
         lease: LeaseId,
         event: Option<AuditEvent>,
     ) -> Result<(), Error> {
-        if store.lease(lease).is_none() || is_visible(context, store, lease) {
+        if view.store.lease(lease).is_none_or(|found| view.store.may_use(view.user.as_deref(), found)) {
             return Ok(());
         }
         let error = Error::new(Reason::PermissionDenied, format!("lease {lease} belongs to another user"));
@@ -229,9 +223,8 @@ impl Service {
     /// # Errors
     /// Fails if the client is not authenticated, or no leader responds in time.
     pub async fn lease_ids(&self, context: &RequestContext) -> Result<Reply<Vec<LeaseId>>, Error> {
-        self.deny_unauthenticated(context)?;
-        let (header, store, user) =
-            self.authorized_view(context, Permission::Authenticated, Consistency::Linearizable).await?;
+        let View { header, store, user, .. } =
+            self.view(context, Permission::Authenticated, Consistency::Linearizable).await?;
         let cost_bytes = KEY_BYTES * store.lease_count();
         let _work = reserve_scan(context, cost_bytes).await?;
         context.reserve_response(LEASE_ID_BYTES * store.lease_count()).await?;
@@ -265,9 +258,8 @@ impl Service {
                 )));
             }
         };
-        self.deny_unauthenticated(context)?;
-        let (header, store, user) =
-            self.authorized_view(context, Permission::Authenticated, Consistency::Linearizable).await?;
+        let View { header, store, user, .. } =
+            self.view(context, Permission::Authenticated, Consistency::Linearizable).await?;
         // The scan may visit every lease, because it skips those of other users one by one.
         let cost_bytes = KEY_BYTES * store.lease_count();
         let _work = reserve_scan(context, cost_bytes).await?;
@@ -286,21 +278,20 @@ impl Service {
         action: LeaseAction,
     ) -> Result<Reply<Option<LeaseTime>>, Error> {
         if lease == LeaseId::NONE {
-            let header = self.0.node.request(context, ClientRequest::Barrier).await?.header;
+            let header = self.0.node.control(context, Control::Barrier).await?.header;
             return Ok(Reply { header, value: None });
         }
-        let response = self.0.node.request(context, ClientRequest::Lease { lease, action }).await?;
+        let response = self.0.node.control(context, Control::Lease(lease, action)).await?;
         let ResponseBody::Lease(value) = response.body else { return Err(Error::unexpected_response()) };
         Ok(Reply { header: response.header, value })
     }
 
     /// Checks that a grant keeps the user within a fair share of the lease limit. Grants in flight do not count.
     async fn admit_grant(&self, context: &RequestContext, lease: LeaseId) -> Result<(), Error> {
-        let view = ClientRequest::View { consistency: Consistency::Serializable };
         // Skip the check if the local store cannot be read, for example while a snapshot is loading. The leader can
         // still grant the lease.
-        let response = self.0.node.request(context, view).await.map(|response| response.body);
-        let Ok(ResponseBody::Viewed(store)) = response else { return Ok(()) };
+        let view = self.try_view(context, Permission::Authenticated, Consistency::Serializable).await;
+        let Ok(Ok(View { store, user, .. })) = view else { return Ok(()) };
         // Do not enforce the limit if the lease already exists. The request is then probably a retry, and the client
         // must learn that its lease exists.
         if store.lease(lease).is_some() {
@@ -309,22 +300,12 @@ impl Service {
 
         let limit = self.limits().max_leases;
         let all = store.granted_leases();
-        let own = context
-            .principal
-            .known_user(store.enabled_access())
-            .map_or(all, |user| store.leases_granted_to(user));
+        let own = user.map_or(all, |user| store.leases_granted_to(&user));
         if is_fair(Pool::size(limit), all + 1, own + 1) {
             return Ok(());
         }
         Err(Error::overloaded("the quota of leases per user", limit))
     }
-}
-
-/// Whether the lease exists and the caller is allowed to see it.
-fn is_visible(context: &RequestContext, store: &Store, lease: LeaseId) -> bool {
-    Permission::Authenticated
-        .check(context, store.enabled_access())
-        .is_ok_and(|user| store.lease_for(user, lease).is_some())
 }
 
 /// Acquires a permit from the user's limit on concurrent range reads. A short scan needs none.

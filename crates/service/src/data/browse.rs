@@ -3,15 +3,16 @@
 //! Each works on one view, and returns a bounded page.
 
 use bytes::Bytes;
-use lograft_kv::{CompareTarget, KeyRange, LockCandidate, Store, TreeEntry, Usage};
+use lograft_kv::{KeyRange, LockCandidate, Store, TreeEntry, Usage};
+use lograft_node::Consistency;
 use lograft_node::config::limits::{MAX_LIST_BYTES, MIB};
-use lograft_node::{Consistency, Header};
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Revision};
 
 use crate::access::authorizer::Permission;
 use crate::coordination::lease::{LeaseInfo, Listed, describe_leases};
 use crate::data::keys::PAIR_OVERHEAD_BYTES;
-use crate::offload::{KEY_BYTES, scan_cost_bytes, search};
+use crate::node_client::read::View;
+use crate::offload::{KEY_BYTES, scan_cost_bytes};
 use crate::{Error, Reply, RequestContext, Service, validate};
 
 /// The work after which a search returns what it has found: about 200,000 short keys.
@@ -144,9 +145,9 @@ impl Service {
         let TreeQuery { prefix, start, skips_start, reverse, limit } = query;
         let range = KeyRange::prefix(&prefix);
         let mut budget = Budget::new(limit)?;
-        let _work = self.admit_range_read(context).await?;
-        let (header, store, _) = self.authorized_view(context, Permission::Read(&range), consistency).await?;
-        let tree = search(context, ENTRY_COST_BYTES * budget.items, move || {
+        let view = self.scan(context, Permission::Read(&range), consistency).await?;
+        let cost_bytes = ENTRY_COST_BYTES * budget.items;
+        let tree = move |View { store, .. }: &View| {
             let children = store.children(&prefix, &start, reverse);
             let mut rest = children.filter(|entry| !skips_start || *entry.name() != start).peekable();
             let mut items = Vec::new();
@@ -155,10 +156,8 @@ impl Service {
                 items.push(entry);
             }
             Tree { entries: Listed { items, more: rest.peek().is_some() }, usage: store.usage(&range) }
-        });
-        let value = tree.await?;
-        context.reserve_response(value.entries.items.iter().map(entry_bytes).sum()).await?;
-        Ok(Reply { header, value })
+        };
+        view.answer(context, cost_bytes, tree, |tree| tree.entries.items.iter().map(entry_bytes).sum()).await
     }
 
     /// Ranks the keys with a prefix, and its folders up to `depth` levels down, by size.
@@ -178,9 +177,9 @@ impl Service {
         }
         let range = KeyRange::prefix(&prefix);
         let budget = Budget::new(limit)?;
-        let _work = self.admit_range_read(context).await?;
-        let (header, store, _) = self.authorized_view(context, Permission::Read(&range), consistency).await?;
-        let largest = search(context, scan_cost_bytes(&store, &range), move || {
+        let view = self.scan(context, Permission::Read(&range), consistency).await?;
+        let cost_bytes = scan_cost_bytes(&view.store, &range);
+        let largest = move |View { store, .. }: &View| {
             let [folders, keys] =
                 store.largest(&prefix, depth.max(1) as usize, budget.items).map(|mut ranking| {
                     let mut half = Budget { bytes: budget.bytes / 2, ..budget };
@@ -194,10 +193,9 @@ impl Service {
                     entries
                 });
             Largest { usage: store.usage(&range), folders, keys }
-        });
-        let value = largest.await?;
-        context.reserve_response(value.folders.iter().chain(&value.keys).map(entry_bytes).sum()).await?;
-        Ok(Reply { header, value })
+        };
+        let size_bytes = |found: &Largest| found.folders.iter().chain(&found.keys).map(entry_bytes).sum();
+        view.answer(context, cost_bytes, largest, size_bytes).await
     }
 
     /// Finds the keys with `prefix` that follow `start_after` and contain `text`, ignoring the case of ASCII letters.
@@ -215,12 +213,10 @@ impl Service {
         consistency: Consistency,
     ) -> Result<Reply<Matches>, Error> {
         let mut budget = Budget::new(limit)?;
-        let _work = self.admit_range_read(context).await?;
-        let (header, store, _) =
-            self.authorized_view(context, Permission::Read(&KeyRange::prefix(prefix)), consistency).await?;
+        let view = self.scan(context, Permission::Read(&KeyRange::prefix(prefix)), consistency).await?;
         let range = KeyRange::after(prefix, start_after);
-        let cost_bytes = scan_cost_bytes(&store, &range);
-        let matches = search(context, cost_bytes, move || {
+        let cost_bytes = scan_cost_bytes(&view.store, &range);
+        let matches = move |View { store, .. }: &View| {
             let mut keys = store.search(&range, &text);
             let mut entries = Vec::new();
             let mut scanned_bytes = 0;
@@ -233,10 +229,8 @@ impl Service {
                 entries,
                 resume_after: last.filter(|_| keys.next().is_some()).map(Bytes::copy_from_slice),
             }
-        });
-        let value = matches.await?;
-        context.reserve_response(value.entries.iter().map(entry_bytes).sum()).await?;
-        Ok(Reply { header, value })
+        };
+        view.answer(context, cost_bytes, matches, |found| found.entries.iter().map(entry_bytes).sum()).await
     }
 
     /// Lists the locks and elections whose names have `prefix` and follow `start_after`. The caller sees the candidates
@@ -250,35 +244,15 @@ impl Service {
         prefix: &Bytes,
         start_after: &Bytes,
     ) -> Result<Reply<Listed<Lock>>, Error> {
-        let _work = self.admit_range_read(context).await?;
-        let (header, store, user) =
-            self.authorized_view(context, Permission::Authenticated, Consistency::Linearizable).await?;
+        let view = self.scan(context, Permission::Authenticated, Consistency::Linearizable).await?;
         let names = KeyRange::after(prefix, start_after);
         let budget = Budget::new(0)?;
-        let cost_bytes = KEY_BYTES * (store.lease_count() + store.len());
-        let value =
-            search(context, cost_bytes, move || locks(&store, user.as_deref(), &names, budget)).await?;
-        let clients = value.items.iter().flat_map(|lock| &lock.candidates);
-        context.reserve_response(clients.map(client_bytes).sum()).await?;
-        Ok(Reply { header, value })
-    }
-
-    /// Returns a view against which `permission` holds, and the user if auth is enabled.
-    pub(crate) async fn authorized_view(
-        &self,
-        context: &RequestContext,
-        permission: Permission<'_>,
-        consistency: Consistency,
-    ) -> Result<(Header, Store, Option<String>), Error> {
-        let range = if let Permission::Read(range) = permission { Some(range) } else { None };
-        if let Some(range) = range {
-            self.0.traffic.read(context, || range.clone());
-        }
-        let keys = range.cloned().map(CompareTarget::Range);
-        let (header, store) = self.0.node.view_for(context, consistency, keys).await?;
-        let user = self.0.authorizer.authorize_in(context, store.enabled_access(), permission)?;
-        let user = user.map(str::to_owned);
-        Ok((header, store, user))
+        let cost_bytes = KEY_BYTES * (view.store.lease_count() + view.store.len());
+        let list = move |view: &View| locks(&view.store, view.user.as_deref(), &names, budget);
+        let size_bytes = |locks: &Listed<Lock>| {
+            locks.items.iter().flat_map(|lock| &lock.candidates).map(client_bytes).sum()
+        };
+        view.answer(context, cost_bytes, list, size_bytes).await
     }
 }
 

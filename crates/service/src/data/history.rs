@@ -18,7 +18,8 @@ use lograft_types::lock_key::lock_name;
 use tokio::time::timeout_at;
 
 use crate::access::authorizer::{Freshness, Permission};
-use crate::data::keys::PAIR_OVERHEAD_BYTES;
+use crate::data::keys::{PAIR_OVERHEAD_BYTES, page_bytes};
+use crate::node_client::read::View;
 use crate::offload::{past_cost_bytes, scan_cost_bytes, search};
 use crate::{Error, Reply, RequestContext, Service, validate};
 
@@ -126,14 +127,6 @@ impl fmt::Display for ChangesToken {
     }
 }
 
-/// A view of the store in which the caller may read a range.
-#[derive(Clone, Debug)]
-pub(crate) struct View {
-    pub(crate) header: Header,
-    pub(crate) store: Store,
-    pub(crate) range: KeyRange,
-}
-
 impl View {
     /// Returns the revision, or the current one for `None`.
     pub(crate) fn revision(&self, revision: Option<Revision>) -> Result<Revision, Error> {
@@ -189,7 +182,8 @@ impl View {
         cost_bytes: usize,
         read: impl FnOnce(&Store, &KeyRange) -> Result<T, Compacted> + Send + 'static,
     ) -> Result<T, Error> {
-        let Self { store, range, .. } = self.clone();
+        let store = self.store.clone();
+        let range = self.range.clone();
         match search(context, cost_bytes, move || read(&store, &range)).await? {
             Ok(result) => Ok(result),
             Err(Compacted) => {
@@ -211,7 +205,8 @@ impl View {
         revision: Revision,
         problem: &str,
     ) -> Error {
-        let Self { store, range, .. } = self.clone();
+        let store = self.store.clone();
+        let range = self.range.clone();
         let oldest = move || match store.oldest_revision(&range) {
             // Older revisions are readable, so a restore has skipped this one.
             oldest if oldest <= revision => store.history_status().restored.max(oldest),
@@ -235,15 +230,12 @@ impl Service {
         consistency: Consistency,
     ) -> Result<Reply<Option<KeyValue>>, Error> {
         validate::key(&key, self.limits())?;
-        let view = self.view_range(context, KeyRange::only(&key), consistency).await?;
+        let view = self.view(context, Permission::Read(&KeyRange::only(&key)), consistency).await?;
         let revision = view.revision(Some(revision))?;
         let found =
             view.read(context, revision, 0, move |store, range| store.get_at(&range.start, revision)).await?;
-        let header = view.header;
         let value = found.map(|stored| stored.to_versioned().with_key(&key));
-        drop(view);
-        context.reserve_response(value.as_ref().map_or(0, KeyValue::size_bytes)).await?;
-        Ok(Reply { header, value })
+        view.reply(context, value.as_ref().map_or(0, KeyValue::size_bytes), value).await
     }
 
     /// Lists one page of keys as of a revision.
@@ -258,15 +250,11 @@ impl Service {
         consistency: Consistency,
     ) -> Result<Reply<Page>, Error> {
         validate::selection(&mut selection, MAX_LIST_BYTES, self.limits())?;
-        let _work = self.admit_range_read(context).await?;
-        let view = self.view_range(context, selection.range.clone(), consistency).await?;
+        let view = self.scan(context, Permission::Read(&selection.range), consistency).await?;
         let revision = view.revision(Some(revision))?;
         let read = move |store: &Store, _: &KeyRange| store.page_at(&selection, revision);
-        let header = view.header;
         let page = view.read(context, revision, view.scan_cost_bytes(), read).await?;
-        drop(view);
-        context.reserve_response(page.size_bytes() + PAIR_OVERHEAD_BYTES * page.items.len()).await?;
-        Ok(Reply { header, value: page })
+        view.reply(context, page_bytes(&page), page).await
     }
 
     /// Lists one page of the changes of a range, newest first.
@@ -282,8 +270,7 @@ impl Service {
     ) -> Result<Reply<ChangesPage>, Error> {
         let Changes { range, since, to, limit, values, token, user, no_locks } = request;
         let size = self.page_size(&range, limit, values)?;
-        let _work = self.admit_range_read(context).await?;
-        let mut view = self.view_range(context, range, consistency).await?;
+        let mut view = self.scan(context, Permission::Read(&range), consistency).await?;
         let after = |to: Revision| ChangePosition { revision: to, op: u32::MAX };
         let (from, end) = match (token, since) {
             (Some(ChangesToken { from, end }), _) => {
@@ -317,11 +304,8 @@ impl Service {
             let compacted_through = is_cut.then(|| store.history_status().floor);
             Ok(ChangesPage { changes, next, compacted_through, size_bytes })
         };
-        let header = view.header;
         let page = view.read(context, from, usize::MAX, read).await?;
-        drop(view);
-        context.reserve_response(page.size_bytes).await?;
-        Ok(Reply { header, value: page })
+        view.reply(context, page.size_bytes, page).await
     }
 
     /// Lists one page of the keys whose value or lease differs between two revisions.
@@ -337,8 +321,7 @@ impl Service {
     ) -> Result<Reply<DiffPage>, Error> {
         let Diff { range, since, to, limit, keys_only } = request;
         let size = self.page_size(&range, limit, !keys_only)?;
-        let _work = self.admit_range_read(context).await?;
-        let mut view = self.view_range(context, range, consistency).await?;
+        let mut view = self.scan(context, Permission::Read(&range), consistency).await?;
         let (from, to) = view.period(context, since, to).await?;
         view.narrow(from, to);
         let read = move |store: &Store, range: &KeyRange| {
@@ -348,11 +331,8 @@ impl Service {
             let is_complete = keys_only || !diffs.iter().any(KeyDiff::lacks_value);
             is_complete.then_some(DiffPage { diffs, more, from, to, size_bytes }).ok_or(Compacted)
         };
-        let header = view.header;
         let page = view.read(context, from, view.scan_cost_bytes(), read).await?;
-        drop(view);
-        context.reserve_response(page.size_bytes).await?;
-        Ok(Reply { header, value: page })
+        view.reply(context, page.size_bytes, page).await
     }
 
     /// Returns the size and extent of the history. Any authenticated user may ask.
@@ -377,21 +357,18 @@ impl Service {
         prefix: Bytes,
         replaced: Option<Usage>,
     ) -> Result<bool, Error> {
-        let _work = self.admit_range_read(context).await?;
-        let (_, store) = self.0.node.view(context, Consistency::Linearizable).await?;
+        let view = self.scan(context, Permission::Authenticated, Consistency::Linearizable).await?;
         let range = KeyRange::prefix(&prefix);
-        let auth = store.enabled_access();
-        let permission = match replaced.is_some() || Permission::Undo(&range).check(context, auth).is_ok() {
-            true => Permission::Authenticated,
-            false => Permission::Read(&range),
+        let auth = view.store.enabled_access();
+        if replaced.is_none() && Permission::Undo(&range).check(context, auth).is_err() {
+            self.0.authorizer.authorize_in(context, auth, Permission::Read(&range))?;
+        }
+        let cost_bytes = replaced.map_or_else(|| scan_cost_bytes(&view.store, &range), |_| 0);
+        let fits = move |view: &View| match replaced {
+            Some(replaced) => view.store.can_undo_replace(&prefix, replaced),
+            None => view.store.can_undo_delete(&range),
         };
-        self.0.authorizer.authorize_in(context, auth, permission)?;
-        let cost_bytes = replaced.map_or_else(|| scan_cost_bytes(&store, &range), |_| 0);
-        let fits = search(context, cost_bytes, move || match replaced {
-            Some(replaced) => store.can_undo_replace(&prefix, replaced),
-            None => store.can_undo_delete(&range),
-        })
-        .await?;
+        let fits = view.answer(context, cost_bytes, fits, |_| 0).await?.value;
         // Deleting on a full disk evicts the history.
         let is_full = |blocker: &WriteBlocker| {
             matches!(blocker, WriteBlocker::DiskFull | WriteBlocker::QuorumDiskFull { .. })
@@ -431,18 +408,6 @@ impl Service {
         Ok(self.write(context, Command::Compact { revision }).await?.header)
     }
 
-    /// Returns a view of the store, if the caller may read `range` in it.
-    pub(crate) async fn view_range(
-        &self,
-        context: &RequestContext,
-        range: KeyRange,
-        consistency: Consistency,
-    ) -> Result<View, Error> {
-        self.deny_unauthenticated(context)?;
-        let (header, store, _) = self.authorized_view(context, Permission::Read(&range), consistency).await?;
-        Ok(View { header, store, range })
-    }
-
     /// Validates a request for a page of changes or diffs, and returns the limits of the page.
     fn page_size(&self, range: &KeyRange, limit: u32, values: bool) -> Result<PageSize, Error> {
         validate::range(range, self.limits())?;
@@ -468,17 +433,17 @@ impl PageSize {
         diff: impl Fn(&T) -> &KeyDiff,
     ) -> Result<(Vec<T>, bool, usize), Compacted> {
         let mut page = Vec::new();
-        let mut page_bytes = 0;
+        let mut size_bytes = 0;
         for item in items {
             let item = item?;
             let bytes = DIFF_OVERHEAD_BYTES
                 + if self.values { diff(&item).size_bytes() } else { diff(&item).key.len() };
-            if page.len() == self.limit || !page.is_empty() && page_bytes + bytes > self.max_bytes {
-                return Ok((page, true, page_bytes));
+            if page.len() == self.limit || !page.is_empty() && size_bytes + bytes > self.max_bytes {
+                return Ok((page, true, size_bytes));
             }
-            page_bytes += bytes;
+            size_bytes += bytes;
             page.push(item);
         }
-        Ok((page, false, page_bytes))
+        Ok((page, false, size_bytes))
     }
 }

@@ -6,11 +6,12 @@ use lograft_kv::{
     Attachment, Command, Compare, CompareTarget, Effect, KeyRange, KeyValue, Op, OpEffect, Operand, Ordering,
     Page, RequestId, Selection, StoredValue, Txn, TxnEffect,
 };
+use lograft_node::Consistency;
 use lograft_node::config::limits::MAX_LIST_BYTES;
-use lograft_node::{ClientRequest, Consistency, ResponseBody};
 use lograft_types::{LeaseId, Reason, Revision};
 
 use crate::access::authorizer::{Freshness, Permission};
+use crate::node_client::read::View;
 use crate::offload::{scan_cost_bytes, search};
 use crate::{Error, Reply, RequestContext, Service, WriteOutcome, validate};
 
@@ -69,23 +70,7 @@ impl Service {
         consistency: Consistency,
     ) -> Result<Reply<Option<KeyValue>>, Error> {
         validate::key(&key, self.limits())?;
-        self.deny_unauthenticated(context)?;
-        self.0.traffic.read(context, || KeyRange::only(&key));
-        let response = self
-            .0
-            .node
-            .request_for(
-                context,
-                ClientRequest::Get { key: key.clone(), consistency },
-                Some(CompareTarget::Key(key.clone())),
-            )
-            .await?;
-        if let auth @ Some(_) = response.auth_state.as_ref() {
-            self.0.authorizer.authorize_in(context, auth, Permission::Read(&KeyRange::only(&key)))?;
-        }
-        context.reserve_response(response.body.size_bytes()).await?;
-        let ResponseBody::Got(value) = response.body else { return Err(Error::unexpected_response()) };
-        Ok(Reply { header: response.header, value })
+        self.read_key(context, &key, consistency).await
     }
 
     /// Lists one page of keys. A limit of 0 means the server's limit.
@@ -107,31 +92,14 @@ impl Service {
             Err(error) if error.reason != Reason::NoLeader => return Err(error),
             Ok(()) | Err(_) => {}
         }
-        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
-        self.0.traffic.read(context, || selection.range.clone());
-        // A List that may scan many keys runs on a copy-on-write clone of the store, so that it does not block the
-        // actor.
-        let request = match selection.is_search() {
-            true => ClientRequest::View { consistency },
-            false => ClientRequest::List { selection: Box::new(selection.clone()), consistency },
-        };
-        let response = self
-            .0
-            .node
-            .request_for(context, request, Some(CompareTarget::Range(selection.range.clone())))
-            .await?;
-        self.0.authorizer.authorize_in(context, response.auth_state.as_ref(), permission)?;
-        let page = match response.body {
-            ResponseBody::Listed(page) => page,
-            ResponseBody::Viewed(store) => {
-                let cost_bytes =
-                    if selection.is_plain_count() { 0 } else { scan_cost_bytes(&store, &selection.range) };
-                search(context, cost_bytes, move || store.page(&selection)).await?
-            }
-            _ => return Err(Error::unexpected_response()),
-        };
-        context.reserve_response(page.size_bytes() + PAIR_OVERHEAD_BYTES * page.items.len()).await?;
-        Ok(Reply { header: response.header, value: page })
+        if !selection.is_search() {
+            return self.read_page(context, &selection, consistency).await;
+        }
+
+        let view = self.scan(context, permission, consistency).await?;
+        let cost_bytes =
+            if selection.is_plain_count() { 0 } else { scan_cost_bytes(&view.store, &view.range) };
+        view.answer(context, cost_bytes, move |view| view.store.page(&selection), page_bytes).await
     }
 
     /// Stores a value, or keeps the present one if `value` is `None`. The write is durable on a majority when this
@@ -240,25 +208,18 @@ impl Service {
             return Ok(Reply { header, value: txn_effect(value)? });
         }
         request_id.as_ref().map_or(Ok(()), validate::request_id)?;
-        let _work = self.admit_range_read(context).await?;
-        self.0.traffic.txn(context, &txn);
-        let (header, store) = self.0.node.view_for(context, consistency, txn.first_keys()).await?;
-        let user = self
-            .0
-            .authorizer
-            .authorize_in(context, store.enabled_access(), Permission::Txn(&txn))?
-            .map(str::to_owned);
+        let view = self.scan(context, Permission::Txn(&txn), consistency).await?;
         if let Some(lease) = txn.if_lease {
-            self.deny_foreign_lease(context, &store, lease, None)?;
+            self.deny_foreign_lease(context, &view, lease, None)?;
         }
         self.limit_result(&mut txn);
         let cost_bytes = if txn.names_its_keys() { 0 } else { usize::MAX };
-        let effect = search(context, cost_bytes, move || store.read(user.as_deref(), &txn)).await?;
-        if let Effect::Refused(refusal) = &effect {
+        let read = move |view: &View| view.store.read(view.user.as_deref(), &txn);
+        let Reply { header, value } = view.answer(context, cost_bytes, read, effect_bytes).await?;
+        if let Effect::Refused(refusal) = &value {
             return Err(self.refusal_error(refusal));
         }
-        context.reserve_response(effect_bytes(&effect)).await?;
-        Ok(Reply { header, value: txn_effect(effect)? })
+        Ok(Reply { header, value: txn_effect(value)? })
     }
 
     /// Builds the command for a Set or a Delete: a plain command if possible, or else a transaction with one operation.
@@ -306,10 +267,12 @@ impl Service {
         limit: u32,
         returns_values: bool,
     ) -> Result<Option<Bytes>, Error> {
-        let (_, store) =
-            self.0.node.view(context, Consistency::Linearizable).await.map_err(Error::not_applied)?;
         // Authorize the whole range, not the shortened one, so that a denial does not reveal which keys exist.
-        self.0.authorizer.authorize_write(context, whole.clone()).await?;
+        let view = self.try_view(context, Permission::Write(whole), Consistency::Linearizable).await;
+        let store = match view.map_err(Error::not_applied)? {
+            Ok(view) => view.store,
+            Err(denial) => return Err(self.0.authorizer.deny_write(context, denial, whole).await),
+        };
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let cost_bytes = scan_cost_bytes(&store, range);
         let range = range.clone();
@@ -325,6 +288,11 @@ impl Service {
         })
         .await
     }
+}
+
+/// The estimated memory that the response for a page needs, in bytes.
+pub(crate) fn page_bytes(page: &Page) -> usize {
+    page.size_bytes() + PAIR_OVERHEAD_BYTES * page.items.len()
 }
 
 /// The estimated memory that the response for a command's effect needs, in bytes.

@@ -25,7 +25,6 @@ use lograft_node::config::limits::{KIB, LARGEST_KEY_BYTES, MIB};
 use lograft_types::{Reason, Revision};
 
 use crate::access::authorizer::Permission;
-use crate::data::history::View;
 use crate::data::keys::PAIR_OVERHEAD_BYTES;
 use crate::offload::{offload, search};
 use crate::stream::StreamPermission;
@@ -179,6 +178,8 @@ struct LargeResult {
 struct Scanner {
     service: Service,
     context: RequestContext,
+    /// The whole range of the result.
+    range: KeyRange,
     cursor: Cursor,
     /// The chunks that follow the cursor.
     kept: Parked<VecDeque<KeptChunk>>,
@@ -236,7 +237,7 @@ impl Scanner {
     async fn read(&self) -> Result<(Vec<KeyValue>, Cursor), Error> {
         let store = match self.view.take() {
             Some(store) => store,
-            None => self.service.0.node.await_view(&self.context).await?,
+            None => self.service.await_view(&self.context, &self.range).await?,
         };
         let cost_bytes = self.cursor.cost_bytes(&store);
         let mut cursor = self.cursor.clone();
@@ -418,16 +419,13 @@ impl Service {
     ) -> Result<Reply<Read>, Error> {
         let memory_bytes = validate::txn(&mut txn, self.limits())?;
         context.reservation.cover_body(memory_bytes)?;
-        let _work = self.admit_range_read(context).await?;
-        self.0.traffic.txn(context, &txn);
-        let (header, store) = self.0.node.view_for(context, consistency, txn.first_keys()).await?;
-        self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Txn(&txn))?;
-        let cost_bytes = usize::try_from(visited_keys(&store, &txn) * VISIT_BYTES).unwrap_or(usize::MAX);
+        let mut view = self.scan(context, Permission::Txn(&txn), consistency).await?;
+        let cost_bytes = usize::try_from(visited_keys(&view.store, &txn) * VISIT_BYTES).unwrap_or(usize::MAX);
         let alive = Arc::new(());
         let request = Arc::downgrade(&alive);
         let share_bytes = self.0.buffer_sizes.sort_bytes;
         let mut reader = Reader {
-            store,
+            store: view.store.clone(),
             counts: self.0.counts.clone(),
             measure,
             request,
@@ -452,25 +450,27 @@ impl Service {
             }
             Err(Unreadable::Compacted(range, revision)) => {
                 let problem = format!("revision {revision} has been compacted");
-                return Err(View { header, store, range }.compacted(context, revision, &problem).await);
+                view.range = range;
+                return Err(view.compacted(context, revision, &problem).await);
             }
         };
-        let view = large.iter().any(Option::is_some).then(|| Parked::new(store));
+        let parked = large.iter().any(Option::is_some).then(|| Parked::new(store));
         context.reservation.cover_body(memory_bytes + held_bytes)?;
         let scan = |(result, view): (LargeResult, _)| {
             let LargeResult { start: cursor, encoded_bytes, kept } = result;
             let kept = if kept.is_empty() { Parked::empty() } else { Parked::new(kept) };
-            let permission = StreamPermission::Read(cursor.selection.range.clone());
-            let scanner = Scanner { service: self.clone(), context: context.next_step(), cursor, kept, view };
+            let range = cursor.selection.range.clone();
+            let permission = StreamPermission::Read(range.clone());
+            let scanner =
+                Scanner { service: self.clone(), context: context.next_step(), range, cursor, kept, view };
             let chunks = stream::try_unfold(scanner, |mut scanner| async {
                 Ok(scanner.next().await?.map(|pairs| (pairs, scanner)))
             });
             Scan { encoded_bytes, chunks: self.while_authorized(context, permission, chunks.boxed()) }
         };
-        let scans = large.into_iter().map(|large| large.zip(view.clone()).map(scan)).collect();
+        let scans = large.into_iter().map(|large| large.zip(parked.clone()).map(scan)).collect();
         // The kept chunks are parked by now, so a long wait releases their permits.
-        context.reserve_response(inline_bytes).await?;
-        Ok(Reply { header, value: Read { effect, scans } })
+        view.reply(context, inline_bytes, Read { effect, scans }).await
     }
 }
 

@@ -22,8 +22,9 @@ use lograft_types::{LeaseId, Reason, Revision};
 use tokio::time::sleep;
 
 use crate::access::authorizer::Permission;
-use crate::data::history::{Since, View};
+use crate::data::history::Since;
 use crate::data::keys::PAIR_OVERHEAD_BYTES;
+use crate::node_client::read::View;
 use crate::stream::StreamPermission;
 use crate::stream::parked::Parked;
 use crate::{Error, RequestContext, Service, WriteOutcome, validate};
@@ -355,17 +356,16 @@ impl Service {
         let is_single_key = range.key().is_some();
         self.deny_unauthenticated(context)?;
         let slot = self.undo_slot(context).await?;
-        let mut view = self.view_range(context, range, Consistency::Linearizable).await?;
+        let mut view = self.view(context, Permission::Read(&range), Consistency::Linearizable).await?;
         let (from, to) = view.period(context, since, to).await?;
         view.narrow(from, to);
-        let auth = view.store.enabled_access();
-        let user = self.0.authorizer.authorize_in(context, auth, Permission::Authenticated)?.map(Arc::from);
-        let plan = Plan { from, to, user, is_single_key };
+        let plan = Plan { from, to, user: view.user.as_deref().map(Arc::from), is_single_key };
         let checked = plan.clone();
         let Summary { total_keys, is_split, replaced, first_replaced, forbidden } = view
             .read(context, from, view.scan_cost_bytes(), move |store, range| checked.check(store, range))
             .await?;
         if let Some(key) = forbidden {
+            let auth = view.store.enabled_access();
             self.0.authorizer.authorize_in(context, auth, Permission::Undo(&KeyRange::only(&key)))?;
         }
         let is_atomic = !is_split;
@@ -385,8 +385,8 @@ impl Service {
             service,
             context,
             range: view.range.clone(),
-            remaining: view.range,
-            view: Parked::new((view.store, slot)),
+            remaining: view.range.clone(),
+            view: Parked::new((view, slot)),
             plan,
             progress,
             dry_run,
@@ -410,7 +410,7 @@ struct Run {
     /// The part of `range` that the current pass has not reached.
     remaining: KeyRange,
     /// The view that the plan is computed from, and the permit to hold it.
-    view: Parked<(Store, PoolPermit)>,
+    view: Parked<(View, PoolPermit)>,
     plan: Plan,
     /// The last response, without its keys.
     progress: UndoProgress,
@@ -443,7 +443,7 @@ impl Run {
             let read = move |store: &Store, range: &KeyRange| plan.next_steps(store, range, pass);
             let steps = view.read(&context, self.plan.from, view.scan_cost_bytes(), read).await;
             let mut steps = steps.map_err(|error| self.interrupted(error))?;
-            self.view.put((view.store, slot));
+            self.view.put((view, slot));
             let Some(last) = steps.last() else {
                 self.passes = later;
                 self.remaining = self.range.clone();
@@ -469,8 +469,8 @@ impl Run {
     /// Returns the view of the remaining range. If the client has paused, it is a new one with the undo's own writes.
     async fn take_view(&self) -> Result<(View, PoolPermit), Error> {
         let range = self.remaining.clone();
-        if let Some((store, slot)) = self.view.take() {
-            return Ok((View { header: self.progress.header, store, range }, slot));
+        if let Some((view, slot)) = self.view.take() {
+            return Ok((View { range, ..view }, slot));
         }
         // An undo that has begun waits for as long as it takes.
         let slot = loop {
@@ -479,7 +479,7 @@ impl Run {
             }
         };
         let context = self.context.next_step();
-        Ok((self.service.view_range(&context, range, Consistency::Linearizable).await?, slot))
+        Ok((self.service.view(&context, Permission::Read(&range), Consistency::Linearizable).await?, slot))
     }
 
     /// Writes the steps in one transaction, and marks those that were skipped after all.
@@ -507,7 +507,9 @@ impl Run {
                 }
                 // A lease has expired since the plan was made. Try again without its keys.
                 Err(error) if error.reason == Reason::LeaseExpired => {
-                    let (_, store) = self.service.0.node.view(&context, Consistency::Linearizable).await?;
+                    let permission = Permission::Read(&self.range);
+                    let store =
+                        self.service.view(&context, permission, Consistency::Linearizable).await?.store;
                     let is_expired =
                         |old: &StoredValue| self.plan.is_expired(&store, old.lease(), old.mod_revision);
                     let expired: Vec<_> = writes

@@ -54,13 +54,16 @@ impl Service {
         if !self.0.node.auth().is_some_and(|auth| auth.roles.values().any(|role| !role.quota.is_zero())) {
             return;
         }
-        let Ok((_, store)) = self.0.node.view(context, Consistency::Serializable).await else { return };
+        let Ok(Ok(view)) = self.try_view(context, Permission::Observe, Consistency::Serializable).await
+        else {
+            return;
+        };
 
         let labels = ["role", "resource"];
         let help = "A role's current usage of each resource that has a quota.";
         let usages = scrape.gauges("lograft_role_used", help, &labels);
         let quotas = scrape.gauges("lograft_role_quota", "A role's quota for each resource.", &labels);
-        for (role, quota, used) in self.quota_usage(&store).take(MAX_ROLES) {
+        for (role, quota, used) in self.quota_usage(&view.store).take(MAX_ROLES) {
             for ((resource, quota), (_, used)) in quota.parts().into_iter().zip(used.parts()) {
                 if quota > 0 {
                     let labels = [&role.replace(char::is_control, "?"), resource];

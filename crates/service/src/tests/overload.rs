@@ -32,7 +32,7 @@ async fn a_node_without_permits_for_clients_is_ready() {
         let write =
             ClientRequest::Write(Command::Set { key: "k".into(), value: "v".into(), if_mod_revision: None });
         let options = RequestOptions { tenant: Tenant::user(user), ..RequestOptions::default() };
-        assert!(fixture.service.handle().request(write, options).now_or_never().is_none());
+        assert!(fixture.handle.request(write, options).now_or_never().is_none());
     }
 
     let context = fixture.admit(Remote { address: Some([10, 0, 0, 1].into()), ..Remote::default() }).await;

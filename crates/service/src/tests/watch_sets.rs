@@ -155,3 +155,20 @@ async fn a_denial_without_a_quorum_sends_the_client_to_another_node() {
     watches.create("x");
     assert_eq!(end(watches.updates).await.reason, Reason::NodeLagging);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_has_lost_its_permission_gets_no_queued_response() {
+    let mut watches = Watches::open().await;
+    watches.create("a");
+    watches.create("b");
+    watches.drain().await;
+    // Each event is too large to share a response, and one round queues all three.
+    for key in ["a", "a", "b"] {
+        let value = vec![0; 20_000].into();
+        watches.fixture.apply(Command::Set { key: key.into(), value, if_mod_revision: None }).await;
+    }
+    assert!(matches!(watches.updates.try_next().await, Ok(Some(WatchUpdate::Events(_)))));
+
+    watches.fixture.apply(permit_ann(&["b"])).await;
+    assert_eq!(watches.drain().await, ["failed 0", "event 1"]);
+}

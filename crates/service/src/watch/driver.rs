@@ -1,8 +1,8 @@
-//! Drives one watch: finds its next changes, authorizes them, and accounts for their time and memory.
+//! Drives one watch: finds its next changes, and accounts for their time and memory.
 
 use std::sync::Arc;
 
-use lograft_actor::change_feed::{ChangeFeed, FeedError, Subscription, WakeGroup};
+use lograft_actor::change_feed::{ChangeFeed, Subscription, WakeGroup};
 use lograft_kv::{Change, ChangeBatch, HistoryRead, KeyRange, Watcher};
 use lograft_node::config::limits::KIB;
 use lograft_types::Reason;
@@ -26,7 +26,7 @@ pub(super) struct Watch {
 
 /// The result of one read.
 pub(super) enum Step {
-    /// Changes that the caller may see.
+    /// The next changes.
     Batch(ChangeBatch),
     /// The read has found nothing yet, and must continue.
     Unfinished,
@@ -35,7 +35,7 @@ pub(super) enum Step {
 }
 
 impl Service {
-    /// Subscribes an authorized watch to the change feed, alone or as a member of `group`.
+    /// Subscribes a watch to the change feed, alone or as a member of `group`.
     pub(super) fn subscribe(
         &self,
         context: &RequestContext,
@@ -43,9 +43,7 @@ impl Service {
         coalesce: bool,
         group: Option<&Arc<WakeGroup>>,
     ) -> Result<Watch, Error> {
-        let feed = self.handle().feed();
-        let tenant = context.principal.tenant(feed.auth_state().as_ref(), context.reservation.remote());
-        let subscription = feed.subscribe(watcher, tenant, group)?;
+        let subscription = self.follow(context, watcher, group)?;
         self.check_watch_quota(context)?;
         Ok(Watch { service: self.clone(), context: context.next_step(), subscription, coalesce })
     }
@@ -107,9 +105,6 @@ impl Watch {
             Step::Asleep => POLL_COST_BYTES,
         };
         self.subscription.queue.spend(work_bytes);
-        if matches!(step, Step::Batch(_)) {
-            self.reauthorize().await?;
-        }
         Ok((step, work_bytes))
     }
 
@@ -128,25 +123,12 @@ impl Watch {
         }
     }
 
-    /// Authorizes the result of the last read, against an auth state that is at least as new.
-    pub(super) async fn reauthorize(&self) -> Result<(), Error> {
-        let range = self.subscription.watcher.range();
-        if !self.service.may_watch(&self.context, range) {
-            self.service.authorize_watch(&self.context, range).await?;
-            // The local auth state denied the read, but the up-to-date auth state allows it, so this node was lagging.
-            // End the stream with a retryable error, so that the client resumes the watch.
-            return Err(lagging());
-        }
-        Ok(())
-    }
-
     /// Reads the next batch from a view of the store, for a watch that the feed cannot serve. If the history lacks what
     /// the watch needs, scans the store for keys that changed since the watch's position, and returns the next batch of
     /// that coalesced diff.
     pub(super) async fn read_behind(&mut self, batch_bytes: usize) -> Result<Option<ChangeBatch>, Error> {
         let before = self.subscription.watcher.position();
-        let view =
-            async || self.service.0.node.await_view(&self.context).await.map_err(|_| FeedError::Closed);
+        let view = async || self.service.await_view(&self.context, self.subscription.watcher.range()).await;
         let mut store = view().await?;
         let mut slot = None;
         if is_large(past_cost_bytes(&store, self.subscription.watcher.range())) {

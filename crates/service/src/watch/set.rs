@@ -7,6 +7,8 @@
 //! The task does not wait for a quorum. A watch starts at the revision that the node had when it received the request.
 //! Only a denial must be [confirmed](super::confirmations), and the other watches continue meanwhile.
 
+mod outbox;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::future::ready;
 use std::sync::Arc;
@@ -138,6 +140,8 @@ struct WatchSet<T> {
     members: BTreeMap<u64, Member<T>>,
     subscriptions: BTreeMap<i64, u64>,
     next_id: i64,
+    /// The ranges of the watches that have ended since the outbox was last empty, by their id.
+    ended: BTreeMap<i64, KeyRange>,
     /// The members that are not asleep in the change feed.
     awake: VecDeque<u64>,
     /// The members that are neither asleep nor awake, because their denial is being confirmed.
@@ -218,6 +222,7 @@ impl Service {
             members: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
             next_id: 0,
+            ended: BTreeMap::new(),
             awake: VecDeque::new(),
             suspended: Vec::new(),
             outbox: VecDeque::new(),
@@ -250,15 +255,15 @@ impl<T: Clone + Send> WatchSet<T> {
 
     async fn next(&mut self) -> Result<Update<T>, Error> {
         loop {
-            if let Some((update, permit)) = self.outbox.pop_front() {
+            if let Some((update, permit)) = self.pop_authorized().await? {
                 self.context.reservation.attach(permit);
                 return Ok(update);
             }
-            let feed = Arc::clone(self.service.handle().feed());
+            let closed = self.feed().closed();
             // A step may be interrupted at any wait, because the stream ends with the error.
             tokio::select! {
                 biased;
-                () = feed.closed() => return Err(FeedError::Closed.into()),
+                () = closed => return Err(FeedError::Closed.into()),
                 result = self.step() => result?,
             }
         }
@@ -438,6 +443,7 @@ impl<T: Clone + Send> WatchSet<T> {
     fn end(&mut self, subscription: u64, update: WatchUpdate<T>) {
         if let Some(member) = self.members.remove(&subscription) {
             self.subscriptions.remove(&member.id);
+            self.ended.insert(member.id, member.watch.subscription.watcher.range().clone());
             self.queue(update);
         }
     }
@@ -484,8 +490,8 @@ impl<T: Clone + Send> WatchSet<T> {
         Ok(())
     }
 
-    /// Suspends the watches that have lost their permission. Must precede progress, which reveals that their ranges
-    /// have not changed.
+    /// Suspends the watches that have lost their permission. Their progress would otherwise hold up the whole stream
+    /// until the denial is confirmed.
     fn suspend_denied_watches(&mut self) {
         if !self.auth_changes.borrow_and_update().has_changed() {
             return;

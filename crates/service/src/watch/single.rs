@@ -185,8 +185,6 @@ impl SingleWatch {
                 }
                 Step::Unfinished => yield_now().await,
                 Step::Asleep if may_be_empty => {
-                    // An empty batch reveals that the range has not changed.
-                    self.watch.reauthorize().await?;
                     let position = self.watch.subscription.watcher.position();
                     return Ok((
                         ChangeBatch { position, ..ChangeBatch::default() },

@@ -11,6 +11,7 @@ use lograft_types::Reason;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until};
 
+use crate::access::authorizer::Permission;
 use crate::data::keys::{PAIR_OVERHEAD_BYTES, effect_bytes};
 use crate::{Error, RequestContext, ResponsePermit, Service, WriteOutcome};
 
@@ -53,10 +54,10 @@ impl Service {
         txn: &Txn,
         worst_bytes: usize,
     ) -> Result<ResultMemory, Error> {
-        let bytes = match self.0.node.view(context, Consistency::Serializable).await {
-            Ok((_, store)) => result_bytes(txn, Some(&store), self.limits()),
+        let bytes = match self.try_view(context, Permission::Authenticated, Consistency::Serializable).await {
+            Ok(Ok(view)) => result_bytes(txn, Some(&view.store), self.limits()),
             // The local store cannot be read while a snapshot is loading.
-            Err(_) => worst_bytes,
+            Ok(Err(_)) | Err(_) => worst_bytes,
         };
         let bytes = bytes.clamp(worst_bytes / WORST_CASE_DIVISOR, worst_bytes);
 

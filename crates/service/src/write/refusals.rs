@@ -4,6 +4,7 @@ use lograft_kv::{Command, Effect, Refusal};
 use lograft_node::Consistency;
 use lograft_types::Reason;
 
+use crate::access::authorizer::Permission;
 use crate::access::principal::Denial;
 use crate::audit::AuditEvent;
 use crate::{Error, Reply, RequestContext, Service, WriteOutcome};
@@ -45,9 +46,10 @@ impl Service {
                 }
             },
             (Refusal::NoLease(lease), _) if user_ref.is_some() => {
-                let view = self.0.node.view(context, Consistency::Serializable).await;
-                let (_, store) = view.map_err(Error::not_applied)?;
-                self.deny_foreign_lease(context, &store, *lease, event()).map_err(Error::not_applied)?;
+                let view = self.try_view(context, Permission::Authenticated, Consistency::Serializable).await;
+                if let Ok(view) = view.map_err(Error::not_applied)? {
+                    self.deny_foreign_lease(context, &view, *lease, event()).map_err(Error::not_applied)?;
+                }
                 Err((&refusal).into())
             }
             _ => Err(self.refusal_error(&refusal)),

@@ -1,0 +1,243 @@
+//! The path of every read: authenticate, count, read, authorize and reserve.
+//!
+//! Only this module can ask the node for keys, because [`NodeClient::request`] is private. Each of its functions takes
+//! or implies a [`Permission`], and checks it against the same state that it returns.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use lograft_actor::RequestOptions;
+use lograft_actor::change_feed::{Subscription, WakeGroup};
+use lograft_admission::reservations::Work;
+use lograft_admission::tenants::PoolPermit;
+use lograft_kv::{Access, CompareTarget, KeyRange, KeyValue, Page, Selection, Store, Watcher};
+use lograft_node::{ClientRequest, ClientResponse, Consistency, Header, RequestError, ResponseBody};
+use tokio::time::sleep;
+
+use super::NodeClient;
+use crate::access::authorizer::Permission;
+use crate::access::principal::Denial;
+use crate::cluster::scrub::ForScrub;
+use crate::data::keys::page_bytes;
+use crate::offload::search;
+use crate::{Error, Reason, Reply, RequestContext, Service};
+
+/// The pause before a stream retries reading the store of a busy node.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// A copy-on-write clone of the store, in which the caller has the permission that the read has named.
+///
+/// It keeps alive the values that later writes replace, so it should not outlast the work on it.
+#[derive(Debug)]
+pub(crate) struct View {
+    pub(crate) header: Header,
+    pub(crate) store: Store,
+    /// The caller; `None` if auth is disabled.
+    pub(crate) user: Option<String>,
+    /// The range of a [`Permission::Read`], or else all keys.
+    pub(crate) range: KeyRange,
+    /// The turn of a [scan](Service::scan).
+    pub(crate) work: Option<PoolPermit>,
+}
+
+impl View {
+    /// Computes the result, on another thread if its cost is high, and then [replies](Self::reply) with it.
+    pub(crate) async fn answer<T: Send + 'static>(
+        self,
+        context: &RequestContext,
+        cost_bytes: usize,
+        read: impl FnOnce(&Self) -> T + Send + 'static,
+        size_bytes: impl FnOnce(&T) -> usize,
+    ) -> Result<Reply<T>, Error> {
+        let header = self.header;
+        let (value, _work) = search(context, cost_bytes, move || (read(&self), self.into_turn())).await?;
+        context.reserve_response(size_bytes(&value)).await?;
+        Ok(Reply { header, value })
+    }
+
+    /// Releases the store, and then waits for the memory of the response.
+    pub(crate) async fn reply<T>(
+        self,
+        context: &RequestContext,
+        size_bytes: usize,
+        value: T,
+    ) -> Result<Reply<T>, Error> {
+        let header = self.header;
+        let _work = self.into_turn();
+        context.reserve_response(size_bytes).await?;
+        Ok(Reply { header, value })
+    }
+
+    /// A scan keeps its turn until its response is reserved, which bounds the results that wait for memory.
+    fn into_turn(self) -> Option<PoolPermit> {
+        self.work
+    }
+}
+
+impl Service {
+    /// Reads one key.
+    pub(crate) async fn read_key(
+        &self,
+        context: &RequestContext,
+        key: &Bytes,
+        consistency: Consistency,
+    ) -> Result<Reply<Option<KeyValue>>, Error> {
+        let permission = Permission::ReadKey(key);
+        self.begin_read(context, permission)?;
+        let request = ClientRequest::Get { key: key.clone(), consistency };
+        let response = self.0.node.request(context, request, first_keys(permission)).await?;
+        self.0.authorizer.authorize_in(context, response.auth_state.as_ref(), permission)?;
+
+        context.reserve_response(response.body.size_bytes()).await?;
+        let ResponseBody::Got(value) = response.body else { return Err(Error::unexpected_response()) };
+        Ok(Reply { header: response.header, value })
+    }
+
+    /// Reads one page in the actor, which a [search](Selection::is_search) would block.
+    pub(crate) async fn read_page(
+        &self,
+        context: &RequestContext,
+        selection: &Selection,
+        consistency: Consistency,
+    ) -> Result<Reply<Page>, Error> {
+        let permission = Permission::Read(&selection.range);
+        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        self.begin_read(context, permission)?;
+        let request = ClientRequest::List { selection: Box::new(selection.clone()), consistency };
+        let response = self.0.node.request(context, request, first_keys(permission)).await?;
+        self.0.authorizer.authorize_in(context, response.auth_state.as_ref(), permission)?;
+
+        let ResponseBody::Listed(value) = response.body else { return Err(Error::unexpected_response()) };
+        context.reserve_response(page_bytes(&value)).await?;
+        Ok(Reply { header: response.header, value })
+    }
+
+    /// Returns a view for a read that visits few keys.
+    pub(crate) async fn view(
+        &self,
+        context: &RequestContext,
+        permission: Permission<'_>,
+        consistency: Consistency,
+    ) -> Result<View, Error> {
+        self.begin_read(context, permission)?;
+        let view = self.try_view(context, permission, consistency).await?;
+        view.map_err(|denial| self.0.authorizer.deny(context, permission, denial))
+    }
+
+    /// Returns a view for a read that may visit many keys, once it is the caller's turn.
+    pub(crate) async fn scan(
+        &self,
+        context: &RequestContext,
+        permission: Permission<'_>,
+        consistency: Consistency,
+    ) -> Result<View, Error> {
+        self.deny_unauthenticated(context)?;
+        let work = Some(context.reservation.reserve_work(Work::Read, context.deadline).await?);
+        Ok(View { work, ..self.view(context, permission, consistency).await? })
+    }
+
+    /// Returns a view for one step of an operation. It does not count as traffic, and a denial is left to the caller.
+    pub(crate) async fn try_view(
+        &self,
+        context: &RequestContext,
+        permission: Permission<'_>,
+        consistency: Consistency,
+    ) -> Result<Result<View, Denial>, Error> {
+        let request = ClientRequest::View { consistency };
+        let ClientResponse { header, body, .. } =
+            self.0.node.request(context, request, first_keys(permission)).await?;
+        let ResponseBody::Viewed(store) = body else { return Err(Error::unexpected_response()) };
+
+        let user = permission.check(context, store.enabled_access()).map(|user| user.map(str::to_owned));
+        let range =
+            if let Permission::Read(range) = permission { range.clone() } else { KeyRange::default() };
+        Ok(user.map(|user| View { header, store: *store, user, range, work: None }))
+    }
+
+    /// Returns the local store, for a stream of `range` to continue with. Waits while the node is overloaded or is
+    /// loading a snapshot.
+    pub(crate) async fn await_view(
+        &self,
+        context: &RequestContext,
+        range: &KeyRange,
+    ) -> Result<Store, Error> {
+        let permission = Permission::Read(range);
+        loop {
+            match self.try_view(&context.next_step(), permission, Consistency::Serializable).await {
+                Ok(Ok(view)) => return Ok(view.store),
+                Ok(Err(_)) => return Err(self.0.authorizer.confirm_denial(context, permission).await),
+                Err(error) if error.reason == Reason::ShuttingDown => return Err(error),
+                Err(_) => sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    /// Subscribes to the changes of the watcher's range, alone or as a member of `group`. The permission may end later,
+    /// so they must leave through [`crate::stream`].
+    pub(crate) fn follow(
+        &self,
+        context: &RequestContext,
+        watcher: Watcher,
+        group: Option<&Arc<WakeGroup>>,
+    ) -> Result<Subscription, Error> {
+        let auth = self.0.node.auth();
+        self.0.authorizer.authorize_in(context, auth.as_ref(), Permission::Read(watcher.range()))?;
+        let tenant = context.principal.tenant(auth.as_ref(), context.reservation.remote());
+        Ok(self.0.node.handle.feed().subscribe(watcher, tenant, group)?)
+    }
+
+    /// Sends [`ClientRequest::Snapshot`] or [`ClientRequest::Export`] for a caller who may take backups, and so may
+    /// read all keys.
+    pub(crate) async fn read_backup(
+        &self,
+        context: &RequestContext,
+        request: ClientRequest,
+    ) -> Result<ClientResponse, Error> {
+        let response = self.0.node.request(&context.next_step(), request, None).await?;
+        self.0.authorizer.authorize_in(context, response.auth_state.as_ref(), Permission::Backup)?;
+        Ok(response)
+    }
+
+    fn begin_read(&self, context: &RequestContext, permission: Permission<'_>) -> Result<(), Error> {
+        self.deny_unauthenticated(context)?;
+        match permission {
+            Permission::ReadKey(key) => self.0.traffic.read(context, || KeyRange::only(key)),
+            Permission::Read(range) => self.0.traffic.read(context, || range.clone()),
+            Permission::Txn(txn) => self.0.traffic.txn(context, txn),
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// The node's own reads. They have no caller, and do not wait for the node to catch up.
+impl NodeClient {
+    /// Returns the auth state, even while auth is disabled, and the feature level of the same moment.
+    pub(crate) async fn read_access(&self, consistency: Consistency) -> Result<(Arc<Access>, u32), Error> {
+        let view =
+            self.handle.request(ClientRequest::View { consistency }, RequestOptions::default()).await?;
+        let ResponseBody::Viewed(store) = view.body else { return Err(Error::unexpected_response()) };
+        Ok((Arc::clone(store.access()), store.feature_level()))
+    }
+
+    /// Returns the store to the scrubber; `None` if nothing was applied yet.
+    pub(crate) async fn export(&self, _: ForScrub) -> Result<Option<Store>, Error> {
+        match self.handle.request(ClientRequest::Export, RequestOptions::default()).await {
+            Ok(ClientResponse { body: ResponseBody::Exported(state), .. }) => Ok(Some(state.1)),
+            Ok(_) => Err(Error::unexpected_response()),
+            Err(RequestError::NothingApplied) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// The keys that the record of a slow read names.
+fn first_keys(permission: Permission<'_>) -> Option<CompareTarget> {
+    match permission {
+        Permission::ReadKey(key) => Some(CompareTarget::Key(key.clone())),
+        Permission::Read(range) => Some(CompareTarget::Range(range.clone())),
+        Permission::Txn(txn) => txn.first_keys(),
+        _ => None,
+    }
+}

@@ -1,0 +1,78 @@
+//! The check that every response of a stream of watches passes last. [`crate::stream`] knows only the permission of the
+//! whole stream, while each watch has its own.
+
+use lograft_kv::KeyRange;
+
+use super::{Update, WatchSet, WatchUpdate, is_transient};
+use crate::access::authorizer::Permission;
+use crate::{Error, ResponsePermit};
+
+impl<T: Clone + Send> WatchSet<T> {
+    /// Returns the next queued response. If that reveals something about a watch that has lost its permission, returns
+    /// the end of that watch instead, and drops its responses.
+    pub(super) async fn pop_authorized(&mut self) -> Result<Option<(Update<T>, ResponsePermit)>, Error> {
+        let Some(((_, update), _)) = self.outbox.front() else {
+            self.ended.clear();
+            return Ok(None);
+        };
+        let Some((id, range)) = self.denied_watch(update) else { return Ok(self.outbox.pop_front()) };
+
+        // The client is in the middle of a revision, so no other response can follow.
+        let is_partial = matches!(update, WatchUpdate::Fragment(..));
+        let error = self.service.0.authorizer.confirm_denial(&self.context, Permission::Read(&range)).await;
+        if is_partial || is_transient(&error) {
+            return Err(error);
+        }
+
+        if let Some(subscription) = self.subscriptions.remove(&id) {
+            self.members.remove(&subscription);
+        }
+        self.outbox.retain_mut(|((_, update), _)| update.retain_others(id));
+        Ok(Some(((self.feed().present(), WatchUpdate::Failed(id, error)), ResponsePermit::default())))
+    }
+
+    /// Returns a watch of whose keys `update` tells, although this node's auth state denies that.
+    fn denied_watch(&self, update: &WatchUpdate<T>) -> Option<(i64, KeyRange)> {
+        let auth = self.service.0.node.auth()?;
+        let denied = |id: &i64| {
+            let range = match self.subscriptions.get(id) {
+                Some(subscription) => self.members[subscription].watch.subscription.watcher.range(),
+                None => self.ended.get(id)?,
+            };
+            Permission::Read(range).check(&self.context, Some(&auth)).is_err().then(|| (*id, range.clone()))
+        };
+        match update {
+            WatchUpdate::Events(packed) => packed.iter().find_map(|events| denied(&events.id)),
+            WatchUpdate::LargeRevision(id, ..)
+            | WatchUpdate::Fragment(id, ..)
+            | WatchUpdate::Progress(Some(id))
+            | WatchUpdate::Compacted(id, _) => denied(id),
+            // All watches were checked when this was queued, and a stream may have thousands.
+            WatchUpdate::Progress(None) if matches!(self.auth_changes.has_changed(), Ok(false)) => None,
+            WatchUpdate::Progress(None) => self.subscriptions.keys().find_map(denied),
+            WatchUpdate::Created(_)
+            | WatchUpdate::Refused(_)
+            | WatchUpdate::Canceled(_)
+            | WatchUpdate::Failed(..) => None,
+        }
+    }
+}
+
+impl<T> WatchUpdate<T> {
+    /// Removes what belongs to the watch `id`. Returns whether anything remains.
+    fn retain_others(&mut self, id: i64) -> bool {
+        match self {
+            Self::Events(packed) => {
+                packed.retain(|events| events.id != id);
+                !packed.is_empty()
+            }
+            Self::LargeRevision(own, ..)
+            | Self::Fragment(own, ..)
+            | Self::Progress(Some(own))
+            | Self::Canceled(own)
+            | Self::Compacted(own, _)
+            | Self::Failed(own, _) => *own != id,
+            Self::Created(_) | Self::Refused(_) | Self::Progress(None) => true,
+        }
+    }
+}
