@@ -1,5 +1,7 @@
 //! Authentication and permissions: revocation under load, lockout recovery, quotas, and no secrets in logs.
 
+mod stale;
+
 use std::fs;
 
 use lograft_client::{Client, Error, Options, RawClient, TlsFiles, v1};

@@ -107,6 +107,7 @@ impl Service {
             // A public method either returns none of the node's data, or needs a quorum anyway.
             if !head.policy.is_public {
                 started?;
+                Box::pin(self.check_disabled_auth(&context)).await?;
             }
             context = self.admit_again(connection, &head, context)?;
         }

@@ -26,10 +26,18 @@ impl Call {
         });
         let others = join_all(others.collect::<Vec<_>>()).await;
         let mut response = v1::StatusResponse { others, ..status_response(status) };
-        if !self.service().may_see_hashes(&self.context) {
+        let own_index = response.applied_index;
+        let is_newer = |status: &v1::StatusResponse| status.applied_index > own_index;
+        let has_newer = response.others.iter().filter_map(|other| other.status.as_ref()).any(is_newer);
+        let shows_newer = !has_newer || self.service().can_authorize_peer_data().await;
+        let shows_hashes = self.service().may_see_hashes(&self.context);
+        if !shows_hashes {
             response.state_hash.clear();
-            let others = response.others.iter_mut().filter_map(|other| other.status.as_mut());
-            others.for_each(|status| status.state_hash.clear());
+        }
+        for other in response.others.iter_mut().filter_map(|other| other.status.as_mut()) {
+            if !shows_hashes || is_newer(other) && !shows_newer {
+                other.state_hash.clear();
+            }
         }
         Ok(response)
     }

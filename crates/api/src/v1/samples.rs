@@ -24,10 +24,13 @@ impl Call {
                 v1::NodeSamples { name: member.name.clone(), ..samples }
             });
         let mut nodes = join_all(others.collect::<Vec<_>>()).await;
+        let has_peer_keys =
+            nodes.iter().flat_map(|node| &node.slow_requests).any(|request| request.keys.is_some());
+        let shows_keys = !has_peer_keys || self.service().can_authorize_peer_data().await;
         nodes.push(v1::NodeSamples { name: status.name, ..node_samples(own) });
         let may_read = self.service().may_read(&self.context);
         for request in nodes.iter_mut().flat_map(|node| &mut node.slow_requests) {
-            request.keys.take_if(|keys| !may_read(&range(keys)));
+            request.keys.take_if(|keys| !shows_keys || !may_read(&range(keys)));
         }
         nodes.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(v1::SamplesResponse { now_ms: unix_time_ms(), interval_ms: SAMPLE_INTERVAL_MS, nodes })

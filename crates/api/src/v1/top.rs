@@ -19,6 +19,8 @@ impl Call {
         let fetched =
             join_all(others.iter().map(|member| self.front_end.peers.traffic(status.header, member.clone())))
                 .await;
+        let has_peer_keys = fetched.iter().flatten().any(|traffic| !traffic.keys.is_empty());
+        let shows_keys = !has_peer_keys || self.service().can_authorize_peer_data().await;
         let service = self.service().clone();
         let may_read = self.service().may_read(&self.context);
         let rank = move || {
@@ -44,7 +46,7 @@ impl Call {
                 .map(hit)
                 .chain(service.traffic())
                 .collect();
-            let Top { keys, prefixes, users, clients } = Top::new(&hits, may_read);
+            let Top { keys, prefixes, users, clients } = Top::new(&hits, |keys| shows_keys && may_read(keys));
             let [keys, prefixes, users, clients] = [keys, prefixes, users, clients].map(top_rows);
             v1::TopResponse { keys, prefixes, users, clients, unreachable, rate_limits }
         };

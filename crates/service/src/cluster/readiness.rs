@@ -5,6 +5,7 @@
 //! | in the first [`START_WAIT`], unless no quorum is found | waits | waits |
 //! | later, with its own data | fails at once | is served |
 //! | later, without data | fails at once | fails at once |
+//! | later, if auth is set up but disabled | fails at once | fails at once, except for a user who may take backups |
 //!
 //! Such failures were certainly not applied, so a client can repeat the request on another node. Probes, status and
 //! metrics are always answered.
@@ -14,10 +15,11 @@ use std::time::Duration;
 
 use lograft_actor::change_feed::LeaderState;
 use lograft_node::health::readiness::{Facts, NotReady, Quorum, decide, ends_start};
-use lograft_node::{RequestError, Status};
+use lograft_node::{Consistency, RequestError, Status};
 use lograft_types::LogIndex;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::access::authorizer::Permission;
 use crate::{Error, Reachability, Reason, RequestContext, Service};
 
 /// How long a request waits for a starting node.
@@ -156,6 +158,22 @@ impl Service {
             return Ok(());
         }
         Err(RequestError::Starting(NotReady::Empty).into())
+    }
+
+    /// Refuses a request to a node that has not caught up, if auth may have been enabled since its local state.
+    ///
+    /// A restart can go back to before the last entries that the node had applied, and those may include the one that
+    /// enables auth. Only a state with an operator can be that close to it.
+    pub(crate) async fn check_disabled_auth(&self, context: &RequestContext) -> Result<(), Error> {
+        if self.0.node.has_caught_up() || self.0.node.auth().is_some() {
+            return Ok(());
+        }
+        let (access, _) =
+            self.0.node.read_access(Consistency::Serializable).await.map_err(Error::not_applied)?;
+        if access.operators().next().is_none() || Permission::Backup.check(context, Some(&access)).is_ok() {
+            return Ok(());
+        }
+        Ok(self.0.node.check_caught_up()?)
     }
 }
 

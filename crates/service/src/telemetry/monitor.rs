@@ -126,6 +126,12 @@ impl Service {
         Ok((status, self.recording_for_peer(since_ms)))
     }
 
+    /// Whether this node's auth state may decide who sees the keys and hashes that peers have just reported. Those may
+    /// be newer than that state, so a majority must confirm that auth is disabled.
+    pub async fn can_authorize_peer_data(&self) -> bool {
+        self.0.node.auth().is_some() || self.has_majority().await
+    }
+
     /// Returns whether the caller may see the names of some keys, by this node's auth state, as for a serializable
     /// read.
     pub fn may_read(&self, context: &RequestContext) -> impl Fn(&KeyRange) -> bool + Send + use<> {

@@ -44,12 +44,13 @@ async fn a_short_deadline_does_not_skip_the_wait() {
 #[tokio::test(start_paused = true)]
 async fn after_the_wait_only_what_needs_a_quorum_fails() {
     let fixture = behind().await;
+    fixture.script.recover();
+    fixture.script.hold_barriers();
     admit(&fixture, None).await.unwrap();
     let begun = Instant::now();
     let context = admit(&fixture, None).await.unwrap();
     assert!(begun.elapsed() < START_WAIT / 10);
 
-    fixture.script.recover();
     assert_eq!(fixture.service.0.node.confirm().await.unwrap_err().reason, Reason::NoLeader, "not a denial");
     fixture.service.get(&context, "k".into(), Consistency::Serializable).await.unwrap();
     let error = fixture.service.get(&context, "k".into(), Consistency::Linearizable).await.unwrap_err();
