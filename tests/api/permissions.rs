@@ -491,6 +491,7 @@ async fn check_permitted(size: usize) {
     let fixture = Fixture::start(size, Case::permitted_callers).await;
     let root = &fixture.cluster.nodes[0];
     let seed = call("Kv/Txn", SEED);
+    let barrier = call("History/Status", "");
     let mut attempt = 0;
     root.expect::<()>(&seed).await;
     for (index, case) in fixture.cases.iter().enumerate() {
@@ -500,7 +501,12 @@ async fn check_permitted(size: usize) {
                     let _ = root.send(Protocol::Grpc, setup).await;
                 }
                 attempt += 1;
-                let reply = fixture.endpoint(attempt, caller).send(protocol, &call).await;
+                let endpoint = fixture.endpoint(attempt, caller);
+                if !case.setup.is_empty() {
+                    // The setup may disable auth for a moment, which a follower must have left behind.
+                    let _ = endpoint.send(Protocol::Grpc, &barrier).await;
+                }
+                let reply = endpoint.send(protocol, &call).await;
                 assert_eq!(
                     code(&reply),
                     case.permitted,
