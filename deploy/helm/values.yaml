@@ -43,6 +43,9 @@ auth:
   # Name of a secret whose entry `token` is from `lograft token generate`. Enables authentication, with that token
   # for the user root.
   secretName: ""
+  # Let every pod in Kubernetes read and write all keys. Without it, the chart needs auth.secretName or
+  # tls.clientSecretName. It has no effect beside either.
+  allowAnonymous: false
 
 # Continuous backup, for example to s3://bucket/prod.
 backup:

@@ -6,6 +6,11 @@
 {{ if .Values.tls.secretName }}https{{ else }}http{{ end }}
 {{- end }}
 
+{{/* Not empty if a client needs neither a token nor a certificate. */}}
+{{- define "lograft.isOpen" -}}
+{{ if not (or .Values.auth.secretName .Values.tls.clientSecretName) }}true{{ end }}
+{{- end }}
+
 {{/* The domain of the pods' host names, which resolve in every namespace. */}}
 {{- define "lograft.domain" -}}
 {{ include "lograft.name" . }}-nodes.{{ .Release.Namespace }}.svc

@@ -4,6 +4,11 @@
 {{- if and .Values.auth.secretName (not .Values.tls.secretName) (not (get .Values.settings "allow-plaintext-auth")) }}
 {{- fail "auth.secretName needs TLS: set tls.secretName or, on an encrypted network, settings.allow-plaintext-auth=true" }}
 {{- end }}
+{{- if and (include "lograft.isOpen" .) (not .Values.auth.allowAnonymous) }}
+{{- $remedies := "Set auth.secretName to require tokens, or tls.clientSecretName to require client certificates" }}
+{{- $remedies = print $remedies ": see `lograft help kubernetes`. To allow that access, set auth.allowAnonymous=true" }}
+{{- fail (print "every pod in Kubernetes could read and write all keys. " $remedies) }}
+{{- end }}
 {{- $pods := list "" }}
 {{- range until (int .Values.replicas) }}
 {{- $pods = printf "%s-%d" (include "lograft.name" $) . | append $pods }}

@@ -24,7 +24,7 @@ class Release:
         self.directory = sandbox.directory
         self.namespace = f"test-{secrets.token_hex(3)}"
         self.host = f"lograft.{self.namespace}.svc"
-        self.values = {"image.tag": "rig", "resources.requests.cpu": "20m"}
+        self.values = {"image.tag": "rig", "resources.requests.cpu": "20m", "auth.allowAnonymous": "true"}
         self.chart = CHART
 
         # How `request` connects.

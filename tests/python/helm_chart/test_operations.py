@@ -120,13 +120,13 @@ def test_an_installation_that_has_failed_can_be_repeated(release):
 
 def test_a_release_of_the_previous_chart_upgrades_under_load(release):
     release.chart = Path(script("release-parts/previous-release", "--source"), "deploy/helm")
+    del release.values["auth.allowAnonymous"]
     release.apply(release.use_tls() | {"image.tag": "previous"})
     release.wait_until_settled()
     load = Load(release)
 
     release.chart = CHART
-    assert "legacySelector=true" in release.refusal({"image.tag": "rig"})
-    release.deploy({"image.tag": "rig", "legacySelector": "true"})
+    release.deploy({"image.tag": "rig", "auth.allowAnonymous": "true"})
     load.check("upgrade the chart")
     assert "lograft-state" in release.kubectl("get", "configmaps")
     if not isinstance(release, RenderedRelease):

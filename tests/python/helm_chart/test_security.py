@@ -35,7 +35,7 @@ def test_tls_and_authentication_can_be_turned_on_later(release):
 
 
 def test_no_request_is_served_without_the_token(release):
-    values = release.use_tls() | release.use_token()
+    values = release.use_tls() | release.use_token() | {"auth.allowAnonymous": "false"}
     token = release.token
     release.token = None
     statuses = set()
