@@ -1,6 +1,7 @@
 //! TLS: loading certificate and key files, verifying chains, and the client side of the handshake.
 
 mod constraints;
+mod pem;
 mod trust;
 
 use std::fmt;
@@ -8,9 +9,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use lograft_types::secret;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error};
 
@@ -101,46 +102,26 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// Reads the certificates in a PEM file.
 ///
 /// # Errors
-/// Fails if the file is unreadable, malformed or has no certificate. The message names the file.
+/// Fails if the file is unreadable, malformed or has no certificate. The message names the file but never quotes it.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
-        Ok(certificates) if certificates.is_empty() => {
-            Err(format!("{}: no certificate found: the file must be in PEM format", path.display()))
-        }
-        Ok(certificates) => Ok(certificates),
-        Err(pem::Error::MissingSectionEnd { .. }) => {
-            Err(unreadable(path, &"the file ends in the middle of a certificate"))
-        }
-        Err(error) => Err(unreadable(path, &error)),
-    }
+    pem::certificates(&read(path)?).map_err(|why| unreadable(path, &why))
 }
 
-/// Reads a private key.
+/// Reads the private key in a PEM file.
 ///
 /// # Errors
-/// Fails if the file is unreadable, malformed, encrypted or has no key. The message names the file but never quotes it.
+/// Fails if the file is unreadable, malformed or encrypted, or has no key or several. The message names the file but
+/// never quotes it.
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
-    let pem = read(path)?;
-    check_unencrypted(path, &pem)?;
-    PrivateKeyDer::from_pem_slice(&pem).map_err(|error| match error {
-        pem::Error::NoItemsFound => unreadable(path, &"no private key found: the file must be in PEM format"),
-        pem::Error::MissingSectionEnd { .. } => unreadable(path, &"the file ends in the middle of a key"),
-        error => unreadable(path, &error),
-    })
+    pem::private_key(&read(path)?).map_err(|why| unreadable(path, &why))
 }
 
-/// Checks that the contents of a key file are not protected by a passphrase, in PKCS #8 or in OpenSSL's older format.
+/// Reads the serial numbers in a file of revocation lists, in PEM or DER format. They are big-endian.
 ///
 /// # Errors
-/// Fails if the key is encrypted. The message names the file.
-pub fn check_unencrypted(path: &Path, pem: &[u8]) -> Result<(), String> {
-    let pem = String::from_utf8_lossy(pem);
-    if pem.contains("BEGIN ENCRYPTED PRIVATE KEY") || pem.contains("Proc-Type: 4,ENCRYPTED") {
-        let why =
-            "the key is encrypted with a passphrase, which is not supported: decrypt it with `openssl pkey`";
-        return Err(unreadable(path, &why));
-    }
-    Ok(())
+/// Fails if the file is unreadable, or has no list or anything else. The message names the file but never quotes it.
+pub fn revoked_serials(path: &Path) -> Result<Vec<Vec<u8>>, String> {
+    pem::revoked_serials(&read(path)?).map_err(|why| unreadable(path, &why))
 }
 
 /// Formats the error for a certificate and a key that cannot be used together.
@@ -158,7 +139,7 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 }
 
 fn unreadable(path: &Path, error: &impl fmt::Display) -> String {
-    format!("{}: {error}", path.display())
+    format!("{}: {error}", secret::file_name(path))
 }
 
 /// Why a client could not use TLS with a server that runs.

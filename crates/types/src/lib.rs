@@ -24,6 +24,7 @@ pub mod mismatch;
 mod names;
 mod quoting;
 mod reason;
+pub mod secret;
 pub mod token;
 pub mod uploads;
 mod url;

@@ -225,20 +225,11 @@ impl CertificateAuthority {
     /// Fails if the certificate or key is missing or invalid, or they do not match. The message names the file.
     pub fn open(dir: &Path) -> Result<Self, String> {
         let Pair { cert, key } = Pair::at(dir, CA);
-        let read = |path: &Path| {
-            let text = fs::read_to_string(path);
-            text.map_err(|error| match error.kind() {
-                io::ErrorKind::NotFound => {
-                    format!("{} is missing: create a CA with `lograft cert ca`", path.display())
-                }
-                _ => format!("cannot read {}: {error}", path.display()),
-            })
-        };
+        if let Some(missing) = [&key, &cert].into_iter().find(|path| matches!(path.try_exists(), Ok(false))) {
+            return Err(format!("{} is missing: create a CA with `lograft cert ca`", missing.display()));
+        }
         let unfit = |path: &Path, error: rcgen::Error| format!("{}: {error}", path.display());
-        let pem = read(&key)?;
-        tls::check_unencrypted(&key, pem.as_bytes())?;
-        let signing = KeyPair::from_pem(&pem).map_err(|error| unfit(&key, error))?;
-        read(&cert)?;
+        let signing = KeyPair::try_from(&tls::private_key(&key)?).map_err(|error| unfit(&key, error))?;
         // During a CA rotation, the file contains both the old and the new certificate.
         let own = tls::certificates(&cert)?.into_iter().find(|der| {
             let read = X509Certificate::from_der(der);

@@ -4,35 +4,20 @@
 //! matter. The support in rustls is not used, because it rejects version 1, which `openssl ca -gencrl` may write.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
 use std::path::Path;
 
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
-use x509_parser::{parse_x509_certificate, parse_x509_crl};
+use lograft_net::tls;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use x509_parser::parse_x509_certificate;
 
 /// The revoked serial numbers.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Revoked(BTreeSet<Vec<u8>>);
 
 impl Revoked {
-    /// Reads any number of lists in PEM format, or one in DER.
+    /// Reads any number of lists, in PEM or DER format.
     pub(super) fn load(path: &Path) -> Result<Self, String> {
-        let failed = |why: &dyn Display| format!("{}: {why}", path.display());
-        let bytes = lograft_types::file::read(path).map_err(|error| failed(&error))?;
-        let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
-        let mut lists = lists.map_err(|_| failed(&"the revocation list is truncated or malformed"))?;
-        if lists.is_empty() {
-            lists.push(CertificateRevocationListDer::from(bytes));
-        }
-
-        let mut serials = BTreeSet::new();
-        for der in &lists {
-            let (_, list) =
-                parse_x509_crl(der).map_err(|_| failed(&"not a revocation list in PEM or DER format"))?;
-            serials.extend(list.iter_revoked_certificates().map(|entry| entry.serial().to_bytes_be()));
-        }
-        Ok(Self(serials))
+        Ok(Self(tls::revoked_serials(path)?.into_iter().collect()))
     }
 
     /// Checks that no certificate of `chain` is revoked.
