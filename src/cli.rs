@@ -57,9 +57,9 @@ pub fn main() -> ExitCode {
         return exit_code(text.and_then(|text| terminal::output::print(&text)));
     }
     let color = terminal::color::wanted(&arguments);
-    let cli = match command_line::parse(arguments, color) {
+    let cli = match command_line::parse(&arguments, color) {
         Ok(cli) => cli,
-        Err(error) => return exit::bad_arguments(&error),
+        Err(error) => return exit::bad_arguments(&error, &arguments),
     };
     exit_code(run(cli))
 }

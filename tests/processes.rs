@@ -48,6 +48,7 @@ mod repair;
 mod restore_if_new;
 mod rollout;
 mod root_token;
+mod secrets;
 mod silent;
 mod start_scripts;
 mod starting;

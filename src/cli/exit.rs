@@ -1,5 +1,6 @@
 //! Exit codes and error reporting.
 
+use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
 
@@ -8,6 +9,7 @@ use clap::error::{ContextKind, ErrorKind};
 use super::terminal::output::visible;
 
 use lograft_config::ConfigError;
+use lograft_types::secret;
 
 /// The nonzero exit codes. Scripts rely on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,10 +61,10 @@ impl Failure {
         Self::new(Code::InvalidInput, message)
     }
 
-    /// Prints one line on stderr.
+    /// Prints one line on stderr. Any argument that it repeats may be a misplaced secret.
     pub fn report(&self) -> ExitCode {
         if !self.message.is_empty() {
-            print_stderr(&self.message);
+            print_stderr(&secret::redact(&self.message));
         }
         ExitCode::from(self.code as u8)
     }
@@ -133,7 +135,7 @@ pub fn print_first(messages: &[String]) {
 }
 
 /// Prints clap's output: help on stdout, or one line on stderr.
-pub fn bad_arguments(error: &clap::Error) -> ExitCode {
+pub fn bad_arguments(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             drop(error.print());
@@ -144,7 +146,9 @@ pub fn bad_arguments(error: &clap::Error) -> ExitCode {
             ExitCode::from(Code::BadArguments as u8)
         }
         _ => {
-            let message = equivalent(error).unwrap_or_else(|| one_line(&error.render().to_string()));
+            let message = equivalent(error)
+                .or_else(|| without_secret(error, arguments))
+                .unwrap_or_else(|| one_line(&error.render().to_string()));
             Failure::new(Code::BadArguments, message).report()
         }
     }
@@ -154,8 +158,7 @@ pub fn bad_arguments(error: &clap::Error) -> ExitCode {
 fn equivalent(error: &clap::Error) -> Option<String> {
     let unknown =
         error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg))?.to_string();
-    let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
-    let is_in = |subcommand| usage.split_whitespace().nth(2) == Some(subcommand);
+    let is_in = |subcommand| is_in_subcommand(error, subcommand);
     let instead = match unknown.as_str() {
         "save" if is_in("snapshot") => "`lograft backup FILE`",
         "restore" if is_in("snapshot") => "`lograft restore FILE`",
@@ -172,6 +175,45 @@ fn equivalent(error: &clap::Error) -> Option<String> {
         _ => return None,
     };
     Some(format!("there is no '{unknown}': use {instead} (see --help)"))
+}
+
+fn is_in_subcommand(error: &clap::Error, subcommand: &str) -> bool {
+    let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
+    usage.split_whitespace().nth(2) == Some(subcommand)
+}
+
+/// Rewords an error in which clap would quote an argument that may be secret; `None` for other errors.
+fn without_secret(error: &clap::Error, arguments: &[OsString]) -> Option<String> {
+    let context = |kind| error.get(kind).map(ToString::to_string);
+    if error.kind() != ErrorKind::UnknownArgument {
+        let value = context(ContextKind::InvalidValue).or_else(|| context(ContextKind::InvalidSubcommand))?;
+        let place = context(ContextKind::InvalidArg).unwrap_or_else(|| "<COMMAND>".to_owned());
+        let why = "it is not shown, because it looks like a key, a token or a URL with a password";
+        return secret::is_likely(&value).then(|| format!("invalid value for '{place}': {why} (see --help)"));
+    }
+
+    // Of a short flag, clap quotes only one letter. What `set` takes for a long flag may be its value.
+    let unexpected = context(ContextKind::InvalidArg)?;
+    let is_short_flag = unexpected.starts_with('-') && unexpected.chars().count() <= 2;
+    let is_long_flag = unexpected.strip_prefix("--").is_some_and(|name| {
+        name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-') && !name.starts_with('-')
+    });
+    let is_typo = error.get(ContextKind::SuggestedArg).is_some();
+    if is_short_flag || (is_long_flag && (is_typo || !is_in_subcommand(error, "set"))) {
+        return None;
+    }
+
+    let is_culprit = |argument: &OsString| {
+        let argument = argument.to_string_lossy();
+        argument == unexpected || argument.starts_with(&format!("{unexpected}="))
+    };
+    let position = arguments.iter().rposition(is_culprit).map(|at| format!(" at position {at}"));
+    let remedy = if unexpected.starts_with('-') {
+        "it is not a flag; put '--' before a value that begins with a dash"
+    } else {
+        "there are too many; quote a value that has spaces"
+    };
+    Some(format!("unexpected argument{}: {remedy} (see --help)", position.unwrap_or_default()))
 }
 
 /// Condenses a clap error to one line, keeping the message and tips but not the usage and the pointer to the help.

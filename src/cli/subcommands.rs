@@ -138,7 +138,7 @@ fn block_on(work: Pin<&mut dyn Future<Output = ()>>) -> Result<(), Failure> {
 /// Reads a whole file, or stdin if `file` is `None` or "-".
 pub fn input(file: Option<&Path>) -> Result<Vec<u8>, Failure> {
     let file = file.filter(|file| file.as_os_str() != "-");
-    let name = file.map_or_else(|| "stdin".to_owned(), |file| file.display().to_string());
+    let name = file.map_or_else(|| "stdin".to_owned(), lograft_types::secret::file_name);
     let unreadable = |error: std::io::Error| Failure::invalid(format!("cannot read {name}: {error}"));
 
     let reader: Box<dyn Read> = match file {

@@ -207,3 +207,11 @@ def test_an_error_does_not_quote_the_password_in_an_endpoint():
     with pytest.raises(lograft.InvalidArgumentError, match="user name or password") as raised:
         lograft.Client("https://ann:secret@db1:2379")
     assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize("argument", ["token_file", "ca_file"])
+def test_an_error_does_not_quote_a_secret_in_place_of_its_file(argument):
+    secret = "Ab1" * 14 + "c"
+    with pytest.raises(lograft.InvalidArgumentError, match="path of a file") as raised:
+        lograft.Client("https://127.0.0.1:1", **{argument: f"lograft_{secret}"})
+    assert secret not in str(raised.value)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use lograft_proto::{CLUSTER_ID, FOUND_MOD_REVISION, OUTCOME, v1};
 use lograft_service::{Detail, Error, MAX_QUOTED_BYTES, Reason};
+use lograft_types::secret;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
@@ -170,8 +171,9 @@ pub fn from_status(status: &Status) -> Error {
     }
 }
 
-/// Truncates a parser's error message, so that it quotes at most 200 bytes of the input.
+/// Shortens a parser's error message, so that it quotes at most 200 bytes of the input, and no value of a wrong type.
 pub fn shorten(message: &str) -> String {
+    let message = secret::without_json_value(message);
     // Split off the parser's ", expected …" suffix, so that it survives truncation. If a quotation mark follows those
     // words, they are part of the quoted client input and not a suffix.
     let expected_at = message.rfind(", expected ").filter(|at| !message[*at..].contains('"'));

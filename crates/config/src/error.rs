@@ -2,13 +2,15 @@
 
 use std::path::PathBuf;
 
+use lograft_types::secret;
+
 use super::layers::SettingSource;
 
 /// A configuration error, displayed as one line with the problem and its remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The configuration file cannot be read.
-    #[error("cannot read the configuration file {}: {source}", path.display())]
+    #[error("cannot read the configuration file {}: {source}", secret::file_name(path))]
     Unreadable {
         /// The path of the configuration file.
         path: PathBuf,
@@ -26,7 +28,7 @@ pub enum ConfigError {
         message: String,
     },
     /// A setting has an invalid value.
-    #[error("--{setting} ({origin}): {message}")]
+    #[error("--{setting} ({origin}): {}", secret::redact(message))]
     Invalid {
         /// The setting's name, without leading dashes.
         setting: &'static str,

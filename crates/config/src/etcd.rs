@@ -83,6 +83,7 @@ pub fn variables(env: &BTreeMap<String, String>) -> Vec<String> {
 pub fn translate(arguments: &[String], env: &BTreeMap<String, String>) -> Result<Translation, ConfigError> {
     let Input { given, mut warnings } = Input::read(arguments, env)?;
     let Classified { mut mapped, ignored, first_start_error } = classify(given.into_values())?;
+    mapped.check_file_names()?;
     let values = Values::take(&mut mapped, &mut warnings)?;
 
     let mut layers = Layers::load(&[], &|name| env.get(name).map(Into::into))?;

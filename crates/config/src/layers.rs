@@ -7,6 +7,7 @@ use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use lograft_types::secret;
 use toml::de::{DeTable, DeValue};
 
 use super::error::ConfigError;
@@ -103,7 +104,19 @@ impl Layers {
                 given.insert(setting.name, SettingValue { text: text.clone(), origin: SettingSource::Flag });
             }
         }
-        Ok(Self { given })
+        let layers = Self { given };
+        layers.check_file_names()?;
+        Ok(layers)
+    }
+
+    /// Rejects a secret in place of its file's name, which many messages would repeat.
+    pub(super) fn check_file_names(&self) -> Result<(), ConfigError> {
+        for (name, value) in &self.given {
+            if name.ends_with("-file") && secret::is_given_as_path(Path::new(&value.text)) {
+                return Err(self.invalid(name, "give the path of a file, and not its contents"));
+            }
+        }
+        Ok(())
     }
 
     /// The settings that were set explicitly, with their values.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use humantime::format_duration;
+use lograft_types::secret;
 
 use super::layers::Layers;
 use super::server::ServerConfig;
@@ -21,7 +22,9 @@ pub fn render(layers: &Layers, config: Option<&ServerConfig>) -> String {
 fn line(layers: &Layers, config: Option<&ServerConfig>, setting: &Setting) -> String {
     let name = setting.name;
     if let Some(given) = layers.given(name) {
-        return format!("{name} = {}  # {}", value(setting.kind, &given.text), given.origin);
+        // Only an invalid setting can hold a secret, such as a URL with a password.
+        let text = if config.is_some() { given.text.clone() } else { secret::redact(&given.text) };
+        return format!("{name} = {}  # {}", value(setting.kind, &text), given.origin);
     }
     match (config.and_then(|config| derived(layers, config, name)), setting.default) {
         (Some(text), _) => {

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use cipher::Key;
 pub(crate) use cipher::MISSING_KEY_REMEDY;
+use lograft_types::secret;
 
 /// The most keys in a file. The name of an object lists their ids.
 pub const MAX_KEYS: usize = 8;
@@ -62,7 +63,7 @@ impl Keys {
     /// Fails if the file is unreadable, or has no key, too many, or anything else. The message never quotes it.
     pub fn load(path: Option<&Path>) -> Result<Self, String> {
         let Some(path) = path else { return Ok(Self::default()) };
-        if path.to_string_lossy().contains("AGE-SECRET-KEY-") {
+        if secret::is_given_as_path(path) {
             return Err("--backup-key-file takes the path of a file, and not the key itself".to_owned());
         }
         let text = lograft_types::file::read_to_string(path).map_err(|error| error.to_string());

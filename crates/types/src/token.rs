@@ -10,7 +10,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::digest::{SHA256, digest as hash};
 
 /// The prefix of every token, which makes it recognizable to people and to secret scanners.
-const PREFIX: &str = "lograft_";
+pub(crate) const PREFIX: &str = "lograft_";
 
 /// The length of a token: the prefix, and 256 bits in base64.
 const LENGTH: usize = PREFIX.len() + 43;
@@ -53,7 +53,7 @@ pub fn is_digest_prefix(text: &str) -> bool {
 /// Fails if the file cannot be read or is empty. Without its token, a client would act as the user of its certificate.
 pub fn read(path: &Path) -> Result<String, String> {
     let text = crate::file::read_to_string(path)
-        .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+        .map_err(|error| format!("cannot read {}: {error}", crate::secret::file_name(path)))?;
     match text.trim() {
         "" => Err(format!("the token file {} is empty", path.display())),
         token => Ok(token.to_owned()),

@@ -27,6 +27,10 @@ impl HttpUrl {
     /// Fails on any other form, with a message that explains how to correct the URL.
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
+        if text.contains(['@', '?']) {
+            // Either part may hold a password, so the URL is not quoted.
+            return Err("a URL must not have a path, query or user: write http://HOST:PORT".to_owned());
+        }
         let Some((scheme, rest)) = text.split_once("://") else {
             return Err(format!("{text:?} is not a URL: write http://HOST:PORT"));
         };
@@ -36,7 +40,7 @@ impl HttpUrl {
             _ => return Err(format!("{text:?}: unknown scheme {scheme:?}: write http://HOST:PORT")),
         };
         let rest = rest.strip_suffix('/').unwrap_or(rest);
-        if rest.contains(['/', '?', '#', '@']) {
+        if rest.contains(['/', '#']) {
             return Err(format!("{text:?} must not have a path, query or user: write http://HOST:PORT"));
         }
         let Some((host, port)) = split_port(rest) else {
@@ -44,7 +48,8 @@ impl HttpUrl {
         };
         let is_number = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
         let port = port.parse().ok().filter(|_| is_number);
-        let port = port.ok_or_else(|| format!("{text:?}: the port is not a number between 0 and 65535"))?;
+        // A list that is split at a comma in a password leaves the start of that password in place of the port.
+        let port = port.ok_or_else(|| format!("{host:?}: the port is not a number between 0 and 65535"))?;
         if host.parse::<Ipv6Addr>().is_ok() {
             return Err(format!("{text:?}: an IPv6 address needs brackets: write [{host}]:{port}"));
         }

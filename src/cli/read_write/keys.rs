@@ -52,7 +52,7 @@ pub struct GetArgs {
     /// Print only the value
     #[arg(long)]
     pub print_value_only: bool,
-    /// Write the raw value to this file ("-" for stdout)
+    /// Write the raw value to this file ("-" for stdout); a new file gets mode 0600
     #[arg(long, value_name = "FILE", conflicts_with = "print_value_only")]
     pub value_file: Option<PathBuf>,
     /// Fail with exit code 4 if the key does not exist

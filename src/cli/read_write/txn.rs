@@ -25,6 +25,7 @@ use crate::cli::subcommands::{INTERRUPTED_WRITE, write_failure};
 use crate::cli::terminal::output;
 use lograft_client::v1;
 use lograft_proto::json::parse_txn;
+use lograft_types::secret;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -60,7 +61,7 @@ pub fn run(args: &TxnArgs) -> Result<(), Failure> {
         .map_err(|_| Failure::invalid("the transaction is not UTF-8".to_owned()))?;
     let is_json = text.trim_start().starts_with('{');
     let txn = if is_json { parse_txn(&text) } else { parse_lines(&text) };
-    let txn = txn.map_err(Failure::invalid)?;
+    let txn = txn.map_err(|why| Failure::invalid(secret::without_json_value(&why)))?;
     if txn == v1::TxnRequest::default() {
         return Err(Failure::invalid(
             "the transaction is empty: check the file or the command that feeds stdin".to_owned(),
@@ -91,7 +92,7 @@ fn is_cut(results: &[v1::OpResult]) -> bool {
     })
 }
 
-/// Parses a transaction in etcdctl's line format.
+/// Parses a transaction in etcdctl's line format. An error does not quote the line, because values may be secret.
 fn parse_lines(text: &str) -> Result<v1::TxnRequest, String> {
     let mut txn = v1::TxnRequest::default();
     let mut part = 0;
@@ -117,22 +118,17 @@ fn parse_lines(text: &str) -> Result<v1::TxnRequest, String> {
 /// Parses a comparison such as `mod("key") = "7"`, already split into unquoted words.
 fn comparison(words: &[String]) -> Result<v1::Compare, String> {
     use v1::compare::{Operand, Result as Relation};
-    let wrong =
-        || format!("{:?} is not a comparison: write, for example, mod(\"key\") = \"7\"", words.join(" "));
+    let wrong = || "not a comparison: write, for example, mod(\"key\") = \"7\"".to_owned();
     let [compared, relation, operand] = words else { return Err(wrong()) };
     let (target, key) = compared.strip_suffix(')').and_then(|text| text.split_once('(')).ok_or_else(wrong)?;
-    let number = || operand.parse().map_err(|_| format!("{operand:?} is not a number"));
+    let number = || operand.parse().map_err(|_| format!("{target}(…) must be compared with a number"));
     let operand = match target {
         "value" | "val" => Operand::Value(operand.clone()),
         "version" | "ver" => Operand::Version(number()?),
         "create" | "c" => Operand::CreateRevision(number()?),
         "mod" | "m" => Operand::ModRevision(number()?),
         "lease" => Operand::Lease(number()?),
-        _ => {
-            return Err(format!(
-                "{target:?} cannot be compared: choose value, version, create, mod or lease"
-            ));
-        }
+        _ => return Err("only value, version, create, mod and lease can be compared".to_owned()),
     };
     let result = match &**relation {
         "=" => Relation::Equal,
@@ -171,8 +167,9 @@ fn operation(words: &[String]) -> Result<v1::Op, String> {
             Op::DeleteRange(v1::DeleteRangeRequest { prefix: key(prefix), ..Default::default() })
         }
         _ => {
-            let line = words.join(" ");
-            return Err(format!("{line:?} is not an operation: write put KEY VALUE, get KEY or del KEY"));
+            let why =
+                "not an operation: write put KEY VALUE, get KEY or del KEY, and quote a value with spaces";
+            return Err(why.to_owned());
         }
     };
     Ok(v1::Op { op: Some(op) })
@@ -199,10 +196,10 @@ mod tests {
     #[test]
     fn a_parse_error_reports_its_line() {
         for (text, expected) in [
-            ("mod(a = 7", "line 1: \"mod(a = 7\" is not a comparison"),
-            ("size(a) = 7", "line 1: \"size\" cannot be compared"),
-            ("mod(a) = b", "line 1: \"b\" is not a number"),
-            ("\nput a", "line 2: \"put a\" is not an operation"),
+            ("mod(a = 7", "line 1: not a comparison"),
+            ("size(a) = 7", "line 1: only value, version"),
+            ("mod(a) = b", "line 1: mod(…) must be compared with a number"),
+            ("\nput a", "line 2: not an operation"),
             ("\nput a b --ttl 5", "line 2: \"5\" is not a duration"),
             ("\nput a 'b", "line 2: a quote is not closed"),
             ("\n\n\nget a", "line 4: too many sections: expected comparisons, success and failure"),

@@ -1,7 +1,9 @@
 //! Output to stdout, and progress bars.
 
+use std::fs::OpenOptions;
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -42,13 +44,16 @@ pub fn is_closed() -> bool {
     IS_CLOSED.load(Ordering::Relaxed)
 }
 
-/// Writes `bytes` unchanged to a file, or to stdout if the path is "-".
+/// Writes `bytes` unchanged to a file, or to stdout if the path is "-". Only its owner can read a new file, and an
+/// existing one keeps its mode.
 pub fn write_file(file: &Path, bytes: &[u8]) -> Result<(), Failure> {
     if file == Path::new("-") {
         return print_bytes(bytes);
     }
     let cannot = |error| Failure::error(format!("cannot write {}: {error}", file.display()));
-    std::fs::write(file, bytes).or_else(|error| check_symlinks(file).and(Err(error))).map_err(cannot)
+    let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file);
+    let written = opened.and_then(|mut opened| opened.write_all(bytes));
+    written.or_else(|error| check_symlinks(file).and(Err(error))).map_err(cannot)
 }
 
 /// Writes keys and values to stdout: unchanged, except that control characters are escaped on a terminal.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use lograft_types::secret;
 use yaml_rust2::{Yaml, YamlLoader};
 
 use super::table::Flag;
@@ -59,7 +60,12 @@ impl Input {
             let flag = name.and_then(Flag::find).ok_or_else(|| {
                 let advice =
                     name.and_then(advise_variable).unwrap_or_else(|| "see `lograft etcd --help`".to_owned());
-                ConfigError::Contradiction(format!("{spelled:?} is not a flag of etcd: {advice}"))
+                let shown = if secret::is_likely(spelled) {
+                    "an argument".to_owned()
+                } else {
+                    format!("{spelled:?}")
+                };
+                ConfigError::Contradiction(format!("{shown} is not a flag of etcd: {advice}"))
             })?;
             let value = value.or_else(|| if flag.is_boolean { Some("true") } else { arguments.next() });
             let value =

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use lograft_net::wording;
 use lograft_runtime::shared_runtime::SharedRuntime;
+use lograft_types::secret;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential, Checksum};
 use object_store::path::Path;
 use object_store::{CredentialProvider, ObjectStore, ObjectStoreExt, RetryConfig};
@@ -48,9 +49,13 @@ impl S3 {
             .filter_map(|(name, _)| name.into_string().ok())
             .filter(|name| name.starts_with("AWS_"))
         {
-            let (Ok(key), Some(value)) = (name.to_ascii_lowercase().parse(), variable(&name)) else {
-                continue;
-            };
+            let Some(value) = variable(&name) else { continue };
+            if name.ends_with("_FILE") && secret::is_given_as_path(value.as_ref()) {
+                return Err(io::Error::other(format!(
+                    "{name} takes the path of a file, and not its contents"
+                )));
+            }
+            let Ok(key) = name.to_ascii_lowercase().parse() else { continue };
             if name.contains("ENDPOINT")
                 && (value.contains(['@', ' ']) || !value.starts_with("http") || !value.contains("://"))
                 && name != "AWS_USE_DUALSTACK_ENDPOINT"

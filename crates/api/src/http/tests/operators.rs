@@ -104,7 +104,7 @@ async fn a_malformed_member_change_gets_a_one_line_error() {
         (r#"{"changes":[{"add":{"name":"n4"}}]}"#, "missing field `peer_urls`"),
         (r#"{"changes":[{"remove":{"member":"n4","force":true}}]}"#, "unknown field `force`"),
         (r#"{"changes":[{"remove":["n4"]}]}"#, "invalid type: sequence, expected an object"),
-        (r#"{"changes":[{"remove":{"member":4}}]}"#, "invalid type: integer `4`"),
+        (r#"{"changes":[{"remove":{"member":4}}]}"#, "invalid type: integer, expected"),
         (r#"{"changes":[]}"#, "no membership change given: add, promote, remove or update a member"),
         (r#"{"changes":[{"remove":{"member":"-"}}]}"#, "is not a valid member: give a name or an id"),
     ] {
