@@ -1,5 +1,8 @@
 """The temporary cluster and its fixtures."""
 
+import subprocess
+import sys
+
 import pytest
 from support import eventually, node_pid
 
@@ -15,6 +18,71 @@ def test_the_fixtures_give_a_test_its_own_cluster(other, monkeypatch, request):
     request.getfixturevalue("lograft_client").set("k", "v")
     with lograft.Client() as client:
         assert [entry.key for entry in client.list()] == ["k"]
+
+
+APPLICATION_TESTS = """
+import asyncio, concurrent.futures, os, pickle
+import lograft, pytest
+
+REAL = os.environ["LOGRAFT_ENDPOINTS"]
+client = lograft.Client()
+async_client = lograft.AsyncClient()
+explicit = lograft.Client(REAL)
+prepared = client.txn().delete_prefix("app/")
+
+@pytest.fixture(scope="session")
+def session_client():
+    with lograft.Client() as client:
+        assert client.count("app/") == 1
+        yield client
+        assert client.count("app/") == 1
+
+@pytest.fixture
+def reset():
+    client.delete_prefix("app/")
+    yield
+    client.delete_prefix("app/")
+
+def test_before():
+    assert client.count("app/") == 1
+
+@pytest.mark.parametrize("round", [1, 2])
+def test_isolated(round, reset, session_client, lograft_client):
+    for delete in [
+        lambda: client.delete_prefix("app/"),
+        lambda: session_client.delete_prefix("app/"),
+        lambda: lograft.Client().delete_prefix("app/"),
+        lambda: asyncio.run(async_client.delete_prefix("app/")),
+        lambda: concurrent.futures.ThreadPoolExecutor().submit(client.delete_prefix, "app/").result(),
+        lambda: pickle.loads(pickle.dumps(client)).delete_prefix("app/"),
+        prepared.commit,
+    ]:
+        lograft_client.set("app/limit", "20")
+        delete()
+        assert lograft_client.count("app/") == 0
+
+def test_explicit_endpoints(lograft_cluster):
+    for other in [explicit, lograft.Client(REAL.replace("127.0.0.1", "localhost"))]:
+        with pytest.raises(lograft.InvalidArgumentError, match="temporary cluster"):
+            other.delete_prefix("app/")
+    with lograft.testing.TemporaryCluster() as second, lograft.Client(second.endpoints) as other:
+        other.set("k", "v")
+        assert client.count() == 0
+    with pytest.raises(lograft.UnavailableError):
+        lograft.Client(second.endpoints, timeout=0.1).count()
+
+def test_after():
+    assert os.environ["LOGRAFT_ENDPOINTS"] == REAL
+    assert client.count("app/") == explicit.count("app/") == asyncio.run(async_client.count("app/")) == 1
+"""
+
+
+def test_a_test_with_the_fixtures_cannot_reach_the_real_cluster(other, tmp_path):
+    other.set("app/limit", "10")
+    (tmp_path / "test_application.py").write_text(APPLICATION_TESTS)
+    done = subprocess.run([sys.executable, "-m", "pytest"], cwd=tmp_path, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout
+    assert other.get("app/limit").text == "10"
 
 
 def test_closing_removes_the_nodes_and_their_data(monkeypatch, tmp_path):

@@ -159,7 +159,7 @@ class AsyncClient(AsyncOnly, BaseClient):
 
     def txn(self) -> AsyncTxn:
         """Start a transaction. If a condition fails, it executes only its `or_` operations."""
-        return AsyncTxn(self._native)
+        return AsyncTxn(self)
 
     def watch(
         self,

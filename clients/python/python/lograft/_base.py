@@ -6,7 +6,9 @@ import os
 from collections.abc import Sequence
 from typing import Any, TypeAlias
 
-from . import _monitor, _native
+from . import _isolation, _monitor
+from ._native import Call
+from ._native import Client as NativeClient
 from ._registration import forget_registrations
 
 Path: TypeAlias = str | os.PathLike[str]
@@ -25,6 +27,7 @@ def _resolve(path: Path | None, variable: str) -> str | None:
 
 class BaseClient:
     _is_closed = False
+    _has_default_endpoints = False
 
     def __init__(
         self,
@@ -58,7 +61,8 @@ class BaseClient:
             connect_timeout: The seconds that connecting to one node may take. The default is 2.
         """
         if endpoints is None:
-            endpoints = os.environ.get("LOGRAFT_ENDPOINTS") or "127.0.0.1:2379"
+            endpoints = os.environ.get("LOGRAFT_ENDPOINTS") or _isolation.DEFAULT_ENDPOINT
+            self._has_default_endpoints = True
         if username is not None and password is None:
             password = os.environ.get("LOGRAFT_PASSWORD") or None
         if password is not None and username is None:
@@ -79,20 +83,37 @@ class BaseClient:
             }
         )
 
-    def _start_closing(self) -> _native.Call[None] | None:
+    @property
+    def _native(self) -> NativeClient:
+        isolation = _isolation.current
+        if isolation is None or self._is_closed:
+            return self._own
+        settings = self._settings_in(isolation)
+        return self._own if settings is self._settings else isolation.stand_in(self._own, settings)
+
+    def _settings_in(self, isolation: _isolation.Isolation | None) -> dict[str, Any]:
+        if isolation is None or isolation.allows(self._settings["endpoints"], self._created_in):
+            return self._settings
+        return isolation.redirect(self._settings, self._has_default_endpoints)
+
+    def _start_closing(self) -> Call[None] | None:
         self._is_closed = True
         for hold in _monitor.holds():
             if hold._client is self:
                 hold._release_for_close()
         forget_registrations(self)
-        return self._native.close()
+        if isolation := _isolation.current:
+            isolation.close_stand_in(self._own)
+        return self._own.close()
 
     def __getstate__(self) -> dict[str, Any]:
-        return self._settings
+        # The process that receives the client does not know of the test.
+        return self._settings_in(_isolation.current)
 
     def __setstate__(self, settings: dict[str, Any]) -> None:
         self._settings: dict[str, Any] = settings
-        self._native: _native.Client = _native.Client(**settings)
+        self._own: NativeClient = NativeClient(**settings)
+        self._created_in: _isolation.Isolation | None = _isolation.current
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._settings['endpoints']!r})"

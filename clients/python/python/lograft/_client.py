@@ -195,7 +195,7 @@ class Client(BaseClient):
 
     def txn(self) -> Txn:
         """Start a transaction. If a condition fails, it executes only its `or_` operations."""
-        return Txn(self._native)
+        return Txn(self)
 
     def watch(
         self,

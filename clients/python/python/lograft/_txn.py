@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from . import _native
+from ._base import BaseClient
 from ._calls import finish
 from ._data import Data, Entry, decode_key
 from ._holds import AsyncLease, AsyncLock, Lease, Lock, fence, lease_id
@@ -90,7 +91,7 @@ class TxnResult:
 
 
 class _BaseTxn:
-    def __init__(self, client: _native.Client) -> None:
+    def __init__(self, client: BaseClient) -> None:
         self._client = client
         self._conditions: list[_native.Condition] = []
         self._operations: list[_native._Operation] = []
@@ -151,7 +152,7 @@ class _BaseTxn:
         return self
 
     def _send(self) -> _native.Call[tuple[bool, int, list[_native._Entry]]]:
-        return self._client.txn(self._conditions, self._operations, self._fence)
+        return self._client._native.txn(self._conditions, self._operations, self._fence)
 
     def __repr__(self) -> str:
         sizes = f"conditions={len(self._conditions)} operations={len(self._operations)}"

@@ -9,6 +9,8 @@ import subprocess
 import tempfile
 import weakref
 
+from ._isolation import temporary_endpoints
+
 __all__ = ["TemporaryCluster"]
 
 _VARIABLES = ("LOGRAFT_ENDPOINTS", "LOGRAFT_CACERT", "LOGRAFT_CERT", "LOGRAFT_KEY")
@@ -43,6 +45,7 @@ class TemporaryCluster:
         if tls:
             arguments.append("--tls")
 
+        self.endpoints = []
         reader, writer = os.pipe()
         self._lifeline = io.FileIO(writer, "w")
         _lifelines.add(self._lifeline)
@@ -67,6 +70,7 @@ class TemporaryCluster:
                 raise RuntimeError(f"the temporary cluster did not start: {why}")
 
         self.endpoints = self.environment["LOGRAFT_ENDPOINTS"].split(",")
+        temporary_endpoints.update(self.endpoints)
 
     def _read_environment(self) -> dict[str, str]:
         assert self._process.stdout is not None
@@ -79,6 +83,7 @@ class TemporaryCluster:
         if self._lifeline.closed:
             return
         self._lifeline.close()
+        temporary_endpoints.difference_update(self.endpoints)
         # A cluster that is still starting does not read the pipe yet.
         self._process.terminate()
         self._process.wait()
