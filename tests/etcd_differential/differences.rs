@@ -140,8 +140,9 @@ differences! {
             "A message is buffered before it is admitted, and a browser sends cookies for any page.";
         LARGE_REVISION: "The gateway sends a revision of more than 2 MiB as one line, but in several HTTP chunks.",
             "The revision is never held whole.";
-        BROWSERS: "`lograft serve` refuses cross-origin requests unless `--cors` lists the origin, and plain HTTP to a \
-            host name that it does not advertise unless `--allowed-host` lists it.",
+        BROWSERS: "Web pages of other origins are refused unless `--cors` lists them, and so is plain HTTP to a host \
+            name that is not [allowed](access-control.md#allowed-hosts). Under `lograft etcd`, programs other than \
+            browsers may use any name on etcd's paths.",
             "Otherwise any web page could read and write the keys of a cluster that its visitor can reach.";
     }
 }

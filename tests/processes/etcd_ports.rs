@@ -157,3 +157,73 @@ async fn a_generated_certificate_is_saved_before_the_other_members_start() {
     node.eventually_logs("generated a self-signed certificate").await;
     assert!(node.data_dir.join("fixtures/client/cert.pem").exists());
 }
+
+const REBOUND: &str = "host: rebound.example:2379";
+const BROWSER: &str = "user-agent: Mozilla/5.0";
+
+fn websocket() -> Request {
+    let key = "sec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==";
+    let headers = ["connection: upgrade", "upgrade: websocket", "sec-websocket-version: 13", key];
+    Request::new("GET", "/v3/watch").headers(headers)
+}
+
+#[tokio::test]
+async fn by_default_no_web_page_reaches_the_keys() {
+    let cluster = start(&[]).await;
+    let port = cluster.nodes[0].client_port;
+    let foreign = ["origin: https://news.example", BROWSER];
+    let local = ["origin: http://localhost:3000", "host: localhost:2379", BROWSER];
+    let rebound = ["origin: http://rebound.example:2379", REBOUND, BROWSER];
+    for page in [&foreign[..], &local, &rebound, &["origin: null", REBOUND]] {
+        for request in [range(), websocket(), Request::new("POST", "/v1/txn").body("{}")] {
+            let response = request.headers(page).send(port).await;
+            assert_eq!(response.status, 403, "{page:?}");
+            assert!(!response.headers.contains_key("access-control-allow-origin"));
+        }
+    }
+    let preflight = Request::new("OPTIONS", "/v3/kv/range").headers(foreign).send(port).await;
+    assert!(!preflight.headers.contains_key("access-control-allow-origin"));
+
+    // A page's GET for its own origin looks like a program's.
+    for path in ["/v1/kv", "/v1/watch", "/v1/backup", "/ui/"] {
+        let (status, text) = Request::new("GET", path).headers([REBOUND]).fetch(port).await;
+        assert!(status == 403 && text.contains("LOGRAFT_ALLOWED_HOST=rebound.example"), "{path}: {text}");
+    }
+}
+
+#[tokio::test]
+async fn programs_reach_etcds_paths_under_any_host_name() {
+    let cluster = start(&[]).await;
+    let node = &cluster.nodes[0];
+    let node_fetch = [REBOUND, "sec-fetch-mode: cors", "accept-language: *"];
+    assert_eq!(range().headers(node_fetch).send(node.client_port).await.status, 200);
+    for path in ["/version", "/metrics", "/health?serializable=true", "/readyz?verbose"] {
+        assert_eq!(
+            Request::new("GET", path).headers([REBOUND]).fetch(node.client_port).await.0,
+            200,
+            "{path}"
+        );
+    }
+    assert_eq!(Request::new("GET", "/members").headers([REBOUND]).fetch(node.peer_port).await.0, 200);
+    for library in ["accept: */*", "origin: http://rebound.example:2379", "origin: http://localhost/"] {
+        assert_eq!(
+            websocket().headers([REBOUND, library]).send(node.client_port).await.status,
+            101,
+            "{library}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_operator_can_admit_pages_and_host_names() {
+    let page = ["origin: http://rebound.example:2379", REBOUND, BROWSER];
+    for (setting, own_api) in
+        [(("host-whitelist", "rebound.example"), 200), (("host-whitelist", "*"), 200), (("cors", "*"), 403)]
+    {
+        let cluster = start(&[setting]).await;
+        let port = cluster.nodes[0].client_port;
+        assert_eq!(range().headers(page).send(port).await.status, 200, "{setting:?}");
+        assert_eq!(websocket().headers(page).send(port).await.status, 101, "{setting:?}");
+        assert_eq!(Request::new("GET", "/v1/kv").headers([REBOUND]).send(port).await.status, own_api);
+    }
+}

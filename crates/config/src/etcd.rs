@@ -43,8 +43,6 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("watch-progress-notify-interval", "10m"),
     ("log-format", "json"),
     ("log-outputs", "default"),
-    ("allowed-host", "*"),
-    ("cors", "*"),
     ("allow-plaintext-auth", "true"),
     ("enable-lease-checkpoint", "false"),
     ("distributed-tracing-address", "localhost:4317"),
@@ -217,6 +215,7 @@ fn choose_policies(config: &mut ServerConfig, has_retention: bool) {
         exports_etcd_metrics: true,
         binds_both_ip_versions: true,
         restricts_metrics_port: true,
+        serves_programs_under_any_host: true,
         tolerates_unusable_certificates: true,
         peer_port_extras: peer_port_extras(config),
     };

@@ -18,6 +18,8 @@ pub struct Policies {
     pub binds_both_ip_versions: bool,
     /// Whether the metrics port serves nothing but metrics and health checks, and needs the client port's certificates.
     pub restricts_metrics_port: bool,
+    /// Whether only browsers need an allowed host name for the paths that etcd has.
+    pub serves_programs_under_any_host: bool,
     /// Whether the node becomes ready with a certificate that fails verification, unless its peer URL is new. Clients
     /// may not verify it, and peers without TLS never see it.
     pub tolerates_unusable_certificates: bool,

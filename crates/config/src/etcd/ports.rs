@@ -108,7 +108,7 @@ impl Translator<'_> {
             disables_gateway: self.layers.text("enable-grpc-gateway") == "false",
             host_whitelist: self.layers.list("host-whitelist"),
             cors_origins: self.layers.list("cors"),
-            // etcd's default allows every origin.
+            // The origins were chosen for etcd, which has no other paths.
             limits_cors_to_etcd_paths: true,
             ..PortOptions::default()
         })

@@ -141,7 +141,7 @@ pub static TABLE: &[Row] = &[
     row(
         Mapped,
         "cors",
-        "the web origins that may call etcd's HTTP paths, but never Lograft's; by default all",
+        "the web origins that may call etcd's HTTP paths, but never Lograft's; by default none, unlike in etcd",
     ),
     row(Mapped, "max-concurrent-streams", "lowers the limit of streams on a client's connection"),
     row(
@@ -158,7 +158,8 @@ pub static TABLE: &[Row] = &[
     row(
         Mapped,
         "host-whitelist",
-        "the only hosts that a client's HTTP request may name without TLS; by default all",
+        "the only hosts that a client's HTTP request may name without TLS; by default, programs may name any \
+         on etcd's paths, and other requests need an allowed host",
     ),
     row(Mapped, "experimental-enable-lease-checkpoint?", "`--enable-lease-checkpoint`, but off by default"),
     row(Mapped, "enable-v2?", "the v2 API is not served; a takeover stops if v2 keys would be lost"),

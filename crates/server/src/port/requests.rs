@@ -105,9 +105,14 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
         let reject = |request: &Request<Body>, error: &Error| {
             ready(Served { response: apis::error_response(request, error), reservation: None }).boxed()
         };
-        // This needs the origin, which the next step may remove.
+        // This needs the origin, which the next steps may remove.
         let handshake = Handshake::parse(&request);
         let port = self.target.port();
+        if let Some(port) = port
+            && handshake.is_some()
+        {
+            port.hosts.remove_library_origin(&mut request);
+        }
         let allowed_origin = match port {
             // A browser presents its certificate for any page, which must not act as its owner.
             Some(port) if !self.has_certificate => port.socket.filter.take_allowed_origin(&mut request),

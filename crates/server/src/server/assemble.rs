@@ -264,9 +264,7 @@ impl Parts {
         if config.disable_auth {
             tasks.spawn(auth_flags::disable(service.clone()).map(drop).boxed());
         }
-        let ports = &config.port_options;
-        // For etcd's paths, `*` is etcd's default, and not a choice of the operator.
-        if ports.cors_origins.iter().any(|origin| origin == "*") && !ports.limits_cors_to_etcd_paths {
+        if config.port_options.cors_origins.iter().any(|origin| origin == "*") {
             tasks.spawn(auth_flags::warn_of_open_cors(service.clone()).map(drop).boxed());
         }
         if let (Some(path), Some(sha256)) = (&config.root_token_file, &process.root_token) {
