@@ -104,6 +104,9 @@ const NULLABLE: Fields = &[
 /// Messages that a handwritten `check_MESSAGE` function in `src/json.rs` validates after parsing.
 const CHECKED_BY_HAND: [&str; 2] = ["SetRequest", "ChangeAuthRequest"];
 
+/// Messages with a password or a token. `src/lib.rs` gives them a `Debug` that omits it.
+const WITH_SECRETS: [&str; 3] = ["LoginRequest", "LoginResponse", "Password"];
+
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
     let out = PathBuf::from(env::var("OUT_DIR")?);
@@ -113,7 +116,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let pool = DescriptorPool::from_file_descriptor_set(descriptors.clone())?;
     fs::write(out.join("json.rs"), json(&pool))?;
     // Keys and values are shared, not copied: bytes fields become `bytes::Bytes`.
-    tonic_build::configure().build_server(false).bytes(".lograft.v1").compile_fds(descriptors)?;
+    let builder = tonic_build::configure().build_server(false).bytes(".lograft.v1");
+    builder.skip_debug(WITH_SECRETS.map(|name| format!(".{PACKAGE}{name}"))).compile_fds(descriptors)?;
     if env::var_os("CARGO_FEATURE_SERVER").is_some() {
         compile_peer_protocol(&out)?;
         compile_etcd_protocol(&out)?;

@@ -59,6 +59,23 @@ raw_accessor!(raw_prefix(prefix, prefix_bytes) for KeyPermission);
 raw_accessor!(raw_from(from, from_bytes) for RangePermission, Keys);
 raw_accessor!(raw_to(to, to_bytes) for RangePermission, Keys);
 
+/// Implements `Debug` with only the listed fields, because another one is secret.
+macro_rules! debug_only {
+    ($message:ident { $($field:ident),+ }) => {
+        impl std::fmt::Debug for v1::$message {
+            fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                let mut shown = formatter.debug_struct(stringify!($message));
+                $(shown.field(stringify!($field), &self.$field);)+
+                shown.finish_non_exhaustive()
+            }
+        }
+    };
+}
+
+debug_only!(LoginRequest { user });
+debug_only!(LoginResponse { header, ttl_s });
+debug_only!(Password { user });
+
 /// The outcome of a failed write, as gRPC metadata and as an HTTP header: `not-applied` or `unknown`.
 pub const OUTCOME: &str = "lograft-outcome";
 /// The value of [`OUTCOME`] for a write that was not applied, and never will be.
