@@ -11,6 +11,8 @@ use super::terminal::output::visible;
 use lograft_config::ConfigError;
 use lograft_types::secret;
 
+const NOT_A_FLAG: &str = "it is not a flag; put '--' before a value that begins with a dash";
+
 /// The nonzero exit codes. Scripts rely on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -61,10 +63,10 @@ impl Failure {
         Self::new(Code::InvalidInput, message)
     }
 
-    /// Prints one line on stderr. Any argument that it repeats may be a misplaced secret.
+    /// Prints one line on stderr. Any argument or JSON value that it repeats may be a secret.
     pub fn report(&self) -> ExitCode {
         if !self.message.is_empty() {
-            print_stderr(&secret::redact(&self.message));
+            print_stderr(&secret::redact(&secret::without_json_value(&self.message)));
         }
         ExitCode::from(self.code as u8)
     }
@@ -136,6 +138,10 @@ pub fn print_first(messages: &[String]) {
 
 /// Prints clap's output: help on stdout, or one line on stderr.
 pub fn bad_arguments(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
+    if let Some(position) = dashed_value(error, arguments) {
+        let message = format!("unexpected argument at position {position}: {NOT_A_FLAG} (see --help)");
+        return Failure::new(Code::BadArguments, message).report();
+    }
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             drop(error.print());
@@ -182,6 +188,18 @@ fn is_in_subcommand(error: &clap::Error, subcommand: &str) -> bool {
     usage.split_whitespace().nth(2) == Some(subcommand)
 }
 
+/// Finds a value such as `-hunter2` that clap has taken for a short flag. After `-h` it would report a success, and
+/// after `-w` quote the rest.
+fn dashed_value(error: &clap::Error, arguments: &[OsString]) -> Option<usize> {
+    let invalid = error.get(ContextKind::InvalidValue).map(|value| format!("-w{value}"));
+    let asks_for_help = arguments.iter().any(|argument| argument == "-h" || argument == "--help");
+    let shows_help = error.kind() == ErrorKind::DisplayHelp && !asks_for_help;
+    arguments.iter().map(|argument| argument.to_string_lossy()).position(|argument| {
+        argument.len() > 2
+            && (invalid.as_deref() == Some(&argument) || (shows_help && argument.starts_with("-h")))
+    })
+}
+
 /// Rewords an error in which clap would quote an argument that may be secret; `None` for other errors.
 fn without_secret(error: &clap::Error, arguments: &[OsString]) -> Option<String> {
     let context = |kind| error.get(kind).map(ToString::to_string);
@@ -209,7 +227,7 @@ fn without_secret(error: &clap::Error, arguments: &[OsString]) -> Option<String>
     };
     let position = arguments.iter().rposition(is_culprit).map(|at| format!(" at position {at}"));
     let remedy = if unexpected.starts_with('-') {
-        "it is not a flag; put '--' before a value that begins with a dash"
+        NOT_A_FLAG
     } else {
         "there are too many; quote a value that has spaces"
     };

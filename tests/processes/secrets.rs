@@ -6,6 +6,7 @@ use std::process::Stdio;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use lograft_client::v1;
 use lograft_harness::process::{Cluster, program};
 use tokio::process::Command;
 
@@ -64,6 +65,8 @@ async fn a_password_is_not_quoted() {
     for (line, secret) in [
         ("set key @", "--hunter2"),
         ("set key @", "--hunter"),
+        ("set key @", "-hunter2"),
+        ("set key @", "-whunter2"),
         ("set key @", "-----BEGIN KEY-----\nhunter2"),
         ("set key two @", "hunter2"),
         ("user passwd ann @", "hunter2"),
@@ -85,6 +88,7 @@ async fn a_malformed_document_is_not_quoted() {
         ("txn @", "\nput password hunter2 again"),
         ("txn @", "value(password) == hunter2"),
         ("txn @", r#"{"success":[{"set":"hunter2"}]}"#),
+        ("import @ --format json", r#"["hunter2"]"#),
         ("config --config-file @", "backup-url = \"s3://id:hunter2"),
         ("etcd --config-file @", "discovery-password: \"hunter2"),
     ] {
@@ -93,7 +97,7 @@ async fn a_malformed_document_is_not_quoted() {
         assert!(!printed.contains("hunter"), "{text}: {printed}");
     }
 
-    let cluster = Cluster::start(1, &[]).await;
+    let cluster = Cluster::start(1).await;
     for path in ["/v1/login", "/v3/auth/authenticate"] {
         for body in [r#"{"password":73917391}"#, r#""{\"password\":\"73917391\"}""#] {
             let (status, text) = cluster.nodes[0].http("POST", path, body).await;
@@ -102,9 +106,21 @@ async fn a_malformed_document_is_not_quoted() {
     }
 }
 
+#[test]
+fn a_message_hides_its_secret_from_debug_output() {
+    let secret = || "hunter2".to_owned();
+    let messages = (
+        v1::LoginRequest { user: "ann".to_owned(), password: secret() },
+        v1::LoginResponse { token: secret(), ..Default::default() },
+        v1::Password { user: "ann".to_owned(), password: secret() },
+    );
+    let printed = format!("{messages:?}");
+    assert!(printed.contains("ann") && !printed.contains("hunter2"), "{printed}");
+}
+
 #[tokio::test]
 async fn only_its_owner_can_read_a_new_value_file() {
-    let cluster = Cluster::start(1, &[]).await;
+    let cluster = Cluster::start(1).await;
     cluster.nodes[0].http("PUT", "/v1/kv/password", "hunter2").await;
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("value");

@@ -25,7 +25,6 @@ use crate::cli::subcommands::{INTERRUPTED_WRITE, write_failure};
 use crate::cli::terminal::output;
 use lograft_client::v1;
 use lograft_proto::json::parse_txn;
-use lograft_types::secret;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -61,7 +60,7 @@ pub fn run(args: &TxnArgs) -> Result<(), Failure> {
         .map_err(|_| Failure::invalid("the transaction is not UTF-8".to_owned()))?;
     let is_json = text.trim_start().starts_with('{');
     let txn = if is_json { parse_txn(&text) } else { parse_lines(&text) };
-    let txn = txn.map_err(|why| Failure::invalid(secret::without_json_value(&why)))?;
+    let txn = txn.map_err(Failure::invalid)?;
     if txn == v1::TxnRequest::default() {
         return Err(Failure::invalid(
             "the transaction is empty: check the file or the command that feeds stdin".to_owned(),
