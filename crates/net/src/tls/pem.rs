@@ -183,7 +183,7 @@ impl<'a> Block<'a> {
         let name = block.kind().name();
         match end.strip_prefix(&format!("-----END {label}-----")) {
             Some(rest) => Ok((block, rest)),
-            None if end.is_empty() => Err(format!("the file ends in the middle of a {name}")),
+            None if end.is_empty() => Err(format!("the file is truncated in the middle of a {name}")),
             None => Err(format!("the {name} is truncated: its END line is missing or malformed")),
         }
     }
