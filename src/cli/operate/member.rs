@@ -160,9 +160,11 @@ pub fn member(subcommand: &MemberCommand) -> Result<(), Failure> {
             let client = raw_client(&args.client)?;
             let urls = vec![args.url.clone()];
             let changes = vec![add(args.name.clone(), urls, args.no_auto_promote)];
-            let added = async { Ok((client.member_change(changes).await?, backup_flags(&client).await)) };
-            let (changed, flags) = run(added, INTERRUPTED)?;
-            print_with_command(&args.client, changed, &args.name, AddKind::New, flags)
+            let added = async {
+                Ok((client.member_change(changes).await?, shared_settings(&client, &args.client).await))
+            };
+            let (changed, settings) = run(added, INTERRUPTED)?;
+            print_with_command(&args.client, changed, &args.name, AddKind::New, settings)
         }
         MemberCommand::Replace(args) => replace(args),
         MemberCommand::Set(args) => set::set(args),
@@ -247,11 +249,11 @@ fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
         let no_auto_promote = args.no_auto_promote || old.no_auto_promote;
         let changes = vec![remove, add(old.name.clone(), urls, no_auto_promote)];
         // Ask first, because the endpoint may be the member that is replaced.
-        let flags = backup_flags(&client).await;
-        Ok((client.member_change(changes).await?, old.name, kind, flags))
+        let settings = shared_settings(&client, &args.client).await;
+        Ok((client.member_change(changes).await?, old.name, kind, settings))
     };
-    let (changed, name, kind, flags) = run(replaced, INTERRUPTED)?;
-    print_with_command(&args.client, changed, &name, kind, flags)
+    let (changed, name, kind, settings) = run(replaced, INTERRUPTED)?;
+    print_with_command(&args.client, changed, &name, kind, settings)
 }
 
 /// The member with this name or id.
@@ -267,20 +269,37 @@ async fn find(client: &RawClient, named: &str) -> Result<v1::Member, Failure> {
     })
 }
 
-/// The flags that give a new member the backup settings of the others.
-async fn backup_flags(client: &RawClient) -> Vec<String> {
+/// The settings that a new member must have in common with the others.
+struct SharedSettings {
+    requires_client_certs: bool,
+    backup_flags: Vec<String>,
+}
+
+/// Reads the members' settings from their status.
+async fn shared_settings(client: &RawClient, args: &ClientArgs) -> SharedSettings {
     let status = match client.status_with_others().await {
         Ok(status) => status,
         Err(error) => {
             print_stderr(&format!(
                 "cannot read the members' backup settings ({error}): add any to the printed command"
             ));
-            return Vec::new();
+            // A client that has a certificate probably needs it.
+            let requires_client_certs = args.own_cert.as_ref().is_some_and(|path| !path.is_empty());
+            return SharedSettings { requires_client_certs, backup_flags: Vec::new() };
         }
     };
     let members: Vec<_> =
         status.others.iter().filter_map(|other| other.status.as_ref()).chain([&status]).collect();
-    let Some((_, backup)) = lograft_diagnosis::usual_backup(&members) else { return Vec::new() };
+    let mut ports = members.iter().flat_map(|member| &member.ports);
+    SharedSettings {
+        requires_client_certs: ports.any(|port| port.audience == "clients" && !port.ca_hash.is_empty()),
+        backup_flags: backup_flags(&members),
+    }
+}
+
+/// The flags that give a new member the backup settings of the others.
+fn backup_flags(members: &[&v1::StatusResponse]) -> Vec<String> {
+    let Some((_, backup)) = lograft_diagnosis::usual_backup(members) else { return Vec::new() };
     if backup.url.starts_with("s3://") {
         print_stderr("the new member also needs the AWS_* variables of the others");
     }
@@ -298,7 +317,7 @@ fn print_with_command(
     changed: v1::MemberChangeResponse,
     name: &str,
     kind: AddKind,
-    backup_flags: Vec<String>,
+    settings: SharedSettings,
 ) -> Result<(), Failure> {
     let mut words = start_command(&changed.members, name, kind.clone())?;
     if let AddKind::Replacement { client_url } = kind
@@ -306,7 +325,11 @@ fn print_with_command(
     {
         print_stderr("the client URL in the printed command is a guess: change it if clients expect another");
     }
-    words.extend(backup_flags);
+    // The path of the CA file is unknown. This flag keeps the node from starting without one, and serving any client.
+    if settings.requires_client_certs && uses_tls(&words, "--listen-client-urls") {
+        words.push(CLIENT_CERT_AUTH.to_owned());
+    }
+    words.extend(settings.backup_flags);
     if let Some(hint) = tls_hint(&words) {
         print_stderr(&hint);
     }
@@ -314,24 +337,28 @@ fn print_with_command(
     output::print(&render::members_changed(args.write_out, changed, Some(command.join(" "))))
 }
 
+const CLIENT_CERT_AUTH: &str = "--client-cert-auth";
+
+/// Whether the start command `words` gives `flag` an `https` URL.
+fn uses_tls(words: &[String], flag: &str) -> bool {
+    words.windows(2).any(|pair| pair[0] == flag && pair[1].starts_with("https://"))
+}
+
 /// Names the TLS flags that the start command `words` lacks, if it listens on an `https` URL.
 fn tls_hint(words: &[String]) -> Option<String> {
-    let uses_tls =
-        |flag: &str| words.windows(2).any(|pair| pair[0] == flag && pair[1].starts_with("https://"));
-    let flags = match (uses_tls("--listen-client-urls"), uses_tls("--listen-peer-urls")) {
-        (false, false) => return None,
-        (true, false) => "--cert-file and --key-file",
-        (false, true) => "--peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
-        (true, true) => {
-            "--cert-file, --key-file, --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
-        }
-    };
-    let mut hint = format!("the new member also needs its TLS flags: add {flags} to the printed command");
-    if uses_tls("--listen-client-urls") {
-        hint += "; if the other members have --trusted-ca-file, add it too: otherwise the new member serves clients \
-                 without a certificate";
+    let mut flags = Vec::new();
+    if uses_tls(words, "--listen-client-urls") {
+        flags.extend(["--cert-file", "--key-file"]);
     }
-    Some(hint)
+    if words.iter().any(|word| word == CLIENT_CERT_AUTH) {
+        flags.extend(["--trusted-ca-file", "any --client-crl-file"]);
+    }
+    if uses_tls(words, "--listen-peer-urls") {
+        flags.extend(["--peer-cert-file", "--peer-key-file", "--peer-trusted-ca-file"]);
+    }
+    let (last, others) = flags.split_last()?;
+    let others = others.join(", ");
+    Some(format!("the new member also needs its TLS flags: add {others} and {last} to the printed command"))
 }
 
 /// Whether a member is new or a replacement, which determines the suggested data directory and client URL.
@@ -390,7 +417,8 @@ pub fn start_command(members: &[v1::Member], name: &str, kind: AddKind) -> Resul
 /// port that no member uses on that host.
 fn client_url(members: &[v1::Member], peer: &HttpUrl) -> HttpUrl {
     let client_urls = members.iter().flat_map(|member| &member.client_urls);
-    let with_tls = client_urls.filter_map(|url| HttpUrl::parse(url).ok()).map(|url| url.is_tls()).next();
+    // One URL with TLS is enough, because a plaintext URL beside it is usually meant for local clients only.
+    let with_tls = client_urls.filter_map(|url| HttpUrl::parse(url).ok()).map(|url| url.is_tls()).max();
     let peer = &peer.with_tls(with_tls.unwrap_or(peer.is_tls()));
     let urls = members.iter().flat_map(|member| member.peer_urls.iter().chain(&member.client_urls));
     let used: Vec<HttpUrl> = urls.filter_map(|url| HttpUrl::parse(url).ok()).collect();
@@ -421,7 +449,7 @@ mod tests {
             for flag in ["--peer-cert-file", "--peer-key-file", "--peer-trusted-ca-file"] {
                 assert_eq!(hint.contains(flag), peers == "https", "{flag}: {hint}");
             }
-            for flag in ["--cert-file", "--key-file", "--trusted-ca-file"] {
+            for flag in ["--cert-file", "--key-file"] {
                 assert_eq!(hint.contains(flag), clients == "https", "{flag}: {hint}");
             }
         }
