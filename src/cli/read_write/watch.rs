@@ -17,7 +17,7 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::keys::{Target, bytes, not_empty};
-use crate::cli::args::{ClientArgs, parse_timeout};
+use crate::cli::args::{ClientArgs, Format, parse_timeout};
 use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::render;
 use crate::cli::subcommands::{client, run};
@@ -56,7 +56,8 @@ With --mirror, the command gets all keys on stdin, as a JSON object of keys and 
 are left out. After an outage or a restore, it is not run for up to 5 seconds if keys with a lease are missing.
 
 If a node fails, the watch resumes at the next endpoint without missing events. After a long disconnection,
-it may skip intermediate changes or deletions, and then prints a warning on stderr.")]
+it may skip intermediate changes, and then prints a warning on stderr. If it cannot tell which keys were
+deleted, as after a restore, it exits with 1. With -w json, --debounce or --mirror, it starts over instead.")]
 pub struct WatchArgs {
     /// Key to watch; if omitted, watch the given range or all keys
     pub key: Option<OsString>,
@@ -124,6 +125,8 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
 async fn follow(args: &WatchArgs, mut watch: RawWatch) -> Result<(), Failure> {
     let mut has_begun = false;
     let mut is_diff = false;
+    // Whether the consumer may have keys. Revision 1 is the empty store, so a watch from 1 or 2 begins without any.
+    let mut may_have_keys = !args.initial && !(1..=2).contains(&args.from);
     let mut batch = FirstBatch::default();
     // The keys of --initial are no burst to wait out.
     let mut burst =
@@ -163,6 +166,14 @@ async fn follow(args: &WatchArgs, mut watch: RawWatch) -> Result<(), Failure> {
             }
             response = watch.follow() => response?,
         };
+        if response.restart && may_have_keys && !can_restart(args) {
+            return Err(Failure::error(
+                "cannot tell which keys were deleted, because the watch is too far behind, or the cluster was restored \
+                 or replaced: discard any copy of the keys, and start again with --initial; --mirror and -w json \
+                 continue by themselves",
+            ));
+        }
+        may_have_keys |= !response.events.is_empty();
         if let Some(gap) = gap(&response, has_begun || !args.initial, is_diff) {
             print_stderr(gap);
         }
@@ -186,6 +197,12 @@ async fn follow(args: &WatchArgs, mut watch: RawWatch) -> Result<(), Failure> {
             return runs.outcome();
         }
     }
+}
+
+/// Whether the consumer stays correct if the watch restarts with a snapshot, which has no deletions. JSON output marks
+/// the restart, and a debounced command never relies on single events.
+fn can_restart(args: &WatchArgs) -> bool {
+    args.debounce.is_some() || args.command.is_empty() && args.client.write_out == Format::Json
 }
 
 /// Detects the end of the batch that `--once` waits for. A large revision or diff spans several responses.
