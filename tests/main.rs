@@ -13,5 +13,6 @@ mod etcd_differential;
 mod faults;
 mod in_process;
 mod processes;
+mod safe_defaults;
 mod tidy;
 mod upgrade;
