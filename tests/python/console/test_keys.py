@@ -481,21 +481,16 @@ def test_import_shows_its_plan_and_spares_changed_keys(page, cluster):
     page.wait_for_text("dialog", 'Line 2: expected either "value" or "value64"')
     page.press("Cancel")
 
-    lease = cluster.grant("importer")
-    cluster.set("in/leased", "old", lease=lease)
-    document = {"in/a": {"n": 12345678901234567890}, "in/leased": "new", "in/raced": "mine", "in/many/1": "", "elsewhere": "x"}
+    document = {"in/a": {"n": 12345678901234567890}, "in/raced": "mine", "in/many/1": "", "elsewhere": "x"}
     import_file(page, cluster, json.dumps(document, indent=2).encode())
     page.wait_for_text("dialog", "2 to add, 0 to change, 1 unchanged")
-    page.wait_for_text("dialog", "skips 1 key with a lease")
     page.review("keys-import")
     cluster.set("in/raced", "theirs")
     page.press("Import 2 keys")
     page.wait_for_text("dialog", "changed during the import")
-    found = [cluster.get(key) for key in ("in/a", "in/leased", "in/raced", "elsewhere")]
-    assert found == [b'{"n":12345678901234567890}', b"old", b"theirs", None]
-    assert lease_of(cluster, "in/leased") == lease
+    found = [cluster.get(key) for key in ("in/a", "in/raced", "elsewhere")]
+    assert found == [b'{"n":12345678901234567890}', b"theirs", None]
     cluster.http("DELETE", "/v1/kv", prefix="in/")
-    cluster.http("DELETE", f"/v1/leases/{lease}")
 
 
 def test_the_tree_works_by_keyboard(page, cluster):

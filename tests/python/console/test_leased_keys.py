@@ -1,4 +1,4 @@
-"""The tools for settings leave keys with a lease or a TTL alone."""
+"""Keys with a TTL keep their deadlines, and the keys of granted leases stay with their holders."""
 
 import pytest
 
@@ -17,30 +17,38 @@ def lease(cluster):
     cluster.http("DELETE", "/v1/kv", prefix="leased/")
 
 
+def minutes_left(cluster, key):
+    left_ms = cluster.http("GET", f"/v1/ttl/{key}").get("left_ms")
+    return left_ms and round(left_ms / 60_000)
+
+
 @pytest.mark.parametrize("verb", ["Copy", "Move"])
-def test_copy_and_move_skip_sources_and_targets(page, cluster, lease, verb):
-    cluster.set_many({"leased/from/plain": "new", "leased/from/taken": "new"})
+def test_copy_and_move_carry_deadlines_and_leave_granted_leases_alone(page, cluster, lease, verb):
+    cluster.set_many({"leased/from/plain": "same", "leased/from/taken": "new"})
     cluster.set("leased/from/token", "new", ttl_ms=TTL_MS)
+    cluster.set("leased/from/held", "new", lease=lease)
+    cluster.set("leased/to/plain", "same", ttl_ms=TTL_MS)
     cluster.set("leased/to/taken", "old", lease=lease)
     page.open("keys/leased/from/")
     choose(page, verb, "leased/to/")
-    page.wait_for_text("dialog", "skips 2 keys with a lease")
-    # A session or a counter changes all the time.
-    cluster.set("leased/from/token", "new", ttl_ms=TTL_MS)
+    page.wait_for_text("dialog .error", "leased/to/taken belongs to a granted lease")
+
+    cluster.http("DELETE", "/v1/kv", prefix="leased/to/taken")
+    page.press("Review")
+    page.wait_for_text("dialog", "leaves out 1 key with a lease")
+    # A registration changes all the time.
+    cluster.set("leased/from/held", "new", lease=lease)
     page.press(verb)
     page.wait_for_text("#toasts", "to leased/to/")
-    assert [cluster.get(f"leased/to/{name}") for name in ("plain", "taken", "token")] == [b"new", b"old", None]
-    assert cluster.get("leased/from/taken") == cluster.get("leased/from/token") == b"new"
-
-    cluster.http("DELETE", "/v1/kv", prefix="leased/from/plain")
-    choose(page, verb, "leased/to/")
-    page.wait_for_text("dialog .error", "Nothing was changed")
+    assert [cluster.get(f"leased/to/{name}") for name in ("taken", "token", "held")] == [b"new", b"new", None]
+    assert [minutes_left(cluster, f"leased/to/{name}") for name in ("plain", "token")] == [None, 10]
+    assert cluster.get("leased/from/token") == (b"new" if verb == "Copy" else None)
 
 
-def test_export_and_import_fail_if_they_would_skip_everything(page, cluster, lease):
+def test_export_and_import_fail_over_a_granted_lease(page, cluster, lease):
     cluster.set("leased/a", "old", lease=lease)
     page.open("keys/leased/")
-    import_file(page, cluster, b'{"leased/a": "new"}')
+    import_file(page, cluster, b'{"leased/a": "new", "leased/c": "new"}')
     page.wait_for_text("dialog .error", "Nothing was changed")
     page.press("Cancel")
     page.press("Export")
@@ -50,8 +58,34 @@ def test_export_and_import_fail_if_they_would_skip_everything(page, cluster, lea
 
     cluster.set("leased/b", "plain")
     page.press("Export")
-    page.wait_for_text("#toasts", "Exported 1 key, and skipped 1 with a lease")
+    page.wait_for_text("dialog", "leaves out 1 key with a lease")
     assert page.downloaded("leased.json").read_text() == cluster.run("export", "--prefix", "leased/", "--format", "json")
+
+
+def test_export_and_import_carry_deadlines(page, cluster, lease):
+    cluster.set("leased/plain", "value")
+    cluster.set("leased/token", "secret", ttl_ms=TTL_MS)
+    page.open("keys/leased/")
+    page.press("Export")
+    page.click("dialog input[value=json]")
+    page.press("Export")
+    page.wait_for_text("dialog .error", "has a TTL")
+    page.click("dialog input[value=jsonl]")
+    page.press("Export")
+    page.wait_for_text("#toasts", "Exported 2 keys")
+    file = page.downloaded("leased.jsonl")
+    assert "2 unchanged" in cluster.run("import", str(file))
+
+    cluster.set("leased/plain", "value", ttl_ms=TTL_MS)
+    cluster.set("leased/token", "secret")
+    expired = b'{"key":"leased/old","expiring":{"at":"2001-01-01T00:00:00Z","value":"v"}}\n'
+    import_file(page, cluster, file.read_bytes() + expired)
+    page.wait_for_text("dialog", "leaves out 1 key whose deadline has passed")
+    page.press("Import 2 keys")
+    page.wait_for_text("#toasts", "Imported 2 keys")
+    assert [minutes_left(cluster, f"leased/{name}") for name in ("plain", "token")] == [None, 10]
+    import_file(page, cluster, cluster.run("export", "leased/").encode())
+    page.wait_for_text("dialog", "0 to add, 0 to change, 2 unchanged")
 
 
 def test_a_duplicate_needs_a_ttl(page, cluster, lease):
@@ -80,7 +114,8 @@ def test_undo_reverts_a_leased_key_only_by_its_name(page, cluster, lease):
     undo("leased/")
     page.wait_for_text("dialog", "1 key to create again, 2 keys with a lease to leave alone")
     page.press("Revert 1 key")
-    page.wait_for_text("#toasts", "Reverted 1 key, and left 2 alone")
+    page.wait_for_text("dialog .error", "Reverted 1 key, but could not restore 1 key with a TTL")
+    page.press("Cancel")
     undo("leased/undo/")
     page.wait_for_text("dialog .error", "open its own history")
     page.press("Close")

@@ -139,21 +139,21 @@ export const keyPath = (key) =>
 
 export const isAt = (key, revision) => ({ key64: btoa(key), mod_revision: revision });
 
-/** A transaction that sets a key if its mod_revision is `revision`, which is 0 for a new key. The key keeps its lease. */
-export const conditionalSet = (key, value, revision, ttl_ms) => ({
+/** A transaction that sets a key if its mod_revision is `revision`, which is 0 for a new key. */
+export const conditionalSet = (key, value, revision, ttl_ms, keep_lease = revision > 0) => ({
   compare: [isAt(key, revision)],
-  success: [{ set: { key64: btoa(key), value64: btoa(bytesToKey(value)), keep_lease: revision > 0, ttl_ms } }],
+  success: [{ set: { key64: btoa(key), value64: btoa(bytesToKey(value)), keep_lease, ttl_ms } }],
 });
 
 /** Executes `conditionalSet`, and returns the new revision, or 0 if the condition did not hold. */
-export async function writeKey(key, value, revision, ttl_ms) {
+export async function writeKey(key, value, revision, ttl_ms, keep_lease = revision > 0) {
   // A path is preferred, because the largest values do not fit into a transaction as base64.
   if (!keyPath(key)) {
-    const { succeeded, header } = await txn(conditionalSet(key, value, revision, ttl_ms));
+    const { succeeded, header } = await txn(conditionalSet(key, value, revision, ttl_ms, keep_lease));
     return succeeded ? header.revision : 0;
   }
   try {
-    const query = { if_mod_revision: revision, keep_lease: revision > 0, ttl_ms };
+    const query = { if_mod_revision: revision, keep_lease, ttl_ms };
     return (await send("PUT", `/v1/kv/${keyPath(key)}`, query, value)).header.revision;
   } catch (error) {
     if (error.reason === "CONDITION_FAILED") return 0;

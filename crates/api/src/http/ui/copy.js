@@ -5,7 +5,17 @@ import { diffView } from "./diff.js";
 import { h } from "./dom.js";
 import { count, keyOf, parseKey, plural, sameBytes, showKey, size, valueOf } from "./format.js";
 import { canRead, canWrite } from "./session.js";
-import { BATCH_BYTES, BATCH_KEYS, keyList, leasedNotice } from "./transfer.js";
+import {
+  BATCH_BYTES,
+  BATCH_KEYS,
+  addLifetimes,
+  endsAt,
+  heldError,
+  keyList,
+  omittedList,
+  readClock,
+  ttlUntil,
+} from "./transfer.js";
 import { undoNow, undoOutlook } from "./undo.js";
 import { badge, checkbox, notice, openDialog, toast } from "./widgets.js";
 
@@ -81,11 +91,13 @@ export function compareDialog(source) {
   dialog.show({ body: field, actions: [{ label: "Compare", run, isAbortable: true }] });
 }
 
-/** Returns transactions, each a list of writes: a `key`, its `old` pair, and a `value` unless it is removed. */
+/** Returns transactions, each a list of writes: a `key`, its `old` pair, and any `value` and `deadline`. */
 function plan(rows, source, target, isMove, prunes) {
-  const copied = rows.filter((row) => row.here && (isMove || differs(row)));
+  const copied = rows.filter((row) => row.here && (isMove || differs(row) || !endsAt(row.there, row.here.deadline)));
   const steps = copied.map(({ name, here, there }) =>
-    [{ key: target + name, old: there, value: here.value }].concat(isMove ? { key: source + name, old: here } : []),
+    [{ key: target + name, old: there, value: here.value, deadline: here.deadline }].concat(
+      isMove ? { key: source + name, old: here } : [],
+    ),
   );
   for (const { name, here, there } of rows) if (prunes && !here) steps.push([{ key: target + name, old: there }]);
   const batches = [];
@@ -102,9 +114,9 @@ function plan(rows, source, target, isMove, prunes) {
 }
 
 /** Returns the revisions, newest first. `guards` are more conditions for a single transaction. */
-async function apply(batches, guards, dialog) {
-  const operation = ({ key, value }) =>
-    value ? conditionalSet(key, value, 0).success[0] : { delete: { key64: btoa(key) } };
+async function apply(batches, guards, now, dialog) {
+  const operation = ({ key, value, deadline }) =>
+    value ? conditionalSet(key, value, 0, ttlUntil(deadline, now)).success[0] : { delete: { key64: btoa(key) } };
   const revisions = [];
   for (const [at, batch] of batches.entries()) {
     dialog.progress(`${count(at)} of ${plural(batches.length, "transaction")}`, at, batches.length);
@@ -129,11 +141,21 @@ export function copyDialog(source, isMove, changed) {
     if (source.startsWith(target) || target.startsWith(source)) throw new Error("the two folders overlap");
     if (!canWrite(target)) throw new Error("you may not write to that folder");
     const { revision, rows } = await readBoth(source, target, dialog);
-    const settings = rows.filter((row) => !isLeased(row));
-    if (!settings.some(({ here }) => here))
-      throw new Error("nothing was changed: this folder is empty, or each key has a lease here or at the target");
-    const skipped = leasedNotice(rows.filter((row) => isLeased(row) && (row.here || prune.control.checked)).length);
-    const batches = plan(settings, source, target, isMove, prune.control.checked);
+    const now = await readClock(dialog.signal);
+    const sources = rows.filter(({ here }) => here);
+    const [heres, theres] = ["here", "there"].map((side) => sources.flatMap((row) => row[side] ?? []));
+    await addLifetimes(heres, source, now, dialog.signal);
+    await addLifetimes(theres, target, now, dialog.signal);
+    const isOmitted = ({ here, there }) => (here ? here.isGranted || here.hasEnded : there.lease);
+    const data = rows.filter((row) => !isOmitted(row));
+    if (!data.some(({ here }) => here))
+      throw new Error("nothing was changed: this folder is empty, or each key belongs to a granted lease");
+    const held = data.find(({ there }) => there?.isGranted);
+    if (held) throw heldError(target + held.name);
+    const omitted = rows.filter((row) => isOmitted(row) && (row.here || prune.control.checked));
+    const omittedKeys = omitted.map(({ name, here }) => (here ? source : target) + name);
+    const skipped = omittedList(omittedKeys, "with a lease");
+    const batches = plan(data, source, target, isMove, prune.control.checked);
     if (!batches.length)
       return dialog.show({ body: [h("p", "There is nothing to change."), skipped], cancel: "Close" });
     const replaced = batches.flat().filter(({ old }) => old);
@@ -148,7 +170,7 @@ export function copyDialog(source, isMove, changed) {
         if (prune.control.checked && !rows.some(isLeased)) guarded.push(target);
       }
       const guards = guarded.map((prefix) => ({ prefix64: btoa(prefix), result: "LESS", mod_revision: revision + 1 }));
-      const revisions = await apply(batches, guards, dialog).finally(changed);
+      const revisions = await apply(batches, guards, now, dialog).finally(changed);
       const undo = async () => {
         const prefixes = !isMove ? [target] : canRead("") ? [undefined] : [source, target];
         await undoNow(revisions.flatMap((revision) => prefixes.map((prefix) => ({ prefix, revision }))));
@@ -164,6 +186,8 @@ export function copyDialog(source, isMove, changed) {
       body: [
         keyList(batches.flat(), action),
         skipped,
+        batches.flat().some(({ old, deadline }) => (old ? old.lease : deadline)) &&
+          notice("warning", "An undo cannot revert this for the keys with a TTL."),
         batches.length > 1 && notice("warning", "This takes several transactions, so clients may see a part of it."),
         note,
       ],

@@ -18,7 +18,7 @@ import {
   valueOf,
 } from "./format.js";
 import { jsonError, objectMembers } from "./json.js";
-import { badge, notice, openDialog, toast } from "./widgets.js";
+import { badge, checkbox, notice, openDialog, toast } from "./widgets.js";
 
 export const BATCH_KEYS = 96;
 /** As base64, this is well below the default `--max-request-bytes`. */
@@ -27,15 +27,72 @@ export const BATCH_BYTES = 512 << 10;
 const MAX_FILE_BYTES = 64 << 20;
 const MAX_LISTED = 100;
 
-/** Says how many keys are skipped, if any. A key that expires is not a setting. */
-export const leasedNotice = (keys) => keys > 0 && notice("warning", `This skips ${plural(keys, "key")} with a lease.`);
+/** How far two measurements of one deadline may differ, because requests take time. */
+const TOLERANCE_MS = 2000;
 
+export const keyList = (changes, describe) =>
+  h(
+    "ul.key-list",
+    changes.slice(0, MAX_LISTED).map((change) => h("li", describe?.(change), showKey(change.key))),
+    changes.length > MAX_LISTED && h("li.soft", `and ${count(changes.length - MAX_LISTED)} more`),
+  );
+
+/** Names the keys that are left out, if any. */
+export const omittedList = (keys, why) =>
+  keys.length > 0 && [
+    notice("warning", `This leaves out ${plural(keys.length, "key")} ${why}.`),
+    keyList(keys.map((key) => ({ key }))),
+  ];
+
+/** The error for a write that would take a key from the holder of a lease. */
+export const heldError = (key) =>
+  new Error(`nothing was changed: ${showKey(key)} belongs to a granted lease, as a lock does`);
+
+/** Returns a function that tells the cluster's time. Deadlines do not depend on the browser's clock. */
+export async function readClock(signal) {
+  const { clock_ms } = await get("/v1/whoami", {}, signal);
+  const readAt = performance.now();
+  return () => clock_ms + Math.floor(performance.now() - readAt);
+}
+
+/** Marks each leased pair as `isGranted` or `hasEnded`, or gives it a `deadline`. The pairs are in key order. */
+export async function addLifetimes(kvs, prefix, now, signal) {
+  const leased = kvs.filter(({ lease }) => lease);
+  for (let at = 0; at < leased.length; ) {
+    const page = await get("/v1/ttls", { prefix, start: keyOf(leased[at]) }, signal);
+    const listed = new Map(page.keys.map((each) => [keyOf(each), each]));
+    for (; at < leased.length && (!page.more || keyOf(leased[at]) <= keyOf(page.keys.at(-1))); at += 1) {
+      const [kv, found] = [leased[at], listed.get(keyOf(leased[at]))];
+      if (!found || found.left_ms === 0) kv.hasEnded = true;
+      else if (!found.lease) throw new Error(`${showKey(keyOf(kv))} has lost its TTL while it was read: start again`);
+      else if (found.left_ms === undefined) kv.isGranted = true;
+      else Object.assign(kv, { deadline: now() + found.left_ms, elapsed: found.ttl_ms - found.left_ms });
+    }
+  }
+}
+
+/** Whether a stored pair has this deadline, or is permanent if there is none. A TTL may run up to 1% slow. */
+export function endsAt(kv, deadline) {
+  if (deadline === undefined) return !kv.lease;
+  const lateMs = kv.deadline - deadline;
+  return lateMs >= -TOLERANCE_MS && lateMs <= TOLERANCE_MS + kv.elapsed / 100;
+}
+
+/** The TTL of a write that is sent now; undefined for a permanent key. */
+export const ttlUntil = (deadline, now) => (deadline === undefined ? undefined : Math.max(deadline - now(), 1));
+
+/** The value of a key with a deadline is nested, so that the importer of 0.6 refuses it, and makes nothing permanent. */
 function jsonlLine(kv) {
   const field = (name) => (`${name}64` in kv ? { [`${name}64`]: kv[`${name}64`] } : { [name]: kv[name] });
-  return `${JSON.stringify({ ...field("key"), ...field("value") })}\n`;
+  const rest = kv.lease ? { expiring: { at: new Date(kv.deadline).toISOString(), ...field("value") } } : field("value");
+  return `${JSON.stringify({ ...field("key"), ...rest })}\n`;
 }
 
 function jsonMember(kv, isFirst) {
+  if (kv.lease)
+    throw new Error(
+      `${showKey(keyOf(kv))} has a TTL, which a JSON object cannot hold: choose JSON Lines, or leave such keys out`,
+    );
   if ("key64" in kv || "value64" in kv)
     throw new Error(`${showKey(keyOf(kv))} is binary, which a JSON object cannot hold: choose JSON Lines`);
   return `${isFirst ? "" : ","}\n  ${JSON.stringify(kv.key)}: ${JSON.stringify(kv.value)}`;
@@ -52,30 +109,41 @@ export function exportDialog(prefix) {
   const choices = h(
     "fieldset",
     h("legend", "Format"),
-    option("jsonl", "JSON Lines", "One key on each line. Keeps every byte."),
+    option("jsonl", "JSON Lines", "One key on each line. Keeps every byte, and TTLs."),
     option("json", "JSON object", "Maps each key to a string. Text only."),
   );
+  const skipTtl = checkbox("Leave out the keys with a TTL");
   const run = async () => {
     const format = choices.querySelector(":checked").value;
     const { keys } = await get("/v1/tree", { prefix, limit: 1 }, dialog.signal);
     const parts = [];
-    let [exported, leased] = [0, 0];
+    const now = await readClock(dialog.signal);
+    const omitted = [];
+    let exported = 0;
+    const isOmitted = (kv) => kv.lease && kv.deadline === undefined;
     for (let page, revision; page?.more !== false; revision ??= page.header.revision) {
-      dialog.progress(`${count(exported + leased)} of ${plural(keys, "key")}`, exported + leased, keys);
+      const done = exported + omitted.length;
+      dialog.progress(`${count(done)} of ${plural(keys, "key")}`, done, keys);
       page = await get("/v1/kv", { prefix, start_after: page && keyOf(page.kvs.at(-1)), revision }, dialog.signal);
-      const kvs = page.kvs.filter(({ lease }) => !lease);
+      if (!skipTtl.control.checked) await addLifetimes(page.kvs, prefix, now, dialog.signal);
+      const kvs = page.kvs.filter((kv) => !isOmitted(kv));
       parts.push(
         new Blob(kvs.map((kv, at) => (format === "json" ? jsonMember(kv, exported + at === 0) : jsonlLine(kv)))),
       );
       exported += kvs.length;
-      leased += page.kvs.length - kvs.length;
+      omitted.push(...page.kvs.filter(isOmitted).map(keyOf));
     }
-    if (leased && !exported) throw new Error("nothing was exported: every key has a lease");
+    if (omitted.length && !exported) throw new Error("nothing was exported: every key has a lease");
     download(`${fileName(prefix)}.${format}`, format === "json" ? ["{", ...parts, "\n}\n"] : parts);
-    toast(`Exported ${plural(exported, "key")}${leased ? `, and skipped ${count(leased)} with a lease` : ""}`);
+    toast(`Exported ${plural(exported, "key")}`);
+    if (omitted.length) dialog.show({ body: omittedList(omitted, "with a lease"), cancel: "Close" });
   };
   dialog.show({
-    body: [choices, h("p.soft", "All keys come from one revision. Keys with a lease or a TTL are skipped.")],
+    body: [
+      choices,
+      skipTtl,
+      h("p.soft", "All keys come from one revision. Keys of granted leases, such as locks, are left out."),
+    ],
     actions: [{ label: "Export", run, isAbortable: true }],
   });
 }
@@ -87,16 +155,23 @@ function exactText(text) {
 
 function parseLine(line) {
   const record = JSON.parse(line);
-  const field = (name) => {
-    const [text, base64] = [record?.[name], record?.[`${name}64`]];
+  const field = (object, name) => {
+    const [text, base64] = [object?.[name], object?.[`${name}64`]];
     if (typeof text === "string" && base64 === undefined) return exactText(text);
     if (typeof base64 === "string" && text === undefined) return keyToBytes(atob(base64));
     throw new Error(`expected either "${name}" or "${name}64", as a string`);
   };
-  return [bytesToKey(field("key")), field("value")];
+  const key = bytesToKey(field(record, "key"));
+  const { expiring } = record;
+  if (expiring?.constructor !== Object) return [key, field(record, "value")];
+  if ("value" in record || "value64" in record) throw new Error('the value of a key with a TTL belongs inside "expiring"');
+  // Without the Z, the time would be read in the browser's time zone.
+  const deadline = /^\d{4}-\d\d-\d\dT.+Z$/.test(expiring.at) ? Date.parse(expiring.at) : NaN;
+  if (Number.isNaN(deadline)) throw new Error('"at" is not a time in UTC, such as 2027-01-21T08:30:00Z');
+  return [key, field(expiring, "value"), deadline];
 }
 
-/** Returns the pairs of key and value in a file. Throws if any part of it is invalid. */
+/** Returns the key, the value and the deadline, if any, of each record. Throws if any part of the file is invalid. */
 function parseFile(bytes) {
   const source = decode(bytes)?.replace(/^\ufeff/, "");
   if (source === undefined) throw new Error("the file is not UTF-8: expected JSON Lines or a JSON object");
@@ -120,28 +195,32 @@ function parseFile(bytes) {
   ]);
 }
 
-/** Returns the `changes` in key order, each with the `revision` that it saw, and how many keys are `leased`. */
-async function plan(pairs, prefix, dialog) {
-  const changes = [];
-  let leased = 0;
+/** Returns the `changes` in key order, each with the `revision` that it saw, and the keys that have `expired`. */
+async function plan(pairs, prefix, now, dialog) {
+  const [changes, expired] = [[], []];
+  const names = new Set(pairs.map(([key]) => key));
   pairs.sort(([a], [b]) => (a < b ? -1 : 1));
   for (let at = 0; at < pairs.length; ) {
     dialog.progress(`Comparing ${count(at)} of ${plural(pairs.length, "key")}`, at, pairs.length);
     const page = await get("/v1/kv", { prefix, start: pairs[at][0], limit: 500 }, dialog.signal);
-    const [stored, last] = [new Map(page.kvs.map((kv) => [keyOf(kv), kv])), page.more && keyOf(page.kvs.at(-1))];
+    const named = page.kvs.filter((kv) => names.has(keyOf(kv)));
+    await addLifetimes(named, prefix, now, dialog.signal);
+    const [stored, last] = [new Map(named.map((kv) => [keyOf(kv), kv])), page.more && keyOf(page.kvs.at(-1))];
     for (; at < pairs.length && (!last || pairs[at][0] <= last); at += 1) {
-      const [key, value] = pairs[at];
+      const [key, value, deadline] = pairs[at];
       if (key === pairs[at - 1]?.[0]) throw new Error(`the file has ${showKey(key)} twice`);
       const old = stored.get(key);
-      if (old?.lease) leased += 1;
-      else if (!old || !sameBytes(valueOf(old), value)) changes.push({ key, value, revision: old?.mod_revision ?? 0 });
+      if (deadline <= now()) expired.push(key);
+      else if (old?.isGranted) throw heldError(key);
+      else if (!old || !sameBytes(valueOf(old), value) || !endsAt(old, deadline))
+        changes.push({ key, value, deadline, revision: old?.mod_revision ?? 0 });
     }
   }
-  return { changes, leased };
+  return { changes, expired };
 }
 
 /** Writes each change if its key is as it was compared. Returns the changes for which that did not hold. */
-async function apply(changes, dialog) {
+async function apply(changes, now, dialog) {
   const conflicts = [];
   for (let at = 0; at < changes.length; ) {
     dialog.progress(`${count(at)} of ${plural(changes.length, "key")}`, at, changes.length);
@@ -149,7 +228,13 @@ async function apply(changes, dialog) {
     const batch = changes
       .slice(at, at + BATCH_KEYS)
       .filter(({ key, value }, index) => (bytes += 2 * key.length + value.length) <= BATCH_BYTES || index === 0);
-    const sets = batch.map(({ key, value, revision }) => [key, value, revision]);
+    const sets = batch.map(({ key, value, revision, deadline }) => [
+      key,
+      value,
+      revision,
+      ttlUntil(deadline, now),
+      false,
+    ]);
     try {
       const results =
         sets.length === 1
@@ -166,13 +251,6 @@ async function apply(changes, dialog) {
   return conflicts;
 }
 
-export const keyList = (changes, describe) =>
-  h(
-    "ul.key-list",
-    changes.slice(0, MAX_LISTED).map((change) => h("li", describe?.(change), showKey(change.key))),
-    changes.length > MAX_LISTED && h("li.soft", `and ${count(changes.length - MAX_LISTED)} more`),
-  );
-
 export function importDialog(prefix, changed) {
   const dialog = openDialog("Import keys");
   const chooser = h("input", { type: "file" });
@@ -184,12 +262,12 @@ export function importDialog(prefix, changed) {
       throw new Error(`the file is larger than ${size(MAX_FILE_BYTES)}: use \`lograft import\``);
     const all = parseFile(new Uint8Array(await file.arrayBuffer()));
     const pairs = all.filter(([key]) => key && key.startsWith(prefix));
-    const { changes, leased } = await plan(pairs, prefix, dialog);
-    if (leased && leased === pairs.length) throw new Error("nothing was changed: every key to replace has a lease");
-    const unchanged = pairs.length - changes.length - leased;
+    const now = await readClock(dialog.signal);
+    const { changes, expired } = await plan(pairs, prefix, now, dialog);
+    const unchanged = pairs.length - changes.length - expired.length;
     const added = changes.filter(({ revision }) => revision === 0).length;
     const run = async () => {
-      const conflicts = await apply(changes, dialog).catch((error) =>
+      const conflicts = await apply(changes, now, dialog).catch((error) =>
         dialog.show({ body: notice("error", error.message), cancel: "Close" }),
       );
       changed();
@@ -204,7 +282,7 @@ export function importDialog(prefix, changed) {
     dialog.show({
       body: [
         h("p", `${count(added)} to add, ${count(changes.length - added)} to change, ${count(unchanged)} unchanged.`),
-        leasedNotice(leased),
+        omittedList(expired, "whose deadline has passed"),
         all.length > pairs.length &&
           notice(
             "warning",

@@ -19,8 +19,10 @@ const ACTIONS = {
 /** Says why leases prevent a whole undo. One that names a `key` may revert it while its earlier lease lasts. */
 const leaseRefusal = (key) =>
   key
-    ? "Nothing was changed: the key's earlier TTL or lease has ended, or is another user's."
+    ? "Nothing was changed: the key's earlier TTL or lease has ended or is another user's, or an undo would delete it."
     : "Nothing was changed: the keys have or had a lease. To revert one, open its own history.";
+
+const lostDeadlines = (keys) => `${plural(keys, "key")} with a TTL, because history does not have deadlines`;
 
 /** Whether a deletion could be undone, and the note that says so. `change` has the parameters of the history's status. */
 export async function undoOutlook(change, values, signal) {
@@ -38,7 +40,7 @@ export async function undoOutlook(change, values, signal) {
 
 /** Runs an undo, or its dry run, to the end. */
 async function run(selection, signal, progress) {
-  const result = { listed: [], counts: new Map(), reverted: 0, skipped: 0, leased: 0 };
+  const result = { listed: [], counts: new Map(), reverted: 0, skipped: 0, leased: 0, lost: 0 };
   for await (const { keys, total_keys, from_revision, to_revision, atomic, irreversible } of events(
     "POST",
     "/v1/undo",
@@ -51,6 +53,7 @@ async function run(selection, signal, progress) {
       result.counts.set(summary, (result.counts.get(summary) ?? 0) + 1);
       result[key.action.startsWith("SKIP") ? "skipped" : "reverted"] += 1;
       if (key.action === "SKIP_LEASE_EXPIRED") result.leased += 1;
+      if (key.deadline_lost) result.lost += 1;
       if (result.listed.length < MAX_LISTED) result.listed.push(key);
     }
     progress?.(
@@ -66,14 +69,16 @@ async function run(selection, signal, progress) {
 }
 
 export async function undoNow(selections, progress) {
-  let [reverted, skipped, refusal] = [0, 0, null];
+  let [reverted, skipped, lost, refusal] = [0, 0, 0, null];
   for (const selection of [selections].flat()) {
     const result = await run(selection, undefined, progress);
     reverted += result.reverted;
     skipped += result.skipped;
+    lost += result.lost;
     refusal ??= result.refusal;
   }
   if (refusal && !reverted) throw new Error(refusal);
+  if (lost) throw new Error(`reverted ${plural(reverted, "key")}, but could not restore ${lostDeadlines(lost)}`);
   toast(`Reverted ${plural(reverted, "key")}${skipped ? `, and left ${count(skipped)} alone` : ""}`, {
     tone: skipped ? "warning" : "ok",
   });
@@ -99,6 +104,7 @@ export function undoDialog({ key, prefix, ...period }, done) {
           plan.listed.map(item),
           plan.total > MAX_LISTED && h("li.soft", `and ${count(plan.total - MAX_LISTED)} more`),
         ),
+        plan.lost > 0 && notice("warning", `This cannot restore ${lostDeadlines(plan.lost)}.`),
         plan.irreversible && notice("warning", "This cannot be undone: the current values exceed the history limit."),
         !plan.atomic && h("p.soft", "This takes several transactions, so clients may see a part of it."),
         plan.atomic && !plan.irreversible && h("p.soft", "An undo is a new change, so it can be undone too."),
