@@ -143,3 +143,36 @@ async fn a_repair_that_finds_only_a_successor_stops_for_good() {
     assert_eq!(old.wait().code(), Some(6), "{}", old.log_tail());
     assert!(fs::read_to_string(old.data_dir.join("stopped.txt")).unwrap().contains("was superseded"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_a_minority_needs_the_operator_to_accept_missing_writes() {
+    let mut cluster = filled(3).await;
+    cluster.nodes[0].terminate();
+    cluster.nodes[1].eventually_sets("last", "acknowledged").await;
+    cluster.nodes[1..].iter_mut().for_each(Node::kill);
+    let file = cluster.nodes[0].data_dir.with_extension("db");
+    let backup = |nodes: &[Node], flags: &[&str]| {
+        let mut line = [&["backup", file.to_str().unwrap()], flags].concat();
+        line.extend(nodes.iter().flat_map(|node| ["--data-dir", node.data_dir.to_str().unwrap()]));
+        let (code, _, errors) = run(&line);
+        (code, errors)
+    };
+
+    for format in ["lograft", "etcd"] {
+        assert_says(backup(&cluster.nodes[..1], &["--format", format]), 1, "--accept-missing-writes");
+        assert!(!file.exists());
+    }
+    assert_says(backup(&cluster.nodes[..1], &["--accept-missing-writes"]), 0, "may have acknowledged writes");
+    fs::remove_file(&file).unwrap();
+    assert_eq!(backup(&cluster.nodes[..2], &[]), (0, String::new()));
+    assert!(String::from_utf8_lossy(&fs::read(&file).unwrap()).contains("acknowledged"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_of_two_voters_has_every_acknowledged_write() {
+    let mut cluster = filled(2).await;
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    let dir = cluster.nodes[0].data_dir.to_str().unwrap();
+    let (code, _, errors) = run(&["backup", &format!("{dir}.db"), "--data-dir", dir]);
+    assert_eq!((code, &*errors), (0, ""));
+}

@@ -15,8 +15,8 @@ Examples:
   lograft backup monday.db
   lograft --endpoints n2:2379 backup - | zstd > monday.db.zst
   curl -fOJ http://127.0.0.1:2379/v1/backup      download a backup over HTTP
-  lograft backup --format etcd --data-dir d1 etcd.db
-                                                 a snapshot for etcd, from a stopped node
+  lograft backup --format etcd --data-dir d1 --data-dir d2 etcd.db
+                                                 a snapshot for etcd, from two stopped nodes of three
 
 The backup contains every write acknowledged before it started. The file is created only once it is complete
 and verified; an existing file is never overwritten. A backup written to stdout is not verified: use
@@ -30,9 +30,12 @@ pub struct BackupArgs {
     /// File format
     #[arg(long, value_enum, default_value_t = BackupFormat::Lograft)]
     pub format: BackupFormat,
-    /// Read a stopped node's data directory instead of the endpoints; repeat it to use the most advanced one
+    /// Read a stopped node's data directory instead of the endpoints; repeat it for a majority of the voters
     #[arg(long, value_name = "DIR", value_parser = crate::cli::args::data_dir(), conflicts_with = "serializable")]
     pub data_dir: Vec<PathBuf>,
+    /// Make the backup even if the members whose directories are not given may have later writes
+    #[arg(long, requires = "data_dir")]
+    pub accept_missing_writes: bool,
     #[command(flatten)]
     pub keys: KeyFileArgs,
     #[command(flatten)]

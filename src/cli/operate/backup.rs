@@ -110,7 +110,7 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), Failure> {
         })?;
         revision
     } else {
-        let state = read_stopped(&args.data_dir)?;
+        let state = read_stopped(&args.data_dir, args.accept_missing_writes)?;
         let has_password = state.store.access().operators().any(|(_, user)| user.password.is_some());
         if etcd_format && state.store.access().enabled && !has_password {
             print_stderr("warning: no operator has a password, so only a certificate can administer etcd");
@@ -183,7 +183,7 @@ fn download(
 }
 
 /// Returns the most advanced state in the directories of stopped nodes.
-fn read_stopped(dirs: &[PathBuf]) -> Result<Recovery, Failure> {
+fn read_stopped(dirs: &[PathBuf], accepts_missing_writes: bool) -> Result<Recovery, Failure> {
     let failed = |why: String| Failure::error(format!("no backup was made: {why}"));
     let budget = serve::adopt_budget(&[])?;
     let state = super::recover::plan(dirs, budget).map_err(|error| failed(error.to_string()))?;
@@ -200,9 +200,16 @@ fn read_stopped(dirs: &[PathBuf]) -> Result<Recovery, Failure> {
     if let Some(eviction) = &state.eviction {
         print_stderr(&format!("warning: the backup has {eviction}"));
     }
-    if state.absent.len() >= dirs.len() {
+    if state.may_lack_writes {
         let absent = state.absent.join(", ");
-        print_stderr(&format!("warning: {absent} may have later writes, unless they stopped earlier"));
+        let risk = format!("{absent} may have acknowledged writes after revision {}", state.store.revision());
+        if !accepts_missing_writes {
+            return Err(failed(format!(
+                "{risk}: repeat --data-dir for a majority of the voters or, if their disks are lost, add \
+                 --accept-missing-writes"
+            )));
+        }
+        print_stderr(&format!("warning: {risk}"));
     }
     Ok(state)
 }
