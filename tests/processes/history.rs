@@ -390,7 +390,7 @@ async fn changed_keys_and_expired_leases_are_reported_and_left_alone() {
     assert_eq!(code, ERROR, "{output}{errors}");
     assert_contains(
         &output,
-        &["app/changed (changed meanwhile)", "app/leased (has or had a lease)", "1 key created"],
+        &["app/changed (changed meanwhile)", "app/leased (its earlier deadline is unknown)", "1 key created"],
     );
     assert_contains(&errors, &["skipped 1 key that changed"]);
     assert_eq!(ok(node, "list"), "app/changed\nnew\napp/quiet\nold\n");

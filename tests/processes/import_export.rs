@@ -1,5 +1,6 @@
 //! `lograft export` and `lograft import`: formats, refusals, pruning, conflicts and permissions.
 
+mod deadlines;
 mod mistakes;
 mod workflow;
 
@@ -338,7 +339,8 @@ async fn import_detects_each_format_and_selects_the_prefix() {
 async fn import_recovers_one_prefix_from_a_backup_and_names_a_corrupt_one() {
     let store = Store::start(&[]).await;
     store.reset(&pairs(&[("app/a", "first"), ("other", "old")])).await;
-    store.client.set("app/lock", "me").ttl(Duration::from_secs(3600)).await.expect("a write");
+    let lease = store.client.lease(Duration::from_secs(3600)).await.expect("a lease");
+    store.client.set("app/lock", "me").lease(&lease).await.expect("a write");
     store.ok("backup monday.db", "");
     let mut backup = fs::read(store.dir.path().join("monday.db")).expect("a backup");
     for source in ["monday.db", "-"] {
@@ -459,7 +461,7 @@ async fn prune_is_planned_atomic_and_reversible_and_spares_leased_keys() {
     }
     let before = store.pairs("").await;
     let import = "import - --prefix app/ --prune";
-    let file = r#"{"app/leased":2,"app/new":2,"app/same":1}"#;
+    let file = r#"{"app/new":2,"app/same":1}"#;
 
     store.fails("import - --prune", file, BAD_ARGUMENTS, "--prefix");
     store.fails("import - --prune --prefix ''", file, BAD_ARGUMENTS, "not empty");

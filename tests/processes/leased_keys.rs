@@ -1,6 +1,6 @@
-//! A key that expires is not a setting: what each command does with locks, registrations and keys with a TTL.
+//! What each command does with locks, registrations and keys with a TTL.
 
-use lograft_client::Entry;
+use lograft_client::{Entry, Ttl};
 use lograft_harness::{TIMEOUT, until};
 
 use super::commands::{Shell, assert_contains};
@@ -16,6 +16,10 @@ enum Treatment {
     Shows,
     /// It leaves them as they are, makes no copy, and says this.
     Skips(&'static str),
+    /// It copies the key with a TTL, and names the others.
+    Copies,
+    /// It moves the key with a TTL, and names the others.
+    Moves,
     /// It changes nothing at all, and exits with this code.
     Refuses(i32),
     Deletes,
@@ -32,47 +36,46 @@ const COMMANDS: &[(&str, Treatment)] = &[
     ("lograft diff --prefix $A --from $BEFORE", Treatment::Shows),
     ("lograft del --prefix $A --dry-run", Treatment::Shows),
     ("lograft del --prefix $A --yes", Treatment::Deletes),
-    ("lograft export $A >file && ! grep -e token -e host -e job file", Treatment::Skips("ignoring 3 keys")),
+    ("lograft export $A | sed s,$A,$C, | lograft import -", Treatment::Copies),
+    ("lograft cp $A $C --prefix", Treatment::Copies),
+    ("lograft mv $A $C --prefix", Treatment::Moves),
     (
-        "lograft export $A --format yaml | lograft import - --format yaml --prefix $C",
-        Treatment::Skips("ignoring 3 keys"),
+        "lograft export $A --format yaml --skip-ttl | lograft import - --format yaml --prefix $C",
+        Treatment::Skips("/a/token: it has a TTL"),
     ),
-    ("lograft cp $A $C --prefix", Treatment::Skips("ignoring 3 keys")),
-    ("lograft mv $A $C --prefix", Treatment::Skips("ignoring 3 keys")),
-    ("lograft cp $B $A --prefix", Treatment::Skips("not overwriting 3 keys")),
+    ("lograft cp $A $C --prefix --dry-run", Treatment::Skips("/c/token")),
     (
-        "lograft mv $B $A --prefix && test $(lograft ls $B --keys-only | wc -l) = 3",
-        Treatment::Skips("not overwriting 3 keys"),
-    ),
-    ("lograft set ${C}limit 1 && lograft cp $C $A --prefix --delete", Treatment::Skips("keeps 3 keys")),
-    (
-        "lograft export $B --format yaml | lograft import - --format yaml --prefix $A",
-        Treatment::Skips("not overwriting 3 keys"),
+        "lograft set ${C}limit 1 && lograft cp $C $A --prefix --delete",
+        Treatment::Skips("/a/token: it has a lease"),
     ),
     (
         "echo 'limit: 1' | lograft import - --format yaml --prefix $A --prune",
-        Treatment::Skips("keeps 3 keys"),
+        Treatment::Skips("/a/token: it has a lease"),
     ),
-    (
-        "lograft backup $BEFORE.db && lograft import $BEFORE.db --prefix $A",
-        Treatment::Skips("ignoring 3 keys"),
-    ),
-    ("lograft undo --prefix $A --from $BEFORE --yes", Treatment::Skips("3 keys skipped")),
-    ("lograft export ${A}token", Treatment::Refuses(INVALID_INPUT)),
-    ("lograft cp ${A}token ${C}token", Treatment::Refuses(INVALID_INPUT)),
-    ("lograft mv ${A}token ${C}token", Treatment::Refuses(INVALID_INPUT)),
-    ("lograft cp ${B}token ${A}token", Treatment::Refuses(INVALID_INPUT)),
+    ("lograft undo --prefix $A --from $BEFORE --yes", Treatment::Skips("/a/token (has or had a lease)")),
+    ("lograft export $A --format json", Treatment::Refuses(INVALID_INPUT)),
+    ("lograft export $A --format yaml", Treatment::Refuses(INVALID_INPUT)),
+    ("lograft export ${A}host", Treatment::Refuses(INVALID_INPUT)),
+    ("lograft cp ${A}host ${C}host", Treatment::Refuses(INVALID_INPUT)),
+    ("lograft mv ${A}host ${C}host", Treatment::Refuses(INVALID_INPUT)),
+    ("lograft cp $B $A --prefix", Treatment::Refuses(INVALID_INPUT)),
+    ("lograft cp $B $A --prefix --dry-run", Treatment::Refuses(INVALID_INPUT)),
+    ("lograft mv $B $A --prefix", Treatment::Refuses(INVALID_INPUT)),
     ("lograft mv ${B}host ${A}host", Treatment::Refuses(INVALID_INPUT)),
-    ("echo 'token: x' | lograft import - --format yaml --prefix $A", Treatment::Refuses(INVALID_INPUT)),
     (
-        "lograft backup $BEFORE.db && lograft import $BEFORE.db --prefix ${A}token",
+        "echo '{host: x, limit: 1}' | lograft import - --format yaml --prefix $A",
         Treatment::Refuses(INVALID_INPUT),
     ),
+    (
+        "lograft backup $BEFORE.db && lograft import $BEFORE.db --prefix ${A}host",
+        Treatment::Refuses(INVALID_INPUT),
+    ),
+    ("lograft undo ${A}token --yes", Treatment::Refuses(ERROR)),
     ("lograft undo --revision $((BEFORE + 1)) --yes", Treatment::Refuses(ERROR)),
 ];
 
 #[tokio::test]
-async fn tools_for_settings_leave_leased_keys_alone_and_all_others_include_them() {
+async fn no_tool_takes_a_key_from_its_holder_or_makes_it_permanent() {
     let shell = Shell::start().await;
     let client = &shell.client;
     for (number, &(command, treatment)) in COMMANDS.iter().enumerate() {
@@ -93,15 +96,25 @@ async fn tools_for_settings_leave_leased_keys_alone_and_all_others_include_them(
 
         let all = client.list(format!("{number}/")).await.expect("a list");
         let kept = leased.iter().filter(|entry| all.contains(entry)).count();
-        assert_eq!(kept, if matches!(treatment, Treatment::Deletes) { 0 } else { 3 }, "{command}");
+        let expected = match treatment {
+            Treatment::Deletes => 0,
+            Treatment::Moves => 2,
+            _ => 3,
+        };
+        assert_eq!(kept, expected, "{command}");
         let is_copy =
             |entry: &&Entry| entry.key().starts_with(c.as_bytes()) && !entry.key().ends_with(b"limit");
-        assert_eq!(all.iter().find(is_copy), None, "{command}");
+        let copies = usize::from(matches!(treatment, Treatment::Copies | Treatment::Moves));
+        assert_eq!(all.iter().filter(is_copy).count(), copies, "{command}");
         match treatment {
             Treatment::Shows => {
                 leased.iter().for_each(|entry| assert_contains(&output, &[entry.key_text().expect("text")]))
             }
             Treatment::Skips(message) => assert_contains(&(output + &errors), &[message]),
+            Treatment::Copies | Treatment::Moves => {
+                assert!(matches!(client.ttl(format!("{c}token")).await, Ok(Ttl::Left(_))), "{command}");
+                assert_contains(&errors, &[&format!("leaving out {a}host"), &format!("leaving out {a}job/")]);
+            }
             Treatment::Refuses(_) => {
                 assert!(all.len() == 8 && all.iter().all(|entry| entry.revision() <= last), "{command}");
             }
@@ -118,6 +131,18 @@ async fn an_undo_of_one_leased_key_reverts_it_or_fails() {
 
     shell.ok("lograft set k 20 --ttl 1h && lograft del k").await;
     assert_contains(&shell.exits(ERROR, "lograft undo k --yes").await.1, &["earlier TTL or lease has ended"]);
+}
+
+#[tokio::test]
+async fn an_undo_that_cannot_bring_back_a_key_with_a_ttl_reverts_the_rest_and_fails() {
+    let shell = Shell::start().await;
+    shell.ok("lograft set a/key v --ttl 1h && lograft set a/limit 10 && lograft del --prefix a/ --yes").await;
+    let (output, errors) = shell.exits(ERROR, "lograft undo --revision 4 --yes").await;
+    assert_contains(
+        &(output + &errors),
+        &["a/key (its earlier deadline is unknown)", "could not restore 1 key"],
+    );
+    assert_eq!(shell.value("a/limit").await, "10");
 }
 
 #[tokio::test]

@@ -1,27 +1,36 @@
 //! `lograft export`: writes the keys with a prefix, as of one revision, in a format that `lograft import` reads.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, ValueEnum};
+use futures_util::{Stream, TryStreamExt};
 use lograft_client::nested::Document;
-use lograft_client::{Client, Entry, v1};
+use lograft_client::{Client, Entry, Error, v1};
+use lograft_continuous_backup::format_time;
+use lograft_types::LeaseId;
+use lograft_types::lock_key::lock_name;
 use serde_json::Value;
 
 use super::history::Past;
 use super::import::nested::{add_to_export, check_folder, may_be_misread, to_yaml};
 use super::import::{env, quote_key};
+use super::lifetime::{Lifetime, Lifetimes, Omission};
 use crate::cli::args::{ClientArgs, Format};
 use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::read_write::keys::Target;
-use crate::cli::render::undo::count_keys;
 use crate::cli::subcommands::{client, run};
 use crate::cli::terminal::output;
 
 /// How much jsonl output is collected before it is written.
 const FLUSH_BYTES: usize = 64 << 10;
+
+/// The most keys whose TTLs are looked up together, and the size of their values at which such a batch ends.
+const BATCH_KEYS: usize = 1000;
+const BATCH_BYTES: usize = 4 << 20;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -31,8 +40,9 @@ Examples:
   lograft export --prefix app/ --format yaml           app/db/port becomes db: {port: 5432}
   lograft export --prefix app/ --revision 812          the keys as they were at revision 812
 
-All keys are read at one revision. Keys with a lease or a TTL are left out, because an import would make them permanent.
-If a format cannot represent a key or its value, nothing is written, and the error names the key.")]
+All keys are read at one revision. If a format cannot represent a key, its value or its TTL, nothing is written, and the
+error names the key. Only jsonl has the deadline of a key with a TTL. Keys of granted leases, such as locks, are left out
+and named.")]
 pub struct ExportArgs {
     /// Export only keys with this prefix [default: all keys]
     #[arg(value_name = "PREFIX")]
@@ -46,6 +56,9 @@ pub struct ExportArgs {
     /// In a nested format, write the keys NAME/0, NAME/1 and so on as a list
     #[arg(long)]
     pub indexed_lists: bool,
+    /// Leave out the keys with a TTL
+    #[arg(long)]
+    pub skip_ttl: bool,
     #[command(flatten)]
     pub past: Past,
     #[command(flatten)]
@@ -89,35 +102,56 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
         ExportFormat::Env => env::header(prefix).map_err(|why| refusal(prefix, why))?,
     };
     let mut keys = 0;
-    let mut leased = 0;
+    let mut granted = 0;
     let mut document = Document::default();
     let selected = v1::DiffRequest { prefix_bytes: prefix.to_vec().into(), ..Default::default() };
     let revision = args.past.revision(client.raw(), selected).await?;
-    let mut entries = client.list(prefix).at_revision(revision);
-    while let Some(entry) = entries.next().await {
-        let entry = entry.map_err(Failure::from).map_err(|failure| match keys {
-            0 => failure,
-            _ => Failure::new(failure.code, format!("the export is incomplete: {failure}")),
-        })?;
-        if entry.lease().is_some() {
-            leased += 1;
-            continue;
-        }
-        let record = match args.format {
-            ExportFormat::Jsonl => Ok(jsonl_line(&entry)),
-            ExportFormat::Json => json_member(&entry, keys == 0),
-            ExportFormat::Yaml | ExportFormat::NestedJson => {
-                if may_be_misread(entry.value()) {
-                    let key = quote_key(entry.key());
-                    print_stderr(&format!("warning: {key} has a number that a reader may round or respell"));
+    let mut source = Source {
+        client,
+        prefix,
+        revision,
+        entries: client.list(prefix).at_revision(revision),
+        lifetimes: Lifetimes::new(client),
+        ended_leases: None,
+        skips_ttls: args.skip_ttl,
+    };
+    while let Some(batch) = source.next_batch().await.map_err(|failure| match keys {
+        0 => failure,
+        _ => Failure::new(failure.code, format!("the export is incomplete: {failure}")),
+    })? {
+        for (entry, fate) in batch {
+            let deadline_ms = match fate {
+                Fate::Permanent => None,
+                Fate::Until { deadline_ms } => Some(deadline_ms),
+                Fate::Omitted(omission) => {
+                    granted += usize::from(omission == Omission::Granted);
+                    omission.report(entry.key());
+                    continue;
                 }
-                add_to_export(&mut document, &entry.key()[prefix.len()..], entry.value())
-                    .map(|()| String::new())
-            }
-            ExportFormat::Env => env::line(&entry.key()[prefix.len()..], entry.value()),
-        };
-        text += &record.map_err(|why| refusal(entry.key(), why))?;
-        keys += 1;
+                Fate::Skipped => {
+                    print_stderr(&format!("leaving out {}: it has a TTL or a lease", quote_key(entry.key())));
+                    continue;
+                }
+            };
+            let record = match args.format {
+                ExportFormat::Jsonl => Ok(jsonl_line(&entry, deadline_ms)),
+                _ if deadline_ms.is_some() => Err("it has a TTL, and --skip-ttl leaves such keys out"),
+                ExportFormat::Json => json_member(&entry, keys == 0),
+                ExportFormat::Yaml | ExportFormat::NestedJson => {
+                    if may_be_misread(entry.value()) {
+                        let key = quote_key(entry.key());
+                        print_stderr(&format!(
+                            "warning: {key} has a number that a reader may round or respell"
+                        ));
+                    }
+                    add_to_export(&mut document, &entry.key()[prefix.len()..], entry.value())
+                        .map(|()| String::new())
+                }
+                ExportFormat::Env => env::line(&entry.key()[prefix.len()..], entry.value()),
+            };
+            text += &record.map_err(|why| refusal(entry.key(), why))?;
+            keys += 1;
+        }
         // The other formats may still refuse a later key, and must then have written nothing.
         if args.format == ExportFormat::Jsonl && text.len() >= FLUSH_BYTES {
             output::print_stored(escaping, std::mem::take(&mut text).as_bytes())?;
@@ -126,13 +160,10 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
             }
         }
     }
-    if leased > 0 {
-        print_stderr(&format!("ignoring {} with a lease", count_keys(leased)));
-        if keys == 0 {
-            return Err(Failure::invalid(
-                "nothing was exported: to read keys with a lease, use `lograft get --prefix`",
-            ));
-        }
+    if granted > 0 && keys == 0 {
+        return Err(Failure::invalid(
+            "nothing was exported: to read the keys of granted leases, use `lograft get --prefix`",
+        ));
     }
     if args.indexed_lists {
         document.restore_lists();
@@ -151,12 +182,131 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
     Ok(())
 }
 
-fn jsonl_line(entry: &Entry) -> String {
+/// What an export does with a key.
+enum Fate {
+    Permanent,
+    Until {
+        deadline_ms: u64,
+    },
+    Omitted(Omission),
+    /// `--skip-ttl` leaves it out.
+    Skipped,
+}
+
+/// The keys of an export.
+struct Source<'a, S> {
+    client: &'a Client,
+    prefix: &'a [u8],
+    /// The past revision to export; 0 for the present.
+    revision: u64,
+    entries: S,
+    lifetimes: Lifetimes<'a>,
+    /// How each key has left each of its leases since `revision`. It is read when the first key with a lease is met.
+    ended_leases: Option<BTreeMap<(Vec<u8>, u64), v1::DeleteCause>>,
+    skips_ttls: bool,
+}
+
+impl<S: Stream<Item = Result<Entry, Error>> + Unpin> Source<'_, S> {
+    /// Returns the next keys; `None` at the end.
+    async fn next_batch(&mut self) -> Result<Option<Vec<(Entry, Fate)>>, Failure> {
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        while entries.len() < BATCH_KEYS
+            && bytes < BATCH_BYTES
+            && let Some(entry) = self.entries.try_next().await?
+        {
+            bytes += entry.value().len();
+            entries.push(entry);
+        }
+        if entries.is_empty() {
+            return Ok(None);
+        }
+
+        let lifetimes =
+            if self.skips_ttls { vec![None; entries.len()] } else { self.lifetimes.find(&entries).await? };
+        let mut batch = Vec::new();
+        for (entry, lifetime) in entries.into_iter().zip(lifetimes) {
+            let fate = match entry.lease().zip(lifetime) {
+                Some((lease, lifetime)) => self.fate(entry.key(), lease, lifetime).await?,
+                None if entry.lease().is_some() => Fate::Skipped,
+                None => Fate::Permanent,
+            };
+            batch.push((entry, fate));
+        }
+        Ok(Some(batch))
+    }
+
+    /// Decides about a key that had `lease` at the exported revision, and has `lifetime` now.
+    async fn fate(&mut self, key: &[u8], lease: u64, lifetime: Lifetime) -> Result<Fate, Failure> {
+        if self.revision > 0 && self.ended_leases.is_none() {
+            self.ended_leases = Some(self.read_ended_leases().await?);
+        }
+        let Some(cause) = self.ended_leases.as_ref().and_then(|ended| ended.get(&(key.to_vec(), lease)))
+        else {
+            return Ok(lifetime
+                .for_copy(key)?
+                .map_or_else(Fate::Omitted, |deadline_ms| Fate::Until { deadline_ms }));
+        };
+        if matches!(cause, v1::DeleteCause::Expired | v1::DeleteCause::Revoked) {
+            return Ok(Fate::Omitted(Omission::Ended));
+        }
+        if lock_name(key, LeaseId::new(lease)).is_some() || self.exists(lease).await? {
+            return Ok(Fate::Omitted(Omission::Granted));
+        }
+        Err(Failure::invalid(format!(
+            "cannot export {}: it was deleted or overwritten after revision {}, and the history does not have the \
+             deadline of its TTL; --skip-ttl leaves such keys out, and `lograft get --revision` reads them",
+            quote_key(key),
+            self.revision
+        )))
+    }
+
+    async fn read_ended_leases(&self) -> Result<BTreeMap<(Vec<u8>, u64), v1::DeleteCause>, Error> {
+        let mut ended = BTreeMap::new();
+        let mut request = v1::ChangesRequest {
+            prefix_bytes: self.prefix.to_vec().into(),
+            from_revision: self.revision,
+            ..Default::default()
+        };
+        loop {
+            let page = self.client.raw().changes_page(&mut request).await?;
+            for change in &page.changes {
+                let [before, after] = [&change.before, &change.after]
+                    .map(|state| state.as_ref().map_or(0, |state| state.lease));
+                if before != 0 && before != after {
+                    ended.insert((change.raw_key().to_vec(), before), change.cause());
+                }
+            }
+            if page.next_page_token.is_empty() {
+                return Ok(ended);
+            }
+        }
+    }
+
+    /// Whether a lease exists. Only a granted one outlasts its key.
+    async fn exists(&self, id: u64) -> Result<bool, Error> {
+        match self.client.raw().time_to_live(v1::TimeToLiveRequest { id, ..Default::default() }).await {
+            // A denial means that it is another user's.
+            Ok(_) | Err(Error::Denied(_)) => Ok(true),
+            Err(Error::LeaseExpired(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// The value of a key with a deadline is nested, so that the importer of 0.6 refuses the line. It ignores unknown fields,
+/// and would make the key permanent.
+fn jsonl_line(entry: &Entry, deadline_ms: Option<u64>) -> String {
     let field = |name: &str, bytes: &[u8]| match str::from_utf8(bytes) {
         Ok(text) => format!("\"{name}\":{}", Value::from(text)),
         Err(_) => format!("\"{name}64\":\"{}\"", STANDARD.encode(bytes)),
     };
-    format!("{{{},{}}}\n", field("key", entry.key()), field("value", entry.value()))
+    let key = field("key", entry.key());
+    let value = field("value", entry.value());
+    match deadline_ms.map(format_time) {
+        Some(at) => format!("{{{key},\"expiring\":{{\"at\":\"{at}\",{value}}}}}\n"),
+        None => format!("{{{key},{value}}}\n"),
+    }
 }
 
 /// Each member has its own line, so that an import never mistakes the object for a line of jsonl.

@@ -25,6 +25,7 @@ use std::pin::pin;
 use clap::Args;
 use lograft_client::{Client, v1};
 
+use super::lifetime::Omission;
 use super::undo::revert_command;
 use crate::cli::args::{ClientArgs, Format};
 use crate::cli::exit::{Code, Failure, print_first, print_stderr};
@@ -33,11 +34,11 @@ use crate::cli::subcommands::{CtrlC, client, run_to_completion};
 use crate::cli::terminal::confirm::{confirm, warn_irreversible};
 use crate::cli::terminal::output;
 use crate::cli::terminal::output::quoted_bytes;
-use apply::{Applied, apply};
+use apply::{Applied, apply, check_longest_ttl};
 pub use exclude::Exclusions;
 pub use file::ImportFormat;
 use file::{Contents, Invalid};
-use plan::{Action, Plan, count};
+use plan::{Action, Change, Plan, count};
 
 /// A transaction can compare two prefixes of this size, on any version of the cluster.
 const MAX_GUARDED_KEYS: usize = lograft_kv::MAX_TOUCHED_KEYS / 4;
@@ -56,8 +57,9 @@ The whole file is validated before the first write. A key that another client ch
 left alone, and the exit code is then 8. Up to 96 changes and 1 MiB are written atomically. A larger import
 takes several transactions; if it is interrupted, run it again.
 
-A key with a lease or a TTL is neither overwritten nor pruned. Keys that had a lease in a backup or in etcd are
-not imported.")]
+A key gets the deadline that it has in the file, or else becomes permanent. Keys that have expired, and those of
+granted leases in a backup or in etcd, are left out and named. The import fails rather than overwrite a key of a
+granted lease, such as a lock. --prune keeps all keys with a lease or a TTL.")]
 pub struct ImportArgs {
     /// File to import ("-" for stdin), or the URL of a continuous backup
     pub file: PathBuf,
@@ -129,13 +131,13 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
 /// Rejects a file that has nothing for the prefix, and warns about what is not imported.
 fn check_selection(contents: &Contents) -> Result<(), Failure> {
     let prefix = quote_key(&contents.prefix);
-    if !contents.leased.is_empty() {
-        print_stderr(&format!("ignoring {} that had a lease", count_keys(contents.leased.len())));
-        if contents.records.is_empty() {
-            return Err(
-                contents.failure(Invalid::new("every selected key had a lease, and would become permanent"))
-            );
-        }
+    for (key, omission) in &contents.omitted {
+        omission.report(key);
+    }
+    if contents.records.is_empty() && !contents.omitted.is_empty() {
+        return Err(
+            contents.failure(Invalid::new("every selected key had a lease, and would become permanent"))
+        );
     }
     if contents.records.is_empty() && contents.prunes {
         return Err(contents.failure(Invalid::new(format!(
@@ -159,6 +161,20 @@ fn check_selection(contents: &Contents) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Refuses a plan that would take keys from the holders of granted leases.
+fn check_held(plan: &Plan) -> Result<(), Failure> {
+    if plan.held.is_empty() {
+        return Ok(());
+    }
+    let held = plan.held.iter().map(|key| format!("{} belongs to a granted lease", quote_key(key)));
+    print_first(&held.collect::<Vec<_>>());
+    Err(Failure::invalid(format!(
+        "nothing was changed: not overwriting {} with a granted lease, as a lock has; leave such keys out with \
+         --exclude, or replace them with `lograft set`",
+        count_keys(plan.held.len())
+    )))
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     Import,
@@ -170,7 +186,7 @@ pub enum Operation {
 struct Job<'a> {
     operation: Operation,
     contents: Contents,
-    /// Holds until someone writes to the source of a copy or move.
+    /// Holds until someone writes to the source of a copy or move; `None` if that has leased keys.
     source_guard: Option<v1::Compare>,
     dry_run: bool,
     yes: bool,
@@ -194,6 +210,8 @@ impl Job<'_> {
         if self.dry_run {
             return Ok(());
         }
+        let check = check_longest_ttl(&self.client, &plan.changes);
+        ctrl_c.interruptible(check, "interrupted: nothing was changed").await?;
         let interrupt = pin!(async {
             ctrl_c.pressed().await;
             Failure::new(Code::Interrupted, "interrupted")
@@ -212,13 +230,9 @@ impl Job<'_> {
         let format = self.args.write_out;
         let is_import = self.operation == Operation::Import;
         let mut plan = Plan::new(&self.client, contents).await?;
-        if plan.leased_targets > 0 {
-            print_stderr(&format!("not overwriting {} with a lease", count_keys(plan.leased_targets)));
-            if plan.leased_targets == contents.records.len() {
-                return Err(Failure::invalid(
-                    "nothing was changed: to replace a key with a lease, use `lograft set`",
-                ));
-            }
+        check_held(&plan)?;
+        for key in &plan.expired {
+            Omission::Ended.report(key);
         }
         plan.is_indivisible = self.operation == Operation::Move && contents.prunes;
         if plan.is_indivisible && apply::batches(&plan.changes).len() > 1 {
@@ -229,14 +243,12 @@ impl Job<'_> {
         mistakes::check_prefix(contents, &plan)?;
         mistakes::check_exclusions(contents, &plan, self.yes || self.dry_run)?;
         let excluded = contents.excluded.len() + plan.kept_excluded.len();
-        // A guard covers a whole prefix, so a lock or a session in it would fail the transaction.
         if let Some(guard) = &self.source_guard
             && contents.records.len() + excluded <= MAX_GUARDED_KEYS
         {
-            if contents.leased.is_empty() {
-                plan.guards.push(guard.clone());
-            }
-            if contents.prunes && contents.leased.is_empty() && plan.kept_leased + plan.leased_targets == 0 {
+            plan.guards.push(guard.clone());
+            // A guard covers a whole prefix, so a lock or a session in it would fail the transaction.
+            if contents.prunes && !plan.has_leases {
                 plan.guards.push(plan::not_written_after(&contents.prefix, true, plan.revision));
             }
         }
@@ -251,8 +263,17 @@ impl Job<'_> {
             warn_irreversible(self.name());
         }
         let flag = if is_import { "--prune" } else { "--delete" };
-        if plan.kept_leased > 0 {
-            print_stderr(&format!("{flag} keeps {} with a lease", count_keys(plan.kept_leased)));
+        let kept = plan
+            .kept_leased
+            .iter()
+            .map(|key| format!("{flag} keeps {}: it has a lease or a TTL", quote_key(key)));
+        print_first(&kept.collect::<Vec<_>>());
+        if plan.ttl_writes > 0 {
+            let keys = count_keys(plan.ttl_writes);
+            print_stderr(&format!(
+                "warning: an undo cannot revert this {} for {keys} with a TTL",
+                self.name()
+            ));
         }
         if contents.is_nested {
             parents::warn(&self.client, contents, &plan).await;
@@ -283,8 +304,12 @@ impl Job<'_> {
     fn report(&self, plan: &Plan, applied: Applied, scopes: &[&[u8]]) -> Result<(), Failure> {
         let undo: Option<Vec<_>> =
             scopes.iter().map(|scope| revert_command(b"", scope, self.args, &applied.revisions)).collect();
-        let undo =
-            undo.filter(|_| !applied.is_uncertain && !plan.irreversible).map(|commands| commands.join("\n"));
+        let reverts_some = plan.changes.iter().flat_map(Change::writes).count() > plan.ttl_writes;
+        let can_undo = reverts_some && !applied.is_uncertain && !plan.irreversible;
+        let undo = undo.filter(|_| can_undo).map(|commands| commands.join("\n"));
+        for change in &applied.expired {
+            Omission::Ended.report(&change.key);
+        }
         let format = self.args.write_out;
         let name = self.name();
         output::print_stored(format, render::outcome(format, plan, &applied, undo.as_deref()).as_bytes())?;

@@ -34,9 +34,10 @@ Examples:
 
 An undo shows its plan and asks for confirmation. It writes new revisions, so
 it can itself be undone. A key that changed after the period is left alone,
-and the exit code is then 1. Keys that have or had a lease, such as locks and
-sessions, are left alone. Name one such key to revert it, unless its earlier
-lease has ended. If history lacks a value that is needed, nothing is changed.
+and the exit code is then 1. So is a key with a TTL that was deleted or
+overwritten, because the history does not have its deadline. An undo never
+deletes a key with a TTL or a lease, and reverts the key of a granted lease
+only by its name. If history lacks a value that is needed, nothing is changed.
 A large undo takes several transactions; if it is interrupted, it prints the
 command that continues it.")]
 pub struct UndoArgs {
@@ -138,24 +139,40 @@ pub fn undo(args: &UndoArgs) -> Result<(), Failure> {
     check_skipped(args, report)
 }
 
-/// Fails if keys were skipped because they changed after the period, or if leases prevented all that was asked for.
+/// Fails if keys were skipped because they changed after the period or their deadline is lost, or if leases prevented
+/// all that was asked for.
 fn check_skipped(args: &UndoArgs, report: &v1::UndoResponse) -> Result<(), Failure> {
+    let lost = report.keys.iter().filter(|key| key.deadline_lost).count();
     if !report.keys.is_empty() && report.keys.iter().all(|key| key.action() == Action::SkipLeaseExpired) {
         if !args.selection.key_bytes().is_empty() {
             return Err(Failure::error(
-                "nothing was changed: the key's earlier TTL or lease has ended, or is another user's",
+                "nothing was changed: the key's earlier TTL or lease has ended, or is another user's, or the key would be \
+                 deleted but has one: for that, use `lograft del`",
             ));
         }
-        if args.revision.is_some() {
-            return Err(Failure::error(
-                "nothing was changed: the keys have or had a lease; name one to revert it",
-            ));
+        if args.revision.is_some() && lost == 0 {
+            return Err(Failure::error("nothing was changed: the keys have or had a lease or a TTL"));
         }
     }
 
+    let mut problems = Vec::new();
+    if lost > 0 {
+        problems.push(format!(
+            "could not restore {} with a TTL or a lease, because the history does not have deadlines; \
+             `lograft get --revision {}` reads the earlier values",
+            render::count_keys(lost),
+            report.from_revision
+        ));
+    }
+    problems.extend(describe_changed(args, report));
+    if problems.is_empty() { Ok(()) } else { Err(Failure::error(problems.join("; "))) }
+}
+
+/// Describes the keys that were skipped because they changed after the period; `None` if there are none.
+fn describe_changed(args: &UndoArgs, report: &v1::UndoResponse) -> Option<String> {
     let changed: Vec<_> = report.keys.iter().filter(|key| key.action() == Action::SkipChanged).collect();
     if changed.is_empty() {
-        return Ok(());
+        return None;
     }
     let keys = render::count_keys(changed.len());
     let revision = report.to_revision;
@@ -170,7 +187,7 @@ fn check_skipped(args: &UndoArgs, report: &v1::UndoResponse) -> Result<(), Failu
         };
         message += &format!("; to revert the later changes too, run: {command}");
     }
-    Err(Failure::error(message))
+    Some(message)
 }
 
 /// The request for the selected keys, with `--revision` if it was given, but without a period.

@@ -54,7 +54,7 @@ pub fn plan(format: Format, plan: &v1::UndoResponse, max_keys: usize) -> String 
     format!("{text}plan to revert the changes of {revisions}: {counts}\n{atomicity}\n")
 }
 
-/// Renders what an undo did: each key that had changed meanwhile, a summary, and the command that reverts it.
+/// Renders what an undo did: each key that it left alone, a summary, and the command that reverts it.
 pub fn outcome(
     format: Format,
     report: &v1::UndoResponse,
@@ -67,7 +67,7 @@ pub fn outcome(
     if complete && report.total_keys == 0 {
         return nothing_to_undo(report);
     }
-    let skipped = keys(format, report.keys.iter().filter(|key| key.action() == Action::SkipChanged));
+    let skipped = keys(format, report.keys.iter().filter(|key| !is_write(key)));
     let counts = counts(report, |action| match action {
         Action::Create => "created",
         Action::Restore => "restored",
@@ -110,6 +110,9 @@ fn keys<'a>(format: Format, keys: impl Iterator<Item = &'a v1::UndoKey>) -> Stri
             Action::Restore => ("restore", format!("{} B", key.size_bytes)),
             Action::Delete => ("delete", "reverts its creation".to_owned()),
             Action::SkipChanged => ("skip", "changed meanwhile".to_owned()),
+            Action::SkipLeaseExpired if key.deadline_lost => {
+                ("skip", "its earlier deadline is unknown".to_owned())
+            }
             Action::SkipLeaseExpired => ("skip", "has or had a lease".to_owned()),
         };
         [action.to_owned(), cell(key.raw_key()), note]

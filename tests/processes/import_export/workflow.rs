@@ -102,13 +102,13 @@ async fn a_prefix_is_compared_promoted_moved_and_restored() {
     }
     assert_eq!(store.pairs("").await, before);
     store.ok("import -", numbered("big/a/", 500, "v"));
-    store.ok("set big/a/lock held --ttl 1h", "");
+    store.ok(&format!("set big/a/lock held --lease {}", store.ok("lease grant 1h", "")), "");
     store.fails("mv big/a/ big/b/ --prefix --delete", "", INVALID_INPUT, "must fit one transaction");
     let moved = store.ok("mv big/a/ big/b/ --prefix", "");
     assert_eq!((store.pairs("big/a/").await.len(), store.pairs("big/b/").await.len()), (1, 500));
     store.undo(&moved);
     assert_eq!((store.pairs("big/a/").await.len(), store.pairs("big/b/").await.len()), (501, 0));
-    store.fails("mv s/a big/a/lock", "", INVALID_INPUT, "not overwriting 1 key with a lease");
+    store.fails("mv s/a big/a/lock", "", INVALID_INPUT, "not overwriting 1 key with a granted lease");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
+use std::time::Instant;
 
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
@@ -11,6 +12,7 @@ use lograft_client::v1::op::Op;
 use lograft_client::{Client, Entry, Error, Outcome, Reason, v1};
 
 use super::plan::{Action, Change, Plan};
+use super::quote_key;
 use crate::cli::exit::{Code, Failure};
 use crate::cli::terminal::output;
 
@@ -29,12 +31,20 @@ pub(super) struct Applied {
     pub(super) written: Vec<Change>,
     /// The changes that were skipped because their key changed after it was compared.
     pub(super) conflicts: Vec<Change>,
+    /// The changes that were left out because their deadline passed before their turn.
+    pub(super) expired: Vec<Change>,
     /// The revisions of the transactions, in ascending order.
     pub(super) revisions: Vec<u64>,
     /// Why the import stopped early.
     pub(super) failure: Option<Failure>,
     /// Whether a transaction may have been applied that the other fields do not include.
     pub(super) is_uncertain: bool,
+}
+
+impl Applied {
+    const fn processed(&self) -> usize {
+        self.written.len() + self.conflicts.len() + self.expired.len()
+    }
 }
 
 /// The result of one attempt to write a batch.
@@ -64,10 +74,16 @@ pub(super) async fn apply(
         while applied.failure.is_none()
             && in_flight.len() < CONCURRENT_BATCHES
             // Remove keys only after all earlier batches have succeeded.
-            && let Some(batch) = waiting.pop_front_if(|batch| in_flight.is_empty() || !has_removals(batch))
+            && let Some(mut batch) = waiting.pop_front_if(|batch| in_flight.is_empty() || !has_removals(batch))
         {
             let guards = if batch.len() == changes.len() { &guards[..] } else { &[] };
-            in_flight.push(async move { (attempt(client, &batch, guards).await, batch) });
+            let now = Instant::now();
+            applied
+                .expired
+                .extend(batch.extract_if(.., |change| change.expires.is_some_and(|end| end <= now)));
+            if !batch.is_empty() {
+                in_flight.push(async move { (attempt(client, &batch, guards).await, batch) });
+            }
         }
         let finished = tokio::select! {
             biased;
@@ -112,16 +128,29 @@ pub(super) async fn apply(
                 applied.failure.get_or_insert(error.into());
             }
         }
-        bar.set_position((applied.written.len() + applied.conflicts.len()) as u64);
+        bar.set_position(applied.processed() as u64);
     }
     bar.finish_and_clear();
     applied.revisions.sort_unstable();
     applied.conflicts.sort_by(|a, b| a.key.cmp(&b.key));
-    if applied.written.len() + applied.conflicts.len() == changes.len() {
+    if applied.processed() == changes.len() {
         // The interrupt came too late to stop anything.
         applied.failure.take_if(|failure| failure.code == Code::Interrupted);
     }
     applied
+}
+
+/// Checks that the server accepts the longest TTL, before a plan of several transactions has written a part of its keys.
+/// The server validates the operations of a branch that it does not execute too.
+pub(super) async fn check_longest_ttl(client: &Client, changes: &[Change]) -> Result<(), Failure> {
+    let longest =
+        changes.iter().filter(|change| change.expires.is_some()).max_by_key(|change| change.expires);
+    let Some(longest) = longest.filter(|_| batches(changes).len() > 1) else { return Ok(()) };
+    let request = v1::TxnRequest { failure: vec![operation(longest)], ..Default::default() };
+    client.raw().txn(request).await.map(drop).map_err(|error| {
+        let Failure { code, message } = error.into();
+        Failure::new(code, format!("nothing was changed: {}: {message}", quote_key(&longest.key)))
+    })
 }
 
 fn has_removals(batch: &[Change]) -> bool {
@@ -179,7 +208,16 @@ fn operation(change: &Change) -> v1::Op {
     let key_bytes = change.key.clone();
     let op = match change.action {
         Action::Add | Action::Change => {
-            Op::Set(v1::SetRequest { key_bytes, value_bytes: change.value.clone(), ..Default::default() })
+            // A TTL of 0 is invalid, so round up.
+            let ttl_ms = change
+                .expires
+                .map(|end| end.saturating_duration_since(Instant::now()).as_millis() as u64 + 1);
+            Op::Set(v1::SetRequest {
+                key_bytes,
+                value_bytes: change.value.clone(),
+                ttl_ms,
+                ..Default::default()
+            })
         }
         Action::Remove => Op::Delete(v1::DeleteRequest { key_bytes, ..Default::default() }),
     };

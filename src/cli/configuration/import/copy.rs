@@ -8,10 +8,11 @@ use bytes::Bytes;
 use clap::Args;
 use lograft_client::{Client, Entry, Error, v1};
 
+use super::super::lifetime::Lifetimes;
 use super::apply::BATCH_KEYS;
 use super::file::{Contents, Record};
 use super::plan::not_written_after;
-use super::{Exclusions, Job, Operation, count_keys, quote_key};
+use super::{Exclusions, Job, Operation, quote_key};
 use crate::cli::args::ClientArgs;
 use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::read_write::keys::not_empty;
@@ -28,8 +29,10 @@ Examples:
   lograft mv app/old app/new                      rename one key
 Up to 96 writes and 1 MiB are atomic; moving a key takes two writes, which are never separated. The command stops with
 exit code 8 if another client changes a key that the plan replaces or removes or, if it is atomic and no source key
-has a lease, sets one. Keys with a lease or a TTL are not copied, moved, overwritten or deleted. The output ends with
-the command that undoes it all.")]
+has a lease or a TTL, sets one. The output ends with the command that undoes it.
+
+A key with a TTL keeps its deadline. Keys of granted leases, such as locks, are left out and named, and the command
+fails rather than overwrite one. --delete keeps all keys with a lease or a TTL.")]
 pub struct CopyArgs {
     /// Key or prefix to read
     #[arg(value_parser = not_empty())]
@@ -74,25 +77,28 @@ pub async fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> 
     };
     let entries = read(&client, source, args.prefix, 0).await?;
     let newest = entries.iter().map(Entry::revision).max().unwrap_or(0);
-    let source_guard = Some(not_written_after(source, args.prefix, newest));
-    for entry in entries {
+    // A guard covers a whole prefix, so a lock or a session in it would fail the transaction.
+    let has_leases = entries.iter().any(|entry| entry.lease().is_some());
+    let source_guard = (!has_leases).then(|| not_written_after(source, args.prefix, newest));
+    let lifetimes = Lifetimes::new(&client).find(&entries).await?;
+    for (entry, lifetime) in entries.into_iter().zip(lifetimes) {
         let key = Bytes::from([target, &entry.key()[source.len()..]].concat());
-        if entry.lease().is_some() {
-            contents.leased.insert(key);
-            continue;
-        }
+        let carried = lifetime.map(|lifetime| lifetime.for_copy(entry.key())).transpose()?;
+        let deadline_ms = match carried.transpose() {
+            Ok(deadline_ms) => deadline_ms,
+            Err(omission) => {
+                omission.report(entry.key());
+                contents.omitted.insert(key, omission);
+                continue;
+            }
+        };
         if operation == Operation::Move {
             contents.sources.insert(key.clone(), (Bytes::copy_from_slice(entry.key()), entry.revision()));
         }
-        contents.records.insert(key, Record { value: entry.into_value(), line: None });
+        contents.records.insert(key, Record { value: entry.into_value(), line: None, deadline_ms });
     }
-    if !contents.leased.is_empty() {
-        print_stderr(&format!("ignoring {} with a lease", count_keys(contents.leased.len())));
-        if contents.records.is_empty() {
-            return Err(Failure::invalid(
-                "nothing was changed: the copy of a key with a lease would be permanent",
-            ));
-        }
+    if contents.records.is_empty() && !contents.omitted.is_empty() {
+        return Err(Failure::invalid("nothing was changed: every selected key is left out"));
     }
     if contents.records.is_empty() {
         if !hint::wildcard(source) && !args.prefix {

@@ -1,7 +1,7 @@
 //! Reads and validates the file of an import, in any format.
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
@@ -18,9 +18,9 @@ use lograft_os::descriptors::{anonymous_file, path_of};
 use lograft_server::data_dir::archive::Unpacked;
 use lograft_storage::HostOs;
 use lograft_storage::snapshot::SnapshotFile;
-use lograft_types::LeaseId;
 use lograft_types::file::check_symlinks;
 
+use super::super::lifetime::Omission;
 use super::{Exclusions, ImportArgs, env, json, nested, quote_key, yaml};
 use crate::cli::exit::{Failure, print_stderr};
 
@@ -50,6 +50,8 @@ pub(super) struct Record {
     pub(super) value: Bytes,
     /// The line on which the record starts; `None` in a backup.
     pub(super) line: Option<usize>,
+    /// When the key expires, in milliseconds since the Unix epoch; `None` if it is permanent.
+    pub(super) deadline_ms: Option<u64>,
 }
 
 /// The keys of a file.
@@ -64,8 +66,8 @@ pub(super) struct Contents {
     pub(super) records: BTreeMap<Bytes, Record>,
     /// How many keys are ignored because they lack the prefix.
     pub(super) outside: usize,
-    /// The keys that are ignored because they had a lease. Without it, a lock would be held forever.
-    pub(super) leased: BTreeSet<Bytes>,
+    /// The keys that are neither written nor pruned. Without its lease, a lock would be held forever.
+    pub(super) omitted: BTreeMap<Bytes, Omission>,
     /// How many records lose their Consul flags.
     pub(super) flagged: usize,
     /// Whether the file is YAML or nested JSON.
@@ -184,8 +186,19 @@ impl Contents {
         &first[..first.iter().zip(last).take_while(|(a, b)| a == b).count()]
     }
 
-    /// Adds a record, unless its key lacks the prefix.
+    /// Adds a permanent record, unless its key lacks the prefix.
     pub(super) fn add(&mut self, line: usize, key: Vec<u8>, value: Vec<u8>) -> Result<(), Invalid> {
+        self.add_until(line, key, value, None)
+    }
+
+    /// Adds a record that may have a deadline, unless its key lacks the prefix.
+    pub(super) fn add_until(
+        &mut self,
+        line: usize,
+        key: Vec<u8>,
+        value: Vec<u8>,
+        deadline_ms: Option<u64>,
+    ) -> Result<(), Invalid> {
         if key.is_empty() {
             return Err(Invalid::at(line, "the key is empty"));
         }
@@ -195,7 +208,7 @@ impl Contents {
         }
         match self.records.entry(key.into()) {
             Entry::Vacant(slot) => {
-                slot.insert(Record { value: value.into(), line: Some(line) });
+                slot.insert(Record { value: value.into(), line: Some(line), deadline_ms });
                 Ok(())
             }
             Entry::Occupied(first) => {
@@ -265,14 +278,23 @@ impl Contents {
     /// Takes the keys of a backup.
     pub(super) fn add_store(&mut self, store: &Store) {
         for (key, stored) in store.range(&KeyRange::prefix(&self.prefix.clone().into())) {
-            if stored.lease() == LeaseId::NONE {
-                let record = Record { value: stored.to_versioned().value, line: None };
-                self.records.insert(Bytes::copy_from_slice(key), record);
-            } else {
-                self.leased.insert(Bytes::copy_from_slice(key));
-            }
+            let key = Bytes::copy_from_slice(key);
+            let deadline_ms = match store.lease(stored.lease()) {
+                None => None,
+                Some(lease) if lease.is_key_ttl => {
+                    let left_ms = lease.key_deadline_ms().map_or(lease.ttl_ms, |deadline_ms| {
+                        deadline_ms.saturating_sub(store.lease_clock_ms())
+                    });
+                    Some(store.time_ms().saturating_add(left_ms))
+                }
+                Some(_) => {
+                    self.omitted.insert(key, Omission::Granted);
+                    continue;
+                }
+            };
+            self.records.insert(key, Record { value: stored.to_versioned().value, line: None, deadline_ms });
         }
-        self.outside = store.len() - self.records.len() - self.leased.len();
+        self.outside = store.len() - self.records.len() - self.omitted.len();
     }
 }
 

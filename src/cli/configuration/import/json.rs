@@ -4,6 +4,7 @@
 //! numbers exactly as they were written.
 
 use std::fmt;
+use std::time::UNIX_EPOCH;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -11,6 +12,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use super::super::lifetime::Omission;
 use super::file::{Contents, ImportFormat, Invalid};
 use super::nested::{MAX_DEPTH, Member, Node};
 
@@ -52,18 +54,29 @@ pub(super) fn detect(text: &str, prefix: &[u8], prunes: bool) -> Option<ImportFo
 /// Parses jsonl. Blank lines and unknown fields are ignored.
 pub(super) fn parse_lines(text: &str, contents: &mut Contents) -> Result<(), Invalid> {
     for (line, text) in (1..).zip(text.lines()).filter(|(_, text)| !text.trim().is_empty()) {
-        let (key, value) = parse_line(text).map_err(|why| Invalid::at(line, why))?;
-        contents.add(line, key, value)?;
+        let (key, value, deadline_ms) = parse_line(text).map_err(|why| Invalid::at(line, why))?;
+        contents.add_until(line, key, value, deadline_ms)?;
     }
     Ok(())
 }
 
-fn parse_line(text: &str) -> Result<(Vec<u8>, Vec<u8>), String> {
+/// Returns the key, the value and the deadline, if any, in milliseconds since the Unix epoch.
+fn parse_line(text: &str) -> Result<(Vec<u8>, Vec<u8>, Option<u64>), String> {
     #[derive(Deserialize)]
     #[serde(expecting = "an object with a key and a value")]
     struct Line<'a> {
         key: Option<String>,
         key64: Option<String>,
+        #[serde(borrow)]
+        value: Option<&'a RawValue>,
+        value64: Option<String>,
+        #[serde(borrow)]
+        expiring: Option<&'a RawValue>,
+    }
+    #[derive(Deserialize)]
+    #[serde(expecting = r#"an object with "at" and a value in "expiring""#)]
+    struct Expiring<'a> {
+        at: String,
         #[serde(borrow)]
         value: Option<&'a RawValue>,
         value64: Option<String>,
@@ -74,12 +87,26 @@ fn parse_line(text: &str) -> Result<(Vec<u8>, Vec<u8>), String> {
         (None, Some(key)) => decode("key64", &key)?,
         _ => return Err(r#"a line of jsonl needs either "key" or "key64""#.to_owned()),
     };
-    let value = match (line.value, line.value64) {
-        (Some(value), None) => stored_value(value)?,
-        (None, Some(value)) => decode("value64", &value)?,
-        _ => return Err(r#"a line of jsonl needs either "value" or "value64", and not null"#.to_owned()),
+    // Beside a value, a flag of this name is an unknown field like any other.
+    let Some(expiring) = line.expiring.filter(|expiring| expiring.get().starts_with('{')) else {
+        return Ok((key, line_value(line.value, line.value64)?, None));
     };
-    Ok((key, value))
+    if line.value.is_some() || line.value64.is_some() {
+        return Err(r#"the value of a key with a TTL belongs inside "expiring""#.to_owned());
+    }
+
+    let Expiring { at, value, value64 } = parse_part(expiring.get())?;
+    let deadline = humantime::parse_rfc3339(&at).ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let deadline = deadline.ok_or(r#""at" is not a time in UTC, such as 2027-01-21T08:30:00Z"#)?;
+    Ok((key, line_value(value, value64)?, Some(deadline.as_millis() as u64)))
+}
+
+fn line_value(value: Option<&RawValue>, value64: Option<String>) -> Result<Vec<u8>, String> {
+    match (value, value64) {
+        (Some(value), None) => stored_value(value),
+        (None, Some(value)) => decode("value64", &value),
+        _ => Err(r#"a line of jsonl needs either "value" or "value64", and not null"#.to_owned()),
+    }
 }
 
 /// Parses one object that maps keys to values. If the format `is_detected`, refuses a file that looks nested.
@@ -197,7 +224,7 @@ pub(super) fn parse_etcd(text: &str, contents: &mut Contents) -> Result<(), Inva
         let key = decode("key", &key).map_err(invalid)?;
         let value = decode("value", &value.unwrap_or_default()).map_err(invalid)?;
         if lease != 0 && key.starts_with(&contents.prefix) {
-            contents.leased.insert(key.into());
+            contents.omitted.insert(key.into(), Omission::Granted);
         } else {
             contents.add(line, key, value)?;
         }

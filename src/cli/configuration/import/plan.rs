@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
@@ -9,7 +10,8 @@ use lograft_client::{Client, Entry, Error, Reason, key, v1};
 use lograft_kv::Usage;
 use serde::Serialize;
 
-use super::file::{Contents, Invalid};
+use super::super::lifetime::{Lifetime, Lifetimes};
+use super::file::{Contents, Invalid, Record};
 use super::quote_key;
 use crate::cli::exit::Failure;
 
@@ -35,6 +37,8 @@ pub(super) struct Change {
     pub(super) key: Bytes,
     /// The new value; empty for a removal.
     pub(super) value: Bytes,
+    /// When the new value expires; `None` if it is permanent.
+    pub(super) expires: Option<Instant>,
     /// The key's `mod_revision` when it was compared; 0 if it did not exist.
     pub(super) compared_revision: u64,
     /// For a move: the removal of the source, which belongs in the same transaction.
@@ -42,6 +46,17 @@ pub(super) struct Change {
 }
 
 impl Change {
+    const fn removal(key: Bytes, compared_revision: u64) -> Self {
+        Self {
+            action: Action::Remove,
+            key,
+            value: Bytes::new(),
+            expires: None,
+            compared_revision,
+            source: None,
+        }
+    }
+
     /// This write, and the removal of its source.
     pub(super) fn writes(&self) -> impl Iterator<Item = &Self> {
         [Some(self), self.source.as_deref()].into_iter().flatten()
@@ -60,10 +75,16 @@ pub(super) struct Plan {
     pub(super) guards: Vec<v1::Compare>,
     /// Whether the plan must take one transaction, even if the server has a lower limit than the default.
     pub(super) is_indivisible: bool,
-    /// How many records are not written because their key has a lease.
-    pub(super) leased_targets: usize,
-    /// How many keys `--prune` keeps because they have a lease.
-    pub(super) kept_leased: usize,
+    /// The records that are left out because their deadline has passed.
+    pub(super) expired: Vec<Bytes>,
+    /// The records that cannot be written, because their key is attached to a granted lease.
+    pub(super) held: Vec<Bytes>,
+    /// How many writes an undo cannot revert, because they add, replace or remove a key with a TTL.
+    pub(super) ttl_writes: usize,
+    /// Whether a compared key has a lease or a TTL.
+    pub(super) has_leases: bool,
+    /// The keys that `--prune` keeps because they have a lease or a TTL.
+    pub(super) kept_leased: Vec<Bytes>,
     /// The keys that it keeps because they are excluded.
     pub(super) kept_excluded: Vec<Bytes>,
     /// The keys that are changed or removed, with their present values.
@@ -85,11 +106,11 @@ impl Plan {
     async fn at_revision(client: &Client, contents: &Contents, revision: u64) -> Result<Self, Failure> {
         if contents.prunes {
             let stored = client.list(&contents.prefix).at_revision(revision);
-            return Ok(Self::compare(contents, stored).await?);
+            return Ok(Self::compare(client, contents, stored).await?);
         }
         if contents.records.len() > FEW_KEYS {
             let stored = client.list(contents.common_prefix()).at_revision(revision);
-            match Self::compare(contents, stored).await {
+            match Self::compare(client, contents, stored).await {
                 // The user may have permissions for several prefixes, but not for their common prefix.
                 Err(Error::Denied(_)) => {}
                 plan => return Ok(plan?),
@@ -97,62 +118,119 @@ impl Plan {
         }
         let reads = contents.records.keys().map(|key| client.get(key).at_revision(revision).into_future());
         let stored = stream::iter(reads).buffer_unordered(CONCURRENT_READS);
-        Ok(Self::compare(contents, stored.filter_map(|read| ready(read.transpose()))).await?)
+        Ok(Self::compare(client, contents, stored.filter_map(|read| ready(read.transpose()))).await?)
     }
 
     /// Compares the records with `stored`, which has at least all of their keys that exist, in any order.
     async fn compare(
+        client: &Client,
         contents: &Contents,
         mut stored: impl Stream<Item = Result<Entry, Error>> + Unpin,
     ) -> Result<Self, Error> {
         let mut plan = Self::default();
-        let mut missing: BTreeMap<&[u8], &Bytes> =
-            contents.records.iter().map(|(key, record)| (&key[..], &record.value)).collect();
-        while let Some(entry) = stored.try_next().await? {
-            match missing.remove(entry.key()) {
-                Some(_) if entry.lease().is_some() => plan.leased_targets += 1,
-                Some(value) if value == entry.value() && !contents.sources.contains_key(entry.key()) => {
-                    plan.unchanged += 1
-                }
-                Some(value) => plan.replace(Action::Change, &entry, value),
-                None if !contents.prunes || contents.leased.contains(entry.key()) => {}
-                None if contents.excludes(entry.key()) => {
-                    plan.kept_excluded.push(Bytes::copy_from_slice(entry.key()))
-                }
-                None if entry.lease().is_some() => plan.kept_leased += 1,
-                None => plan.replace(Action::Remove, &entry, &Bytes::new()),
+        let lifetimes = Lifetimes::new(client);
+        let mut missing = BTreeMap::new();
+        for (key, record) in &contents.records {
+            let expires = match record.deadline_ms {
+                Some(deadline_ms) => lifetimes.moment(deadline_ms).await?,
+                None => None,
+            };
+            if record.deadline_ms.is_some() && expires.is_none() {
+                plan.expired.push(key.clone());
+            } else {
+                missing.insert(
+                    &key[..],
+                    Wanted { record, expires, is_moved: contents.sources.contains_key(key) },
+                );
             }
         }
-        for (key, value) in missing {
-            plan.push(Action::Add, key, value, 0);
+
+        let mut leased = Vec::new();
+        while let Some(entry) = stored.try_next().await? {
+            let key = entry.key();
+            plan.has_leases |= entry.lease().is_some();
+            if entry.lease().is_some() && missing.contains_key(key) {
+                leased.push(entry);
+                continue;
+            }
+            match missing.remove(key) {
+                Some(wanted) => plan.overwrite(&entry, wanted.expires.is_none(), wanted),
+                None if !contents.prunes
+                    || contents.omitted.contains_key(key)
+                    || contents.records.contains_key(key) => {}
+                None if contents.excludes(key) => plan.kept_excluded.push(Bytes::copy_from_slice(key)),
+                None if entry.lease().is_some() => plan.kept_leased.push(Bytes::copy_from_slice(key)),
+                None => {
+                    plan.count_replaced(key, entry.value());
+                    plan.changes.push(Change::removal(Bytes::copy_from_slice(key), entry.revision()));
+                }
+            }
         }
-        for change in &mut plan.changes {
+
+        leased.sort_by(|one, other| one.key().cmp(other.key()));
+        for (entry, lifetime) in leased.iter().zip(lifetimes.find(&leased).await?) {
+            let wanted = missing.remove(entry.key()).expect("only the keys of records should be collected");
+            match (lifetime, wanted.record.deadline_ms) {
+                (Some(Lifetime::Granted), _) => plan.held.push(Bytes::copy_from_slice(entry.key())),
+                (Some(Lifetime::Ttl(ttl)), Some(deadline_ms)) => {
+                    plan.overwrite(entry, ttl.ends_at(deadline_ms), wanted)
+                }
+                _ => plan.overwrite(entry, false, wanted),
+            }
+        }
+        for (key, wanted) in missing {
+            plan.ttl_writes += usize::from(wanted.expires.is_some());
+            plan.push(Action::Add, key, wanted, 0);
+        }
+
+        let mut changes = std::mem::take(&mut plan.changes);
+        for change in &mut changes {
             let Some((key, compared_revision)) = contents.sources.get(&change.key).cloned() else { continue };
-            plan.replaced.keys += 1;
-            plan.replaced.bytes += (key.len() + change.value.len()) as u64;
-            change.source = Some(Box::new(Change {
-                action: Action::Remove,
-                key,
-                value: Bytes::new(),
-                compared_revision,
-                source: None,
-            }));
+            plan.count_replaced(&key, &change.value);
+            plan.ttl_writes += usize::from(change.expires.is_some());
+            change.source = Some(Box::new(Change::removal(key, compared_revision)));
         }
-        plan.changes.sort_by_key(|change| (change.action == Action::Remove, change.key.clone()));
-        Ok(plan)
+        changes.sort_by_key(|change| (change.action == Action::Remove, change.key.clone()));
+        Ok(Self { changes, ..plan })
     }
 
-    fn replace(&mut self, action: Action, stored: &Entry, value: &Bytes) {
+    /// Plans to write a record over a stored key, unless nothing would change.
+    fn overwrite(&mut self, stored: &Entry, has_same_deadline: bool, wanted: Wanted<'_>) {
+        if has_same_deadline && wanted.record.value == stored.value() && !wanted.is_moved {
+            self.unchanged += 1;
+            return;
+        }
+        self.ttl_writes += usize::from(stored.lease().is_some());
+        self.count_replaced(stored.key(), stored.value());
+        self.push(Action::Change, stored.key(), wanted, stored.revision());
+    }
+
+    const fn count_replaced(&mut self, key: &[u8], value: &[u8]) {
         self.replaced.keys += 1;
-        self.replaced.bytes += (stored.key().len() + stored.value().len()) as u64;
-        self.push(action, stored.key(), value, stored.revision());
+        self.replaced.bytes += (key.len() + value.len()) as u64;
     }
 
-    fn push(&mut self, action: Action, key: &[u8], value: &Bytes, compared_revision: u64) {
+    fn push(&mut self, action: Action, key: &[u8], wanted: Wanted<'_>, compared_revision: u64) {
         let key = Bytes::copy_from_slice(key);
-        let value = value.clone();
-        self.changes.push(Change { action, key, value, compared_revision, source: None });
+        let value = wanted.record.value.clone();
+        self.changes.push(Change {
+            action,
+            key,
+            value,
+            expires: wanted.expires,
+            compared_revision,
+            source: None,
+        });
     }
+}
+
+/// A record that has not expired.
+#[derive(Clone, Copy)]
+struct Wanted<'a> {
+    record: &'a Record,
+    expires: Option<Instant>,
+    /// Whether its source must be removed, even if the target is as it should be.
+    is_moved: bool,
 }
 
 /// The condition that a key, or every key of a prefix, was last written at `revision` or before.

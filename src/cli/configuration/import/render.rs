@@ -70,7 +70,7 @@ pub(super) fn plan(format: Format, plan: &Plan, operation: &str, is_dry_run: boo
         return line(&PlanDoc {
             counts,
             atomic: transactions <= 1,
-            undoable: !plan.irreversible,
+            undoable: !plan.irreversible && plan.ttl_writes == 0,
             keys: documents(&plan.changes),
         });
     }
