@@ -114,11 +114,9 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
         lifetimes: Lifetimes::new(client),
         ended_leases: None,
         skips_ttls: args.skip_ttl,
+        has_begun: false,
     };
-    while let Some(batch) = source.next_batch().await.map_err(|failure| match keys {
-        0 => failure,
-        _ => Failure::new(failure.code, format!("the export is incomplete: {failure}")),
-    })? {
+    while let Some(batch) = source.next_batch().await.map_err(|failure| source.explain(failure))? {
         for (entry, fate) in batch {
             let deadline_ms = match fate {
                 Fate::Permanent => None,
@@ -204,6 +202,8 @@ struct Source<'a, S> {
     /// How each key has left each of its leases since `revision`. It is read when the first key with a lease is met.
     ended_leases: Option<BTreeMap<(Vec<u8>, u64), v1::DeleteCause>>,
     skips_ttls: bool,
+    /// Whether a key has been read.
+    has_begun: bool,
 }
 
 impl<S: Stream<Item = Result<Entry, Error>> + Unpin> Source<'_, S> {
@@ -215,6 +215,7 @@ impl<S: Stream<Item = Result<Entry, Error>> + Unpin> Source<'_, S> {
             && bytes < BATCH_BYTES
             && let Some(entry) = self.entries.try_next().await?
         {
+            self.has_begun = true;
             bytes += entry.value().len();
             entries.push(entry);
         }
@@ -234,6 +235,14 @@ impl<S: Stream<Item = Result<Entry, Error>> + Unpin> Source<'_, S> {
             batch.push((entry, fate));
         }
         Ok(Some(batch))
+    }
+
+    fn explain(&self, failure: Failure) -> Failure {
+        if self.has_begun {
+            Failure::new(failure.code, format!("the export is incomplete: {failure}"))
+        } else {
+            failure
+        }
     }
 
     /// Decides about a key that had `lease` at the exported revision, and has `lifetime` now.
