@@ -2,17 +2,48 @@
 //! success.
 
 use std::fs;
+use std::io::Write;
 use std::process::Stdio;
 
+use lograft_client::Client;
 use lograft_harness::process::{Cluster, Node, command, run};
 use lograft_harness::{TIMEOUT, free_ports, until};
+use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::timeout;
 
 const ERROR: i32 = 1;
+const CONDITION_FAILED: i32 = 8;
+
+/// More keys than one page has.
+const MANY: usize = 2100;
+
+fn client(node: &Node) -> Client {
+    Client::builder().endpoints(&node.endpoint()).timeout(TIMEOUT).build().expect("valid options")
+}
 
 fn loopback(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
+}
+
+fn txn(node: &Node, format: &str, input: &str) -> (i32, String, String) {
+    let mut command = command();
+    command.args(["txn", "-w", format, "--command-timeout", "60s", "--endpoints", &node.endpoint()]);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().expect("the program runs");
+    child.stdin.take().expect("a pipe").write_all(input.as_bytes()).expect("the program reads its input");
+
+    let output = child.wait_with_output().expect("a child of this process");
+    let text = |bytes| String::from_utf8(bytes).expect("text");
+    (output.status.code().expect("the program exits"), text(output.stdout), text(output.stderr))
+}
+
+async fn fill(node: &Node, prefix: &str, count: usize, value: &str) {
+    let client = client(node);
+    let keys: Vec<_> = (0..count).map(|number| format!("{prefix}{number:04}")).collect();
+    for keys in keys.chunks(if value.len() > 1000 { 1 } else { 128 }) {
+        keys.iter().fold(client.txn(), |txn, key| txn.set(key, value)).await.expect("a write");
+    }
 }
 
 /// Bootstraps a cluster with the same flags, which give it the same id unless it has only one member. It has passed the
@@ -72,6 +103,56 @@ async fn the_command_for_a_new_member_requires_client_certificates_if_the_others
                 assert!(refusal.contains("needs --trusted-ca-file"), "{refusal}");
             }
         }
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_prints_all_keys_of_a_list_as_it_saw_them() {
+    let cluster = Cluster::start(1).await;
+    let node = &cluster.nodes[0];
+    fill(node, "q/", MANY, "v").await;
+    for (input, expected_code, count) in [
+        ("\nget --prefix q/", 0, MANY),
+        ("version(none) = 1\n\n\nget --prefix q/", CONDITION_FAILED, MANY),
+        ("\nget --prefix q/\ndel q/none", 0, MANY),
+        ("\nput q/last v\nget --prefix q/\nput other v", 0, MANY + 1),
+        ("\nput other v\nget --prefix q/\ndel --prefix q/", 0, MANY + 1),
+    ] {
+        let (code, output, errors) = txn(node, "simple", input);
+        let printed = output.lines().filter(|line| line.starts_with("q/")).count();
+        assert_eq!((code, printed), (expected_code, count), "{input:?}: {errors}");
+    }
+}
+
+#[tokio::test]
+async fn a_nested_list_of_large_values_is_completed_up_to_its_limit() {
+    let cluster = Cluster::start(1).await;
+    let node = &cluster.nodes[0];
+    fill(node, "q/", 6, &"v".repeat(1 << 20)).await;
+    let nested = json!({"txn": {"success": [{"list": {"prefix": "q/", "limit": 5, "reverse": true}}]}});
+    let input = json!({"success": [nested, {"delete": {"key": "q/0001"}}]});
+
+    let (code, output, errors) = txn(node, "json", &input.to_string());
+    assert_eq!(code, 0, "{errors}");
+    let output: Value = serde_json::from_str(&output).expect("JSON");
+    let list = &output["results"][0]["txn"]["results"][0]["list"];
+    let keys: Vec<_> = list["kvs"].as_array().expect("keys").iter().map(|kv| &kv["key"]).collect();
+    assert_eq!(keys, ["q/0005", "q/0004", "q/0003", "q/0002", "q/0001"]);
+    assert_eq!(list["more"], true);
+}
+
+#[tokio::test]
+async fn a_transaction_fails_if_a_list_cannot_be_completed() {
+    let cluster = Cluster::start(1).await;
+    let node = &cluster.nodes[0];
+    fill(node, "q/", MANY, "v").await;
+    let sorted = json!({"success": [{"list": {"prefix": "q/", "sort": "MOD_REVISION"}}]}).to_string();
+    for (input, outcome) in
+        [("\nput q/y v\nget --prefix q/\nput q/z v", "was applied"), (&sorted, "changed nothing")]
+    {
+        let (code, output, errors) = txn(node, "simple", input);
+        assert!(code == ERROR && errors.contains(outcome), "{input:?}: {code}: {errors}");
+        assert!(output.contains("q/0000"), "the first page is printed");
     }
 }
 

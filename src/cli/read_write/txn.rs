@@ -12,13 +12,15 @@
 //! The comparisons, the success operations and the failure operations are separated by empty lines. A line that begins
 //! with `#` is a comment, and does not end a section.
 
+mod lists;
+
 use std::path::PathBuf;
 
 use clap::Args;
 
 use crate::cli::args::ClientArgs;
 use crate::cli::coordinate::lease;
-use crate::cli::exit::{Code, Failure, print_stderr};
+use crate::cli::exit::{Code, Failure};
 use crate::cli::render;
 use crate::cli::subcommands;
 use crate::cli::subcommands::{INTERRUPTED_WRITE, write_failure};
@@ -45,7 +47,9 @@ The input has three sections, separated by an empty line: the comparisons, the o
 comparisons succeed, and the operations to run otherwise.
 Comparisons: value, version, create, mod or lease of a key, then =, !=, < or >. Operations: put KEY VALUE, get KEY and del KEY;
 put takes --ttl DURATION, and get and del take --prefix.
-If a comparison fails, the output begins with FAILURE and the exit code is 8.")]
+If a comparison fails, the output begins with FAILURE and the exit code is 8.
+A get with --prefix prints all keys. If that is impossible, the exit code is 1, and the error says whether the
+transaction was applied.")]
 pub struct TxnArgs {
     /// File containing the transaction; stdin if omitted or "-"
     file: Option<PathBuf>,
@@ -67,28 +71,29 @@ pub fn run(args: &TxnArgs) -> Result<(), Failure> {
         ));
     }
     let is_fenced = txn.if_lease.is_some();
-    let sent = async { client.raw().txn(txn).await.map_err(|error| write_failure(error, is_fenced)) };
-    let answer = subcommands::run(sent, INTERRUPTED_WRITE)?;
-    if is_cut(&answer.results) {
-        print_stderr("a list in the response was truncated: use `lograft list` to get all keys");
-    }
+    let mut answer = None;
+    let sent = async {
+        let sent = client.raw().txn(txn.clone()).await.map_err(|error| write_failure(error, is_fenced))?;
+        Ok(lists::complete(client.raw(), &txn, answer.insert(sent)).await)
+    };
+    let (completed, answer) = match (subcommands::run(sent, INTERRUPTED_WRITE), answer) {
+        (Ok(completed), Some(answer)) => (completed, answer),
+        // The outcome is known, and only the reading of a list was interrupted.
+        (Err(_), Some(answer)) => (Err("interrupted".to_owned()), answer),
+        (result, None) => return result.map(drop),
+    };
+
+    let incomplete = completed.err().map(|why| {
+        let outcome = if lists::has_changed_keys(&answer) { "was applied" } else { "changed nothing" };
+        Failure::error(format!("the transaction {outcome}, but a list in its output is incomplete: {why}"))
+    });
     let failure = (!answer.succeeded).then(|| {
         let ran =
             if answer.results.is_empty() { "nothing was changed" } else { "the failure operations ran" };
         Failure::new(Code::ConditionFailed, format!("a comparison failed: {ran}"))
     });
     output::print_stored(args.client.write_out, &render::txn(args.client.write_out, answer))?;
-    failure.map_or(Ok(()), Err)
-}
-
-/// Whether some range has more keys than were returned.
-fn is_cut(results: &[v1::OpResult]) -> bool {
-    use v1::op_result::Result;
-    results.iter().any(|result| match &result.result {
-        Some(Result::List(list)) => list.more,
-        Some(Result::Txn(txn)) => is_cut(&txn.results),
-        _ => false,
-    })
+    incomplete.or(failure).map_or(Ok(()), Err)
 }
 
 /// Parses a transaction in etcdctl's line format. An error does not quote the line, because values may be secret.
