@@ -36,6 +36,7 @@ mod member_set;
 mod members;
 mod memory;
 mod neighbors;
+mod peer_auth;
 mod port_zero;
 mod priorities;
 mod quorum;

@@ -22,7 +22,7 @@ pub(crate) fn etcd_methods() -> Vec<MethodDescriptor> {
 pub(crate) fn methods() -> Vec<MethodDescriptor> {
     let services = POOL
         .services()
-        .filter(|s| s.package_name() == "lograft.v1" && !["Raft", "Repair"].contains(&s.name()));
+        .filter(|s| s.package_name() == "lograft.v1" && !["Dialback", "Raft", "Repair"].contains(&s.name()));
     services.flat_map(|service| service.methods().collect::<Vec<_>>()).collect()
 }
 

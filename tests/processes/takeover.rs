@@ -8,6 +8,8 @@ use lograft_harness::process::{Cluster, Node, program, run};
 use lograft_harness::until;
 use lograft_proto::etcd::etcdserverpb as pb;
 use lograft_proto::etcd::etcdserverpb::watch_request::RequestUnion;
+use lograft_proto::v1;
+use lograft_proto::v1::repair_client::RepairClient;
 
 const SEGMENT: &str = "member/wal/0000000000000000-0000000000000000.wal";
 
@@ -52,6 +54,9 @@ async fn the_members_wait_for_each_other_and_continue_the_most_advanced_log() {
     assert!(status == 503 && text.contains("stop etcd on every member"), "{text}");
     let refused = cluster.etcd(2).with("hasleader", "true").call::<()>("KV/Range", ()).await.unwrap_err();
     assert_eq!(refused.message(), "there is no connection available", "clients give up after `no leader`");
+    let fetch = v1::FetchRequest { first_index: 1, last_index: 1, ..Default::default() };
+    let mut repair = RepairClient::connect(super::rejoin::peer_url(&cluster.nodes[2])).await.unwrap();
+    assert_eq!(repair.fetch_snapshot(fetch).await.unwrap_err().code(), tonic::Code::Unauthenticated);
     cluster.nodes[2].kill();
     assert!(files(&cluster.nodes[2], "") == before[2]);
     [2, 0].into_iter().for_each(|node| cluster.nodes[node].start_as_etcd());

@@ -176,6 +176,7 @@ pub struct Actor {
     incidents: watch::Sender<Incidents>,
     announced_log: watch::Sender<Option<Box<AnnouncedLog>>>,
     committed_members: watch::Sender<Membership>,
+    auth_required_at: watch::Sender<LogIndex>,
 }
 
 /// The input for one turn, that is, one iteration of the actor's event loop.
@@ -216,6 +217,7 @@ impl Actor {
         let node = Node::new(config, start_state, recovered, &report);
         peer_handle.committed_members.send_replace(node.committed_members().clone());
         peers::announce_log(&peer_handle.announced_log, &node);
+        peers::publish_auth_requirement(&peer_handle.auth_required_at, &node);
         let feed = Arc::new(ChangeFeed::new(node.current_header(), limits.max_watches));
         feed.set_leader(LeaderState::Electing);
         // Publish the auth state before any request can be served.
@@ -229,6 +231,7 @@ impl Actor {
             incidents: watch::Sender::new(node.incidents().clone()),
             announced_log: peer_handle.announced_log.clone(),
             committed_members: peer_handle.committed_members.clone(),
+            auth_required_at: peer_handle.auth_required_at.clone(),
             node,
             tick,
             log: LogOutbox::new(log),
@@ -525,6 +528,7 @@ impl Actor {
             }
         }
         peers::announce_log(&self.announced_log, &self.node);
+        peers::publish_auth_requirement(&self.auth_required_at, &self.node);
         let leads = self.node.raft().is_leader();
         self.leads.send_if_modified(|known| std::mem::replace(known, leads) != leads);
         self.has_clients.store(!self.requests.is_empty() || self.feed.watches() > 0, Ordering::Relaxed);

@@ -106,6 +106,9 @@ pub struct PeerHandle {
     pub committed_members: watch::Sender<Membership>,
     /// The channel on which the actor publishes its log for handshakes.
     pub announced_log: watch::Sender<Option<Box<AnnouncedLog>>>,
+    /// A log index at which callers must [authenticate](Node::requires_peer_auth); 0 if they need not. It may be set
+    /// ahead of this node's state, and the actor clears it only once that has caught up.
+    pub auth_required_at: watch::Sender<LogIndex>,
     /// The flag that the actor sets while this node has an open request or watch.
     pub has_clients: Arc<AtomicBool>,
 }
@@ -122,6 +125,21 @@ pub(super) fn announce_log(channel: &watch::Sender<Option<Box<AnnouncedLog>>>, n
         }
         // No task waits for a change.
         false
+    });
+}
+
+/// Updates [`PeerHandle::auth_required_at`] from the node's state.
+pub(super) fn publish_auth_requirement(channel: &watch::Sender<LogIndex>, node: &Node) {
+    let Some(is_required) = node.requires_peer_auth() else { return };
+    let applied = node.store().applied();
+    channel.send_if_modified(|required_at| {
+        let before = *required_at;
+        if is_required && before == LogIndex::ZERO {
+            *required_at = applied;
+        } else if !is_required && before <= applied {
+            *required_at = LogIndex::ZERO;
+        }
+        *required_at != before
     });
 }
 
@@ -157,6 +175,7 @@ impl PeerHandle {
             leads: watch::Sender::default(),
             committed_members: watch::Sender::new(Membership::first(&[])),
             announced_log: watch::Sender::default(),
+            auth_required_at: watch::Sender::default(),
             has_clients: Arc::default(),
         };
         (handle, peers)

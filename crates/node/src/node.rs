@@ -431,6 +431,12 @@ impl Node {
         self.memberships.at(self.applier.commit())
     }
 
+    /// Whether the callers of the peer port must prove that they are members: authentication is enabled, and no member
+    /// may run a release that cannot prove it. `None` while a snapshot replaces the state.
+    pub fn requires_peer_auth(&self) -> Option<bool> {
+        Some(identity::requires_peer_auth(view!(self), self.loaded_store()?))
+    }
+
     /// On the leader: the name of the member whose acknowledgement most recently advanced the commit index.
     pub fn last_of_majority(&self) -> &str {
         view!(self).name_of(self.peers.last_of_majority)

@@ -2,12 +2,14 @@
 //!
 //! The supervisor starts a link and a snapshot sender for each peer that the actor requests. A link connects to one
 //! peer, sends the messages in its outbox and returns the responses. The `Raft` service handles inbound streams once
-//! `gate` and `auth` have authenticated them. `liveness` sends the leader's liveness heartbeats. `wire` converts
-//! messages to and from protobuf. `repair` serves and fetches what a member has lost to corruption. `tunnel` lets
-//! a member without certificates reach members with TLS. `contacts` records who has reached whom.
+//! `gate` has authenticated them, by a certificate (`auth`) or without one (`dialback`). `liveness` sends the leader's
+//! liveness heartbeats. `wire` converts messages to and from protobuf. `repair` serves and fetches what a member has
+//! lost to corruption. `tunnel` lets a member without certificates reach members with TLS. `contacts` records who has
+//! reached whom.
 
 mod auth;
 mod contacts;
+mod dialback;
 mod dialer;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
@@ -32,6 +34,7 @@ mod wire;
 
 pub(crate) use auth::Listed;
 pub(crate) use contacts::Contacts;
+pub(crate) use dialback::Dialback;
 pub use dialer::Dialer;
 pub(crate) use gate::{Gate, MAX_UNAUTHENTICATED_BYTES};
 pub use handshake_info::LocalHandshakeInfo;

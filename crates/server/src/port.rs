@@ -18,6 +18,7 @@ pub(crate) mod apis;
 pub(crate) mod authority;
 mod body;
 pub(crate) mod connection;
+pub(crate) mod credentials;
 mod frames;
 pub(crate) mod handshake_gate;
 mod handshakes;

@@ -37,7 +37,7 @@ use format::check_format;
 use lograft_os::{HostOs, Lock, Os, ReadFile, is_unreadable};
 use lograft_types::level::TooOld;
 use lograft_types::{Identity, NodeId};
-pub use meta::Meta;
+pub use meta::{Meta, PeerSecret};
 use state::DirectoryState;
 
 /// The file that a process locks while it uses the directory.

@@ -93,6 +93,8 @@ pub enum Feature {
     DeleteCause,
     /// The tokens that restore an operator's access fit into a full auth state.
     RecoveryHasRoom,
+    /// With authentication enabled, a peer port without certificates serves only members.
+    Dialback,
 }
 
 impl Feature {
@@ -103,7 +105,7 @@ impl Feature {
             Self::TtlOutsideLeaseQuota | Self::TtlStartsAtWrite | Self::RootTokenOnce | Self::DeleteCause => {
                 5
             }
-            Self::RecoveryHasRoom => 6,
+            Self::RecoveryHasRoom | Self::Dialback => 6,
         }
     }
 

@@ -21,7 +21,8 @@ pub const DESCRIPTOR_SETS: [&[u8]; 5] = [
 ];
 
 /// The gRPC services of the peer port.
-const PEER_SERVICES: [&str; 5] = [
+const PEER_SERVICES: [&str; 6] = [
+    "lograft.v1.Dialback",
     "lograft.v1.Raft",
     "lograft.v1.Repair",
     "grpc.health.v1.Health",

@@ -10,6 +10,8 @@
 //! - A node that is missing from a committed non-joint configuration was removed, unless a later entry added the node.
 //!   To tell these cases apart, each node's handshake includes the index of the entry that added the node.
 
+use lograft_kv::Store;
+use lograft_types::level::Feature;
 use lograft_types::{ClusterIdentity, LogIndex, Membership, NodeId, Relation, mark};
 
 use crate::cluster_view::ClusterView;
@@ -32,6 +34,23 @@ pub fn check_cluster(own: &ClusterIdentity, peer: &ClusterIdentity) -> Result<()
         Relation::Stranger if ours == theirs => Err(Refusal::OtherBootstrap),
         Relation::Stranger => Err(Refusal::OtherCluster { ours, theirs }),
     }
+}
+
+/// See [`Node::requires_peer_auth`](crate::Node::requires_peer_auth).
+pub(crate) fn requires_peer_auth(view: ClusterView<'_>, store: &Store) -> bool {
+    if store.enabled_access().is_none() {
+        return false;
+    }
+
+    let latest = view.latest();
+    let is_alone = latest.members.iter().all(|member| member.id == view.id());
+    let mut level = latest.feature_level;
+    if latest.index == LogIndex::ZERO {
+        // A restored cluster has data before its first configuration, which will get the level of its oldest member.
+        let known = latest.members.iter().map(|member| member.feature_level).filter(|level| *level != 0);
+        level = known.min().unwrap_or(0);
+    }
+    is_alone || Feature::Dialback.is_enabled_at(level)
 }
 
 /// Checks that a message is addressed to this node, that its sender was not removed, and that the sender runs with the

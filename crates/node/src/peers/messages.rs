@@ -274,6 +274,12 @@ pub enum Refusal {
         /// The name in the sender's certificate.
         certificate: String,
     },
+    /// Authentication is enabled, and the sender has not proved to be a member.
+    #[error(
+        "refused: authentication is enabled, and the caller has not proved to be a member; a member that lacks the \
+         cluster's secret is accepted once this node has reached it at its peer URL"
+    )]
+    Unauthenticated,
     /// An unauthenticated sender claims to lead a term that already has another leader.
     #[error(
         "refused: {second} claims to lead term {term}, but {first} is already its leader; enable peer TLS to \

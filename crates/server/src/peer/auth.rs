@@ -1,6 +1,7 @@
 //! Peer authentication: checks that the sender of a message is the member it claims to be.
 //!
-//! With TLS, the connection's certificate identifies the sender. Without a certificate, peers are not authenticated.
+//! With TLS, the connection's certificate identifies the sender. Without a certificate, the sender only
+//! [proves](super::dialback) that it is some member, and only while authentication is enabled.
 //!
 //! A message may come from a member that is missing from this node's configuration, because that configuration lags
 //! (thesis §4.1). A valid certificate is not enough then, since the CA may also have signed certificates for other
@@ -27,6 +28,7 @@ use lograft_types::{ClusterId, LogIndex, MAX_NAME_BYTES, Member, Membership, Nod
 use tokio::time::{Instant, timeout};
 use tonic::Extensions;
 
+use super::dialback::{Dialback, PeerCaller};
 use super::dialer::Dialer;
 use crate::peer::join;
 use crate::tls::Certificate;
@@ -176,6 +178,7 @@ fn is_majority(own: NodeId, asked: &[NodeId], reported: &[(NodeId, Membership)])
 pub(super) struct PeerAuth {
     /// The sender's client certificate; `None` if the port requires none.
     certificate: Option<Arc<Certificate>>,
+    caller: PeerCaller,
     actor: PeerHandle,
     registry: Option<Arc<Registry>>,
     cached: Option<CachedAuth>,
@@ -201,17 +204,24 @@ impl CachedAuth {
 }
 
 impl PeerAuth {
-    /// Creates the authenticator for a call, from the client certificate in its extensions.
-    pub(super) fn new(call: &Extensions, actor: &PeerHandle, registry: Option<Arc<Registry>>) -> Self {
-        Self { certificate: call.get().cloned(), actor: actor.clone(), registry, cached: None }
+    /// Creates the authenticator for a call, from the credentials in its extensions.
+    pub(super) fn new(
+        call: &Extensions,
+        dialback: &Dialback,
+        actor: &PeerHandle,
+        registry: Option<Arc<Registry>>,
+    ) -> Self {
+        let caller = dialback.caller(call);
+        Self { certificate: call.get().cloned(), caller, actor: actor.clone(), registry, cached: None }
     }
 
     /// Checks that a message is from the node with this id.
     ///
     /// # Errors
-    /// [`Refusal::OtherCertificate`] if the certificate does not authenticate the sender.
+    /// [`Refusal::OtherCertificate`] if the certificate does not authenticate the sender, and
+    /// [`Refusal::Unauthenticated`] if a sender without one must prove that it is a member, and has not.
     pub(super) async fn check(&mut self, from: NodeId) -> Result<(), Refusal> {
-        let Some(certificate) = &self.certificate else { return Ok(()) };
+        let Some(certificate) = &self.certificate else { return self.caller.check() };
         let members = self.actor.members().await;
         if self.cached.as_ref().is_some_and(|cached| cached.is_valid(from, &members)) {
             return Ok(());
@@ -315,7 +325,8 @@ mod tests {
         let certificate = Some(Arc::new(Certificate::read(certificate.der()).unwrap()));
         let actor = PeerHandle::new(IDENTITY, INCARNATION).0;
         actor.set_members(Vec::new());
-        PeerAuth { certificate, actor, registry: None, cached: None }
+        let dialback = Dialback::new(IDENTITY.cluster, None, actor.auth_required_at.clone());
+        PeerAuth { certificate, ..PeerAuth::new(&Extensions::new(), &dialback, &actor, None) }
     }
 
     fn dns(name: &str) -> SanType {

@@ -11,7 +11,9 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Error};
+use tracing::debug;
 
+use super::dialback::Dialback;
 use super::preface;
 use super::tunnel::Tunnels;
 use crate::port::{Port, Routes};
@@ -35,6 +37,9 @@ const TLS_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// 5 s, the same as for the TCP handshake: both take one round trip.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a peer may take for the two calls that authenticate this node.
+const DIALBACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum age of a link's TLS connection.
 ///
@@ -95,6 +100,8 @@ pub struct Dialer {
     tunnels: Arc<Tunnels>,
     /// Serves the tunnels that this node opens; `None` if every member can dial it.
     tunnel_port: Option<Arc<Port>>,
+    /// Authenticates this node on each connection, and makes it trust whoever answers.
+    dialback: Option<Dialback>,
 }
 
 impl Dialer {
@@ -104,12 +111,22 @@ impl Dialer {
         Self { tls, cluster, max_age, ..Self::default() }
     }
 
+    /// Makes this a dialer for members: it must dial only URLs that the operator or a member has named.
+    pub(crate) fn with_dialback(self, dialback: Dialback) -> Self {
+        Self { dialback: Some(dialback), ..self }
+    }
+
+    /// Returns a dialer for the URLs that an unauthenticated caller has named.
+    pub(super) fn anonymous(&self) -> Self {
+        Self { dialback: None, ..self.clone() }
+    }
+
     /// Makes the peer port accept [tunnels](super::tunnel) for this dialer, unless it has certificates.
     pub(crate) fn accept_tunnels(&self, routes: Routes, stopping: watch::Receiver<bool>) -> Routes {
-        if self.tls.is_some() {
-            return routes;
+        match (&self.tls, &self.dialback) {
+            (None, Some(dialback)) => Arc::clone(&self.tunnels).add_route(routes, dialback.clone(), stopping),
+            (Some(_), _) | (_, None) => routes,
         }
-        Arc::clone(&self.tunnels).add_route(routes, stopping)
     }
 
     /// Makes links open tunnels to `port` for peers without certificates.
@@ -147,7 +164,8 @@ impl Dialer {
         }
     }
 
-    /// Connects to `member` at `url`. With TLS, the server's certificate must identify that member.
+    /// Connects to `member` at `url`. With TLS, the server's certificate must identify that member. If the channel
+    /// reconnects, this node is no longer [authenticated](super::dialback) on it.
     ///
     /// # Errors
     /// Fails if the URL is unreachable or the server fails authentication.
@@ -195,7 +213,19 @@ impl Dialer {
             }
             dialer.clone().open(member.clone(), authority.clone(), is_tls).boxed()
         };
-        net::channel(settings(endpoint), Box::new(connect)).await
+        let channel = net::channel(settings(endpoint), Box::new(connect)).await?;
+
+        // A peer that does not take part may not need it, and the next call reports a broken connection.
+        if let Some(dialback) = &self.dialback
+            && let Ok(Err(status)) = timeout(DIALBACK_TIMEOUT, dialback.authenticate(channel.clone())).await
+        {
+            debug!(
+                url,
+                status = wording::status_message(&status),
+                "the peer has not taken part in the dialback"
+            );
+        }
+        Ok(channel)
     }
 
     async fn open(self, member: String, authority: String, is_tls: bool) -> io::Result<Box<dyn Duplex>> {

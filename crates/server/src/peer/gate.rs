@@ -12,7 +12,8 @@
 //!   Such members may still open the `Forward` stream, because a link cannot be established without it.
 //!
 //! Handlers still check that each message is from the member that it names as its sender ([`PeerAuth::check`]). A
-//! connection to a port that requires no certificate is trusted.
+//! caller without a certificate is checked by its [dialback](super::dialback) instead: here, and by the handlers for each
+//! message, since authentication may be enabled while its stream is open.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use tonic::codegen::Service;
 
 use super::RaftService;
 use super::auth::PeerAuth;
+use super::dialback::Dialback;
 use crate::tls::Certificate;
 use lograft_proto::v1::raft_server::RaftServer;
 
@@ -54,6 +56,10 @@ impl Gate {
         }
     }
 
+    pub(super) const fn dialback(&self) -> &Dialback {
+        &self.service.dialback
+    }
+
     pub(super) async fn serve(
         mut self,
         mut request: Request<Body>,
@@ -62,12 +68,12 @@ impl Gate {
         if SMALL_CALLS.contains(&method) {
             return self.for_small_calls.call(request).await;
         }
+        let must_be_known = method == "Forward";
+        let mut auth = self.service.auth(request.extensions());
+        if let Err(status) = self.service.authenticate(&mut auth, false).await {
+            return Ok(status.into_http());
+        }
         if request.extensions().get::<Arc<Certificate>>().is_some() {
-            let mut auth = self.service.auth(request.extensions());
-            let must_be_known = method == "Forward";
-            if let Err(status) = self.service.authenticate(&mut auth, false).await {
-                return Ok(status.into_http());
-            }
             request = request.map(|body| while_authenticated(body, self.service, auth, must_be_known));
         }
         self.for_members.call(request).await

@@ -319,10 +319,11 @@ impl JoiningNode {
             return None;
         }
         // Try all of the caller's URLs concurrently, since some may be stale and unresponsive.
+        let dialer = self.dialer.anonymous();
         let mut answers = FuturesUnordered::new();
         for url in &caller.peer_urls {
             if !is_downgrade(&caller.peer_urls[..1], url) {
-                answers.push(ask(&self.dialer, &caller.name, url, self.request()));
+                answers.push(ask(&dialer, &caller.name, url, self.request()));
             }
         }
         while let Some(answer) = answers.next().await {

@@ -132,13 +132,15 @@ impl LinkError {
     /// Whether a failed attempt to connect shows a peer that runs, and with which this node cannot work.
     ///
     /// A peer that is starting or stopping counts as absent. So does one whose own certificate has expired, because
-    /// only a restart of that peer may be able to replace it.
+    /// only a restart of that peer may be able to replace it, and one that has not dialed this node back yet.
     fn is_refusal(&self) -> bool {
         match self {
             Self::Connect(error) => !is_silent(error) && !has_expired_certificate(error),
             // A status with a source is local. With TLS 1.3, a refused certificate just breaks the connection.
             Self::Status(status) if status.source().is_some() => true,
-            Self::Status(status) => !matches!(status.code(), Code::Unavailable | Code::Unimplemented),
+            Self::Status(status) => {
+                !matches!(status.code(), Code::Unavailable | Code::Unimplemented | Code::Unauthenticated)
+            }
             Self::OtherNode { .. } | Self::Peer(_) => true,
             Self::Ended | Self::Snapshot(_) | Self::Closed | Self::ActorGone(_) => false,
         }

@@ -13,6 +13,7 @@ use lograft_service::{MAX_SAMPLES, SAMPLE_INTERVAL_MS};
 use lograft_types::NodeId;
 use prost::Message;
 use tokio::time::{sleep, timeout};
+use tonic::Code;
 use tonic::transport::Channel;
 
 use super::Dialer;
@@ -109,27 +110,36 @@ impl Neighbours {
         wanted: v1::MemberStatusRequest,
     ) -> Result<Bytes, String> {
         let url = member.peer_urls.first().ok_or("the member has no known peer URL")?;
-        let known = lock(&self.channels).get(url).cloned();
-        let channel = match known {
-            Some(channel) => channel,
-            None => {
-                let connecting = self.dialer.connect(&member.name, url);
-                let channel = timeout(CONNECT_TIMEOUT, connecting)
-                    .await
-                    .map_err(|_| format!("no connection within {CONNECT_TIMEOUT:?}"))?;
-                let channel = channel.map_err(|error| wording::root_cause(&error))?;
-                lock(&self.channels).entry(url.clone()).or_insert(channel).clone()
-            }
-        };
         let request = v1::MemberStatusRequest {
             cluster_id: own.cluster.get(),
             from: own.node.get(),
             to: member.id.get(),
             ..wanted
         };
-        let answer = timeout(STATUS_TIMEOUT, RaftClient::new(channel).status(request)).await;
-        let answer = answer.map_err(|_| format!("no response within {} ms", STATUS_TIMEOUT.as_millis()))?;
+        let call = async |channel| {
+            let answer = timeout(STATUS_TIMEOUT, RaftClient::new(channel).status(request)).await;
+            answer.map_err(|_| format!("no response within {} ms", STATUS_TIMEOUT.as_millis()))
+        };
+
+        let cached = lock(&self.channels).get(url).cloned();
+        let mut answer = match cached {
+            Some(channel) => call(channel).await?,
+            None => call(self.connect(&member.name, url).await?).await?,
+        };
+        if answer.as_ref().is_err_and(|status| status.code() == Code::Unauthenticated) {
+            // The channel has reconnected by itself, because the member was restarted.
+            answer = call(self.connect(&member.name, url).await?).await?;
+        }
         Ok(answer.map_err(|status| wording::status_message(&status))?.into_inner().status)
+    }
+
+    async fn connect(&self, member: &str, url: &str) -> Result<Channel, String> {
+        let channel = timeout(CONNECT_TIMEOUT, self.dialer.connect(member, url))
+            .await
+            .map_err(|_| format!("no connection within {CONNECT_TIMEOUT:?}"))?;
+        let channel = channel.map_err(|error| wording::root_cause(&error))?;
+        lock(&self.channels).insert(url.to_owned(), channel.clone());
+        Ok(channel)
     }
 
     /// Closes the connections to all URLs except `urls`. A removed member gets no request whose failure would do that.

@@ -1,8 +1,8 @@
 //! The network side of a [`Repair`](lograft_node::Repair): the `Repair` service of every member, and the rounds in
 //! which a corrupt node asks its peers (`fetch`).
 //!
-//! The service returns any of the cluster's data, so with TLS only a member may call it. Without TLS, the peer port
-//! trusts every caller.
+//! The service returns any of the cluster's data, so only a member may call it, unless the port requires no
+//! certificate and authentication is disabled.
 
 pub(crate) mod agreement;
 mod fetch;
@@ -24,7 +24,7 @@ use tonic::{Request, Response, Status};
 
 use super::service::{gone, refused};
 use super::wire::repair::{offer_to_wire, snapshot_to_wire};
-use super::{MAX_UNAUTHENTICATED_BYTES, RaftService, wire};
+use super::{Dialback, MAX_UNAUTHENTICATED_BYTES, RaftService, wire};
 pub(crate) use fetch::Fetcher;
 pub(crate) use lograft_node::Round;
 
@@ -47,16 +47,22 @@ pub(crate) enum Source {
 pub(crate) struct RepairService {
     source: Source,
     files: SnapshotFiles,
+    dialback: Dialback,
 }
 
 impl RepairService {
-    pub(crate) fn server(source: Source, files: SnapshotFiles) -> RepairServer<Self> {
-        RepairServer::new(Self { source, files }).max_decoding_message_size(MAX_UNAUTHENTICATED_BYTES)
+    pub(crate) fn server(source: Source, files: SnapshotFiles, dialback: Dialback) -> RepairServer<Self> {
+        RepairServer::new(Self { source, files, dialback })
+            .max_decoding_message_size(MAX_UNAUTHENTICATED_BYTES)
     }
 
     /// Authenticates the caller. Returns the offer, and the entries that are still to be read from the log.
     async fn offer(&self, request: &Request<v1::FetchRequest>) -> Result<(Offer, Entries), Status> {
         let fetch = Fetch::decode(request)?;
+        // A running node checks the caller itself, because it first tells a former member why it is refused.
+        if !matches!(self.source, Source::Node(..)) {
+            self.dialback.caller(request.extensions()).check().map_err(|refusal| refused(&refusal))?;
+        }
         let (offer, unread) = match &self.source {
             Source::Node(raft, _) => fetch.ask_node(raft).await?,
             Source::Salvage(fetcher) => (fetch.ask_salvage(fetcher).await?, fetch.entries.clone()),

@@ -15,10 +15,12 @@ use prost::Message;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
+use tonic::service::Routes as Services;
 
 use super::join::JoiningNodeService;
+use super::repair::agreement::Agreement;
 use super::repair::{Fetcher, RepairService, Source};
-use super::{Gate, MAX_UNAUTHENTICATED_BYTES};
+use super::{Dialback, Gate, MAX_UNAUTHENTICATED_BYTES};
 use crate::port::Routes;
 use crate::port::peer_routes::{for_peers, peer_port_services};
 
@@ -36,11 +38,15 @@ pub(crate) fn repair_peer_router(
     state: watch::Receiver<String>,
     fetcher: Arc<Fetcher>,
     files: SnapshotFiles,
+    dialback: &Dialback,
 ) -> Routes {
-    let repair = RepairService::server(Source::Salvage(Arc::clone(&fetcher)), files);
+    let repair = RepairService::server(Source::Salvage(Arc::clone(&fetcher)), files, dialback.clone());
+    let services = Services::new(dialback.server()).add_service(repair);
+    let dialback = dialback.clone();
     let refuse = async move |request: Request| {
         let (head, body) = request.into_parts();
         if head.uri.path().ends_with("/Handshake")
+            && dialback.caller(&head.extensions).check().is_ok()
             && let Ok(body) = axum::body::to_bytes(body, MAX_UNAUTHENTICATED_BYTES).await
             && let Some(Ok(hello)) = body.get(GRPC_PREFIX_BYTES..).map(HandshakeRequest::decode)
         {
@@ -48,37 +54,40 @@ pub(crate) fn repair_peer_router(
         }
         Status::unavailable(state.borrow().as_str()).into_http::<Body>()
     };
-    raft_router(Router::new(), refuse, Some(repair))
+    raft_router(services, refuse)
 }
 
-/// The peer port's routes while the node is bootstrapping. They accept only small unary requests, and no streams.
+/// The peer port's routes while the node is bootstrapping. They accept only small unary requests, and no streams. A
+/// restored node also offers its state.
 pub(crate) fn bootstrap_peer_router(
     service: JoiningNodeService,
-    repair: Option<RepairServer<RepairService>>,
+    restored: Option<&(Arc<Agreement>, Dialback)>,
 ) -> Routes {
-    raft_router(Router::new(), move |call: Request| service.serve(call), repair)
+    let services = restored.map(|(agreement, dialback)| offering(agreement, dialback));
+    raft_router(services.unwrap_or_default(), move |call: Request| service.serve(call))
 }
 
 /// The peer port of a node that has not chosen its first state yet.
-pub(crate) fn agreement_peer_router(repair: RepairServer<RepairService>) -> Routes {
-    for_peers(tonic::service::Routes::new(repair))
+pub(crate) fn agreement_peer_router(agreement: &Arc<Agreement>, dialback: &Dialback) -> Routes {
+    for_peers(offering(agreement, dialback))
 }
 
-/// The peer port: `raft` (the service `lograft.v1.Raft`), `repair`, health and reflection.
+fn offering(agreement: &Arc<Agreement>, dialback: &Dialback) -> Services {
+    Services::new(dialback.server()).add_service(agreement.server(dialback))
+}
+
+/// The peer port: `raft` (the service `lograft.v1.Raft`) with its dialback, `repair`, health and reflection.
 pub(crate) fn peer_router(
     handle: NodeHandle,
     raft: Gate,
     repair: Option<RepairServer<RepairService>>,
 ) -> Routes {
-    raft_router(peer_port_services(handle).into_axum_router(), move |call: Request| raft.serve(call), repair)
+    let services = peer_port_services(handle).add_service(raft.dialback().server());
+    let services = repair.into_iter().fold(services, Services::add_service);
+    raft_router(services, move |call: Request| raft.serve(call))
 }
 
-/// Adds the service `lograft.v1.Raft`, whose methods all go to `raft`, and the service `repair` to `others`.
-fn raft_router<T: 'static>(
-    others: Router,
-    raft: impl Handler<T, ()>,
-    repair: Option<RepairServer<RepairService>>,
-) -> Routes {
-    let services = others.route(&format!("/{SERVICE_NAME}/{{*method}}"), any(raft)).into();
-    for_peers(repair.into_iter().fold(services, tonic::service::Routes::add_service))
+/// Adds the service `lograft.v1.Raft`, whose methods all go to `raft`, to `others`.
+fn raft_router<T: 'static>(others: Services, raft: impl Handler<T, ()>) -> Routes {
+    for_peers(others.into_axum_router().route(&format!("/{SERVICE_NAME}/{{*method}}"), any(raft)).into())
 }

@@ -25,6 +25,7 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 use tracing::{debug, warn};
 
 use super::auth::{Listed, PeerAuth, Registry, UNNAMED};
+use super::dialback::Dialback;
 use super::dialer::Dialer;
 use super::handshake_info::LocalHandshakeInfo;
 use super::receiver::Receiver;
@@ -54,6 +55,7 @@ pub struct RaftService {
     pub(super) actor: PeerHandle,
     handle: NodeHandle,
     handshake_info: LocalHandshakeInfo,
+    pub(super) dialback: Dialback,
     /// Looks up peers that are not yet in this node's configuration; `None` disables the lookup.
     registry: Option<Arc<Registry>>,
     /// Provides this node's status to other members.
@@ -105,6 +107,7 @@ impl RaftService {
     ) -> Self {
         let receiver = Receiver::new(actor.clone(), files, stopping.clone());
         Self {
+            dialback: Dialback::new(actor.identity().cluster, None, actor.auth_required_at.clone()),
             actor,
             handle,
             handshake_info,
@@ -124,6 +127,11 @@ impl RaftService {
     /// Waits until no incoming snapshot changes the data directory any more. The node must be stopping.
     pub(crate) async fn finish_snapshot(&self) {
         self.receiver.finish().await;
+    }
+
+    /// Authenticates callers without a certificate by the `dialback` that this node's dialer has.
+    pub(crate) fn with_dialback(self, dialback: Dialback) -> Self {
+        Self { dialback, ..self }
     }
 
     /// Enables looking up unknown peers in the other members' configurations. `listed` holds the members that the
@@ -158,10 +166,10 @@ impl RaftService {
 
     /// Returns the authenticator for a call with these extensions.
     pub(super) fn auth(&self, call: &Extensions) -> PeerAuth {
-        PeerAuth::new(call, &self.actor, self.registry.clone())
+        PeerAuth::new(call, &self.dialback, &self.actor, self.registry.clone())
     }
 
-    /// Checks that the caller's certificate belongs to a member, and counts a refused message if not. With
+    /// Checks that the caller is a member, and counts a refused message if not. With
     /// `must_be_known`, the member must already be in this node's configuration.
     pub(super) async fn authenticate(&self, auth: &mut PeerAuth, must_be_known: bool) -> Result<(), Status> {
         let checked = if must_be_known { auth.check_known().await } else { auth.check(UNNAMED).await };
@@ -483,6 +491,7 @@ pub(super) fn refused(refusal: &Refusal) -> Status {
         | Refusal::SecondLeader { .. }
         | Refusal::ImpossibleSender(_) => Status::failed_precondition(refusal.to_string()),
         Refusal::OtherCertificate { .. } => Status::permission_denied(refusal.to_string()),
+        Refusal::Unauthenticated => Status::unauthenticated(refusal.to_string()),
         Refusal::SenderMismatch { .. }
         | Refusal::ImplausibleNumber { .. }
         | Refusal::TermZero

@@ -35,6 +35,7 @@ use tokio_util::io::{ReaderStream, StreamReader};
 use tonic::codegen::Service;
 use tracing::debug;
 
+use super::dialback::Dialback;
 use super::link::Link;
 use crate::port::Routes;
 use crate::port::connection::serve_tunnel;
@@ -78,9 +79,19 @@ impl fmt::Debug for Tunnels {
 
 impl Tunnels {
     /// Makes a peer port accept tunnels, which end when the node is `stopping`.
-    pub(super) fn add_route(self: Arc<Self>, routes: Routes, stopping: watch::Receiver<bool>) -> Routes {
+    pub(super) fn add_route(
+        self: Arc<Self>,
+        routes: Routes,
+        dialback: Dialback,
+        stopping: watch::Receiver<bool>,
+    ) -> Routes {
         let Routes::Router(router) = routes else { return routes };
-        let accept = move |request: Request| std::future::ready(self.accept(request, stopping.clone()));
+        let accept = move |request: Request| {
+            std::future::ready(match dialback.caller(request.extensions()).check() {
+                Ok(()) => self.accept(request, stopping.clone()),
+                Err(_) => StatusCode::FORBIDDEN.into_response(),
+            })
+        };
         Routes::Router(router.route(PATH, put(accept)))
     }
 

@@ -30,7 +30,6 @@ use axum::http::Version;
 use futures_util::future::{BoxFuture, FusedFuture as _, FutureExt, OptionFuture};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use lograft_actor::Activity;
 use lograft_admission::connections::overflow;
 use lograft_admission::reservations::{MAX_HEAD_BYTES, MAX_UNREAD_INPUT_BYTES};
 use lograft_api::{FrontEnd, Served, Session};
@@ -49,7 +48,7 @@ use super::body::OutgoingBody;
 use super::frames::Frames;
 use super::handshakes::Handshakes;
 use super::paced_stream::PacedStream;
-use super::requests::{Handler, PendingUpgrade, Target};
+use super::requests::{Handler, PeerConnection, PendingUpgrade, Target};
 use super::starting::EarlyConnection;
 use super::streams::StreamExecutor;
 use super::usage::ConnectionUsage;
@@ -344,7 +343,8 @@ fn handler(port: Port, remote: Remote, usage: Arc<ConnectionUsage>) -> Handler {
         }
         Routes::Starting(starting) => Target::Starting(EarlyConnection::new(port, starting, remote)),
         Routes::Router(router) => {
-            let peer = (port.audience == Audience::Peers).then(|| (remote.certificate, Activity::default()));
+            let peer = (port.audience == Audience::Peers)
+                .then(|| PeerConnection { certificate: remote.certificate, ..PeerConnection::default() });
             Target::Router(Box::new(port), router, peer)
         }
     };

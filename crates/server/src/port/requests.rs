@@ -25,6 +25,7 @@ use lograft_service::Error;
 use tonic::codegen::Service as _;
 
 use super::body::{OutgoingBody, incoming};
+use super::credentials::Credentials;
 use super::request_filter::allow_origin;
 use super::starting::EarlyConnection;
 use super::usage::{ConnectionUsage, OpenRequest};
@@ -45,13 +46,20 @@ const MAX_UNRESERVED_BYTES: usize = 64 << 10;
 /// Passes a WebSocket from the request handler to its connection.
 pub(super) type PendingUpgrade = Mutex<Option<Upgrade>>;
 
+/// What the requests of one connection to the peer port get in their extensions.
+#[derive(Default)]
+pub(super) struct PeerConnection {
+    pub(super) certificate: Option<Arc<Certificate>>,
+    pub(super) credentials: Credentials,
+    pub(super) activity: Activity,
+}
+
 /// The destination to which the requests of one connection are dispatched.
 pub(super) enum Target {
     Api(Box<Port>, Session),
     Starting(Arc<EarlyConnection>),
-    /// On the peer port, the last field holds the connection's certificate and activity tracker, which are added to
-    /// each request's extensions.
-    Router(Box<Port>, Router, Option<(Option<Arc<Certificate>>, Activity)>),
+    /// The last field is set on the peer port.
+    Router(Box<Port>, Router, Option<PeerConnection>),
     /// Every request gets this error.
     Reject(Error),
 }
@@ -75,8 +83,8 @@ impl Target {
 
     /// The activity tracker of a peer's connection.
     pub(super) fn activity(&self) -> Option<Activity> {
-        let Self::Router(_, _, Some((_, activity))) = self else { return None };
-        Some(activity.clone())
+        let Self::Router(_, _, Some(peer)) = self else { return None };
+        Some(peer.activity.clone())
     }
 }
 
@@ -140,9 +148,10 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
                 apis::route(session, request)
             }
             Target::Router(_, router, peer) => {
-                if let Some((certificate, activity)) = peer {
+                if let Some(PeerConnection { certificate, credentials, activity }) = peer {
                     is_admitted = true;
                     request.extensions_mut().insert(activity.clone());
+                    request.extensions_mut().insert(credentials.clone());
                     if let Some(certificate) = certificate {
                         request.extensions_mut().insert(Arc::clone(certificate));
                     }

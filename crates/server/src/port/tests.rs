@@ -557,10 +557,11 @@ const LISTED: [&str; 16] = [
     "v3lockpb.Lock",
 ];
 
-const LISTED_TO_PEERS: [&str; 5] = [
+const LISTED_TO_PEERS: [&str; 6] = [
     "grpc.health.v1.Health",
     "grpc.reflection.v1.ServerReflection",
     "grpc.reflection.v1alpha.ServerReflection",
+    "lograft.v1.Dialback",
     "lograft.v1.Raft",
     "lograft.v1.Repair",
 ];

@@ -32,7 +32,9 @@ use crate::data_dir::in_memory_warning;
 use crate::data_dir::open::OpenDirectory;
 use crate::peer::repair::{RepairService, Source};
 use crate::peer::routes::peer_router;
-use crate::peer::{Dialer, Gate, Listed, LocalHandshakeInfo, Neighbours, RaftService, Supervisor, tunneled};
+use crate::peer::{
+    Dialback, Dialer, Gate, Listed, LocalHandshakeInfo, Neighbours, RaftService, Supervisor, tunneled,
+};
 use crate::port::apis;
 use crate::port::{Audience, Port, Routes};
 
@@ -144,8 +146,6 @@ fn create_actor(
     if let Some(tls) = &peer_tls {
         tls.set_cluster(meta.cluster_id);
     }
-    let dialer = Dialer::new(peer_tls, Some(meta.cluster_id));
-    let neighbours = Neighbours::new(dialer.clone());
 
     let node = node_config(config, meta);
     let own_address = OwnAddress::from_config(config, meta);
@@ -161,7 +161,20 @@ fn create_actor(
     let disk = OpenedDisk { files: files.clone(), start_state, recovered, log, reader: reader.clone() };
     let (actor, handle, peer_handle, peer_queues) = Actor::new(node, disk, log_reports, metrics);
 
-    let parts = Parts { handle, peer_handle, files, reader, own_address, handshake_info, dialer, neighbours };
+    let dialback = Dialback::open(meta, peer_handle.auth_required_at.clone());
+    let dialer = Dialer::new(peer_tls, Some(meta.cluster_id)).with_dialback(dialback.clone());
+    let neighbours = Neighbours::new(dialer.clone());
+    let parts = Parts {
+        handle,
+        peer_handle,
+        files,
+        reader,
+        own_address,
+        handshake_info,
+        dialback,
+        dialer,
+        neighbours,
+    };
     Ok((actor, peer_queues, parts))
 }
 
@@ -173,6 +186,7 @@ struct Parts {
     reader: LogReader<HostOs>,
     own_address: OwnAddress,
     handshake_info: LocalHandshakeInfo,
+    dialback: Dialback,
     dialer: Dialer,
     neighbours: Neighbours,
 }
@@ -214,6 +228,7 @@ impl Parts {
             self.files.clone(),
             stopping,
         );
+        let raft = raft.with_dialback(self.dialback.clone());
         let raft = raft.with_cluster_tokens(meta.cluster_token.as_deref(), process.config.cluster_token());
         // The service asks the other members whether an unknown sender belongs to the cluster.
         let listed = process.config.others().into_iter().map(|(name, url)| {
@@ -230,7 +245,7 @@ impl Parts {
 
     fn peer_routes(&self, service: &Service, raft: RaftService, stopping: watch::Receiver<bool>) -> Routes {
         let source = Source::Node(Arc::new(raft.clone()), self.reader.clone());
-        let repair = RepairService::server(source, self.files.clone());
+        let repair = RepairService::server(source, self.files.clone(), self.dialback.clone());
         let raft = Gate::new(raft.with_status_source(Arc::new(OwnStatus(service.clone()))));
         self.dialer.accept_tunnels(peer_router(self.handle.clone(), raft, Some(repair)), stopping)
     }
@@ -282,6 +297,8 @@ impl Parts {
             rewrites,
             committed: self.peer_handle.committed_members.subscribe(),
             known_peers: self.peer_handle.watch_members(),
+            peer_secret: self.dialback.secret(),
+            auth_required_at: self.peer_handle.auth_required_at.subscribe(),
             keeps_stubs: config.policies.replaces_etcd_files,
         }
     }

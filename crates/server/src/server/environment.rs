@@ -165,8 +165,11 @@ impl Exposure {
     /// Returns warnings about an exposed plaintext URL and about the TLS files, such as expiring certificates.
     pub(super) fn warnings(&self) -> Vec<String> {
         let audience = self.audience.as_str();
-        let despite = if self.audience == Audience::Peers { ", even with auth enabled" } else { "" };
-        let risk = format!("anyone who can reach the port can read and modify all data{despite}");
+        let risk = if self.audience == Audience::Peers {
+            "anyone who can intercept its traffic can read and modify all data, even with auth enabled"
+        } else {
+            "anyone who can reach the port can read and modify all data"
+        };
         let mut warnings = Vec::new();
         if let Some(url) = self.urls.iter().find(|url| !url.is_tls() && !url.is_loopback()) {
             warnings.push(format!("{url} for {audience} has no TLS: {risk}; use https://"));

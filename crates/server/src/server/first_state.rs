@@ -21,10 +21,10 @@ use super::joining::probe;
 use super::lifecycle::{Lifecycle, Phase};
 use crate::data_dir::enrollment::{late_member_meta, restored_with};
 use crate::fingerprint::Contents;
-use crate::peer::Dialer;
 use crate::peer::majority::Absence;
 use crate::peer::repair::agreement::{Agreement, Round};
 use crate::peer::routes::agreement_peer_router;
+use crate::peer::{Dialback, Dialer};
 
 const PAUSE: Duration = Duration::from_millis(100);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(5);
@@ -116,8 +116,9 @@ pub(super) async fn agree(
     let phase = lifecycle.phase();
     let moved = if meta.state.first().continues_etcd() { Vec::new() } else { restored_with(config, &meta)? };
     let own = Agreement::open(dir, &meta, Some(contents), moved)?;
-    lifecycle.enter_with_peers(phase, "asking the other members", agreement_peer_router(own.server()));
-    let dialer = Dialer::new(lifecycle.tls.peers.clone(), Some(meta.cluster_id));
+    let dialback = Dialback::for_first_state(&meta);
+    lifecycle.enter_with_peers(phase, "asking the other members", agreement_peer_router(&own, &dialback));
+    let dialer = Dialer::new(lifecycle.tls.peers.clone(), Some(meta.cluster_id)).with_dialback(dialback);
     let mut question = own.first_question();
     let mut absence = config.policies.bootstraps_by_majority.then(Absence::default);
     let advice = if absence.is_some() && !own.is_used(&own.candidate) { MAJORITY_ADVICE } else { advice };

@@ -15,10 +15,10 @@ use super::lifecycle::{Lifecycle, Phase};
 use super::ports::PortsTls;
 use crate::data_dir::enrollment::{former_peers, record_members, record_result, restored_with};
 use crate::data_dir::new_incarnation;
-use crate::peer::Dialer;
 use crate::peer::join::{Calls, JoiningNode, JoiningNodeService, MAX_CALLERS, RejoinState, Waiting};
 use crate::peer::repair::agreement::Agreement;
 use crate::peer::routes::bootstrap_peer_router;
+use crate::peer::{Dialback, Dialer};
 
 /// How often a waiting node checks whether a volume was mounted over its data directory.
 const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -45,6 +45,11 @@ pub(super) async fn become_member(
     let agreement =
         is_restored.then(|| Agreement::open(directory.path(), &new, None, Vec::new())).transpose()?;
     let is_used = agreement.as_ref().is_some_and(|own| own.is_used(&own.candidate));
+    let offer = agreement.map(|agreement| (agreement, Dialback::for_first_state(&new)));
+    let mut dialer = Dialer::new(lifecycle.tls.peers.clone(), None);
+    if let Some((_, dialback)) = &offer {
+        dialer = dialer.with_dialback(dialback.clone());
+    }
     let restored_crc32c = new.state.first().snapshot().map(|id| id.crc32c);
     let bootstrap_cluster = match config.may_bootstrap() {
         _ if is_restored => Some(new.cluster_id),
@@ -71,7 +76,7 @@ pub(super) async fn become_member(
         waits_for_all: is_used || !config.policies.bootstraps_by_majority,
         calls: if replaces_cluster { Calls::default() } else { watch_calls(config, &new, bootstrap_cluster) },
         rejoin: (config.settings.auto_rejoin && !is_restored).then_some(rejoin),
-        dialer: Dialer::new(lifecycle.tls.peers.clone(), None),
+        dialer,
     };
     if is_restored && joining_node.others.is_empty() && !config.others().is_empty() {
         warn!(
@@ -82,7 +87,7 @@ pub(super) async fn become_member(
     let (callers, mut called) = mpsc::channel(MAX_CALLERS);
     let names: Vec<_> = joining_node.others.iter().map(|(name, _)| name.clone()).collect();
     let service = JoiningNodeService::new(joining_node.clone(), callers);
-    let routes = bootstrap_peer_router(service, agreement.as_ref().map(Agreement::server));
+    let routes = bootstrap_peer_router(service, offer.as_ref());
     lifecycle.enter_with_peers(Phase::Joining, &waiting_for(&names), routes);
 
     let (progress, mut waiting) = watch::channel(Waiting { missing: names, found_no_cluster: false });

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lograft_service::RewriteMeta;
-use lograft_storage::Directory;
-use lograft_types::{Member, Membership};
+use lograft_storage::{Directory, Meta, PeerSecret};
+use lograft_types::{LogIndex, Member, Membership};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -32,6 +32,10 @@ pub(super) struct MetaWriter {
     pub(super) committed: watch::Receiver<Membership>,
     /// The other members.
     pub(super) known_peers: watch::Receiver<Option<Arc<[Member]>>>,
+    /// The secret that this member shares with the others.
+    pub(super) peer_secret: watch::Receiver<PeerSecret>,
+    /// Whether callers of the peer port must authenticate.
+    pub(super) auth_required_at: watch::Receiver<LogIndex>,
     /// Whether the directory has stubs at etcd's paths.
     pub(super) keeps_stubs: bool,
 }
@@ -41,7 +45,7 @@ impl MetaWriter {
         let mut reached = None;
         loop {
             let is_level_recorded = self.record_level(directory);
-            let are_peers_recorded = self.record_peers(directory);
+            let are_peers_recorded = self.record_peers(directory) && self.record_peer_auth(directory);
             let before =
                 directory.meta().expect("an initialized data directory should have metadata").clone();
             let mut meta = before.clone();
@@ -55,6 +59,8 @@ impl MetaWriter {
                 Some(reply) = self.rewrites.recv() => drop(reply.send(rewrite_meta(directory))),
                 Ok(()) = self.committed.changed() => {}
                 Ok(()) = self.known_peers.changed() => {}
+                Ok(()) = self.peer_secret.changed() => {}
+                Ok(()) = self.auth_required_at.changed() => {}
                 () = sleep(RETRY_PAUSE), if !is_level_recorded || !are_peers_recorded => {}
                 else => std::future::pending().await,
             }
@@ -86,6 +92,20 @@ impl MetaWriter {
             return false;
         }
         true
+    }
+
+    /// Records how peers are authenticated. Returns whether that succeeded.
+    fn record_peer_auth(&self, directory: &mut Directory) -> bool {
+        let before = directory.meta().expect("an initialized data directory should have metadata");
+        let peer_secret = Some(*self.peer_secret.borrow());
+        let meta = Meta { peer_secret, auth_required_at: *self.auth_required_at.borrow(), ..before.clone() };
+        if meta == *before {
+            return true;
+        }
+        let recorded = directory.update(meta);
+        recorded
+            .inspect_err(|error| warn!(%error, "cannot record the peer secret in the data directory"))
+            .is_ok()
     }
 
     /// Brings the directory to the cluster's feature level. Returns whether that succeeded.

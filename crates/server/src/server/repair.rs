@@ -27,9 +27,9 @@ use super::{StartError, address};
 use crate::data_dir::enrollment::record_dismissal;
 use crate::data_dir::open::{OpenDirectory, in_background, load};
 use crate::data_dir::{DataDirError, name_entries};
-use crate::peer::Dialer;
 use crate::peer::repair::{Fetcher, Round};
 use crate::peer::routes::repair_peer_router;
+use crate::peer::{Dialback, Dialer};
 
 /// The first and the longest pause after a round of requests without progress.
 const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
@@ -147,14 +147,16 @@ impl Startup<'_> {
             Ok(repair)
         });
         let repair = scanned.await.map_err(failed)?.within(load_limit(self.config.budget));
-        let dialer = Dialer::new(self.lifecycle.tls.peers.clone(), Some(meta.cluster_id));
+        let dialback = Dialback::open(meta, watch::Sender::default());
+        let dialer = Dialer::new(self.lifecycle.tls.peers.clone(), Some(meta.cluster_id))
+            .with_dialback(dialback.clone());
         let listed = address::listed_peers(self.config, meta);
         let meta = meta.clone();
         let files = self.files.clone();
         let fetcher = blocking(move || Arc::new(Fetcher::new(repair, meta, dialer, files, listed))).await;
         let fetching = "this node's data is corrupt, and it is fetching what it has lost";
         let status = self.lifecycle.status();
-        let peers = repair_peer_router(status.clone(), Arc::clone(&fetcher), self.files.clone());
+        let peers = repair_peer_router(status.clone(), Arc::clone(&fetcher), self.files.clone(), &dialback);
         self.lifecycle.enter_with_peers(Phase::Repairing, fetching, peers);
         let begun = Instant::now();
         let mut pause = RETRY.0;

@@ -59,6 +59,28 @@ pub struct Meta {
     /// Unix seconds. A node that then bootstraps alone keeps the time of its bootstrap here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tentative_since_s: Option<u64>,
+    /// The secret with which the members authenticate each other; `None` until the node has served.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_secret: Option<PeerSecret>,
+    /// A log index at which callers of the peer port must authenticate; 0 if they need not. It protects the files while
+    /// the state has not reached that index, or is corrupt.
+    #[serde(default, skip_serializing_if = "lograft_types::is_default")]
+    pub auth_required_at: LogIndex,
+}
+
+/// A random key that the members of a cluster share. Secrets are ordered by their age, oldest first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PeerSecret {
+    /// When it was generated, in milliseconds since the Unix epoch.
+    pub created_ms: u64,
+    /// The key.
+    pub key: [u8; 32],
+}
+
+impl std::fmt::Debug for PeerSecret {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("PeerSecret").field("created_ms", &self.created_ms).finish_non_exhaustive()
+    }
 }
 
 impl Meta {
@@ -82,6 +104,8 @@ impl Meta {
             cluster_token: None,
             former_node_id: None,
             tentative_since_s: None,
+            peer_secret: None,
+            auth_required_at: LogIndex::ZERO,
         }
     }
 

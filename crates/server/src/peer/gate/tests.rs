@@ -318,9 +318,15 @@ async fn only_a_member_can_fetch_data_from_a_running_or_a_repairing_node() {
     .unwrap();
     let meta = Meta { cluster_id: IDENTITY.cluster, node_id: IDENTITY.node, ..Meta::new("n1", 1) };
     let files = SnapshotFiles::new(dir.path(), IDENTITY.cluster);
+    let dialback = crate::peer::Dialback::open(&meta, watch::Sender::default());
     let fetcher = Fetcher::new(repair, meta, Dialer::new(None, None), files.clone(), Vec::new());
-    let repairing =
-        PeerPort::open(repair_peer_router(watch::channel(String::new()).1, Arc::new(fetcher), files)).await;
+    let repairing = PeerPort::open(repair_peer_router(
+        watch::channel(String::new()).1,
+        Arc::new(fetcher),
+        files,
+        &dialback,
+    ))
+    .await;
     let cluster_id = IDENTITY.cluster.get();
     let from = N2.get();
     let to = IDENTITY.node.get();

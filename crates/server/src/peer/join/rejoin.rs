@@ -74,7 +74,7 @@ impl JoiningNode {
         mut wait: RejoinWait,
         callers: &mut mpsc::Receiver<Caller>,
     ) -> Result<JoinedMember, JoinRefusal> {
-        let mut node = Self { bootstrap_cluster: None, ..self.clone() };
+        let mut node = Self { bootstrap_cluster: None, dialer: self.dialer.anonymous(), ..self.clone() };
         let mut confirmed = Instant::now();
         loop {
             if let Some(state) = &self.rejoin {
@@ -100,7 +100,7 @@ impl JoiningNode {
     }
 
     /// Returns the names and URLs from the flags, from the cluster's configuration, and of the members that are
-    /// calling.
+    /// calling. Any program can claim to be one, so they are asked only while no known member has a quorum.
     fn contacts(&self, wait: &RejoinWait, callers: &mut mpsc::Receiver<Caller>) -> Vec<(String, String)> {
         let mut contacts: BTreeSet<_> = self.others.iter().cloned().collect();
         let mut add = |name: &str, urls: &[String]| {
@@ -112,7 +112,7 @@ impl JoiningNode {
             add(&member.name, &member.peer_urls);
         }
         for caller in std::iter::from_fn(|| callers.try_recv().ok()).take(MAX_CALLERS) {
-            if caller.cluster == wait.replaces.cluster {
+            if caller.cluster == wait.replaces.cluster && !wait.has_quorum {
                 add(&caller.name, &caller.peer_urls);
             }
         }

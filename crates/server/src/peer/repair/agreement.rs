@@ -26,11 +26,11 @@ use tracing::warn;
 use super::fetch::{connect, download, in_time};
 use super::{RepairService, Source};
 use crate::fingerprint::{Contents, Fingerprint, Footprint, state_id};
-use crate::peer::Dialer;
 use crate::peer::dialer::NoAnswer;
 use crate::peer::majority::Absence;
 use crate::peer::service::refused;
 use crate::peer::wire::repair::offer_from_wire;
+use crate::peer::{Dialback, Dialer};
 use crate::tls::Certificate;
 use decision::{Answer, Cause, Decision, Question, Quorum, Survey, decide};
 
@@ -151,8 +151,8 @@ impl Agreement {
         }))
     }
 
-    pub(crate) fn server(self: &Arc<Self>) -> RepairServer<RepairService> {
-        RepairService::server(Source::Agreement(Arc::clone(self)), self.files.clone())
+    pub(in crate::peer) fn server(self: &Arc<Self>, dialback: &Dialback) -> RepairServer<RepairService> {
+        RepairService::server(Source::Agreement(Arc::clone(self)), self.files.clone(), dialback.clone())
     }
 
     /// Authenticates a peer, and returns what this node has.

@@ -28,9 +28,14 @@ impl RaftService {
 
     pub(super) async fn answer_join(&self, request: Request<v1::JoinRequest>) -> Result<JoinAnswer, Status> {
         let auth = self.auth(request.extensions());
+        let caller = self.dialback.caller(request.extensions());
         let request = request.into_inner();
         let v1::JoinRequest { name, url, peer_urls, .. } = &request;
         self.require(UNNAMED, wire::check_protocol(request.protocol)).await?;
+        if !peer_urls.is_empty() {
+            // The cluster would send its log to the new URLs.
+            self.require(UNNAMED, caller.check()).await?;
+        }
         // This node may not know the member yet. The URL that it claims then earns it an answer, but no membership.
         let known = self.actor.members().await.iter().find(|member| member.name == *name).cloned();
         let mut urls = known.map(|member| member.peer_urls).unwrap_or_default();
