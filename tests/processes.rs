@@ -39,6 +39,7 @@ mod neighbors;
 mod peer_auth;
 mod port_zero;
 mod priorities;
+mod purge;
 mod quorum;
 mod rate_limits;
 mod readiness;

@@ -51,11 +51,14 @@ async fn the_files_keep_their_format_until_the_operator_finalizes() {
     assert!(!backup_has_level(node));
     assert_eq!(directory_format(node), FORMAT_VERSION);
 
+    assert!(admin(node, &["compact", "--yes"]).unwrap().contains("stay in the members' files"));
+
     for _ in 0..2 {
         let output = admin(node, &["upgrade", "--finalize"]).unwrap();
         assert!(output.contains(&format!("cluster: feature level {}", level::CURRENT)), "{output}");
     }
     assert!(backup_has_level(node));
+    assert!(!admin(node, &["compact", "--yes"]).unwrap().contains("warning"));
     assert_eq!(directory_format(node), FORMAT_VERSION + 1);
 
     node.kill();

@@ -9,7 +9,7 @@ use lograft_node::space::budget::Budget;
 use lograft_node::{Effects, Event, Load};
 use lograft_runtime::tasks::{blocking, spawn};
 use lograft_storage::snapshot::SnapshotId;
-use lograft_storage::{HostOs, LogReader};
+use lograft_storage::{Evidence, HostOs, LogReader};
 use lograft_telemetry::metrics::Metrics;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -77,6 +77,15 @@ impl Jobs {
             let files = self.files.clone();
             self.spawn_job(move || {
                 files.keep(&indexes);
+                None
+            });
+        }
+        if effects.remove_evidence {
+            let files = self.files.clone();
+            self.spawn_job(move || {
+                if let Err(error) = Evidence::remove_all(&HostOs, files.dir()) {
+                    tracing::warn!(%error, "cannot remove the *.corrupt files, which may hold purged values");
+                }
                 None
             });
         }

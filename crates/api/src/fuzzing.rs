@@ -233,7 +233,7 @@ pub fn keeps_to(asked: &ClientRequest, limits: &Limits) {
         ClientRequest::Write(Command::Txn(txn)) => {
             assert_eq!(txn.check(), Ok(()), "no key may change twice");
         }
-        ClientRequest::Write(Command::Compact { revision }) => assert!(revision.get() > 0),
+        ClientRequest::Write(Command::Compact { revision, .. }) => assert!(revision.get() > 0),
         ClientRequest::Write(Command::LimitHistory { limit_bytes }) => {
             assert!(!(1..MIN_HISTORY_BYTES).contains(limit_bytes));
         }

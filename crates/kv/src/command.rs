@@ -55,6 +55,9 @@ pub enum Command {
         /// The oldest revision that stays readable. It must exist, be later than the previous compaction, and not
         /// precede a restore.
         revision: Revision,
+        /// Whether every member also replaces the files that hold the discarded values, which takes a snapshot. The
+        /// revision may then be that of the last compaction, unless that has purged too.
+        purge: bool,
     },
     /// Evicts the history up to a revision, as its limit would. Proposed by the leader, as on a full disk.
     EvictHistory {
@@ -158,10 +161,15 @@ impl Command {
 
     /// The transaction, if the command is one or wraps one.
     pub fn txn_mut(&mut self) -> Option<&mut Txn> {
+        if let Self::Txn(txn) = self.inner_mut() { Some(txn) } else { None }
+    }
+
+    fn inner_mut(&mut self) -> &mut Self {
         if let Self::Authenticated(_, command) | Self::Idempotent(_, command) = self {
-            return command.txn_mut();
+            command.inner_mut()
+        } else {
+            self
         }
-        if let Self::Txn(txn) = self { Some(txn) } else { None }
     }
 
     /// Returns the command as it must be proposed at `feature_level`, where a member may run the previous release.
@@ -170,6 +178,11 @@ impl Command {
         if self == Self::Noop && !Feature::Noop.is_enabled_at(feature_level) {
             // No tombstone is this old, so the effect is the same.
             return Self::CompactTombstones { through: Revision::new(0) };
+        }
+        if !Feature::Purge.is_enabled_at(feature_level)
+            && let Self::Compact { purge, .. } = self.inner_mut()
+        {
+            *purge = false;
         }
         let has_request_id = matches!(self.split_user().1, Self::Idempotent(..));
         // That release takes a retry with another limit for a different request. In a large transaction, it also
@@ -189,6 +202,7 @@ impl Command {
             Self::Idempotent(_, command) | Self::Authenticated(_, command) => command.feature(),
             Self::Txn(txn) if txn.has_ttl() => Some(Feature::KeyTtl),
             Self::Noop => Some(Feature::Noop),
+            Self::Compact { purge: true, .. } => Some(Feature::Purge),
             Self::Access(AccessChange::AddRootToken { .. }) => Some(Feature::RootTokenOnce),
             Self::Set { .. }
             | Self::Delete { .. }

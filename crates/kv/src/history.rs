@@ -59,6 +59,8 @@ pub struct HistoryStatus {
     pub oldest_time_ms: u64,
     /// The revision of the last explicit compaction; 0 if there was none. No earlier revision can be read.
     pub compacted: Revision,
+    /// The revision of the last compaction that also purges the members' files; 0 if there was none.
+    pub purged: Revision,
     /// The revision at which the cluster was last restored; 0 if it never was. No watch can start earlier, and the
     /// revisions that the restore skipped cannot be read.
     pub restored: Revision,
@@ -152,6 +154,7 @@ impl History {
             None => self.log.get(0).map_or(0, |next| next.author.time_ms),
         };
         HistoryStatus {
+            purged: self.settings.purge.unwrap_or_default().revision,
             size_bytes: self.size_bytes(),
             limit_bytes: self.limit_bytes(data, data),
             old_limit_bytes: self.old_limit_bytes(data),

@@ -45,6 +45,7 @@ pub use history::retention::{MIN_OLD_HISTORY_BYTES, MIN_RECENT_HISTORY_BYTES, RE
 pub use history::{Compacted, HistoryStatus};
 pub use leases::MAX_LEASE_KEYS;
 pub use leases::types::{Attachment, Checkpoint, Label, Lease, RemainingTtl};
+pub use line::change::Purge;
 pub use line::parse::LineError;
 pub use map::key::Key;
 pub use map::ordered_map::Usage;

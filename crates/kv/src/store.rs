@@ -37,7 +37,7 @@ use crate::history::retention::DataSize;
 use crate::leases::Leases;
 use crate::leases::types::Lease;
 use crate::line::Totals;
-use crate::line::change::HistoryLine;
+use crate::line::change::{HistoryLine, Purge};
 use crate::map::key::Key;
 use crate::map::ordered_map::{OrderedMap, Usage};
 use crate::map::repack::{RepackCursor, RepackPause, Step};
@@ -273,6 +273,11 @@ impl Store {
     /// Returns the number of tombstones in a range. O(log n).
     pub fn tombstones_in(&self, range: &KeyRange) -> u64 {
         self.tombstones.count_in(range)
+    }
+
+    /// The last compaction that purges the members' files. Its fields are 0 if there was none.
+    pub fn last_purge(&self) -> Purge {
+        self.history.settings.purge.unwrap_or_default()
     }
 
     /// Whether a [`Command::CompactTombstones`](crate::Command::CompactTombstones) up to this revision would remove any

@@ -123,7 +123,7 @@ pub(crate) fn plain_commands() -> impl Strategy<Value = Command> {
     prop_oneof![
         1 => (0..60_u64).prop_map(|through| Command::CompactTombstones { through: Revision::new(through) }),
         1 => prop_oneof![
-            (0..40_u64).prop_map(|revision| Command::Compact { revision: Revision::new(revision) }),
+            (0..40_u64, any::<bool>()).prop_map(|(revision, purge)| Command::Compact { revision: Revision::new(revision), purge }),
             history_limits(),
         ],
         3 => (leases(), 0..20_000_u64, prop::option::weighted(0.3, labels()))
@@ -315,7 +315,8 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
                     Command::Bump { revision } => {
                         Command::Bump { revision: Revision::new(number + revision.get()) }
                     }
-                    Command::Compact { revision } if number % 2 == 0 => Command::Compact {
+                    Command::Compact { revision, purge } if number % 2 == 0 => Command::Compact {
+                        purge,
                         revision: Revision::new(number.saturating_sub(revision.get() / 4)),
                     },
                     command => command,

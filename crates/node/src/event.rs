@@ -370,6 +370,8 @@ pub struct Effects {
     pub snapshot: Option<SnapshotOrder>,
     /// Keep the snapshots with these indexes and delete all others, oldest first.
     pub retained_snapshots: Option<Vec<LogIndex>>,
+    /// Delete the corrupt files that were kept for analysis, because they may hold purged values.
+    pub remove_evidence: bool,
     /// Apply this entry on another thread, and return the result as [`Event::Applied`].
     pub long_entry: Option<LongEntry>,
     /// Load this installed snapshot, and return its store as [`Event::SnapshotLoaded`].

@@ -71,6 +71,7 @@ use crate::requests::outcome::refuse;
 use crate::requests::pending::Pending;
 use crate::requests::{ClientToken, Header};
 use crate::snapshots::Snapshots;
+use crate::snapshots::purge::Purger;
 use crate::space::disk_reserve::DiskReserve;
 use crate::space::history_trimmer::HistoryTrimmer;
 use crate::space::log_credit::LogCredit;
@@ -113,6 +114,7 @@ pub struct Node {
     incidents: Incidents,
     /// While the log is corrupt: the last entry of the segments that a snapshot is to replace.
     sealed_through: Option<LogIndex>,
+    purger: Purger,
     /// See [`Self::set_wall_clock`].
     wall_clock_ms: u64,
     /// See [`Self::set_freeing_memory`].
@@ -129,6 +131,7 @@ impl Node {
         let StartState { store, membership, outline: compacted, files, incidents } = state;
         let mut outline = recovered.outline;
         outline.prepend(&compacted);
+        let purger = Purger::new(&files, report);
         let mut snapshots = Snapshots::new(files, &store);
         if incidents.is_open(IncidentKind::Snapshot) {
             snapshots.require_snapshot(recovered.committed);
@@ -158,6 +161,7 @@ impl Node {
             comparison: Comparison::new(&config, &store, disputed),
             incidents,
             sealed_through: None,
+            purger,
             applier: Applier::new(store, compacted, recovered.committed, recovered.replay),
             pending: Pending::new(config.tick_ms, config.tuning.write_window),
             forwarding: Forwarding::default(),
@@ -248,6 +252,7 @@ impl Node {
         self.check_dismissal(effects);
         self.advance_snapshots(effects);
         self.advance_repairs(effects);
+        self.advance_purge(effects);
         if self.cache.is_corrupt() {
             effects.halt = Some(HaltReason::CorruptState);
         }

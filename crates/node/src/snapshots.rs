@@ -22,6 +22,7 @@
 
 pub(crate) mod encoded;
 pub(crate) mod file;
+pub(crate) mod purge;
 mod thresholds;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -467,6 +468,13 @@ impl Snapshots {
         self.files.truncate(1);
         self.pruning_is_due = true;
         Some(newest)
+    }
+
+    /// Drops the snapshots before `index`, because the log will begin after it. A later one must exist.
+    pub(crate) fn drop_before(&mut self, index: LogIndex) {
+        self.files.retain(|file| file.last.index >= index);
+        assert!(!self.files.is_empty(), "a snapshot must cover the entries that the log discards");
+        self.pruning_is_due = true;
     }
 
     /// Returns the last index that log compaction may discard. This is the index of the older retained snapshot,

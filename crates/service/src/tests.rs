@@ -427,7 +427,7 @@ async fn a_range_keeps_its_view_only_while_it_is_read_and_then_continues_from_th
             let chunks = fixture.start_scan(sort).await;
             let revision = fixture.fill(2).await;
             if compacts {
-                fixture.apply(Command::Compact { revision }).await;
+                fixture.apply(Command::Compact { revision, purge: false }).await;
             }
             if pauses {
                 pause().await;
@@ -479,7 +479,7 @@ async fn an_unread_undo_releases_its_view_and_its_slot_and_continues_from_the_hi
         pause().await;
         assert_eq!(fixture.service.0.undos.used(), 0);
         if compacts {
-            fixture.apply(Command::Compact { revision }).await;
+            fixture.apply(Command::Compact { revision, purge: false }).await;
         }
         let rest = responses.map_ok(|response| response.keys).try_concat().await;
         let expected = if compacts { Err(Reason::Compacted) } else { Ok(10 - first) };
@@ -523,8 +523,8 @@ async fn a_large_revision_is_read_from_the_history_one_fragment_at_a_time() {
     type Loss = fn(Revision) -> Command;
     let losses: [Option<Loss>; 4] = [
         None,
-        Some(|revision| Command::Compact { revision }),
-        Some(|revision| Command::Compact { revision: revision.next() }),
+        Some(|revision| Command::Compact { revision, purge: false }),
+        Some(|revision| Command::Compact { revision: revision.next(), purge: false }),
         Some(|_| Command::LimitHistory { limit_bytes: MIN_HISTORY_BYTES }),
     ];
     for loss in losses {

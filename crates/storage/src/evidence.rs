@@ -20,14 +20,33 @@ pub enum Evidence {
 }
 
 impl Evidence {
-    /// Where to keep `size_bytes` of this evidence; `None` if the disk cannot spare them.
-    pub fn path<O: Os>(self, os: &O, dir: &Path, size_bytes: u64) -> Option<PathBuf> {
-        let name = match self {
+    const fn file_name(self) -> &'static str {
+        match self {
             Self::Segment => "segment.corrupt",
             Self::Snapshot => "snapshot.corrupt",
             Self::State => "state.corrupt",
-        };
-        os.free_bytes(dir).is_ok_and(|free| free / FREE_FACTOR >= size_bytes).then(|| dir.join(name))
+        }
+    }
+
+    /// Where to keep `size_bytes` of this evidence; `None` if the disk cannot spare them.
+    pub fn path<O: Os>(self, os: &O, dir: &Path, size_bytes: u64) -> Option<PathBuf> {
+        os.free_bytes(dir)
+            .is_ok_and(|free| free / FREE_FACTOR >= size_bytes)
+            .then(|| dir.join(self.file_name()))
+    }
+
+    /// Durably removes the evidence of every kind.
+    ///
+    /// # Errors
+    /// Fails on any I/O error.
+    pub fn remove_all<O: Os>(os: &O, dir: &Path) -> io::Result<()> {
+        for kind in [Self::Segment, Self::Snapshot, Self::State] {
+            match os.remove(&dir.join(kind.file_name())) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                removed => removed?,
+            }
+        }
+        os.sync_dir(dir)
     }
 
     /// Durably takes the file at `path`, in `dir`, out of use: it becomes the evidence of this kind, or is removed.

@@ -146,6 +146,8 @@ struct ActiveSegment<O: Os> {
     recorded_committed: LogIndex,
     /// See [`Log::seal`].
     is_sealed: bool,
+    /// See [`Log::segment_first_index`].
+    first_index: LogIndex,
 }
 
 impl<O: Os> ActiveSegment<O> {
@@ -160,6 +162,7 @@ impl<O: Os> ActiveSegment<O> {
             last_kind: RecordKind::SegmentStart,
             recorded_committed: LogIndex::ZERO,
             is_sealed: false,
+            first_index: LogIndex::ZERO,
         }
     }
 
@@ -222,6 +225,12 @@ impl<O: Os> Log<O> {
     /// Ends the active segment as soon as the next one is prepared, so that compaction can remove it.
     pub fn seal(&mut self) {
         self.active.is_sealed = true;
+    }
+
+    /// The active segment holds no entry before this index, not even a compacted or replaced one. From the recovery
+    /// until the next segment begins, the same holds for all older segments.
+    pub fn segment_first_index(&self) -> LogIndex {
+        self.active.first_index
     }
 
     fn roll_if_sealed(&mut self) -> Result<(), LogError> {
@@ -539,6 +548,7 @@ impl<O: Os> Log<O> {
             let (segment, offset) = self.put(kind, entry.id.index, entry.id.term, &entry.payload)?;
             let slot =
                 Slot::new(segment, offset, entry.payload.len()).expect("a segment must not exceed 1 GiB");
+            self.active.first_index = self.active.first_index.min(entry.id.index);
             self.state.put(entry.id);
             self.locked().put(entry.id.index, slot);
         }
@@ -616,6 +626,7 @@ impl<O: Os> Log<O> {
         let start = SegmentStart { prev_segment, prev_segment_crc, committed, hard_state };
         let last = self.state.last();
         self.put_here(RecordKind::SegmentStart, last.index.next(), last.term, &start.encode())?;
+        self.active.first_index = last.index.next();
         self.active.recorded_committed = committed;
         Ok(())
     }

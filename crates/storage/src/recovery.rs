@@ -76,6 +76,8 @@ pub(super) struct Scan<F> {
     pub(super) prepared: Vec<(SegmentHeader, Option<Repair>)>,
     /// The segments before the tail, oldest first.
     pub(super) sealed: Vec<SealedSegment>,
+    /// The lowest index at which a segment begins or holds an entry; `None` without a segment.
+    pub(super) first_stored: Option<LogIndex>,
     /// The commit index according to the records.
     pub(super) recorded_committed: LogIndex,
     /// Whether a snapshot install was interrupted, so that all log entries must be dropped.
@@ -113,6 +115,7 @@ impl<F> Default for Scan<F> {
             tail: None,
             prepared: Vec::new(),
             sealed: Vec::new(),
+            first_stored: None,
             recorded_committed: LogIndex::ZERO,
             is_superseded: false,
             summaries: Copies::default(),
@@ -452,6 +455,7 @@ impl SegmentCursor {
         if is_first {
             found.state = State::at(&start, record.id())?;
             found.index.reset(found.state.start().index);
+            found.first_stored = Some(record.index);
         } else {
             found.state.begin(&start, record.id())?;
         }
@@ -494,6 +498,7 @@ impl SegmentCursor {
                     // This entry replaces entries of removed segments.
                     found.index.reset(found.state.start().index);
                 }
+                found.first_stored = found.first_stored.min(Some(id.index));
                 found.index.put(id.index, slot.ok_or("the segment is too large")?);
                 let size_bytes = u32::try_from(record.payload.len()).map_err(|_| "the entry is too large")?;
                 found.entries.truncate(found.index.len() - 1);

@@ -54,6 +54,8 @@ pub struct LogReport {
     pub log_size_bytes: u64,
     /// The size of the newest segment.
     pub segment_bytes: u64,
+    /// See [`Log::segment_first_index`].
+    pub segment_first_index: LogIndex,
     /// How long it took to copy the latest writes into the log, and to flush it; zero if nothing was flushed.
     pub took: (Duration, Duration),
     /// The failure that closed the log, if any. No write after `persisted` may be acknowledged, and the process must
@@ -87,6 +89,7 @@ impl LogReport {
             denials: space.denials,
             log_size_bytes: log.size_bytes(),
             segment_bytes: log.segment_bytes(),
+            segment_first_index: log.segment_first_index(),
             ..Self::default()
         }
     }

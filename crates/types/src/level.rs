@@ -95,6 +95,8 @@ pub enum Feature {
     RecoveryHasRoom,
     /// With authentication enabled, a peer port without certificates serves only members.
     Dialback,
+    /// A compaction can also purge the discarded values from every member's files.
+    Purge,
 }
 
 impl Feature {
@@ -105,7 +107,7 @@ impl Feature {
             Self::TtlOutsideLeaseQuota | Self::TtlStartsAtWrite | Self::RootTokenOnce | Self::DeleteCause => {
                 5
             }
-            Self::RecoveryHasRoom | Self::Dialback => 6,
+            Self::RecoveryHasRoom | Self::Dialback | Self::Purge => 6,
         }
     }
 

@@ -536,28 +536,31 @@ pub fn diff(args: &DiffArgs) -> Result<(), Failure> {
     output::print_stored(format, render::diff(format, &run(all, "interrupted")?).as_bytes())
 }
 
+const NOT_PURGED: &str = "warning: the discarded values stay in the members' files, because the upgrade is not \
+                          finalized: run `lograft upgrade --finalize`, and then compact again";
+
 /// Discards the history before a revision.
 pub fn compact(args: &CompactArgs) -> Result<(), Failure> {
     let client = raw_client(&args.client)?;
     let mut was_sent = false;
     let compaction = async {
-        let revision = match args.revision {
-            Some(revision) => revision,
-            None => {
-                let status = client.history_status().await?;
-                let current = status.header.map_or(0, |header| header.revision);
-                // The server rejects a repeated compaction, but here the requested state holds already.
-                if status.compacted_revision >= current {
-                    return Ok((current, v1::CompactResponse { header: status.header }));
-                }
-                current
-            }
-        };
-        if !args.yes {
+        let before = client.history_status().await?;
+        let revision = args.revision.unwrap_or(before.header.map_or(0, |header| header.revision));
+        // The server rejects a repeated compaction, but without a revision the requested state holds already.
+        let is_repeated = args.revision.is_none() && before.compacted_revision >= revision;
+        if !args.yes && !is_repeated {
             confirm(&format!("Permanently discard the history before revision {revision}?")).await?;
         }
+
         was_sent = true;
-        Ok((revision, client.compact(revision).await?))
+        let answer = match client.compact(revision).await {
+            Err(Error::Compacted(_)) if is_repeated => v1::CompactResponse { header: before.header },
+            answer => answer?,
+        };
+        if client.history_status().await.is_ok_and(|after| after.purged_revision < revision) {
+            print_stderr(NOT_PURGED);
+        }
+        Ok((revision, answer))
     };
     let (revision, answer) = run(compaction, "interrupted").map_err(|failure| match failure.code {
         Code::Interrupted if was_sent => Failure::new(Code::Interrupted, INTERRUPTED_WRITE),

@@ -19,6 +19,8 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 pub(super) struct HistoryBounds {
     /// The revision of the last explicit compaction; 0 if there was none.
     pub(super) compacted: Revision,
+    /// The revision of the last compaction that has purged the files; 0 if there was none.
+    pub(super) purged: Revision,
     /// Whether the limit of the history was ever set.
     pub(super) was_limited: bool,
     /// The latest time in any entry, in milliseconds since the Unix epoch.
@@ -270,7 +272,10 @@ impl Model {
         let time_ms = retention.time_ms;
         match (command, &effect) {
             (Command::Access(change), Effect::Noted) => self.change_auth(change),
-            (Command::Compact { revision }, Effect::Noted) => {
+            (Command::Compact { revision, purge }, Effect::Noted) => {
+                if *purge {
+                    retention.purged = *revision;
+                }
                 retention.compacted = *revision;
                 self.purge_responses(*revision);
             }
@@ -426,8 +431,12 @@ impl<'m> Trial<'m> {
                 Some(lease) => Effect::Refused(Refusal::NoLease(lease)),
                 None => Effect::Txn(self.run_txn(txn)),
             },
-            Command::Compact { revision } => match self.model.retention().compacted {
-                compacted if *revision <= compacted => Effect::Refused(Refusal::Compacted { compacted }),
+            Command::Compact { revision, purge } => match self.model.retention() {
+                HistoryBounds { compacted, purged, .. }
+                    if *revision < compacted || *revision == if *purge { purged } else { compacted } =>
+                {
+                    Effect::Refused(Refusal::Compacted { compacted })
+                }
                 _ if *revision > self.at => Effect::Refused(Refusal::FutureRevision { present: self.at }),
                 _ => Effect::Noted,
             },

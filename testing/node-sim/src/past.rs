@@ -28,7 +28,7 @@ pub(super) fn draw_command(chance: &mut Chance, model: &Model, scenario: &Scenar
     chance.percent(scenario.compact_percent).then(|| {
         // Some revisions are in the future, or already compacted.
         let revision = (model.revision().get() + 3).saturating_sub(chance.below(40));
-        Command::Compact { revision: Revision::new(revision) }
+        Command::Compact { revision: Revision::new(revision), purge: chance.below(2) == 0 }
     })
 }
 

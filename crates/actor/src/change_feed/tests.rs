@@ -154,7 +154,7 @@ fn a_compaction_reaches_new_watches_at_once_and_older_ones_after_the_grace_perio
     let mut prompt = bench.watch(key("a"));
     let mut slow = bench.watch(key("a"));
     (0..3).for_each(|_| bench.set("a"));
-    bench.apply(&Command::Compact { revision: Revision::new(4) });
+    bench.apply(&Command::Compact { revision: Revision::new(4), purge: false });
     bench.publish();
     let from_start = watcher(key("a"), Position::at(Revision::new(1)));
     let mut new = bench.feed.subscribe(from_start, Tenant::default(), None).unwrap();

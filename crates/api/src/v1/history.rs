@@ -126,6 +126,7 @@ impl Call {
             oldest_revision: status.oldest_revision.get(),
             oldest_time_ms: status.oldest_time_ms,
             compacted_revision: status.compacted.get(),
+            purged_revision: status.purged.get(),
             irreversible,
         })
     }
@@ -139,7 +140,7 @@ impl Call {
     }
 
     pub(crate) async fn compact(self, request: v1::CompactRequest) -> Result<v1::CompactResponse, Error> {
-        let reply_header = self.service().compact(&self.context, Revision::new(request.revision)).await?;
+        let reply_header = self.service().purge(&self.context, Revision::new(request.revision)).await?;
         Ok(v1::CompactResponse { header: header(reply_header) })
     }
 }

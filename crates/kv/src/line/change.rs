@@ -12,7 +12,7 @@
 
 use std::borrow::Cow;
 
-use lograft_types::{LeaseId, Revision, is_default};
+use lograft_types::{LeaseId, LogIndex, Revision, is_default};
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
@@ -42,15 +42,30 @@ pub(crate) struct HistoryLine {
     /// Which revisions are recent. Omitted if all its fields are 0 or empty.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) retention: RevisionAges,
+    /// The last compaction that purges the members' files. Omitted if there was none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) purge: Option<Purge>,
+}
+
+/// A compaction whose discarded values must also leave every member's files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Purge {
+    /// The compaction's revision.
+    pub revision: Revision,
+    /// The index of its entry. Snapshots before it, and entries up to it, may hold such values.
+    pub index: LogIndex,
 }
 
 impl HistoryLine {
     /// Returns the line's numbers in order; `None` if the line is omitted.
     fn numbers(&self) -> Option<impl Iterator<Item = u64>> {
-        let Self { limit_bytes, compacted, restored, archived, time_ms, floor_time_ms, retention } = self;
+        let Self { limit_bytes, compacted, restored, archived, time_ms, floor_time_ms, retention, purge } =
+            self;
         let fixed = [*limit_bytes, compacted.get(), restored.get(), archived.get(), *time_ms, *floor_time_ms];
         let retention = retention.numbers().take(if is_default(retention) { 0 } else { usize::MAX });
-        (*self != Self::default()).then(|| fixed.into_iter().chain(retention))
+        let purge = purge.iter().flat_map(|purge| [purge.revision.get(), purge.index.get()]);
+        (*self != Self::default()).then(|| fixed.into_iter().chain(retention).chain(purge))
     }
 
     pub(crate) fn hash(&self) -> u128 {
@@ -65,6 +80,9 @@ impl HistoryLine {
                 + "\n".len();
         if !is_default(&self.retention) {
             names += r#","retention":"#.len() + self.retention.syntax_bytes();
+        }
+        if self.purge.is_some() {
+            names += r#","purge":{"revision":,"index":}"#.len();
         }
         self.numbers().map_or(0, |numbers| names as u64 + numbers.map(digits).sum::<u64>())
     }

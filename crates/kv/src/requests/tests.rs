@@ -77,7 +77,7 @@ fn a_compaction_purges_the_responses_that_have_a_discarded_value() {
         for id in 0..later_requests {
             run(&mut store, &with_request_id(&id.to_string(), set("k", "v")));
         }
-        run(&mut store, &Command::Compact { revision: requests[2].0.revision });
+        run(&mut store, &Command::Compact { revision: requests[2].0.revision, purge: false });
         assert_eq!(store.state_hash(), store.recompute_hash());
         for (first, command, is_purged) in requests {
             let purged = Effect::Refused(Refusal::TooOld { expired_through: first.revision });

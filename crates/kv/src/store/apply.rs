@@ -25,7 +25,7 @@ use crate::history::changeset::{Before, Changeset, DeleteCause, Metadata, Record
 use crate::history::retention::DataSize;
 use crate::leases::types::{Attachment, Lease};
 use crate::line::Totals;
-use crate::line::change::HistoryLine;
+use crate::line::change::{HistoryLine, Purge};
 use crate::map::stored_value::StoredValue;
 use crate::requests::OtherRequest;
 use crate::store::capacity::deletion_bytes;
@@ -201,7 +201,7 @@ impl Store {
                 self.tombstones.compact(through.min(self.history.floor()));
                 Effect::Noted
             }
-            Command::Compact { revision } => self.compact(revision),
+            Command::Compact { revision, purge } => self.compact(revision, purge.then_some(index)),
             Command::EvictHistory { through } => {
                 self.touched_keys += self.history.evict(through);
                 Effect::Noted
@@ -315,13 +315,18 @@ impl Store {
         self.touched_keys = self.touched_keys.max(changed).max(evicted);
     }
 
-    fn compact(&mut self, revision: Revision) -> Effect {
+    /// `purge_index` is the index of the entry, if it purges.
+    fn compact(&mut self, revision: Revision, purge_index: Option<LogIndex>) -> Effect {
         let HistoryLine { compacted, restored, .. } = self.history.settings;
-        if revision <= compacted || revision < restored {
+        let done = if purge_index.is_some() { self.last_purge().revision } else { compacted };
+        if revision <= done || revision < compacted || revision < restored {
             return Effect::Refused(Refusal::Compacted { compacted: compacted.max(restored) });
         }
         if revision > self.revision {
             return Effect::Refused(Refusal::FutureRevision { present: self.revision });
+        }
+        if let Some(index) = purge_index {
+            self.history.settings.purge = Some(Purge { revision, index });
         }
         self.touched_keys += self.history.compact(revision);
         // A later response cannot have a discarded value: a request with an id reads only the present.

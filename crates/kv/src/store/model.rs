@@ -207,15 +207,19 @@ impl Model {
                 None => Effect::Txn(self.run_txn(user, txn, &before)),
             },
             Command::Noop | Command::CompactTombstones { .. } => Effect::Noted,
-            &Command::Compact { revision }
-                if revision <= self.past.compacted || revision < self.past.restored =>
+            &Command::Compact { revision, purge }
+                if revision < self.past.compacted.max(self.past.restored)
+                    || revision == if purge { self.past.purged } else { self.past.compacted } =>
             {
                 Effect::Refused(Refusal::Compacted { compacted: self.past.compacted.max(self.past.restored) })
             }
-            &Command::Compact { revision } if revision > self.revision() => {
+            &Command::Compact { revision, .. } if revision > self.revision() => {
                 Effect::Refused(Refusal::FutureRevision { present: self.revision() })
             }
-            &Command::Compact { revision } => {
+            &Command::Compact { revision, purge } => {
+                if purge {
+                    self.past.purged = revision;
+                }
                 self.past.compacted = revision;
                 let is_old = |pair: &KeyValue| self.map.get(&pair.key) != Some(&pair.stored);
                 for (_, outcome) in self.requests.values_mut() {

@@ -55,7 +55,7 @@ fn compacting_many_tombstones_or_much_history_is_long_work() {
     let compact = Command::CompactTombstones { through: store.revision() };
     assert!(!store.is_long(&compact, 5000), "the history still needs the tombstones");
     let limit = Command::LimitHistory { limit_bytes: 1 };
-    for command in [&limit, &Command::Compact { revision: store.revision() }] {
+    for command in [&limit, &Command::Compact { revision: store.revision(), purge: false }] {
         assert!(store.is_long(command, 5000), "{command:?}");
     }
     apply(&mut store, &limit);

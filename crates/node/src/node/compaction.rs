@@ -9,6 +9,7 @@ use super::step::StepPayloads;
 use crate::event::Effects;
 use crate::requests::{ClientToken, RequestError, ResponseBody};
 use crate::snapshots::file::SnapshotInfo;
+use crate::snapshots::purge::{PurgeFacts, PurgeStep};
 use crate::snapshots::snapshot_header;
 use crate::space::history_trimmer::Trigger;
 
@@ -29,6 +30,32 @@ impl Node {
         }
         if !self.applier.is_replacing() {
             effects.retained_snapshots = self.snapshots.start_pruning(self.raft.persisted_index());
+        }
+    }
+
+    /// Continues to replace the files that hold purged values. Must follow all writes of the turn.
+    pub(super) fn advance_purge(&mut self, effects: &mut Effects) {
+        let Some(store) = self.loaded_store() else { return };
+        let facts = PurgeFacts {
+            purge_index: store.last_purge().index,
+            applied: store.applied(),
+            last: self.raft.last().index,
+            persisted: self.raft.persisted_index(),
+            newest_snapshot: self.snapshots.newest().map(|newest| newest.last.index),
+            now_ms: self.pending.now_ms(),
+        };
+        match self.purger.next_step(&facts) {
+            PurgeStep::Wait => {}
+            PurgeStep::Seal => effects.seal_log = true,
+            PurgeStep::Snapshot(index) => self.snapshots.require_snapshot(index),
+            PurgeStep::Discard(through) => {
+                self.snapshots.drop_before(through);
+                if through >= self.raft.first_index() {
+                    self.compact_through(through, effects);
+                }
+                effects.remove_evidence = true;
+                tracing::info!(node = %self.config.name, index = through.get(), "removing the files with purged values");
+            }
         }
     }
 

@@ -38,6 +38,7 @@ impl Node {
         let origin = RequestSource::Client(token);
         let operation = match request {
             ClientRequest::Write(command) => {
+                let command = command.for_level(self.store().feature_level());
                 // A member with the previous release would halt at such an entry.
                 if let Some(feature) = command.feature()
                     && !feature.is_enabled_at(self.committed_members().feature_level)
@@ -46,7 +47,6 @@ impl Node {
                     effects.client_responses.push((token, Err(error)));
                     return;
                 }
-                let command = command.for_level(self.store().feature_level());
                 Operation::Write {
                     write: Write::new(command.encode(), &command, tenant, self.store()),
                     origin,

@@ -159,6 +159,7 @@ impl Node {
             return;
         }
         self.credit.reported(report);
+        self.purger.reported(report);
 
         self.acknowledged(self.config.identity.node, Input::Persisted { write: report.persisted }, effects);
         self.cache.evict(self.raft.persisted_index());

@@ -72,7 +72,7 @@ fn is_useful(store: &Store, command: &Command) -> bool {
             .get(key)
             .is_some_and(|stored| if_mod_revision.is_none_or(|wanted| wanted == stored.mod_revision)),
         Command::Revoke { lease, .. } => store.lease(*lease).is_some(),
-        Command::Compact { revision } => {
+        Command::Compact { revision, .. } => {
             history.floor.max(history.compacted) < *revision && *revision <= store.revision()
         }
         Command::LimitHistory { limit_bytes } => (1..history.size_bytes).contains(limit_bytes),

@@ -167,7 +167,7 @@ impl HistoryTrimmer {
 fn compact_at(store: &Store, revision: Revision) -> Option<Command> {
     let history = store.history_status();
     let done = history.compacted.max(history.restored).max(Revision::EMPTY_STORE);
-    (revision > done).then(|| as_operator(store, Command::Compact { revision }))
+    (revision > done).then(|| as_operator(store, Command::Compact { revision, purge: false }))
 }
 
 /// Clients compact too, so the store accepts that command only from an operator.
@@ -196,7 +196,7 @@ mod tests {
     fn compaction_keeps_the_retention_in_both_modes() {
         let mut store = Store::new();
         (2..=10).for_each(|revision| apply(&mut store, &set(1), revision * 1000));
-        let compact = |revision| Some(Command::Compact { revision: Revision::new(revision) });
+        let compact = |revision| Some(Command::Compact { revision: Revision::new(revision), purge: false });
         for (kept, period_ms, expected) in [
             (AutoCompaction::Revisions(3), REVISIONS_PERIOD_MS, compact(7)),
             (AutoCompaction::Revisions(30), REVISIONS_PERIOD_MS, None),

@@ -224,7 +224,7 @@ impl AuditEvent {
                 "lease revoke"
             }
             Command::Access(access) => return Some(Self::auth_change(access)),
-            Command::Compact { revision } => {
+            Command::Compact { revision, .. } => {
                 change.target = Some(revision.to_string());
                 "compact"
             }

@@ -400,12 +400,29 @@ impl Service {
     /// Fails if the revision does not exist yet or is not later than the last compaction, or the write is denied or not
     /// committed in time.
     pub async fn compact(&self, context: &RequestContext, revision: Revision) -> Result<Header, Error> {
+        self.write_compaction(context, revision, false).await
+    }
+
+    /// Like [`Self::compact`], but every member also replaces the files that hold the discarded values.
+    ///
+    /// # Errors
+    /// Fails like [`Self::compact`].
+    pub async fn purge(&self, context: &RequestContext, revision: Revision) -> Result<Header, Error> {
+        self.write_compaction(context, revision, true).await
+    }
+
+    async fn write_compaction(
+        &self,
+        context: &RequestContext,
+        revision: Revision,
+        purge: bool,
+    ) -> Result<Header, Error> {
         if revision.get() == 0 {
             return Err(Error::invalid(
                 "no revision is given: set the oldest revision that should stay readable",
             ));
         }
-        Ok(self.write(context, Command::Compact { revision }).await?.header)
+        Ok(self.write(context, Command::Compact { revision, purge }).await?.header)
     }
 
     /// Validates a request for a page of changes or diffs, and returns the limits of the page.

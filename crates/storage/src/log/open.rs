@@ -177,6 +177,7 @@ impl<O: Os> Log<O> {
         let mut outline = std::mem::take(&mut found.outline);
         let is_superseded = found.is_superseded;
         let summaries = std::mem::take(&mut found.summaries);
+        let first_stored = found.first_stored;
         let (mut log, repaired) = match found.tail.clone() {
             Some(tail) => Self::resume(os, dir, identity, options, found, tail)?,
             None => Self::begin(os, dir, identity, options, &found)?,
@@ -205,6 +206,7 @@ impl<O: Os> Log<O> {
             repaired,
         };
         log.write_sync_marker()?;
+        log.active.first_index = first_stored.unwrap_or(snapshot.index.next());
         Ok((log, recovered))
     }
 
@@ -234,6 +236,7 @@ impl<O: Os> Log<O> {
         // The recovered records are already durable. The zeros over a torn tail must be too, before new records follow.
         segment.flush().map_err(LogError::io("flush", &path))?;
         let active = ActiveSegment {
+            first_index: LogIndex::ZERO,
             header: tail.header,
             segment,
             tail: tail.offset,

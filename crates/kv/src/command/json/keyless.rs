@@ -21,6 +21,8 @@ pub(super) enum Keyless {
     },
     Compact {
         revision: Revision,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        purge: bool,
         #[serde(skip_serializing_if = "Option::is_none")]
         user: Option<UserRef>,
     },
@@ -74,7 +76,7 @@ impl Keyless {
             | Command::Authenticated(..) => return None,
             Command::Noop => Self::Noop {},
             Command::CompactTombstones { through } => Self::CompactTombstones { revision: through },
-            Command::Compact { revision } => Self::Compact { revision, user: user() },
+            Command::Compact { revision, purge } => Self::Compact { revision, purge, user: user() },
             Command::LimitHistory { limit_bytes } => Self::History { limit_bytes, user: user() },
             Command::EvictHistory { through } => Self::Evict { revision: through },
             Command::Bump { revision } => Self::Bump { revision },
@@ -94,7 +96,7 @@ impl Keyless {
         match self {
             Self::Noop {} => Ok(Command::Noop),
             Self::CompactTombstones { revision } => Ok(Command::CompactTombstones { through: revision }),
-            Self::Compact { revision, user } => with_user(Command::Compact { revision }, user),
+            Self::Compact { revision, purge, user } => with_user(Command::Compact { revision, purge }, user),
             Self::History { limit_bytes, user } => with_user(Command::LimitHistory { limit_bytes }, user),
             Self::Evict { revision } => Ok(Command::EvictHistory { through: revision }),
             Self::Bump { revision } => Ok(Command::Bump { revision }),

@@ -34,7 +34,14 @@ fn a_command_encodes_as_one_object_with_a_fixed_field_order() {
         (set(b"a", b"", Some(0)), r#"{"command":"SET","key":"a","value":"","if_mod_revision":0}"#),
         (delete(b"a/b", None), r#"{"command":"DELETE","key":"a/b"}"#),
         (Command::CompactTombstones { through: Revision::new(7) }, r#"{"command":"FORGET","revision":7}"#),
-        (Command::Compact { revision: Revision::new(7) }, r#"{"command":"COMPACT","revision":7}"#),
+        (
+            Command::Compact { revision: Revision::new(7), purge: false },
+            r#"{"command":"COMPACT","revision":7}"#,
+        ),
+        (
+            Command::Compact { revision: Revision::new(7), purge: true },
+            r#"{"command":"COMPACT","revision":7,"purge":true}"#,
+        ),
         (Command::LimitHistory { limit_bytes: 900 }, r#"{"command":"HISTORY","limit_bytes":900}"#),
         (Command::Bump { revision: Revision::new(70) }, r#"{"command":"BUMP","revision":70}"#),
         (

@@ -111,7 +111,7 @@ fn with_history() -> (Store, [&'static str; 7]) {
     for (command, time_ms) in [
         (Command::Authenticated(UserRef::User("ann".to_owned()), Box::new(delete)), 70),
         (set(b"a", b""), 80),
-        (Command::Compact { revision: Revision::new(4) }, 90),
+        (Command::Compact { revision: Revision::new(4), purge: false }, 90),
     ] {
         Step { command, time_ms: Some(time_ms) }.apply(&mut store);
     }
@@ -264,7 +264,10 @@ fn an_evicted_value_is_freed_once_its_line_was_produced() {
     let expected = all_lines(&store);
     let mut lines = store.lines();
     let mut out = Vec::new();
-    store.apply_command(store.applied().next(), &Command::Compact { revision: store.revision() });
+    store.apply_command(
+        store.applied().next(),
+        &Command::Compact { revision: store.revision(), purge: false },
+    );
     assert_eq!(references(), [2, 2]);
     lines.next(&mut out);
     assert_eq!(references(), [1, 2]);

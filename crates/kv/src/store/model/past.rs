@@ -23,6 +23,7 @@ pub(super) struct Past {
     pub(super) time_ms: u64,
     /// The revision of the last compaction.
     pub(super) compacted: Revision,
+    pub(super) purged: Revision,
     /// The revision of the last restore.
     pub(super) restored: Revision,
     /// Whether a limit was ever set. The default limit is too large for any test to reach.

@@ -274,7 +274,7 @@ fn a_compaction_purges_the_archive() {
         let mut store = with_quiet_key("secret");
         store.run(&Command::LimitHistory { limit_bytes: 10_000 });
         set_all(&mut store, (0..1000).map(|number| format!("bulk/{number}")), "", 1);
-        store.run(&Command::Compact { revision: Revision::new(compacted) });
+        store.run(&Command::Compact { revision: Revision::new(compacted), purge: false });
         let mut lines = store.lines();
         let mut out = Vec::new();
         while lines.next(&mut out) > 0 {}

@@ -14,7 +14,7 @@ fn at(revision: u64) -> Revision {
 }
 
 fn compact(revision: u64) -> Command {
-    Command::Compact { revision: at(revision) }
+    Command::Compact { revision: at(revision), purge: false }
 }
 
 fn restore(revision: u64) -> Command {

@@ -157,7 +157,7 @@ fn the_first_automatic_compaction_waits_for_the_replay() {
 
     bench.turn([Event::Loaded { entries: Ok(stored) }]);
     bench.ticks(1);
-    let compact = Command::Compact { revision: Revision::new(8) };
+    let compact = Command::Compact { revision: Revision::new(8), purge: false };
     assert!(
         commands(&bench).iter().any(|payload| Command::decode(payload).is_ok_and(|found| found == compact))
     );

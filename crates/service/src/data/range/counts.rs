@@ -118,7 +118,7 @@ mod tests {
                     [set(at), set(at + 1), set(at + 3), delete(at + 2), delete(at + 4), set(at + 4)],
                 );
             }
-            apply(&mut store, [Command::Compact { revision: revision.next() }]);
+            apply(&mut store, [Command::Compact { revision: revision.next(), purge: false }]);
             assert_eq!(counts.count(&store, &page(key(20)), revision), Err(Compacted));
         }
     }

@@ -126,7 +126,7 @@ fn a_full_disk_takes_few_writes_that_free_nothing_and_still_takes_the_deletes_of
         Command::Delete { key: "1".into(), if_mod_revision: Some(Revision::new(1)) },
         Command::Txn(Txn { success: vec![padded], ..Txn::default() }),
         Command::Revoke { lease: lograft_types::LeaseId::new(7), granted: None },
-        Command::Compact { revision: Revision::new(1 << 40) },
+        Command::Compact { revision: Revision::new(1 << 40), purge: false },
     ] {
         for auth in [AccessChange::Enable, AccessChange::Disable] {
             let mut bench = nearly_full(auth);

@@ -1,0 +1,77 @@
+//! After `lograft compact`, no member's files hold a discarded value.
+
+use std::fs;
+
+use lograft_harness::process::{Cluster, Node, run};
+use lograft_harness::until;
+use lograft_proto::etcd::etcdserverpb as pb;
+
+const SECRET: &str = "hunter2-by-mistake";
+
+fn holds_secret(node: &Node) -> bool {
+    let mut files =
+        fs::read_dir(&node.data_dir).expect("a directory").map(|entry| entry.expect("an entry").path());
+    // A file may have been removed meanwhile.
+    files.any(|path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).contains(SECRET))
+}
+
+fn succeeds(node: &Node, arguments: &[&str]) {
+    let (code, _, errors) = run(&[arguments, &["--endpoints", &node.endpoint()]].concat());
+    assert!(code == 0 && !errors.contains("warning"), "{errors}");
+}
+
+/// Puts the secret into the log and into a snapshot of every member, and deletes it. Returns the revision after that.
+async fn store_by_mistake(cluster: &Cluster) -> u64 {
+    cluster.heal("password", SECRET).await;
+    cluster.converge().await;
+    cluster.nodes.iter().for_each(|node| succeeds(node, &["snapshot"]));
+    cluster.nodes[0].delete("password").await.expect("a deletion").header.expect("a header").revision
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_value_leaves_members_that_run_that_crash_meanwhile_and_that_are_down() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.heal("kept", "value").await;
+    store_by_mistake(&cluster).await;
+    fs::write(cluster.nodes[0].data_dir.join("segment.corrupt"), SECRET).expect("the file is written");
+    cluster.nodes[2].kill();
+    cluster.nodes[0].eventually_sets("k", "v").await;
+
+    succeeds(&cluster.nodes[0], &["compact", "--yes"]);
+    // After this snapshot, the node does not apply the compaction again.
+    cluster.nodes[1].eventually_gets("k", |value| value == Some("v")).await;
+    succeeds(&cluster.nodes[1], &["snapshot"]);
+    cluster.nodes[1].kill();
+    cluster.nodes[1].start();
+    until("the value has left two members", async || !cluster.nodes[..2].iter().any(holds_secret)).await;
+
+    assert!(holds_secret(&cluster.nodes[2]));
+    cluster.nodes[2].start();
+    until("the value has left the third", async || !holds_secret(&cluster.nodes[2])).await;
+    assert_eq!(cluster.nodes[2].logged("installing a snapshot").len(), 1);
+
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.nodes.iter_mut().for_each(Node::start);
+    for node in &cluster.nodes {
+        node.eventually_gets("kept", |value| value == Some("value")).await;
+        succeeds(node, &["doctor"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_compaction_through_etcds_api_replaces_no_file_and_can_be_followed_by_one_that_does() {
+    let cluster = Cluster::start(1).await;
+    let node = &cluster.nodes[0];
+    let revision = store_by_mistake(&cluster).await;
+    let request =
+        pb::CompactionRequest { revision: revision.try_into().expect("a small number"), physical: true };
+    cluster.etcd(0).call::<pb::CompactionResponse>("KV/Compact", request).await.expect("a compaction");
+    let status = cluster.lograft().history_status().await.expect("a status");
+    assert_eq!((status.compacted_revision, status.purged_revision), (revision, 0));
+
+    for _ in 0..2 {
+        succeeds(node, &["compact", "--yes"]);
+    }
+    until("the value has left", async || !holds_secret(node)).await;
+    assert_eq!(node.logged("wrote a snapshot").len(), 2, "the one that was requested, and one for the purge");
+}
