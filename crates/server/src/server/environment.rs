@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_plaintext_peer_port_beyond_loopback_bypasses_auth() {
+    fn only_a_plaintext_peer_port_beyond_loopback_is_a_risk_with_auth() {
         for (audience, url, warns) in [
             (Audience::Peers, "http://0.0.0.0:2380", true),
             (Audience::Peers, "http://127.0.0.1:2380", false),
