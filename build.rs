@@ -39,7 +39,7 @@ type Fields = &'static [(&'static str, &'static [&'static str])];
 const OMITTED_IF_DEFAULT: Fields = &[
     ("KeyValue", &["lease"]),
     ("DeleteRangeResponse", &["prev_kvs", "more"]),
-    ("WatchResponse", &["coalesced", "restart", "fragment"]),
+    ("WatchResponse", &["coalesced", "restart", "fragment", "lineage_id"]),
     ("Event", &["cause"]),
     ("Change", &["cause"]),
     ("ChangesResponse", &["next_page_token", "compacted_through"]),

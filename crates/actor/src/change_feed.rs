@@ -48,6 +48,7 @@ pub struct ChangeFeed {
     is_lagging: watch::Sender<bool>,
     leads: AtomicBool,
     has_caught_up: AtomicBool,
+    lineage: AtomicU64,
     slots: Arc<Pool>,
     /// Cancelled when the node is about to stop.
     closing: CancellationToken,
@@ -182,6 +183,7 @@ impl ChangeFeed {
             is_lagging: watch::Sender::default(),
             leads: AtomicBool::new(false),
             has_caught_up: AtomicBool::new(false),
+            lineage: AtomicU64::new(0),
             slots: Pool::new(max_watches),
             closing: CancellationToken::new(),
         }
@@ -284,6 +286,16 @@ impl ChangeFeed {
     /// Whether the node has caught up since it started, and so knows whether auth is enabled.
     pub fn has_caught_up(&self) -> bool {
         self.has_caught_up.load(Ordering::Relaxed)
+    }
+
+    /// Records the [lineage](lograft_types::Membership::lineage) of the committed configuration.
+    pub fn set_lineage(&self, lineage: u64) {
+        self.lineage.store(lineage, Ordering::Relaxed);
+    }
+
+    /// The lineage of the committed configuration; 0 until the node knows it.
+    pub fn lineage(&self) -> u64 {
+        self.lineage.load(Ordering::Relaxed)
     }
 
     /// Records whether the node cannot keep up with the committed entries: see [`lograft_node::Node::is_lagging`].

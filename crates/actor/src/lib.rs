@@ -220,6 +220,7 @@ impl Actor {
         peers::publish_auth_requirement(&peer_handle.auth_required_at, &node);
         let feed = Arc::new(ChangeFeed::new(node.current_header(), limits.max_watches));
         feed.set_leader(LeaderState::Electing);
+        feed.set_lineage(node.committed_members().lineage);
         // Publish the auth state before any request can be served.
         feed.publish(node.current_header(), node.store().enabled_access(), node.loaded_store());
         let (handle, clients) = NodeHandle::new(limits, Arc::clone(&feed), Arc::clone(&metrics));
@@ -627,6 +628,7 @@ impl Actor {
             self.log.release().seal();
         }
         if effects.has_new_membership {
+            self.feed.set_lineage(self.node.committed_members().lineage);
             self.committed_members.send_replace(self.node.committed_members().clone());
         }
         if effects.has_new_incidents {

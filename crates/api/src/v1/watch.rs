@@ -63,6 +63,7 @@ pub(crate) fn watch_response(batch: &WatchBatch) -> v1::WatchResponse {
         fragment: changes.position.next_op > 0,
         restart: changes.starts_over,
         position: if batch.is_resumable { changes.position.to_string() } else { String::new() },
+        lineage_id: batch.lineage,
     }
 }
 

@@ -31,6 +31,8 @@ pub struct RawWatch {
     silence: Duration,
     /// The id of the cluster that the request's revision and position refer to.
     cluster: Option<u64>,
+    /// The lineage of that cluster, once a response has had one.
+    lineage: Option<u64>,
     /// Set once [`Self::follow`] has received a response.
     retry: Option<Retry>,
     /// Whether the last stream has ended because its node was silent.
@@ -57,6 +59,7 @@ impl RawClient {
             opened_at: Instant::now(),
             silence: SILENCE,
             cluster,
+            lineage: None,
             retry: None,
             has_timed_out: false,
         }
@@ -179,10 +182,16 @@ impl RawWatch {
                 Ok(Ok(Some(response))) => {
                     let cluster = response.header.as_ref().map(|header| header.cluster_id);
                     self.client.cluster.responded(cluster);
-                    if self.cluster.is_some_and(|own| Some(own) != cluster) && !response.restart {
+                    let known_lineage = Some(response.lineage_id).filter(|lineage| *lineage != 0);
+                    let lineage = known_lineage.or(self.lineage);
+                    let is_other = |own: Option<u64>, theirs| own.is_some() && own != theirs;
+                    if (is_other(self.cluster, cluster) || is_other(self.lineage, lineage))
+                        && !response.restart
+                    {
                         self.start_over()?;
                         continue;
                     }
+                    self.lineage = if response.restart { known_lineage } else { lineage };
                     self.cluster = cluster;
                     self.request.position.clone_from(&response.position);
                     return Ok(Received::Response(response));
@@ -225,6 +234,7 @@ impl RawWatch {
             ));
         }
         self.cluster = None;
+        self.lineage = None;
         self.request.position.clear();
         self.request.initial = true;
         self.request.from_revision = 0;

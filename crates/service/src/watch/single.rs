@@ -48,6 +48,8 @@ pub struct WatchOptions {
 pub struct WatchBatch {
     /// The response header, with the node's newest revision, which may be later than the changes.
     pub header: Header,
+    /// Distinguishes clusters that were created with the same flags, and so have the same id; 0 if unknown.
+    pub lineage: u64,
     /// The changes, and the watch's resume position after them.
     pub changes: ChangeBatch,
     /// Whether the client may use this batch's position to resume the watch.
@@ -151,7 +153,8 @@ impl SingleWatch {
         self.sent_at = Some(Instant::now());
         let header = self.watch.feed().present();
         let is_resumable = !self.starts_later || changes.position.newest <= header.revision;
-        Ok(WatchBatch { header, is_resumable, size_bytes: size_bytes(&changes.changes), changes })
+        let lineage = self.watch.feed().lineage();
+        Ok(WatchBatch { header, lineage, is_resumable, size_bytes: size_bytes(&changes.changes), changes })
     }
 
     async fn next_changes(&mut self) -> Result<(ChangeBatch, ResponsePermit), Error> {
