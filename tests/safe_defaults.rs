@@ -13,6 +13,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::timeout;
 
 const ERROR: i32 = 1;
+const INVALID: i32 = 3;
 const CONDITION_FAILED: i32 = 8;
 
 /// More keys than one page has.
@@ -192,4 +193,41 @@ async fn a_watch_that_cannot_show_a_restart_fails_instead_of_dropping_deletions(
         let errors = String::from_utf8_lossy(&ended.stderr);
         assert!(ended.status.code() == Some(ERROR) && errors.contains("--mirror"), "{flags}: {errors}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mirror_discards_the_keys_of_a_cluster_that_was_created_anew_with_the_same_id() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.nodes[0].eventually_sets("app/old", "v").await;
+    let mirror = client(&cluster.nodes[0]).mirror("app/").await.expect("a mirror");
+
+    create_anew(&mut cluster).await;
+    cluster.nodes[0].eventually_sets("app/last", "v").await;
+    until("the mirror follows the new cluster", async || mirror.snapshot().get("app/last").is_some()).await;
+    assert!(mirror.snapshot().get("app/old").is_none() && mirror.snapshot().get("app/new").is_some());
+}
+
+#[test]
+fn a_time_in_the_future_is_not_taken_for_the_present() {
+    for command in ["get k --at", "export --at", "history --since", "diff --since", "undo k --since"] {
+        let arguments: Vec<_> = command.split(' ').chain(["2999-01-01T00:00:00Z"]).collect();
+        let (code, _, errors) = run(&arguments);
+        assert!(code == INVALID && errors.contains("time zone"), "{command}: {code}: {errors}");
+    }
+}
+
+#[tokio::test]
+async fn a_token_that_cannot_be_printed_is_revoked() {
+    let cluster = Cluster::start(1).await;
+    let endpoint = cluster.nodes[0].endpoint();
+    assert_eq!(run(&["user", "set", "ci", "--endpoints", &endpoint]).0, 0);
+    let tokens = || run(&["token", "list", "--endpoints", &endpoint]).1;
+    let before = tokens();
+
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    drop(reader);
+    let mut new = command();
+    new.args(["token", "new", "ci", "--endpoints", &endpoint]).stdout(writer);
+    assert_eq!(new.output().expect("the program runs").status.code(), Some(ERROR));
+    assert_eq!(tokens(), before);
 }

@@ -259,8 +259,6 @@ async fn keys_are_read_as_they_were_at_a_time() {
 
     ok(node, "set app/limit 7");
     assert_eq!(ok(node, "get app/limit --at 10m"), "", "the cluster did not exist yet");
-    let (_, output, errors) = cli(node, "get app/limit --at 2100-01-01T00:00:00+01:00");
-    assert!(output == "app/limit\n7\n" && errors.contains("in the future"), "{output}{errors}");
 
     ok(node, "compact --yes");
     let refusal = fails(node, &format!("get app/limit --at {created}"), INVALID_INPUT);

@@ -74,8 +74,8 @@ pub fn prefix_flag(prefix: &[u8]) -> String {
 /// A period of the history.
 #[derive(Debug, Args)]
 pub struct Period {
-    /// Start this long ago (10m, 2h), or at an RFC 3339 time (2027-01-21T08:30:00Z)
-    #[arg(long, value_name = "WHEN", value_parser = Since::parse, conflicts_with = "from")]
+    /// Start this long ago (10m, 2h), or at an RFC 3339 time (2026-12-30T08:30:00Z)
+    #[arg(long, value_name = "WHEN", value_parser = Since::parse_past, conflicts_with = "from")]
     pub since: Option<Since>,
     /// Start with the state at this revision; its own changes are not included
     #[arg(long, value_name = "REVISION", value_parser = parse_revision)]
@@ -98,8 +98,8 @@ pub struct Past {
     /// Read the state at this revision [default: the current revision]
     #[arg(long, value_name = "REVISION", value_parser = parse_revision)]
     revision: Option<u64>,
-    /// Read the state of this long ago (10m, 2h), or at an RFC 3339 time (2027-01-21T08:30:00Z)
-    #[arg(long, value_name = "WHEN", value_parser = Since::parse, conflicts_with = "revision")]
+    /// Read the state of this long ago (10m, 2h), or at an RFC 3339 time (2026-12-30T08:30:00Z)
+    #[arg(long, value_name = "WHEN", value_parser = Since::parse_past, conflicts_with = "revision")]
     at: Option<Since>,
 }
 
@@ -109,15 +109,8 @@ impl Past {
     pub async fn revision(&self, client: &RawClient, keys: v1::DiffRequest) -> Result<u64, Failure> {
         let (since_ms, since_time_ms) = match self.at {
             None => return Ok(self.revision.unwrap_or(0)),
-            Some(Since::Time { unix_ms }) => {
-                if unix_ms > unix_time_ms() {
-                    print_stderr(
-                        "warning: --at is in the future, so this is the current state: check the time zone",
-                    );
-                }
-                // A period starts just before its time, but the state at a time includes the changes of that time.
-                (0, unix_ms + 1)
-            }
+            // A period starts just before its time, but the state at a time includes the changes of that time.
+            Some(Since::Time { unix_ms }) => (0, unix_ms + 1),
             Some(ago @ Since::Ago { .. }) => ago.fields(),
         };
         let mut request = v1::DiffRequest { since_ms, since_time_ms, keys_only: true, limit: 1, ..keys };
@@ -151,13 +144,26 @@ impl Since {
         }
     }
 
+    /// Like [`Self::parse`], but rejects the future, for which a command would report the present.
+    fn parse_past(text: &str) -> Result<Self, String> {
+        /// The time may come from a node's clock.
+        const MAX_SKEW_MS: u64 = 60_000;
+
+        match Self::parse(text)? {
+            Self::Time { unix_ms } if unix_ms > unix_time_ms() + MAX_SKEW_MS => {
+                Err("this time is in the future: check its time zone".to_owned())
+            }
+            since => Ok(since),
+        }
+    }
+
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         if !text.contains([':', '-']) {
             let duration = parse_duration(text, Duration::from_millis(1)..=Self::LONGEST)?;
             return Ok(Self::Ago { duration_ms: duration.as_millis() as u64 });
         }
         parse_time_ms(text).map(|unix_ms| Self::Time { unix_ms }).ok_or_else(|| {
-            format!("{text:?} is not an RFC 3339 time: write 2027-01-21T08:30:00Z, or a duration such as 10m")
+            format!("{text:?} is not an RFC 3339 time: write 2026-12-30T08:30:00Z, or a duration such as 10m")
         })
     }
 }
@@ -263,7 +269,7 @@ Examples:
   lograft diff prod/ staging/                            what a copy of staging/ to prod/ would change
   lograft diff --prefix app/ --since 10m                 what changed in the last ten minutes
   lograft diff app/limit --from 812 --to 900             compare a key at two revisions
-  lograft diff --since 2027-01-21T08:30:00+01:00         compare all keys with their state at this time
+  lograft diff --since 2026-12-30T08:30:00+01:00         compare all keys with their state at this time
 
 Text values are printed as a unified diff, binary values by their sizes.
 The exit code is 0 even if keys differ.")]

@@ -1,15 +1,15 @@
 //! `lograft auth`, `role`, `user` and `token`: authentication and role-based access control.
 
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand, value_parser};
 
 use crate::cli::args::{ClientArgs, Format, check_symlinks};
-use crate::cli::exit::{Failure, print_stderr};
+use crate::cli::exit::Failure;
 use crate::cli::render;
 use crate::cli::subcommands::{INTERRUPTED_WRITE, raw_client, run};
 use crate::cli::terminal::output;
@@ -327,33 +327,12 @@ pub fn token(subcommand: &TokenCommand) -> Result<(), Failure> {
             let sha256 = token::digest(&secret).expect("a newly generated token should be well-formed");
             let user = user.clone();
             let expires_in_s = expires_in.map_or(0, |lifetime| lifetime.as_secs());
-            let token = v1::Token { user, sha256, expires_in_s, ..Default::default() };
-            let Some(path) = file else {
-                request(client, Change::AddToken(token))?;
-                output::print(&format!("{secret}\n"))?;
-                if output::is_closed() {
-                    print_stderr(
-                        "stdout is closed, so the new token is lost: find it with `lograft token list`, and revoke it",
-                    );
-                }
-                return Ok(());
-            };
-            check_symlinks(path)?;
-            let unwritable = |error| {
-                Failure::invalid(format!(
-                    "cannot write a token to {}: {error} (the path must name a new file)",
-                    path.display()
-                ))
-            };
-            // Require a new file: an existing one may be readable by others, or hold another token.
-            let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
-            let mut created = created.map_err(unwritable)?;
-            if let Err(failure) = request(client, Change::AddToken(token)) {
-                // Remove the file, which is still empty.
-                let _ = std::fs::remove_file(path);
-                return Err(failure);
-            }
-            writeln!(created, "{secret}").map_err(unwritable)
+            add_token(
+                client,
+                v1::Token { user, sha256, expires_in_s, ..Default::default() },
+                &secret,
+                file.as_deref(),
+            )
         }
         TokenCommand::Generate => output::print(&format!("{}\n", token::new())),
         TokenCommand::List(args) => output::print(&render::auth::tokens(args.write_out, show(args)?)),
@@ -362,6 +341,46 @@ pub fn token(subcommand: &TokenCommand) -> Result<(), Failure> {
             change(client, Change::RemoveToken(token))
         }
     }
+}
+
+/// Adds a token, and prints its secret or writes it to a new file. A token whose secret is lost is revoked.
+fn add_token(
+    client: &ClientArgs,
+    token: v1::Token,
+    secret: &str,
+    file: Option<&Path>,
+) -> Result<(), Failure> {
+    let revocation = Change::RemoveToken(v1::Token { sha256: token.sha256.clone(), ..Default::default() });
+    let mut created = file.map(create_token_file).transpose()?;
+    let remove_file = || file.map(std::fs::remove_file);
+    if let Err(failure) = request(client, Change::AddToken(token)) {
+        remove_file();
+        return Err(failure);
+    }
+
+    // Unlike `output::print`, this fails if stdout has no reader.
+    let written = match &mut created {
+        Some(file) => writeln!(file, "{secret}"),
+        None => writeln!(std::io::stdout(), "{secret}"),
+    };
+    let Err(error) = written else { return Ok(()) };
+    remove_file();
+    let outcome = match request(client, revocation) {
+        Ok(_) => "it has been revoked",
+        Err(_) => "find it with `lograft token list`, and revoke it",
+    };
+    Err(Failure::error(format!("cannot write the new token: {error}; {outcome}")))
+}
+
+/// Requires a new file: an existing one may be readable by others, or hold another token.
+fn create_token_file(path: &Path) -> Result<File, Failure> {
+    check_symlinks(path)?;
+    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(|error| {
+        Failure::invalid(format!(
+            "cannot write a token to {}: {error} (the path must name a new file)",
+            path.display()
+        ))
+    })
 }
 
 /// Prints the caller's user and permissions.
