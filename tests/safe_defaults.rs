@@ -13,7 +13,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::timeout;
 
 const ERROR: i32 = 1;
-const INVALID: i32 = 3;
+const BAD_ARGUMENTS: i32 = 128;
 const CONDITION_FAILED: i32 = 8;
 
 /// More keys than one page has.
@@ -212,7 +212,7 @@ fn a_time_in_the_future_is_not_taken_for_the_present() {
     for command in ["get k --at", "export --at", "history --since", "diff --since", "undo k --since"] {
         let arguments: Vec<_> = command.split(' ').chain(["2999-01-01T00:00:00Z"]).collect();
         let (code, _, errors) = run(&arguments);
-        assert!(code == INVALID && errors.contains("time zone"), "{command}: {code}: {errors}");
+        assert!(code == BAD_ARGUMENTS && errors.contains("time zone"), "{command}: {code}: {errors}");
     }
 }
 

@@ -1,15 +1,15 @@
 //! The links between nodes, each of which can be delayed, and held or cut in one direction.
 //!
-//! Every node advertises the port of a proxy, so every peer connection passes through this process. The first message
-//! on a connection identifies the dialer, because each peer request names its sender. The gate from A to B then
+//! Every node advertises the port of a proxy, so every peer connection passes through this process. The first request
+//! after the dialback identifies the dialer, because it names its sender. The gate from A to B then
 //! controls all bytes from A to B: requests on connections that A opened, and responses on connections that B opened.
 //!
 //! A held gate acts like an unplugged cable: nothing arrives, neither node gets an error, and bytes in flight arrive
 //! when the gate opens if the connection still exists. A cut gate resets connections and refuses new ones in both
 //! directions, because TCP needs both.
 //!
-//! Caveat: unlike a packet filter, a held gate still passes the HTTP/2 preface and the server's settings. A delay
-//! applies only after a connection's first message, and the timer adds about a millisecond to it.
+//! Caveat: unlike a packet filter, a held gate still passes everything before that request. A delay applies only
+//! after it, and the timer adds about a millisecond to it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -138,9 +138,9 @@ impl Gates {
         &self.delays[from * self.nodes + to]
     }
 
-    /// The index of the node that sent these bytes; `None` if they do not identify it yet.
-    fn sender(&self, bytes: &[u8]) -> Option<usize> {
-        let message = first_message(bytes)?;
+    /// The index of the node that sent this HTTP/2 frame; `None` if the frame does not identify it.
+    fn sender(&self, frame: &[u8]) -> Option<usize> {
+        let message = message(frame)?;
         let from = Sender::decode(message).ok()?.from;
         let mut indexes = self.indexes.lock().expect("no proxy panicked");
         if let Some(index) = indexes.get(&from) {
@@ -198,7 +198,7 @@ async fn proxy(gates: Arc<Gates>, mut dialled: TcpStream, to: usize, peer_port: 
     }
 }
 
-/// Reads until the dialer has identified itself. Returns its node index, and the frames read so far.
+/// Reads until the dialer has identified itself. Returns its node index, and the bytes from that frame on.
 async fn identify(
     gates: &Gates,
     dialled: &mut TcpStream,
@@ -210,18 +210,22 @@ async fn identify(
     dialled.read_exact(&mut preface).await?;
     reached.write_all(&preface).await?;
     loop {
-        if let Some(from) = gates.sender(&frames) {
-            return Ok((from, frames));
+        while let Some(frame) = first_frame(&frames) {
+            if let Some(from) = gates.sender(frame) {
+                return Ok((from, frames));
+            }
+            reached.write_all(frame).await?;
+            frames.drain(..frame.len());
         }
-        let mut settings = Vec::new();
+        let mut responses = Vec::new();
         let read = tokio::select! {
             read = dialled.read_buf(&mut frames) => read?,
-            read = reached.read_buf(&mut settings) => read?,
+            read = reached.read_buf(&mut responses) => read?,
         };
         if read == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        dialled.write_all(&settings).await?;
+        dialled.write_all(&responses).await?;
     }
 }
 
@@ -268,21 +272,20 @@ fn reset(connection: &TcpStream) {
     let _ = connection.set_zero_linger();
 }
 
-/// The first gRPC message in the HTTP/2 frames that a client has sent: the content of data frames, after one byte
-/// for compression and four for the length.
-fn first_message(bytes: &[u8]) -> Option<&[u8]> {
-    const HEADER_BYTES: usize = 9;
+const FRAME_HEADER_BYTES: usize = 9;
+
+/// The first HTTP/2 frame, if it is complete.
+fn first_frame(bytes: &[u8]) -> Option<&[u8]> {
+    let &[high, middle, low] = bytes.first_chunk()?;
+    bytes.get(..FRAME_HEADER_BYTES + usize::try_from(u32::from_be_bytes([0, high, middle, low])).ok()?)
+}
+
+/// The gRPC message with which a data frame begins, after one byte for compression and four for the length.
+fn message(frame: &[u8]) -> Option<&[u8]> {
     const DATA: u8 = 0;
-    let mut rest = bytes;
-    loop {
-        let (header, behind) = rest.split_at_checked(HEADER_BYTES)?;
-        let length = usize::try_from(u32::from_be_bytes([0, header[0], header[1], header[2]])).ok()?;
-        let (payload, behind) = behind.split_at_checked(length)?;
-        if header[3] == DATA && length > 0 {
-            let (prefix, message) = payload.split_at_checked(5)?;
-            let wanted = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]);
-            return message.get(..usize::try_from(wanted).ok()?);
-        }
-        rest = behind;
+    if frame[3] != DATA {
+        return None;
     }
+    let (&[_, length @ ..], message) = frame[FRAME_HEADER_BYTES..].split_first_chunk::<5>()?;
+    message.get(..usize::try_from(u32::from_be_bytes(length)).ok()?)
 }

@@ -97,6 +97,7 @@ fn watch() -> v1::WatchResponse {
     ];
     let position = "p".into();
     v1::WatchResponse {
+        lineage_id: 0,
         header: HEADER,
         events,
         coalesced: true,

@@ -26,7 +26,7 @@ fn malformed_reason(json: &str) -> String {
 
 #[test]
 fn a_command_encodes_as_one_object_with_a_fixed_field_order() {
-    let cases: [(Command, &str); 17] = [
+    let cases: [(Command, &str); 18] = [
         (Command::Noop, r#"{"command":"NOOP"}"#),
         (Command::Noop.for_level(4), r#"{"command":"NOOP"}"#),
         (Command::Noop.for_level(3), r#"{"command":"FORGET","revision":0}"#),

@@ -647,7 +647,7 @@ fn a_handover_logs_no_deadline_of_a_key_and_extends_none() {
 
 #[test]
 fn a_handover_logs_a_bounded_number_of_deadlines() {
-    let mut bench = at_level(level::PREVIOUS);
+    let mut bench = at_level(level::Feature::TtlStartsAtWrite.level() - 1);
     fill(&mut bench, 30_000, 60_000);
     let last = bench.node.raft().last().index;
     bench.node.checkpoint_before_handover(&mut Effects::default());
@@ -656,7 +656,7 @@ fn a_handover_logs_a_bounded_number_of_deadlines() {
 
 #[test]
 fn a_key_can_be_renewed_and_then_expires_at_either_level() {
-    for feature_level in [level::PREVIOUS, level::CURRENT] {
+    for feature_level in [level::Feature::TtlStartsAtWrite.level() - 1, level::CURRENT] {
         let mut bench = at_level(feature_level);
         fill(&mut bench, 1, 3000);
         let lease = bench.node.store().get(b"3000/0").unwrap().lease();

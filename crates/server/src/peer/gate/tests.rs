@@ -222,7 +222,11 @@ impl Node {
             stopping,
         );
         let reader = empty_log(tempfile::tempdir().unwrap().path()).reader();
-        let repair = RepairService::server(Source::Node(Arc::new(service.clone()), reader), files);
+        let repair = RepairService::server(
+            Source::Node(Arc::new(service.clone()), reader),
+            files,
+            service.dialback.clone(),
+        );
         let port = PeerPort::open(peer_router(
             handle,
             Gate::new(service.with_status_source(Arc::new(EmptyStatus))),
