@@ -13,11 +13,8 @@ use super::snapshots::{fill, small_files};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Returns a client once the new cluster's first entries have raised its feature level.
-async fn connect(cluster: &Cluster) -> Client {
+fn connect(cluster: &Cluster) -> Client {
     let options = Options { endpoints: cluster.endpoints(), command_timeout: TIMEOUT, ..Options::default() };
-    let probe = "/v1/kv/absent?ttl=1s&if_mod_revision=1";
-    until("a TTL is accepted", async || cluster.nodes[0].http("PUT", probe, "").await.0 == 412).await;
     RawClient::new(&options).expect("valid endpoints").into()
 }
 
@@ -29,7 +26,7 @@ async fn lease_ttls_ms(client: &Client) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_with_a_ttl_leave_the_lease_limit_to_grants() {
     let cluster = Cluster::start(1, &[("max-leases", "1")]).await;
-    let client = connect(&cluster).await;
+    let client = connect(&cluster);
     // Concurrent writes share a pipeline.
     try_join_all((0..100).map(|_| client.set("a", "").ttl(HOUR).into_future())).await.unwrap();
     assert_eq!(lease_ttls_ms(&client).await, [3_600_000]);
@@ -48,9 +45,24 @@ async fn keys_with_a_ttl_leave_the_lease_limit_to_grants() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_guard_that_the_clients_of_0_6_send_with_a_ttl_is_accepted() {
+    let cluster = Cluster::start(1, &[]).await;
+    let client = connect(&cluster);
+    let set = v1::SetRequest {
+        key: "a".to_owned(),
+        ttl_ms: Some(3_600_000),
+        lease: u64::MAX,
+        keep_lease: true,
+        ..Default::default()
+    };
+    cluster.nodes[0].kv().set(set).await.unwrap();
+    assert_eq!(lease_ttls_ms(&client).await, [3_600_000]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn http_takes_a_ttl_as_a_duration_or_in_milliseconds() {
     let cluster = Cluster::start(1, &[]).await;
-    let client = connect(&cluster).await;
+    let client = connect(&cluster);
     let txn = r#"{"success":[{"set":{"key":"k","value":"up","ttl_ms":900000}}]}"#;
     for (method, path, body, status, ttl_ms) in [
         ("PUT", "/v1/kv/k?ttl=10m", "up", 200, 600_000),
@@ -71,7 +83,7 @@ async fn http_takes_a_ttl_as_a_duration_or_in_milliseconds() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ttl_survives_retries_snapshots_and_restarts() {
     let mut cluster = Cluster::adjusted(3, 3, &[], small_files).await;
-    let client = connect(&cluster).await;
+    let client = connect(&cluster);
     let away = (cluster.leader().await + 1) % 3;
     cluster.stop(away).await;
     let request = v1::SetRequest {
@@ -104,7 +116,7 @@ async fn a_ttl_survives_retries_snapshots_and_restarts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewal_by_name_restarts_the_ttl_without_a_change_and_survives_its_leader() {
     let cluster = Cluster::three().await;
-    let client = connect(&cluster).await;
+    let client = connect(&cluster);
     let revision = client.set("a b/1", "").ttl(HOUR).await.unwrap();
     let left = async || match client.ttl("a b/1").await.unwrap() {
         Ttl::Left(left) => left,

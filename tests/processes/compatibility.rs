@@ -1,15 +1,15 @@
 //! Checks that this version reads what released versions wrote. A failure here means that an upgrade would lose data,
 //! or make replicas diverge: fix the code, not the fixtures.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use lograft_harness::process::{Cluster, Node, run};
+use lograft_harness::process::{Cluster, Node, command, run};
 use lograft_harness::{TIMEOUT, pause};
 use lograft_kv::{Store, with_time};
-use lograft_storage::{Directory, Meta};
+use lograft_storage::Meta;
 use lograft_types::level;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -21,13 +21,40 @@ const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
 /// The fields of a response that depend on the node or on the time, rather than on the stored data.
 const VOLATILE_FIELDS: [&str; 2] = ["header", "left_ms"];
 
-/// Returns the directories that `scripts/fixtures` wrote, one for each version.
+/// The commits before release 0.1 that have written data directories, other than [`FIRST_COMMIT`].
+const EARLY_COMMITS: [&str; 2] = ["ea2e49bf", "d8f19c8f"];
+
+/// This commit had neither users nor backups.
+const FIRST_COMMIT: &str = "7b4b8450";
+
+fn fixture(version: &str) -> PathBuf {
+    Path::new(FIXTURES).join(format!("format-{version}"))
+}
+
+/// Returns the versions that the changelog lists, and those before.
+fn releases() -> Vec<&'static str> {
+    let headings = include_str!("../../CHANGELOG.md").lines().filter_map(|line| line.strip_prefix("## "));
+    let listed = headings.filter_map(|heading| Some(heading.split_once(" (")?.0));
+    listed.chain(["0.3.0", "0.2.0", "0.1.0"]).collect()
+}
+
+/// Returns the directories with a data directory, a backup and their responses.
 fn versions() -> Vec<PathBuf> {
-    let entries = fs::read_dir(FIXTURES).expect("the fixtures exist").map(|entry| entry.expect("an entry"));
-    let versions = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("format-"));
-    let versions: Vec<_> = versions.map(|entry| entry.path()).collect();
-    assert!(!versions.is_empty());
-    versions
+    releases().into_iter().chain(EARLY_COMMITS).map(fixture).collect()
+}
+
+#[test]
+fn every_release_has_its_fixtures() {
+    let releases = releases();
+    for feature_level in level::BASE..level::CURRENT {
+        let minor = level::release(feature_level).expect("a known level");
+        assert!(releases.contains(&&*format!("{minor}.0")), "the changelog lacks release {minor}");
+    }
+    for release in releases {
+        assert!(fixture(release).join("n1.tar.gz").exists(), "run scripts/fixtures with release {release}");
+        let continuous = Path::new(FIXTURES).join("continuous").join(release);
+        assert!(continuous.exists() || release == "0.1.0", "release {release} lacks a continuous backup");
+    }
 }
 
 /// Whether `actual` equals `recorded`, apart from volatile fields and fields that were added later.
@@ -51,8 +78,13 @@ fn json_lines(text: &str) -> Value {
 
 /// Gives the node n1 the data directory that a version has left.
 pub(super) fn unpack_data_dir(version: &Path, node: &Node) {
+    unpack(&version.join("n1.tar.gz"), node);
+}
+
+/// Extracts an archive beside the node's data directory.
+fn unpack(archive: &Path, node: &Node) {
     let mut tar = Command::new("tar");
-    tar.args(["--extract", "--gzip", "--file"]).arg(version.join("n1.tar.gz"));
+    tar.args(["--extract", "--gzip", "--file"]).arg(archive);
     tar.current_dir(node.data_dir.parent().expect("the cluster's directory"));
     assert!(tar.status().expect("tar runs").success());
 }
@@ -60,6 +92,14 @@ pub(super) fn unpack_data_dir(version: &Path, node: &Node) {
 fn assert_intact(path: &Path) {
     let (code, out, errors) = run(&["verify", &path.display().to_string()]);
     assert_eq!(code, 0, "{out}{errors}");
+}
+
+/// Returns the commands in the version's `responses.txt`, each with its output.
+fn responses(version: &Path) -> Vec<(String, String)> {
+    let responses = fs::read_to_string(version.join("responses.txt")).expect("the responses exist");
+    let responses = responses.strip_prefix("$ ").expect("a command").split("\n$ ");
+    let responses = responses.map(|response| response.split_once('\n').expect("a command and its output"));
+    responses.map(|(command, output)| (command.to_owned(), output.to_owned())).collect()
 }
 
 /// Starts the node, repeats the commands in the version's `responses.txt`, and checks that the node accepts a write.
@@ -75,13 +115,13 @@ async fn assert_serves_the_recorded_responses(node: &mut Node, version: &Path) {
         assert!(node.try_wait().is_none() && begun.elapsed() < TIMEOUT, "{}", node.log_tail());
         pause().await;
     }
-    let responses = fs::read_to_string(version.join("responses.txt")).expect("the responses exist");
-    for response in responses.strip_prefix("$ ").expect("a command").split("\n$ ") {
-        let (command, recorded) = response.split_once('\n').expect("a command and its output");
-        // An export of 0.5 has the leased keys too. `list` covers them.
-        let is_leased =
-            |line: &&str| line.starts_with(r#"{"key":"leased/"#) || line.starts_with(r#"{"key":"expiring/"#);
-        let recorded = &recorded.lines().filter(|line| !is_leased(line)).collect::<Vec<_>>().join("\n");
+    for (command, recorded) in &responses(version) {
+        // What an export includes has changed. Those of every version are imported instead.
+        if command == "export" {
+            continue;
+        }
+        // Release 0.1 has reported an oldest revision whose values were compacted.
+        let recorded = &recorded.replace(r#""oldest_revision":2,"#, r#""oldest_revision":3,"#);
         let (code, out, errors) = admin(command);
         assert!(
             code == 0 && extends(&json_lines(&out), &json_lines(recorded)),
@@ -97,75 +137,145 @@ async fn assert_serves_the_recorded_responses(node: &mut Node, version: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_starts_on_every_data_directory_since_0_5_and_names_that_release_for_an_older_one() {
+async fn a_node_starts_on_the_data_directory_of_every_version() {
     for version in versions() {
         let mut cluster = Cluster::new(1);
         let node = &mut cluster.nodes[0];
         unpack_data_dir(&version, node);
-        if version < Path::new(FIXTURES).join("format-0.5.") {
-            let (code, _, errors) = run(&["verify", &node.data_dir.display().to_string()]);
-            assert!(code != 0 && errors.contains("cannot skip a release"), "{errors}");
-            continue;
-        }
         assert_intact(&node.data_dir);
         assert_serves_the_recorded_responses(node, &version).await;
     }
 }
 
-#[track_caller]
-fn assert_too_old((code, out, errors): (i32, String, String)) {
-    assert!(code != 0 && errors.contains("only lograft 0.4") && !errors.contains("corrupt"), "{out}{errors}");
-}
-
 fn read_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let paths = fs::read_dir(dir).expect("a data directory").map(|entry| entry.expect("an entry").path());
-    paths.map(|path| (path.clone(), fs::read(path).expect("a file"))).collect()
+    let files = paths.filter(|path| path.is_file());
+    files
+        .map(|path| (path.strip_prefix(dir).expect("a child").to_owned(), fs::read(path).expect("a file")))
+        .collect()
 }
 
-/// Gives a directory the format that finalizing the previous release would have given it.
-fn raise_format(dir: &Path) {
-    let json = fs::read(dir.join("meta.json")).expect("the metadata exists");
-    let meta: Meta = serde_json::from_slice(&json).expect("metadata");
-    let other = tempfile::tempdir().expect("a directory");
-    let mut directory = Directory::open(other.path()).expect("an empty directory");
-    directory.initialize(meta.requiring(level::PREVIOUS)).expect("the metadata is written");
-    for name in ["meta.json", "meta.copy.json"] {
-        fs::copy(other.path().join(name), dir.join(name)).expect("the metadata is copied");
+/// Restores the node from a backup of the data directories, which must stay unchanged.
+fn restore_from_directories(node: &Node, dirs: &[PathBuf]) {
+    let before: Vec<_> = dirs.iter().map(|dir| read_files(dir)).collect();
+    let backup = node.data_dir.with_file_name("saved.db");
+    let mut save = command();
+    save.arg("backup").arg(&backup);
+    for dir in dirs {
+        save.arg("--data-dir").arg(dir);
+    }
+    let saved = save.output().expect("the program runs");
+    assert!(saved.status.success(), "{saved:?}");
+    assert!(dirs.iter().map(|dir| read_files(dir)).eq(before), "a directory has changed");
+
+    let (code, _, errors) = restore(node, &backup);
+    assert_eq!(code, 0, "{errors}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_data_directory_of_every_version_yields_a_backup() {
+    for version in versions() {
+        let old = Cluster::new(1);
+        unpack_data_dir(&version, &old.nodes[0]);
+        let mut cluster = Cluster::new(1);
+        restore_from_directories(&cluster.nodes[0], &[old.nodes[0].data_dir.clone()]);
+        assert_serves_the_recorded_responses(&mut cluster.nodes[0], &version).await;
     }
 }
 
-/// The directory has a supported format: its cluster was finalized, but has taken no snapshot since level 2.
-#[test]
-fn a_data_directory_that_needs_the_rules_of_a_lower_level_is_refused_and_not_changed() {
-    for has_snapshots in [true, false] {
-        let cluster = Cluster::new(1);
-        let node = &cluster.nodes[0];
-        unpack_data_dir(&Path::new(FIXTURES).join("too-old"), node);
-        raise_format(&node.data_dir);
-        for path in read_files(&node.data_dir).keys() {
-            if !has_snapshots && path.extension().is_some_and(|extension| extension == "db") {
-                fs::remove_file(path).expect("the snapshot is removed");
-            }
-        }
+/// The log has 4,000 entries for 700 keys. A leader has replaced some of them, and its tail is torn.
+#[tokio::test]
+async fn a_log_of_the_first_format_is_read() {
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    unpack(&fixture(FIRST_COMMIT).join("old.tar.gz"), node);
+    let old = node.data_dir.with_file_name("old");
+    assert_intact(&old);
+    restore_from_directories(node, &[old]);
 
-        let before = read_files(&node.data_dir);
-        let dir = node.data_dir.display().to_string();
-        let clients = format!("--listen-client-urls=http://127.0.0.1:{}", node.client_port);
-        let peers = format!("--listen-peer-urls=http://127.0.0.1:{}", node.peer_port);
-        assert_too_old(run(&["serve", "--name=n1", "--data-dir", &dir, &clients, &peers]));
-        assert_too_old(run(&["verify", &dir]));
-        assert_too_old(run(&["recover", &dir, "--yes"]));
-        assert!(read_files(&node.data_dir) == before, "the directory has changed");
+    node.start();
+    node.eventually_sets("after", "conversion").await;
+    let (_, values, _) =
+        run(&["get", "--prefix", "k", "--print-value-only", "--endpoints", &node.endpoint()]);
+    assert_eq!(values.lines().count(), 700);
+    assert!(values.contains("kept 4000") && !values.contains("lost"), "{values}");
+}
+
+/// Three members have crashed one after another: n3 lacks ten of the twenty acknowledged keys, only n2 has a snapshot,
+/// and n1 has a write that was never acknowledged.
+fn crashed_cluster() -> Cluster {
+    let cluster = Cluster::new(3);
+    unpack(&fixture("ea2e49bf").join("cluster.tar.gz"), &cluster.nodes[0]);
+    cluster
+}
+
+async fn assert_has_the_acknowledged_keys(node: &Node) {
+    node.eventually_sets("after", "conversion").await;
+    for number in 0..20 {
+        assert_eq!(node.get(&format!("k/{number}")).await.expect("a read").as_deref(), Some("v"));
     }
 }
 
-#[test]
-fn a_backup_that_needs_the_rules_of_a_lower_level_is_refused() {
-    for backup in [format!("{FIXTURES}/too-old/backup.db"), format!("file://{FIXTURES}/too-old/continuous")] {
-        let cluster = Cluster::new(1);
-        assert_too_old(run(&["verify", &backup]));
-        assert_too_old(restore(&cluster.nodes[0], Path::new(&backup)));
-        assert!(!cluster.nodes[0].data_dir.exists());
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_members_change_nothing_until_all_have_started_and_then_share_the_latest_state() {
+    let mut cluster = crashed_cluster();
+    // Their logs name these ports.
+    for (node, port) in cluster.nodes.iter_mut().zip(23801..) {
+        node.peer_port = port;
+        node.has_initial_cluster = false;
+    }
+    let originals: Vec<_> = cluster.nodes.iter().map(|node| read_files(&node.data_dir)).collect();
+    for (node, original) in cluster.nodes.iter_mut().zip(&originals).skip(1) {
+        node.start();
+        node.eventually_logs("waiting for n1").await;
+        assert!(read_files(&node.data_dir) == *original, "{} has changed", node.name);
+    }
+    cluster.nodes[2].kill();
+    cluster.nodes[2].start();
+
+    cluster.nodes[0].start();
+    let mut hashes = BTreeSet::new();
+    for (node, original) in cluster.nodes.iter().zip(&originals) {
+        assert_has_the_acknowledged_keys(node).await;
+        assert!(read_files(&node.data_dir.join("before-conversion")) == *original);
+        let meta = fs::read(node.data_dir.join("meta.json")).expect("the metadata exists");
+        let meta: Meta = serde_json::from_slice(&meta).expect("metadata");
+        assert_eq!(meta.cluster_id.get(), 8_939_183_524_800_902_345);
+        hashes.insert(meta.state.first().snapshot().expect("a converted state").crc32c);
+    }
+    assert_eq!(hashes.len(), 1);
+    let (_, status, _) = run(&["get", "k/19", "-w", "json", "--endpoints", &cluster.nodes[0].endpoint()]);
+    assert!(
+        json_lines(&status)[0]["header"]["revision"].as_u64() < Some(100),
+        "the revision is kept: {status}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_majority_of_old_directories_is_recovered_without_the_others() {
+    let mut cluster = crashed_cluster();
+    let dirs = [1, 2].map(|index| cluster.nodes[index].data_dir.display().to_string());
+    let (code, out, errors) = run(&["recover", &dirs[0], &dirs[1], "--yes"]);
+    assert_eq!(code, 0, "{out}{errors}");
+
+    let node = &mut cluster.nodes[1];
+    node.has_initial_cluster = false;
+    node.start();
+    assert_has_the_acknowledged_keys(node).await;
+}
+
+#[tokio::test]
+async fn the_export_of_every_version_is_imported() {
+    for release in releases() {
+        let cluster = Cluster::start(1).await;
+        let endpoints = format!("--endpoints={}", cluster.nodes[0].endpoint());
+        let file = cluster.nodes[0].data_dir.with_file_name("old.jsonl");
+        let responses = responses(&fixture(release));
+        let (_, export) = responses.iter().find(|(command, _)| command == "export").expect("an export");
+        fs::write(&file, export).expect("a file");
+        let (code, _, errors) = run(&["import", &file.display().to_string(), &endpoints]);
+        assert_eq!(code, 0, "{release}: {errors}");
+        assert_eq!(json_lines(&run(&["export", &endpoints]).1), json_lines(export), "{release}");
     }
 }
 
@@ -184,7 +294,8 @@ async fn the_backup_of_every_version_is_restored() {
 
 #[test]
 fn the_encrypted_backups_of_every_version_can_be_read() {
-    for version in versions() {
+    for release in releases().into_iter().filter(|release| !["0.1.0", "0.2.0"].contains(release)) {
+        let version = fixture(release);
         let version = version.display();
         let key = format!("--backup-key-file={version}/backup.key");
         for backup in [format!("{version}/backup.age"), format!("file://{version}/encrypted")] {
@@ -202,7 +313,6 @@ fn every_command_keeps_its_encoding_and_its_effect_on_the_state_hash() {
     for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.starts_with('#')) {
         let (hash, entry) = line.split_once(' ').expect("a hash and an entry");
         let command = lograft_kv::Command::decode(entry.as_bytes()).expect(entry);
-        store.check_level_for(&command).expect(entry);
         let mut encoded = command.encode();
         if let Some(time_ms) = serde_json::from_str::<Value>(entry).expect("JSON")["time_ms"].as_u64() {
             encoded = with_time(&encoded, time_ms);

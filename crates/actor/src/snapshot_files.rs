@@ -72,7 +72,7 @@ impl SnapshotFiles {
         })?;
         let Newest { found, refused } = newest;
         for error in refused {
-            if error.needs_other_version() {
+            if matches!(error, SnapshotError::Newer { .. }) {
                 return Err(error.into());
             }
             warn!(%error, "skipping an unusable snapshot; recovering from the previous snapshot and the log");

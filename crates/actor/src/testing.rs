@@ -61,12 +61,6 @@ impl Script {
         self.state.lock().unwrap().forgets_ids = true;
     }
 
-    /// Raises the store to the current feature level. It starts at the first one.
-    pub fn finalize_upgrade(&self) {
-        let store = &mut self.state.lock().unwrap().store;
-        store.apply_command(store.applied().next(), &Command::Upgrade { feature_level: level::CURRENT });
-    }
-
     /// Lets the lease of a key expire. The scripted node has no timers.
     pub fn expire(&self, key: &str) {
         let mut state = self.state.lock().unwrap();
@@ -329,8 +323,10 @@ pub fn handle(limits: Limits) -> (NodeHandle, mpsc::Receiver<ClientMessage>) {
 /// Creates a node that responds by script.
 pub fn node(limits: Limits) -> (NodeHandle, Script) {
     let (handle, mut mailbox) = handle(limits);
+    let mut store = Store::new();
+    store.apply_command(store.applied().next(), &Command::Upgrade { feature_level: level::CURRENT });
     let state = State {
-        store: Store::new(),
+        store,
         feed: Arc::clone(handle.feed()),
         rate_limiter: Arc::clone(&handle.admission().rate_limiter),
         error: None,

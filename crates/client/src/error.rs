@@ -119,14 +119,6 @@ impl Error {
     pub(crate) fn lock_lost(message: String) -> Self {
         Self::LeaseExpired(Cause { reason: Some(Reason::LeaseExpired), is_lock_lost: true, ..message.into() })
     }
-
-    /// Converts the error of a lease grant into that of the write that needed the lease, which was never sent.
-    pub(crate) fn before_write(self) -> Self {
-        let Self::UnknownOutcome(cause) = self else { return self };
-        let why = cause.trim_start_matches("outcome unknown: ");
-        let why = why.replace(": the write may or may not have been applied", "");
-        Self::Failed(Cause { message: format!("not applied: no lease was granted in time: {why}"), ..cause })
-    }
 }
 
 /// The message of an error, and its reason if a node gave one. It dereferences to the message.

@@ -12,7 +12,6 @@ mod lease;
 mod pipeline;
 mod probe;
 mod token_source;
-mod ttl;
 mod watch;
 mod write;
 

@@ -425,7 +425,6 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("128"),
         help: "Maximum number of comparisons in a transaction, and of operations in each of its branches",
     },
-    switch(LIMITS, "large-transactions", None, "Has no effect. It is accepted for configurations of 0.4"),
     Setting {
         group: LIMITS,
         name: "max-pending-requests",

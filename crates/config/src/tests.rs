@@ -627,8 +627,7 @@ proptest! {
         flags in proptest::collection::vec((a_setting(), a_value()), 0..4),
         file in any::<String>(),
     ) {
-        let merged = Layers::merge(&flags, &|_| None, None).unwrap();
-        match ServerConfig::from_layers(&merged) {
+        match Layers::merge(&flags, &|_| None, None).and_then(|merged| ServerConfig::from_layers(&merged)) {
             Ok(config) => drop(config.bootstrap_identity(7).unwrap()),
             Err(error) => prop_assert!(!error.to_string().contains('\n')),
         }

@@ -62,9 +62,6 @@ pub enum Error {
     /// The backup does not have what was asked for.
     #[error("{0}")]
     NotFound(String),
-    /// The backup is of a cluster whose feature level this version no longer supports.
-    #[error("cannot use the backup: {0}")]
-    TooOld(#[from] lograft_types::level::TooOld),
     /// The node cannot supply its state or its log, or lacks memory.
     #[error("{0}")]
     Node(String),

@@ -182,7 +182,7 @@ pub(crate) struct Head {
     /// The feature level of that state, if the uploader knew it. The replay takes the level from the entries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) feature_level: Option<u32>,
-    /// The link before a chunk's first entry, or after a snapshot's last one. A check has none.
+    /// The link before a chunk's first entry, or after a snapshot's last one. A check has none, nor has release 0.2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) link: Option<Link>,
     /// Unless the object has commands: the XXH3-64 of the last one before its end, if the uploader knew it.

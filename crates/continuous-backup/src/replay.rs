@@ -15,7 +15,7 @@ use lograft_kv::{BlockCheck, Rebuild, RebuildError, StateMemory, Store, StoreBlo
 use lograft_node::space::budget::{Budget, Pressure};
 use lograft_os::host::is_simulated;
 use lograft_runtime::tasks::blocking;
-use lograft_types::level::{self, TooOld};
+use lograft_types::level;
 use lograft_types::{Entry, EntryId, LogIndex, Revision, Term};
 
 use crate::Error;
@@ -119,10 +119,6 @@ impl State {
     ) -> Result<Self, Error> {
         let series = &catalog.series;
         let head = series.read_head(manifest).await?;
-        // Every supported release records the level along with the hash.
-        if head.state_hash.is_some() && head.feature_level.is_none() {
-            return Err(TooOld.into());
-        }
         let parts = catalog.parts_of(&manifest)?;
         let at = manifest.label.point();
         let mismatch = format!("{} does not match its state hash", series.path(&manifest));
@@ -131,7 +127,6 @@ impl State {
         else {
             return Err(Error::Corrupt(mismatch));
         };
-        store.check_level()?;
         let mut warnings = Vec::new();
         if Some(state_hash) != head.state_hash {
             match on_mismatch {
@@ -226,7 +221,6 @@ impl State {
             Err(RebuildError::Apply(error)) => {
                 return Err(ReplayError::Stuck { why: error.to_string(), last: self.point() });
             }
-            Err(RebuildError::TooOld(why)) => return Err(ReplayError::Other(why.into())),
             Err(RebuildError::NeedsHistory) => {
                 let state = self.rebuild.original(self.store.memory());
                 return Err(ReplayError::Other(out_of_memory(self.budget, state)));

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{
-    CERTIFICATE_EXPIRED, DISK_SLOW, Finding, Grade, Inquiry, NO_LEADER, NO_MAJORITY, SLOW_FLUSH, not_ready,
-    see,
+    CERTIFICATE_EXPIRED, DISK_SLOW, Finding, Grade, Inquiry, NO_LEADER, NO_MAJORITY, SLOW_FLUSH, see,
 };
 use crate::{Error, Upgrade, rejoin, v1};
 use lograft_net::tls::TlsFailure;
@@ -196,7 +195,10 @@ impl<'a> Cluster<'a> {
             let is_explained = found
                 .iter()
                 .any(|finding| finding.grade == Grade::Error && finding.member.as_ref() == Some(name));
-            if !is_explained && let Some(why) = self.member_status(member.id).and_then(not_ready) {
+            if !is_explained
+                && let Some(v1::StatusResponse { not_ready: why, .. }) = self.member_status(member.id)
+                && !why.is_empty()
+            {
                 let text = format!(
                     "{name} is not ready ({why}): if this lasts, check its log, disk, CPU and network"
                 );
@@ -426,7 +428,7 @@ impl<'a> Cluster<'a> {
         let committed = self.statuses().map(|status| status.commit_index).max().unwrap_or_default();
         let lag = committed.max(status.last_index).saturating_sub(status.applied_index);
         // A member that is not ready gets an error with the same advice.
-        if lag > MAX_LAG_ENTRIES && not_ready(status).is_none() {
+        if lag > MAX_LAG_ENTRIES && status.not_ready.is_empty() {
             findings.push(Finding::warning(format!(
                 "{name} lags by {lag} entries: check its disk, CPU and network"
             )));

@@ -298,11 +298,6 @@ pub fn is_settled(asked: &[Inquiry<'_>]) -> bool {
     clusters(asked).values().all(Cluster::is_settled)
 }
 
-/// Why a node is not ready; `None` if it is. Version 0.5 reports that only while it starts.
-pub fn not_ready(status: &v1::StatusResponse) -> Option<&str> {
-    [&status.not_ready, &status.starting].into_iter().map(String::as_str).find(|why| !why.is_empty())
-}
-
 /// Returns the client endpoints of members that have not been queried yet.
 pub fn unasked(asked: &[Inquiry<'_>]) -> Vec<String> {
     let urls = clusters(asked).into_values().flat_map(|cluster| {

@@ -66,7 +66,6 @@ fn a_member_that_is_not_ready_is_reported_once() {
     let not_ready = |status| v1::StatusResponse { not_ready: "why".to_owned(), ..status };
     for (third, expected) in [
         (not_ready(node(3)), "Error n3 is not ready (why)"),
-        (v1::StatusResponse { starting: "why".to_owned(), ..node(3) }, "Error n3 is not ready (why)"),
         (v1::StatusResponse { last_index: 1_000_000, ..not_ready(node(3)) }, "Error n3 is not ready (why)"),
         (not_ready(without_leader(3)), "Error n3 knows no leader"),
         (not_ready(blocked(3, Reason::ShuttingDown)), "Error n3 rejects writes"),

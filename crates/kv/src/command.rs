@@ -172,35 +172,18 @@ impl Command {
         }
     }
 
-    /// Returns the command as it must be proposed at `feature_level`, where a member may run the previous release.
-    #[must_use]
-    pub fn for_level(mut self, feature_level: u32) -> Self {
-        if self == Self::Noop && !Feature::Noop.is_enabled_at(feature_level) {
-            // No tombstone is this old, so the effect is the same.
-            return Self::CompactTombstones { through: Revision::new(0) };
-        }
-        if !Feature::Purge.is_enabled_at(feature_level)
-            && let Self::Compact { purge, .. } = self.inner_mut()
-        {
-            *purge = false;
-        }
-        let has_request_id = matches!(self.split_user().1, Self::Idempotent(..));
-        // That release takes a retry with another limit for a different request. In a large transaction, it also
-        // counts a page as if the page had no size limit.
-        if let Some(txn) = self.txn_mut()
-            && !Feature::EveryTxnIsLarge.is_enabled_at(feature_level)
-            && (has_request_id || txn.lists_pages())
-        {
-            txn.large_result_bytes = None;
-        }
-        self
-    }
-
     /// The feature that the cluster needs for this command; `None` if every level has it.
     pub fn feature(&self) -> Option<Feature> {
         match self {
             Self::Idempotent(_, command) | Self::Authenticated(_, command) => command.feature(),
             Self::Txn(txn) if txn.has_ttl() => Some(Feature::KeyTtl),
+            Self::Txn(txn) if txn.is_large() => Some(Feature::LargeTxns),
+            Self::Publish(_) => Some(Feature::Publish),
+            Self::Access(AccessChange::SetRules(_)) => Some(Feature::PermissionRules),
+            Self::Access(AccessChange::Logout { .. }) => Some(Feature::Logout),
+            Self::Access(AccessChange::SetRateLimit(_) | AccessChange::RemoveRateLimit(_)) => {
+                Some(Feature::RateLimits)
+            }
             Self::Noop => Some(Feature::Noop),
             Self::Compact { purge: true, .. } => Some(Feature::Purge),
             Self::Access(AccessChange::AddRootToken { .. }) => Some(Feature::RootTokenOnce),
@@ -213,7 +196,6 @@ impl Command {
             | Self::LimitHistory { .. }
             | Self::Bump { .. }
             | Self::Upgrade { .. }
-            | Self::Publish(_)
             | Self::Grant { .. }
             | Self::Revoke { .. }
             | Self::Checkpoint(_)

@@ -11,7 +11,7 @@ mod authorization;
 pub(crate) mod browse;
 pub(crate) mod capacity;
 pub(crate) mod cluster_state;
-mod first_entries;
+mod early_rules;
 pub(crate) mod import;
 pub(crate) mod lines;
 #[cfg(any(test, fuzzing))]
@@ -68,6 +68,8 @@ pub struct Store {
     requests: Requests,
     auth: AuthState,
     cluster: ClusterState,
+    /// See [`Self::set_early_level`]. It is not part of the state.
+    early_level: Option<u32>,
     /// The changes of the command that is being applied. Empty between commands.
     changes: Vec<Record>,
     /// The memory left for recording the deletions of that command; `None` once a deletion was not recorded.
@@ -110,6 +112,7 @@ impl Store {
             requests: Requests::default(),
             auth: AuthState::default(),
             cluster: ClusterState::default(),
+            early_level: None,
             changes: Vec::new(),
             deletions_bytes: Some(u64::MAX),
             touched_keys: 0,
@@ -179,7 +182,7 @@ impl Store {
 
     /// The data's part of the capacity; `None` without a limit.
     pub fn data_limit_bytes(&self) -> Option<u64> {
-        self.capacity().data_limit_bytes()
+        self.capacity().data_limit_bytes(self.feature_level())
     }
 
     /// Whether the data has reached its part of the capacity, so that it cannot grow.
@@ -190,8 +193,8 @@ impl Store {
     /// Passes the capacity on to the parts that have a share of it.
     fn divide_capacity(&mut self) {
         let capacity = self.capacity();
-        self.tombstones.max_memory_bytes = capacity.tombstones_bytes();
-        self.requests.limit_memory(capacity.requests_bytes());
+        self.tombstones.max_memory_bytes = capacity.tombstones_bytes(self.feature_level());
+        self.requests.limit_memory(capacity.requests_bytes(self.feature_level()));
     }
 
     fn data_size(&self) -> DataSize {

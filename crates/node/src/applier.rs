@@ -13,6 +13,7 @@ use lograft_kv::{DecodedEntry, Outcome, RepackCursor, RepackPause, RequestMark, 
 use lograft_raft::Raft;
 use lograft_storage::LogOutline;
 use lograft_storage::snapshot::SnapshotId;
+use lograft_types::level::Feature;
 use lograft_types::{Entry, EntryId, EntryKind, LeaseId, LogIndex, mark};
 
 use crate::cache::EntryCache;
@@ -294,8 +295,7 @@ impl Applier {
             let why = format!("the log returned entry {} instead", entry.id);
             return Err(HaltReason::UnreadableLog { first: self.store.applied().next(), why });
         }
-        // Every version begins the outline here, so that all write the same snapshots.
-        if self.store.has_oldest_level() {
+        if self.store.is_enabled(Feature::SnapshotOutline) {
             self.outline.put(entry.id, entry.kind, &entry.payload);
         }
         match entry.kind {
@@ -310,8 +310,6 @@ impl Applier {
     fn apply_command(&mut self, entry: &Entry, long_entry_keys: usize) -> Result<Progress, HaltReason> {
         let decoded = DecodedEntry::new(entry.id.index, &entry.payload);
         let decoded = decoded.map_err(|error| unknown_command(entry.id, error.to_string()))?;
-        let checked = self.store.check_level_for(decoded.command());
-        checked.map_err(|why| HaltReason::TooOld { id: entry.id, why })?;
         if !self.store.is_long(decoded.command(), long_entry_keys) {
             let outcome = self.store.apply_decoded(decoded);
             return Ok(Progress::Applied(self.applied_command(outcome)));

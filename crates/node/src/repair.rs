@@ -24,7 +24,9 @@ use lograft_kv::{Rebuild, RebuildError, StateMemory, Store};
 use lograft_storage::incidents::IndexedHash;
 use lograft_storage::snapshot::{self, SnapshotError, SnapshotFile};
 use lograft_storage::{Evidence, Log, LogError, LogOptions, LogOutline, Os, Salvage};
-use lograft_types::{ClusterIdentity, Entry, EntryId, Identity, LogIndex, Member, Membership, NodeId};
+use lograft_types::{
+    ClusterIdentity, Entry, EntryId, EntryKind, Identity, LogIndex, Member, Membership, NodeId,
+};
 use tracing::warn;
 
 use crate::peers::log_history::AnnouncedLog;
@@ -458,13 +460,18 @@ impl<O: Os> Repair<O> {
                 }
             }
 
+            if self.salvage.has_early_levels
+                && (applied == self.base() || entry.kind == EntryKind::Configuration)
+            {
+                let configuration = self.membership_before(entry.id.index.next());
+                store.set_early_level(Some(
+                    configuration.map_or(0, |configuration| configuration.feature_level),
+                ));
+            }
             match rebuild.apply(&mut store, &entry) {
                 Ok(()) => applied = entry.id,
                 Err(RebuildError::Apply(error)) => {
                     return Err(RepairError::UnknownCommand(entry.id, error.to_string()));
-                }
-                Err(RebuildError::TooOld(why)) => {
-                    return Err(RepairError::UnknownCommand(entry.id, why.to_string()));
                 }
                 Err(RebuildError::NeedsHistory) => {
                     let state = self.grown(&store, rebuild.original(store.memory()))?;
@@ -472,6 +479,8 @@ impl<O: Os> Repair<O> {
                 }
             }
         }
+
+        store.set_early_level(None);
 
         // The history is not given up for data that needs a higher limit anyway.
         if rebuild.has_evicted() && store.memory().data_bytes > budget.capacity_bytes() {

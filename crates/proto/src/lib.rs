@@ -83,7 +83,7 @@ pub const NOT_APPLIED: &str = "not-applied";
 /// Metadata of a failed condition: the key's mod_revision, 0 if the key does not exist.
 pub const FOUND_MOD_REVISION: &str = "lograft-found-mod-revision";
 
-/// With `keep_lease`, the `lease` that makes Lograft 0.4 reject a Set whose [`v1::SetRequest::ttl_ms`] it would ignore.
+/// The `lease` that the clients of 0.5 and 0.6 send with `keep_lease` beside a [`v1::SetRequest::ttl_ms`].
 pub const TTL_GUARD_LEASE: u64 = u64::MAX;
 /// The id of the cluster that a request is intended for, as gRPC metadata and as an HTTP header. A node of another
 /// cluster rejects the request, and returns its own cluster id under the same name.

@@ -7,10 +7,12 @@
 //! | `enrollment` | Records that its node has become a member, or has stopped for good. |
 //! | [`restore`] | Creates a directory from a backup, which [`source`] and [`archive`] read. |
 //! | [`recover`] | Creates a directory from those of a cluster that has lost its majority. |
+//! | `convert` | Converts a directory from before release 0.2. |
 //! | `takeover` | Converts the directory of an etcd member. |
 //! | [`verify`], [`receiver`] | Verify a directory or a backup, and store a downloaded backup. |
 
 pub mod archive;
+pub(crate) mod convert;
 pub(crate) mod enrollment;
 mod error;
 pub(crate) mod open;

@@ -46,10 +46,10 @@ impl Contents {
         Self { hash: store.state_hash(), store, committed, footprint: Footprint::default() }
     }
 
-    /// A converted state of etcd. The comparison omits what differs between healthy members: the extent and the times
-    /// of the history, short TTLs, the order of permissions, and password hashes, which each member of 3.4 salts
-    /// itself.
-    pub(crate) fn from_etcd(store: Store, committed: Revision) -> Self {
+    /// A state that was converted from etcd's files or an old format. The comparison omits what differs between healthy
+    /// members: the extent and the times of the history, short TTLs, the order of permissions, and password hashes,
+    /// which each member of etcd 3.4 salts itself.
+    pub(crate) fn from_converted(store: Store, committed: Revision) -> Self {
         let keys =
             store.pairs_hash_at(store.revision()).expect("the current revision should need no history");
         let leases: Vec<_> = store
@@ -195,7 +195,7 @@ mod tests {
         import.access.roles.entry("role".to_owned()).or_default().keys =
             [true, false].map(|write| KeyPermission { read: true, write, ..KeyPermission::default() }).into();
         change(&mut import);
-        Contents::from_etcd(Store::import(LogIndex::new(1), import), Revision::EMPTY_STORE).hash
+        Contents::from_converted(Store::import(LogIndex::new(1), import), Revision::EMPTY_STORE).hash
     }
 
     fn grant(import: &mut Import, ttl_ms: u64) {

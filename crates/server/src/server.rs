@@ -8,6 +8,7 @@ mod address;
 mod assemble;
 mod auth_flags;
 mod cargo_features;
+mod convert;
 mod environment;
 mod error;
 mod first_state;

@@ -24,6 +24,7 @@ pub(crate) mod format;
 mod meta;
 mod replaced;
 pub(crate) mod state;
+mod swap;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,9 +34,8 @@ use super::incidents::INCIDENTS_FILE;
 use super::segment::segment_id;
 use super::snapshot::{is_temporary, snapshot_index, snapshot_path};
 use super::summary::SUMMARY_FILE;
-use format::check_format;
+use format::{LAST_EARLY_FORMAT, LOG_MARKER_FILE, check_format, migrate};
 use lograft_os::{HostOs, Lock, Os, ReadFile, is_unreadable};
-use lograft_types::level::TooOld;
 use lograft_types::{Identity, NodeId};
 pub use meta::{Meta, PeerSecret};
 use state::DirectoryState;
@@ -162,25 +162,6 @@ pub enum DirectoryError {
         /// Names the release to use.
         program: String,
     },
-    /// The directory's cluster has not finalized its upgrade to the previous release.
-    #[error(
-        "data directory {path} was not changed, because an upgrade cannot skip a release. Start the cluster with \
-         {program}, and run `lograft upgrade --finalize`"
-    )]
-    SkippedRelease {
-        /// The data directory's path.
-        path: PathBuf,
-        /// The release that upgrades the directory.
-        program: String,
-    },
-    /// The directory has a format, a snapshot or a log that this version no longer supports.
-    #[error("data directory {path} was not changed, because {why}")]
-    TooOld {
-        /// The data directory's path.
-        path: PathBuf,
-        /// Names the remedy.
-        why: TooOld,
-    },
     /// `meta.json` is corrupt.
     #[error("{path} is corrupt ({reason}): {RESTORE_META}")]
     BrokenMeta {
@@ -230,7 +211,7 @@ pub struct Directory {
 
 impl Directory {
     /// Opens a data directory for a node. Creates it if it is missing, and completes an interrupted
-    /// [`Self::set_aside`].
+    /// [`Self::set_aside`] or [`Self::swap_files`].
     ///
     /// # Errors
     /// See [`DirectoryError`]. A refused directory is left as it was.
@@ -303,6 +284,7 @@ impl Directory {
             io::ErrorKind::WouldBlock => DirectoryError::InUse { path: path.to_owned() },
             _ => DirectoryError::NotWritable { path: path.to_owned(), source },
         })?;
+        swap::finish(&HostOs, path).map_err(swap::error(path))?;
         Self::locked(path, lock)
     }
 
@@ -320,6 +302,7 @@ impl Directory {
         })?;
         let directory = Self::locked(path, lock)?;
         directory.check_not_setting_aside()?;
+        swap::check_finished(path)?;
         directory.meta.is_some().then_some(directory).ok_or_else(no_meta)
     }
 
@@ -549,7 +532,7 @@ fn is_meta(name: &str) -> bool {
 
 fn is_data_file(name: &str) -> bool {
     is_meta(name)
-        || [SUMMARY_FILE, INCIDENTS_FILE, STOP_FILE].contains(&name)
+        || [SUMMARY_FILE, LOG_MARKER_FILE, INCIDENTS_FILE, STOP_FILE].contains(&name)
         || segment_id(name).is_some()
         || snapshot_index(name).is_some()
 }
@@ -639,16 +622,19 @@ pub(super) fn is_whole(json: &[u8]) -> bool {
 pub(super) fn parse_meta(dir: &Path, bytes: &[u8]) -> Result<Meta, DirectoryError> {
     let broken = |reason: String| DirectoryError::BrokenMeta { path: dir.join(META_FILE), reason };
     // Check the version first: another format may have another shape.
-    let json: serde_json::Value = serde_json::from_slice(bytes).map_err(|error| broken(error.to_string()))?;
-    let version = json.get("format_version").and_then(serde_json::Value::as_u64);
-    match version {
+    let mut json: serde_json::Value =
+        serde_json::from_slice(bytes).map_err(|error| broken(error.to_string()))?;
+    let found = match json["format_version"].as_u64() {
         None => return Err(broken("format_version is missing".to_owned())),
         Some(0) => return Err(broken("format_version is 0".to_owned())),
-        Some(found) => check_format(dir, found, json["release"].as_str())?,
-    }
-    if !is_whole(bytes) {
+        Some(found) => found,
+    };
+    check_format(dir, found, json["release"].as_str())?;
+    let needs_checksum = found > u64::from(LAST_EARLY_FORMAT) || !json["crc32c"].is_null();
+    if needs_checksum && !is_whole(bytes) {
         return Err(broken("checksum mismatch".to_owned()));
     }
+    migrate(dir, found, &mut json);
     let meta: Meta = serde_json::from_value(json).map_err(|error| broken(error.to_string()))?;
     if meta.state.is_joining() != (meta.node_id == NodeId::new(0)) {
         return Err(broken(format!("node id {} is invalid in state {:?}", meta.node_id, meta.state)));

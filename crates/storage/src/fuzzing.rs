@@ -168,7 +168,6 @@ pub fn meta(bytes: &[u8]) -> &'static str {
             "meta"
         }
         Err(DirectoryError::NewerFormat { .. }) => "newer format",
-        Err(DirectoryError::TooOld { .. } | DirectoryError::SkippedRelease { .. }) => "older format",
         Err(error @ DirectoryError::BrokenMeta { .. }) => {
             assert!(!error.to_string().contains('\n'), "one line: {error}");
             "broken"

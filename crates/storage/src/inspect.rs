@@ -81,11 +81,7 @@ pub fn records<O: Os>(os: O, dir: &Path, identity: Identity, snapshot: EntryId) 
         }
         Err(error) => Some(Problem::Corrupt(error)),
     };
-    Records { problem, ..unchecked_records(os, dir) }
-}
-
-/// Like [`records`], without the first pass. Reads only as far as it is asked to, and ends silently at any problem.
-pub fn unchecked_records<O: Os>(os: O, dir: &Path) -> Records<O> {
+    // If the segments cannot be listed, `problem` has the error.
     let segments = recovery::segments_in(&os, dir).unwrap_or(RangeInclusive::new(1, 0));
     let (next_segment, last_segment) = segments.into_inner();
     Records {
@@ -95,7 +91,7 @@ pub fn unchecked_records<O: Os>(os: O, dir: &Path) -> Records<O> {
         image: None,
         next_segment,
         offset: FIRST_RECORD,
-        problem: None,
+        problem,
     }
 }
 

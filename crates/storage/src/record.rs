@@ -231,8 +231,11 @@ pub(super) fn encode_committed(committed: LogIndex) -> [u8; MARKER_PAYLOAD_BYTES
     committed.get().to_le_bytes()
 }
 
-/// The commit index in a sync marker.
+/// The commit index in a sync marker. Those of format 1 are empty.
 pub(super) fn decode_committed(record: &Record<'_>) -> Option<LogIndex> {
+    if record.payload.is_empty() {
+        return Some(LogIndex::ZERO);
+    }
     let bytes: [u8; MARKER_PAYLOAD_BYTES] = record.payload.try_into().ok()?;
     Some(LogIndex::new(u64::from_le_bytes(bytes)))
 }

@@ -32,8 +32,9 @@ use super::segment::{
     FIRST_RECORD, HeaderDefect, MAX_SEGMENT_BYTES, SEGMENT_FORMAT, SegmentHeader, segment_id, segment_path,
 };
 use super::state::{LogChange, State};
-use super::summary::{Copies, Position, summary_path};
+use super::summary::{Copies, Position, Summary, summary_path};
 use crate::LogOutline;
+use crate::directory::format::SUMMARY_FORMAT;
 use lograft_os::{Os, PAGE_BYTES, ReadFile};
 use lograft_types::{Entry, EntryId, EntryKind, EntryMeta, Identity, LogIndex, mark};
 
@@ -173,6 +174,29 @@ pub(super) fn examine<O: Os>(
     identity: Identity,
     snapshot: EntryId,
 ) -> Result<Scan<O::File>, LogError> {
+    let mut found = scan(os, dir, identity, snapshot.index)?;
+    fit::fit(&mut found, dir, snapshot)?;
+    Ok(found)
+}
+
+/// Returns the format of the log in `dir` and the summary that it would have, if it is of a format without one.
+pub(super) fn derive_summary<O: Os>(
+    os: &O,
+    dir: &Path,
+    identity: Identity,
+) -> Result<Option<(u32, Summary)>, LogError> {
+    let Some(&first) = segment_ids(os, dir)?.first() else { return Ok(None) };
+    let format = match load_as(os, dir, first, Some(identity), Reading::Head) {
+        Ok(image) if image.header.format < SUMMARY_FORMAT => image.header.format,
+        Ok(_) | Err(_) => return Ok(None),
+    };
+    let Scan { state, tail, .. } = scan(os, dir, identity, LogIndex::new(u64::MAX))?;
+    let end = tail.map(|tail| Position { segment: tail.header.id, offset: tail.offset });
+    Ok(end.map(|end| (format, Summary::derive(&state, end))))
+}
+
+/// Reads the whole log in `dir`. A snapshot holds the entries up to `covered`.
+fn scan<O: Os>(os: &O, dir: &Path, identity: Identity, covered: LogIndex) -> Result<Scan<O::File>, LogError> {
     let mut probes = Vec::new();
     for id in segments_in(os, dir)? {
         probes.push(probe(os, dir, id, identity)?);
@@ -183,7 +207,7 @@ pub(super) fn examine<O: Os>(
         match table::role(probe.begin, position < started, probe.proof) {
             Role::Part => {
                 let image = load_as(os, dir, probe.header.id, Some(identity), Reading::View)?;
-                replay(&mut found, &image, &probes[position + 1..], snapshot.index)?;
+                replay(&mut found, &image, &probes[position + 1..], covered)?;
             }
             Role::Prepared => found.prepared.push((probe.header, None)),
             Role::Unfinished => {
@@ -214,7 +238,9 @@ pub(super) fn examine<O: Os>(
             reason,
         ));
     }
-    if let Some(Tail { header, offset, cut: Some(_), .. }) = found.tail {
+    if let Some(Tail { header, offset, cut: Some(_), .. }) = found.tail
+        && header.format >= SUMMARY_FORMAT
+    {
         let Some(summary) = found.summaries.newest() else {
             let reason =
                 "the last record is broken, and without the log's summary it may or may not be a torn write";
@@ -228,7 +254,6 @@ pub(super) fn examine<O: Os>(
         }
     }
     found.recorded_committed = found.state.committed;
-    fit::fit(&mut found, dir, snapshot)?;
     Ok(found)
 }
 

@@ -15,9 +15,10 @@ use bytes::Bytes;
 use lograft_os::{Os, PAGE_BYTES, ReadFile, is_unreadable};
 use lograft_types::{EntryId, Identity, LogIndex};
 
+use crate::directory::format::LAST_EARLY_FORMAT;
 use crate::error::LogError;
 use crate::record::{HEADER_BYTES, Record, RecordKind, SegmentStart, decode_hard_state};
-use crate::recovery::{MAX_COPIED_BYTES, corrupt, segment_ids};
+use crate::recovery::{MAX_COPIED_BYTES, corrupt, derive_summary, segment_ids};
 use crate::segment::{FIRST_RECORD, MAX_SEGMENT_BYTES, SegmentHeader, segment_path};
 use crate::summary::{Copies, Position, Summary, summary_path};
 
@@ -42,6 +43,8 @@ pub struct Salvage {
     pub entries: Entries,
     /// The most advanced intact entry. After [`Ambiguity::Entries`], it may lie beyond the summary.
     pub newest_intact: EntryId,
+    /// Whether the configurations have the feature levels of the commits before release 0.1.
+    pub has_early_levels: bool,
     /// The first segment in which durable records are lost.
     pub(crate) corrupt_segment: Option<PathBuf>,
 }
@@ -83,7 +86,9 @@ impl Salvage {
         identity: Identity,
     ) -> Result<(Self, Option<Ambiguity>), LogError> {
         let copies = Copies::read(dir, identity, |path| os.open(path))?;
-        let Some(stored) = copies.newest() else {
+        let derived = derive_summary(os, dir, identity)?;
+        let has_early_levels = derived.as_ref().is_some_and(|(format, _)| *format <= LAST_EARLY_FORMAT);
+        let Some(stored) = derived.as_ref().map(|(_, summary)| summary).or(copies.newest()) else {
             let reason = "both copies of the log's summary are lost, so the term and the vote are unknown";
             return Err(corrupt(summary_path(dir), 0, LogIndex::ZERO, reason));
         };
@@ -129,7 +134,7 @@ impl Salvage {
             .filter(|found| matches!(found.record.kind, RecordKind::Entry(_)));
         let newest_intact = intact.map(|found| found.record.id()).max_by_key(|id| (id.term, id.index));
         let newest_intact = newest_intact.unwrap_or(EntryId::ORIGIN);
-        Ok((Self { summary, entries, newest_intact, corrupt_segment }, ambiguity))
+        Ok((Self { summary, entries, newest_intact, has_early_levels, corrupt_segment }, ambiguity))
     }
 
     /// Drops the entry at `first`, which must be above 0, and all later ones.

@@ -13,7 +13,7 @@ use super::record::{u32_at, u64_at};
 
 /// The offset of a segment's first record.
 pub(super) const FIRST_RECORD: u64 = PAGE_BYTES as u64;
-/// The version of a segment's format. This program reads and writes no other.
+/// The version of a segment's format. Older segments have the same layout, and are only read.
 pub(crate) const SEGMENT_FORMAT: u32 = 6;
 /// The largest segment: offsets have 32 bits in memory, and a reader may have to hold a whole segment.
 pub(super) const MAX_SEGMENT_BYTES: u64 = 1 << 30;
@@ -26,6 +26,8 @@ const TEMPORARY_SUFFIX: &str = ".log.tmp";
 /// The header of a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
+    /// The directory's format when the segment was prepared, but at most [`SEGMENT_FORMAT`].
+    pub(super) format: u32,
     pub(super) identity: Identity,
     /// Counts up from 1; never reused.
     pub(super) id: u64,
@@ -46,13 +48,13 @@ pub(super) enum HeaderDefect {
 impl SegmentHeader {
     /// The header of a new segment.
     pub(super) fn new(identity: Identity, id: u64, size_bytes: u64) -> Self {
-        Self { identity, id, size_bytes, seed: seed(identity, id) }
+        Self { format: SEGMENT_FORMAT, identity, id, size_bytes, seed: seed(identity, id) }
     }
 
     pub(super) fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[0..8].copy_from_slice(MAGIC);
-        bytes[8..12].copy_from_slice(&SEGMENT_FORMAT.to_le_bytes());
+        bytes[8..12].copy_from_slice(&self.format.to_le_bytes());
         bytes[12..16].copy_from_slice(&self.seed.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.identity.cluster.get().to_le_bytes());
         bytes[24..32].copy_from_slice(&self.identity.node.get().to_le_bytes());
@@ -69,13 +71,13 @@ impl SegmentHeader {
         if &bytes[..8] != MAGIC || u32_at(bytes, HEADER_BYTES - 4) != crc {
             return Err(HeaderDefect::Broken);
         }
-        match u32_at(bytes, 8) {
-            SEGMENT_FORMAT => {}
-            // A directory of an older format is refused before its segments are read.
-            ..SEGMENT_FORMAT => return Err(HeaderDefect::Broken),
+        let format = match u32_at(bytes, 8) {
+            0 => return Err(HeaderDefect::Broken),
+            format @ ..=SEGMENT_FORMAT => format,
             newer => return Err(HeaderDefect::Newer(newer)),
-        }
+        };
         Ok(Self {
+            format,
             identity: Identity {
                 cluster: ClusterId::new(u64_at(bytes, 16)),
                 node: NodeId::new(u64_at(bytes, 24)),

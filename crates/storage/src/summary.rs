@@ -109,6 +109,12 @@ impl Summary {
         self.committed = log_start.index;
     }
 
+    /// Describes a log that has no stored summary, with all its terms.
+    pub(super) fn derive(state: &State, end: Position) -> Self {
+        let State { hard_state, committed, .. } = *state;
+        Self { end, hard_state, last_index: state.last().index, committed, terms: state.terms().collect() }
+    }
+
     /// Describes `state`, whose records are durable up to `end`. Returns whether the change must be flushed.
     pub(super) fn update(&mut self, state: &State, end: Position) -> bool {
         // By the Log Matching Property, the term of the last entry determines where all terms begin.

@@ -16,6 +16,7 @@ use lograft_os::clock::unix_time_ms;
 use lograft_os::process;
 use lograft_os::sync::lock;
 use lograft_storage::incidents::IncidentKind;
+use lograft_types::level;
 use prometheus::core::Collector;
 
 use crate::latency::Latencies;
@@ -460,7 +461,11 @@ fn add_status(scrape: &Scrape, status: &Status) {
     let help = "What the cluster allows for data, history and records; 0 for no limit.";
     scrape.gauge("lograft_memory_capacity_bytes", help, memory.capacity.memory_bytes);
     let help = "The memory limit for data; 0 for no limit.";
-    scrape.gauge("lograft_memory_data_limit_bytes", help, memory.capacity.data_limit_bytes().unwrap_or(0));
+    scrape.gauge(
+        "lograft_memory_data_limit_bytes",
+        help,
+        memory.capacity.data_limit_bytes(level::CURRENT).unwrap_or(0),
+    );
 }
 
 fn add_members(scrape: &Scrape, status: &Status) {

@@ -5,16 +5,15 @@
 //! that it writes nothing that the previous release cannot read.
 //!
 //! Code never compares a level with a number. It names a [`Feature`], so a search for `Feature::` finds every check.
-//! CONTRIBUTING.md explains how to add one, and when to delete it.
+//! No feature is ever deleted, because an old log replays by the rules of its own level. CONTRIBUTING.md explains how
+//! to add one.
 
 /// The level of a state that records none. Every new cluster begins there.
 pub const BASE: u32 = 1;
 
-/// The level with which compatibility begins. This version has the rules of no lower one.
-///
-/// A new cluster passes the lower levels with its first entries, and some client writes may come before those. They
-/// are applied only if the level makes no difference to them. Anything else below this level is [`TooOld`].
-pub const OLDEST: u32 = 3;
+/// The lowest level for which this version encodes its commands. A leader raises any lower one at once, and the writes
+/// that could depend on it wait.
+pub const WRITABLE: u32 = 4;
 
 /// The level of the previous release, which is the oldest that can run in one cluster with this version.
 pub const PREVIOUS: u32 = CURRENT - 1;
@@ -34,22 +33,6 @@ pub fn release(level: u32) -> Option<&'static str> {
 /// Whether a peer that supports at most `level` is too old for this version. Level 0 means that it is not known yet.
 pub fn is_outdated(level: u32) -> bool {
     (BASE..PREVIOUS).contains(&level)
-}
-
-/// Data needs the rules of a level below [`OLDEST`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "it needs the rules of a feature level below 3, which only lograft 0.4 has. Start or restore the cluster with that \
-     release, and run `lograft upgrade --finalize`. Then run `lograft snapshot` on every member, or take a new backup"
-)]
-pub struct TooOld;
-
-/// Checks the level of a stored configuration. That of a new cluster is 0, and then at least [`OLDEST`].
-///
-/// # Errors
-/// Fails for a level in between.
-pub fn check_configured(level: u32) -> Result<(), TooOld> {
-    if (BASE..OLDEST).contains(&level) { Err(TooOld) } else { Ok(()) }
 }
 
 /// Names the program to use in an error message. `release` may be untrusted text from a file.
@@ -75,6 +58,24 @@ pub fn new_cluster_warning(feature_level: u32) -> Option<String> {
 /// A change that the release before it does not understand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
+    /// The members' client URLs and the cluster's capacity are part of the state.
+    Publish,
+    /// A transaction can be exempt from the limits on the keys that it touches, and on the keys of a lease.
+    LargeTxns,
+    /// The permission rules are part of the state, and can be etcd's.
+    PermissionRules,
+    /// A login can be ended, and a user can have 1,024 logins instead of 64.
+    Logout,
+    /// Users and client addresses can have rate limits.
+    RateLimits,
+    /// A snapshot has an outline of the entries that it replaces.
+    SnapshotOutline,
+    /// No leader chooses the permission rules anymore. Only an operator changes them.
+    SettledPermissionRules,
+    /// The data may take seven eighths of the capacity instead of three quarters.
+    LargerCapacity,
+    /// Overwrites that add a few bytes pass at the data limit.
+    GrowthReserve,
     /// The history takes at most half of the capacity.
     HistoryLeavesHalf,
     /// A Set can give its key a TTL.
@@ -103,6 +104,11 @@ impl Feature {
     /// The level that enables the feature.
     pub const fn level(self) -> u32 {
         match self {
+            Self::Publish | Self::LargeTxns | Self::PermissionRules | Self::Logout | Self::RateLimits => 2,
+            Self::SnapshotOutline
+            | Self::SettledPermissionRules
+            | Self::LargerCapacity
+            | Self::GrowthReserve => 3,
             Self::HistoryLeavesHalf | Self::KeyTtl | Self::EveryTxnIsLarge | Self::Noop => 4,
             Self::TtlOutsideLeaseQuota | Self::TtlStartsAtWrite | Self::RootTokenOnce | Self::DeleteCause => {
                 5

@@ -17,9 +17,6 @@ pub struct DoctorArgs {
     /// Also check this data directory and its disk
     #[arg(long, value_name = "DIR", value_parser = crate::cli::args::data_dir())]
     pub data_dir: Option<PathBuf>,
-    /// Ignored: doctor always queries all members. Accepted for consistency with `status` and `health`
-    #[arg(long, hide = true)]
-    cluster: bool,
     #[command(flatten)]
     pub client: ClientArgs,
 }

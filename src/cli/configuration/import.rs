@@ -75,9 +75,6 @@ pub struct ImportArgs {
     /// File format [default: detected from the contents]
     #[arg(long, value_enum)]
     pub format: Option<ImportFormat>,
-    /// Has no effect. It is accepted for scripts that were written for 0.4
-    #[arg(long, hide = true)]
-    pub lossy: bool,
     /// Of a YAML file with several documents, import this one; the first is 1
     #[arg(long, value_name = "NUMBER")]
     pub document: Option<NonZeroUsize>,

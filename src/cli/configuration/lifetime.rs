@@ -2,12 +2,13 @@
 //!
 //! A deadline is a time on the cluster's wall clock, so the clock of the machine that runs the command does not matter.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use lograft_client::{Client, Entry, Error, Reason, v1};
 use tokio::sync::OnceCell;
+use tokio::time::Instant;
 
 use super::import::quote_key;
 use crate::cli::exit::{Code, Failure, print_stderr};

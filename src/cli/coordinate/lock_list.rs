@@ -65,7 +65,7 @@ fn queue(lock: &v1::Lock) -> Option<Queue> {
         owner: candidate.owner.clone(),
         age_s: (candidate.since_ms > 0).then(|| unix_time_ms().saturating_sub(candidate.since_ms) / 1000),
     });
-    let holders: Vec<_> = candidates.by_ref().take(lock.holder_count.max(1) as usize).collect();
+    let holders: Vec<_> = candidates.by_ref().take(lock.holder_count as usize).collect();
     Some(Queue { name, holder: holders.first()?.clone(), holders, waiters: candidates.collect() })
 }
 

@@ -113,7 +113,7 @@ async fn query_all_members(args: &ClientArgs) -> Result<(usize, Statuses), Failu
         if found.is_empty() {
             // A member that has just started or joined is usually ready within the same time.
             let mut statuses = answers.iter().filter_map(|(_, status)| status.as_ref().ok());
-            let are_ready = statuses.all(|status| diagnosis::not_ready(status).is_none());
+            let are_ready = statuses.all(|status| status.not_ready.is_empty());
             if elections == ELECTIONS || diagnosis::is_settled(&asked) && are_ready {
                 break;
             }

@@ -77,7 +77,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let code = match error {
             Error::NotFound(_) | Error::Key(_) => Code::InvalidInput,
-            Error::Bucket(_) | Error::Corrupt(_) | Error::TooOld(_) | Error::Node(_) => Code::Error,
+            Error::Bucket(_) | Error::Corrupt(_) | Error::Node(_) => Code::Error,
         };
         Self::new(code, error.to_string())
     }

@@ -36,7 +36,7 @@ async fn nested_files_become_keys_and_what_would_lose_data_is_refused() {
         store.fails("import - --prefix a/", file, INVALID_INPUT, message);
     }
     store.fails("import - --prefix shop/prod", "a: 1", INVALID_INPUT, "use --prefix shop/prod/");
-    store.ok("import - --prefix a/ --lossy", "db: '80'");
+    store.ok("import - --prefix a/", "db: '80'");
     store.fails("export a/ --format yaml", "", INVALID_INPUT, "also a key");
 }
 

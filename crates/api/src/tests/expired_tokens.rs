@@ -117,7 +117,6 @@ async fn before_the_upgrade_a_root_token_gets_the_room_of_expired_tokens() {
 #[tokio::test]
 async fn both_recoveries_have_room_among_unexpired_tokens() {
     let api = Client::new().with_auth().await;
-    api.script.finalize_upgrade();
     fill(&api).await;
     for _ in 0..2 {
         let secret = token::new();

@@ -6,7 +6,7 @@ use lograft_node::{MemberStatus, MemoryStatus, WriteBlocker};
 use lograft_proto::v1;
 use lograft_service::{BackupOptions, Error, Incident, Members, NodeStatus, PortStatus, Reply};
 use lograft_types::uploads::{BackupStatus, BackupTask};
-use lograft_types::{ConfiguredMember, LogIndex, MemberChange, Membership, NodeId};
+use lograft_types::{ConfiguredMember, LogIndex, MemberChange, Membership, NodeId, level};
 
 use super::header;
 use super::samples::micros;
@@ -264,9 +264,9 @@ fn memory_status(status: MemoryStatus, usage: lograft_service::MemoryUsage) -> v
         buffers_bytes: usage.buffers_bytes,
         other_bytes: usage.other_bytes,
         capacity_bytes: capacity.memory_bytes,
-        data_limit_bytes: capacity.data_limit_bytes().unwrap_or(0),
+        data_limit_bytes: capacity.data_limit_bytes(level::CURRENT).unwrap_or(0),
         own_data_limit_bytes: lograft_kv::Capacity::new(budget.capacity_bytes())
-            .data_limit_bytes()
+            .data_limit_bytes(level::CURRENT)
             .unwrap_or(0),
         withheld_bytes: 0,
         history_capped_by: usage.history_capped_by.unwrap_or_default().to_owned(),

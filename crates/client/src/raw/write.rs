@@ -143,7 +143,7 @@ impl RawClient {
     /// # Errors
     /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not be stored.
     pub async fn set(&self, set: v1::SetRequest) -> Result<v1::SetResponse, Error> {
-        self.write_with_ttls("/lograft.v1.Kv/Set", set).await
+        self.write("/lograft.v1.Kv/Set", set).await
     }
 
     /// Raises the cluster's feature level to that of the release which all members run. This cannot be undone.
@@ -178,7 +178,7 @@ impl RawClient {
     /// # Errors
     /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not have taken effect.
     pub async fn txn(&self, txn: v1::TxnRequest) -> Result<v1::TxnResponse, Error> {
-        self.write_with_ttls("/lograft.v1.Kv/Txn", txn).await
+        self.write("/lograft.v1.Kv/Txn", txn).await
     }
 
     /// Sends a write, and retries after a lost response if it has a request id. See [`super::Options::request_ids`].

@@ -114,10 +114,8 @@ async fn a_set_attaches_keeps_or_detaches_a_lease() {
 
 #[tokio::test]
 async fn a_set_with_a_ttl_has_its_own_lease_and_leaks_none() {
-    let (port, client) = node().await;
+    let (_port, client) = node().await;
     client.set("k", "1").ttl(LONG).await.unwrap();
-    let ids = super::ids(&port);
-    assert_ne!(ids[0], ids[1], "a write that needs a higher feature level is not retried");
     let ask = v1::TimeToLiveRequest { id: lease_of(&client, "k").await.unwrap(), ..Default::default() };
     assert_eq!(u128::from(client.raw().time_to_live(ask).await.unwrap().ttl_ms), LONG.as_millis());
     found(client.set("k", "2").ttl(LONG).if_absent().await);
@@ -128,10 +126,10 @@ async fn a_set_with_a_ttl_has_its_own_lease_and_leaks_none() {
 }
 
 #[tokio::test]
-async fn below_the_feature_level_a_transaction_keeps_only_the_leases_that_it_uses() {
+async fn a_transaction_sets_the_ttl_of_the_branch_that_it_takes() {
     let (_port, client) = node().await;
     let lock = client.lock("job").ttl(LONG).await.unwrap();
-    for (ttl, leases) in [(LONG, 2), (2 * LONG, 3)] {
+    for (ttl, leases) in [(LONG, 2), (2 * LONG, 2)] {
         let txn = client.txn().when(key("k").is_absent()).fenced_by(&lock);
         txn.set_with_ttl("k", "", LONG).or_set_with_ttl("k", "", 2 * LONG).await.unwrap();
         let ask = v1::TimeToLiveRequest { id: lease_of(&client, "k").await.unwrap(), ..Default::default() };

@@ -162,7 +162,6 @@ async fn a_snapshot_is_deserialized_with_the_types_that_its_reader_asks_for() {
 #[tokio::test]
 async fn after_an_outage_a_mirror_keeps_its_whole_state_until_leased_keys_return_or_the_grace_ends() {
     let (port, other) = node().await;
-    port.script.finalize_upgrade();
     let (client, proxy, mut log) = behind_proxy(&port).await;
     let register = async |key: &str| other.set(key, "up").ttl(LONG).await.unwrap();
     for key in ["m/1", "m/2"] {

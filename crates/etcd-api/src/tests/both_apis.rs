@@ -66,7 +66,6 @@ async fn every_write_is_read_watched_listed_and_undone_through_both_apis() {
         for (write, left) in writes {
             println!("{create}, then {write}");
             let api = Client::new();
-            api.script.finalize_upgrade();
             api.grant(grant(7)).await.unwrap();
             api.run(&format!("{create} key:'k' value:'old' lease:7")).await;
             let mut ours = api.open("Kv/Watch key:'k' prev_kv:true").await;
@@ -156,7 +155,8 @@ async fn a_compaction_through_either_api_applies_to_both() {
             let response = api.open(request).await.message().await.unwrap().to_text_format();
             assert!(response.contains(field), "{response}");
         }
-        for again in COMPACTIONS {
+        // Only a purge adds something to a compaction.
+        for again in [compact, COMPACTIONS[1]] {
             api.expect_error(again, "OutOfRange").await;
         }
     }

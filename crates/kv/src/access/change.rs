@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use lograft_types::level::{self, Feature};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -13,6 +14,7 @@ use crate::command::selection::KeyRange;
 /// A login beyond these limits replaces the one that expires first. They must never change: nodes would diverge.
 const MAX_LOGINS: usize = 2048;
 const MAX_LOGINS_PER_USER: usize = 1024;
+const MAX_LOGINS_PER_USER_AT_BASE: usize = 64;
 
 /// A change of the roles and users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,13 +156,19 @@ impl Access {
     ///
     /// # Errors
     /// Fails if the change names something unknown, adds what exists, or would leave auth enabled without an operator.
-    pub fn with(mut self, change: &AccessChange) -> Result<Self, Refusal> {
+    pub fn with(self, change: &AccessChange) -> Result<Self, Refusal> {
+        self.with_at(change, level::CURRENT)
+    }
+
+    /// Like [`Self::with`], by the rules of a feature level.
+    pub(crate) fn with_at(mut self, change: &AccessChange, feature_level: u32) -> Result<Self, Refusal> {
+        let has_logouts = Feature::Logout.is_enabled_at(feature_level);
         match change {
             AccessChange::Enable => self.enabled = true,
             AccessChange::Disable => {
                 self.enabled = false;
                 self.logins.clear();
-                if self.users.values().any(|user| user.password.is_some()) {
+                if has_logouts && self.users.values().any(|user| user.password.is_some()) {
                     self.base_epoch += 1;
                 }
             }
@@ -184,7 +192,7 @@ impl Access {
                 self.remove_rate_limit(&LimitedClient::User(name.clone()));
                 // A later user of this name must not start in an earlier epoch.
                 self.base_epoch += self.logouts.remove(name).unwrap_or(0);
-                if removed.password.is_some() {
+                if has_logouts && removed.password.is_some() {
                     self.base_epoch += 1;
                 }
                 self.logins.retain(|_, login| login.user != *name);
@@ -210,7 +218,7 @@ impl Access {
                 }
             }
             AccessChange::SetPassword { user, password } => {
-                if self.user_mut(user)?.password.is_some() {
+                if has_logouts && self.user_mut(user)?.password.is_some() {
                     *self.logouts.entry(user.clone()).or_default() += 1;
                 }
                 self.user_mut(user)?.password.clone_from(password);
@@ -251,7 +259,9 @@ impl Access {
                 if !self.logins.contains_key(sha256) && *epoch != self.login_epoch(&login.user) {
                     return Err(Refusal::Unauthenticated);
                 }
-                self.log_in(sha256, login, *now_s)?;
+                let max_per_user =
+                    if has_logouts { MAX_LOGINS_PER_USER } else { MAX_LOGINS_PER_USER_AT_BASE };
+                self.log_in(sha256, login, *now_s, max_per_user)?;
             }
             AccessChange::Logout { user, sha256 } => {
                 self.user_mut(user)?;
@@ -294,13 +304,19 @@ impl Access {
         Ok((!is_fixed).then_some(&mut role.keys))
     }
 
-    fn log_in(&mut self, sha256: &str, login: &Login, now_s: u64) -> Result<(), Refusal> {
+    fn log_in(
+        &mut self,
+        sha256: &str,
+        login: &Login,
+        now_s: u64,
+        max_per_user: usize,
+    ) -> Result<(), Refusal> {
         // While auth is disabled, nothing has checked that the password is still the same.
         if !self.enabled {
             return Err(Refusal::Unauthenticated);
         }
         self.logins.retain(|other, login| other != sha256 && login.expires_s > now_s);
-        for (max, user) in [(MAX_LOGINS_PER_USER, Some(&login.user)), (MAX_LOGINS, None)] {
+        for (max, user) in [(max_per_user, Some(&login.user)), (MAX_LOGINS, None)] {
             let counted = self.logins.iter().filter(|(_, login)| user.is_none_or(|user| login.user == *user));
             if counted.clone().count() >= max
                 && let Some((first, _)) = counted.min_by_key(|(_, login)| login.expires_s)

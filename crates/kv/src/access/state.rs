@@ -52,7 +52,7 @@ impl AuthState {
     pub(crate) fn changed(&self, change: &AccessChange, feature_level: u32) -> Result<Self, Refusal> {
         let keeps_grants = matches!(change, AccessChange::Login { .. } | AccessChange::Logout { .. });
         let cache = if keeps_grants { self.access.cache.shared() } else { GrantCache::enabled() };
-        let changed = Self::with_cache(Access::clone(&self.access).with(change)?, cache);
+        let changed = Self::with_cache(Access::clone(&self.access).with_at(change, feature_level)?, cache);
         let max_bytes = self.access.max_bytes_for(change, feature_level);
         let is_full = changed.totals.size_bytes > max_bytes
             && changed.access.limited_bytes() > self.access.limited_bytes().max(max_bytes);

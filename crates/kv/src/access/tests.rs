@@ -27,6 +27,7 @@ struct Bench {
 impl Bench {
     fn new() -> Self {
         let mut bench = Self { store: Store::new() };
+        bench.run(&Command::Upgrade { feature_level: lograft_types::level::WRITABLE });
         let operator = Role { operator: true, ..role(vec![permission("", true, true)]) };
         bench.change(AccessChange::SetRole { name: "all".to_owned(), role: operator });
         bench.user("root", "all");

@@ -192,9 +192,7 @@ impl Txn {
     /// Whether the transaction is exempt from [`MAX_TOUCHED_KEYS`], [`MAX_RETURNED_BYTES`] and
     /// [`MAX_LEASE_KEYS`](crate::MAX_LEASE_KEYS). It may scan the whole store a few times instead.
     ///
-    /// Every transaction of a client is large. Others come from release 0.4, or from [`Command::for_level`].
-    ///
-    /// [`Command::for_level`]: crate::Command::for_level
+    /// Every transaction of a client is large. Others are in the logs of earlier releases.
     pub const fn is_large(&self) -> bool {
         self.large_result_bytes.is_some()
     }
@@ -226,15 +224,6 @@ impl Txn {
             Op::Set { lease, .. } => matches!(lease, Attachment::Ttl { .. }),
             Op::Txn(txn) => txn.has_ttl(),
             Op::Delete { .. } | Op::DeleteRange { .. } | Op::Get { .. } | Op::List(_) => false,
-        })
-    }
-
-    /// Whether any branch has a List of a range that is not [complete](Selection::is_complete).
-    pub(crate) fn lists_pages(&self) -> bool {
-        self.operations().any(|operation| match operation {
-            Op::List(selection) => !selection.is_complete && selection.range.key().is_none(),
-            Op::Txn(txn) => txn.lists_pages(),
-            Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } | Op::Get { .. } => false,
         })
     }
 

@@ -12,6 +12,7 @@ use lograft_types::level::Feature;
 use lograft_types::{LeaseId, LogIndex, Revision, mark};
 
 use super::Store;
+use super::early_rules::EarlyRule;
 use super::plan::Plan;
 use super::quota::Growth;
 use super::work::HASHED_BYTES;
@@ -169,7 +170,7 @@ impl Store {
     fn execute(&mut self, index: LogIndex, user: Option<&str>, command: Command) -> Outcome {
         let next = self.revision.next();
         let before = self.data_size();
-        self.deletions_bytes = Some(self.capacity().deletions_bytes(self.memory()));
+        self.deletions_bytes = Some(self.capacity().deletions_bytes(self.memory(), self.feature_level()));
         let max_trimmed = match command {
             Command::Noop | Command::CompactTombstones { .. } => (TRIMMED_BY_NOOP, TRIMMED_BY_NOOP),
             // A new limit holds at once. The node applies this command on another thread.
@@ -244,11 +245,7 @@ impl Store {
                 Effect::Noted
             }
             Command::Upgrade { feature_level } => {
-                let feature = Feature::RootTokenOnce;
-                if !self.is_enabled(feature) && feature.is_enabled_at(feature_level) {
-                    self.auth = self.auth.with_root_tokens_recorded();
-                }
-                self.cluster.upgrade(feature_level);
+                self.upgrade(feature_level);
                 Effect::Noted
             }
             Command::Publish(publication) => {
@@ -276,14 +273,24 @@ impl Store {
 
     /// The [`Lease::owner`] of a lease that `user` creates.
     pub(super) fn lease_owner(&self, user: Option<&str>) -> u64 {
-        if self.enabled_access().is_some() { user.map_or(0, owner_id) } else { 0 }
+        let is_owned = self.enabled_access().is_some() && self.follows(EarlyRule::Owners);
+        if is_owned { user.map_or(0, owner_id) } else { 0 }
+    }
+
+    fn upgrade(&mut self, feature_level: u32) {
+        let before = self.feature_level();
+        let begins =
+            |feature: Feature| !feature.is_enabled_at(before) && feature.is_enabled_at(feature_level);
+        self.cluster.upgrade(feature_level);
+        if begins(Feature::LargerCapacity) {
+            self.divide_capacity();
+        }
+        if begins(Feature::RootTokenOnce) {
+            self.auth = self.auth.with_root_tokens_recorded();
+        }
     }
 
     fn publish(&mut self, publication: Publication) {
-        // A node halts before such an entry. Even without that, no command leads to a state that cannot be loaded.
-        if !self.has_oldest_level() {
-            return;
-        }
         // Before the first capacity, a leader with a quota has used the operator's limit to enforce it.
         if self.capacity().is_unlimited() && publication.capacity.quota_bytes > 0 {
             self.history.settings.limit_bytes = 0;
@@ -359,7 +366,7 @@ impl Store {
     ) -> Outcome {
         let revision = self.revision;
         let refused = |refusal| Outcome { revision, effect: Effect::Refused(refusal) };
-        let id = request_id.scoped_id(user);
+        let id = request_id.scoped_id(if self.follows(EarlyRule::Owners) { user } else { None });
         let done = self.requests.get(&id, digest);
         if let Some(done) = done.or_else(|| self.outcome_before_auth_toggle(user, request_id, digest)) {
             mark!(RequestDeduplicated);

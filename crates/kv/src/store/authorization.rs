@@ -7,6 +7,7 @@ use bytes::Bytes;
 use lograft_types::{LeaseId, mark};
 
 use super::Store;
+use super::early_rules::EarlyRule;
 use crate::access::{Access, AccessChange, KeySet, PermissionRules, Privilege, owner_id};
 use crate::command::effect::Refusal;
 use crate::command::selection::KeyRange;
@@ -96,7 +97,7 @@ impl Store {
         if access.rules == PermissionRules::Etcd {
             return self.has_keys_within(id, &access.grants(user).writable);
         }
-        if lease.owner != 0 {
+        if lease.owner != 0 || !self.follows(EarlyRule::LeasePermissions) {
             return true;
         }
         let writes = |key| access.has(user, &Privilege::Write(KeyRange::only(&Bytes::copy_from_slice(key))));
@@ -123,7 +124,12 @@ impl Store {
             }
             _ => true,
         };
-        if has_keys && access.missing_for_command(user, command).is_none() {
+        let is_allowed = if self.follows(EarlyRule::LeasePermissions) {
+            access.missing_for_command(user, command).is_none()
+        } else {
+            access.allowed_early(user, command)
+        };
+        if has_keys && is_allowed {
             return None;
         }
         mark!(PermissionMissing);

@@ -8,7 +8,7 @@
 //!
 //! All numbers here decide what is evicted or refused, so nodes that disagreed about them would diverge.
 
-use lograft_types::level::Feature;
+use lograft_types::level::{self, Feature};
 use serde::{Deserialize, Serialize};
 
 use crate::map::ordered_map::Usage;
@@ -33,7 +33,9 @@ const MAX_REMAINDER_BYTES: u64 = 512 << 20;
 pub(crate) const MAX_SMALL_GROWTH_BYTES: u64 = 128;
 
 /// The capacity divided by this is the remainder, from which all limits follow.
-const REMAINDER_DIVISOR: u64 = 8;
+const fn remainder_divisor(feature_level: u32) -> u64 {
+    if Feature::LargerCapacity.is_enabled_at(feature_level) { 8 } else { 4 }
+}
 
 /// The limits that the leader has published. In each field, 0 means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +43,7 @@ const REMAINDER_DIVISOR: u64 = 8;
 pub struct Capacity {
     /// The memory that the smallest voter's limit leaves for the state.
     pub nominal_bytes: u64,
-    /// The memory that the state may take. A leader publishes the same number as in `nominal_bytes`.
+    /// The memory that the state may take. Only a leader of release 0.3 has published less than `nominal_bytes`.
     pub memory_bytes: u64,
     /// The leader's `--quota-backend-bytes`. With a quota, the history does not expire with age.
     pub quota_bytes: u64,
@@ -87,7 +89,8 @@ impl Capacity {
 
     /// Returns the smallest `memory_bytes` that holds a state, and has a data limit above its data.
     pub fn needed_bytes(state: StateMemory) -> u64 {
-        let remainder_bytes = (state.data_bytes / (REMAINDER_DIVISOR - 1)).min(MAX_REMAINDER_BYTES);
+        let remainder_bytes =
+            (state.data_bytes / (remainder_divisor(level::CURRENT) - 1)).min(MAX_REMAINDER_BYTES);
         state.total_bytes().max(state.data_bytes + remainder_bytes + 1)
     }
 
@@ -96,13 +99,13 @@ impl Capacity {
     }
 
     /// What the data leaves of the capacity.
-    fn remainder_bytes(self) -> u64 {
-        (self.memory_bytes / REMAINDER_DIVISOR).min(MAX_REMAINDER_BYTES)
+    fn remainder_bytes(self, feature_level: u32) -> u64 {
+        (self.memory_bytes / remainder_divisor(feature_level)).min(MAX_REMAINDER_BYTES)
     }
 
     /// The [`StateMemory::data_bytes`] from which on the data cannot grow; `None` without a limit.
-    pub fn data_limit_bytes(self) -> Option<u64> {
-        (self.memory_bytes > 0).then_some(self.memory_bytes - self.remainder_bytes())
+    pub fn data_limit_bytes(self, feature_level: u32) -> Option<u64> {
+        (self.memory_bytes > 0).then_some(self.memory_bytes - self.remainder_bytes(feature_level))
     }
 
     /// The most that the history may take, however small the rest of the state is; `u64::MAX` without a limit.
@@ -130,29 +133,29 @@ impl Capacity {
     }
 
     /// The growth reserve: how much all small overwrites together may add to data that has reached its limit.
-    pub(crate) fn reserve_bytes(self) -> u64 {
-        self.remainder_bytes() / 16
+    pub(crate) fn reserve_bytes(self, feature_level: u32) -> u64 {
+        self.remainder_bytes(feature_level) / 16
     }
 
     /// The memory for request records; `None` without a limit.
-    pub(crate) fn requests_bytes(self) -> Option<u64> {
-        (self.nominal_bytes > 0).then_some(self.nominal_bytes / REMAINDER_DIVISOR / 2)
+    pub(crate) fn requests_bytes(self, feature_level: u32) -> Option<u64> {
+        (self.nominal_bytes > 0).then_some(self.nominal_bytes / remainder_divisor(feature_level) / 2)
     }
 
     /// The memory for tombstones that the history does not need; `None` without a limit.
-    pub(crate) fn tombstones_bytes(self) -> Option<u64> {
-        (self.nominal_bytes > 0).then_some(self.nominal_bytes / REMAINDER_DIVISOR / 8)
+    pub(crate) fn tombstones_bytes(self, feature_level: u32) -> Option<u64> {
+        (self.nominal_bytes > 0).then_some(self.nominal_bytes / remainder_divisor(feature_level) / 8)
     }
 
     /// The memory that one command may take to record its deletions, before anything is evicted for them.
     ///
     /// It may exceed the capacity by an eighth. A node's budget has that much to spare beside the allocator's overhead.
-    pub(crate) const fn deletions_bytes(self, state: StateMemory) -> u64 {
+    pub(crate) const fn deletions_bytes(self, state: StateMemory, feature_level: u32) -> u64 {
         if self.memory_bytes == 0 {
             return u64::MAX;
         }
         let free_bytes = self.memory_bytes.saturating_sub(state.total_bytes());
-        free_bytes.saturating_add(self.nominal_bytes / REMAINDER_DIVISOR)
+        free_bytes.saturating_add(self.nominal_bytes / remainder_divisor(feature_level))
     }
 }
 
@@ -171,11 +174,17 @@ mod tests {
     fn the_limits_never_change() {
         let capacity = Capacity::new(2003);
         let state = StateMemory { data_bytes: 1503, ..StateMemory::default() };
-        assert_eq!(capacity.data_limit_bytes(), Some(1753));
-        assert_eq!(capacity.reserve_bytes(), 15);
-        assert_eq!(capacity.requests_bytes(), Some(125));
-        assert_eq!(capacity.tombstones_bytes(), Some(31));
-        assert_eq!(capacity.deletions_bytes(state), 500 + 250);
+        assert_eq!(capacity.data_limit_bytes(level::CURRENT), Some(1753));
+        assert_eq!(capacity.reserve_bytes(level::CURRENT), 15);
+        assert_eq!(capacity.requests_bytes(level::CURRENT), Some(125));
+        assert_eq!(capacity.tombstones_bytes(level::CURRENT), Some(31));
+        assert_eq!(capacity.deletions_bytes(state, level::CURRENT), 500 + 250);
+
+        let capacity = Capacity { nominal_bytes: 3231, ..capacity };
+        assert_eq!(capacity.data_limit_bytes(2), Some(1503));
+        assert_eq!(capacity.requests_bytes(2), Some(403));
+        assert_eq!(capacity.tombstones_bytes(2), Some(100));
+        assert_eq!(capacity.deletions_bytes(state, 2), 500 + 807);
     }
 
     #[test]
@@ -183,10 +192,10 @@ mod tests {
         let max_tombstones_bytes = MAX_TOMBSTONES as u64 * TOMBSTONE_BYTES + 2 * MAX_TOMBSTONES_BYTES as u64;
         for memory_bytes in [40 << 20, 1 << 30, 6 << 30, 1 << 40] {
             let capacity = Capacity::new(memory_bytes);
-            let taken_bytes = capacity.data_limit_bytes().unwrap()
-                + capacity.reserve_bytes()
-                + capacity.requests_bytes().unwrap().min(MAX_REQUESTS_BYTES / 2 * 3)
-                + capacity.tombstones_bytes().unwrap().min(max_tombstones_bytes);
+            let taken_bytes = capacity.data_limit_bytes(level::CURRENT).unwrap()
+                + capacity.reserve_bytes(level::CURRENT)
+                + capacity.requests_bytes(level::CURRENT).unwrap().min(MAX_REQUESTS_BYTES / 2 * 3)
+                + capacity.tombstones_bytes(level::CURRENT).unwrap().min(max_tombstones_bytes);
             assert!(taken_bytes + MIN_HISTORY_BYTES < memory_bytes, "{capacity:?}");
         }
     }

@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn the_level_is_part_of_the_hash_and_never_falls() {
         let mut store = Store::new();
-        run(&mut store, &Command::Upgrade { feature_level: level::OLDEST });
+        run(&mut store, &Command::Upgrade { feature_level: level::CURRENT });
         let hash = store.state_hash();
         assert_ne!(hash, Store::new().state_hash());
 

@@ -34,7 +34,6 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lograft_types::level::TooOld;
 use lograft_types::{LeaseId, LogIndex, Revision};
 
 use super::rebuild::Rebuild;
@@ -497,14 +496,6 @@ impl StoreCheck {
     /// The feature level, which is known after the first block.
     pub const fn feature_level(&self) -> u32 {
         self.store.feature_level()
-    }
-
-    /// Like [`Store::check_level`]. The result is known after the first block.
-    ///
-    /// # Errors
-    /// See there.
-    pub fn check_level(&self) -> Result<(), TooOld> {
-        self.store.check_level()
     }
 
     /// Returns the [`Store::memory`] of a store with the lines added so far.

@@ -118,7 +118,7 @@ impl Store {
     /// undone. Later writes can still evict them. Scans the range.
     pub fn can_undo_delete(&self, range: &KeyRange) -> bool {
         let needed_bytes: u64 = self.range(range).map(|(key, _)| deletion_bytes(key)).sum();
-        needed_bytes <= self.capacity().deletions_bytes(self.memory())
+        needed_bytes <= self.capacity().deletions_bytes(self.memory(), self.feature_level())
             && self.history.can_retain_deletion(self.range(range), self.data_size())
     }
 

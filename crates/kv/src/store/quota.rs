@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lograft_types::LeaseId;
+use lograft_types::level::Feature;
 
 use super::Store;
 use super::ttl::Turnover;
@@ -299,10 +300,10 @@ impl Store {
 
         let is_small =
             added.bytes <= removed.bytes + MAX_SMALL_GROWTH_BYTES && !growth.creates_anything(self);
-        if is_small {
+        if is_small && self.is_enabled(Feature::GrowthReserve) {
             // The reserve begins where the data is at its first use, which may be far beyond the limit.
             let data_bytes = self.memory().data_bytes;
-            let reserve_bytes = self.capacity().reserve_bytes();
+            let reserve_bytes = self.capacity().reserve_bytes(self.feature_level());
             let end_bytes = self.cluster.reserve_end_bytes().unwrap_or(data_bytes + reserve_bytes);
             if data_bytes < end_bytes {
                 self.cluster.set_reserve_end(Some(end_bytes));

@@ -4,7 +4,6 @@
 //! out as they were, and only the history and the tombstones differ. The state hash differs with them: once anything is
 //! evicted, the store must not serve as a replica of the original.
 
-use lograft_types::level::TooOld;
 use lograft_types::{Entry, EntryKind, Revision};
 
 use super::Store;
@@ -26,8 +25,6 @@ pub struct Rebuild {
 pub enum RebuildError {
     /// The command is unknown.
     Apply(ApplyError),
-    /// The entry needs a rule that this version lacks.
-    TooOld(TooOld),
     /// The entry reads a past revision, so only the whole history tells whether it was refused.
     NeedsHistory,
 }
@@ -80,7 +77,6 @@ impl Rebuild {
             return Ok(());
         }
         let decoded = DecodedEntry::new(entry.id.index, &entry.payload).map_err(RebuildError::Apply)?;
-        store.check_level_for(decoded.command()).map_err(RebuildError::TooOld)?;
         if self.has_evicted() && matches!(decoded.command().inner(), Command::Txn(txn) if names_revision(txn))
         {
             return Err(RebuildError::NeedsHistory);

@@ -72,7 +72,15 @@ fn log_in(replay: &mut Replay, user: &str, token: u64, now_s: u64, expires_s: u6
 
 #[test]
 fn access_changes() {
-    let mut replay = Replay::at_level(3);
+    change_access(Replay::at_level(3), "access_changes");
+}
+
+#[test]
+fn access_changes_at_level_1() {
+    change_access(Replay::default(), "access_changes_at_level_1");
+}
+
+fn change_access(mut replay: Replay, scenario: &str) {
     enable_auth(&mut replay);
     let changes = [
         r#"{"add_user":{"name":"ann","password":"hash"}}"#,
@@ -100,25 +108,33 @@ fn access_changes() {
         replay.restart("changed");
     }
     assert_eq!(replay.access(r#"{"remove_user":{"name":"root"}}"#), Effect::Refused(Refusal::NoOperator));
-    replay.finish("access_changes");
+    replay.finish(scenario);
 }
 
 #[test]
 fn login_expiry() {
-    let mut replay = Replay::at_level(3);
+    expire_logins(Replay::at_level(3), 1024, |token| 1 + token % 39, "login_expiry");
+}
+
+#[test]
+fn login_expiry_at_level_1() {
+    expire_logins(Replay::default(), 64, |token| token % 40, "login_expiry_at_level_1");
+}
+
+fn expire_logins(mut replay: Replay, max_per_user: u64, user_of: fn(u64) -> u64, scenario: &str) {
     enable_auth(&mut replay);
     for user in 0..40 {
         replay.access(&format!(r#"{{"add_user":{{"name":"u{user}","password":"hash"}}}}"#));
     }
 
-    for token in 0..1030 {
+    for token in 0..max_per_user + 6 {
         log_in(&mut replay, "u0", token, 0, 100 + token % 7);
     }
-    assert_eq!(replay.store.access().logins.len(), 1024);
+    assert_eq!(replay.store.access().logins.len() as u64, max_per_user);
     replay.restart("user limit");
 
-    for token in 1030..2150 {
-        log_in(&mut replay, &format!("u{}", 1 + token % 39), token, 0, 100 + token % 7);
+    for token in max_per_user + 6..2150 {
+        log_in(&mut replay, &format!("u{}", user_of(token)), token, 0, 100 + token % 7);
     }
     assert_eq!(replay.store.access().logins.len(), 2048);
     replay.restart("total limit");
@@ -127,7 +143,7 @@ fn login_expiry() {
         log_in(&mut replay, "u0", 69, now_s, now_s + 100);
     }
     assert_eq!(replay.store.access().logins.len(), 1);
-    replay.finish("login_expiry");
+    replay.finish(scenario);
 }
 
 #[test]
@@ -296,7 +312,16 @@ fn tombstone_limits() {
 
 #[test]
 fn capacity_limits() {
-    let mut replay = Replay::at_level(3);
+    reach_capacity(3, "capacity_limits");
+}
+
+#[test]
+fn capacity_limits_at_level_2() {
+    reach_capacity(2, "capacity_limits_at_level_2");
+}
+
+fn reach_capacity(feature_level: u32, scenario: &str) {
+    let mut replay = Replay::at_level(feature_level);
     let capacity = r#"{"nominal_bytes":2097152,"memory_bytes":2097152,"quota_bytes":0}"#;
     replay.apply(format!(r#"{{"command":"PUBLISH","members":[],"capacity":{capacity}}}"#));
     for batch in 0..20 {
@@ -313,11 +338,11 @@ fn capacity_limits() {
     };
     let keys = (0..).take_while(|key| write(*key, 200)).count();
     let grown = (0..keys).take_while(|key| write(*key, 300)).count();
-    assert!((1..keys).contains(&grown), "the growth reserve is used up");
+    assert_eq!((1..keys).contains(&grown), feature_level == 3, "level 3 has a growth reserve");
     replay.restart("full");
 
     replay.delete_prefix("");
-    replay.finish("capacity_limits");
+    replay.finish(scenario);
 }
 
 /// Sends `count` requests, which must overflow the deduplication table. The user `quiet` stays just within the

@@ -3,7 +3,6 @@
 use lograft_raft::Halt;
 use lograft_storage::incidents::{IncidentKind, Incidents, IndexedHash};
 use lograft_storage::{LogFailure, LogReport};
-use lograft_types::level::TooOld;
 use lograft_types::{EntryId, LogIndex};
 
 use crate::peers::stale_directory::DiskWatermark;
@@ -31,14 +30,6 @@ pub enum HaltReason {
         id: EntryId,
         /// Why the command could not be applied.
         why: String,
-    },
-    /// An entry needs a rule that this version lacks.
-    #[error("entry {id} cannot be applied: {why}")]
-    TooOld {
-        /// The entry.
-        id: EntryId,
-        /// Names the remedy.
-        why: TooOld,
     },
     /// The log cannot be read at an entry that this node must apply, or must replicate as the leader.
     #[error("entry {first} is needed but cannot be read from the log: {why}; check the disk")]
@@ -116,7 +107,6 @@ impl HaltReason {
             Self::UnreadableSnapshot { .. } => IncidentKind::Snapshot,
             Self::Protocol { .. }
             | Self::UnknownCommand { .. }
-            | Self::TooOld { .. }
             | Self::OutOfMemory(_)
             | Self::Outdated { .. }
             | Self::Displaced(_)

@@ -91,7 +91,7 @@ pub enum NotReady {
     /// No absent member could give the node a quorum.
     #[error(
         "no leader, because too many running members refuse this one or cannot connect to it: check its \
-         certificates and peer URL"
+         version, certificates and peer URL"
     )]
     Refused,
     /// The node works only as long as some peers have no TLS.

@@ -23,6 +23,7 @@ use lograft_types::{EntryId, LogIndex, Membership, NodeId};
 
 use crate::cluster_view::ClusterView;
 use crate::membership::configurations::configuration;
+use crate::membership::upgrade;
 use crate::requests::pending::WaiterId;
 
 /// How many election timeouts a voter may take to flush the no-op entry that tests its disk. For comparison, a node
@@ -141,14 +142,14 @@ fn evaluate_probe(
     view: ClusterView<'_>,
     next: &Membership,
 ) -> ProbeResult {
-    let raises_level = next.feature_level > view.latest().feature_level;
-    if next.outgoing == next.voters && !raises_level {
+    let needs_all = upgrade::needs_all_members(view, next);
+    if next.outgoing == next.voters && !needs_all {
         return ProbeResult::Passed;
     }
     let Some(probe) = probe.filter(|probe| probe.entry.term == view.raft.term()) else {
         return ProbeResult::Due;
     };
-    let flushed = if raises_level {
+    let flushed = if needs_all {
         check_all_flushed(
             view,
             next.members.iter().map(|member| member.id).filter(|id| *id != view.id()),

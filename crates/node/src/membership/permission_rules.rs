@@ -2,22 +2,22 @@
 //!
 //! A store starts with Lograft's rules, unless it was imported from etcd. A leader that is configured with etcd's
 //! records them while the choice is open: auth is disabled, so that nobody's permissions change, and the cluster's first
-//! entries have not raised the store to [`level::OLDEST`] yet.
+//! entries have not enabled [`Feature::SettledPermissionRules`] yet.
 
 use lograft_kv::{AccessChange, Command, PermissionRules, Store};
-use lograft_types::level;
+use lograft_types::level::Feature;
 
 use crate::config::settings::NodeSettings;
 
 /// The only level at which every release accepts the command, and still considers the choice open.
-const CHOICE_LEVEL: u32 = level::OLDEST - 1;
+const CHOICE_LEVEL: u32 = Feature::PermissionRules.level();
 
 /// Returns the commands that record the leader's rules, if that is due. They must precede any further upgrade.
 pub(crate) fn choice(settings: &NodeSettings, store: &Store) -> Vec<Command> {
     let is_due = settings.initial_permission_rules == PermissionRules::Etcd
         && store.access().rules == PermissionRules::Lograft
         && !store.access().enabled
-        && !store.has_oldest_level();
+        && !store.is_enabled(Feature::SettledPermissionRules);
     let mut commands = Vec::new();
     if !is_due {
         return commands;
@@ -51,7 +51,7 @@ mod tests {
         for command in [
             Command::Access(AccessChange::SetRules(PermissionRules::Etcd)),
             Command::Access(AccessChange::Enable),
-            Command::Upgrade { feature_level: level::OLDEST },
+            Command::Upgrade { feature_level: Feature::SettledPermissionRules.level() },
         ] {
             let mut store = open.clone();
             store.apply_command(store.applied().next(), &command);

@@ -378,9 +378,9 @@ fn assert_may_follow(view: ClusterView<'_>, next: &Membership) {
     assert!(next.voters.iter().all(|id| latest.member(*id).is_some()), "a new member must be a learner");
     assert!(next.feature_level >= latest.feature_level, "the feature level must not fall");
 
-    let raises_level = next.feature_level > latest.feature_level;
+    let needs_all = upgrade::needs_all_members(view, next);
     for old in &latest.members {
-        assert!(!raises_level || view.level_of(old) >= next.feature_level, "a member lacks the new level");
+        assert!(!needs_all || view.level_of(old) >= next.feature_level, "a member lacks the new level");
         let Some(new) = next.member(old.id) else { continue };
         assert_eq!(new.added_index, old.added_index, "a member's id must not be reused");
         assert!(old.incarnation == 0 || new.incarnation == old.incarnation, "a pin must not change");

@@ -8,10 +8,10 @@
 //!    it is replayed from backups, and stops a version that does not know it.
 //!
 //! The first configuration of a new cluster requires the highest level that all members support, and is followed by
-//! the same command.
+//! the same command. A cluster below [`level::WRITABLE`] has skipped a release, and is [finalized at once](is_overdue).
 
 use lograft_kv::{Command, Store};
-use lograft_types::{ConfiguredMember, level};
+use lograft_types::{ConfiguredMember, Membership, level};
 
 use crate::cluster_view::ClusterView;
 use crate::health::operator_log;
@@ -19,10 +19,23 @@ use crate::health::operator_log;
 /// The longest pause after a failed automatic finalization. Each attempt appends an entry.
 const RETRY_MS: u64 = 60_000;
 
-/// Whether a write must wait until the first entries of a new cluster have raised its level. Before that, the releases
-/// could apply it differently, or it could prevent the [choice of the permission rules](crate::membership::permission_rules).
+/// Whether a write must wait until the level is [`level::WRITABLE`]. It could be refused before that, or prevent the
+/// [choice of the permission rules](crate::membership::permission_rules).
 pub(crate) fn awaits_first_level(store: &Store, payload: &[u8]) -> bool {
-    !store.has_oldest_level() && Command::decode(payload).is_ok_and(|command| command.awaits_oldest_level())
+    let depends_on_level =
+        |command: Command| command.feature().is_some() || matches!(command.inner(), Command::Access(_));
+    store.feature_level() < level::WRITABLE && Command::decode(payload).is_ok_and(depends_on_level)
+}
+
+/// Whether the upgrade must be finalized without waiting for absent members. At such a level they cannot take part
+/// with the release that they had, so there is no rollback to protect, and writes are waiting.
+pub(crate) fn is_overdue(view: ClusterView<'_>) -> bool {
+    (level::BASE..level::WRITABLE).contains(&view.latest().feature_level)
+}
+
+/// Whether the configuration `next` raises the level, and every member must be ready for that.
+pub(crate) fn needs_all_members(view: ClusterView<'_>, next: &Membership) -> bool {
+    next.feature_level > view.latest().feature_level && !is_overdue(view)
 }
 
 /// Whether a member can take part in raising the cluster to this node's level.
@@ -62,11 +75,11 @@ pub(crate) fn check_versions(view: ClusterView<'_>) -> Result<(), String> {
     Err(format!("every member must run the new release: upgrade {} first", older.join(", ")))
 }
 
-/// Checks that every member, including learners, is running this release now.
+/// Checks that every member, including learners, is running this release now, unless the upgrade is overdue.
 pub(crate) fn check_members(view: ClusterView<'_>) -> Result<(), String> {
     check_versions(view)?;
     let unreachable = members_with(view, Readiness::Unreachable);
-    if unreachable.is_empty() {
+    if unreachable.is_empty() || is_overdue(view) {
         return Ok(());
     }
     Err(format!(

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use lograft_kv::Command;
 use lograft_raft::Input;
-use lograft_types::{MemberChange, Membership, mark};
+use lograft_types::{MemberChange, Membership, level, mark};
 
 use super::Node;
 use super::step::StepPayloads;
@@ -38,10 +38,10 @@ impl Node {
         let origin = RequestSource::Client(token);
         let operation = match request {
             ClientRequest::Write(command) => {
-                let command = command.for_level(self.store().feature_level());
-                // A member with the previous release would halt at such an entry.
+                // A member with the previous release would halt at such an entry. Below the writable level, it waits.
+                let feature_level = self.committed_members().feature_level.max(level::WRITABLE);
                 if let Some(feature) = command.feature()
-                    && !feature.is_enabled_at(self.committed_members().feature_level)
+                    && !feature.is_enabled_at(feature_level)
                 {
                     let error = RequestError::NotUnderstood { needed: feature.level() };
                     effects.client_responses.push((token, Err(error)));

@@ -23,7 +23,7 @@ use crate::membership::configurations::configuration;
 use crate::membership::disk_probe::{ChangeCause, DiskProbe, ProbeResult};
 use crate::membership::reconfiguration::Plan;
 use crate::membership::rejoin::Replacement;
-use crate::membership::{client_urls, permission_rules, reconfiguration};
+use crate::membership::{client_urls, permission_rules, reconfiguration, upgrade};
 use crate::peers::dismissal;
 use crate::peers::dismissal::Dismissal;
 use crate::peers::identity;
@@ -127,7 +127,7 @@ impl Node {
     /// Called every tick: finalizes an upgrade once all members have run this release for long enough.
     pub(super) fn finalize_if_due(&mut self, effects: &mut Effects) {
         self.finalize_timer.tick(view!(self));
-        let is_due = self.finalize_timer.left_ms() == Some(0);
+        let is_due = self.finalize_timer.left_ms() == Some(0) || upgrade::is_overdue(view!(self));
         if is_due
             && self.raft.takes_changes()
             && let Ok(Plan::Change(next)) = self.plan(&[MemberChange::FinalizeUpgrade])
@@ -199,7 +199,7 @@ impl Node {
         let feature_level = self.memberships.latest().feature_level;
         // There is no level before the first configuration. A leader that was rolled back during a finalization must
         // not write a level that it does not support.
-        if !(level::OLDEST..=self.config.feature_level).contains(&feature_level) {
+        if !(level::WRITABLE..=self.config.feature_level).contains(&feature_level) {
             return;
         }
 

@@ -174,7 +174,6 @@ impl Batch<'_> {
 
     /// Adds a command of the leader itself. Returns whether it fits.
     fn add_own(&mut self, command: Command) -> bool {
-        let command = command.for_level(self.store.feature_level());
         let payload = self.next_payload(command.encode());
         let fits = self.space.reserve_own(&command, &payload);
         if fits {

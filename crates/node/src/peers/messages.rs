@@ -6,7 +6,7 @@
 use lograft_raft as raft;
 use lograft_raft::{AppendResult, ReplyTo};
 use lograft_storage::LogOutline;
-use lograft_types::level::{self, program_name, release};
+use lograft_types::level::{self, is_outdated, program_name, release};
 use lograft_types::{
     BranchPoint, ClusterId, Entry, EntryId, EntryKind, EntryMeta, Identity, LogIndex, MAX_COUNTER,
     MAX_MEMBERSHIP_BYTES, Membership, NodeId, Term,
@@ -231,8 +231,9 @@ pub enum Refusal {
     },
     /// The sender's feature level is below the cluster's.
     #[error(
-        "refused: {name} supports feature level {level}, but the cluster requires {needed}: upgrade it to {}",
-        program_name(release(*needed))
+        "refused: {name} supports feature level {level}, but the cluster requires {needed}: upgrade it to {}{}",
+        program_name(release(*needed)),
+        if is_outdated(*level) { ", or skip releases by stopping all members before you start the newest" } else { "" }
     )]
     TooOld {
         /// The member's name.

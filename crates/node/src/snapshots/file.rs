@@ -159,7 +159,6 @@ fn assemble<O: Os>(
 
     let (store, state_hash) = store.map_err(|error| file.corrupt(error.to_string()))?;
     check(file, store.len() as u64, state_hash)?;
-    store.check_level().map_err(|why| file.too_old(why))?;
     Ok(store)
 }
 
@@ -189,7 +188,6 @@ pub fn snapshot_level<O: Os>(file: &SnapshotFile<O>) -> Result<u32, SnapshotErro
     let block = parse(file, 0, &file.read_block(0)?, WITHOUT_PAIRS)?;
     let mut sums = StoreCheck::default();
     sums.add(block).map_err(|error| file.corrupt(error.to_string()))?;
-    sums.check_level().map_err(|why| file.too_old(why))?;
     Ok(sums.feature_level())
 }
 
@@ -239,7 +237,6 @@ pub fn rehash(store: Store, progress: &mut dyn FnMut(u64) -> ControlFlow<()>) ->
 }
 
 fn check_sums<O: Os>(file: &SnapshotFile<O>, sums: StoreCheck) -> Result<(), SnapshotError> {
-    sums.check_level().map_err(|why| file.too_old(why))?;
     let keys = sums.keys();
     let hash = sums.state_hash(file.header().revision).map_err(|error| file.corrupt(error.to_string()))?;
     check(file, keys, hash)

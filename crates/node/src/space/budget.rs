@@ -196,7 +196,7 @@ mod tests {
             let holds = |limit_bytes| {
                 let capacity = Capacity::new(Budget { limit_bytes, ..Budget::default() }.capacity_bytes());
                 state.total_bytes() <= capacity.memory_bytes
-                    && Some(state.data_bytes) < capacity.data_limit_bytes()
+                    && Some(state.data_bytes) < capacity.data_limit_bytes(lograft_types::level::CURRENT)
             };
             let needed_bytes = Budget::needed_bytes(state);
             assert!(holds(needed_bytes) && !holds(needed_bytes - 2 * MIB), "{state:?}: {needed_bytes}");

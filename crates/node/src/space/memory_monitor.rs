@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use lograft_kv::{Capacity, StateMemory, Store};
-use lograft_types::NodeId;
+use lograft_types::{NodeId, level};
 
 use crate::cluster_view::ClusterView;
 use crate::space::budget::{Budget, Pressure};
@@ -30,7 +30,7 @@ impl MemoryStatus {
     /// They take the difference for the space that is left, so it must not exceed what the data can still grow by. The
     /// history adds to both numbers, because it gives way.
     pub fn effective_quota_bytes(&self, quota_bytes: u64, size_bytes: u64) -> u64 {
-        let Some(limit_bytes) = self.capacity.data_limit_bytes() else {
+        let Some(limit_bytes) = self.capacity.data_limit_bytes(level::CURRENT) else {
             return quota_bytes;
         };
         let free_bytes = limit_bytes.saturating_sub(self.state.data_bytes);

@@ -91,7 +91,9 @@ pub(crate) fn is_displaced(meta: &Meta) -> bool {
 pub(crate) fn probation_left(meta: &Meta) -> Option<Duration> {
     let since_s = match meta.state.first() {
         FirstState::Alone { since_s } => since_s,
-        FirstState::Empty | FirstState::Backup(_) | FirstState::Etcd(_) => meta.tentative_since_s?,
+        FirstState::Empty | FirstState::Backup(_) | FirstState::Etcd(_) | FirstState::Converted(_) => {
+            meta.tentative_since_s?
+        }
     };
     let lasted_s = now_s().saturating_sub(since_s);
     PROBATION_S.checked_sub(lasted_s).map(Duration::from_secs)
@@ -259,9 +261,9 @@ pub(crate) fn restored_with(
     Ok(others.filter_map(|member| Some((member.name.clone(), url(member)?))).collect())
 }
 
-/// Returns the other members in the settings. etcd ignores that list after its first start, so it is often outdated.
+/// Returns the other members in the settings. A member ignores that list after its first start, so it is often outdated.
 fn listed_peers(config: &ServerConfig, meta: &Meta) -> Vec<(String, String)> {
-    if meta.state.first().continues_etcd() { Vec::new() } else { config.others() }
+    if meta.state.first().continues_member() { Vec::new() } else { config.others() }
 }
 
 /// Returns the peers that a [late](Meta::is_late) node knew, and those in its settings. Either list may be outdated.

@@ -44,6 +44,17 @@ pub enum DataDirError {
         /// What is wrong or uncertain.
         why: String,
     },
+    /// A directory from before release 0.2 cannot be converted.
+    #[error(
+        "cannot convert data directory {path}, which was not changed: {why}. If its files are the cause, pass the \
+         directories of the other members to `lograft recover`"
+    )]
+    Conversion {
+        /// The data directory.
+        path: PathBuf,
+        /// What is wrong.
+        why: String,
+    },
     /// The snapshot of a restored directory was lost or corrupted before the first start.
     #[error(
         "{path} was restored from a backup, but its snapshot is unusable: {why}; move the directory away, and restore \

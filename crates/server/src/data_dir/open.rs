@@ -7,14 +7,12 @@ use lograft_config::{ConfigError, ServerConfig, StoredIdentity};
 use lograft_node::StartState;
 use lograft_node::space::budget::Budget;
 use lograft_runtime::tasks::blocking;
-use lograft_storage::inspect::unchecked_records;
 use lograft_storage::snapshot::{self, SnapshotError, SnapshotFile};
 use lograft_storage::{
-    Directory, DirectoryError, DirectoryState, HostOs, Log, LogOptions, Meta, RecordKind, RecoveredLog,
-    Retirement, STOP_FILE,
+    Directory, DirectoryState, HostOs, Log, LogOptions, Meta, RecoveredLog, Retirement, STOP_FILE,
 };
+use lograft_types::LogIndex;
 use lograft_types::file::check_symlinks;
-use lograft_types::{EntryKind, LogIndex, Membership, level};
 use tracing::{info, warn};
 
 use super::{DataDirError, new_meta, shrink};
@@ -38,7 +36,6 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, DataDirError> 
         .into());
     }
     let mut directory = Directory::open(&config.data_dir)?;
-    check_level(&directory)?;
     match directory.meta() {
         // The node has only waited so far, perhaps because its name was mistyped.
         Some(meta) if meta.state.is_joining() && !meta.is_late() && meta.name != config.name => {
@@ -59,7 +56,7 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, DataDirError> 
                 cluster_token: meta.cluster_token.as_deref(),
                 is_first: !matches!(meta.state, DirectoryState::Joining(_) | DirectoryState::Retired(..))
                     && meta.added_index == LogIndex::ZERO
-                    && !meta.state.first().continues_etcd(),
+                    && !meta.state.first().continues_member(),
                 members: &meta.members,
             };
             if let Some(ignored) = config.reconcile(&existing)? {
@@ -75,40 +72,6 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, DataDirError> 
         None => directory.initialize(new_meta(&config.name))?,
     }
     Ok(directory)
-}
-
-/// Checks that a start would not load or replay what a cluster has written below [`level::OLDEST`]. Changes nothing,
-/// and leaves corruption for the start to find.
-///
-/// # Errors
-/// [`DirectoryError::TooOld`] if the newest snapshot, or the first configuration after it, shows such a cluster.
-pub(crate) fn check_level(directory: &Directory) -> Result<(), DirectoryError> {
-    let Some(meta) = directory.meta() else { return Ok(()) };
-    let path = directory.path();
-    let too_old = |why| DirectoryError::TooOld { path: path.to_owned(), why };
-
-    let mut covered = LogIndex::ZERO;
-    for index in snapshot::list(&HostOs, path).unwrap_or_default() {
-        let file = snapshot::open_at(&HostOs, path, index, meta.cluster_id);
-        match file.and_then(|file| lograft_node::snapshot_level(&file)) {
-            Ok(level::OLDEST..) => return Ok(()),
-            Ok(_) => {
-                covered = index;
-                break;
-            }
-            Err(SnapshotError::TooOld { why, .. }) => return Err(too_old(why)),
-            Err(SnapshotError::Newer { .. }) => return Ok(()),
-            Err(_) => {}
-        }
-    }
-
-    let first = unchecked_records(HostOs, path)
-        .flatten()
-        .find(|record| record.kind == RecordKind::Entry(EntryKind::Configuration) && record.index > covered);
-    match first.and_then(|record| Membership::decode(&record.payload).ok()) {
-        Some(configuration) => level::check_configured(configuration.feature_level).map_err(too_old),
-        None => Ok(()),
-    }
 }
 
 /// Checks that the node of this directory has not stopped permanently.

@@ -189,11 +189,13 @@ fn compare_states(survivors: &mut [Survivor]) -> Result<(), RepairError> {
 
     let mut revisions = BTreeSet::new();
     let mut fingerprints = Vec::new();
-    for Survivor { repair, .. } in &compared {
+    for Survivor { repair, meta, .. } in &compared {
         let committed = repair.replay(repair.committed().index)?.0.revision();
         let (store, last) = repair.replay(repair.last().index)?;
         revisions.extend([committed, store.revision()]);
-        fingerprints.push(Contents::from_lograft(store, committed).fingerprint(last, &revisions));
+        let contents =
+            if meta.needs_conversion() { Contents::from_converted } else { Contents::from_lograft };
+        fingerprints.push(contents(store, committed).fingerprint(last, &revisions));
     }
 
     for (position, fingerprint) in fingerprints.iter().enumerate() {
@@ -245,8 +247,10 @@ impl Recovery {
     /// Panics if `dirs` is empty.
     pub fn plan(dirs: &[PathBuf], budget: Budget) -> Result<Self, RecoverError> {
         // Such members have all chosen the same state.
-        if let Some(mut all) =
-            dirs.iter().map(|dir| Self::after_takeover(dir, budget)).collect::<Result<Option<Vec<_>>, _>>()?
+        if let Some(mut all) = dirs
+            .iter()
+            .map(|dir| Self::after_conversion(dir, budget))
+            .collect::<Result<Option<Vec<_>>, _>>()?
         {
             inventory::require_one_cluster(&all.iter().collect::<Vec<_>>())?;
             let present: Vec<_> =
@@ -318,11 +322,11 @@ impl Recovery {
         })
     }
 
-    /// Plans the recovery of a member that has taken over from etcd, but still waits for the others to do the same.
-    fn after_takeover(dir: &Path, budget: Budget) -> Result<Option<Self>, RecoverError> {
+    /// Plans the recovery of a member that has converted its files or etcd's, but still waits for the others to do the same.
+    fn after_conversion(dir: &Path, budget: Budget) -> Result<Option<Self>, RecoverError> {
         let directory = Directory::open_for_inspection(dir)?;
         let Some(old) =
-            directory.meta().filter(|meta| meta.state.first().continues_etcd() && !meta.state.has_log())
+            directory.meta().filter(|meta| meta.state.first().continues_member() && !meta.state.has_log())
         else {
             return Ok(None);
         };
@@ -441,7 +445,8 @@ impl Recovery {
             return Ok(dir.to_owned());
         }
         let kept = dir.join(format!("before-recovery-{}", self.meta.cluster_id));
-        replace_files(dir, &staging, &kept).map_err(failed)?;
+        self.directory.swap_files(&staging, &kept).map_err(|error| failed(io::Error::other(error)))?;
+        copy_owner(dir, &kept);
         Ok(kept)
     }
 }
@@ -502,27 +507,6 @@ fn only_member(old: &Meta, members: &[Member], state: snapshot::SnapshotId) -> M
         cluster_token: old.cluster_token.clone(),
         ..new
     }
-}
-
-/// Replaces the files in `dir` with those in `staging`, and keeps them in `kept`. The directory itself stays, because
-/// it may be a mount point. It has no `meta.json` while its files are mixed, so no node can start from it after a
-/// crash.
-fn replace_files(dir: &Path, staging: &Path, kept: &Path) -> io::Result<()> {
-    let originals = Directory::data_files(dir)?;
-    HostOs.make_dir(kept)?;
-    HostOs.write_file(&kept.join(LOCK_FILE), &[])?;
-    copy_owner(dir, kept);
-    originals.iter().try_for_each(|name| HostOs.hard_link(&dir.join(name), &kept.join(name)))?;
-    HostOs.sync_dir(kept)?;
-    for name in originals.iter().rev() {
-        HostOs.remove(&dir.join(name))?;
-        HostOs.sync_dir(dir)?;
-    }
-    for name in Directory::data_files(staging)? {
-        HostOs.rename(&staging.join(&name), &dir.join(name))?;
-        HostOs.sync_dir(dir)?;
-    }
-    HostOs.remove_tree(staging)
 }
 
 /// Gives the directory `to` and its files to the owner of `from`, so that the node's user can start from what root has

@@ -94,7 +94,7 @@ impl Takeover {
     }
 
     /// Removes the converted states.
-    pub(crate) fn clear(&self) -> Result<(), DirectoryError> {
+    fn clear(&self) -> Result<(), DirectoryError> {
         HostOs.remove_tree(&self.staging_dir()).map_err(io_error(&self.dir))
     }
 
@@ -224,7 +224,7 @@ pub(crate) fn convert(
     };
     let written = write_directory(target, backup, meta, writing);
     let report = written.map_err(|error| error.to_string())?;
-    Ok((report.meta, Contents::from_etcd(store, committed_revision)))
+    Ok((report.meta, Contents::from_converted(store, committed_revision)))
 }
 
 pub(crate) fn refusal(config: &ServerConfig, why: impl Into<String>) -> DataDirError {

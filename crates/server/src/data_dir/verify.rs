@@ -24,7 +24,7 @@ use lograft_storage::{Directory, DirectoryError, HostOs, Meta, RecordKind, Summa
 use lograft_types::{EntryId, LogIndex};
 
 use super::DataDirError;
-use super::open::{check_backup, check_level, check_member_state};
+use super::open::{check_backup, check_member_state};
 use crate::data_dir::source::{Source, SourceError};
 use lograft_actor::snapshot_files::load_threads;
 
@@ -40,7 +40,7 @@ pub enum VerifyError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// The snapshots cannot be listed, or the file is too old.
+    /// The snapshots cannot be listed.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     /// The backup cannot be read, unpacked or copied to a temporary file.
@@ -198,9 +198,6 @@ pub fn verify_with_progress(
         return Err(VerifyError::Neither { path: source.name });
     }
     let file = file(source.name.clone(), source.open());
-    if let Err(error @ SnapshotError::TooOld { .. }) = file.result {
-        return Err(error.into());
-    }
     Ok(Findings { files: vec![file], ..Findings::default() })
 }
 
@@ -218,14 +215,11 @@ fn directory(path: &Path) -> Result<Findings, VerifyError> {
         DirectoryError::NoMeta { path } => VerifyError::Neither { path },
         error => VerifyError::Directory(error),
     })?;
-    check_level(&directory)?;
     let meta = directory.meta().expect("an inspected directory should have metadata").clone();
     // Each snapshot must belong to this cluster, and its last index must match the index in its file name.
     let found =
         |index| file(snapshot_path(path, index), snapshot::open_at(&HostOs, path, index, meta.cluster_id));
-    let mut files: Vec<FileFindings> = snapshot::list(&HostOs, path)?.into_iter().map(found).collect();
-    // No start needs such a snapshot, because the directory has passed the check.
-    files.retain(|file| !matches!(file.result, Err(SnapshotError::TooOld { .. })));
+    let files: Vec<FileFindings> = snapshot::list(&HostOs, path)?.into_iter().map(found).collect();
     let newest = files.iter().find_map(|file| file.result.as_ref().ok());
     let snapshot_last = newest.map_or(EntryId::ORIGIN, |facts| facts.header.last);
     let mut log = LogFindings { entries: None, problem: None };
@@ -238,8 +232,8 @@ fn directory(path: &Path) -> Result<Findings, VerifyError> {
     let usable = check_member_state(&directory, &meta).and_then(|()| Ok(directory.check_log()?));
     let refusal = usable.and_then(|()| check_backup(&directory)).err();
     let copies = [Directory::scrub(path), Summary::find_corruption(&HostOs, path, meta.identity())];
-    let corrupt_copies =
-        copies.into_iter().flatten().filter(|_| meta.state.has_log() && refusal.is_none()).collect();
+    let has_copies = meta.state.has_log() && !meta.needs_conversion();
+    let corrupt_copies = copies.into_iter().flatten().filter(|_| has_copies && refusal.is_none()).collect();
     Ok(Findings { meta: Some(meta), corrupt_copies, files, log: Some(log), refusal, etcd: None })
 }
 

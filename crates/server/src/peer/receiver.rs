@@ -499,7 +499,7 @@ fn file_error_status(error: &SnapshotError) -> Status {
         error if error.is_disk_full() => Status::resource_exhausted(error.to_string()),
         SnapshotError::Io { .. } => Status::internal(error.to_string()),
         SnapshotError::Corrupt { .. } | SnapshotError::WrongState(_) => Status::data_loss(error.to_string()),
-        SnapshotError::Newer { .. } | SnapshotError::TooOld { .. } | SnapshotError::Foreign { .. } => {
+        SnapshotError::Newer { .. } | SnapshotError::Foreign { .. } => {
             Status::failed_precondition(error.to_string())
         }
     }

@@ -1,15 +1,16 @@
 //! The stage of a start in which the members [agree](crate::peer::repair::agreement) on their cluster's first state.
 
 use std::ops::ControlFlow;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use lograft_actor::snapshot_files::load_threads;
 use lograft_admission::memory::load_limit;
 use lograft_config::ServerConfig;
+use lograft_node::space::budget::Budget;
 use lograft_node::{LoadLimit, load_within};
-use lograft_os::{process, threads};
+use lograft_os::{Os as _, process, threads};
 use lograft_runtime::tasks::blocking;
 use lograft_storage::{Directory, DirectoryState, HostOs, Meta, snapshot};
 use lograft_types::ConfiguredMember;
@@ -59,6 +60,38 @@ pub(super) async fn settle(
     Ok(directory.update(meta)?)
 }
 
+/// Converts this member's files, and returns a data directory in `staging_dir` with the state on which the members have
+/// agreed. `prepare` returns the work that writes a directory within a budget, and `refusal` the error for a reason.
+pub(super) async fn choose_conversion<F: FnOnce() -> Result<(Meta, Contents), String> + Send + 'static>(
+    config: &ServerConfig,
+    lifecycle: &mut Lifecycle,
+    staging_dir: &Path,
+    advice: &str,
+    prepare: impl Fn(&Lifecycle, Budget, PathBuf) -> F,
+    refusal: impl Fn(String) -> StartError,
+) -> Result<PathBuf, StartError> {
+    let own_dir = staging_dir.join("own");
+    let copy_dir = staging_dir.join("copy");
+    let mut budget = config.budget;
+    loop {
+        let removed = HostOs.remove_tree(staging_dir);
+        removed.map_err(|error| refusal(format!("cannot remove {}: {error}", staging_dir.display())))?;
+        let converted = on_own_thread(prepare(lifecycle, budget, own_dir.clone())).await;
+        let whose = if budget == config.budget { "" } else { "within the smallest member's memory: " };
+        let (meta, contents) = converted.map_err(|why| refusal(format!("{whose}{why}")))?;
+
+        let mut copy = Directory::open_for_restore(&copy_dir)?;
+        match agree(config, lifecycle, &own_dir, meta, contents.within(budget), &copy_dir, advice).await {
+            Ok(Outcome::Own) => return Ok(own_dir),
+            Ok(Outcome::Other(meta)) => return Ok(copy.initialize(*meta).map(|()| copy_dir)?),
+            Ok(Outcome::TooLarge { limit_bytes }) => budget.limit_bytes = limit_bytes,
+            Err(StartError::Disagreement(why)) => return Err(refusal(why)),
+            Err(error) => return Err(error),
+        }
+        warn!(limit_bytes = budget.limit_bytes, "another member has less memory: keeping less history");
+    }
+}
+
 async fn load_restored(dir: &Path, meta: &Meta, limit: LoadLimit) -> Result<Contents, StartError> {
     let index = meta.state.first().snapshot().map(|id| id.index).unwrap_or_default();
     let file = snapshot::open_at(&HostOs, dir, index, meta.cluster_id)?;
@@ -94,7 +127,7 @@ async fn release(own: Arc<Agreement>) {
 }
 
 /// How the offer of a state has ended.
-pub(super) enum Outcome {
+enum Outcome {
     /// It is chosen.
     Own,
     /// Another state is chosen, and the node gets this metadata.
@@ -104,7 +137,7 @@ pub(super) enum Outcome {
 }
 
 /// Offers the snapshot in `dir` until the members have agreed. Another member's is copied to `copy_dir`.
-pub(super) async fn agree(
+async fn agree(
     config: &ServerConfig,
     lifecycle: &mut Lifecycle,
     dir: &Path,
@@ -114,7 +147,8 @@ pub(super) async fn agree(
     advice: &str,
 ) -> Result<Outcome, StartError> {
     let phase = lifecycle.phase();
-    let moved = if meta.state.first().continues_etcd() { Vec::new() } else { restored_with(config, &meta)? };
+    let moved =
+        if meta.state.first().continues_member() { Vec::new() } else { restored_with(config, &meta)? };
     let own = Agreement::open(dir, &meta, Some(contents), moved)?;
     let dialback = Dialback::for_first_state(&meta);
     lifecycle.enter_with_peers(phase, "asking the other members", agreement_peer_router(&own, &dialback));

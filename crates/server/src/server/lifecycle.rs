@@ -3,7 +3,7 @@
 //! ```text
 //!                              (bootstrap, join or rejoin)
 //! TakingOver <-> Opening -> Agreeing -> Joining -> Loading <-> Repairing
-//!                   ^                               |   |
+//! or Converting     ^                               |   |
 //!                   +---------- Serving <-----------+   +----> OutOfService
 //!                   (corrupt or replaced)
 //! ```
@@ -45,6 +45,8 @@ pub(super) enum Phase {
     Opening,
     /// Converts etcd's files, and agrees with the other members on the result.
     TakingOver,
+    /// Converts a directory from before release 0.2, and agrees with the other members on the result.
+    Converting,
     /// Agrees with the other members on one of the states that they have restored.
     Agreeing,
     /// Asks the other members whether to bootstrap the cluster or to join it.
@@ -73,8 +75,8 @@ impl Phase {
 
     fn may_follow(self, previous: Self) -> bool {
         match self {
-            Self::Opening => matches!(previous, Self::TakingOver | Self::Serving),
-            Self::TakingOver | Self::Agreeing => previous == Self::Opening,
+            Self::Opening => matches!(previous, Self::TakingOver | Self::Converting | Self::Serving),
+            Self::TakingOver | Self::Converting | Self::Agreeing => previous == Self::Opening,
             Self::Joining => matches!(previous, Self::Opening | Self::Agreeing),
             Self::Loading => matches!(previous, Self::Opening | Self::Joining | Self::Repairing),
             Self::Repairing | Self::OutOfService | Self::Serving => previous == Self::Loading,
@@ -86,6 +88,7 @@ impl Phase {
         match self {
             Self::Opening | Self::Loading => "loading",
             Self::TakingOver => "taking over from etcd",
+            Self::Converting => "converting",
             Self::Agreeing | Self::Joining => "bootstrapping",
             Self::Repairing => "repairing",
             Self::OutOfService => "out of service",
@@ -144,9 +147,12 @@ impl Lifecycle {
     /// Enters a phase in which the node does not serve, but answers its peers with `peers`.
     pub(super) fn enter_with_peers(&mut self, phase: Phase, progress: &str, peers: Routes) {
         let stage = match phase {
-            Phase::Opening | Phase::Loading | Phase::TakingOver | Phase::Agreeing | Phase::Joining => {
-                Stage::Starting
-            }
+            Phase::Opening
+            | Phase::Loading
+            | Phase::TakingOver
+            | Phase::Converting
+            | Phase::Agreeing
+            | Phase::Joining => Stage::Starting,
             Phase::Repairing => Stage::Repairing,
             Phase::OutOfService => Stage::OutOfService,
             Phase::Serving => unreachable!("a serving node has its own routes for clients"),

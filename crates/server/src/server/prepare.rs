@@ -6,7 +6,7 @@ use lograft_storage::Directory;
 
 use super::joining::{become_member, is_awaited_again};
 use super::lifecycle::{Lifecycle, Phase};
-use super::{KeptLock, StartError, first_state, takeover};
+use super::{KeptLock, StartError, convert, first_state, takeover};
 use crate::data_dir::enrollment::{abandon, update_stored_member_id};
 use crate::data_dir::open::{check_backup, in_background};
 use crate::data_dir::recover::force_new_cluster;
@@ -39,6 +39,7 @@ pub(super) async fn members_directory(
         }
         opened => opened?,
     };
+    let directory = convert::converted(config, lifecycle, directory).await?;
     lock.set(Some(directory.share_lock()));
     // Probes need the files while the node waits for other members. Until a takeover has ended, the files are etcd's.
     lifecycle.tls.save_generated();

@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 
 use lograft_config::ServerConfig;
-use lograft_storage::Directory;
 use tracing::warn;
 
 use super::StartError;
-use super::first_state::{Outcome, READING, agree, on_own_thread};
+use super::first_state::{READING, choose_conversion, on_own_thread};
 use super::lifecycle::{Lifecycle, Phase};
 use super::ports::PortsTls;
 use super::preflight::{Grade, check_files};
@@ -29,8 +28,6 @@ async fn choose(
     lifecycle: &mut Lifecycle,
     takeover: &Takeover,
 ) -> Result<PathBuf, StartError> {
-    let own_dir = takeover.staging_dir().join("own");
-    let copy_dir = takeover.staging_dir().join("copy");
     lifecycle.bind(config).await?;
     lifecycle.enter(Phase::TakingOver, READING);
     let checking = lifecycle.progress("checking etcd's database");
@@ -40,30 +37,17 @@ async fn choose(
                   at a peer URL that this node can dial. Until then, etcd can still use this data directory. If a \
                   member has lost its data, remove it in etcd first. If the others already serve as a Lograft cluster, \
                   move this data directory away, and restart the node";
-    let mut budget = config.budget;
-    loop {
+    let prepare = |lifecycle: &Lifecycle, budget, target: PathBuf| {
         let mut settings = config.clone();
         settings.budget = budget;
-        let target = own_dir.clone();
         let reading = lifecycle.progress("reading etcd's database");
         let writing = lifecycle.progress("writing the snapshot");
-        let converted = on_own_thread(move || convert(&settings, &target, reading, writing)).await;
-        let whose = if budget == config.budget { "" } else { "within the smallest member's memory: " };
-        let (meta, contents) = converted.map_err(|why| refusal(config, format!("{whose}{why}")))?;
-
-        let mut copy = Directory::open_for_restore(&copy_dir)?;
-        match agree(config, lifecycle, &own_dir, meta, contents.within(budget), &copy_dir, advice).await {
-            Ok(Outcome::Own) => return Ok(own_dir),
-            Ok(Outcome::Other(meta)) => return Ok(copy.initialize(*meta).map(|()| copy_dir)?),
-            Ok(Outcome::TooLarge { limit_bytes }) => budget.limit_bytes = limit_bytes,
-            Err(StartError::Disagreement(why)) => return Err(refusal(config, why).into()),
-            Err(error) => return Err(error),
-        }
-
-        warn!(limit_bytes = budget.limit_bytes, "another member has less memory: keeping less history");
-        drop(copy);
-        takeover.clear()?;
-    }
+        move || convert(&settings, &target, reading, writing)
+    };
+    choose_conversion(config, lifecycle, &takeover.staging_dir(), advice, prepare, |why| {
+        refusal(config, why).into()
+    })
+    .await
 }
 
 /// Logs the warnings of the checks, and fails with all their errors.

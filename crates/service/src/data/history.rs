@@ -14,6 +14,7 @@ use lograft_node::config::limits::{MAX_LIST_BYTES, MIN_HISTORY_BYTES};
 use lograft_node::{Consistency, Header, WriteBlocker};
 use lograft_os::clock::unix_time_ms;
 use lograft_types::Revision;
+use lograft_types::level::Feature;
 use lograft_types::lock_key::lock_name;
 use tokio::time::timeout_at;
 
@@ -403,12 +404,14 @@ impl Service {
         self.write_compaction(context, revision, false).await
     }
 
-    /// Like [`Self::compact`], but every member also replaces the files that hold the discarded values.
+    /// Like [`Self::compact`], but every member also replaces the files that hold the discarded values, if the
+    /// cluster has [`Feature::Purge`].
     ///
     /// # Errors
     /// Fails like [`Self::compact`].
     pub async fn purge(&self, context: &RequestContext, revision: Revision) -> Result<Header, Error> {
-        self.write_compaction(context, revision, true).await
+        let feature_level = self.handle().status().await?.feature_level;
+        self.write_compaction(context, revision, Feature::Purge.is_enabled_at(feature_level)).await
     }
 
     async fn write_compaction(

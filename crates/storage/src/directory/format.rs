@@ -1,17 +1,27 @@
-//! The format versions of a data directory. There is one for each feature level.
+//! The format versions of a data directory. Every one opens.
+//!
+//! From release 0.2 on, there is one for each feature level, and only the state machine's rules differ. A node continues
+//! with such files as they are. Older directories are only read, until they are [converted](Meta::needs_conversion).
 
 use std::path::Path;
 
-use lograft_types::level::{self, TooOld};
+use lograft_os::{HostOs, Os};
+use lograft_types::{Ancestor, ClusterId, Instance, level};
+use serde_json::{Value, json};
 
 use super::{DirectoryError, Meta};
 
 /// The format of a new directory. The node may be joining a cluster that can still be rolled back.
 pub const FORMAT_VERSION: u32 = format_at(level::PREVIOUS);
 
-/// The oldest format that this version opens. Release 0.5 creates a directory in the format before it, without naming
-/// a release, and keeps that until it learns its cluster's level.
-const OLDEST_FORMAT: u64 = 9;
+/// The last format of the commits before release 0.1. Their `meta.json` may lack its checksum.
+pub(crate) const LAST_EARLY_FORMAT: u32 = 2;
+
+/// The first format whose log has a summary.
+pub(crate) const SUMMARY_FORMAT: u32 = 5;
+
+/// Before [`SUMMARY_FORMAT`], this empty file has shown that the log was created.
+pub(super) const LOG_MARKER_FILE: &str = "log.started";
 
 /// The format of a directory whose cluster has this feature level.
 const fn format_at(feature_level: u32) -> u32 {
@@ -19,6 +29,12 @@ const fn format_at(feature_level: u32) -> u32 {
 }
 
 impl Meta {
+    /// Whether the directory is from before release 0.2. The state that such a log yields depends on where its replay
+    /// begins, so all members must continue from one member's state.
+    pub const fn needs_conversion(&self) -> bool {
+        self.format_version < format_at(level::BASE)
+    }
+
     /// Raises the format to that of a feature level, so that older releases refuse the directory. It never falls.
     #[must_use]
     pub fn requiring(mut self, feature_level: u32) -> Self {
@@ -44,13 +60,23 @@ pub(super) fn check_format(dir: &Path, found: u64, release: Option<&str>) -> Res
             program: level::program_name(release),
         });
     }
-    if found >= OLDEST_FORMAT || (found == OLDEST_FORMAT - 1 && release.is_none()) {
-        return Ok(());
+    Ok(())
+}
+
+/// Gives the metadata in `dir`, which has the format `found`, the fields of the current format.
+pub(super) fn migrate(dir: &Path, found: u64, meta: &mut Value) {
+    if found == 1 {
+        // Any constant will do until the conversion draws one.
+        meta["incarnation"] = json!(1);
+        meta["standing"] = json!("member");
     }
-    if found >= u64::from(format_at(level::OLDEST)) {
-        let next_level = found + 1 - u64::from(format_at(0));
-        let release = u32::try_from(next_level).ok().and_then(level::release);
-        return Err(DirectoryError::SkippedRelease { path, program: level::program_name(release) });
+    if found < u64::from(SUMMARY_FORMAT) && HostOs.exists(&dir.join(LOG_MARKER_FILE)) {
+        meta["has_log"] = json!(true);
     }
-    Err(DirectoryError::TooOld { path, why: TooOld })
+    // Up to release 0.3, only the id of the latest ancestor was recorded.
+    if let Some(id) = meta["replaces"].as_u64()
+        && meta["ancestors"].is_null()
+    {
+        meta["ancestors"] = json!([Ancestor { instance: Instance::new(ClusterId::new(id)), branch: None }]);
+    }
 }

@@ -43,6 +43,8 @@ pub enum FirstState {
     /// The data of an etcd member, whose ids and revisions the cluster continues. `None` if the node came late, and
     /// has received the leader's state instead.
     Etcd(Option<SnapshotId>),
+    /// Like [`Self::Etcd`], for the data of a directory that [needed a conversion](super::Meta::needs_conversion).
+    Converted(Option<SnapshotId>),
 }
 
 /// Why a node has stopped for good.
@@ -91,19 +93,23 @@ impl FirstState {
         match self {
             Self::Empty | Self::Alone { .. } => None,
             Self::Backup(id) => Some(id),
-            Self::Etcd(id) => id,
+            Self::Etcd(id) | Self::Converted(id) => id,
         }
     }
 
-    /// Whether the node continues a member of etcd.
-    pub const fn continues_etcd(self) -> bool {
-        matches!(self, Self::Etcd(_))
+    /// Whether the node continues an earlier member, with its ids and revisions.
+    pub const fn continues_member(self) -> bool {
+        matches!(self, Self::Etcd(_) | Self::Converted(_))
     }
 
     /// Replaces the restored or converted state by another member's, or by none.
     #[must_use]
     pub fn replaced_by(self, snapshot: Option<SnapshotId>) -> Self {
-        if self.continues_etcd() { Self::Etcd(snapshot) } else { snapshot.map_or(Self::Empty, Self::Backup) }
+        match self {
+            Self::Etcd(_) => Self::Etcd(snapshot),
+            Self::Converted(_) => Self::Converted(snapshot),
+            Self::Empty | Self::Alone { .. } | Self::Backup(_) => snapshot.map_or(Self::Empty, Self::Backup),
+        }
     }
 }
 
@@ -120,6 +126,8 @@ struct Fields {
     restored_from: Option<SnapshotId>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     continues_etcd: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_converted: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_provisional: bool,
 }
@@ -139,6 +147,8 @@ impl From<Fields> for DirectoryState {
     fn from(fields: Fields) -> Self {
         let first = if fields.continues_etcd {
             FirstState::Etcd(fields.restored_from)
+        } else if fields.is_converted {
+            FirstState::Converted(fields.restored_from)
         } else if let Some(id) = fields.restored_from {
             FirstState::Backup(id)
         } else if let Some(since_s) = fields.alone_since_s {
@@ -175,7 +185,8 @@ impl From<DirectoryState> for Fields {
             has_log: state.has_log(),
             alone_since_s: if let FirstState::Alone { since_s } = first { Some(since_s) } else { None },
             restored_from: first.snapshot(),
-            continues_etcd: first.continues_etcd(),
+            continues_etcd: matches!(first, FirstState::Etcd(_)),
+            is_converted: matches!(first, FirstState::Converted(_)),
             is_provisional: matches!(state, DirectoryState::Provisional(_)),
         }
     }
@@ -198,6 +209,7 @@ mod tests {
             (Joining(Etcd(None)), "joining", json!({"continues_etcd": true})),
             (Provisional(Backup(id)), "restored", json!({"restored_from": id, "is_provisional": true})),
             (Restored(Etcd(Some(id))), "restored", json!({"restored_from": id, "continues_etcd": true})),
+            (Restored(Converted(Some(id))), "restored", json!({"restored_from": id, "is_converted": true})),
             (Enrolled(Alone { since_s: 5 }), "member", json!({"founded_alone_s": 5})),
             (Member(Backup(id)), "member", json!({"restored_from": id, "has_log": true})),
             (Retired(Empty, Retirement::Removed), "removed", json!({"has_log": true})),

@@ -211,25 +211,27 @@ fn the_log_opens_within_the_data_directory() {
 }
 
 #[test]
-fn a_directory_of_an_older_format_is_refused_and_not_changed() {
-    for (format_version, release) in [(1, None), (4, None), (6, None), (7, Some("0.3"))] {
+fn a_directory_of_every_older_format_opens_unchanged() {
+    for format_version in 2..crate::FORMAT_VERSION {
         let temporary = tempfile::tempdir().unwrap();
-        let path = temporary.path();
-        let json = encoded(&Meta { format_version, release: release.map(str::to_owned), ..meta() });
-        fs::write(path.join(META_FILE), &json).unwrap();
-        let error = Directory::open(path).unwrap_err();
-        assert!(matches!(error, DirectoryError::TooOld { .. }), "{error}");
-        assert_eq!(HostOs.list(path).unwrap(), [META_FILE]);
-        assert_eq!(fs::read(path.join(META_FILE)).unwrap(), json);
+        let stored = Meta { format_version, ..meta() };
+        let json = encoded(&stored);
+        fs::write(temporary.path().join(META_FILE), &json).unwrap();
+
+        assert_eq!(Directory::open(temporary.path()).unwrap().meta(), Some(&stored));
+        assert_eq!(stored.needs_conversion(), format_version < 6);
+        assert_eq!(fs::read(temporary.path().join(META_FILE)).unwrap(), json);
     }
 }
 
 #[test]
-fn a_directory_that_the_previous_release_has_only_created_is_opened() {
-    let temporary = tempfile::tempdir().unwrap();
-    let created = Meta { format_version: 8, ..meta() };
-    fs::write(temporary.path().join(META_FILE), encoded(&created)).unwrap();
-    assert_eq!(Directory::open(temporary.path()).unwrap().meta(), Some(&created));
+fn a_replaced_cluster_of_an_older_format_becomes_an_ancestor() {
+    let mut json = serde_json::to_value(Meta { format_version: 6, ..meta() }).unwrap();
+    json["replaces"] = 9.into();
+    let parsed =
+        parse_meta(Path::new("dir"), &with_checksum(serde_json::to_vec_pretty(&json).unwrap())).unwrap();
+    let ids: Vec<_> = parsed.ancestors.iter().map(|ancestor| ancestor.instance.id.get()).collect();
+    assert_eq!(ids, [9]);
 }
 
 #[test]
@@ -247,20 +249,14 @@ fn the_format_rises_only_with_the_feature_level_and_never_falls() {
 }
 
 #[test]
-fn the_refusal_of_another_format_names_the_release_to_use() {
-    for (format_version, release, advice) in [
-        (6, None, "only lograft 0.4"),
-        (8, Some("0.4"), "with lograft 0.5"),
-        (99, Some("7.1"), "use lograft 7.1"),
-    ] {
-        let temporary = tempfile::tempdir().unwrap();
-        let path = temporary.path();
-        let json = encoded(&Meta { format_version, release: release.map(str::to_owned), ..meta() });
-        fs::write(path.join(META_FILE), &json).unwrap();
-        let error = Directory::open(path).unwrap_err();
-        assert!(error.to_string().contains(advice), "{error}");
-        assert_eq!(HostOs.list(path).unwrap(), [META_FILE]);
-    }
+fn the_refusal_of_a_newer_format_names_the_release_to_use() {
+    let temporary = tempfile::tempdir().unwrap();
+    let path = temporary.path();
+    let json = encoded(&Meta { format_version: 99, release: Some("7.1".to_owned()), ..meta() });
+    fs::write(path.join(META_FILE), &json).unwrap();
+    let error = Directory::open(path).unwrap_err();
+    assert!(error.to_string().contains("use lograft 7.1"), "{error}");
+    assert_eq!(HostOs.list(path).unwrap(), [META_FILE]);
 }
 
 #[test]

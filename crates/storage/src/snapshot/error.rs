@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use lograft_os::{is_disk_full, is_out_of_resources, is_unreadable};
 use lograft_types::ClusterId;
-use lograft_types::level::TooOld;
 
 /// Why a snapshot cannot be written or read.
 #[derive(Debug, thiserror::Error)]
@@ -42,14 +41,6 @@ pub enum SnapshotError {
         /// A version that can read the snapshot, if the file names one.
         needed: Option<String>,
     },
-    /// The snapshot is of a cluster whose feature level this version no longer supports.
-    #[error("cannot use {path}: {why}")]
-    TooOld {
-        /// The path of the affected file.
-        path: PathBuf,
-        /// Names the remedy.
-        why: TooOld,
-    },
     /// The snapshot belongs to another cluster.
     #[error("{path} belongs to cluster {found}, but this is cluster {expected}")]
     Foreign {
@@ -80,11 +71,7 @@ impl SnapshotError {
     pub fn is_permanent(&self) -> bool {
         match self {
             Self::Io { source, .. } => !is_out_of_resources(source),
-            Self::Corrupt { .. }
-            | Self::Newer { .. }
-            | Self::TooOld { .. }
-            | Self::Foreign { .. }
-            | Self::WrongState(_) => true,
+            Self::Corrupt { .. } | Self::Newer { .. } | Self::Foreign { .. } | Self::WrongState(_) => true,
         }
     }
 
@@ -93,13 +80,8 @@ impl SnapshotError {
         match self {
             Self::Io { source, .. } => is_unreadable(source),
             Self::Corrupt { .. } => true,
-            Self::Newer { .. } | Self::TooOld { .. } | Self::Foreign { .. } | Self::WrongState(_) => false,
+            Self::Newer { .. } | Self::Foreign { .. } | Self::WrongState(_) => false,
         }
-    }
-
-    /// Whether only another version can use the snapshot. An earlier snapshot is then no substitute.
-    pub const fn needs_other_version(&self) -> bool {
-        matches!(self, Self::Newer { .. } | Self::TooOld { .. })
     }
 
     /// Whether the disk has no space left.

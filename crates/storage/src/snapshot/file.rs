@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use lograft_os::{Os, ReadFile};
 use lograft_types::ClusterId;
-use lograft_types::level::TooOld;
 
 use super::error::SnapshotError;
 use super::format::{
@@ -203,11 +202,6 @@ impl<O: Os> SnapshotFile<O> {
     pub fn newer(&self, reason: impl Into<String>) -> SnapshotError {
         let needed = self.stamp().map(|stamp| stamp.version.clone());
         SnapshotError::Newer { path: self.path.clone(), reason: reason.into(), needed }
-    }
-
-    /// Builds a [`SnapshotError::TooOld`] for this file.
-    pub fn too_old(&self, why: TooOld) -> SnapshotError {
-        SnapshotError::TooOld { path: self.path.clone(), why }
     }
 
     /// Updates the path after a rename.
@@ -408,7 +402,6 @@ impl<F: ReadFile> Frame<'_, F> {
             Defect::Newer(reason) => {
                 SnapshotError::Newer { path: self.path.to_owned(), reason, needed: None }
             }
-            Defect::TooOld(why) => SnapshotError::TooOld { path: self.path.to_owned(), why },
             Defect::Corrupt(reason) => self.corrupt(reason),
         }
     }

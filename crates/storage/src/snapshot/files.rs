@@ -84,7 +84,7 @@ pub fn open_at<O: Os>(
 /// Opens the newest valid snapshot in `dir`: it belongs to this cluster, its frame is valid, and `load` accepts it.
 /// `load` must read all blocks; its result is returned with the file. A rejected snapshot stays on disk, and the next
 /// older one is tried: the caller must check that the log has no gap after it. The search stops at a snapshot that
-/// needs another Lograft version, because this version could not continue from an older state either.
+/// needs a newer Lograft version, because this version could not continue from an older state either.
 ///
 /// # Errors
 /// Fails if the directory cannot be listed or synced.
@@ -106,7 +106,7 @@ pub fn open_newest<O: Os, T>(
         match opened {
             Ok(found) => return Ok(Newest { found: Some(found), refused }),
             Err(error) => {
-                let is_final = error.needs_other_version();
+                let is_final = matches!(error, SnapshotError::Newer { .. });
                 refused.push(error);
                 if is_final {
                     break;

@@ -6,7 +6,6 @@ use lograft_types::mismatch::Mismatch;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use lograft_types::level::{self, TooOld};
 use lograft_types::{ClusterId, EntryId, LogIndex, MAX_MEMBERSHIP_BYTES, Membership, Revision, Term};
 
 use crate::outline::{LogOutline, MAX_OUTLINE_BYTES};
@@ -67,7 +66,6 @@ pub struct SnapshotHeader {
 pub(super) enum Defect {
     /// A newer version of Lograft wrote the line.
     Newer(String),
-    TooOld(TooOld),
     Corrupt(String),
 }
 
@@ -84,6 +82,15 @@ struct RawHeader {
     keys: u64,
     #[serde(default, skip_serializing_if = "LogOutline::is_empty")]
     outline: LogOutline,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    needs: Option<Needs>,
+}
+
+/// What a reader needed, according to some commits before release 0.1. It has no effect.
+#[derive(Serialize, Deserialize)]
+struct Needs {
+    level: u32,
+    version: String,
 }
 
 impl Defect {
@@ -112,6 +119,7 @@ impl SnapshotHeader {
             configuration: self.configuration.clone(),
             keys: self.keys,
             outline: self.outline.clone(),
+            needs: None,
         })
     }
 
@@ -122,8 +130,6 @@ impl SnapshotHeader {
         }
         let raw: RawHeader = parse("the header", bytes).map_err(|defect| {
             match Mismatch::unknown_name::<RawHeader>(bytes) {
-                // Only backups from before the first feature level have this field.
-                Some(Mismatch::UnknownField(name)) if name == "needs" => Defect::TooOld(TooOld),
                 // The first block's checksum was valid, so an unknown name comes from a newer version.
                 Some(unknown) => Defect::Newer(format!("the header: {unknown}")),
                 None => defect,
@@ -147,7 +153,6 @@ impl SnapshotHeader {
         if raw.state_hash != format!("{:032x}", header.state_hash) {
             return Err(corrupt("a non-canonical state hash"));
         }
-        level::check_configured(header.configuration.feature_level).map_err(Defect::TooOld)?;
         Ok(header)
     }
 

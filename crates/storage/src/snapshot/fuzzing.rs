@@ -82,7 +82,6 @@ fn check_input(bytes: &[u8], flip: u16) -> &'static str {
             assert!(!error.to_string().contains('\n'), "one line: {error}");
             if matches!(error, SnapshotError::Newer { .. }) { "newer format" } else { "corrupt" }
         }
-        Err(SnapshotError::TooOld { .. }) => "too old",
         Err(
             error @ (SnapshotError::Io { .. } | SnapshotError::Foreign { .. } | SnapshotError::WrongState(_)),
         ) => {

@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::time::Instant;
 
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
@@ -10,6 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use lograft_client::v1::compare::{Operand, Result as Relation};
 use lograft_client::v1::op::Op;
 use lograft_client::{Client, Entry, Error, Outcome, Reason, v1};
+use tokio::time::Instant;
 
 use super::plan::{Action, Change, Plan};
 use super::quote_key;

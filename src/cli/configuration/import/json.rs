@@ -60,8 +60,10 @@ pub(super) fn parse_lines(text: &str, contents: &mut Contents) -> Result<(), Inv
     Ok(())
 }
 
-/// Returns the key, the value and the deadline, if any, in milliseconds since the Unix epoch.
-fn parse_line(text: &str) -> Result<(Vec<u8>, Vec<u8>, Option<u64>), String> {
+/// A key, its value and its deadline, if any, in milliseconds since the Unix epoch.
+type Pair = (Vec<u8>, Vec<u8>, Option<u64>);
+
+fn parse_line(text: &str) -> Result<Pair, String> {
     #[derive(Deserialize)]
     #[serde(expecting = "an object with a key and a value")]
     struct Line<'a> {

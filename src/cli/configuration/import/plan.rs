@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use lograft_client::{Client, Entry, Error, Reason, key, v1};
 use lograft_kv::Usage;
 use serde::Serialize;
+use tokio::time::Instant;
 
 use super::super::lifetime::{Lifetime, Lifetimes};
 use super::file::{Contents, Invalid, Record};

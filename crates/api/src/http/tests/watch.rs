@@ -33,7 +33,7 @@ async fn a_watch_resumes_from_an_event_id() {
     let document: Value = serde_json::from_str(event.strip_prefix("id: 3\ndata: ").unwrap()).unwrap();
     assert_eq!(document["complete_revision"], 3);
     let kv = json!({"key": "a", "create_revision": 0, "mod_revision": 3, "version": 0});
-    assert_eq!(document["events"], json!([{"type": "DELETE", "kv": kv}]));
+    assert_eq!(document["events"], json!([{"type": "DELETE", "kv": kv, "cause": "DELETED"}]));
 
     edge.send("PUT", "/v1/kv/a", "2").await;
     for (path, last) in

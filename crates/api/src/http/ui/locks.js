@@ -135,8 +135,7 @@ function lockList(signal) {
         value,
         clients,
         count: lock.candidate_count,
-        // Lograft 0.5 does not count the holders.
-        holding: lock.holder_count || 1,
+        holding: lock.holder_count,
         text: [name, value, ...clients.map((client) => client.label)].join("\n"),
       };
     };

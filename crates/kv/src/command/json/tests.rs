@@ -26,10 +26,9 @@ fn malformed_reason(json: &str) -> String {
 
 #[test]
 fn a_command_encodes_as_one_object_with_a_fixed_field_order() {
-    let cases: [(Command, &str); 18] = [
+    let cases: [(Command, &str); 17] = [
         (Command::Noop, r#"{"command":"NOOP"}"#),
-        (Command::Noop.for_level(4), r#"{"command":"NOOP"}"#),
-        (Command::Noop.for_level(3), r#"{"command":"FORGET","revision":0}"#),
+        (Command::CompactTombstones { through: Revision::new(0) }, r#"{"command":"FORGET","revision":0}"#),
         (set(b"greeting", b"hello", None), r#"{"command":"SET","key":"greeting","value":"hello"}"#),
         (set(b"a", b"", Some(0)), r#"{"command":"SET","key":"a","value":"","if_mod_revision":0}"#),
         (delete(b"a/b", None), r#"{"command":"DELETE","key":"a/b"}"#),
@@ -165,19 +164,18 @@ fn a_request_id_tells_raw_values_apart() {
 #[test]
 fn a_retry_may_have_another_result_limit_or_none() {
     let mut store = crate::Store::new();
-    let mut send = |large_result_bytes, feature_level| {
+    store.apply_command(store.applied().next(), &Command::Upgrade { feature_level: 4 });
+    let mut send = |large_result_bytes| {
         let id = RequestId { id: "r".to_owned(), issued: Some(Revision::new(1)) };
         let lease = crate::Attachment::None;
         let success = vec![crate::Op::Set { key: "k".into(), value: Some("v".into()), lease, prev_kv: true }];
         let txn = Command::Txn(Txn { success, large_result_bytes, ..Txn::default() });
-        let mut command = Command::Idempotent(id, Box::new(txn)).for_level(feature_level);
-        assert_eq!(command.txn_mut().unwrap().is_large(), feature_level == 4);
-        store.apply_command(store.applied().next(), &command)
+        store.apply_command(store.applied().next(), &Command::Idempotent(id, Box::new(txn)))
     };
-    let first = send(Some(1000), 3);
+    let first = send(None);
     assert_eq!(first.revision, Revision::new(2));
-    assert_eq!(send(Some(1000), 4), first);
-    assert_eq!(send(Some(2000), 4), first);
+    assert_eq!(send(Some(1000)), first);
+    assert_eq!(send(Some(2000)), first);
 }
 
 #[test]

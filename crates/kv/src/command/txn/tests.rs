@@ -194,6 +194,8 @@ fn a_large_transaction_needs_its_feature_level_and_has_a_bounded_result() {
         large_result_bytes: Some(MAX_LARGE_RETURNED_BYTES),
         ..Txn::default()
     };
+    assert_eq!(run(&mut store, large(2)).effect, Effect::Refused(Refusal::UpgradeRequired));
+    store.apply_command(store.applied().next(), &Command::Upgrade { feature_level: 2 });
     assert!(matches!(run(&mut store, large(2)).effect, Effect::Txn(_)));
     let too_many = MAX_LARGE_RETURNED_BYTES / value.len() + 1;
     assert_eq!(run(&mut store, large(too_many)).effect, Effect::Refused(Refusal::TooLarge));
@@ -278,6 +280,7 @@ fn a_prefix_is_a_range() {
 #[test]
 fn a_large_transaction_scans_the_store_a_bounded_number_of_times() {
     let mut store = store();
+    store.apply_command(store.applied().next(), &Command::Upgrade { feature_level: 2 });
     let success = (0..2000).map(|key| set(&format!("n/{key}"), "")).collect();
     run(&mut store, Txn { success, ..Txn::default() });
     let is_refused = |compare, success| {
@@ -311,8 +314,9 @@ fn a_page_after_a_write_is_cut_short_and_not_refused_at_any_level() {
         let mut write_and_list = |lists: usize| {
             let mut success = vec![set("other", "")];
             success.resize(1 + lists, list.clone());
-            let txn = Txn { success, large_result_bytes: Some(20_000), ..Txn::default() };
-            run(Command::Txn(txn).for_level(feature_level))
+            // Release 0.4 has proposed such a transaction without a limit.
+            let large_result_bytes = if feature_level == 4 { Some(20_000) } else { None };
+            run(Command::Txn(Txn { success, large_result_bytes, ..Txn::default() }))
         };
         let Effect::Txn(effect) = write_and_list(1) else { panic!("refused at level {feature_level}") };
         assert!(matches!(&effect.effects[1], OpEffect::Listed(page) if page.more && page.items.len() == 4));

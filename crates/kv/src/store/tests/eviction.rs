@@ -57,7 +57,7 @@ fn tick(store: &mut Store, time_ms: u64) {
     store
         .apply(
             store.applied().next(),
-            &with_time(&Command::Noop.for_level(store.feature_level()).encode(), time_ms),
+            &with_time(&Command::CompactTombstones { through: Revision::new(0) }.encode(), time_ms),
         )
         .unwrap();
 }

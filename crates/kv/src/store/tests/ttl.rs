@@ -43,7 +43,7 @@ fn with_ttl_at(feature_level: u32) -> (Store, LeaseId) {
 #[test]
 fn a_ttl_in_any_branch_needs_its_feature_level() {
     let mut store = Store::new();
-    apply(&mut store, &Command::Upgrade { feature_level: level::OLDEST });
+    apply(&mut store, &Command::Upgrade { feature_level: level::WRITABLE - 1 });
     let nested = Op::Txn(Txn { failure: vec![put("a", TTL)], ..Txn::default() });
     assert_eq!(apply(&mut store, &txn([nested])), Effect::Refused(Refusal::UpgradeRequired));
 }

@@ -128,6 +128,10 @@ fn recent_history_is_evicted_before_it_fills_the_disk() {
 #[test]
 fn an_idle_leader_proposes_an_entry_only_when_history_has_become_old() {
     let mut bench = with_large_history(40);
+    write(
+        &mut bench,
+        ClientRequest::Write(Command::Upgrade { feature_level: lograft_types::level::WRITABLE }),
+    );
     // Returns the number of proposed entries, and whether the history is within the limit for old revisions.
     let mut idle_at = |time_ms| {
         let before = commands(&bench).len();

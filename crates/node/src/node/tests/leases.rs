@@ -424,7 +424,9 @@ fn a_checkpointed_lease_is_kept_alive_on_a_full_disk() {
 
 #[test]
 fn clock_checkpoints_become_rare_as_a_term_ages() {
-    let mut bench = granted(3_600_000);
+    let mut bench = at_level(level::CURRENT);
+    bench.ask(grant(3_600_000));
+    bench.persist();
     restart(&mut bench);
     let first = bench.node.applied();
     pass(&mut bench, 6_000);
@@ -568,7 +570,7 @@ fn a_ttl_does_not_reach_the_log_below_its_feature_level() {
     let mut bench = alone();
     let last = bench.node.raft().last();
     let token = bench.ask(set_with(Attachment::Ttl { ttl_ms: 1000 }));
-    assert!(matches!(bench.response_to(token), Some(Err(RequestError::NotUnderstood { needed: 4 }))));
+    assert!(bench.response_to(token).is_none(), "the write waits for the level");
     assert_eq!(bench.node.raft().last(), last);
 }
 

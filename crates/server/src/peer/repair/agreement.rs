@@ -1,4 +1,4 @@
-//! How members agree on one first state, after they have converted etcd's files or restored a backup that was growing.
+//! How members agree on one first state, after they have converted their files or restored a backup that was growing.
 //!
 //! Each offers its own snapshot, and asks all others in rounds, until their answers allow a [`decision`]. This module
 //! has the messages, and leaves all timing to its caller.
@@ -18,7 +18,7 @@ use lograft_proto::v1::repair_server::RepairServer;
 use lograft_runtime::sanitize::sanitize;
 use lograft_runtime::tasks::blocking;
 use lograft_storage::snapshot::{self, SnapshotError, SnapshotId};
-use lograft_storage::{HostOs, Meta};
+use lograft_storage::{FirstState, HostOs, Meta};
 use lograft_types::{ConfiguredMember, Identity, Membership, NodeId, Revision, is_downgrade};
 use tonic::Status;
 use tracing::warn;
@@ -109,7 +109,7 @@ struct Replies {
 pub(crate) struct Agreement {
     identity: Identity,
     files: SnapshotFiles,
-    continues_etcd: bool,
+    first: FirstState,
     /// Names and peer URLs that override those in the snapshot.
     moved: Vec<(String, String)>,
     /// `None` once this node has chosen its state.
@@ -143,7 +143,7 @@ impl Agreement {
         let candidate = Candidate { snapshot: SnapshotInfo::from(&file), answer };
         Ok(Arc::new(Self {
             identity: meta.identity(),
-            continues_etcd: meta.state.first().continues_etcd(),
+            first: meta.state.first(),
             files: SnapshotFiles::new(dir, meta.cluster_id),
             moved,
             contents: contents.map(Arc::new),
@@ -202,9 +202,9 @@ impl Agreement {
         Question { membership: self.candidate.membership().clone(), revisions: BTreeSet::new() }
     }
 
-    /// Whether etcd has run with this state.
+    /// Whether etcd or an old release has run with this state.
     pub(crate) fn is_used(&self, candidate: &Candidate) -> bool {
-        candidate.answer.is_used(self.continues_etcd)
+        candidate.answer.is_used(self.first)
     }
 
     /// Asks all members once, and updates the question for the next round. Without `absence`, waits for all members.
@@ -277,7 +277,7 @@ impl Agreement {
 
         let survey = Survey {
             own: self.identity.node,
-            is_from_etcd: self.continues_etcd,
+            first: self.first,
             answers: candidates.values().map(|candidate| candidate.answer.clone()).collect(),
             missing,
             has_started,

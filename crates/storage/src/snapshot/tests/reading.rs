@@ -204,17 +204,6 @@ fn a_newer_file_is_not_corrupt_and_names_the_required_version() {
 }
 
 #[test]
-fn a_file_of_a_cluster_at_a_lower_level_is_refused_but_not_as_corrupt() {
-    for file in [
-        with_header("\"feature_level\":0,\"voters\"", "\"feature_level\":2,\"voters\""),
-        with_header("\"keys\":2", r#""keys":2,"needs":{"level":10,"version":"0.1.0"}"#),
-    ] {
-        let error = verify(&file).unwrap_err();
-        assert!(!error.is_corruption() && error.to_string().contains("lograft 0.4"), "{error}");
-    }
-}
-
-#[test]
 fn a_file_from_another_cluster_is_refused() {
     let os = MemOs::new();
     write(&os, 20, 5);

@@ -63,16 +63,26 @@ fn a_new_cluster_starts_at_the_highest_level_that_all_members_support() {
 fn a_peer_of_an_outdated_release_is_refused_even_before_the_first_configuration() {
     let outdated = HandshakeInfo { feature_level: level::PREVIOUS - 1, ..HandshakeInfo::default() };
     let refusal = three_nodes().node.check_handshake(N3, &outdated, &DiskWatermark::default()).unwrap_err();
-    assert!(refusal.to_string().ends_with("upgrade it to lograft 0.6"), "{refusal}");
+    assert!(refusal.to_string().contains("to lograft 0.6, or skip releases"), "{refusal}");
 }
 
 #[test]
-fn a_node_halts_at_an_entry_that_needs_the_rules_of_a_lower_level() {
-    let mut bench = alone();
-    bench.ask(ClientRequest::Write(Command::Publish(lograft_kv::Publication::default())));
-    bench.persist();
-    assert!(matches!(bench.halt, Some(HaltReason::TooOld { .. })), "{:?}", bench.halt);
-    assert_eq!(bench.node.applied(), LogIndex::new(2));
+fn a_cluster_that_has_skipped_a_release_is_finalized_by_a_majority_before_it_takes_a_transaction() {
+    let mut bench = three_nodes();
+    bench.node.config.feature_level = level::BASE;
+    connect(&mut bench, N2, level::CURRENT, None);
+    connect(&mut bench, N3, level::CURRENT, None);
+    bench.elect();
+    replicate_to_all(&mut bench);
+    let txn = Command::Txn(lograft_kv::Txn { large_result_bytes: Some(1), ..Default::default() });
+    bench.ask(ClientRequest::Write(txn.clone()));
+    assert_eq!(level_with(&mut bench, &[N2], 200), level::BASE);
+    assert_eq!(commands(&bench), []);
+
+    bench.node.config.feature_level = level::CURRENT;
+    assert_eq!(level_with(&mut bench, &[N2], 200), level::CURRENT);
+    let commands = commands(&bench);
+    assert!(commands[0] == Command::Upgrade { feature_level: level::CURRENT } && commands.contains(&txn));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Which state a cluster starts with, given the members' answers. This module does no I/O.
 //!
-//! Each member offers a state: a backup that it has restored, or etcd's files that it has converted. A state is *used*
-//! if etcd has run with it, and otherwise *restored*. [`decide`] asks four questions in this order:
+//! Each member offers a state: a backup that it has restored, or files that it has converted. A state is *used* if
+//! etcd or an old release has run with it, and otherwise *restored*. [`decide`] asks four questions in this order:
 //!
 //! 1. **Does this node's state count at all?** Not if the cluster already runs, or if the state is used and a majority
 //!    was restored ([`exclusion`]).
@@ -24,6 +24,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use lograft_etcd_files::member::INITIAL_TERM;
+use lograft_storage::FirstState;
 use lograft_types::{Membership, NodeId, Revision};
 
 use crate::fingerprint::{Fingerprint, Footprint, Verdict};
@@ -43,9 +44,13 @@ pub(super) struct Answer {
 }
 
 impl Answer {
-    /// Whether etcd has run with this state. Any other member may then have later writes, or still serve clients.
-    pub(super) fn is_used(&self, is_from_etcd: bool) -> bool {
-        is_from_etcd && self.fingerprint.last.term > INITIAL_TERM
+    /// Whether a cluster has run with this state. Any other member may then have later writes, or still serve clients.
+    pub(super) fn is_used(&self, first: FirstState) -> bool {
+        match first {
+            FirstState::Converted(_) => true,
+            FirstState::Etcd(_) => self.fingerprint.last.term > INITIAL_TERM,
+            FirstState::Empty | FirstState::Alone { .. } | FirstState::Backup(_) => false,
+        }
     }
 }
 
@@ -61,8 +66,8 @@ pub(crate) struct Question {
 pub(super) struct Survey {
     /// This node.
     pub(super) own: NodeId,
-    /// Whether the states were converted from etcd's files.
-    pub(super) is_from_etcd: bool,
+    /// Where the states come from.
+    pub(super) first: FirstState,
     /// Includes this node's.
     pub(super) answers: Vec<Answer>,
     /// The members that were asked, and have offered no state.
@@ -75,7 +80,7 @@ impl Survey {
     /// Counts the restored members as ready, and all others as absent.
     pub(super) fn attendance(&self) -> Attendance {
         let members = self.answers.len() + self.missing.len();
-        let ready = self.answers.iter().filter(|answer| !answer.is_used(self.is_from_etcd)).count();
+        let ready = self.answers.iter().filter(|answer| !answer.is_used(self.first)).count();
         Attendance { members, ready, absent: members - ready }
     }
 
@@ -87,7 +92,7 @@ impl Survey {
     }
 
     fn is_own_used(&self) -> bool {
-        self.own_answer().is_used(self.is_from_etcd)
+        self.own_answer().is_used(self.first)
     }
 }
 
@@ -200,7 +205,7 @@ fn tally(survey: &Survey, quorum: Quorum) -> Tally {
 
     // A restore starts the log again, so a used directory only seems to be ahead of a restored majority. Had it
     // followed that restore, it could have committed nothing without them.
-    let used = answers.extract_if(.., |answer| answer.is_used(survey.is_from_etcd));
+    let used = answers.extract_if(.., |answer| answer.is_used(survey.first));
     let unrestored = used.map(|answer| answer.from).collect();
     let Quorum::Majority { has_waited } = quorum else {
         return Tally { answers, unrestored, is_complete: absent == 0 };

@@ -36,7 +36,7 @@ fn answer(from: NodeId, text: &str) -> Answer {
 fn survey(members: &str) -> Survey {
     let mut survey = Survey {
         own: NodeId::new(1),
-        is_from_etcd: members.contains("used"),
+        first: if members.contains("used") { FirstState::Etcd(None) } else { FirstState::Empty },
         answers: Vec::new(),
         missing: BTreeSet::new(),
         has_started: members.contains("runs"),
