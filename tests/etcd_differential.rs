@@ -12,6 +12,7 @@ mod scripted;
 mod sequence;
 mod server;
 mod transcript;
+mod txn_lines;
 mod watch;
 
 use std::pin::pin;

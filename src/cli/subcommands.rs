@@ -12,6 +12,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use lograft_client::{Client, Error, HttpUrl, RawClient, v1};
 use lograft_types::file::check_symlinks;
+use lograft_types::text::Limit;
 
 use super::args::ClientArgs;
 use super::exit::{Code, Failure, cannot_start, print_stderr};
@@ -135,29 +136,28 @@ fn block_on(work: Pin<&mut dyn Future<Output = ()>>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads a whole file, or stdin if `file` is `None` or "-".
+/// Reads a value from a file, or from stdin if `file` is `None` or "-".
 pub fn input(file: Option<&Path>) -> Result<Vec<u8>, Failure> {
-    let file = file.filter(|file| file.as_os_str() != "-");
-    let name = file.map_or_else(|| "stdin".to_owned(), lograft_types::secret::file_name);
-    let unreadable = |error: std::io::Error| Failure::invalid(format!("cannot read {name}: {error}"));
-
-    let reader: Box<dyn Read> = match file {
-        Some(file) => {
-            check_symlinks(file).map_err(unreadable)?;
-            Box::new(File::open(file).map_err(unreadable)?)
-        }
-        None => Box::new(std::io::stdin().lock()),
-    };
-    let mut bytes = Vec::new();
-    reader.take(MAX_INPUT_BYTES + 1).read_to_end(&mut bytes).map_err(unreadable)?;
-
-    if bytes.len() as u64 > MAX_INPUT_BYTES {
-        return Err(Failure::invalid(format!(
-            "{name} exceeds {MAX_INPUT_BYTES} bytes, the largest value any server accepts"
-        )));
-    }
-    Ok(bytes)
+    const LIMIT: Limit =
+        Limit { name: "the largest value that any server accepts", bytes: LARGEST_VALUE_BYTES };
+    read_input(file, |reader| {
+        let mut bytes = Vec::new();
+        reader.take(LIMIT.bytes as u64 + 1).read_to_end(&mut bytes)?;
+        LIMIT.check(bytes.len())?;
+        Ok(bytes)
+    })
 }
 
-/// The largest configurable value size.
-const MAX_INPUT_BYTES: u64 = LARGEST_VALUE_BYTES as u64;
+/// Passes a file to `read`, or stdin if `file` is `None` or "-".
+pub fn read_input<T>(
+    file: Option<&Path>,
+    read: impl FnOnce(&mut dyn Read) -> std::io::Result<T>,
+) -> Result<T, Failure> {
+    let file = file.filter(|file| file.as_os_str() != "-");
+    let result = match file {
+        Some(file) => check_symlinks(file).and_then(|()| read(&mut File::open(file)?)),
+        None => read(&mut std::io::stdin().lock()),
+    };
+    let name = file.map_or_else(|| "stdin".to_owned(), lograft_types::secret::file_name);
+    result.map_err(|error| Failure::invalid(format!("cannot read {name}: {error}")))
+}

@@ -2,6 +2,7 @@
 
 mod encryption;
 mod operators;
+mod s3_faults;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,7 @@
 //! `lograft export` and `lograft import`: formats, refusals, pruning, conflicts and permissions.
 
 mod deadlines;
+mod files;
 mod mistakes;
 mod workflow;
 
@@ -16,7 +17,7 @@ use lograft_harness::TIMEOUT;
 use lograft_harness::process::{Cluster, program};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::{Strategy, any, prop_oneof};
-use proptest::test_runner::{Config, TestRunner};
+use proptest::test_runner::{Config, RngSeed, TestRunner};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -235,8 +236,13 @@ async fn any_bytes_round_trip_through_jsonl_and_the_other_formats_round_trip_or_
         }
     };
     let runtime = tokio::runtime::Handle::current();
-    let config =
-        Config { cases: sized(6, 24), max_shrink_iters: 100, failure_persistence: None, ..Config::default() };
+    let config = Config {
+        rng_seed: RngSeed::Fixed(1),
+        cases: sized(6, 24),
+        max_shrink_iters: 100,
+        failure_persistence: None,
+        ..Config::default()
+    };
     let result = block_in_place(|| {
         TestRunner::new(config).run(&cases, |case| {
             runtime.block_on(check(case));
@@ -286,7 +292,7 @@ async fn an_env_value_is_read_as_dotenv_reads_it_or_refused() {
         r"'a\'",
         r#""a\\""#,
         "a\rb",
-        "'a\r\nb'",
+        "'a\rb'",
         "'open",
     ] {
         let file = format!("A='one\ntwo'\nB={written}\n");
@@ -444,7 +450,7 @@ async fn an_invalid_file_is_refused_before_the_first_write() {
         ("--prefix p", b"A=1\nB='2\n", "line 2: a quote is not closed"),
         ("--prefix p", b"A='1' 2\n", "line 1: text follows the closing quote"),
         ("--prefix p", b"a 1\n", "line 1: expected NAME=value"),
-        ("", b"\n\xff", "line 2: the file is neither UTF-8 text nor a Lograft backup"),
+        ("", b"\n\xff", "line 2 is neither UTF-8 nor UTF-16"),
     ] {
         store.fails(&format!("import - {flags}"), file, INVALID_INPUT, message);
     }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use lograft_types::secret;
+use lograft_types::text::Limit;
 use toml::de::{DeTable, DeValue};
 
 use super::error::ConfigError;
@@ -76,7 +77,7 @@ impl Layers {
             None => from_env(CONFIG_FILE_SETTING, env)?.map(|given| given.text),
         };
         let Some(path) = path.map(PathBuf::from) else { return Self::merge(flags, env, None) };
-        match lograft_types::file::read_to_string(&path) {
+        match lograft_types::file::read_text(&path, Limit::SETTINGS) {
             Ok(text) => Self::merge(flags, env, Some((&path, &text))),
             Err(source) => Err(ConfigError::Unreadable { path, source }),
         }

@@ -39,6 +39,7 @@ mod render;
 mod server;
 mod settings;
 mod size;
+pub mod yaml;
 
 #[cfg(test)]
 mod tests;

@@ -29,7 +29,7 @@ impl Listen {
 /// The address of a socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ListenAddress {
-    /// One address, or all addresses of one IP version.
+    /// One address. `0.0.0.0` stands for all of IPv4, and `[::]` for all that the machine has.
     Tcp(SocketAddr),
     /// This port on all addresses of both IP versions, which is what a wildcard address means in etcd.
     DualStack(u16),

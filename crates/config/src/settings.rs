@@ -120,7 +120,7 @@ pub const SETTINGS: &[Setting] = &[
         NODE,
         "listen-client-urls",
         Some("http://127.0.0.1:2379"),
-        "URLs to listen on for client traffic (gRPC and HTTP); http://0.0.0.0:2379 listens on every address, and port 0 on a free port",
+        "URLs to listen on for client traffic (gRPC and HTTP); http://[::]:2379 listens on every address, http://0.0.0.0:2379 on those of IPv4, and port 0 on a free port",
     ),
     urls(
         NODE,

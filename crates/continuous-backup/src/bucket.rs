@@ -40,6 +40,10 @@ pub trait Bucket: Debug + Send + Sync {
     fn list(&self, dir: String, after: String) -> Pending<Vec<Listed>>;
     /// Returns the names of the top directories.
     fn directories(&self) -> Pending<Vec<String>>;
+    /// Whether the target has shown that it keeps deleted objects as old versions.
+    fn keeps_versions(&self) -> bool {
+        false
+    }
 }
 
 thread_local! {
@@ -61,6 +65,18 @@ pub fn open(url: &BackupUrl, data_dir: Option<&Path>) -> io::Result<Arc<dyn Buck
         BackupUrl::Directory(root) => {
             Arc::new(directory::Directory { root: root.clone(), data_dir: data_dir.map(Path::to_owned) })
         }
-        BackupUrl::S3 { bucket, prefix } => s3::open(bucket, prefix)?,
+        BackupUrl::S3 { bucket, prefix } => s3::open(bucket, prefix, None)?,
     })
+}
+
+/// Like [`open`], for a command. A node tries again in its next round, but a command would lose all that it has read. So
+/// it repeats a failed request for minutes, and passes a message about that to `report`.
+///
+/// # Errors
+/// See [`open`].
+pub fn open_for_command(url: &BackupUrl, report: fn(&str)) -> io::Result<Arc<dyn Bucket>> {
+    match url {
+        BackupUrl::Directory(_) => open(url, None),
+        BackupUrl::S3 { bucket, prefix } => s3::open(bucket, prefix, Some(report)),
+    }
 }

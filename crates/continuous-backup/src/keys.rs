@@ -14,6 +14,7 @@ use std::sync::Arc;
 use cipher::Key;
 pub(crate) use cipher::MISSING_KEY_REMEDY;
 use lograft_types::secret;
+use lograft_types::text::Limit;
 
 /// The most keys in a file. The name of an object lists their ids.
 pub const MAX_KEYS: usize = 8;
@@ -66,7 +67,7 @@ impl Keys {
         if secret::is_given_as_path(path) {
             return Err("--backup-key-file takes the path of a file, and not the key itself".to_owned());
         }
-        let text = lograft_types::file::read_to_string(path).map_err(|error| error.to_string());
+        let text = lograft_types::file::read_text(path, Limit::SECRET).map_err(|error| error.to_string());
         text.and_then(|text| Self::parse(&text))
             .map_err(|why| format!("cannot use --backup-key-file {}: {why}", path.display()))
     }

@@ -47,8 +47,10 @@ const PAUSE: Duration = Duration::from_secs(2);
 const RETRY: Backoff = Backoff::new(PAUSE, Duration::from_secs(8));
 /// The pause after rounds in which the target has lost a whole snapshot.
 const RESEND: Backoff = Backoff::new(PAUSE, Duration::from_secs(600));
-/// A leader without writes lists the bucket at most this often.
+/// Each listing costs money. A leader without writes first waits this long for the next, and then longer and longer.
 const IDLE_LISTING: Duration = Duration::from_secs(10);
+const IDLE_GROWTH_FACTOR: u32 = 4;
+const LONGEST_IDLE_LISTING: Duration = Duration::from_secs(600);
 /// How often an uploader without a key looks for encrypted series at its URL.
 const ENCRYPTION_CHECK_PERIOD: Duration = Duration::from_secs(60);
 /// A listing is followed by a rest that is this many times as long, up to [`LONGEST_REST`].
@@ -110,6 +112,8 @@ struct Shift {
     verdicts: Verdicts,
     /// When the bucket was last listed, and the rest after that. `None` if it must be asked now.
     listed: Option<(Instant, Duration)>,
+    /// The rest after the next listing, if nothing is written until then.
+    idle_rest: Duration,
     /// When the target last allowed uploads.
     encryption_checked: Option<Instant>,
     /// What was last reported about plaintext in the series.
@@ -157,6 +161,7 @@ impl Uploader {
 
             let result = self.round(&mut shift, duty, &node, &keys).await;
             self.reporter.record(BackupTask::Upload, &result);
+            self.reporter.update(|status| status.keeps_versions = self.bucket.keeps_versions());
             if is_last {
                 return;
             }
@@ -251,6 +256,7 @@ impl Uploader {
             cursor: None,
             verdicts: Verdicts::new(),
             listed: None,
+            idle_rest: IDLE_LISTING,
             encryption_checked: None,
             refusal: None,
             needs_snapshot: Arc::default(),
@@ -280,10 +286,6 @@ impl Uploader {
 
     /// Brings the backup up to the node's current state.
     async fn catch_up(&self, shift: &mut Shift) -> Result<(), Error> {
-        if shift.encryption_checked.is_none_or(|checked| checked.elapsed() >= ENCRYPTION_CHECK_PERIOD) {
-            check_encryption(&shift.series).await?;
-            shift.encryption_checked = Some(Instant::now());
-        }
         let leads = shift.duty == Duty::Leader;
         let Some((header, store)) = self.export(shift).await? else { return Ok(()) };
         let head = Head::with_state(header.last.term, &store);
@@ -296,8 +298,19 @@ impl Uploader {
             shift.listed = None;
         }
         let is_idle = shift.cursor.as_ref().is_some_and(|cursor| cursor.end.revision == header.revision);
-        let least_rest = if is_idle { IDLE_LISTING.min(self.retention) } else { Duration::ZERO };
+        if !is_idle {
+            shift.idle_rest = IDLE_LISTING;
+        }
+        let least_rest = if is_idle { shift.idle_rest.min(self.retention) } else { Duration::ZERO };
+        let period = ENCRYPTION_CHECK_PERIOD.max(least_rest);
+        if shift.encryption_checked.is_none_or(|checked| checked.elapsed() >= period) {
+            old_states.holding(&mut store, check_encryption(&shift.series)).await?;
+            shift.encryption_checked = Some(Instant::now());
+        }
         if shift.listed.is_none_or(|(listed, rest)| listed.elapsed() >= rest.max(least_rest)) {
+            if is_idle && shift.listed.is_some() {
+                shift.idle_rest = LONGEST_IDLE_LISTING.min(shift.idle_rest * IDLE_GROWTH_FACTOR);
+            }
             old_states.holding(&mut store, self.examine(shift, &header)).await?;
         }
 

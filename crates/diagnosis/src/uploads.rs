@@ -145,5 +145,9 @@ fn current(status: &v1::StatusResponse) -> Option<Finding> {
     if backup.forbids_deletion {
         text += "; the target forbids deletion, so nothing expires";
     }
+    if backup.keeps_versions {
+        text += "; the bucket is versioned, so nothing expires, not even purged values, unless a lifecycle rule removes \
+                 noncurrent versions";
+    }
     Some(Finding::ok(text).for_member(&status.name))
 }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use lograft_types::secret;
+use lograft_types::text::Limit;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -135,7 +136,7 @@ pub fn key_pair_error(cert: &Path, key: &Path, error: &Error) -> String {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
-    lograft_types::file::read(path).map_err(|error| unreadable(path, &error))
+    lograft_types::file::read(path, Limit::TLS).map_err(|error| unreadable(path, &error))
 }
 
 fn unreadable(path: &Path, error: &impl fmt::Display) -> String {

@@ -11,8 +11,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-/// The largest file that is read. A bundle of all public CAs has about 250 KiB.
-const MAX_BYTES: u64 = 16 << 20;
+use crate::text::{self, Limit};
 
 /// The contents of the pipes that this process has read, kept because a pipe can be read only once.
 static PIPES: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
@@ -23,17 +22,17 @@ static PIPES: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
 /// the shell's `<(command)`, yields its contents only once, so they are kept for the lifetime of the process.
 ///
 /// # Errors
-/// Fails on an I/O error, on a dangling symbolic link ([`check_symlinks`]), or if the file exceeds 16 MiB.
-pub fn read(path: &Path) -> io::Result<Vec<u8>> {
+/// Fails on an I/O error, on a dangling symbolic link ([`check_symlinks`]), or if the file exceeds `limit`.
+pub fn read(path: &Path, limit: Limit) -> io::Result<Vec<u8>> {
     if path.is_file() {
-        return read_to_end(path);
+        return read_to_end(path, limit);
     }
     // Hold the lock while reading, or two threads reading the same pipe would each get only part of its contents.
     let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(contents) = pipes.get(path) {
         return Ok(contents.clone());
     }
-    let contents = read_to_end(path)?;
+    let contents = read_to_end(path, limit)?;
     // A regular file may have been moved into place since the first check.
     if !path.is_file() {
         pipes.insert(path.to_owned(), contents.clone());
@@ -44,18 +43,16 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
 /// Reads a whole file as text.
 ///
 /// # Errors
-/// Fails if [`read`] fails or the file is not UTF-8.
-pub fn read_to_string(path: &Path) -> io::Result<String> {
-    io::read_to_string(read(path)?.as_slice())
+/// Fails if [`read`] fails or the file is not [text].
+pub fn read_text(path: &Path, limit: Limit) -> io::Result<String> {
+    text::read(read(path, limit)?.as_slice(), limit)
 }
 
-fn read_to_end(path: &Path) -> io::Result<Vec<u8>> {
+fn read_to_end(path: &Path, limit: Limit) -> io::Result<Vec<u8>> {
     let mut contents = Vec::new();
     check_symlinks(path)?;
-    File::open(path)?.take(MAX_BYTES + 1).read_to_end(&mut contents)?;
-    if contents.len() as u64 > MAX_BYTES {
-        return Err(io::Error::other(format!("the file is larger than {MAX_BYTES} bytes")));
-    }
+    File::open(path)?.take(limit.bytes as u64 + 1).read_to_end(&mut contents)?;
+    limit.check(contents.len())?;
     Ok(contents)
 }
 
@@ -93,11 +90,14 @@ mod tests {
         writer.write_all(b"secret").unwrap();
         drop(writer);
         let path = PathBuf::from(format!("/dev/fd/{}", reader.as_raw_fd()));
-        assert_eq!([read(&path).unwrap(), read(&path).unwrap()], [b"secret"; 2]);
+        assert_eq!(
+            [read(&path, Limit::SECRET).unwrap(), read(&path, Limit::SECRET).unwrap()],
+            [b"secret"; 2]
+        );
     }
 
     #[test]
     fn an_endless_file_is_rejected() {
-        assert!(read(Path::new("/dev/zero")).unwrap_err().to_string().contains("larger than"));
+        assert!(read(Path::new("/dev/zero"), Limit::SECRET).unwrap_err().to_string().contains("larger than"));
     }
 }

@@ -25,6 +25,7 @@ mod names;
 mod quoting;
 mod reason;
 pub mod secret;
+pub mod text;
 pub mod token;
 pub mod uploads;
 mod url;

@@ -52,7 +52,7 @@ pub fn is_digest_prefix(text: &str) -> bool {
 /// # Errors
 /// Fails if the file cannot be read or is empty. Without its token, a client would act as the user of its certificate.
 pub fn read(path: &Path) -> Result<String, String> {
-    let text = crate::file::read_to_string(path)
+    let text = crate::file::read_text(path, crate::text::Limit::SECRET)
         .map_err(|error| format!("cannot read {}: {error}", crate::secret::file_name(path)))?;
     match text.trim() {
         "" => Err(format!("the token file {} is empty", path.display())),

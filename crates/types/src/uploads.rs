@@ -101,6 +101,8 @@ pub struct BackupStatus {
     pub checked_ms: u64,
     /// Whether the target has refused to delete expired objects.
     pub forbids_deletion: bool,
+    /// Whether the target keeps deleted objects as old versions.
+    pub keeps_versions: bool,
     /// Why the last attempt of a task has failed.
     pub errors: BTreeMap<BackupTask, String>,
     /// When and why the backup last had to start again.

@@ -7,12 +7,15 @@ pub mod copy;
 pub(crate) mod env;
 mod exclude;
 mod file;
+mod format;
 mod json;
 mod mistakes;
 pub(crate) mod nested;
 mod parents;
 mod plan;
+mod properties;
 mod render;
+mod toml;
 mod yaml;
 
 use std::ffi::{OsStr, OsString};
@@ -36,8 +39,8 @@ use crate::cli::terminal::output;
 use crate::cli::terminal::output::quoted_bytes;
 use apply::{Applied, apply, check_longest_ttl};
 pub use exclude::Exclusions;
-pub use file::ImportFormat;
 use file::{Contents, Invalid};
+pub use format::ImportFormat;
 use plan::{Action, Change, Plan, count};
 
 /// A transaction can compare two prefixes of this size, on any version of the cluster.
@@ -49,6 +52,7 @@ Examples:
   lograft import app.jsonl --dry-run               print what would change
   lograft import app.json --prefix app/ --prune    also delete the keys of app/ that the file lacks
   lograft import app.yaml --prefix app/            db: {port: 5432} becomes app/db/port
+  lograft import db.properties --prefix app/       db.url=x becomes app/db.url
   lograft import .env --prefix app/                PORT=8080 becomes app/PORT
   lograft import monday.db --prefix app/           recover one prefix from a backup
   consul kv export | lograft import -              migrate from Consul
@@ -69,10 +73,10 @@ pub struct ImportArgs {
     pub keys: crate::cli::operate::backup_key::KeyFileArgs,
     #[command(flatten)]
     pub plaintext: crate::cli::operate::backup_key::PlaintextArgs,
-    /// Import only keys with this prefix; for a nested or an env file, prepend it to each name
+    /// Import only keys with this prefix; for a nested, env or properties file, prepend it to each name
     #[arg(long)]
     pub prefix: Option<OsString>,
-    /// File format [default: detected from the contents]
+    /// File format [default: by the extension, or else by the contents]
     #[arg(long, value_enum)]
     pub format: Option<ImportFormat>,
     /// Of a YAML file with several documents, import this one; the first is 1
@@ -81,6 +85,9 @@ pub struct ImportArgs {
     /// In a nested file, store the items of a list as the keys NAME/0, NAME/1 and so on, as Traefik reads them
     #[arg(long)]
     pub indexed_lists: bool,
+    /// The largest file, line of jsonl, or total of nested keys [default: 128MiB; 16MiB for TOML and properties]
+    #[arg(long, value_name = "SIZE", value_parser = crate::cli::operate::auth::size)]
+    pub max_file_bytes: Option<u64>,
     /// Delete the keys with the prefix that are not in the file
     #[arg(long, requires = "prefix")]
     pub prune: bool,

@@ -90,8 +90,12 @@ pub(crate) fn as_url(argument: &Path) -> Option<&str> {
 
 async fn catalogs(url: &str, keys: &Keys, series: Option<&str>) -> Result<Vec<Catalog>, Failure> {
     let url = BackupUrl::parse(url).map_err(|why| Failure::new(Code::BadArguments, why))?;
-    Ok(Catalog::all(&bucket::open(&url, None).map_err(Error::from)?, keys, series.unwrap_or_default())
-        .await?)
+    Ok(Catalog::all(
+        &bucket::open_for_command(&url, crate::cli::exit::print_stderr).map_err(Error::from)?,
+        keys,
+        series.unwrap_or_default(),
+    )
+    .await?)
 }
 
 impl PointArgs {

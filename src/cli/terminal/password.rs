@@ -2,6 +2,8 @@
 
 use std::io::IsTerminal;
 
+use lograft_types::text::{Limit, TextReader};
+
 use crate::cli::exit::Failure;
 
 /// Returns the password for `--username`, from the environment or a prompt.
@@ -24,7 +26,9 @@ pub(crate) fn new_password() -> Result<String, Failure> {
         }
         password
     } else {
-        std::io::stdin().lines().next().transpose().map_err(unreadable)?.unwrap_or_default()
+        let mut line = String::new();
+        TextReader::new(std::io::stdin()).read_line(&mut line, Limit::SECRET).map_err(unreadable)?;
+        line.trim_end_matches(['\r', '\n']).to_owned()
     };
     if password.is_empty() {
         return Err(Failure::invalid("the password is empty: to remove a password, pass --remove"));

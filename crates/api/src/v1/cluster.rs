@@ -285,6 +285,7 @@ fn backup_status(backup: BackupStatus) -> v1::BackupStatus {
         incident: backup.recent_incident(now_ms).unwrap_or_default().to_owned(),
         checked_ms: backup.checked_ms,
         forbids_deletion: backup.forbids_deletion,
+        keeps_versions: backup.keeps_versions,
         retention_ms: backup.retention_ms,
         log_bytes: backup.log_bytes,
         url: backup.url,

@@ -1,13 +1,14 @@
 //! Reads etcd's command line, variables and YAML file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use lograft_types::secret;
-use yaml_rust2::{Yaml, YamlLoader};
+use lograft_types::text::Limit;
 
 use super::table::Flag;
 use crate::layers::SettingValue;
+use crate::yaml::{self, Node, Problem};
 use crate::{CONFIG_FILE_SETTING, ConfigError, SETTINGS, SettingSource, env_name};
 
 /// Flags that etcd still accepts and ignores, with any value or none.
@@ -98,31 +99,34 @@ impl Input {
     }
 
     fn read_file(&mut self, path: &Path) -> Result<(), ConfigError> {
-        let text = lograft_types::file::read_to_string(path)
+        let text = lograft_types::file::read_text(path, Limit::SETTINGS)
             .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
-        let documents = YamlLoader::load_from_str(&text).map_err(|error| ConfigError::File {
-            path: path.to_owned(),
-            line: error.marker().line(),
-            message: error.info().to_owned(),
-        })?;
-        self.read_section(path, "", documents.first().unwrap_or(&Yaml::Null))
+        let malformed =
+            |Problem { line, why }| ConfigError::File { path: path.to_owned(), line, message: why };
+        let Some(document) = yaml::parse(&text).map_err(malformed)?.into_iter().next() else { return Ok(()) };
+        match document.refusal {
+            Some(refusal) => Err(malformed(refusal)),
+            None => self.read_section(path, "", &document.root),
+        }
     }
 
-    fn read_section(&mut self, path: &Path, section: &str, entries: &Yaml) -> Result<(), ConfigError> {
+    fn read_section(&mut self, path: &Path, section: &str, entries: &Node) -> Result<(), ConfigError> {
         let malformed = |what: &str| ConfigError::Contradiction(format!("{}: {what}", path.display()));
-        if entries.is_null() {
-            return Ok(());
-        }
-        for (key, value) in
-            entries.as_hash().ok_or_else(|| malformed("expected YAML of the form `name: value`"))?
-        {
+        let members = match entries {
+            Node::Null => return Ok(()),
+            Node::Map(members) => members,
+            Node::Text(_) | Node::Plain(_) | Node::Literal(_) | Node::List(_) => {
+                return Err(malformed("expected YAML of the form `name: value`"));
+            }
+        };
+        let mut names = BTreeSet::new();
+        for yaml::Member { name, line, value } in members {
+            if !names.insert(name) {
+                return Err(malformed(&format!("line {line} repeats a name")));
+            }
             // Go matches keys regardless of their case.
-            let key = scalar(key).unwrap_or_default().to_ascii_lowercase();
+            let key = name.to_ascii_lowercase();
             let name = match (section, key.as_str()) {
-                (_, "<<") => {
-                    self.read_section(path, section, value)?;
-                    continue;
-                }
                 ("", "client-transport-security" | "peer-transport-security" | "discovery-config") => {
                     self.read_section(path, &key, value)?;
                     continue;
@@ -134,11 +138,11 @@ impl Input {
                 ("peer-transport-security", _) => format!("peer-{key}"),
                 _ => key.clone(),
             };
-            let text = match value.as_vec() {
-                Some(items) => {
+            let text = match value {
+                Node::List(items) => {
                     items.iter().map(scalar).collect::<Option<Vec<_>>>().map(|items| items.join(","))
                 }
-                None => scalar(value),
+                _ => scalar(value),
             };
             match (Flag::find(&name), text) {
                 (_, Some(text)) if text.is_empty() => {}
@@ -169,13 +173,11 @@ fn advise_variable(name: &str) -> Option<String> {
     Some(format!("set the variable {} instead", env_name(setting.name)))
 }
 
-fn scalar(value: &Yaml) -> Option<String> {
+fn scalar(value: &Node) -> Option<String> {
     match value {
-        Yaml::String(text) => Some(text.clone()),
-        Yaml::Real(_) => value.as_f64().map(|number| number.to_string()),
-        Yaml::Integer(number) => Some(number.to_string()),
-        Yaml::Boolean(value) => Some(value.to_string()),
-        Yaml::Null => Some(String::new()),
-        _ => None,
+        Node::Text(text) | Node::Plain(text) => Some(text.clone()),
+        Node::Literal(text) => Some(yaml::normalize(text)),
+        Node::Null => Some(String::new()),
+        Node::List(_) | Node::Map(_) => None,
     }
 }

@@ -85,6 +85,13 @@ fn lease_checkpoints_are_enabled_by_their_flag_or_gate() {
 }
 
 #[test]
+fn a_byte_order_mark_or_a_nul_hides_no_setting() {
+    let translation = run_file("\u{feff}data-dir: old\r\nsnapshot-count: 0x10\r\n").unwrap();
+    assert_eq!(translation.config.data_dir, Path::new("old/member"));
+    assert!(run_file("name: a\n\0data-dir: old\n").unwrap_err().contains("line 2 has a NUL"));
+}
+
+#[test]
 fn a_file_replaces_flags_and_variables() {
     let config = run_file(
         "

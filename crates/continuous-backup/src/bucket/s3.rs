@@ -1,43 +1,47 @@
 //! A bucket in S3. `object_store` speaks the protocol and renews credentials.
 
 mod http;
+mod retries;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::{env, fs, io};
+use std::{env, io};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use lograft_net::wording;
 use lograft_runtime::shared_runtime::SharedRuntime;
-use lograft_types::secret;
+use lograft_types::text::Limit;
+use lograft_types::{file, secret};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential, Checksum};
 use object_store::path::Path;
-use object_store::{CredentialProvider, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{CredentialProvider, ObjectStore, ObjectStoreExt};
 use tokio::runtime::Builder;
 
 use super::{Bucket, Listed, Pending};
-use http::{Http, SILENCE};
+use http::Http;
+use retries::Retries;
 
 /// Signing and encrypting megabytes would delay the node's own thread.
 static RUNTIME: SharedRuntime = SharedRuntime::new(|| {
     Builder::new_multi_thread().worker_threads(1).thread_name("lograft-s3").enable_all().build()
 });
 
-pub(super) fn open(bucket: &str, prefix: &str) -> io::Result<Arc<dyn Bucket>> {
-    Ok(Arc::new(S3::new(bucket, prefix)?))
+/// `report` is given for a command. See [`Retries`].
+pub(super) fn open(bucket: &str, prefix: &str, report: Option<fn(&str)>) -> io::Result<Arc<dyn Bucket>> {
+    Ok(Arc::new(S3::new(bucket, prefix, Retries::new(report))?))
 }
 
 #[derive(Debug)]
 struct S3 {
     client: AmazonS3,
     prefix: Path,
+    http: Http,
 }
 
 impl S3 {
-    fn new(bucket: &str, prefix: &str) -> io::Result<Self> {
-        let retry = RetryConfig { max_retries: 2, retry_timeout: SILENCE, ..RetryConfig::default() };
+    fn new(bucket: &str, prefix: &str, retries: Retries) -> io::Result<Self> {
         // Some servers lack the call that deletes several objects.
         let mut builder = AmazonS3Builder::new().with_disable_bulk_delete(true);
         // Object Lock requires a checksum. The variable is that of AWS's own tools, for servers that refuse one.
@@ -69,13 +73,15 @@ impl S3 {
         if let Some(profile) = Profile::find() {
             builder = builder.with_credentials(Arc::new(profile));
         }
+        let retry = retries.config();
+        let http = Http::new(retries)?;
         let client = builder
             .with_bucket_name(bucket)
             .with_retry(retry)
-            .with_http_connector(Http::new()?)
+            .with_http_connector(http.clone())
             .build()
             .map_err(|error| explain("use the AWS_* variables", error))?;
-        Ok(Self { client, prefix: Path::parse(prefix).map_err(io::Error::other)? })
+        Ok(Self { client, http, prefix: Path::parse(prefix).map_err(io::Error::other)? })
     }
 
     fn run<T: Send + 'static, F>(
@@ -107,7 +113,14 @@ impl Bucket for S3 {
     }
 
     fn delete(&self, path: String) -> Pending<()> {
-        self.run("delete", &path, |client, path| async move { client.delete(&path).await })
+        let deleted = self.run("delete", &path, |client, path| async move { client.delete(&path).await });
+        Box::pin(async {
+            match deleted.await {
+                // Unlike AWS, Google Cloud Storage reports a missing object.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                deleted => deleted,
+            }
+        })
     }
 
     fn list(&self, dir: String, after: String) -> Pending<Vec<Listed>> {
@@ -131,6 +144,10 @@ impl Bucket for S3 {
             let dirs = client.list_with_delimiter(Some(&root)).await?.common_prefixes;
             Ok(dirs.iter().filter_map(Path::filename).map(str::to_owned).collect())
         })
+    }
+
+    fn keeps_versions(&self) -> bool {
+        self.http.has_seen_versions()
     }
 }
 
@@ -188,16 +205,21 @@ impl Profile {
         let is_explicit = path.is_some() || name.is_some();
         let path = path.map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".aws/credentials")))?;
         Some(Self { path, name: name.unwrap_or_else(|| "default".to_owned()) })
-            .filter(|profile| is_explicit || profile.read().is_ok())
+            .filter(|profile| is_explicit || profile.is_present())
+    }
+
+    /// A file that is not text counts, so that its error is reported.
+    fn is_present(&self) -> bool {
+        self.read().err().is_none_or(|error| error.kind() == io::ErrorKind::InvalidData)
     }
 
     fn read(&self) -> io::Result<AwsCredential> {
-        let text = fs::read_to_string(&self.path)?;
+        let text = file::read_text(&self.path, Limit::SECRET)?;
         let head = format!("[{}]", self.name);
         let section = text
             .lines()
             .map(str::trim)
-            .skip_while(|line| *line != head)
+            .skip_while(|line| !line.starts_with(&head))
             .skip(1)
             .take_while(|line| !line.starts_with('['));
         let get = |name: &str| {

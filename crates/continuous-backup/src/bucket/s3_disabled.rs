@@ -5,6 +5,6 @@ use std::sync::Arc;
 
 use super::Bucket;
 
-pub(super) fn open(_bucket: &str, _prefix: &str) -> io::Result<Arc<dyn Bucket>> {
+pub(super) fn open(_bucket: &str, _prefix: &str, _report: Option<fn(&str)>) -> io::Result<Arc<dyn Bucket>> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "an s3:// URL needs the Cargo feature `s3`"))
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use lograft_types::Revision;
 use lograft_types::uploads::BackupTask;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use super::Uploader;
+use super::{LONGEST_IDLE_LISTING, Uploader};
 use crate::Error;
 use crate::catalog::Catalog;
 use crate::object::Series;
@@ -17,22 +17,27 @@ const PERIOD: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(uploader: Uploader, series: Series) {
     let mut expected = Revision::default();
+    // The revision that the last probe has found, if it has succeeded, and when.
+    let mut found: Option<(Revision, Instant)> = None;
     while let Ok(node) = uploader.node.status().await {
         let mut pause = PERIOD;
-        let probed = uploader.list(&series).await.and_then(|(catalog, rest)| {
-            pause = pause.max(rest);
-            check(&catalog, expected)
-        });
-        uploader.reporter.record(BackupTask::Probe, &probed);
+        if found.is_none_or(|(revision, at)| revision < expected || at.elapsed() >= LONGEST_IDLE_LISTING) {
+            let probed = uploader.list(&series).await.and_then(|(catalog, rest)| {
+                pause = pause.max(rest);
+                check(&catalog, expected)
+            });
+            uploader.reporter.record(BackupTask::Probe, &probed);
+            found = probed.ok().map(|revision| (revision, Instant::now()));
+        }
         expected = node.header.revision;
         sleep(pause).await;
     }
 }
 
-fn check(catalog: &Catalog, expected: Revision) -> Result<(), Error> {
+fn check(catalog: &Catalog, expected: Revision) -> Result<Revision, Error> {
     let seen = catalog.end().revision;
     if seen >= expected {
-        return Ok(());
+        return Ok(seen);
     }
     let found =
         if seen == Revision::default() { "no backup".to_owned() } else { format!("only revision {seen}") };

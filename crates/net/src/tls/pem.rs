@@ -9,6 +9,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
+use lograft_types::text::decode_pem;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::parse_x509_crl;
 
@@ -40,14 +41,14 @@ struct Block<'a> {
 
 /// Returns the certificates of a file, at least one. The file may hold their key too.
 pub(super) fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let text = String::from_utf8_lossy(file);
+    let text = decode_pem(file);
     let blocks = select(&text, Kind::Certificate, &[Kind::Key, Kind::Accessory])?;
     blocks.iter().map(|block| block.decode().map(CertificateDer::from)).collect()
 }
 
 /// Returns the only key of a file. The file may hold certificates too.
 pub(super) fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    let text = String::from_utf8_lossy(file);
+    let text = decode_pem(file);
     // These are the marks of PKCS #8, and of OpenSSL's older format.
     if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
         let why =
@@ -69,7 +70,7 @@ pub(super) fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, String>
 
 /// Returns the serial numbers in all revocation lists of a file, which is either PEM or DER.
 pub(super) fn revoked_serials(file: &[u8]) -> Result<Vec<Vec<u8>>, String> {
-    let text = String::from_utf8_lossy(file);
+    let text = decode_pem(file);
     if !text.contains(BEGIN) {
         return serials(file).ok_or_else(|| "not a revocation list in PEM or DER format".to_owned());
     }
@@ -144,7 +145,9 @@ fn blocks(text: &str) -> Result<Vec<Block<'_>>, String> {
 /// Checks that text outside all blocks is neither a part of one, nor DER or UTF-16.
 fn check_comment(text: &str) -> Result<(), &'static str> {
     if text.bytes().any(|byte| byte < b'\x07') {
-        return Err("found binary data or UTF-16: the whole file must be in PEM format");
+        return Err(
+            "found binary data, or UTF-16 that no byte order mark begins: the whole file must be in PEM format",
+        );
     }
 
     let text = trim(text);

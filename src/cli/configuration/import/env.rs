@@ -78,7 +78,9 @@ fn is_name(name: &str) -> bool {
 
 /// Parses a file. Each key is `prefix`, or else the prefix that the file records, followed by a name.
 pub(super) fn parse(text: &str, prefix: Option<&[u8]>, contents: &mut Contents) -> Result<(), Invalid> {
-    let mut rest = text;
+    // An editor or git may have changed all line breaks, also those within quotes.
+    let text = &text.replace("\r\n", "\n");
+    let mut rest = &text[..];
     let mut line = 1;
     let mut variables = Vec::new();
     while !rest.is_empty() {
@@ -100,18 +102,28 @@ pub(super) fn parse(text: &str, prefix: Option<&[u8]>, contents: &mut Contents) 
     // The names of an export whose own prefix had no separator are meant to follow a prefix directly.
     let is_split =
         recorded.is_some_and(|recorded| ends_within_name(recorded.trim_end_matches('"').as_bytes()));
-    let lacks_separator = prefix.is_some() && ends_within_name(&contents.prefix) && !is_split;
     for (line, (name, value)) in variables {
-        let key = [&contents.prefix, name.as_bytes()].concat();
-        if lacks_separator && !name.starts_with('_') {
-            let flag = prefix_flag(&[&contents.prefix[..], b"/"].concat());
-            let why =
-                format!("the prefix has no final slash, so the key would be {}: use {flag}", quote_key(&key));
-            return Err(Invalid::at(line, why));
+        if prefix.is_some() && !is_split {
+            check_separator(&contents.prefix, name).map_err(|why| Invalid::at(line, why))?;
         }
-        contents.add(line, key, value.into_bytes())?;
+        contents.add(line, [&contents.prefix, name.as_bytes()].concat(), value.into_bytes())?;
     }
     Ok(())
+}
+
+/// Whether a file begins as an export does.
+pub(super) fn is_export(text: &str) -> bool {
+    text.starts_with(HEADER)
+}
+
+/// Checks that a name does not run into the end of the prefix.
+pub(super) fn check_separator(prefix: &[u8], name: &str) -> Result<(), String> {
+    if !ends_within_name(prefix) || name.starts_with('_') {
+        return Ok(());
+    }
+    let key = quote_key(&[prefix, name.as_bytes()].concat());
+    let flag = prefix_flag(&[prefix, b"/"].concat());
+    Err(format!("the prefix has no final slash, so the key would be {key}: use {flag}"))
 }
 
 /// A name and its value.

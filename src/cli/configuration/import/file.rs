@@ -9,7 +9,6 @@ use std::num::NonZeroUsize;
 use std::path::Path;
 
 use bytes::Bytes;
-use clap::ValueEnum;
 use lograft_actor::snapshot_files::load_threads;
 use lograft_continuous_backup::format_time;
 use lograft_continuous_backup::keys::Keys;
@@ -19,31 +18,18 @@ use lograft_server::data_dir::archive::Unpacked;
 use lograft_storage::HostOs;
 use lograft_storage::snapshot::SnapshotFile;
 use lograft_types::file::check_symlinks;
+use lograft_types::text::{Limit, TextReader};
 
 use super::super::lifetime::Omission;
-use super::{Exclusions, ImportArgs, env, json, nested, quote_key, yaml};
+use super::format::{self, ImportFormat, Named};
+use super::{Exclusions, ImportArgs, env, json, nested, properties, quote_key, toml, yaml};
 use crate::cli::exit::{Failure, print_stderr};
 
-/// The values of `--format`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum ImportFormat {
-    /// One {"key":…,"value":…} per line, or key64 and value64 in base64
-    Jsonl,
-    /// One object that maps keys to values; a value that is not a string is stored as JSON
-    Json,
-    /// Nested mappings, which become folders below the prefix
-    Yaml,
-    /// The same in JSON; detected if no top-level name has a slash or the prefix
-    NestedJson,
-    /// NAME=value lines, as dotenv reads them
-    Env,
-    /// The output of `consul kv export`
-    Consul,
-    /// The output of `etcdctl get -w json`
-    Etcd,
-    /// A file from `lograft backup`
-    Backup,
-}
+/// The limit for the formats that an export can have. `--max-file-bytes` replaces it.
+const MAX_BYTES: usize = 128 << 20;
+
+/// The limit for the formats that people write by hand.
+const MAX_HANDWRITTEN_BYTES: usize = 16 << 20;
 
 /// A value in the file.
 pub(super) struct Record {
@@ -70,7 +56,7 @@ pub(super) struct Contents {
     pub(super) omitted: BTreeMap<Bytes, Omission>,
     /// How many records lose their Consul flags.
     pub(super) flagged: usize,
-    /// Whether the file is YAML or nested JSON.
+    /// Whether the file is YAML, TOML or nested JSON.
     pub(super) is_nested: bool,
     /// A warning for each null. Only these change a value, so other warnings must not crowd them out.
     pub(super) nulls: Vec<String>,
@@ -78,6 +64,8 @@ pub(super) struct Contents {
     pub(super) indexes_lists: bool,
     /// The selected document of a YAML file.
     pub(super) document: Option<NonZeroUsize>,
+    /// `--max-file-bytes`.
+    pub(super) max_bytes: Option<usize>,
     pub(super) exclusions: Exclusions,
     /// The keys of the records that the exclusions have removed.
     pub(super) excluded: Vec<Bytes>,
@@ -105,7 +93,10 @@ impl Invalid {
 
 impl From<io::Error> for Invalid {
     fn from(error: io::Error) -> Self {
-        Self::new(format!("cannot read it: {error}"))
+        match error.kind() {
+            io::ErrorKind::FileTooLarge => Self::new(format!("{error}; --max-file-bytes raises it")),
+            _ => Self::new(format!("cannot read it: {error}")),
+        }
     }
 }
 
@@ -121,6 +112,7 @@ impl Contents {
             prunes: args.prune,
             indexes_lists: args.indexed_lists,
             document: args.document,
+            max_bytes: args.max_file_bytes.map(|bytes| bytes.try_into().unwrap_or(usize::MAX)),
             exclusions: args.exclusions.clone(),
             prefix: args.prefix.clone().unwrap_or_default().into_encoded_bytes(),
             ..Self::default()
@@ -134,22 +126,20 @@ impl Contents {
         keys: &Keys,
         prefix: Option<&[u8]>,
     ) -> Result<(), Failure> {
-        let is_yaml = args.file.extension().is_some_and(|end| end == "yaml" || end == "yml");
-        let format = args.format.or(is_yaml.then_some(ImportFormat::Yaml));
         let path = Some(args.file.as_path()).filter(|path| path.as_os_str() != "-");
         let unreadable = |error: io::Error| self.failure(error.into());
         let input = open(path, keys).map_err(unreadable)?;
 
-        if format.map_or_else(|| is_backup(&input.head), |format| format == ImportFormat::Backup) {
+        if args.format.map_or_else(|| is_backup(&input.head), |format| format == ImportFormat::Backup) {
             if let Some(path) = path.filter(|path| path.is_file() && !input.is_packed) {
                 return self.read_backup(path);
             }
             let copy = seekable(input.into_reader()).map_err(unreadable)?;
             return self.read_backup(&path_of(&copy));
         }
-        let mut bytes = Vec::new();
-        input.into_reader().read_to_end(&mut bytes).map_err(unreadable)?;
-        self.parse(&bytes, format, prefix).map_err(|invalid| self.failure(invalid))
+        let reader = TextReader::new(input.into_reader());
+        self.parse(reader, args.format, Named::of(&args.file), prefix)
+            .map_err(|invalid| self.failure(invalid))
     }
 
     /// The failure for a problem with this file.
@@ -227,38 +217,54 @@ impl Contents {
         self.add(line, key, Vec::new())
     }
 
+    /// The limit for a part of the file.
+    pub(super) fn limit(&self, name: &'static str) -> Limit {
+        Limit { name, bytes: self.max_bytes.unwrap_or(MAX_BYTES) }
+    }
+
     fn parse(
         &mut self,
-        bytes: &[u8],
-        format: Option<ImportFormat>,
+        mut reader: TextReader<impl Read>,
+        given: Option<ImportFormat>,
+        named: Named,
         prefix: Option<&[u8]>,
     ) -> Result<(), Invalid> {
-        let text = str::from_utf8(bytes).map_err(|error| {
-            let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-            Invalid::at(line, "the file is neither UTF-8 text nor a Lograft backup")
-        })?;
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        let is_detected = format.is_none();
-        let format = format.or_else(|| json::detect(text, &self.prefix, self.prunes));
-        let format =
-            format.unwrap_or_else(|| if yaml::detect(text) { ImportFormat::Yaml } else { ImportFormat::Env });
+        let mut text = read_start(&mut reader, self.limit("an import"))?;
+        if given.map_or_else(|| format::is_jsonl(named, &text), |given| given == ImportFormat::Jsonl) {
+            self.check_flags(ImportFormat::Jsonl)?;
+            return json::parse_lines(text, reader, self);
+        }
+
+        reader.read_rest(&mut text, self.limit("an import"))?;
+        let format = given.map_or_else(|| format::decide(named, &text, &self.prefix, self.prunes), Ok)?;
+        self.check_flags(format)?;
+        if matches!(format, ImportFormat::Toml | ImportFormat::Properties) {
+            let bytes = self.max_bytes.unwrap_or(MAX_HANDWRITTEN_BYTES);
+            Limit { name: "TOML and properties", bytes }.check(text.len())?;
+        }
+        match format {
+            ImportFormat::Yaml => nested::flatten(yaml::parse(&text, self.document)?, self),
+            ImportFormat::NestedJson => nested::flatten(json::parse_nested(&text)?, self),
+            ImportFormat::Toml => nested::flatten(toml::parse(&text)?, self),
+            ImportFormat::Json => json::parse_object(&text, given.is_none(), self),
+            ImportFormat::Env => env::parse(&text, prefix, self),
+            ImportFormat::Properties => properties::parse(&text, self),
+            ImportFormat::Consul => json::parse_consul(&text, self),
+            ImportFormat::Etcd => json::parse_etcd(&text, self),
+            ImportFormat::Jsonl | ImportFormat::Backup => unreachable!("{format:?} should not be read whole"),
+        }
+    }
+
+    /// Refuses the flags that a format does not have.
+    fn check_flags(&mut self, format: ImportFormat) -> Result<(), Invalid> {
         if self.document.is_some() && format != ImportFormat::Yaml {
             return Err(Invalid::new("--document needs --format yaml"));
         }
-        self.is_nested = matches!(format, ImportFormat::Yaml | ImportFormat::NestedJson);
+        self.is_nested = matches!(format, ImportFormat::Yaml | ImportFormat::NestedJson | ImportFormat::Toml);
         if self.indexes_lists && !self.is_nested {
-            return Err(Invalid::new("--indexed-lists needs --format yaml or nested-json"));
+            return Err(Invalid::new("--indexed-lists needs --format yaml, toml or nested-json"));
         }
-        match format {
-            ImportFormat::Yaml => nested::flatten(yaml::parse(text, self.document)?, self),
-            ImportFormat::NestedJson => nested::flatten(json::parse_nested(text)?, self),
-            ImportFormat::Jsonl => json::parse_lines(text, self),
-            ImportFormat::Json => json::parse_object(text, is_detected, self),
-            ImportFormat::Env => env::parse(text, prefix, self),
-            ImportFormat::Consul => json::parse_consul(text, self),
-            ImportFormat::Etcd => json::parse_etcd(text, self),
-            ImportFormat::Backup => unreachable!("a backup should not be parsed as text"),
-        }
+        Ok(())
     }
 
     /// Loads a backup, which verifies all of it.
@@ -296,6 +302,18 @@ impl Contents {
         }
         self.outside = store.len() - self.records.len() - self.omitted.len();
     }
+}
+
+/// Reads up to the second line that is not blank.
+fn read_start(reader: &mut TextReader<impl Read>, limit: Limit) -> io::Result<String> {
+    let mut text = String::new();
+    let mut lines = 0;
+    let mut start = 0;
+    while lines < 2 && reader.read_line(&mut text, limit)? {
+        lines += usize::from(!text[start..].trim().is_empty());
+        start = text.len();
+    }
+    Ok(text)
 }
 
 /// Opens a file or stdin.

@@ -4,19 +4,48 @@
 //! numbers exactly as they were written.
 
 use std::fmt;
+use std::io::Read;
 use std::time::UNIX_EPOCH;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use lograft_config::yaml::{MAX_DEPTH, Member, Node};
+use lograft_types::text::TextReader;
 use serde::Deserialize;
 use serde::de::{Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::super::lifetime::Omission;
-use super::file::{Contents, ImportFormat, Invalid};
-use super::nested::{MAX_DEPTH, Member, Node};
+use super::file::{Contents, Invalid};
+use super::format::ImportFormat;
 
-/// Recognizes the format of a file; `None` if it is not JSON.
+/// Whether the start of a file is empty, or has an object on a line of its own that is a record or precedes another line.
+pub(super) fn starts_jsonl(start: &str) -> bool {
+    let mut lines = start.trim().lines();
+    let Some(first) = lines.next() else { return true };
+    serde_json::from_str::<Members<'_>>(first).is_ok_and(|Members(members)| {
+        lines.next().is_some() || members.iter().any(|(name, _)| name == "key" || name == "key64")
+    })
+}
+
+/// Whether the start of a file is that of an export in jsonl.
+pub(super) fn starts_export(start: &str) -> bool {
+    start.lines().next().is_none_or(|first| parse_line(first).is_ok())
+}
+
+pub(super) fn is_object(text: &str) -> bool {
+    text.trim_start().starts_with('{') && serde_json::from_str::<IgnoredAny>(text).is_ok()
+}
+
+/// Whether a file is an object of strings with whole keys, as `--format json` exports it.
+pub(super) fn is_flat_export(text: &str, prefix: &[u8]) -> bool {
+    serde_json::from_str(text).is_ok_and(|Members(members)| {
+        members.iter().all(|(_, value)| value.get().starts_with('"'))
+            && members.iter().any(|(name, _)| name.as_bytes().starts_with(prefix))
+    })
+}
+
+/// Recognizes the format of a file that is not jsonl; `None` if it is not JSON.
 pub(super) fn detect(text: &str, prefix: &[u8], prunes: bool) -> Option<ImportFormat> {
     #[derive(Deserialize)]
     struct Response {
@@ -27,21 +56,11 @@ pub(super) fn detect(text: &str, prefix: &[u8], prunes: bool) -> Option<ImportFo
         cluster_id: Option<IgnoredAny>,
     }
     let text = text.trim();
-    if text.is_empty() {
-        return Some(ImportFormat::Jsonl);
-    }
     if !text.starts_with('{') {
         return text.starts_with('[').then_some(ImportFormat::Consul);
     }
     if serde_json::from_str::<Response>(text).is_ok_and(|response| response.header.cluster_id.is_some()) {
         return Some(ImportFormat::Etcd);
-    }
-    let first_line = text.split_once('\n').map_or(text, |(first, _)| first);
-    let is_record = serde_json::from_str::<Members<'_>>(first_line).is_ok_and(|Members(members)| {
-        first_line != text || members.iter().any(|(name, _)| name == "key" || name == "key64")
-    });
-    if is_record {
-        return Some(ImportFormat::Jsonl);
     }
     let is_whole_key = |name: &str| name.contains('/') || name.as_bytes().starts_with(prefix);
     let is_nested = serde_json::from_str(text).is_ok_and(|Members(members)| {
@@ -51,11 +70,23 @@ pub(super) fn detect(text: &str, prefix: &[u8], prunes: bool) -> Option<ImportFo
     Some(if is_nested { ImportFormat::NestedJson } else { ImportFormat::Json })
 }
 
-/// Parses jsonl. Blank lines and unknown fields are ignored.
-pub(super) fn parse_lines(text: &str, contents: &mut Contents) -> Result<(), Invalid> {
-    for (line, text) in (1..).zip(text.lines()).filter(|(_, text)| !text.trim().is_empty()) {
-        let (key, value, deadline_ms) = parse_line(text).map_err(|why| Invalid::at(line, why))?;
-        contents.add_until(line, key, value, deadline_ms)?;
+/// Parses jsonl, of which `text` has been read. Blank lines and unknown fields are ignored.
+pub(super) fn parse_lines(
+    mut text: String,
+    mut reader: TextReader<impl Read>,
+    contents: &mut Contents,
+) -> Result<(), Invalid> {
+    let mut line = 0;
+    while !text.is_empty() {
+        for record in text.lines() {
+            line += 1;
+            if !record.trim().is_empty() {
+                let (key, value, deadline_ms) = parse_line(record).map_err(|why| Invalid::at(line, why))?;
+                contents.add_until(line, key, value, deadline_ms)?;
+            }
+        }
+        text.clear();
+        reader.read_line(&mut text, contents.limit("a line of jsonl"))?;
     }
     Ok(())
 }

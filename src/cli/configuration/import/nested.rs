@@ -1,12 +1,12 @@
-//! Nested documents in YAML or JSON: a mapping is a folder, and everything else in it is a key.
+//! Nested documents in YAML, TOML or JSON: a mapping is a folder, and everything else in it is a key.
 //!
 //! Stored values have no types. An export writes a value without quotes if it [is typed](is_typed), so an import
 //! warns of the scalars for which that guess would be wrong. It refuses only what would lose or merge data.
 
 use std::collections::BTreeSet;
 
-pub(super) use lograft_client::nested::MAX_DEPTH;
 use lograft_client::nested::{Document, is_exact, is_index, is_typed};
+use lograft_config::yaml::{MAX_DEPTH, Member, Node};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
@@ -15,49 +15,41 @@ use super::{json, quote_key, yaml};
 use crate::cli::configuration::history::prefix_flag;
 use crate::cli::exit::print_first;
 
-/// A part of a document.
-#[derive(Clone, Debug)]
-pub(super) enum Node {
-    Null,
-    Text(String),
-    /// A number or a boolean, as it was written.
-    Literal(String),
-    List(Vec<Node>),
-    Map(Vec<Member>),
+// An import reads back whatever an export writes.
+const _: () = assert!(lograft_client::nested::MAX_DEPTH <= MAX_DEPTH);
+
+/// Whether a document holds a scalar for which `test` is true.
+fn has_scalar(node: &Node, test: fn(&Node) -> bool) -> bool {
+    match node {
+        Node::Null | Node::Text(_) | Node::Plain(_) | Node::Literal(_) => test(node),
+        Node::List(items) => items.iter().any(|item| has_scalar(item, test)),
+        Node::Map(members) => members.iter().any(|member| has_scalar(&member.value, test)),
+    }
 }
 
-#[derive(Clone, Debug)]
-pub(super) struct Member {
-    pub(super) name: String,
-    pub(super) line: usize,
-    pub(super) value: Node,
+/// Compact JSON. A number that only YAML can spell becomes a string.
+fn to_json(node: &Node) -> String {
+    let member = |member: &Member| format!("{}:{}", Value::from(&*member.name), to_json(&member.value));
+    match node {
+        Node::Null => "null".to_owned(),
+        Node::Literal(text) if is_boolean(text) => text.to_ascii_lowercase(),
+        Node::Literal(text) if !is_yaml_only(text) => text.clone(),
+        Node::Text(text) | Node::Plain(text) | Node::Literal(text) => Value::from(&**text).to_string(),
+        Node::List(items) => format!("[{}]", items.iter().map(to_json).collect::<Vec<_>>().join(",")),
+        Node::Map(members) => format!("{{{}}}", members.iter().map(member).collect::<Vec<_>>().join(",")),
+    }
 }
 
-impl Node {
-    /// Whether it holds a literal for which `test` is true.
-    fn has_literal(&self, test: fn(&str) -> bool) -> bool {
-        match self {
-            Self::Null | Self::Text(_) => false,
-            Self::Literal(text) => test(text),
-            Self::List(items) => items.iter().any(|item| item.has_literal(test)),
-            Self::Map(members) => members.iter().any(|member| member.value.has_literal(test)),
-        }
-    }
-
-    /// Compact JSON. A number that only YAML can spell becomes a string.
-    fn to_json(&self) -> String {
-        let member = |member: &Member| format!("{}:{}", Value::from(&*member.name), member.value.to_json());
-        match self {
-            Self::Null => "null".to_owned(),
-            Self::Literal(text) if is_boolean(text) => text.to_ascii_lowercase(),
-            Self::Literal(text) if !is_yaml_only(text) => text.clone(),
-            Self::Text(text) | Self::Literal(text) => Value::from(&**text).to_string(),
-            Self::List(items) => {
-                format!("[{}]", items.iter().map(Self::to_json).collect::<Vec<_>>().join(","))
-            }
-            Self::Map(members) => format!("{{{}}}", members.iter().map(member).collect::<Vec<_>>().join(",")),
-        }
-    }
+/// Returns the total size of the keys of a node, whose own key has `own_bytes`. Each key repeats the names of its
+/// folders, so a small file can have very large keys.
+fn key_bytes(node: &Node, own_bytes: usize, indexes_lists: bool) -> usize {
+    let inside = |name_bytes: usize, node| key_bytes(node, own_bytes + 1 + name_bytes, indexes_lists);
+    let total = match node {
+        Node::Map(members) => members.iter().map(|member| inside(member.name.len(), &member.value)).sum(),
+        Node::List(items) if indexes_lists => items.iter().map(|item| inside(1, item)).sum(),
+        Node::Null | Node::Text(_) | Node::Plain(_) | Node::Literal(_) | Node::List(_) => 0,
+    };
+    own_bytes.max(total)
 }
 
 fn is_boolean(literal: &str) -> bool {
@@ -73,7 +65,8 @@ fn is_yaml_only(literal: &str) -> bool {
 /// value at the next import.
 pub(in crate::cli) fn may_be_misread(value: &[u8]) -> bool {
     let Ok(value) = str::from_utf8(value) else { return false };
-    is_typed(value) && json::parse_nested(value).is_ok_and(|node| node.has_literal(|text| !is_exact(text)))
+    let is_inexact = |node: &Node| matches!(node, Node::Literal(text) if !is_exact(text));
+    is_typed(value) && json::parse_nested(value).is_ok_and(|node| has_scalar(&node, is_inexact))
 }
 
 /// Checks that names can be appended to a prefix.
@@ -90,6 +83,8 @@ pub(in crate::cli) fn check_folder(prefix: &[u8]) -> Result<(), String> {
 /// Adds the keys of a document below the prefix of `contents`.
 pub(super) fn flatten(document: Node, contents: &mut Contents) -> Result<(), Invalid> {
     check_folder(&contents.prefix).map_err(Invalid::new)?;
+    let size_bytes = key_bytes(&document, contents.prefix.len(), contents.indexes_lists);
+    contents.limit("the keys of a nested file together").check(size_bytes)?;
     let Node::Map(members) = document else {
         return Err(Invalid::new("expected a mapping of names to values"));
     };
@@ -128,6 +123,16 @@ fn add_folder(
         if !names.insert(name) {
             return refuse("the name occurs twice");
         }
+        let is_folder =
+            matches!(value, Node::Map(_)) || contents.indexes_lists && matches!(value, Node::List(_));
+        if !is_folder
+            && has_scalar(&value, |node| matches!(node, Node::Plain(text) if yaml::is_typed_in_1_1(text)))
+        {
+            warn(
+                "YAML 1.1 reads a boolean, number or date here, but an export would quote it as text: write true, \
+                 false or plain digits, or add quotes",
+            );
+        }
         let (text, is_text) = match value {
             Node::Map(members) if !members.is_empty() => {
                 if contents.indexes_lists
@@ -145,7 +150,7 @@ fn add_folder(
                 continue;
             }
             Node::List(_) | Node::Map(_) if contents.indexes_lists => {
-                let text = value.to_json();
+                let text = to_json(&value);
                 let advice = if text == "{}" { "write true to enable it" } else { "leave it out" };
                 warn(&format!("it is stored as the text {text}; for Traefik, {advice}"));
                 (text, false)
@@ -154,13 +159,13 @@ fn add_folder(
                 contents.add_null(line, key)?;
                 continue;
             }
-            Node::Text(text) => (text, true),
+            Node::Text(text) | Node::Plain(text) => (text, true),
             Node::Literal(text) => (text, false),
             Node::List(_) | Node::Map(_) => {
-                if value.has_literal(is_yaml_only) {
+                if has_scalar(&value, |node| matches!(node, Node::Literal(text) if is_yaml_only(text))) {
                     warn("a list is stored as JSON, so numbers such as 0644 or .5 become strings");
                 }
-                (value.to_json(), false)
+                (to_json(&value), false)
             }
         };
         if is_text == is_typed(&text) {
@@ -221,8 +226,9 @@ mod tests {
             pairs.retain(|key, value| {
                 !key.split('/').any(str::is_empty) && document.add(key.as_bytes(), value.as_bytes()).is_ok()
             });
-            for node in [yaml::parse(&to_yaml(&document, ""), None), json::parse_nested(&document.to_json())]
-            {
+            let exported = to_yaml(&document, "");
+            assert!(pairs.is_empty() || yaml::looks_exported(&exported), "{exported}");
+            for node in [yaml::parse(&exported, None), json::parse_nested(&document.to_json())] {
                 let mut contents = Contents::default();
                 let mut warnings = Vec::new();
                 let Node::Map(members) = node.map_err(|invalid| invalid.why).unwrap() else {

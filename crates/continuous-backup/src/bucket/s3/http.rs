@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -23,6 +24,7 @@ use object_store::client::{
 use tokio::time::timeout;
 use tokio_rustls::rustls::ClientConfig;
 
+use super::retries::Retries;
 use super::variable;
 
 /// A request fails if the server is silent for this long, plus the time for its body at [`MIN_BYTES_PER_SECOND`].
@@ -39,6 +41,9 @@ const MIN_TOKEN_BYTES: usize = 40;
 pub(super) struct Http {
     direct: Client<HttpsConnector<Tcp>, HttpRequestBody>,
     proxy: Option<Arc<Proxy>>,
+    retries: Arc<Retries>,
+    /// Whether a response has named the version of an object.
+    has_seen_versions: Arc<AtomicBool>,
 }
 
 /// Only for `https://`, because the services that supply a machine's credentials use `http://`.
@@ -49,15 +54,20 @@ struct Proxy {
 }
 
 impl Http {
-    pub(super) fn new() -> io::Result<Self> {
+    pub(super) fn new(retries: Retries) -> io::Result<Self> {
         let config = tls_config()?;
         let with_tls =
             || HttpsConnectorBuilder::new().with_tls_config(config.clone()).https_or_http().enable_http1();
         let builder = Client::builder(TokioExecutor::new());
-        let direct = builder.build(with_tls().build());
+        let mut tcp = Tcp::new();
+        tcp.enforce_http(false);
+        tcp.set_connect_timeout(Some(SILENCE / 2));
+        let direct = builder.build(with_tls().wrap_connector(tcp));
+        let http =
+            Self { direct, proxy: None, retries: Arc::new(retries), has_seen_versions: Arc::default() };
 
         let Some(url) = variable("HTTPS_PROXY").or_else(|| variable("https_proxy")) else {
-            return Ok(Self { direct, proxy: None });
+            return Ok(http);
         };
         let any_server = "https://server".parse().expect("the URL should be valid");
         let proxy = Matcher::builder().https(&url).build().intercept(&any_server);
@@ -65,7 +75,7 @@ impl Http {
         else {
             // The variable may be meant for other programs.
             tracing::warn!("ignoring HTTPS_PROXY, which is no http:// or https:// URL");
-            return Ok(Self { direct, proxy: None });
+            return Ok(http);
         };
         let mut tunnel = Tunnel::new(proxy.uri().clone(), with_tls().build());
         if let Some(credentials) = proxy.basic_auth() {
@@ -74,11 +84,15 @@ impl Http {
 
         let exceptions = variable("NO_PROXY").or_else(|| variable("no_proxy")).unwrap_or_default();
         if exceptions == "*" {
-            return Ok(Self { direct, proxy: None });
+            return Ok(http);
         }
         let matcher = Matcher::builder().https(url).no(exceptions).build();
         let client = builder.build(with_tls().wrap_connector(tunnel));
-        Ok(Self { direct, proxy: Some(Arc::new(Proxy { matcher, client })) })
+        Ok(Self { proxy: Some(Arc::new(Proxy { matcher, client })), ..http })
+    }
+
+    pub(super) fn has_seen_versions(&self) -> bool {
+        self.has_seen_versions.load(Ordering::Relaxed)
     }
 
     async fn send(
@@ -88,14 +102,29 @@ impl Http {
     ) -> Result<HttpResponse, Box<dyn Error + Send + Sync>> {
         let sending = Duration::from_secs(request.body().content_length() as u64 / MIN_BYTES_PER_SECOND);
         let credentials = credentials(&request);
+        let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type="));
+        let is_signed = request.headers().contains_key("x-amz-date");
         let response = match proxy {
             Some(proxy) => proxy.client.request(request),
             None => self.direct.request(request),
         };
         let (mut head, mut body) = timeout(SILENCE + sending, response).await??.into_parts();
+        if is_signed {
+            self.retries.answered();
+        }
+        if head.headers.get("x-amz-version-id").is_some_and(|id| id != "null") {
+            self.has_seen_versions.store(true, Ordering::Relaxed);
+        }
         let mut data = Vec::new();
         while let Some(frame) = timeout(SILENCE, body.frame()).await? {
             data.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        }
+        if head.status.is_success() && is_listing && is_cut(&String::from_utf8_lossy(&data)) {
+            // The library would take this page for the last one.
+            head.status = 501.try_into()?;
+            let why =
+                "the listing is cut without a continuation token: the server must support ListObjectsV2";
+            return Ok(HttpResponse::from_parts(head, why.to_owned().into()));
         }
         if head.status.is_success() {
             return Ok(HttpResponse::from_parts(head, data.into()));
@@ -110,6 +139,9 @@ impl Http {
             // The library drops the body of a redirect.
             text += &format!(" (sent as {})", head.status);
             head.status = 421.try_into()?;
+        }
+        if matches!(head.status.as_u16(), 408 | 429 | 500 | 502..) {
+            self.retries.announce(&format!("{} {text}", head.status));
         }
         Ok(HttpResponse::from_parts(head, text.into()))
     }
@@ -148,10 +180,21 @@ fn credentials(request: &HttpRequest) -> Vec<String> {
     all
 }
 
+/// Returns the text of the first element with this name.
+fn element<'a>(document: &'a str, name: &str) -> Option<&'a str> {
+    Some(document.split_once(&format!("<{name}>"))?.1.split_once('<')?.0.trim())
+}
+
+/// Whether a listing has more objects, but no way to ask for them.
+fn is_cut(listing: &str) -> bool {
+    element(listing, "IsTruncated").is_some_and(|text| text.eq_ignore_ascii_case("true"))
+        && element(listing, "NextContinuationToken").is_none_or(str::is_empty)
+}
+
 /// Returns the code and the message of an error document. Its other elements repeat the request.
 fn explanation(document: &str, credentials: &[String]) -> String {
-    let element = |name: &str| Some(document.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
-    let elements: Vec<_> = ["Code", "Message"].into_iter().filter_map(element).collect();
+    let elements: Vec<_> =
+        ["Code", "Message"].into_iter().filter_map(|name| element(document, name)).collect();
     let mut text = elements.join(": ");
     for (entity, character) in
         [("&quot;", "\""), ("&#34;", "\""), ("&apos;", "'"), ("&#39;", "'"), ("&amp;", "&")]
@@ -175,7 +218,13 @@ impl HttpService for Http {
         let route = if proxy.is_some() { " through the proxy" } else { "" };
         // Every request of a backup may be repeated.
         self.send(request, proxy).await.map_err(|error| {
-            HttpError::new_boxed(HttpErrorKind::Request, (wording::root_cause(&*error) + route).into())
+            let cause = wording::root_cause(&*error) + route;
+            let kind = if self.retries.allows_retry(&cause) {
+                HttpErrorKind::Request
+            } else {
+                HttpErrorKind::Unknown
+            };
+            HttpError::new_boxed(kind, cause.into())
         })
     }
 }

@@ -1,0 +1,103 @@
+//! Decides the format of a file. An export is recognized under any name. Otherwise a known extension decides, and else
+//! the contents do.
+
+use std::path::Path;
+
+use clap::ValueEnum;
+
+use super::file::Invalid;
+use super::{env, json, yaml};
+
+/// The extensions of formats that an import would misread, or refuse for an obscure reason.
+const UNSUPPORTED: &[&str] =
+    &["csv", "hcl", "hocon", "ini", "json5", "jsonc", "plist", "tf", "tfvars", "tsv", "xml"];
+
+/// The values of `--format`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum ImportFormat {
+    /// One {"key":…,"value":…} per line, or key64 and value64 in base64
+    Jsonl,
+    /// One object that maps keys to values; a value that is not a string is stored as JSON
+    Json,
+    /// Nested mappings, which become folders below the prefix
+    Yaml,
+    /// The same in JSON; detected if no top-level name has a slash or the prefix
+    NestedJson,
+    /// The same in TOML
+    Toml,
+    /// NAME=value lines, as dotenv reads them
+    Env,
+    /// Java's properties
+    Properties,
+    /// The output of `consul kv export`
+    Consul,
+    /// The output of `etcdctl get -w json`
+    Etcd,
+    /// A file from `lograft backup`
+    Backup,
+}
+
+/// What the name of a file says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Named {
+    Format(ImportFormat),
+    Unsupported(&'static str),
+    Nothing,
+}
+
+impl Named {
+    pub(super) fn of(path: &Path) -> Self {
+        let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+        let mut extensions = name.split('.').skip(1).collect::<Vec<_>>().into_iter().rev();
+        // These are the marks of packing, and of a copy.
+        let extension = extensions.find(|extension| {
+            !["age", "gz", "bak", "dist", "example", "sample", "template", "txt"].contains(extension)
+        });
+        match extension.unwrap_or_default() {
+            "yaml" | "yml" => Self::Format(ImportFormat::Yaml),
+            "toml" => Self::Format(ImportFormat::Toml),
+            "env" => Self::Format(ImportFormat::Env),
+            "properties" => Self::Format(ImportFormat::Properties),
+            other => UNSUPPORTED
+                .iter()
+                .find(|known| **known == other)
+                .map_or(Self::Nothing, |known| Self::Unsupported(known)),
+        }
+    }
+}
+
+/// Whether a file is jsonl, given its first two lines that are not blank.
+pub(super) fn is_jsonl(named: Named, start: &str) -> bool {
+    if named == Named::Nothing { json::starts_jsonl(start) } else { json::starts_export(start) }
+}
+
+/// Returns the format of a file that is neither jsonl nor a backup.
+pub(super) fn decide(named: Named, text: &str, prefix: &[u8], prunes: bool) -> Result<ImportFormat, Invalid> {
+    let as_json = || json::detect(text, prefix, prunes);
+    Ok(match named {
+        Named::Nothing => as_json()
+            .unwrap_or_else(|| if yaml::detect(text) { ImportFormat::Yaml } else { ImportFormat::Env }),
+        _ if env::is_export(text) => ImportFormat::Env,
+        // JSON is YAML too, but the names in a flat export are whole keys.
+        Named::Format(ImportFormat::Yaml) if json::is_flat_export(text, prefix) => ImportFormat::Json,
+        Named::Format(ImportFormat::Yaml) => ImportFormat::Yaml,
+        _ if json::is_object(text) => as_json().unwrap_or(ImportFormat::Json),
+        // `name: value` is valid in both formats, but only Java keeps the quotes.
+        Named::Format(ImportFormat::Properties) if !text.contains("\n  ") => {
+            if text.contains('"') && yaml::looks_exported(text) {
+                return Err(Invalid::new(
+                    "it may be an export in YAML: pass --format yaml or --format properties",
+                ));
+            }
+            ImportFormat::Properties
+        }
+        _ if yaml::looks_exported(text) => ImportFormat::Yaml,
+        Named::Format(format) => format,
+        Named::Unsupported(extension) => {
+            return Err(Invalid::new(format!(
+                ".{extension} files are not supported: convert it to JSON, YAML or TOML, or name its true format with \
+                 --format"
+            )));
+        }
+    })
+}
