@@ -3,21 +3,16 @@
 import { conditionalSet, get, txn, writeKey } from "./api.js";
 import { download, h } from "./dom.js";
 import {
-  bytesToKey,
   count,
-  decode,
-  encode,
   fileName,
   keyOf,
-  keyToBytes,
   plural,
   sameBytes,
   showKey,
   size,
-  textToKey,
   valueOf,
 } from "./format.js";
-import { jsonError, objectMembers } from "./json.js";
+import { parseFile } from "./import-file.js";
 import { badge, checkbox, notice, openDialog, toast } from "./widgets.js";
 
 export const BATCH_KEYS = 96;
@@ -148,53 +143,6 @@ export function exportDialog(prefix) {
   });
 }
 
-function exactText(text) {
-  if (!text.isWellFormed()) throw new Error("a string has half of a surrogate pair");
-  return encode(text);
-}
-
-function parseLine(line) {
-  const record = JSON.parse(line);
-  const field = (object, name) => {
-    const [text, base64] = [object?.[name], object?.[`${name}64`]];
-    if (typeof text === "string" && base64 === undefined) return exactText(text);
-    if (typeof base64 === "string" && text === undefined) return keyToBytes(atob(base64));
-    throw new Error(`expected either "${name}" or "${name}64", as a string`);
-  };
-  const key = bytesToKey(field(record, "key"));
-  const { expiring } = record;
-  if (expiring?.constructor !== Object) return [key, field(record, "value")];
-  if ("value" in record || "value64" in record) throw new Error('the value of a key with a TTL belongs inside "expiring"');
-  // Without the Z, the time would be read in the browser's time zone.
-  const deadline = /^\d{4}-\d\d-\d\dT.+Z$/.test(expiring.at) ? Date.parse(expiring.at) : NaN;
-  if (Number.isNaN(deadline)) throw new Error('"at" is not a time in UTC, such as 2027-01-21T08:30:00Z');
-  return [key, field(expiring, "value"), deadline];
-}
-
-/** Returns the key, the value and the deadline, if any, of each record. Throws if any part of the file is invalid. */
-function parseFile(bytes) {
-  const source = decode(bytes)?.replace(/^\ufeff/, "");
-  if (source === undefined) throw new Error("the file is not UTF-8: expected JSON Lines or a JSON object");
-  const first = source.trimStart().split("\n", 1)[0];
-  if (first.startsWith("{") && !jsonError(first) && objectMembers(first).some(([name]) => /^key(64)?$/.test(name))) {
-    return source.split("\n").flatMap((line, at) => {
-      try {
-        return line.trim() ? [parseLine(line)] : [];
-      } catch (error) {
-        throw new Error(`line ${at + 1}: ${error.message}`);
-      }
-    });
-  }
-  const problem = source.trimStart().startsWith("{")
-    ? jsonError(source)
-    : "expected JSON Lines or a JSON object; `lograft import` reads more formats";
-  if (problem) throw new Error(problem);
-  return objectMembers(source).map(([name, json]) => [
-    textToKey(name),
-    exactText(json.startsWith('"') ? JSON.parse(json) : json),
-  ]);
-}
-
 /** Returns the `changes` in key order, each with the `revision` that it saw, and the keys that have `expired`. */
 async function plan(pairs, prefix, now, dialog) {
   const [changes, expired] = [[], []];
@@ -208,7 +156,6 @@ async function plan(pairs, prefix, now, dialog) {
     const [stored, last] = [new Map(named.map((kv) => [keyOf(kv), kv])), page.more && keyOf(page.kvs.at(-1))];
     for (; at < pairs.length && (!last || pairs[at][0] <= last); at += 1) {
       const [key, value, deadline] = pairs[at];
-      if (key === pairs[at - 1]?.[0]) throw new Error(`the file has ${showKey(key)} twice`);
       const old = stored.get(key);
       if (deadline <= now()) expired.push(key);
       else if (old?.isGranted) throw heldError(key);
@@ -260,8 +207,9 @@ export function importDialog(prefix, changed) {
     if (!file) throw new Error("choose a file");
     if (file.size > MAX_FILE_BYTES)
       throw new Error(`the file is larger than ${size(MAX_FILE_BYTES)}: use \`lograft import\``);
-    const all = parseFile(new Uint8Array(await file.arrayBuffer()));
-    const pairs = all.filter(([key]) => key && key.startsWith(prefix));
+    const { records: all, nulls } = parseFile(new Uint8Array(await file.arrayBuffer()));
+    const pairs = all.filter(([key]) => key.startsWith(prefix));
+    const emptied = nulls.filter((key) => key.startsWith(prefix)).map((key) => ({ key }));
     const now = await readClock(dialog.signal);
     const { changes, expired } = await plan(pairs, prefix, now, dialog);
     const unchanged = pairs.length - changes.length - expired.length;
@@ -283,6 +231,7 @@ export function importDialog(prefix, changed) {
       body: [
         h("p", `${count(added)} to add, ${count(changes.length - added)} to change, ${count(unchanged)} unchanged.`),
         omittedList(expired, "whose deadline has passed"),
+        emptied.length > 0 && [notice("warning", "A null is stored as an empty value."), keyList(emptied)],
         all.length > pairs.length &&
           notice(
             "warning",
