@@ -18,8 +18,8 @@ x-node: &node
 
 x-tls: &tls
   LOGRAFT_INITIAL_CLUSTER: n1=https://n1:2380,n2=https://n2:2380,n3=https://n3:2380
-  LOGRAFT_LISTEN_CLIENT_URLS: https://0.0.0.0:2379
-  LOGRAFT_LISTEN_PEER_URLS: https://0.0.0.0:2380
+  LOGRAFT_LISTEN_CLIENT_URLS: "https://[::]:2379"
+  LOGRAFT_LISTEN_PEER_URLS: "https://[::]:2380"
   # Listener for the health check, which has no client certificate. Bind to 0.0.0.0 to let Prometheus scrape it.
   LOGRAFT_LISTEN_METRICS_URLS: http://127.0.0.1:2381
   LOGRAFT_TRUSTED_CA_FILE: /var/lib/certs/clients.crt

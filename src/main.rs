@@ -7,5 +7,8 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    if cfg!(target_feature = "crt-static") {
+        lograft_os::dns::avoid_plugins();
+    }
     lograft::cli::main()
 }

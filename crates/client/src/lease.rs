@@ -197,12 +197,12 @@ impl Renewals {
 /// Builds a lease name from `purpose`, the process id and the hostname: `cleanup, pid 4711 on web1`.
 fn name_for(purpose: &str) -> String {
     // In a container, the hostname identifies the pod or container.
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let holder = match lograft_net::simulated() {
         // A simulation must be deterministic across processes.
         Some(_) => "simulated".to_owned(),
         None if host.is_empty() => format!("pid {}", std::process::id()),
-        None => format!("pid {} on {}", std::process::id(), host.trim()),
+        None => format!("pid {} on {host}", std::process::id()),
     };
     if purpose.is_empty() {
         return holder;

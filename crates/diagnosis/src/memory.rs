@@ -64,7 +64,14 @@ pub(super) fn unmet_need<'a>(cluster: &Cluster<'a>, member: &v1::Member) -> Opti
 }
 
 fn check_shortage(name: &str, memory: &v1::MemoryStatus) -> Option<Finding> {
-    if memory.limit_bytes == 0 || memory.used_bytes < memory.limit_bytes / 100 * SHORT_PERCENT {
+    if memory.limit_bytes == 0 {
+        let text = format!(
+            "{name} does not know how much memory it has, so the kernel may kill it before it refuses writes: set \
+             --memory-limit"
+        );
+        return Some(Finding::warning(text).for_member(name));
+    }
+    if memory.used_bytes < memory.limit_bytes / 100 * SHORT_PERCENT {
         return None;
     }
     let text = format!(

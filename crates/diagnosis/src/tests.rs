@@ -467,6 +467,8 @@ fn memory_is_a_problem_only_if_the_data_or_a_member_nears_its_limit() {
     assert_found(&full, &["Error", "91 MiB of 90 MiB"]);
     assert_eq!(found(&full).lines().count(), 1);
 
+    assert_found(&[at_home(with_memory(1, 0, 1))], &["Warning", "n1 does not know", "--memory-limit"]);
+
     let mut status = with_memory(1, 256, 80);
     assert_found(&[at_home(status.clone())], &["Warning", "80 MiB", "beyond 90 MiB"]);
 

@@ -1,4 +1,4 @@
-//! Reverse name lookups, which the standard library lacks.
+//! What the standard library lacks for name lookups.
 
 use std::ffi::CStr;
 use std::net::{IpAddr, SocketAddr};
@@ -29,4 +29,24 @@ pub fn host_name(address: IpAddr) -> Option<String> {
         return None;
     }
     Some(CStr::from_bytes_until_nul(&name).ok()?.to_str().ok()?.to_owned())
+}
+
+/// Makes glibc look up hosts only in `/etc/hosts` and DNS, and users only in `/etc/passwd`. A statically linked program
+/// must call this first: it crashes in the plugins that `nsswitch.conf` names, such as `myhostname` or `resolve`.
+#[cfg_attr(target_env = "gnu", expect(unsafe_code, reason = "the call has no safe wrapper"))]
+pub fn avoid_plugins() {
+    #[cfg(target_env = "gnu")]
+    {
+        unsafe extern "C" {
+            fn __nss_configure_lookup(
+                database: *const libc::c_char,
+                services: *const libc::c_char,
+            ) -> libc::c_int;
+        }
+        for (database, services) in [(c"hosts", c"files dns"), (c"passwd", c"files")] {
+            // SAFETY: both strings end with a NUL, and glibc copies what it keeps.
+            let status = unsafe { __nss_configure_lookup(database.as_ptr(), services.as_ptr()) };
+            debug_assert_eq!(status, 0, "glibc should know {database:?}");
+        }
+    }
 }

@@ -187,6 +187,9 @@ impl Server {
         Box::pin(async {
             cargo_features::check(&config)?;
             config.budget = detect_budget(config.limits.max_memory_bytes);
+            if config.budget.limit_bytes == 0 && lograft_net::simulated().is_none() {
+                tracing::warn!("cannot learn how much memory this machine has: set --memory-limit");
+            }
             let lifecycle = Lifecycle::new(&config)?;
             let audit = open_audit(&config)?;
             let root_token =

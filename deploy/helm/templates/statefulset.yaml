@@ -141,9 +141,9 @@ env:
   - name: LOGRAFT_ALLOWED_HOST
     value: "{{ $name }}.{{ $namespace }},.{{ $name }}-nodes.{{ $namespace }}{{ with get .Values.settings "allowed-host" }},{{ join "," . }}{{ end }}"
   # Listener for probes and Prometheus, without TLS or authentication.
-  - {name: LOGRAFT_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381"}
-  - {name: LOGRAFT_LISTEN_CLIENT_URLS, value: "{{ $scheme }}://0.0.0.0:2379"}
-  - {name: LOGRAFT_LISTEN_PEER_URLS, value: "{{ $scheme }}://0.0.0.0:2380"}
+  - {name: LOGRAFT_LISTEN_METRICS_URLS, value: "http://[::]:2381"}
+  - {name: LOGRAFT_LISTEN_CLIENT_URLS, value: "{{ $scheme }}://[::]:2379"}
+  - {name: LOGRAFT_LISTEN_PEER_URLS, value: "{{ $scheme }}://[::]:2380"}
   - {name: LOGRAFT_ADVERTISE_CLIENT_URLS, value: "{{ $url }}:2379"}
   - {name: LOGRAFT_INITIAL_ADVERTISE_PEER_URLS, value: "{{ $url }}:2380"}
   {{- if .Values.tls.secretName }}

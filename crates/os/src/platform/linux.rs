@@ -113,11 +113,16 @@ pub(crate) fn disable_huge_pages() {
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, on, unused, unused, unused) };
 }
 
+/// A sandbox may hide `/proc/meminfo`, but in an LXC container only that file has the container's share.
+#[expect(unsafe_code, reason = "the `sysinfo` of rustix panics where a sandbox forbids the call")]
 pub(crate) fn machine_memory_bytes() -> Option<u64> {
-    let text = fs::read_to_string("/proc/meminfo").ok()?;
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let kibibytes: u64 = total.split_whitespace().next()?.parse().ok()?;
-    Some(kibibytes << 10)
+    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next());
+    let listed = total.and_then(|kibibytes| kibibytes.parse::<u64>().ok()).map(|kibibytes| kibibytes << 10);
+    // SAFETY: the call takes only an integer. It makes the system call `sysinfo`.
+    let pages = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) };
+    let asked = u64::try_from(pages).ok().map(|pages| pages * rustix::param::page_size() as u64);
+    listed.into_iter().chain(asked).filter(|bytes| *bytes > 0).min()
 }
 
 #[expect(unsafe_code, reason = "`pre_exec` is unsafe: its closure runs between fork and exec")]

@@ -300,6 +300,9 @@ fn stop_loops(stop: &mut watch::Sender<bool>) -> impl Future<Output = ()> + use<
 
 async fn listen(address: ListenAddress) -> std::io::Result<Listener> {
     match address {
+        ListenAddress::Tcp(address) if address.ip() == std::net::Ipv6Addr::UNSPECIFIED => {
+            Listener::bind_dual_stack(address.port()).await
+        }
         ListenAddress::Tcp(address) => Listener::bind(address).await,
         ListenAddress::DualStack(port) => Listener::bind_dual_stack(port).await,
         ListenAddress::Unix(path) => Listener::bind_unix(path).await,

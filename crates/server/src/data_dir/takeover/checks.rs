@@ -92,8 +92,23 @@ pub(crate) fn check_survey(config: &ServerConfig, survey: &Survey) -> Vec<Findin
     for warning in older_releases::warnings(&survey.clients, config.client_tls.is_some()) {
         findings.push(Finding::new(Grade::Warning, "clients", warning));
     }
+    findings.extend(check_version(&config.etcd_version, survey.clients.minor_version));
     findings.extend(check_resources(config, survey));
     findings
+}
+
+/// Warns if the clients will be told of an older etcd than they know.
+fn check_version(reported: &str, minor_version: Option<u32>) -> Option<Finding> {
+    let minor = minor_version?;
+    let reported_minor: u32 = reported.strip_prefix("3.")?.split('.').next()?.parse().ok()?;
+    if reported_minor >= minor {
+        return None;
+    }
+    let text = format!(
+        "this is etcd 3.{minor}, but Lograft reports {reported}, which clients with RejectOldCluster may refuse: \
+         set --etcd-version, as LOGRAFT_ETCD_VERSION=3.{minor}.0"
+    );
+    Some(Finding::new(Grade::Warning, "clients", text))
 }
 
 fn check_data(config: &ServerConfig, survey: &Survey) -> Vec<Finding> {
