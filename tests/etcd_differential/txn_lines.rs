@@ -19,6 +19,7 @@ const VALUES: &[(&str, &[u8])] = &[
     (r#"a="b""#, br#"a="b""#),
     ("a\u{a0}b", "a\u{a0}b".as_bytes()),
     ("-- -5", b"-5"),
+    ("-- #fff", b"#fff"),
     (r#"'{"a": "b\n"}'"#, br#"{"a": "b\n"}"#),
     (r#""two  words # and more""#, b"two  words # and more"),
     (r#""\a\b\f\n\r\t\v\\\"'""#, b"\x07\x08\x0c\n\r\t\x0b\\\"'"),

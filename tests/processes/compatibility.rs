@@ -147,6 +147,19 @@ async fn a_node_starts_on_the_data_directory_of_every_version() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_without_the_empty_files_opens_too() {
+    let version = fixture("ea2e49bf");
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    unpack_data_dir(&version, node);
+    for name in ["LOCK", "log.started"] {
+        fs::remove_file(node.data_dir.join(name)).expect("the file exists");
+    }
+    assert_intact(&node.data_dir);
+    assert_serves_the_recorded_responses(node, &version).await;
+}
+
 fn read_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let paths = fs::read_dir(dir).expect("a data directory").map(|entry| entry.expect("an entry").path());
     let files = paths.filter(|path| path.is_file());

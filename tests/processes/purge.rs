@@ -73,5 +73,8 @@ async fn a_compaction_through_etcds_api_replaces_no_file_and_can_be_followed_by_
         succeeds(node, &["compact", "--yes"]);
     }
     until("the value has left", async || !holds_secret(node)).await;
-    assert_eq!(node.logged("wrote a snapshot").len(), 2, "the one that was requested, and one for the purge");
+
+    // One was requested, one is for the purge, and the third lets the node survive a corrupt one.
+    node.set("later", "write").await.expect("a write");
+    until("there is a spare snapshot", async || node.logged("wrote a snapshot").len() == 3).await;
 }

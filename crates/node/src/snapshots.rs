@@ -117,6 +117,8 @@ pub(crate) struct Snapshots {
     /// The index of the last log entry that could not be read. Once a snapshot covers this entry, all log entries up to
     /// the snapshot's index are discarded.
     unreadable: LogIndex,
+    /// Whether a purge has left no snapshot to fall back on if the newest one is corrupt.
+    lacks_spare: bool,
     /// Whether the log may hold entries that are no longer needed.
     compaction_is_due: bool,
     /// Whether there may be snapshots that are no longer needed.
@@ -252,7 +254,9 @@ impl Snapshots {
         let by_memory = entries >= config.buffer_sizes.snapshot_entries;
         let is_free = matches!(self.stage, SnapshotStage::Idle) && self.pause_ticks == 0;
         let by_corruption = self.lacks_snapshot() && store.applied() >= self.missing;
-        is_free && (by_corruption || entries > 0 && (by_growth || by_space || by_deletes || by_memory))
+        is_free
+            && (by_corruption
+                || entries > 0 && (self.lacks_spare || by_growth || by_space || by_deletes || by_memory))
     }
 
     /// Adds an applied entry to the log growth since the last snapshot, and clones the store if a snapshot is now due.
@@ -295,6 +299,7 @@ impl Snapshots {
         // Reset the growth counter now, and not when the write finishes, so that all replicas take their next snapshot
         // at the same index however long their writes take.
         let before = std::mem::take(&mut self.since);
+        self.lacks_spare = false;
         self.history_bytes = store.history_line_bytes();
         self.history_limit_bytes = store.hard_history_limit_bytes();
         self.stage = SnapshotStage::Taken { order, delay_ticks, before };
@@ -474,6 +479,7 @@ impl Snapshots {
     pub(crate) fn drop_before(&mut self, index: LogIndex) {
         self.files.retain(|file| file.last.index >= index);
         assert!(!self.files.is_empty(), "a snapshot must cover the entries that the log discards");
+        self.lacks_spare = self.files.len() == 1;
         self.pruning_is_due = true;
     }
 

@@ -295,10 +295,12 @@ impl Directory {
     /// it is not a data directory.
     pub fn open_for_inspection(path: &Path) -> Result<Self, DirectoryError> {
         let no_meta = || DirectoryError::NoMeta { path: path.to_owned() };
-        let lock = HostOs.lock_file(&path.join(LOCK_FILE), false).map_err(|source| match source.kind() {
-            io::ErrorKind::WouldBlock => DirectoryError::InUse { path: path.to_owned() },
-            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => no_meta(),
-            _ => DirectoryError::Io { action: "lock", path: path.join(LOCK_FILE), source },
+        let lock = HostOs.lock_file(&path.join(LOCK_FILE), false).or_else(|source| match source.kind() {
+            io::ErrorKind::WouldBlock => Err(DirectoryError::InUse { path: path.to_owned() }),
+            // A copy may lack this empty file, and no node runs without it.
+            io::ErrorKind::NotFound if HostOs.exists(&path.join(META_FILE)) => Ok(Box::new(()) as Lock),
+            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => Err(no_meta()),
+            _ => Err(DirectoryError::Io { action: "lock", path: path.join(LOCK_FILE), source }),
         })?;
         let directory = Self::locked(path, lock)?;
         directory.check_not_setting_aside()?;

@@ -112,7 +112,7 @@ impl FinalizeTimer {
             return;
         }
 
-        if self.elapsed_ms == 0 {
+        if self.elapsed_ms == 0 && !is_overdue(view) {
             operator_log::finalization_scheduled(view, delay_ms);
         }
         self.elapsed_ms += view.config.tick_ms;

@@ -230,11 +230,7 @@ pub enum Refusal {
         incarnation: u64,
     },
     /// The sender's feature level is below the cluster's.
-    #[error(
-        "refused: {name} supports feature level {level}, but the cluster requires {needed}: upgrade it to {}{}",
-        program_name(release(*needed)),
-        if is_outdated(*level) { ", or skip releases by stopping all members before you start the newest" } else { "" }
-    )]
+    #[error("refused: {name} supports feature level {level}, {}", upgrade_advice(*level, *needed))]
     TooOld {
         /// The member's name.
         name: String,
@@ -363,6 +359,17 @@ impl Refusal {
             return Err(Self::TooOld { name: name.to_owned(), level, needed });
         }
         Ok(())
+    }
+}
+
+/// Says what to do about a peer that supports `level`, which is below `needed`.
+fn upgrade_advice(level: u32, needed: u32) -> String {
+    if is_outdated(level) {
+        "which is too old to run beside this release: to skip releases, stop all members, and then start the newest \
+         on each"
+            .to_owned()
+    } else {
+        format!("but the cluster requires {needed}: upgrade it to {}", program_name(release(needed)))
     }
 }
 

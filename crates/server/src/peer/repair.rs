@@ -59,6 +59,13 @@ impl RepairService {
     /// Authenticates the caller. Returns the offer, and the entries that are still to be read from the log.
     async fn offer(&self, request: &Request<v1::FetchRequest>) -> Result<(Offer, Entries), Status> {
         let fetch = Fetch::decode(request)?;
+        // A member of another cluster has no proof, but must learn the true reason.
+        match &self.source {
+            Source::Node(..) => Ok(()),
+            Source::Salvage(fetcher) => check_cluster(&fetcher.cluster, &fetch.cluster),
+            Source::Agreement(own) => fetch.envelope.check(own.identity),
+        }
+        .map_err(|refusal| refused(&refusal))?;
         // A running node checks the caller itself, because it first tells a former member why it is refused.
         if !matches!(self.source, Source::Node(..)) {
             self.dialback.caller(request.extensions()).check().map_err(|refusal| refused(&refusal))?;
@@ -146,7 +153,6 @@ impl<'a> Fetch<'a> {
 
     /// Gets the offer of a node that is being repaired itself.
     async fn ask_salvage(&self, fetcher: &Arc<Fetcher>) -> Result<Offer, Status> {
-        check_cluster(&fetcher.cluster, &self.cluster).map_err(|refusal| refused(&refusal))?;
         let certificate = self.request.extensions().get();
         let offer = fetcher.offer(self.envelope, certificate, self.entries.clone()).await?;
         if fetcher.log.conflicts(&self.log) {

@@ -10,6 +10,7 @@ use lograft_types::{Ancestor, ClusterId, Instance, level};
 use serde_json::{Value, json};
 
 use super::{DirectoryError, Meta};
+use crate::segment::segment_id;
 
 /// The format of a new directory. The node may be joining a cluster that can still be rolled back.
 pub const FORMAT_VERSION: u32 = format_at(level::PREVIOUS);
@@ -70,7 +71,9 @@ pub(super) fn migrate(dir: &Path, found: u64, meta: &mut Value) {
         meta["incarnation"] = json!(1);
         meta["standing"] = json!("member");
     }
-    if found < u64::from(SUMMARY_FORMAT) && HostOs.exists(&dir.join(LOG_MARKER_FILE)) {
+    // A copy may lack the marker, because it is empty.
+    let shows_log = |name: &String| name == LOG_MARKER_FILE || segment_id(name).is_some();
+    if found < u64::from(SUMMARY_FORMAT) && HostOs.list(dir).is_ok_and(|names| names.iter().any(shows_log)) {
         meta["has_log"] = json!(true);
     }
     // Up to release 0.3, only the id of the latest ancestor was recorded.

@@ -185,7 +185,11 @@ fn operation(words: &[&[u8]]) -> Result<v1::Op, String> {
         Op::Set(v1::SetRequest { key, key_bytes, value, value_bytes, ttl_ms, ..Default::default() })
     };
     let op = match *words {
-        [_, b"--prefix" | b"--"] | [b"put" | b"set", b"--" | b"--ttl", _] => return Err(WRONG.to_owned()),
+        // A flag is neither a key nor a value.
+        [_, word] | [_, word, _] | [_, _, word] if is_flag(word) && words[1] != b"--" => {
+            return Err(WRONG.to_owned());
+        }
+        [_, b"--prefix" | b"--"] | [b"put" | b"set", b"--", _] => return Err(WRONG.to_owned()),
         [b"put" | b"set", key, value]
         | [b"put" | b"set", b"--", key, value]
         | [b"put" | b"set", key, b"--", value] => set(key, value, None),
@@ -212,6 +216,12 @@ fn operation(words: &[&[u8]]) -> Result<v1::Op, String> {
         _ => return Err(WRONG.to_owned()),
     };
     Ok(v1::Op { op: Some(op) })
+}
+
+/// Whether a word is a flag of an operation, here or in etcdctl.
+fn is_flag(word: &[u8]) -> bool {
+    let name = word.split(|byte| *byte == b'=').next().unwrap_or(word);
+    matches!(name, b"--" | b"--ttl" | b"--lease" | b"--ignore-value" | b"--ignore-lease" | b"--prev-kv")
 }
 
 /// Returns a word for a text field, or else for its `_bytes` field.
@@ -286,6 +296,7 @@ mod tests {
             ("\nput a", "line 2: not an operation"),
             ("\nput a # no value", "line 2: not an operation"),
             ("\nput a two words", "line 2: not an operation"),
+            ("\nput a --ignore-value", "line 2: not an operation"),
             ("\ndel --prefix", "line 2: not an operation"),
             ("\nput a b --ttl 5", "line 2: \"5\" is not a duration"),
             ("\nput a 'b", "line 2: a quote is not closed"),

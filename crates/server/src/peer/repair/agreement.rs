@@ -107,7 +107,7 @@ struct Replies {
 /// This node's side of the exchange.
 #[derive(Debug)]
 pub(crate) struct Agreement {
-    identity: Identity,
+    pub(super) identity: Identity,
     files: SnapshotFiles,
     first: FirstState,
     /// Names and peer URLs that override those in the snapshot.
@@ -161,7 +161,6 @@ impl Agreement {
         envelope: Envelope,
         certificate: Option<&Arc<Certificate>>,
     ) -> Result<Offer, Status> {
-        envelope.check(self.identity).map_err(|refusal| refused(&refusal))?;
         let Candidate { snapshot, answer: Answer { membership, .. } } = self.candidate.clone();
         let is_shown = |member: &ConfiguredMember| {
             certificate

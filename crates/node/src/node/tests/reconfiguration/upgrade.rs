@@ -63,7 +63,7 @@ fn a_new_cluster_starts_at_the_highest_level_that_all_members_support() {
 fn a_peer_of_an_outdated_release_is_refused_even_before_the_first_configuration() {
     let outdated = HandshakeInfo { feature_level: level::PREVIOUS - 1, ..HandshakeInfo::default() };
     let refusal = three_nodes().node.check_handshake(N3, &outdated, &DiskWatermark::default()).unwrap_err();
-    assert!(refusal.to_string().contains("to lograft 0.6, or skip releases"), "{refusal}");
+    assert!(refusal.to_string().contains("to skip releases, stop all members"), "{refusal}");
 }
 
 #[test]
