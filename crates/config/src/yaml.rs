@@ -4,6 +4,8 @@
 //! merge keys, within a limit.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::Chain;
+use std::option;
 use std::str::Chars;
 
 use yaml_rust2::Yaml;
@@ -68,7 +70,8 @@ pub struct Document {
 /// Fails if the text is not YAML, or exceeds a limit.
 pub fn parse(text: &str) -> Result<Vec<Document>, Problem> {
     let mut reader = Reader {
-        parser: Parser::new_from_str(text),
+        // The library reads an empty block at the very end as a line break, so end with a comment.
+        parser: Parser::new(text.chars().chain(text.ends_with('\n').then_some('#'))),
         line: 1,
         anchors: BTreeMap::new(),
         copied_bytes: 0,
@@ -100,7 +103,7 @@ pub(crate) fn normalize(literal: &str) -> String {
 }
 
 struct Reader<'a> {
-    parser: Parser<Chars<'a>>,
+    parser: Parser<Chain<Chars<'a>, option::IntoIter<char>>>,
     line: usize,
     anchors: BTreeMap<usize, Node>,
     copied_bytes: usize,
@@ -168,7 +171,9 @@ impl Reader<'_> {
                 Node::Text(name) | Node::Plain(name) | Node::Literal(name) => {
                     members.push(Member { name, line, value })
                 }
-                Node::Null | Node::List(_) | Node::Map(_) => self.refuse(line, "a name must be text"),
+                Node::Null | Node::List(_) | Node::Map(_) => {
+                    self.refuse(line, "a name must be text: render or quote a template such as {{ x }}")
+                }
             }
         }
         if merged.is_empty() {
@@ -243,6 +248,19 @@ mod tests {
             text += &format!("a{level}: &a{level} [{}]\n", format!("*a{},", level - 1).repeat(9));
         }
         assert!(parse(&text).unwrap_err().why.contains("aliases expand too far"));
+    }
+
+    #[test]
+    fn an_empty_block_at_the_end_is_empty() {
+        for (text, expected) in
+            [("a: |\n", ""), ("a: >\n", ""), ("a: |\n  x\n", "x\n"), ("a: |+\n  x\n\n", "x\n\n")]
+        {
+            let Node::Map(members) = parse(text).unwrap().remove(0).root else { panic!("a mapping") };
+            assert!(
+                matches!(&members[0].value, Node::Text(value) if value == expected),
+                "{text:?}: {members:?}"
+            );
+        }
     }
 
     #[test]

@@ -88,7 +88,7 @@ last=a,\
         ("app/empty", ""),
         ("app/last", "a,b"),
     ];
-    assert_eq!(store.imported("db.properties", text).await.0, pairs(&expected));
+    assert_eq!(store.imported("db.properties.orig", text).await.0, pairs(&expected));
 
     let import = "import - --format properties --prefix app/";
     store.fails(import, "a=1\nb=C:\\users\n", INVALID_INPUT, r"line 2: \u begins no character");

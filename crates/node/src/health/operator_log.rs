@@ -217,7 +217,7 @@ pub(crate) fn finalization_postponed(view: ClusterView<'_>, reason: &str) {
 
 /// Logs that this node is about to append the configuration that finalizes an upgrade.
 pub(crate) fn finalizing(view: ClusterView<'_>, feature_level: u32) {
-    info!(node = %view.config.name, feature_level, "finalizing the upgrade: all members support the new feature level");
+    info!(node = %view.config.name, feature_level, "finalizing the upgrade");
 }
 
 /// Maps the node IDs in a fatal Raft error to member names, which the Raft core does not know.

@@ -42,6 +42,7 @@ impl Node {
             last: self.raft.last().index,
             persisted: self.raft.persisted_index(),
             newest_snapshot: self.snapshots.newest().map(|newest| newest.last.index),
+            has_backup: self.config.settings.min_log_bytes > 0,
             now_ms: self.pending.now_ms(),
         };
         match self.purger.next_step(&facts) {

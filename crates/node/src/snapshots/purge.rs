@@ -13,6 +13,9 @@ use crate::snapshots::file::SnapshotInfo;
 /// Frequent purges also cost only one snapshot in this time.
 const DELAY_MS: u64 = 10_000;
 
+/// With a continuous backup, they stay for most of the promised minute, so that a short outage of it leaves no gap.
+const BACKUP_DELAY_MS: u64 = 45_000;
+
 /// Everything that [`Purger::next_step`] depends on.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PurgeFacts {
@@ -23,6 +26,7 @@ pub(crate) struct PurgeFacts {
     pub(crate) last: LogIndex,
     pub(crate) persisted: LogIndex,
     pub(crate) newest_snapshot: Option<LogIndex>,
+    pub(crate) has_backup: bool,
     pub(crate) now_ms: u64,
 }
 
@@ -99,8 +103,8 @@ impl Purger {
         if purge_index <= self.clean_through {
             return PurgeStep::Wait;
         }
-        self.running =
-            Some(Running { purge_index, discards_at_ms: facts.now_ms + DELAY_MS, sealed_through: None });
+        let discards_at_ms = facts.now_ms + if facts.has_backup { BACKUP_DELAY_MS } else { DELAY_MS };
+        self.running = Some(Running { purge_index, discards_at_ms, sealed_through: None });
         if self.segment_first_index <= purge_index { PurgeStep::Seal } else { PurgeStep::Wait }
     }
 }
@@ -123,6 +127,7 @@ mod tests {
             last,
             persisted: last,
             newest_snapshot,
+            has_backup: false,
             now_ms,
         }
     }

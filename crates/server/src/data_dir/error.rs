@@ -46,8 +46,8 @@ pub enum DataDirError {
     },
     /// A directory from before release 0.2 cannot be converted.
     #[error(
-        "cannot convert data directory {path}, which was not changed: {why}. If its files are the cause, pass the \
-         directories of the other members to `lograft recover`"
+        "cannot convert data directory {path}, which was not changed: {why}. It needs free space for \
+         a copy of its data. If its files are corrupt, pass the directories of the other members to `lograft recover`"
     )]
     Conversion {
         /// The data directory.

@@ -168,7 +168,7 @@ impl Exposure {
         let risk = if self.audience == Audience::Peers {
             "anyone who can intercept its traffic can read and modify all data, even with auth enabled"
         } else {
-            "anyone who can reach the port can read and modify all data"
+            "anyone who can intercept its traffic can read and modify all data, and without auth, anyone who can reach it"
         };
         let mut warnings = Vec::new();
         if let Some(url) = self.urls.iter().find(|url| !url.is_tls() && !url.is_loopback()) {

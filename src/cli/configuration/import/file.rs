@@ -9,6 +9,7 @@ use std::num::NonZeroUsize;
 use std::path::Path;
 
 use bytes::Bytes;
+use clap::ValueEnum;
 use lograft_actor::snapshot_files::load_threads;
 use lograft_continuous_backup::format_time;
 use lograft_continuous_backup::keys::Keys;
@@ -242,9 +243,13 @@ impl Contents {
             let bytes = self.max_bytes.unwrap_or(MAX_HANDWRITTEN_BYTES);
             Limit { name: "TOML and properties", bytes }.check(text.len())?;
         }
-        match format {
-            ImportFormat::Yaml => nested::flatten(yaml::parse(&text, self.document)?, self),
-            ImportFormat::NestedJson => nested::flatten(json::parse_nested(&text)?, self),
+        let parsed = match format {
+            ImportFormat::Yaml => {
+                yaml::parse(&text, self.document).and_then(|root| nested::flatten(root, self))
+            }
+            ImportFormat::NestedJson => {
+                json::parse_nested(&text).and_then(|root| nested::flatten(root, self))
+            }
             ImportFormat::Toml => nested::flatten(toml::parse(&text)?, self),
             ImportFormat::Json => json::parse_object(&text, given.is_none(), self),
             ImportFormat::Env => env::parse(&text, prefix, self),
@@ -252,7 +257,14 @@ impl Contents {
             ImportFormat::Consul => json::parse_consul(&text, self),
             ImportFormat::Etcd => json::parse_etcd(&text, self),
             ImportFormat::Jsonl | ImportFormat::Backup => unreachable!("{format:?} should not be read whole"),
-        }
+        };
+        parsed.map_err(|invalid| match format.to_possible_value() {
+            Some(value) if given.is_none() && named == Named::Nothing && invalid.line.is_some() => Invalid {
+                why: format!("{} (read with --format {})", invalid.why, value.get_name()),
+                ..invalid
+            },
+            Some(_) | None => invalid,
+        })
     }
 
     /// Refuses the flags that a format does not have.

@@ -46,23 +46,21 @@ pub(super) enum Named {
 }
 
 impl Named {
+    /// The last known extension counts, because a packed file or a copy has another one, such as `.gz` or `.orig`.
     pub(super) fn of(path: &Path) -> Self {
         let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-        let mut extensions = name.split('.').skip(1).collect::<Vec<_>>().into_iter().rev();
-        // These are the marks of packing, and of a copy.
-        let extension = extensions.find(|extension| {
-            !["age", "gz", "bak", "dist", "example", "sample", "template", "txt"].contains(extension)
-        });
-        match extension.unwrap_or_default() {
+        name.split('.').skip(1).filter_map(Self::by_extension).last().unwrap_or(Self::Nothing)
+    }
+
+    fn by_extension(extension: &str) -> Option<Self> {
+        Some(match extension {
             "yaml" | "yml" => Self::Format(ImportFormat::Yaml),
             "toml" => Self::Format(ImportFormat::Toml),
             "env" => Self::Format(ImportFormat::Env),
             "properties" => Self::Format(ImportFormat::Properties),
-            other => UNSUPPORTED
-                .iter()
-                .find(|known| **known == other)
-                .map_or(Self::Nothing, |known| Self::Unsupported(known)),
-        }
+            "json" | "jsonl" | "ndjson" => Self::Nothing,
+            _ => Self::Unsupported(UNSUPPORTED.iter().find(|known| **known == extension)?),
+        })
     }
 }
 

@@ -176,8 +176,8 @@ fn comparison(line: &str) -> Result<v1::Compare, String> {
 /// Parses an operation: `put key value`, `get key` or `del key`.
 fn operation(words: &[&[u8]]) -> Result<v1::Op, String> {
     use v1::op::Op;
-    const WRONG: &str =
-        "not an operation: write put KEY VALUE, get KEY or del KEY, and quote a value with spaces";
+    const WRONG: &str = "not an operation: write put KEY VALUE, get KEY or del KEY, and quote a value with spaces; the only flags \
+         are --ttl and --prefix";
 
     let set = |key, value, ttl_ms| {
         let (key, key_bytes) = field(key);
