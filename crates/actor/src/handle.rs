@@ -39,7 +39,9 @@ const RESERVED_BARRIERS: usize = 48;
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
     clients: mpsc::Sender<ClientMessage>,
-    requests: Arc<Pool>,
+    /// Reads and renewals have a pool of their own, because they do not wait behind queued writes.
+    others: Arc<Pool>,
+    writes: Arc<Pool>,
     kibibytes: Arc<Pool>,
     /// The memory of forwarded requests. Those of this node's clients have reserved theirs at the port.
     forwarded_bytes: Arc<Pool>,
@@ -169,7 +171,7 @@ pub struct StatusRequest {
 #[derive(Debug)]
 pub(crate) struct Permit {
     request: PoolPermit,
-    _kibibytes: PoolPermit,
+    _kibibytes: Option<PoolPermit>,
     _memory: Option<PoolPermit>,
 }
 
@@ -215,12 +217,13 @@ impl NodeHandle {
         metrics: Arc<Metrics>,
     ) -> (Self, mpsc::Receiver<ClientMessage>) {
         let (clients, mailbox) = mpsc::channel(
-            Pool::size(limits.max_pending_requests) + Pool::size(RESERVED_BARRIERS) + STATUS_SLOTS,
+            2 * Pool::size(limits.max_pending_requests) + Pool::size(RESERVED_BARRIERS) + STATUS_SLOTS,
         );
         let admission = Arc::<AdmissionState>::default();
         let handle = Self {
             clients,
-            requests: Pool::new(limits.max_pending_requests),
+            others: Pool::new(limits.max_pending_requests),
+            writes: Pool::new(limits.max_pending_requests),
             kibibytes: Pool::new(limits.max_pending_bytes / KIB),
             forwarded_bytes: admission.free_memory.pool(
                 Tenure::Brief,
@@ -313,11 +316,10 @@ impl NodeHandle {
         trace: Option<Trace>,
         origin: Option<Arc<RequestDetails>>,
     ) -> Result<oneshot::Receiver<Answer>, RequestError> {
-        let permit = match self.permit(tenant, request.size_bytes()) {
-            Err(error) if matches!(request, ClientRequest::Barrier) && tenant == Tenant::default() => {
-                self.barrier_permit(tenant).ok_or(error)?
-            }
-            result => result?,
+        let permit = match request {
+            ClientRequest::Write(_) => self.write_permit(tenant, request.size_bytes())?,
+            ClientRequest::Barrier => self.other_permit(tenant, tenant == Tenant::default())?,
+            _ => self.other_permit(tenant, false)?,
         };
         let (respond, response) = oneshot::channel();
         let respond = Responder(respond);
@@ -387,11 +389,9 @@ impl NodeHandle {
         responses: mpsc::Sender<ForwardResult>,
         traceparent: &str,
     ) -> Result<(), RequestError> {
-        let permit = match self.forward_permit(tenant, request.size_bytes()) {
-            Err(error) if matches!(request, ForwardRequest::ReadIndex) => {
-                self.barrier_permit(tenant).ok_or(error)?
-            }
-            result => result?,
+        let permit = match request {
+            ForwardRequest::Write(_) => self.forward_permit(tenant, request.size_bytes())?,
+            _ => self.other_permit(tenant, matches!(request, ForwardRequest::ReadIndex))?,
         };
         let trace = self.metrics.traces().filter(|_| !traceparent.is_empty());
         let trace = trace.and_then(|traces| traces.begin("Raft/Forward", Some(traceparent)));
@@ -450,26 +450,31 @@ impl NodeHandle {
         // The request is held as received and as encoded for the log.
         let memory = self.forwarded_bytes.take(tenant, 2 * size_bytes + KIB);
         let memory = memory.ok_or_else(|| self.admission.free_memory.refusal())?;
-        Ok(Permit { _memory: Some(memory), ..self.permit(tenant, size_bytes)? })
+        Ok(Permit { _memory: Some(memory), ..self.write_permit(tenant, size_bytes)? })
     }
 
-    fn permit(&self, tenant: Tenant, size_bytes: usize) -> Result<Permit, RequestError> {
+    fn write_permit(&self, tenant: Tenant, size_bytes: usize) -> Result<Permit, RequestError> {
         // A node with higher limits may forward a request that exceeds this node's `--max-pending-bytes`. Clamp the
         // size, so that the request can still be admitted when no other request is pending.
         let kibibytes = size_bytes.div_ceil(KIB).clamp(1, self.limits.max_pending_bytes / KIB);
-        let one = self.requests.take(tenant, 1).ok_or_else(|| self.overloaded_requests())?;
+        let one = self.writes.take(tenant, 1).ok_or_else(|| self.overloaded_requests())?;
         let too_many =
             RequestError::Overloaded { what: "max-pending-bytes", limit: self.limits.max_pending_bytes };
         let kibibytes = self.kibibytes.take(tenant, kibibytes).ok_or(too_many)?;
-        Ok(Permit { request: one, _kibibytes: kibibytes, _memory: None })
+        Ok(Permit { request: one, _kibibytes: Some(kibibytes), _memory: None })
     }
 
-    /// Takes one of the [`RESERVED_BARRIERS`].
-    #[cold]
-    fn barrier_permit(&self, tenant: Tenant) -> Option<Permit> {
-        let mut request = self.barriers.take(tenant, 1)?;
-        let no_bytes = request.split(0);
-        Some(Permit { request, _kibibytes: no_bytes, _memory: None })
+    /// Takes the permit for a request that is not a write. A barrier may use the [`RESERVED_BARRIERS`].
+    fn other_permit(&self, tenant: Tenant, is_barrier: bool) -> Result<Permit, RequestError> {
+        let mut request = self.others.take(tenant, 1);
+        if request.is_none() && is_barrier {
+            request = self.barriers.take(tenant, 1);
+        }
+        Ok(Permit {
+            request: request.ok_or_else(|| self.overloaded_requests())?,
+            _kibibytes: None,
+            _memory: None,
+        })
     }
 
     fn overloaded_requests(&self) -> RequestError {

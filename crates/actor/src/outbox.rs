@@ -5,7 +5,7 @@
 //!   heartbeat, vote request and `TimeoutNow`, twice the entries that the Raft core allows in flight, and as many
 //!   forwarded requests as the pending-request limit allows.
 //! - Heartbeats and vote requests never wait for entries, which may have to be read from disk, nor for forwarded
-//!   requests, which the peer may accept slowly. Each of the three kinds has its own queue.
+//!   requests, which the peer may accept slowly. Each kind has its own queue, and so has each [`Lane`].
 //! - A commit notice is an empty `AppendEntries` that announces a new commit index. If the peer has no waiting clients,
 //!   only the first notice in each tick is sent immediately, and later ones are coalesced until the next tick. During a
 //!   series of writes the entries carry the commit index anyway. Without coalescing, a third of all messages would be
@@ -22,7 +22,7 @@ use std::time::Duration;
 use lograft_admission::tenants::Pool;
 use lograft_node::config::limits::Limits;
 use lograft_node::space::buffer_sizes::BufferSizes;
-use lograft_node::{DiskWatermark, Forward, ForwardId, Payloads, PeerMessage};
+use lograft_node::{DiskWatermark, Forward, ForwardId, ForwardRequest, Payloads, PeerMessage};
 use lograft_os::sync::lock;
 use lograft_raft::{
     AppendEntries, DEFAULT_MAX_APPEND_BYTES, DEFAULT_MAX_INFLIGHT_MESSAGES, RequestVote, TimeoutNow,
@@ -37,7 +37,8 @@ pub struct Outbox {
     /// Lock poisoning is ignored: the queue is consistent between any two statements.
     queue: Mutex<Queue>,
     urgent: Notify,
-    forwards: Notify,
+    /// One for each [`Lane`].
+    forwards: [Notify; 2],
     bulk: Notify,
     closed: watch::Sender<bool>,
     /// The limits on queued `AppendEntries` messages.
@@ -69,9 +70,27 @@ struct Queue {
     hashes: Option<(Vec<IndexedHash>, u64)>,
     appends: VecDeque<(AppendEntries, Payloads)>,
     appends_weight: Weight,
-    /// Forwarded requests, each with the time at which it was queued.
-    forwards: VecDeque<(Instant, Forward)>,
-    forwards_weight: Weight,
+    /// The forwarded requests of each [`Lane`], each with the time at which it was queued.
+    forwards: [VecDeque<(Instant, Forward)>; 2],
+    forwards_weight: [Weight; 2],
+}
+
+/// The connection on which a request is forwarded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lane {
+    /// Writes and their results, which may be large, and whatever else must not be repeated.
+    Data,
+    /// Read indexes and lease times, which must not wait behind data.
+    Control,
+}
+
+impl Lane {
+    const fn of(request: &ForwardRequest) -> Self {
+        match request {
+            ForwardRequest::ReadIndex | ForwardRequest::Lease { .. } => Self::Control,
+            ForwardRequest::Write(_) | ForwardRequest::HandOver(_) | ForwardRequest::Change(_) => Self::Data,
+        }
+    }
 }
 
 /// An urgent Raft message, which is sent without waiting behind queued log entries.
@@ -93,7 +112,7 @@ impl Outbox {
         Self {
             queue: Mutex::default(),
             urgent: Notify::new(),
-            forwards: Notify::new(),
+            forwards: Default::default(),
             bulk: Notify::new(),
             closed: watch::Sender::new(false),
             append_bounds: Weight {
@@ -193,12 +212,13 @@ impl Outbox {
     pub fn push_forward(&self, forward: Forward) -> Result<(), Forward> {
         let mut queue = lock(&self.queue);
         let weight = Weight::for_forward(&forward);
-        if !queue.linked || !queue.forwards_weight.fits(weight, self.forward_bounds) {
+        let lane = Lane::of(&forward.request) as usize;
+        if !queue.linked || !queue.forwards_weight[lane].fits(weight, self.forward_bounds) {
             return Err(forward);
         }
-        queue.forwards_weight.add(weight);
-        queue.forwards.push_back((Instant::now(), forward));
-        self.forwards.notify_one();
+        queue.forwards_weight[lane].add(weight);
+        queue.forwards[lane].push_back((Instant::now(), forward));
+        self.forwards[lane].notify_one();
         Ok(())
     }
 
@@ -221,7 +241,8 @@ impl Outbox {
     /// Marks the peer as disconnected. Empties the outbox and returns the unsent forwarded requests.
     pub fn link_down(&self) -> Vec<Forward> {
         let mut queue = lock(&self.queue);
-        let forwards = queue.forwards.drain(..).map(|(_, forward)| forward).collect();
+        let forwards =
+            queue.forwards.iter_mut().flat_map(|lane| lane.drain(..)).map(|(_, forward)| forward).collect();
         *queue = Queue { watermark: queue.watermark, ..Queue::default() };
         forwards
     }
@@ -253,8 +274,8 @@ impl Outbox {
     ///
     /// # Errors
     /// Returns the ID of a request that timed out in the queue and was never sent.
-    pub async fn next_forward(&self) -> Result<Forward, ForwardId> {
-        self.next(&self.forwards, Queue::pop_forward).await
+    pub async fn next_forward(&self, lane: Lane) -> Result<Forward, ForwardId> {
+        self.next(&self.forwards[lane as usize], |queue| queue.pop_forward(lane)).await
     }
 
     async fn next<T>(&self, notify: &Notify, pop: impl Fn(&mut Queue) -> Option<T>) -> T {
@@ -297,9 +318,9 @@ impl Queue {
         Some(append)
     }
 
-    fn pop_forward(&mut self) -> Option<Result<Forward, ForwardId>> {
-        let (came, mut forward) = self.forwards.pop_front()?;
-        self.forwards_weight.remove(Weight::for_forward(&forward));
+    fn pop_forward(&mut self, lane: Lane) -> Option<Result<Forward, ForwardId>> {
+        let (came, mut forward) = self.forwards[lane as usize].pop_front()?;
+        self.forwards_weight[lane as usize].remove(Weight::for_forward(&forward));
         match Duration::from_millis(forward.timeout_ms).checked_sub(came.elapsed()) {
             Some(left) => {
                 // Send a timeout of at least 1 ms, because 0 is not a meaningful timeout in the peer protocol. A

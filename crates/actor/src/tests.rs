@@ -339,6 +339,21 @@ async fn a_forwarded_request_inherits_the_remaining_timeout_of_its_client() {
 }
 
 #[tokio::test]
+async fn queued_writes_leave_room_for_a_renewal_of_their_tenant() {
+    let Bench { handle, actor: _actor, _data, .. } =
+        bench(3, Limits { max_pending_requests: 1, ..Limits::default() });
+    let answer =
+        |request| futures_util::FutureExt::now_or_never(handle.request(request, RequestOptions::default()));
+    assert_eq!(answer(set("a")), None);
+    assert!(matches!(answer(set("b")), Some(Err(RequestError::Overloaded { .. }))));
+    let renewal = ClientRequest::Lease {
+        lease: lograft_types::LeaseId::new(7),
+        action: lograft_node::LeaseAction::Renew,
+    };
+    assert_eq!(answer(renewal), None);
+}
+
+#[tokio::test]
 async fn a_full_mailbox_holds_up_no_peer_and_no_flush() {
     let limits = Limits { max_pending_requests: 2, ..Limits::default() };
     let Bench { mut actor, handle, peers, _data, .. } = bench(3, limits);

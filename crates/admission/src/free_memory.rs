@@ -152,7 +152,7 @@ impl FreeMemory {
     }
 
     fn held_by(&self, tenant: Tenant) -> &AtomicUsize {
-        &self.tenant_bytes[tenant.get() as usize % BUCKETS]
+        &self.tenant_bytes[tenant.network().unwrap_or(tenant).get() as usize % BUCKETS]
     }
 
     /// What the spare memory allows of a floor of `full_bytes`.

@@ -5,6 +5,9 @@
 //! Shares shrink as tenants are added and converge to equal parts, without any count of the tenants. The last unit of a
 //! small pool is reserved for a tenant that holds nothing yet.
 //!
+//! A host can use any address of its IPv6 /64 network, but so can its neighbors. Each address has the usual share, and all
+//! of them together must leave an eighth of the pool.
+//!
 //! A pool of bytes may also draw on the node's [free memory](crate::free_memory).
 //!
 //! Source: the dynamic thresholds of Choudhury and Hahne (1998), designed for the packet buffers of network switches.
@@ -14,6 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
+use lograft_node::TenantId;
 use lograft_os::sync::lock;
 use lograft_types::NodeId;
 use tokio::sync::oneshot;
@@ -25,6 +29,9 @@ use crate::free_memory::Backing;
 /// The fairness factor: one user or client address may hold at most this many times as much of a pool as remains free.
 pub(crate) const FACTOR: usize = 3;
 
+/// The same for all addresses of an IPv6 network together.
+const NETWORK_FACTOR: usize = 2 * FACTOR + 1;
+
 /// The unit of fair sharing on a node: a user or a client address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Tenant(u64);
@@ -32,16 +39,27 @@ pub struct Tenant(u64);
 impl Tenant {
     /// Returns the tenant (quota owner) for an authenticated user.
     pub fn user(name: &str) -> Self {
-        Self(XxHash3_64::oneshot(name.as_bytes()))
+        Self::hashed(name.as_bytes())
     }
 
-    /// Returns the tenant (quota owner) for a client address. All addresses in an IPv6 /64 share one quota, because a
-    /// host can use any of them.
+    /// Returns the tenant (quota owner) for a client address.
     pub fn from_address(address: IpAddr) -> Self {
-        Self(match network(address) {
-            IpAddr::V4(address) => XxHash3_64::oneshot(&address.octets()),
-            IpAddr::V6(address) => XxHash3_64::oneshot(&address.octets()),
-        })
+        match address.to_canonical() {
+            IpAddr::V4(address) => Self::hashed(&address.octets()),
+            IpAddr::V6(address) => {
+                let host = XxHash3_64::oneshot(&address.octets()) & TenantId::HOST_BITS;
+                Self(Self::hashed(&address.octets()[..8]).0 | host | 1 << 63)
+            }
+        }
+    }
+
+    fn hashed(name: &[u8]) -> Self {
+        Self(XxHash3_64::oneshot(name) & !TenantId::HOST_BITS)
+    }
+
+    /// The tenant that stands for the /64 network of an IPv6 address; `None` for any other tenant.
+    pub(crate) fn network(self) -> Option<Self> {
+        TenantId(self.0).network().map(|network| Self(network.0))
     }
 
     /// Returns the tenant (quota owner) for a forwarded request. `named` is the tenant id in the request. If it is 0,
@@ -95,6 +113,8 @@ struct Occupancy {
     backing: Option<Backing>,
     total: usize,
     by_tenant: BTreeMap<Tenant, usize>,
+    /// What the addresses of each IPv6 network hold together.
+    by_network: BTreeMap<Tenant, usize>,
     /// The callers waiting for a permit, grouped by user or client address, in arrival order.
     waiting: BTreeMap<Tenant, VecDeque<Waiter>>,
     /// A counter of all callers that have ever waited for a permit, used to number waiters in arrival order.
@@ -277,6 +297,14 @@ impl Occupancy {
             return Err(Shortfall::Quota);
         }
 
+        let shared = tenant
+            .network()
+            .map(|network| self.by_network.get(&network).map_or(amount, |held| held + amount));
+        if shared.is_some_and(|shared| shared > own && shared + more > NETWORK_FACTOR * (size - total - more))
+        {
+            return Err(Shortfall::Quota);
+        }
+
         let Some(backing) = &self.backing else { return Ok(()) };
         // `more` suits the size of the pool, of which only a small part may be free.
         let more = more.min(own / 8);
@@ -290,6 +318,9 @@ impl Occupancy {
     fn add(&mut self, tenant: Tenant, amount: usize) {
         self.total += amount;
         *self.by_tenant.entry(tenant).or_default() += amount;
+        if let Some(network) = tenant.network() {
+            *self.by_network.entry(network).or_default() += amount;
+        }
         if let Some(backing) = &self.backing {
             backing.take(tenant, amount);
         }
@@ -376,6 +407,14 @@ impl Drop for PoolPermit {
         if let Some(backing) = &taken.backing {
             backing.release(self.tenant, self.amount);
         }
+        if let Some(network) = self.tenant.network()
+            && let Entry::Occupied(mut shared) = taken.by_network.entry(network)
+        {
+            *shared.get_mut() -= self.amount;
+            if *shared.get() == 0 {
+                shared.remove();
+            }
+        }
         if let Entry::Occupied(mut own) = taken.by_tenant.entry(self.tenant) {
             assert!(self.amount <= *own.get(), "a permit must not release more than its tenant holds");
             *own.get_mut() -= self.amount;
@@ -422,12 +461,17 @@ mod tests {
     }
 
     #[test]
-    fn the_addresses_of_a_network_are_one_tenant() {
+    fn an_address_leaves_room_for_its_neighbors_and_a_network_for_other_networks() {
         let at = |address: &str| Tenant::from_address(address.parse().unwrap());
-        assert_eq!(at("2001:db8::1"), at("2001:db8::ffff:0:1"));
-        assert_ne!(at("2001:db8::1"), at("2001:db8:0:1::1"));
         assert_eq!(at("::ffff:10.0.0.1"), at("10.0.0.1"));
-        assert_ne!(at("10.0.0.1"), at("10.0.0.2"));
+        let pool = Pool::new(600);
+        let take_all = |address: &str| std::iter::from_fn(|| pool.take(at(address), 1)).collect::<Vec<_>>();
+
+        let held: Vec<_> = (1..50).map(|host| take_all(&format!("2001:db8::{host}"))).collect();
+        assert_eq!([held[0].len(), held[1].len(), pool.used()], [600, 100, 700]);
+        assert_eq!(take_all("2001:db8:0:1::1").len(), 75);
+        drop(held);
+        assert!(lock(&pool.taken).by_network.is_empty());
     }
 
     #[tokio::test]

@@ -25,6 +25,16 @@ pub struct ClientToken(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TenantId(pub u64);
 
+impl TenantId {
+    /// The bits that tell the addresses of one IPv6 network apart. They are 0 for all other tenants.
+    pub const HOST_BITS: u64 = 0xffff << 48;
+
+    /// The id that an IPv6 address shares with the others of its /64 network; `None` for any other tenant.
+    pub const fn network(self) -> Option<Self> {
+        if self.0 & Self::HOST_BITS == 0 { None } else { Some(Self(self.0 & !Self::HOST_BITS)) }
+    }
+}
+
 /// A request from a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientRequest {

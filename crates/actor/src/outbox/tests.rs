@@ -84,7 +84,7 @@ fn forwards_to_a_stalled_leader_are_returned_when_the_queue_is_full() {
     let outbox = linked(&limits);
     let taken = (0..100).filter(|id| outbox.push_forward(forward(*id, 300, 5000)).is_ok()).count();
     assert_eq!(taken, 4, "1200 of 1334 bytes");
-    assert!(outbox.next_forward().now_or_never().unwrap().is_ok());
+    assert!(outbox.next_forward(Lane::Data).now_or_never().unwrap().is_ok());
     assert!(outbox.push_forward(forward(200, 300, 5000)).is_ok(), "there is capacity again");
     assert_eq!(outbox.link_down().len(), 4);
     assert!(outbox.push_forward(forward(300, 1, 5000)).is_err(), "taken without a link");
@@ -105,7 +105,7 @@ fn heartbeats_and_votes_bypass_queued_messages() {
     assert!(matches!(outbox.next_urgent().now_or_never(), Some(OutboundMessage::Heartbeat(_))));
     assert!(outbox.next_urgent().now_or_never().is_none(), "entries or requests count as urgent");
     assert!(outbox.next_append().now_or_never().is_some());
-    assert!(outbox.next_forward().now_or_never().is_some());
+    assert!(outbox.next_forward(Lane::Data).now_or_never().is_some());
 }
 
 #[tokio::test]
@@ -115,11 +115,13 @@ async fn an_expired_forward_is_not_sent_and_others_carry_their_remaining_timeout
     outbox.push_forward(forward(2, 1, 60_000)).unwrap();
     // Real time must pass here.
     tokio::time::sleep(Duration::from_millis(10)).await;
-    assert_eq!(outbox.next_forward().await, Err(ForwardId(1)));
-    let Ok(Forward { id: ForwardId(2), timeout_ms, .. }) = outbox.next_forward().await else { panic!() };
+    assert_eq!(outbox.next_forward(Lane::Data).await, Err(ForwardId(1)));
+    let Ok(Forward { id: ForwardId(2), timeout_ms, .. }) = outbox.next_forward(Lane::Data).await else {
+        panic!()
+    };
     assert!((1..=59_990).contains(&timeout_ms), "{timeout_ms}");
     assert_eq!(
-        lock(&outbox.queue).forwards_weight,
+        lock(&outbox.queue).forwards_weight[Lane::Data as usize],
         Weight::default(),
         "both requests released their capacity"
     );

@@ -211,6 +211,16 @@ fn a_page_ends_at_its_limits_and_says_exactly_whether_there_is_more() {
 }
 
 #[test]
+fn the_result_of_a_write_is_estimated_by_the_branch_that_returns_more() {
+    let mut store = Store::default();
+    store.run(&set("document", &"x".repeat(500_000)));
+    let read = crate::Op::Get { key: bytes("document") };
+    let swap = Command::Txn(crate::Txn { failure: vec![read], ..Default::default() });
+    assert_eq!(store.result_bytes_for(&swap), 500_000);
+    assert_eq!(store.result_bytes_for(&set("document", "")), 0);
+}
+
+#[test]
 fn a_clone_is_unaffected_by_later_writes() {
     let mut store = store_of(&["a", "b"]);
     let clone = store.clone();

@@ -26,6 +26,9 @@ const REWIND_WORK: usize = 3;
 /// Writing or deleting a key costs as much as scanning this many.
 const CHANGE_WORK: usize = 16;
 
+/// The assumed size of a listed key without its value.
+const KEY_BYTES: u64 = 128;
+
 /// An estimate visits at most this many revisions, which already make a command [long](Store::is_long).
 const MAX_COUNTED_REVISIONS: usize = 8192;
 
@@ -62,6 +65,32 @@ impl Store {
     /// Returns the cost of applying a command, but at most `max_work`. It is 0 for a command that names a single key.
     pub fn work_for(&self, command: &Command, max_work: usize) -> usize {
         self.command_work(command, max_work, CHANGE_WORK).min(max_work)
+    }
+
+    /// Estimates the size of the keys and values that a command returns, if it takes the branch with more of them.
+    pub fn result_bytes_for(&self, command: &Command) -> u64 {
+        let Command::Txn(txn) = command.inner() else { return 0 };
+        self.txn_result_bytes(txn)
+    }
+
+    fn txn_result_bytes(&self, txn: &Txn) -> u64 {
+        let result_bytes = |operation: &Op| match operation {
+            Op::Get { key } | Op::Set { key, prev_kv: true, .. } | Op::Delete { key, prev_kv: true } => {
+                self.get(key).map_or(0, |stored| stored.value().len() as u64)
+            }
+            Op::DeleteRange { range, prev_kv: true } => self.usage(range).bytes,
+            Op::List(selection) if !selection.count_only => {
+                let Usage { keys, bytes } = self.usage(&selection.range);
+                let each_bytes = if selection.keys_only { KEY_BYTES } else { bytes / keys.max(1) };
+                let limit = if selection.limit == 0 { keys } else { keys.min(selection.limit.into()) };
+                let max_bytes = if selection.is_complete { u64::MAX } else { selection.max_bytes as u64 };
+                (limit * each_bytes).min(max_bytes.max(each_bytes))
+            }
+            Op::Txn(inner) => self.txn_result_bytes(inner),
+            Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } | Op::List(_) => 0,
+        };
+        let branch_bytes = |branch: &[Op]| branch.iter().map(result_bytes).sum::<u64>();
+        branch_bytes(&txn.success).max(branch_bytes(&txn.failure))
     }
 
     /// Whether a command changes, compares or compacts more than `keys` keys.

@@ -47,10 +47,11 @@ impl Node {
                     effects.client_responses.push((token, Err(error)));
                     return;
                 }
-                Operation::Write {
-                    write: Write::new(command.encode(), &command, tenant, self.store()),
-                    origin,
+                let mut write = Write::new(command.encode(), &command, tenant, self.store());
+                if !self.raft.is_leader() {
+                    write.charge_result(&command, self.store());
                 }
+                Operation::Write { write, origin }
             }
             ClientRequest::Lease { lease, action } => Operation::Lease { lease, action, origin },
             ClientRequest::HandOver { to } => Operation::HandOver { to, origin },

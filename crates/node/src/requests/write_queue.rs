@@ -11,12 +11,14 @@
 //! | is heavy | has any space | goes in its turn, whatever it costs |
 //! | is heavy | is full | waits |
 //!
-//! Turns follow self-clocked fair queueing (Golestani, 1994): each flow gets an equal share of the cost, as in deficit
-//! round robin. The [`Window`] covers the round trip, as in BBR (Cardwell et al., 2016).
+//! Turns follow start-time fair queueing (Goyal et al., 1996): each flow gets an equal share of the cost, and the flows
+//! of one IPv6 network split a share. A write waits for one round and about one window, however large it is, and its flow
+//! pays afterwards. The [`Window`] covers the round trip, as in BBR (Cardwell et al., 2016).
 //!
 //! # Invariants
 //! - The writes of a flow are dispatched in the order of their ids.
-//! - A flow exists while it has writes that wait or are in flight. It has a turn while any of them wait.
+//! - A flow exists while it has writes that wait or are in flight, or has a debt while others wait. It has a turn
+//!   while any of its writes wait.
 
 mod window;
 
@@ -77,6 +79,13 @@ impl Flow {
         );
         if is_urgent { Self::Urgent(tenant) } else { Self::Ordinary(tenant) }
     }
+
+    const fn network(self) -> Option<TenantId> {
+        match self {
+            Self::Urgent(tenant) | Self::Ordinary(tenant) => tenant.network(),
+            Self::Expiry { .. } => None,
+        }
+    }
 }
 
 /// Estimates what it costs to replicate a command whose encoding has `size_bytes`, and to apply it to `store`.
@@ -106,6 +115,10 @@ pub(crate) const fn expiry_cost(keys: usize) -> u64 {
 pub(crate) struct WriteQueue<Id> {
     flows: BTreeMap<Flow, FlowState<Id>>,
     turns: BTreeSet<Position>,
+    /// How many flows of each IPv6 network have a turn.
+    networks: BTreeMap<TenantId, u64>,
+    /// The flows that became idle with a debt, by the virtual time at which it is paid.
+    debtors: BTreeSet<(u64, Flow)>,
     /// The virtual time: the tag of the last turn that has used the window.
     clock: u64,
     window: Window,
@@ -120,6 +133,8 @@ struct FlowState<Id> {
     in_flight: u64,
     /// The virtual time up to which the flow has used its share.
     used_until: u64,
+    /// The virtual time from which the write with the turn is charged.
+    begins: u64,
     /// The flow's element of [`WriteQueue::turns`].
     position: Option<Position>,
 }
@@ -171,6 +186,8 @@ impl<Id: Copy + Ord> WriteQueue<Id> {
         Self {
             flows: BTreeMap::new(),
             turns: BTreeSet::new(),
+            networks: BTreeMap::new(),
+            debtors: BTreeSet::new(),
             clock: 0,
             window: Window::new(base_window),
             bypassing: 0,
@@ -183,7 +200,8 @@ impl<Id: Copy + Ord> WriteQueue<Id> {
     }
 
     pub(crate) fn push(&mut self, flow: Flow, id: Id, cost: u64) {
-        let new = || FlowState { waiting: BTreeMap::new(), in_flight: 0, used_until: 0, position: None };
+        let new =
+            || FlowState { waiting: BTreeMap::new(), in_flight: 0, used_until: 0, begins: 0, position: None };
         let state = self.flows.entry(flow).or_insert_with(new);
         state.waiting.insert(id, cost);
         if state.waiting.first_key_value().is_some_and(|(first, _)| *first == id) {
@@ -225,10 +243,10 @@ impl<Id: Copy + Ord> WriteQueue<Id> {
 
     /// Records that the write which [`Self::next`] has just returned is dispatched. Its encoding has `size_bytes`.
     pub(crate) fn start(&mut self, Turn { id, flow, cost, bypasses }: Turn<Id>, size_bytes: usize) -> Charge {
+        let sharers = self.sharers(flow);
+        let position = self.set_position(flow, None).expect("a flow with a waiting write must have a turn");
         let state = self.flows.get_mut(&flow).expect("a flow with a turn must exist");
-        let estimate = state.waiting.remove(&id).expect("a dispatched write must be waiting");
-        let position = state.position.take().expect("a flow with a waiting write must have a turn");
-        self.turns.remove(&position);
+        state.waiting.remove(&id).expect("a dispatched write must be waiting");
 
         state.in_flight += cost;
         let bypasses = bypasses && cost <= self.window.base() / LIGHT_DIVISOR;
@@ -241,8 +259,7 @@ impl<Id: Copy + Ord> WriteQueue<Id> {
                 Flow::Expiry { .. } => EXPIRY_WEIGHT * self.turns.len().max(1) as u64,
                 Flow::Urgent(_) | Flow::Ordinary(_) => 1,
             };
-            state.used_until =
-                position.tag + (cost / weight).saturating_sub(estimate.min(self.window.base()));
+            state.used_until = state.used_until.max(state.begins) + cost * sharers / weight;
         }
         self.reschedule(flow);
         // Only the leader learns what work was done.
@@ -266,27 +283,78 @@ impl<Id: Copy + Ord> WriteQueue<Id> {
         self.reschedule(flow);
     }
 
+    /// Among how many flows the share of this one is split.
+    fn sharers(&self, flow: Flow) -> u64 {
+        let Some(network) = flow.network() else { return 1 };
+        let has_turn = self.flows[&flow].position.is_some();
+        self.networks.get(&network).copied().unwrap_or(0) + u64::from(!has_turn)
+    }
+
     /// Brings a flow's turn up to date, and removes the flow if it is idle.
     fn reschedule(&mut self, flow: Flow) {
+        let sharers = self.sharers(flow);
         let state = self.flows.get_mut(&flow).expect("a flow that has changed must exist");
-        let base = self.window.base();
-        let begins = self.clock.max(state.used_until);
-        // Expiry does not know its cost in advance, so it is light only while it has not used more than its share.
-        let is_in_debt = matches!(flow, Flow::Expiry { .. }) && state.used_until > self.clock;
-        let position = state.waiting.first_key_value().map(|(_, &cost)| Position {
-            is_heavy: is_in_debt || state.in_flight + cost > base / LIGHT_DIVISOR,
-            // A flow pays for the rest after its turn, so that a large write does not wait for as long as it takes.
-            tag: state.position.map_or(begins + cost.min(base), |position| position.tag),
-            flow,
-        });
-        if position != state.position {
-            if let Some(old) = std::mem::replace(&mut state.position, position) {
-                self.turns.remove(&old);
+        let Some((_, &cost)) = state.waiting.first_key_value() else {
+            let debt = (state.in_flight == 0).then_some(state.used_until);
+            self.set_position(flow, None);
+            if let Some(used_until) = debt {
+                self.debtors.insert((used_until, flow));
+                self.forget_debts();
             }
-            self.turns.extend(position);
+            return;
+        };
+
+        let base = self.window.base();
+        let is_expiry = matches!(flow, Flow::Expiry { .. });
+        let tag = state.position.map(|position| position.tag).unwrap_or_else(|| {
+            state.begins = self.clock.max(state.used_until);
+            if state.in_flight == 0 && !is_expiry {
+                // A small write does not wait until the debt of a large one is paid.
+                state.begins = state.begins.min(self.clock + cost * sharers);
+            }
+            // Without an advance, a stream of new flows would stop the clock, and so starve those with a debt.
+            state.begins + sharers * cost.min(base / (self.turns.len() as u64 + 1))
+        });
+        // Expiry does not know its cost in advance, so it is light only while it has not used more than its share.
+        let is_heavy =
+            is_expiry && state.used_until > self.clock || state.in_flight + cost > base / LIGHT_DIVISOR;
+        self.set_position(flow, Some(Position { is_heavy, tag, flow }));
+    }
+
+    /// Replaces a flow's turn, and returns the old one.
+    fn set_position(&mut self, flow: Flow, position: Option<Position>) -> Option<Position> {
+        let state = self.flows.get_mut(&flow).expect("a flow that has changed must exist");
+        let old = std::mem::replace(&mut state.position, position);
+        if old == position {
+            return old;
         }
-        if position.is_none() && state.in_flight == 0 {
-            self.flows.remove(&flow);
+        if let Some(old) = &old {
+            self.turns.remove(old);
+        }
+        self.turns.extend(position);
+
+        if let Some(network) = flow.network() {
+            let count = self.networks.entry(network).or_default();
+            *count = *count + u64::from(position.is_some()) - u64::from(old.is_some());
+            if *count == 0 {
+                self.networks.remove(&network);
+            }
+        }
+        old
+    }
+
+    /// Removes the idle flows whose debts are paid, or all of them if nobody waits.
+    fn forget_debts(&mut self) {
+        while let Some(&(used_until, flow)) = self.debtors.first()
+            && (used_until <= self.clock || self.turns.is_empty())
+        {
+            self.debtors.pop_first();
+            let is_unchanged = |state: &FlowState<Id>| {
+                state.used_until == used_until && state.in_flight == 0 && state.waiting.is_empty()
+            };
+            if self.flows.get(&flow).is_some_and(is_unchanged) {
+                self.flows.remove(&flow);
+            }
         }
     }
 

@@ -1,8 +1,8 @@
 //! The link to one peer: a task that connects, sends the messages in its [`Outbox`], and returns the responses.
 //!
-//! A link has two connections. The *data* connection carries a stream of entries and a stream of forwarded requests,
-//! which can take seconds on a slow network. The *control* connection carries a heartbeat stream and unary vote
-//! requests, which must never queue behind data. Each kind of message also has its own outbox queue, so disk reads
+//! A link has two connections. The *data* connection carries a stream of entries and a stream of forwarded writes,
+//! which can take seconds on a slow network. The *control* connection carries heartbeats, votes, read indexes and
+//! renewals, which must never queue behind data. Each kind of message also has its own outbox queue, so disk reads
 //! delay only entries, and a slow leader delays only forwarded requests.
 //!
 //! When any part of the link fails, the whole link is torn down and the Raft core is notified that messages in flight
@@ -21,6 +21,7 @@ mod connect;
 
 use std::collections::BTreeSet;
 use std::error::Error as _;
+use std::future::pending;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -47,7 +48,7 @@ use super::handshake_info::LocalHandshakeInfo;
 use super::wire;
 use crate::etcd_log;
 use connect::BACKOFF;
-use lograft_actor::{ActorGone, OutboundMessage, Outbox, PeerHandle, ReservedSlot};
+use lograft_actor::{ActorGone, Lane, OutboundMessage, Outbox, PeerHandle, ReservedSlot};
 use lograft_net::wording;
 use lograft_os::sync::lock;
 use lograft_proto::v1;
@@ -104,6 +105,8 @@ struct Responses {
     heartbeats: Streaming<v1::AppendEntriesResponse>,
     entries: Streaming<v1::AppendEntriesResponse>,
     forwards: Streaming<v1::ForwardResponse>,
+    /// `None` until the stream of [`Lane::Control`] is open.
+    controls: Option<Streaming<v1::ForwardResponse>>,
 }
 
 /// Why a link broke, or a snapshot transfer failed.
@@ -254,6 +257,7 @@ impl Link {
         let (forwards, forward_queue) = mpsc::channel(WIRE_QUEUE);
         let last_heartbeat = Mutex::new((0, Instant::now()));
         let mut forwarder = data.clone();
+        let controller = control.clone();
         let (heartbeat_answers, entry_answers, forward_answers) = tokio::try_join!(
             control.append_entries(ReceiverStream::new(heartbeat_queue)),
             data.append_entries(ReceiverStream::new(entry_queue)),
@@ -263,6 +267,7 @@ impl Link {
             heartbeats: heartbeat_answers.into_inner(),
             entries: entry_answers.into_inner(),
             forwards: forward_answers.into_inner(),
+            controls: None,
         };
         let replicate_until_replaced = async {
             let mut acknowledgements =
@@ -284,9 +289,10 @@ impl Link {
         let others = async {
             tokio::try_join!(
                 self.deliver_urgent(control, &url, &heartbeats, &last_heartbeat),
-                self.deliver_forwards(forwards, outstanding),
+                self.deliver_forwards(Lane::Data, forwards, outstanding),
                 self.receive_append_responses(&mut responses.heartbeats, &last_heartbeat),
                 self.receive_forward_responses(&mut responses.forwards, outstanding),
+                self.serve_controls(controller, &mut responses.controls, outstanding),
             )
         };
         let next = tokio::select! {
@@ -302,10 +308,14 @@ impl Link {
     /// Resetting these streams after a timeout is safe. A follower suspects a leader failure only if the leader's
     /// newest stream is reset, and the newest streams are on the new connections.
     async fn drain(self, responses: Responses, outstanding: OpenForwards) {
-        let Responses { heartbeats, entries, mut forwards } = responses;
+        let Responses { heartbeats, entries, mut forwards, controls } = responses;
         let forwards = async {
-            let answered =
-                timeout(DRAIN_TIMEOUT, self.receive_forward_responses(&mut forwards, &outstanding));
+            let both = async {
+                let data = self.receive_forward_responses(&mut forwards, &outstanding);
+                let Some(mut controls) = controls else { return data.await };
+                tokio::join!(data, self.receive_forward_responses(&mut controls, &outstanding)).0
+            };
+            let answered = timeout(DRAIN_TIMEOUT, both);
             let why = "timed out waiting for responses on the old connection after reconnecting to the peer";
             let Err(broken) = answered.await.unwrap_or_else(|_| Err(LinkError::Peer(why.to_owned())));
             // Ignore the error: the actor has already stopped.
@@ -354,6 +364,7 @@ impl Link {
 
     async fn deliver_forwards(
         &self,
+        lane: Lane,
         forwards: mpsc::Sender<v1::ForwardRequest>,
         outstanding: &OpenForwards,
     ) -> Result<Never, LinkError> {
@@ -363,7 +374,7 @@ impl Link {
         let mut report = self.actor.reserve().await?;
         loop {
             let permit = forwards.reserve().await.map_err(|_| LinkError::Ended)?;
-            match self.outbox.next_forward().await {
+            match self.outbox.next_forward(lane).await {
                 Ok(forward) => {
                     lock(outstanding).insert(forward.id);
                     permit.send(wire::forward_to_wire(self.envelope(), forward));
@@ -507,6 +518,29 @@ impl Link {
             }
         }
         Err(LinkError::Ended)
+    }
+
+    /// Forwards the requests of [`Lane::Control`], and receives their responses.
+    ///
+    /// A leader that shuts down may end this stream while responses to writes are still on their way. Only the end of
+    /// their own stream may then end the link.
+    async fn serve_controls(
+        &self,
+        mut client: RaftClient<Channel>,
+        answers: &mut Option<Streaming<v1::ForwardResponse>>,
+        outstanding: &OpenForwards,
+    ) -> Result<Never, LinkError> {
+        let (requests, queue) = mpsc::channel(WIRE_QUEUE);
+        let answers = answers.insert(client.forward(ReceiverStream::new(queue)).await?.into_inner());
+        let delivery = self.deliver_forwards(Lane::Control, requests, outstanding);
+        let Err(broken) = tokio::select! {
+            broken = delivery.then(|_| pending()) => broken,
+            broken = self.receive_forward_responses(answers, outstanding) => broken,
+        };
+        match broken {
+            LinkError::Status(status) if wire::is_shutdown_status(&status) => pending().await,
+            broken => Err(broken),
+        }
     }
 
     /// Reports each outstanding forwarded request to the actor as failed, because its stream has ended.

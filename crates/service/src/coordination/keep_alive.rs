@@ -12,7 +12,7 @@ use lograft_node::{Consistency, Header, LeaseAction};
 use lograft_runtime::tasks::spawn;
 use lograft_types::{LeaseId, Reason};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::access::authorizer::Permission;
 use crate::coordination::lease::reserve_scan;
@@ -27,6 +27,9 @@ const MAX_IN_FLIGHT: usize = 64;
 
 /// How long a renewal waits for the auth state to be confirmed before it [protects](Service::protect) its lease.
 const PROTECTION_DELAY: Duration = Duration::from_millis(100);
+
+/// The pause before a stream repeats a renewal that was refused for overload.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The result of a keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +75,21 @@ impl Service {
             self.lease_time(context, lease, LeaseAction::Renew).await?
         };
         Ok(Reply { header, value: KeptAlive { lease, ttl_ms: value.map_or(0, |time| time.left_ms) } })
+    }
+
+    /// Repeats a refused renewal until its deadline, because an error would end the stream for all its leases.
+    async fn renew_patiently(&self, context: &RequestContext, lease: LeaseId) -> KeepAliveResult {
+        loop {
+            match self.renew(context, lease).await {
+                Err(error)
+                    if error.reason == Reason::Overloaded
+                        && Instant::now() + RETRY_DELAY < context.deadline =>
+                {
+                    sleep(RETRY_DELAY).await;
+                }
+                result => return result,
+            }
+        }
     }
 
     /// Renews each lease that `leases` yields, and responds in the same order. The stream ends with its first error.
@@ -182,7 +200,7 @@ impl KeepAliveStream {
         // reading.
         spawn(async move {
             tokio::select! {
-                result = async { service.renew(&context, lease?).await } => drop(sender.send(result)),
+                result = async { service.renew_patiently(&context, lease?).await } => drop(sender.send(result)),
                 () = sender.closed() => {}
             }
         });

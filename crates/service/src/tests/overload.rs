@@ -29,10 +29,9 @@ async fn a_node_without_permits_for_clients_is_ready() {
     let fixture = Fixture::with_limits(&Limits { max_pending_requests: 1, ..Limits::default() }).await;
     fixture.script.hold_writes();
     for user in ["a", "b"] {
-        let write =
-            ClientRequest::Write(Command::Set { key: "k".into(), value: "v".into(), if_mod_revision: None });
+        let handover = ClientRequest::HandOver { to: None };
         let options = RequestOptions { tenant: Tenant::user(user), ..RequestOptions::default() };
-        assert!(fixture.handle.request(write, options).now_or_never().is_none());
+        assert!(fixture.handle.request(handover, options).now_or_never().is_none());
     }
 
     let context = fixture.admit(Remote { address: Some([10, 0, 0, 1].into()), ..Remote::default() }).await;

@@ -24,6 +24,8 @@ pub(crate) struct Write {
     pub(super) flow: Flow,
     /// The cost, as estimated when the write arrived.
     pub(super) cost: u64,
+    /// The estimated size of a result that must come from the leader, which is a part of the cost.
+    result_bytes: u64,
     visits_ranges: bool,
     /// Whether the command may give a key a TTL.
     pub(crate) has_ttl: bool,
@@ -35,10 +37,17 @@ impl Write {
         Self {
             flow: Flow::new(tenant, command),
             cost: write_queue::cost(command, payload.len(), store),
+            result_bytes: 0,
             visits_ranges: command.visits_ranges(),
             has_ttl: write_queue::count_ttls(command) > 0,
             payload,
         }
+    }
+
+    /// Also charges the result, which crosses the link if this node forwards the write.
+    pub(crate) fn charge_result(&mut self, command: &Command, store: &Store) {
+        self.result_bytes = store.result_bytes_for(command);
+        self.cost += self.result_bytes;
     }
 
     /// Estimates the cost again, because a range may have grown while the write was queued.
@@ -46,7 +55,7 @@ impl Write {
         if self.visits_ranges
             && let Ok(command) = Command::decode(&self.payload)
         {
-            return write_queue::cost(&command, self.payload.len(), store);
+            return write_queue::cost(&command, self.payload.len(), store) + self.result_bytes;
         }
         self.cost
     }

@@ -111,6 +111,62 @@ fn tenants_with_one_large_write_each_do_not_starve_a_backlog() {
     assert!(backlog_served > 100, "{backlog_served}");
 }
 
+/// Keeps one write of each of the `busy` flows pending. Calls `served` for each write until that returns `false`.
+fn serve(bench: &mut Bench, busy: impl Fn(Flow) -> Option<u64>, mut served: impl FnMut(Flow, u64) -> bool) {
+    let mut in_flight = VecDeque::new();
+    loop {
+        in_flight.extend(bench.dispatch());
+        let (_, charge) = in_flight.pop_front().expect("a write");
+        let Charge { flow, cost, .. } = charge;
+        bench.queue.finish(charge);
+        if !served(flow, cost) {
+            return;
+        }
+        if let Some(cost) = busy(flow) {
+            bench.push(flow, 1, cost);
+        }
+    }
+}
+
+#[test]
+fn one_large_write_waits_for_few_rounds_of_many_small_ones() {
+    const FLOWS: u64 = 2000;
+    let mut bench = Bench::new();
+    (1..=FLOWS).for_each(|tenant| bench.push(flow(tenant), 1, SMALL));
+    bench.push(flow(0), 1, LARGE);
+    let mut before = 0;
+    serve(
+        &mut bench,
+        |_| Some(SMALL),
+        |served, _| {
+            before += 1;
+            assert!(before < 2 * FLOWS, "the large write starves");
+            served != flow(0)
+        },
+    );
+}
+
+#[test]
+fn the_addresses_of_an_ipv6_network_split_one_share() {
+    const COST: u64 = 100_000;
+    let neighbor = |host: u64| flow(7 | host << 48);
+    let mut bench = Bench::new();
+    (1..=10).for_each(|host| bench.push(neighbor(host), 1000, COST));
+    bench.push(flow(1), 1000, COST);
+    let mut order = Vec::new();
+    serve(
+        &mut bench,
+        |_| None,
+        |served, _| {
+            order.push(served);
+            order.len() < 400
+        },
+    );
+    let count = |wanted| order.iter().filter(|served| **served == wanted).count();
+    assert!((190..=210).contains(&count(flow(1))), "{}", count(flow(1)));
+    assert!((1..=10).all(|host| (18..=22).contains(&count(neighbor(host)))));
+}
+
 #[test]
 fn work_that_was_estimated_but_not_done_does_not_enlarge_the_window() {
     let mut bench = Bench::new();
